@@ -48,4 +48,4 @@ pub use crate::limits::*;
 pub use crate::membership::{MemberSnapshot, MemberState};
 pub use crate::output::{Lane, LateRoutes, LinkKind, LookupAnswer, Output, Ticket};
 pub use crate::persist::{Restored, RestoredLink, RestoredRoutes};
-pub use crate::wire::{KeptWill, RouteHead, Service, SessionName};
+pub use crate::wire::{KeptWill, RouteHead, Service, SessionName, TrailFrame, TrailWord};

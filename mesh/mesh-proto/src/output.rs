@@ -8,7 +8,7 @@ use verge_storage::Batch;
 
 use crate::config::NodeInfo;
 use crate::crdt::sessions::RegistryEntry;
-use crate::wire::{KeptWill, RouteHead, Service, SessionName};
+use crate::wire::{KeptWill, RouteHead, Service, SessionName, TrailFrame};
 
 /// One of the two connections of a pair of nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -350,4 +350,11 @@ pub enum Output {
     },
     /// The client of a session that began here has begun another at another node.
     TakenOver(SessionName),
+    /// A peer speaks of the messages of a client that has moved.
+    Trail {
+        /// The peer.
+        from: NodeKey,
+        /// What it says.
+        frame: TrailFrame,
+    },
 }

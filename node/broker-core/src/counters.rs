@@ -79,6 +79,8 @@ pub struct Counters {
     handovers_given: AtomicU64,
     handovers_hurried: AtomicU64,
     handovers_unheard: AtomicU64,
+    publishes_waited: AtomicU64,
+    orders_given_up: AtomicU64,
     late_routes_made_up: AtomicU64,
     late_routes_missed: AtomicU64,
     offers: [AtomicU64; 3],
@@ -188,6 +190,16 @@ impl Counters {
         add(&self.late_routes_missed, count);
     }
 
+    /// Times that messages of or for a client that moved waited no longer for earlier ones.
+    pub fn order_given_up(&self, count: usize) {
+        add(&self.orders_given_up, count);
+    }
+
+    /// Publications that waited for what their client had published at another node.
+    pub fn publish_waited(&self, count: usize) {
+        add(&self.publishes_waited, count);
+    }
+
     /// Logs were closed before all nodes that are away were heard: their sessions have too many.
     pub fn handover_hurried(&self, count: usize) {
         add(&self.handovers_hurried, count);
@@ -283,6 +295,8 @@ impl Counters {
             handovers_unreachable: read(&self.handovers_unreachable),
             handovers_given: read(&self.handovers_given),
             handovers_hurried: read(&self.handovers_hurried),
+            orders_given_up: read(&self.orders_given_up),
+            publishes_waited: read(&self.publishes_waited),
             handovers_unheard: read(&self.handovers_unheard),
             late_routes_made_up: read(&self.late_routes_made_up),
             late_routes_missed: read(&self.late_routes_missed),
@@ -352,6 +366,8 @@ mod tests {
         counters.handover_given(12);
         counters.late_routes_made_up(31);
         counters.late_routes_missed(32);
+        counters.order_given_up(33);
+        counters.publish_waited(34);
         counters.handover_hurried(14);
         counters.handover_unheard(18);
         counters.offered(20);
@@ -406,6 +422,8 @@ mod tests {
             ("handover_given_sessions_total", vec![], 12),
             ("late_routes_forwarded_messages_total", vec![], 31),
             ("late_routes_missed_total", vec![], 32),
+            ("handover_order_given_up_total", vec![], 33),
+            ("handover_waited_publishes_total", vec![], 34),
             ("handover_hurried_logs_total", vec![], 14),
             ("handover_unheard_sessions_total", vec![], 18),
             ("steering_sent_clients_total", vec![], 23),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::crdt::sessions::SubscriptionEntry;
-use verge_model::{Class, ClientId, ClientKey, Extent, MessageId};
+use verge_model::{Class, ClientId, ClientKey, Extent, Hlc, MessageId, UnixMillis};
 use verge_mqtt_proto::message::{Message, queue_bytes};
 use verge_mqtt_proto::session::{Subscription, Will};
 use verge_mqtt_proto::{OwnedPublishProperties, QoS, RetainHandling, TopicFilter, TopicName};
@@ -344,6 +344,21 @@ impl ForwardRecord {
             [version, ..] => Err(bad(NAME, format_args!("version {version}"))),
             [] => Err(bad(NAME, "no bytes")),
         }
+    }
+
+    /// The publisher of a record's message, and whether it crosses regions, without copying any of it.
+    pub(crate) fn peek(bytes: &[u8]) -> Option<(&[u8], bool)> {
+        // The fields of `ForwardTargets`, and those of `MessageRecord` before and after the publisher.
+        type Before<'a> = (bool, Vec<&'a [u8]>, MessageId);
+        type After<'a> = (Hlc, Option<UnixMillis>, &'a [u8], u8, bool, Class, &'a [u8], &'a [u8]);
+        let ([Self::VERSION, body @ ..] | [Self::VERSION_PASSED_ON, _, body @ ..]) = bytes else {
+            return None;
+        };
+        let ((_, publisher, _), rest) =
+            postcard::take_from_bytes::<(Before<'_>, &[u8], After<'_>)>(body).ok()?;
+        let mut sections =
+            std::iter::successors(take_section(rest), |(.., after)| take_section(after));
+        Some((publisher, sections.any(|(tag, ..)| tag == CROSSES)))
     }
 
     fn decode_body(body: &[u8]) -> Result<Self, BadRecord> {

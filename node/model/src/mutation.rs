@@ -60,6 +60,16 @@ pub enum Mutation {
     NothingHeld,
     /// What comes straight to the new owner does not wait for what went to the old one alone.
     StraightAtOnce,
+    /// What a client publishes at its new node does not wait for what the old one has to forward.
+    TrailNotAwaited,
+    /// An owner that still waits for a trail does not tell the next.
+    EarlierTrailsUntold,
+    /// A trail ends at the first node that carries it to another region.
+    CarriersNotAsked,
+    /// An owner does not tell the next what waits for an older log.
+    AheadUntold,
+    /// Of what comes straight only the first of each node waits.
+    PublishersNotToldApart,
     /// A message that waited for its link goes to sessions that came meanwhile, too.
     LateCopiesTaken,
     /// What was handed over stays in the books.
@@ -86,7 +96,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 42] = [
         Self::ForgottenWhenSent,
         Self::CustodyBeforeCommit,
         Self::AckBeforeCommit,
@@ -113,6 +123,11 @@ impl Mutation {
         Self::RouteRemovalLost,
         Self::NothingHeld,
         Self::StraightAtOnce,
+        Self::TrailNotAwaited,
+        Self::EarlierTrailsUntold,
+        Self::CarriersNotAsked,
+        Self::AheadUntold,
+        Self::PublishersNotToldApart,
         Self::LateCopiesTaken,
         Self::HandedOverNotSettled,
         Self::ReachNotTold,

@@ -237,6 +237,7 @@ impl Member {
                 | Output::ReadForward { .. }
                 | Output::Handover { .. }
                 | Output::Retained { .. }
+                | Output::Trail { .. }
                 | Output::Transient { .. }
                 | Output::Uplink { .. }
                 | Output::WillAsked { .. }

@@ -164,6 +164,7 @@ impl Uplinks {
             | Output::Transient { .. }
             | Output::Handover { .. }
             | Output::Retained { .. }
+            | Output::Trail { .. }
             | Output::WillAsked { .. }
             | Output::PublishWill { .. }
             | Output::WillsPublished(_)

@@ -520,6 +520,9 @@ fn said(mail: &HubMail) -> Option<String> {
         HubMail::PutRegistry { client, entry } => {
             Some(format!("puts {client} {} {:?}", entry.owner_claim(), entry.fragments))
         }
+        HubMail::Trail { to, frame } => {
+            Some(format!("→ {to} trail of {} {:?}", frame.client, frame.word))
+        }
         HubMail::Begun(begun) => Some(format!("begins {} {}", begun.client, begun.session)),
         HubMail::Lookup { client, .. } => Some(format!("seeks {client}")),
         HubMail::AddRoute(filter) => Some(format!("routes {}", filter.as_str())),

@@ -12,7 +12,7 @@ use crate::forward::CustodySnapshot;
 use crate::limits::FRAME_BYTES_MAX;
 use crate::membership::MemberSnapshot;
 use crate::output::{Lane, LinkKind};
-use crate::wire::{Frame, KeptWill, RouteHead, Service, SessionName, WillsFrame};
+use crate::wire::{Frame, KeptWill, RouteHead, Service, SessionName, TrailFrame, WillsFrame};
 
 /// A peer as the admin API shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -221,6 +221,29 @@ impl MeshCore {
     /// Sends a frame of the handover protocol; `false`: there is no link, or it is too large.
     pub fn send_handover(&mut self, to: NodeKey, bytes: Bytes) -> bool {
         bytes.len() < FRAME_BYTES_MAX && self.fx.send(to, Lane::Control, &Frame::Handover(bytes))
+    }
+
+    /// Speaks of a client's trail, in order with frames of the handover; lost if there is no link.
+    pub fn send_trail(&mut self, to: NodeKey, frame: TrailFrame) {
+        self.fx.send(to, Lane::Control, &Frame::Trail(frame));
+    }
+
+    /// Up to which sequence the log for a node or region has left this node's custody.
+    #[must_use]
+    pub fn passed_on(&self, peer: NodeKey, class: Class) -> u64 {
+        match self.regions.is_region(peer) {
+            true => self.carries.moved(peer, class),
+            false => self.senders.place(peer, class).acked,
+        }
+    }
+
+    /// Whether anybody takes from that log now.
+    #[must_use]
+    pub fn is_taken_from(&self, peer: NodeKey, class: Class) -> bool {
+        match self.regions.is_region(peer) {
+            true => self.regions.ways().in_order(peer, class).is_some(),
+            false => self.fx.established(peer, Lane::of(class).link()),
+        }
     }
 
     /// Sends a step of the exchange of retained messages, patiently; `false`: there is no link, or it

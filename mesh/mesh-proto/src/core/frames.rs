@@ -50,6 +50,7 @@ impl MeshCore {
                 return self.senders.handle_ack(peer, ack.class, ack.log_id, ack.last, fx);
             }
             Frame::Handover(bytes) => fx.push(Output::Handover { from: peer, bytes }),
+            Frame::Trail(frame) => fx.push(Output::Trail { from: peer, frame }),
             Frame::Uplink(bytes) => fx.push(Output::Uplink { from: peer, bytes }),
             Frame::Relayed(relayed) => return self.take_relayed(peer, relayed, now),
             Frame::Region(routes) => {
@@ -174,6 +175,7 @@ impl MeshCore {
             | Frame::Forward(_)
             | Frame::ForwardAck(_)
             | Frame::Handover(_)
+            | Frame::Trail(_)
             | Frame::Uplink(_)
             | Frame::Transient(_)
             | Frame::Retained(_)

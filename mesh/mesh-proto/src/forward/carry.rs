@@ -138,6 +138,11 @@ impl Carries {
         });
     }
 
+    /// Up to where a log stands in those of nodes that carry it.
+    pub(crate) fn moved(&self, region: NodeKey, class: Class) -> u64 {
+        self.logs.get(&(region, class)).map_or(0, |log| log.moved)
+    }
+
     /// Messages that wait for somebody to carry them.
     pub(crate) fn held(&self) -> impl Iterator<Item = (NodeKey, Class, u64)> {
         let held = self.logs.iter().map(|((region, class), log)| (*region, *class, log.left()));

@@ -15,6 +15,7 @@ use super::registry::{
 };
 use super::relayed::Relayed;
 use super::service::Service;
+use super::trail::TrailFrame;
 use super::wills::WillsFrame;
 use crate::limits::FRAME_BYTES_MAX;
 
@@ -83,6 +84,8 @@ pub enum Frame {
     Beginnings(Vec<Beginning>),
     /// 32: the sender's monotonic clock, in milliseconds, by which it says since when it wants a filter.
     Clock(u64),
+    /// 33: how far the messages of a client have come that has moved.
+    Trail(TrailFrame),
     /// 40: a step of the exchange of retained messages.
     Retained(Bytes),
     /// 30: Wills of connected clients, which others publish when their node is dead.
@@ -247,6 +250,7 @@ const BEGUN: u8 = 28;
 const TAKEN_OVER: u8 = 29;
 const BEGINNINGS: u8 = 31;
 const CLOCK: u8 = 32;
+const TRAIL: u8 = 33;
 const RETAINED: u8 = 40;
 const WILLS: u8 = 30;
 const TWIN: u8 = 60;
@@ -303,6 +307,7 @@ impl Frame {
             Self::TakenOver(body) => encode(TAKEN_OVER, body),
             Self::Beginnings(body) => encode(BEGINNINGS, body),
             Self::Clock(body) => encode(CLOCK, body),
+            Self::Trail(body) => encode(TRAIL, body),
             Self::Retained(body) => raw(RETAINED, body),
             Self::Wills(body) => encode(WILLS, body),
             Self::Twin(body) => encode(TWIN, body),
@@ -376,6 +381,7 @@ impl Frame {
             TAKEN_OVER => Self::TakenOver(decode(kind, &bytes)?),
             BEGINNINGS => Self::Beginnings(decode(kind, &bytes)?),
             CLOCK => Self::Clock(decode(kind, &bytes)?),
+            TRAIL => Self::Trail(decode(kind, &bytes)?),
             RETAINED => Self::Retained(bytes),
             WILLS => Self::Wills(decode(kind, &bytes)?),
             TWIN => Self::Twin(decode(kind, &bytes)?),
@@ -461,6 +467,11 @@ mod tests {
                 since: vec![5],
             }),
             Frame::Clock(70_001),
+            Frame::Trail(TrailFrame {
+                client: client.clone(),
+                hops: 1,
+                word: crate::TrailWord::Passed { carriers: vec![NodeKey(4)] },
+            }),
             Frame::RouteAck(RouteAck { head }),
             Frame::RouteChunkAck(RouteChunkAck { head, index: 4 }),
             Frame::RouteResync(RouteResync { head: None }),

@@ -10,6 +10,7 @@ mod hello;
 mod registry;
 mod relayed;
 mod service;
+mod trail;
 mod wills;
 
 pub use departure::Departure;
@@ -24,4 +25,5 @@ pub use registry::{
 };
 pub use relayed::{Relayed, Word};
 pub use service::Service;
+pub use trail::{TrailFrame, TrailWord};
 pub use wills::{KeptWill, WillsFrame};

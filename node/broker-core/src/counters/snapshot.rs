@@ -38,6 +38,10 @@ pub struct CountersSnapshot {
     pub handovers_hurried: u64,
     /// See [`Counters::handover_unheard`](super::Counters::handover_unheard).
     pub handovers_unheard: u64,
+    /// Publications that waited for what their client had published at another node.
+    pub publishes_waited: u64,
+    /// Times that messages of or for a client that moved waited no longer for earlier ones.
+    pub orders_given_up: u64,
     /// See [`Counters::late_routes_made_up`](super::Counters::late_routes_made_up).
     pub late_routes_made_up: u64,
     /// See [`Counters::late_routes_missed`](super::Counters::late_routes_missed).
@@ -147,7 +151,7 @@ impl CountersSnapshot {
         metrics
     }
 
-    fn singles(&self) -> [(&'static str, &'static str, u64); 21] {
+    fn singles(&self) -> [(&'static str, &'static str, u64); 23] {
         [
             (
                 "connections_accepted_total",
@@ -208,6 +212,16 @@ impl CountersSnapshot {
                 "late_routes_missed_total",
                 "Times that subscriptions were heard of too late for all that was published since",
                 self.late_routes_missed,
+            ),
+            (
+                "handover_order_given_up_total",
+                "Times that messages of or for a client that moved waited no longer for earlier ones",
+                self.orders_given_up,
+            ),
+            (
+                "handover_waited_publishes_total",
+                "Publications that waited for what their client had published at another node",
+                self.publishes_waited,
             ),
             (
                 "handover_hurried_logs_total",

@@ -16,6 +16,7 @@ impl Hub {
     }
 
     pub(super) fn forgotten(&mut self, node: NodeKey, messages: u64) {
+        self.forget_trails(node);
         tracing::warn!(peer = %node, messages, "a node is forgotten, with what was kept for it");
         self.shared.counters.forward_forgotten(usize::try_from(messages).unwrap_or(usize::MAX));
         self.refresh_peers();

@@ -18,6 +18,7 @@ mod repair;
 mod take_back;
 #[cfg(test)]
 mod tests;
+mod trail;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -37,6 +38,7 @@ use self::live::Live;
 use self::lookup::Asker;
 use self::repair::Repair;
 use self::take_back::TakenBack;
+use self::trail::Trails;
 use crate::copies::Elsewhere;
 use crate::ledger::Qos0Drop;
 use crate::planner::{Deliveries, Planner};
@@ -69,6 +71,7 @@ pub struct Hub {
     taken_back: TakenBack,
     buddy: Buddy,
     live: Live,
+    trails: Trails,
     /// Shards that have not passed the core's barrier, and this hub if it has not.
     barrier: u16,
     /// The batch whose end lets this hub pass.
@@ -134,6 +137,7 @@ impl Hub {
             taken_back: TakenBack::default(),
             buddy: Buddy::default(),
             live: Live::default(),
+            trails: Trails::default(),
             barrier: 0,
             own_barrier: None,
             outputs: VecDeque::new(),
@@ -246,6 +250,7 @@ impl Hub {
                 self.outputs.push_back(HubOutput::Mail { to: shard, mail });
             }
             HubMail::Flush { owner, head } => self.core.flush(owner, head),
+            HubMail::Trail { to, frame } => self.say_of_trail(to, *frame, now),
             HubMail::Barrier => self.pass_barrier(),
             HubMail::Handover { to, frame } => {
                 // A frame that finds no link is asked for again by who waits for the answer.
@@ -322,6 +327,7 @@ impl Hub {
                 LogKey::Forward { peer, class } => {
                     if class != Class::Copies {
                         self.taken_back.appended(peer, class, &value);
+                        self.note_trail((peer, class), seq, &value, now);
                     }
                     self.core.forward_appended(peer, class, seq, value);
                 }
@@ -454,6 +460,7 @@ impl Hub {
     /// Takes what the core has to say.
     fn drain(&mut self, now: Now) {
         self.release_awaited();
+        self.watch_trails(now);
         while let Some(output) = self.core.poll_output() {
             match output {
                 CoreOutput::Hello { peer, kind, frame } => {
@@ -546,6 +553,7 @@ impl Hub {
                     self.outputs.extend(self.taken_back.hold(peer, class, read));
                 }
                 CoreOutput::Handover { from, bytes } => self.route_handover(from, bytes),
+                CoreOutput::Trail { from, frame } => self.hear_of_trail(from, frame, now),
                 CoreOutput::Retained { from, bytes } => self.handle_retained(from, &bytes, now),
                 CoreOutput::Uplink { from, bytes } => {
                     self.outputs.push_back(HubOutput::Uplink { from, bytes });

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
-use verge_mesh_proto::{RouteHead, SessionName};
+use verge_mesh_proto::{RouteHead, SessionName, TrailFrame};
 use verge_model::{Claim, Class, ClientKey, MessageId, NodeKey};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -176,6 +176,13 @@ pub enum Mail {
     },
     /// The client of a session that began here has begun another at another node.
     TakenOver(SessionName),
+    /// A node says how far the messages of a client have come that has moved here.
+    Trail {
+        /// The node.
+        from: NodeKey,
+        /// What it says.
+        frame: Box<TrailFrame>,
+    },
     /// The answer to [`HubMail::RouteHead`].
     RouteHead {
         /// The asker's number.
@@ -250,6 +257,7 @@ impl std::fmt::Debug for Mail {
             Self::LookupHint { .. } => "LookupHint",
             Self::LookupAnswer { .. } => "LookupAnswer",
             Self::Superseded { .. } => "Superseded",
+            Self::Trail { .. } => "Trail",
             Self::TakenOver(_) => "TakenOver",
             Self::RouteHead { .. } => "RouteHead",
             Self::Flushed { .. } => "Flushed",
@@ -296,6 +304,13 @@ pub enum HubMail {
         client: ClientKey,
         /// Its entry, merged by the homes.
         entry: Box<RegistryEntry>,
+    },
+    /// Speak of the messages of a client that has moved. That its trail is open is said only if it is.
+    Trail {
+        /// To whom; may be this node.
+        to: NodeKey,
+        /// What.
+        frame: Box<TrailFrame>,
     },
     /// A new session begins here.
     Begun(SessionName),

@@ -133,6 +133,7 @@ impl Shard {
         let Some(state) = session.moving.fragment_mut(fragment) else { return };
         let actions = event(&mut state.import);
         self.act(no, fragment, actions, now);
+        self.watch_trail(no, now);
         self.arm(no);
     }
 

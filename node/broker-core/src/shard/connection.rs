@@ -170,6 +170,9 @@ impl Shard {
     /// Takes one packet off `input`; `None` if there is no whole one, or the connection cannot go
     /// on now, or ended.
     pub(super) fn next_event(&mut self, id: ConnId, input: &[u8], now: Now) -> Option<usize> {
+        if self.trails.is_any() && self.leaves_behind_trail(id, input, now) {
+            return None;
+        }
         let conn = self.conns.get_mut(&id)?;
         if !conn.wants_bytes() || input.is_empty() {
             return None;
@@ -357,6 +360,9 @@ impl Shard {
     pub(super) fn drop_connection(&mut self, id: ConnId, is_over: bool) {
         self.free(id);
         let Some(mut conn) = self.conns.remove(&id) else { return };
+        if let Some(no) = conn.session() {
+            self.trails.disconnected(no);
+        }
         self.positions.forget(id);
         self.steering.forget(id);
         if let Some(armed) = conn.armed.at() {

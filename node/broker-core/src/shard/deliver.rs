@@ -363,6 +363,9 @@ impl Shard {
                 self.connected(conn, session, session_present, now);
             }
             Effect::Handover { to, frame } => self.send_handover(to, frame),
+            Effect::Trail { to, frame } => {
+                self.turn.outputs.push_back(Output::Hub(HubMail::Trail { to, frame }));
+            }
             Effect::Registered { client, entry } => {
                 let mail = HubMail::PutRegistry { client, entry };
                 self.turn.outputs.push_back(Output::Hub(mail));
@@ -445,6 +448,8 @@ impl Shard {
             }
             // Its homes are told when the session is written again.
             Effect::Registered { .. } => {}
+            // It is told whenever the log is.
+            Effect::Trail { .. } => {}
             Effect::Handover { .. } | Effect::Claimed { .. } => {
                 tracing::warn!(%error, "a step of a handover was not stored; it is asked for again");
             }

@@ -169,6 +169,9 @@ impl Shard {
         }
         let waiting = session.pending.as_ref().map(|pending| pending.conn);
         let conns: Vec<_> = session.conn.into_iter().chain(waiting).collect();
+        if session.moving.claiming.is_some() {
+            self.trail_unknown(no, now);
+        }
         let reference = self.claimed_by(no, claim.node);
         for conn in conns {
             self.end_for_takeover(no, conn, reference.as_deref(), now);
@@ -259,6 +262,7 @@ impl Shard {
         let header = Body::Sealed(Box::new(header_of(session, now)));
         self.turn.put_session(session);
         self.turn.promise(self.config.promise);
+        self.tell_trail(no, &client, from);
         let frame = HandoverFrame { client, fragment, claim, body: header }.encode();
         if Mutation::SealedBeforeCommit.is_on() {
             self.send_handover(from, frame);

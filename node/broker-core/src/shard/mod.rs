@@ -123,6 +123,7 @@ pub mod terms;
 mod tests;
 mod timers;
 mod token;
+mod trail;
 mod turn;
 mod unreachable;
 mod view;
@@ -173,6 +174,7 @@ use self::steer::Steering;
 use self::streams::received::Repeats;
 use self::tally::Tally;
 use self::timers::Timer;
+use self::trail::Trails;
 use self::turn::Turn;
 use self::wide::Wide;
 use crate::extension::events::EventBudget;
@@ -208,6 +210,8 @@ pub struct Shard {
     importing: BTreeSet<SessionNo>,
     /// What is pulled for them.
     pulls: Pulls,
+    /// Clients whose earlier messages are on their way from other nodes.
+    trails: Trails,
     /// Sessions that leave memory, and those that are not in it.
     parking: Parking,
     /// How far it looked after those.
@@ -292,6 +296,7 @@ impl Shard {
             restate: Restate::default(),
             importing: BTreeSet::new(),
             pulls: Pulls::default(),
+            trails: Trails::default(),
             parking: Parking::default(),
             attend: Attend::default(),
             recount: Recount::default(),
@@ -388,6 +393,7 @@ impl Shard {
             Mail::Superseded { client, winner, clean } => {
                 self.superseded(&client, winner, clean, now);
             }
+            Mail::Trail { from, frame } => self.handle_trail(from, *frame, now),
             Mail::TakenOver(ended) => self.taken_over(&ended, now),
             Mail::RouteHead { token, head } => self.routed(token, head, now),
             Mail::Flushed { owner, head } => self.flushed(owner, head, now),
@@ -396,7 +402,7 @@ impl Shard {
             Mail::Barrier => self.handle_barrier(now),
             Mail::LateRoutes => self.make_up(now),
             Mail::PeerUp(peer) => self.peer_up(peer, now),
-            Mail::PeerDown(peer) => self.peer_down(peer),
+            Mail::PeerDown(peer) => self.peer_down(peer, now),
             Mail::Will(WillMail::Asked { from, client }) => self.will_asked(from, client),
             Mail::Will(WillMail::Publish { client, will }) => {
                 self.publish_kept_will(&client, &will, now);

@@ -35,6 +35,11 @@ impl Shard {
             self.disconnect(via.conn, ReasonCode::QosNotSupported, now);
             return true;
         }
+        if self.trails.is_any()
+            && let Some(is_read) = self.wait_for_trail(via, no, publish, now)
+        {
+            return is_read;
+        }
         let mut known = None;
         let pressed = publish.qos != QoS::AtMostOnce && self.shared.router.pressure().is_any();
         if pressed {
@@ -46,11 +51,14 @@ impl Shard {
                 }
             }
         }
-        self.take_publish(via, no, publish, (pressed, known), now);
+        if self.admits(via, publish, now) {
+            self.take_publish(via, no, publish, (pressed, known), now);
+        }
         true
     }
 
-    fn take_publish(
+    /// Takes a PUBLISH that its client's limits admit.
+    pub(super) fn take_publish(
         &mut self,
         via: Via,
         no: SessionNo,
@@ -58,9 +66,6 @@ impl Shard {
         (pressed, known): (bool, Option<Box<Topic>>),
         now: Now,
     ) {
-        if !self.admits(via, publish, now) {
-            return;
-        }
         self.tally.received(publish.qos);
         if publish.qos == QoS::ExactlyOnce && self.received_before(via, no, publish) {
             return;

@@ -71,9 +71,10 @@ impl Pulls {
 
 impl Shard {
     /// No link leads to a node any more. What is wanted of it is asked for again when one does.
-    pub(super) fn peer_down(&mut self, peer: NodeKey) {
+    pub(super) fn peer_down(&mut self, peer: NodeKey, now: Now) {
         self.peers.remove(&peer);
         self.pulls.0.remove(&peer);
+        self.trails_lose(peer, now);
     }
 
     fn pulls_max(&self) -> usize {

@@ -34,6 +34,8 @@ pub(super) enum Timer {
     Offer(SessionNo),
     /// A CONNECT has waited for a client that has its session elsewhere.
     Rival(ConnId),
+    /// What a client published elsewhere has had its time.
+    Trail(SessionNo),
     /// The next ones are told to go.
     Drain,
     /// The new buddy is told more.
@@ -66,6 +68,7 @@ impl Shard {
                 Timer::Aged(no) => self.aged_timeout(no, now),
                 Timer::Offer(no) => self.offer_timeout(no, now),
                 Timer::Rival(conn) => self.rival_timeout(conn, now),
+                Timer::Trail(no) => self.give_up_trail(no, now),
                 Timer::Drain => self.drain_timeout(now),
                 Timer::Fill => self.fill_timeout(now),
                 Timer::Restate => self.restate_timeout(now),

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use verge_mesh_proto::TrailFrame;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_model::{Claim, ClientKey, Incarnation, MessageId, NodeKey};
 use verge_mqtt_proto::{AckKind, PacketId, ReasonCode};
@@ -74,6 +75,8 @@ pub(super) enum Effect {
     Connected { conn: ConnId, session: SessionNo, session_present: bool },
     /// Send a frame to another node.
     Handover { to: NodeKey, frame: Bytes },
+    /// Tell another node of a client's trail.
+    Trail { to: NodeKey, frame: Box<TrailFrame> },
     /// Tell the homes of a session what is stored of it here.
     Registered { client: ClientKey, entry: Box<RegistryEntry> },
     /// Begin, or go on, pulling the session's older logs: its claim is stored.
@@ -135,6 +138,7 @@ impl Effect {
             | Self::Connected { .. }
             | Self::Release { .. }
             | Self::Handover { .. }
+            | Self::Trail { .. }
             | Self::Registered { .. }
             | Self::Claimed { .. }
             | Self::Barrier

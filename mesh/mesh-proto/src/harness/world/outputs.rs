@@ -97,6 +97,7 @@ impl World {
             }
             Output::Transient { .. }
             | Output::Retained { .. }
+            | Output::Trail { .. }
             | Output::Relayed { .. }
             | Output::LateRoutes(_)
             | Output::RemoteHead { .. }

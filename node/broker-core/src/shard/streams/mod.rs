@@ -144,6 +144,9 @@ impl Shard {
     /// [wanted](Self::wants_stream_bytes).
     pub fn handle_stream_end(&mut self, conn: ConnId, stream: StreamNo, end: StreamEnd, now: Now) {
         let via = Via { conn, stream };
+        if end == StreamEnd::Finished && self.finishes_behind_trail(via) {
+            return;
+        }
         let Some(state) = self.stream_mut(via) else { return };
         match end {
             StreamEnd::Finished if state.partial => {
@@ -290,6 +293,11 @@ impl Shard {
             conn.machine.on_stream_closed(machine);
         }
         Some(state)
+    }
+
+    /// Whether a stream is there still, if its connection is.
+    pub(super) fn has_stream(&mut self, via: Via) -> bool {
+        via.stream.is_control() || self.stream_mut(via).is_some()
     }
 
     fn stream_mut(&mut self, via: Via) -> Option<&mut Stream> {

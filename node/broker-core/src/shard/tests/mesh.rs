@@ -205,6 +205,7 @@ impl Mesh {
                 }
                 HubMail::AddRoute(_)
                 | HubMail::RemoveRoute(_)
+                | HubMail::Trail { .. }
                 | HubMail::Barrier
                 | HubMail::Will(_)
                 | HubMail::Copy(_)

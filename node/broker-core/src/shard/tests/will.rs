@@ -143,6 +143,7 @@ fn said(bed: &mut Bed) -> Vec<String> {
         | HubMail::RouteHead { .. }
         | HubMail::Flush { .. }
         | HubMail::Copy(_)
+        | HubMail::Trail { .. }
         | HubMail::Barrier => None,
     });
     said.collect()
