@@ -439,7 +439,7 @@ mod tests {
         };
         let extent = Extent { reach: Reach::Region, position: Some("48.1,11.5".parse().unwrap()) };
         for hops in [0, 2] {
-            let targets = ForwardTargets { hops, ..ForwardTargets::default() };
+            let targets = ForwardTargets { hops, plain: true, groups: vec!["$share/g/t".into()] };
             let routes = Some(RouteHead { incarnation: u32::MAX, seq: (1 << 48) + hops as u64 });
             let told =
                 ForwardRecord { extent, targets, crosses: hops > 0, routes, ..plain.clone() };
@@ -448,6 +448,7 @@ mod tests {
             let bytes = told.encode();
             assert!(bytes.starts_with(&short), "what was there before is as it was");
             assert_eq!(ForwardRecord::decode(&bytes), Ok(told.clone()));
+            assert_eq!(ForwardRecord::peek(&bytes), Some((&b"v"[..], told.crosses)));
             // From a later Verge.
             let later = [&bytes[..], &[200, 0, 2, 7, 7]].concat();
             assert_eq!(ForwardRecord::decode(&later), Ok(told));

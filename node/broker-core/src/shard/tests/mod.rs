@@ -58,6 +58,7 @@ mod streams_random;
 mod streams_subscribe;
 mod subscribe;
 mod token;
+mod trail;
 mod unreachable;
 mod wide;
 mod will;
