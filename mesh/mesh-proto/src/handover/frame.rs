@@ -180,6 +180,10 @@ pub struct TransferEntry {
     pub enqueued_at: UnixMillis,
     /// How far it has come.
     pub state: EntryState,
+    /// Whether earlier messages of its publisher may yet come by an older log, which will hold this one too.
+    /// The places of such entries stand behind all else, where an earlier Verge does not look.
+    #[serde(skip)]
+    pub ahead: bool,
     /// The shared subscription that chose the session, as its whole filter.
     #[serde(skip)]
     pub share: Option<Arc<str>>,
@@ -229,19 +233,22 @@ impl HandoverFrame {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         const WRITABLE: &str = "frames hold nothing that postcard cannot encode";
-        let shares = self.shares();
-        if shares.is_empty() {
-            return postcard::to_extend(self, vec![VERSION]).expect(WRITABLE).into();
+        let entries =
+            if let Body::Entries { entries, .. } = &self.body { &entries[..] } else { &[] };
+        let places = || (0_u32..).zip(entries);
+        let shares: Vec<_> =
+            places().filter_map(|(place, entry)| Some((place, entry.share.as_ref()?))).collect();
+        let ahead: Vec<_> =
+            places().filter_map(|(place, entry)| entry.ahead.then_some(place)).collect();
+        let version = if shares.is_empty() { VERSION } else { VERSION_SHARED };
+        let mut out = postcard::to_extend(self, vec![version]).expect(WRITABLE);
+        if !shares.is_empty() {
+            out = postcard::to_extend(&shares, out).expect(WRITABLE);
         }
-        let out = postcard::to_extend(self, vec![VERSION_SHARED]).expect(WRITABLE);
-        postcard::to_extend(&shares, out).expect(WRITABLE).into()
-    }
-
-    /// The places of entries of shared subscriptions, with their filters.
-    fn shares(&self) -> Vec<(u32, Arc<str>)> {
-        let Body::Entries { entries, .. } = &self.body else { return Vec::new() };
-        let places = (0..).zip(entries);
-        places.filter_map(|(place, entry)| Some((place, entry.share.clone()?))).collect()
+        if !ahead.is_empty() {
+            out = postcard::to_extend(&ahead, out).expect(WRITABLE);
+        }
+        out.into()
     }
 
     /// Reads a frame.
@@ -251,23 +258,31 @@ impl HandoverFrame {
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
         match bytes {
             [] => Err(FrameError::Empty),
-            [VERSION, body @ ..] => postcard::from_bytes(body).map_err(FrameError::Malformed),
-            [VERSION_SHARED, body @ ..] => {
-                let (mut frame, rest) =
-                    postcard::take_from_bytes::<Self>(body).map_err(FrameError::Malformed)?;
-                let shares: Vec<(u32, Arc<str>)> =
-                    postcard::from_bytes(rest).map_err(FrameError::Malformed)?;
-                if let Body::Entries { entries, .. } = &mut frame.body {
-                    for (place, share) in shares {
-                        if let Some(entry) = entries.get_mut(place as usize) {
-                            entry.share = Some(share);
-                        }
-                    }
-                }
-                Ok(frame)
+            [version @ (VERSION | VERSION_SHARED), body @ ..] => {
+                Self::decode_body(body, *version == VERSION_SHARED).map_err(FrameError::Malformed)
             }
             [version, ..] => Err(FrameError::Version(*version)),
         }
+    }
+
+    fn decode_body(body: &[u8], has_shares: bool) -> Result<Self, postcard::Error> {
+        let (mut frame, rest) = postcard::take_from_bytes::<Self>(body)?;
+        let Body::Entries { entries, .. } = &mut frame.body else { return Ok(frame) };
+        let (shares, rest): (Vec<(u32, Arc<str>)>, _) =
+            if has_shares { postcard::take_from_bytes(rest)? } else { (Vec::new(), rest) };
+        let ahead: Vec<u32> =
+            if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest)? };
+        for (place, share) in shares {
+            if let Some(entry) = entries.get_mut(place as usize) {
+                entry.share = Some(share);
+            }
+        }
+        for place in ahead {
+            if let Some(entry) = entries.get_mut(place as usize) {
+                entry.ahead = true;
+            }
+        }
+        Ok(frame)
     }
 }
 

@@ -566,6 +566,7 @@ mod tests {
             subscription_ids: vec![],
             enqueued_at: UnixMillis(0),
             state: EntryState::Queued,
+            ahead: false,
             share: None,
         };
         seqs.map(entry).collect()

@@ -267,7 +267,9 @@ impl Shard {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let decides = session.moving.claiming == Some(fragment);
         // Who was here when its client went elsewhere, and was not told, is owed what comes late.
-        let came = decides && session.subscriptions.keys().next().is_none();
+        // The header of an older log may be here before the one that decides.
+        let came =
+            session.moving.claiming.is_some() && session.subscriptions.keys().next().is_none();
         let Some(state) = session.moving.fragment_mut(fragment) else { return };
         let first = !std::mem::replace(&mut state.headed, true);
         if decides {
@@ -402,7 +404,7 @@ impl Shard {
             // The giver takes it off its books, whatever becomes of it here.
             let class = transfer.message.class;
             self.shared.ledger.open(Opened::Imported, class, 1);
-            let settled = match self.take_entry(no, transfer, now) {
+            let settled = match self.take_entry(no, fragment, transfer, now) {
                 Ok(true) => {
                     storing.push(id);
                     continue;
@@ -490,7 +492,9 @@ impl Shard {
         if let Some(entry) = &mut session.entry {
             entry.mark_drained(fragment);
         }
-        if session.moving.fragments.is_empty() {
+        if let Some(oldest) = session.moving.fragments.keys().next().copied() {
+            session.moving.change().straight.begins_with(oldest);
+        } else {
             let moves = session.moving.change();
             moves.seen.until = Some(now.mono + linger);
             moves.straight.clear();

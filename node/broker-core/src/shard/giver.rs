@@ -184,9 +184,9 @@ impl Shard {
         self.detach_streams(no);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if let Some(moves) = session.moving.kept() {
+            moves.straight.seal(moves.hold_until);
             (moves.hold_until, moves.claiming, moves.superseded) = (None, None, None);
             (moves.reminder, moves.homes) = (None, Homes::Heard);
-            moves.straight.clear();
         }
         session.outbound.hold(Hold::None);
         session.will_due = Due::NEVER;
@@ -585,6 +585,7 @@ fn chunk_after(session: &Session, after: Cursor) -> (Vec<TransferEntry>, bool) {
             subscription_ids: entry.subscription_ids.to_vec(),
             enqueued_at: entry.message.stamp.wall(),
             state,
+            ahead: session.moving.straight.is_ahead(entry.message.id),
             share: entry.share.as_ref().map(|share| share.shared_text()),
         });
         if bytes >= CHUNK_BYTES || chunk.len() == CHUNK_ENTRIES {

@@ -19,7 +19,11 @@ impl Shard {
     /// New messages wait no longer.
     pub(super) fn let_go(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
+        let behind = session.is_behind();
         if let Some(moves) = session.moving.kept() {
+            if moves.straight.let_go() || behind {
+                self.shared.counters.order_given_up(1);
+            }
             (moves.hold_until, moves.pace) = (None, Pace::default());
         }
         session.hold();

@@ -2,14 +2,18 @@
 
 use smallvec::SmallVec;
 use verge_mesh_proto::handover::{EntryState, TransferEntry};
-use verge_model::{Mutation, Now};
+use verge_model::{Claim, Mutation, Now};
+use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Entry, InflightState, OrderKey, Stored, StreamTag};
 use verge_mqtt_proto::{PacketId, QoS};
+use verge_storage::Batch;
 use verge_storage::key::LANE_OWN;
 
 use super::Shard;
 use super::api::{Delivery, SessionNo, StreamNo};
 use super::redeliver::share_of;
+use super::session::Session;
+use super::straight::{Place, is_in_line};
 use super::streams::api::Via;
 use super::turn::Effect;
 use crate::debts;
@@ -21,6 +25,7 @@ impl Shard {
     pub(super) fn take_entry(
         &mut self,
         no: SessionNo,
+        log: Claim,
         transfer: TransferEntry,
         now: Now,
     ) -> Result<bool, BadRecord> {
@@ -35,8 +40,7 @@ impl Shard {
             }
         };
         let mut unreleased = false;
-        let moves = session.moving.change();
-        let follows = moves.straight.note_in_log(transfer.id, transfer.message.class);
+        let place = note_in_log(session, log, &transfer);
         // To look through a long queue for each message takes longer than to bring it here.
         let name = transfer.name();
         let again = session.moving.has_seen(name)
@@ -85,10 +89,13 @@ impl Shard {
         // After four claims bands repeat; an id that is taken cannot be taken over.
         let inflight = inflight.filter(|(id, _)| session.outbound.inflight(*id).is_none());
         let message = message_from_afar(transfer.message, self.shared.next_message_id())?;
-        let order = if follows {
-            OrderKey { lane: LANE_OWN, seq: self.shared.next_queue_seq() }
-        } else {
-            session.import_order(&message)
+        if place == Some(Place::Between) {
+            bring_forward(session, log, &message, now, &mut self.turn.batch);
+        }
+        let order = match place {
+            Some(Place::Behind) => OrderKey { lane: LANE_OWN, seq: self.shared.next_queue_seq() },
+            Some(Place::Before | Place::Between) => session.import_order(Some(log), &message),
+            None => session.import_order(None, &message),
         };
         let entry = Entry {
             order,
@@ -138,5 +145,33 @@ impl Shard {
         self.shared.ledger.settle(Settled::HadAlready, copy.message.class, 1);
         debts::delete(no, &copy, &mut self.turn.batch);
         true
+    }
+}
+
+/// Notes how far a log has come, and says where its entry belongs, if that is part of a line.
+fn note_in_log(session: &mut Session, log: Claim, entry: &TransferEntry) -> Option<Place> {
+    let moves = session.moving.change();
+    let mut older = moves.fragments.range(..log);
+    let ahead = entry.ahead && moves.hold_until.is_some() && older.any(|(_, log)| log.takes_more());
+    let source = (&*entry.message.publisher, entry.message.class);
+    is_in_line(entry.id, entry.share.is_some())
+        .then(|| moves.straight.note_in_log(log, source, entry.id, ahead))
+}
+
+/// The publisher of `next` went from a node that sends straight to one that does not yet. What waits of
+/// the first, and stands before `next` in the log, goes among what is imported, as `next` does.
+fn bring_forward(session: &mut Session, log: Claim, next: &Message, now: Now, batch: &mut Batch) {
+    let straight = &session.moving.straight;
+    let earlier = session.outbound.take_where(|entry| {
+        let message = &entry.message;
+        entry.order.lane == LANE_OWN
+            && (&message.publisher, message.class) == (&next.publisher, next.class)
+            && is_in_line(message.id, entry.share.is_some())
+            && straight.has_brought(log, message)
+    });
+    for mut entry in earlier {
+        let order = session.import_order(Some(log), &entry.message);
+        debts::move_entry(session.no, &mut entry, order, now, batch);
+        session.outbound.push(entry);
     }
 }

@@ -34,6 +34,7 @@ use super::moving::Fragment;
 use super::replica::Replica;
 use super::rows::Stored;
 use super::session::{Ownership, Sealed, Session};
+use super::straight::is_in_line;
 use crate::debts;
 use crate::ledger::{Opened, Settled};
 use crate::parked::Counted;
@@ -515,7 +516,9 @@ impl Shard {
                 self.turn.batch.put_seen(no.0, name, now.wall);
             }
             if lane == LANE_OWN && !session.moving.fragments.is_empty() && !session.is_sealed() {
-                session.moving.change().straight.note(&message, || false);
+                if is_in_line(message.id, false) {
+                    session.moving.change().straight.note(&message, 0, || false);
+                }
             }
         }
     }

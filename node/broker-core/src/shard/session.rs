@@ -343,25 +343,30 @@ impl Session {
     /// nothing is held.
     pub(crate) fn hold(&mut self) -> bool {
         let behind = self.is_behind();
-        let held = match self.moving.hold_until {
-            Some(_) if behind && self.moving.pace.long => Hold::Routine,
-            Some(_) if behind && self.moving.fragments.len() > 1 => Hold::All,
-            Some(_) if behind || self.moving.straight.is_any_awaited() => Hold::Own,
-            Some(_) | None => Hold::None,
+        let (ahead, from) = self.moving.straight.held();
+        let (held, from) = match self.moving.hold_until.filter(|_| !Mutation::NothingHeld.is_on()) {
+            Some(_) if behind && self.moving.pace.long => (Hold::Routine, 0),
+            Some(_) if behind && self.moving.fragments.len() > 1 => (Hold::All, 0),
+            Some(_) if behind => (Hold::Own, 0),
+            Some(_) => (ahead, from),
+            None => (Hold::None, 0),
         };
-        let held = if Mutation::NothingHeld.is_on() { Hold::None } else { held };
         self.outbound.hold(held);
+        if from > 0 {
+            self.outbound.hold_from(from);
+        }
         held == Hold::None
     }
 
-    /// The place of an imported message in the order. Several logs may be imported at once, and
-    /// hold parts of what one publisher sent; they are brought together by when it was accepted.
-    pub(crate) fn import_order(&self, message: &Message) -> OrderKey {
-        let mut order = OrderKey { lane: LANE_IMPORTED, seq: message.stamp.0 };
-        while self.outbound.is_taken(order) {
-            order.seq += 1;
-        }
-        order
+    /// The place of an imported message in the order; `log` brought it, if it is part of a line.
+    pub(crate) fn import_order(&mut self, log: Option<Claim>, message: &Message) -> OrderKey {
+        let order = |seq| OrderKey { lane: LANE_IMPORTED, seq };
+        let is_free = |seq: &u64| !self.outbound.is_taken(order(*seq));
+        let free = |from| (from..=u64::MAX).find(is_free).unwrap_or(from);
+        order(match log {
+            Some(log) => self.moving.change().straight.import(log, message, free),
+            None => free(message.stamp.0),
+        })
     }
 }
 

@@ -135,33 +135,6 @@ impl Inflight {
     }
 }
 
-/// What waits for older logs of the session to be imported. What is in flight goes on at once, but for
-/// what is told again to who may have it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Hold {
-    /// Nothing.
-    #[default]
-    None,
-    /// What was enqueued here and is of no urgent class: a long import goes before it, and warnings do
-    /// not wait so long.
-    Routine,
-    /// What was enqueued here: an import that comes before it is under way.
-    Own,
-    /// What was imported too: it comes from several logs, and is in order when all are there.
-    All,
-}
-
-impl Hold {
-    /// Whether what an earlier connection was told of is not told again yet: of several logs a later one
-    /// may know that the client has a message of QoS 2, which would be a new one to it.
-    #[inline]
-    fn holds_again(self, inflight: &Inflight) -> bool {
-        self == Self::All
-            && inflight.state == InflightState::Published
-            && inflight.entry.qos == QoS::ExactlyOnce
-    }
-}
-
 /// Bounds of one session's queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutboundLimits {
@@ -218,6 +191,8 @@ pub struct Outbound {
     outstanding: u16,
     /// What is given no packet id for now.
     held: Hold,
+    /// From which place on, of what was enqueued here.
+    held_from: u64,
     /// Whether all entries are, and stay, in memory.
     recalled: bool,
     /// Whether some of what waits came, or comes, from the store.
@@ -239,6 +214,7 @@ impl Outbound {
             window: Window::new(),
             outstanding: 0,
             held: Hold::None,
+            held_from: 0,
             recalled: false,
             behind: false,
             bytes: 0,
@@ -337,11 +313,6 @@ impl Outbound {
         self.bytes += entry.message.queue_bytes();
         debug_assert!(!self.inflight.contains(id), "bands keep packet ids of fragments apart");
         self.inflight.insert(id, Inflight { entry, state, sent: false, dup: true });
-    }
-
-    /// Holds back, or lets go, what is not in flight.
-    pub fn hold(&mut self, held: Hold) {
-        self.held = held;
     }
 
     /// Whether there may be a [next step](Self::next_step), or something at the front that can only
@@ -582,6 +553,7 @@ impl Outbound {
 mod away;
 mod bounds;
 mod held;
+mod hold;
 mod lane;
 mod marks;
 mod moved;
@@ -593,6 +565,7 @@ mod window;
 pub use self::away::Wanted;
 pub use self::bounds::{Oldest, is_below};
 pub use self::held::Held;
+pub use self::hold::Hold;
 pub use self::parked::Waiting;
 pub use self::streams::Place;
 

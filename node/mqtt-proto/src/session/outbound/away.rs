@@ -147,17 +147,6 @@ impl Outbound {
         self.lanes.iter().position(|lane| !lane.is_empty() && !self.is_held(lane))
     }
 
-    /// Whether what waits in a lane is held back.
-    pub(super) fn is_held(&self, lane: &Lane) -> bool {
-        let own = lane.lane != 0;
-        match self.held {
-            Hold::None => false,
-            Hold::Routine => own && lane.class != Class::Safety,
-            Hold::Own => own,
-            Hold::All => true,
-        }
-    }
-
     pub(super) fn lane_of(&mut self, entry: &Entry) -> &mut Lane {
         self.lane(entry.message.class, entry.order.lane)
     }
@@ -187,7 +176,7 @@ impl Outbound {
     }
 
     /// Takes out what waits in memory and is `wanted`, in order.
-    pub(super) fn take_where(&mut self, mut wanted: impl FnMut(&Entry) -> bool) -> Vec<Entry> {
+    pub fn take_where(&mut self, mut wanted: impl FnMut(&Entry) -> bool) -> Vec<Entry> {
         let mut taken = Vec::new();
         for lane in &mut self.lanes {
             taken.extend(lane.take(&mut wanted));

@@ -35,7 +35,8 @@ impl Outbound {
             if of.is_first_away() {
                 return None;
             }
-            if let Some(at) = of.near.iter().take(left).position(&mut ready) {
+            let free = of.near.iter().take_while(|entry| !self.is_held_at(of, entry.order.seq));
+            if let Some(at) = free.take(left).position(&mut ready) {
                 return Some(Place { lane, at });
             }
             left = left.saturating_sub(of.near.len());
