@@ -102,6 +102,15 @@ pub(crate) enum Family {
     News,
     /// The same, while they roam.
     NewsRoaming,
+    /// Publishers roam while they send without a pause, on paths that are long, lose packets and stand
+    /// still for moments.
+    Talkers,
+    /// The same, but their subscribers roam.
+    Listeners,
+    /// The same, and all roam.
+    Convoy,
+    /// Publishers roam so between two regions, whose clocks differ by minutes.
+    TalkersAbroad,
 }
 
 /// The first seed of families of more than one region. They came later, and no plan of an earlier
@@ -134,6 +143,9 @@ pub(crate) const WIDE: u64 = 9_000_000_000;
 
 /// The first seed of families in which clients subscribe while there is trouble.
 pub(crate) const NEWS: u64 = 10_000_000_000;
+
+/// The first seed of families in which all that is published comes in order, on bad paths.
+pub(crate) const ORDER: u64 = 11_000_000_000;
 
 impl Family {
     /// Every family of nodes that keep their sessions alone.
@@ -185,7 +197,7 @@ impl Family {
 
     /// Whether there is more than one region.
     pub(crate) fn has_borders(self) -> bool {
-        Self::ACROSS.contains(&self) || self == Self::GroupsCut
+        Self::ACROSS.contains(&self) || self == Self::GroupsCut || self == Self::TalkersAbroad
     }
 
     /// Whether there is a group of a shared subscription.
@@ -202,10 +214,15 @@ impl Family {
     /// Families with retained messages.
     pub(crate) const OF_SIGNS: [Self; 3] = [Self::Signs, Self::SignsCrash, Self::SignsCut];
 
+    /// Families in which all that is published comes in order, on bad paths.
+    pub(crate) const OF_ORDER: [Self; 4] =
+        [Self::Talkers, Self::Listeners, Self::Convoy, Self::TalkersAbroad];
+
     /// The family of a seed.
     pub(crate) fn of(seed: u64) -> Self {
         let families = match seed {
-            NEWS.. => &[Self::News, Self::NewsRoaming][..],
+            ORDER.. => &Self::OF_ORDER[..],
+            NEWS.. => &[Self::News, Self::NewsRoaming],
             WIDE.. => &[Self::Wide],
             SIGNS.. => &Self::OF_SIGNS[..],
             SLOW.. => &Self::SLOW[..],
@@ -296,13 +313,19 @@ impl Family {
             | Self::SignsCut
             | Self::News
             | Self::NewsRoaming
+            | Self::Talkers
+            | Self::Listeners
+            | Self::Convoy
+            | Self::TalkersAbroad
             | Self::Wide => false,
         }
     }
 
     /// Whether messages come in order however close to a handover they are sent.
     pub(crate) fn is_in_order(self) -> bool {
-        self == Self::Fetched || self == Self::Straight
+        self.is_fault_free()
+            || [Self::Far, Self::Fetched, Self::Straight].contains(&self)
+            || Self::OF_ORDER.contains(&self)
     }
 
     /// Whether a node may be out of reach of all who know of a session for longer than the
@@ -353,6 +376,10 @@ impl Family {
             | Self::Signs
             | Self::SignsCrash
             | Self::SignsCut
+            | Self::Talkers
+            | Self::Listeners
+            | Self::Convoy
+            | Self::TalkersAbroad
             | Self::Wide
             | Self::Copies => false,
         }

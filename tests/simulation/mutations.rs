@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use verge_model::Mutation;
 use verge_model::mutation::choose;
 
-use crate::family::{COPIES, FETCHED, Family, NEWS, REACH};
+use crate::family::{COPIES, FETCHED, Family, NEWS, ORDER, REACH};
 use crate::plan::Plan;
 use crate::shrink::judge;
 
@@ -23,7 +23,17 @@ fn first_seed(mutation: Mutation) -> u64 {
     let ways = [Mutation::StraightAtOnce, Mutation::LateCopiesTaken];
     let news =
         [Mutation::LateRoutesNotMadeUp, Mutation::MadeUpThoughSent, Mutation::AllLeftToOlderLogs];
-    if news.contains(&mutation) {
+    let order = [
+        Mutation::TrailNotAwaited,
+        Mutation::CarriersNotAsked,
+        Mutation::AheadUntold,
+        Mutation::PublishersNotToldApart,
+    ];
+    if order.contains(&mutation) {
+        ORDER
+    } else if mutation == Mutation::EarlierTrailsUntold {
+        TWICE_AT_ONCE
+    } else if news.contains(&mutation) {
         NEWS
     } else if ways.contains(&mutation) {
         FETCHED
@@ -41,6 +51,9 @@ fn first_seed(mutation: Mutation) -> u64 {
 /// Before the first seeds in which a link between two regions ends just when a message is on its way, and
 /// the next message comes soon.
 const IN_BETWEEN: u64 = REACH + 12_500;
+
+/// Before the first seed in which a publisher moves twice while one way stands still.
+const TWICE_AT_ONCE: u64 = ORDER + 1_300;
 
 /// What noticed it, and after how many seeds.
 fn noticed(mutation: Mutation) -> Option<(u64, String)> {

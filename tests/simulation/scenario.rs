@@ -52,7 +52,7 @@ pub(crate) fn run(plan: &Plan) -> World {
     if family == Family::Far {
         world.network.move_apart(150, 0.05);
     }
-    if family == Family::Storm {
+    if family == Family::Storm || Family::OF_ORDER.contains(&family) {
         world.network.move_apart(45, 0.02);
     }
     if family == Family::Fetched {

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::ops::Range;
 
 use crate::family::{
-    BORDERS, COPIES, FETCHED, Family, NEWS, REACH, SENT, SIGNS, SLOW, STORMS, WIDE,
+    BORDERS, COPIES, FETCHED, Family, NEWS, ORDER, REACH, SENT, SIGNS, SLOW, STORMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -40,6 +40,9 @@ const SEEDS_OF_SIGNS: u64 = 200;
 
 /// Seeds in which clients subscribe while there is trouble run by default.
 const SEEDS_OF_NEWS: u64 = 300;
+
+/// Seeds in which all comes in order on bad paths run by default.
+const SEEDS_OF_ORDER: u64 = 200;
 
 /// Wide meshes run by default.
 const SEEDS_OF_WIDE: u64 = 1;
@@ -110,6 +113,11 @@ fn every_node_has_the_last_retained_message() {
 #[test]
 fn what_is_subscribed_to_behind_a_cut_is_made_up_for() {
     holds_unasked(seeds(NEWS, SEEDS_OF_NEWS));
+}
+
+#[test]
+fn who_moves_on_bad_paths_is_heard_and_hears_in_order() {
+    holds_unasked(seeds(ORDER, SEEDS_OF_ORDER));
 }
 
 #[test]

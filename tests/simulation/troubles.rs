@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use rand::RngExt as _;
+use rand::seq::IteratorRandom as _;
 use verge_mesh_proto::LinkKind;
 use verge_mqtt_proto::QoS;
 
@@ -59,6 +60,24 @@ impl Maker {
     /// Puts what the family of the plan wants.
     pub(crate) fn trouble(&mut self) {
         match self.plan.family {
+            Family::Talkers => {
+                self.publishers_roam();
+                self.talk_around_moves();
+            }
+            Family::TalkersAbroad => {
+                self.publishers_roam();
+                self.talk_around_moves();
+                self.clocks();
+            }
+            Family::Listeners => {
+                self.roam(100..4_000);
+                self.talk_around_moves();
+            }
+            Family::Convoy => {
+                self.roam(100..4_000);
+                self.publishers_roam();
+                self.talk_around_moves();
+            }
             Family::News => self.news(),
             Family::NewsRoaming => {
                 self.news();
@@ -449,6 +468,44 @@ impl Maker {
                 self.put(at, Act::Deaf { from: a, to: b, down });
                 self.put(at, Act::Deaf { from: b, to: a, down });
                 at += down + self.rng.random_range(50..500) * MS;
+            }
+        }
+    }
+
+    /// Both publishers send without a pause while some clients move, and a way that matters to one of them
+    /// stands still, for less than a handover waits.
+    fn talk_around_moves(&mut self) {
+        let begins = self.at() / 2;
+        let ends = begins + 6 * SECOND;
+        let command = format!("cmd/{}", self.plan.clients[self.vehicles[0]].name);
+        for (client, topic) in [(OPERATOR, command), (self.others[0], "denm/0".into())] {
+            let qos = if self.rng.random() { QoS::ExactlyOnce } else { QoS::AtLeastOnce };
+            let mut at = begins;
+            while at < ends {
+                self.put(at, Act::Publish { client, topic: topic.clone(), qos });
+                at += self.rng.random_range(5..100) * MS;
+            }
+        }
+        let mut acts = self.plan.acts.clone();
+        acts.sort_by_key(|(at, _)| *at);
+        let mut places: Vec<usize> = self.plan.clients.iter().map(|part| part.node).collect();
+        let mut free = begins;
+        for (at, act) in acts {
+            let Act::Roam { client, to: next, .. } = act else { continue };
+            let left = std::mem::replace(&mut places[client], next);
+            let third = (0..self.plan.nodes).filter(|node| ![left, next].contains(node));
+            let third = third.choose(&mut self.rng).expect("there are three nodes or more");
+            let (from, to) = match self.rng.random_range(0..4) {
+                0 => self.pair(),
+                // It does not hear where the client is now.
+                1 => (next, third),
+                _ if self.vehicles.contains(&client) => (third, left),
+                _ => (left, third),
+            };
+            if (free..ends).contains(&at) {
+                let down = self.rng.random_range(600..1_400) * MS;
+                self.put(at.saturating_sub(200 * MS), Act::Deaf { from, to, down });
+                free = at + down + 700 * MS;
             }
         }
     }
