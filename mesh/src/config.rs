@@ -189,7 +189,7 @@ impl LinksConfig {
             .initial_mtu(MTU_INITIAL)
             .mtu_discovery_config(Some(mtu))
             .initial_rtt(INITIAL_RTT)
-            .congestion_controller_factory(Arc::new(ShortQueues))
+            .congestion_controller_factory(Arc::new(ShortQueues::default()))
             .datagram_receive_buffer_size(Some(DATAGRAM_RECEIVE_BYTES_MAX))
             .datagram_send_buffer_size(DATAGRAM_SEND_BYTES_MAX)
             .enable_segmentation_offload(self.segmentation_offload)

@@ -5,26 +5,39 @@
 //! telemetry stand before one warning, whatever priorities this end gives them. So the window follows
 //! the time that packets wait, as in LEDBAT (RFC 6817) and FAST (Jin, Wei and Low, 2004):
 //!
-//! | beyond the shortest round trip | the window |
+//! | of what may wait | the window |
 //! |---|---|
-//! | up to half of [`WAIT_MAX`] | grows: doubles at first, then by an eighth each round trip |
-//! | up to [`WAIT_MAX`] | stays |
-//! | more | becomes what the path delivered in a round trip that waits for half of it |
+//! | up to half does | grows: doubles at first, then by an eighth to a quarter |
+//! | up to all | stays |
+//! | more | shrinks until three quarters would, by half at most |
 //!
 //! A packet lost while none waits was lost by the radio, and says nothing of the path's rate. Many at
 //! once say that its queue is shorter than what is allowed to wait.
 //!
-//! Where packets wait however little this link sends, others fill the queue. It is taken for a part of
-//! the path then, or this link would never get a share of it.
+//! Where packets wait as long though this link sends half as much, others fill the queue. It is taken for a part
+//! of the path then, or this link would never get a share of it.
+//!
+//! quinn sends no acknowledgement while it has data that the window holds back. Two ends with full windows
+//! would wait for each other until a probe is due, and take that for the round trip. So the shortest of several
+//! round trips counts, the window shrinks without a pause in sending (as in RFC 6937), and an end that has
+//! heard nothing for long may send a packet whatever is under way.
 
 use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quinn::congestion::{Controller, ControllerFactory};
+use quinn_proto::RttEstimator;
 
 /// Packets may wait for so long on the path: a tenth of what a warning may take.
 const WAIT_MAX: Duration = Duration::from_millis(12);
+
+/// Or so many packets may. On a narrow path the time that a packet takes to be sent, and that its receiver
+/// waits for a second one, looks like a queue.
+const WAITING_PACKETS: u64 = 4;
+
+/// But for no longer than this.
+const WAITING_PACKETS_FOR: Duration = Duration::from_millis(40);
 
 /// The shortest round trip is that of the last one to two of these: routes change.
 const BASE_PERIOD: Duration = Duration::from_secs(60);
@@ -38,39 +51,112 @@ const WINDOW_MIN: u64 = 2;
 /// Bytes under way at most: what flow control lets through.
 const WINDOW_MAX: u64 = 64 << 20;
 
-/// So often in a row the window may become smaller and packets wait all the same, until the queue is taken
-/// for others'. One's own is gone after once or twice.
-const YIELDS_MAX: u32 = 4;
+/// After so many rounds of waiting it is tried whose the queue is. One's own is gone after one or two.
+const LONG_ROUNDS: u32 = 4;
+
+/// No more often than this.
+const TRIAL_PERIOD: Duration = Duration::from_secs(3);
+
+/// Acknowledgements of which the quickest says how long a round trip is. Others may have been held back.
+const SAMPLES_MIN: u32 = 4;
+
+/// An end has heard nothing for long after two round trips, but within these bounds.
+const SILENCE_MIN: Duration = Duration::from_millis(100);
+const SILENCE_MAX: Duration = Duration::from_millis(500);
 
 /// Losses in one round trip that are not the radio's: so many packets, and an eighth of the window.
 const LOSSES_MANY: u64 = 4;
 
 /// Makes a controller for each connection.
-#[derive(Debug, Default)]
-pub(crate) struct ShortQueues;
+#[derive(Debug)]
+pub(crate) struct ShortQueues {
+    /// The clock that connections go by.
+    clock: fn() -> Instant,
+}
+
+impl Default for ShortQueues {
+    fn default() -> Self {
+        Self { clock: || tokio::time::Instant::now().into_std() }
+    }
+}
 
 impl ControllerFactory for ShortQueues {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        Box::new(Window::new(now, current_mtu))
+        let mtu = u64::from(current_mtu);
+        Box::new(Window {
+            bytes: WINDOW_FIRST * mtu,
+            open: WINDOW_FIRST * mtu,
+            mtu,
+            starting: true,
+            round: Round::new(now, now),
+            base: Shortest::new(Duration::MAX, now),
+            long_rounds: 0,
+            trial: None,
+            trial_from: now,
+            acked: 0,
+            under_way: 0,
+            sent_at: now,
+            heard_at: now,
+            was_full: false,
+            silence: SILENCE_MAX,
+            clock: self.clock,
+        })
     }
 }
 
 /// The window of one connection.
 #[derive(Debug, Clone)]
 struct Window {
+    /// What it is to be.
     bytes: u64,
+    /// What it is: more, while it shrinks.
+    open: u64,
     mtu: u64,
     /// It has not met a queue yet.
     starting: bool,
-    /// The packet whose acknowledgement ends this round trip, and when it was sent.
-    probe: Option<(u64, Instant)>,
-    /// The round trip before this one. A single long one may be an acknowledgement that was held back.
-    last: Duration,
+    /// Whether it held more back in the round before this one.
+    was_full: bool,
+    round: Round,
     base: Shortest,
-    /// Bytes lost in this round trip.
+    /// Rounds in a row in which packets waited for longer than [`WAIT_MAX`].
+    long_rounds: u32,
+    trial: Option<Trial>,
+    /// When there may be another.
+    trial_from: Instant,
+    /// Bytes of the acknowledgement that is being read.
+    acked: u64,
+    /// No less than is in flight.
+    under_way: u64,
+    sent_at: Instant,
+    /// When the last acknowledgement came.
+    heard_at: Instant,
+    /// How long after that a packet may go in any case.
+    silence: Duration,
+    clock: fn() -> Instant,
+}
+
+/// What is measured between two decisions.
+#[derive(Debug, Clone, Copy)]
+struct Round {
+    /// Packets that were sent earlier say nothing of the window as it is.
+    counts_from: Instant,
+    /// It lasts until one is acknowledged that was sent since.
+    began: Instant,
+    is_around: bool,
+    /// Its shortest round trip.
+    took: Option<Duration>,
+    samples: u32,
+    /// Whether the window was what held more back.
+    full: bool,
+    /// Bytes lost.
     lost: u64,
-    /// How often in a row the window became smaller since packets waited.
-    yields: u32,
+}
+
+/// A round with half the window, to see whose the queue is: how it was before.
+#[derive(Debug, Clone, Copy)]
+struct Trial {
+    bytes: u64,
+    waited: Duration,
 }
 
 /// The shortest round trip of this period and the one before.
@@ -81,58 +167,74 @@ struct Shortest {
     before: Duration,
 }
 
-impl Window {
-    fn new(now: Instant, mtu: u16) -> Self {
-        let base = Shortest { began: now, now: Duration::MAX, before: Duration::MAX };
-        let mtu = u64::from(mtu);
-        let bytes = WINDOW_FIRST * mtu;
-        let last = Duration::ZERO;
-        Self { bytes, mtu, starting: true, probe: None, last, base, lost: 0, yields: 0 }
+impl Round {
+    fn new(counts_from: Instant, began: Instant) -> Self {
+        Self { counts_from, began, is_around: false, took: None, samples: 0, full: false, lost: 0 }
     }
+}
 
-    /// A round trip took so long. `full`: the window was what held more back.
-    fn round(&mut self, took: Duration, full: bool, now: Instant) {
-        let base = self.base.with(took, now);
-        let shorter = took.min(std::mem::replace(&mut self.last, took));
-        let waited = shorter.saturating_sub(base);
-        let many = self.lost >= LOSSES_MANY * self.mtu && self.lost >= self.bytes / 8;
-        self.lost = 0;
-        if waited <= WAIT_MAX {
-            self.yields = 0;
+impl Window {
+    /// A round is over, whose shortest round trip took so long.
+    fn decide(&mut self, took: Duration, now: Instant) {
+        let Round { counts_from, full, lost, .. } = self.round;
+        self.round = Round::new(counts_from, now);
+        self.was_full = full;
+        self.silence = (took * 2).clamp(SILENCE_MIN, SILENCE_MAX);
+        let waited = took - self.base.with(took, now);
+        if let Some(before) = self.trial.take() {
+            if waited >= before.waited / 4 * 3 {
+                // What the path takes then is to be found out anew.
+                (self.starting, self.base) = (true, Shortest::new(took, now));
+            }
+            (self.long_rounds, self.trial_from) = (0, now + TRIAL_PERIOD);
+            return self.grow_to(before.bytes, took, now);
         }
-        if many {
+        self.long_rounds = if full && waited > WAIT_MAX { self.long_rounds + 1 } else { 0 };
+        let sent_in = |time: Duration| (self.bytes as f64 * time.div_duration_f64(took)) as u64;
+        let waiting = sent_in(waited);
+        let allowed =
+            (WAITING_PACKETS * self.mtu).clamp(sent_in(WAIT_MAX), sent_in(WAITING_PACKETS_FOR));
+        let wanted = allowed / 4 * 3;
+        if lost >= LOSSES_MANY * self.mtu && lost >= self.bytes / 8 {
             self.starting = false;
             self.set(self.bytes / 4 * 3);
         } else if !full {
             // The application has little to say, and its acknowledgements are held back for more.
-        } else if waited > WAIT_MAX && self.yields == YIELDS_MAX {
-            // What it takes then is to be found out anew.
-            (self.yields, self.starting) = (0, true);
-            self.base = Shortest { began: now, now: shorter, before: Duration::MAX };
-        } else if waited > WAIT_MAX {
+        } else if self.long_rounds >= LONG_ROUNDS && now >= self.trial_from {
+            self.trial = Some(Trial { bytes: self.bytes, waited });
+            self.set(self.bytes / 2);
+        } else if waiting > allowed {
             self.starting = false;
-            self.yields += 1;
-            let wanted = (base + WAIT_MAX / 2).as_secs_f64() / shorter.as_secs_f64();
-            self.set((self.bytes as f64 * wanted) as u64);
-        } else if waited <= WAIT_MAX / 8
-            || (waited <= WAIT_MAX / 2 && waited + self.packet_takes(shorter) <= WAIT_MAX)
-        {
-            let more = if self.starting { self.bytes } else { (self.mtu / 2).max(self.bytes / 8) };
-            self.set(self.bytes + more);
+            self.set((self.bytes - waiting + wanted).max(self.bytes / 2));
+        } else if waiting <= allowed / 2 {
+            let more = wanted.saturating_sub(waiting).clamp(self.bytes / 8, self.bytes / 4);
+            self.grow_to(self.bytes + if self.starting { self.bytes } else { more }, took, now);
         }
     }
 
-    /// How much longer another packet would make a round trip that is full.
-    fn packet_takes(&self, round_trip: Duration) -> Duration {
-        round_trip.mul_f64(self.mtu as f64 / self.bytes as f64)
+    fn grow_to(&mut self, bytes: u64, round_trip: Duration, now: Instant) {
+        self.set(bytes);
+        // The first packets of a larger window find the queue as it was.
+        self.round.counts_from = now + round_trip / 2;
+    }
+
+    /// Whether nothing was acknowledged for long, and nothing was just sent. Probes of the two ends may cross:
+    /// then one of them has not sent for half a round trip when the other's comes.
+    fn is_silent(&self, now: Instant) -> bool {
+        now >= self.heard_at + self.silence && now >= self.sent_at + self.silence / 6
     }
 
     fn set(&mut self, bytes: u64) {
         self.bytes = bytes.clamp(WINDOW_MIN * self.mtu, WINDOW_MAX);
+        self.open = self.open.max(self.bytes);
     }
 }
 
 impl Shortest {
+    fn new(took: Duration, now: Instant) -> Self {
+        Self { began: now, now: took, before: Duration::MAX }
+    }
+
     fn with(&mut self, took: Duration, now: Instant) -> Duration {
         if now.saturating_duration_since(self.began) > BASE_PERIOD {
             (self.began, self.before, self.now) = (now, self.now, took);
@@ -143,8 +245,26 @@ impl Shortest {
 }
 
 impl Controller for Window {
-    fn on_sent(&mut self, now: Instant, _bytes: u64, last_packet_number: u64) {
-        self.probe.get_or_insert((last_packet_number, now));
+    fn on_sent(&mut self, now: Instant, bytes: u64, _last_packet_number: u64) {
+        self.under_way += bytes;
+        self.sent_at = now;
+    }
+
+    fn on_ack(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        bytes: u64,
+        _app_limited: bool,
+        _rtt: &RttEstimator,
+    ) {
+        self.acked += bytes;
+        let round = &mut self.round;
+        if sent >= round.counts_from {
+            let took = now.saturating_duration_since(sent);
+            round.took = Some(round.took.map_or(took, |known| known.min(took)));
+            round.is_around |= sent >= round.began;
+        }
     }
 
     fn on_end_acks(
@@ -152,27 +272,43 @@ impl Controller for Window {
         now: Instant,
         in_flight: u64,
         app_limited: bool,
-        largest_packet_num_acked: Option<u64>,
+        _largest_packet_num_acked: Option<u64>,
     ) {
-        let Some((packet, sent)) = self.probe else { return };
-        if largest_packet_num_acked.is_some_and(|acked| acked >= packet) {
-            self.probe = None;
-            let full = !app_limited || in_flight >= self.bytes / 2;
-            self.round(now.saturating_duration_since(sent), full, now);
+        let acked = std::mem::take(&mut self.acked);
+        (self.under_way, self.heard_at) = (in_flight, now);
+        self.round.full |= !app_limited || in_flight + acked >= self.bytes / 2;
+        if self.round.full && !std::mem::replace(&mut self.was_full, true) {
+            // The first packets of a burst found no queue.
+            self.round = Round { full: true, ..Round::new(now, now) };
+        }
+        if let Some(took) = self.round.took {
+            self.round.samples += 1;
+            if self.round.is_around && self.round.samples >= SAMPLES_MIN {
+                self.decide(took, now);
+            }
+        }
+        if self.open > self.bytes {
+            // Half as much is sent as has arrived.
+            let used = self.open.min(in_flight + acked + self.mtu);
+            self.open = self.bytes.max(used.saturating_sub(acked / 2));
+            self.round = Round::new(now, now);
         }
     }
 
     fn on_congestion_event(
         &mut self,
-        _now: Instant,
+        now: Instant,
         _sent: Instant,
         is_persistent_congestion: bool,
         lost_bytes: u64,
     ) {
-        self.lost += lost_bytes;
+        self.round.lost += lost_bytes;
+        self.under_way = self.under_way.saturating_sub(lost_bytes);
         if is_persistent_congestion {
-            self.starting = true;
-            self.set(0);
+            // The path was gone, and is tried like a new one.
+            (self.starting, self.open, self.round) = (true, 0, Round::new(now, now));
+            self.trial = None;
+            self.set(self.bytes.min(self.initial_window()));
         }
     }
 
@@ -182,7 +318,10 @@ impl Controller for Window {
     }
 
     fn window(&self) -> u64 {
-        self.bytes
+        let one_more = self.under_way + self.mtu;
+        let speaks_up = one_more > self.open && self.is_silent((self.clock)());
+        // quinn stays below it.
+        1 + if speaks_up { one_more } else { self.open }
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
@@ -199,95 +338,6 @@ impl Controller for Window {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::VecDeque;
-
-    use super::*;
-
-    /// A path that delivers packets of 1,200 bytes at a rate, after a round trip; some are lost.
-    struct Path {
-        /// How long a packet takes at the narrowest part.
-        packet: Duration,
-        round_trip: Duration,
-        /// Every so many packets one is lost.
-        loses: u64,
-        /// How long packets wait for those of others, from the second second on.
-        others: Duration,
-    }
-
-    impl Path {
-        const MEGABIT: Self = Self {
-            packet: Duration::from_micros(9_600),
-            round_trip: Duration::from_millis(20),
-            loses: 0,
-            others: Duration::ZERO,
-        };
-    }
-
-    /// How the window was in the last of ten seconds: the longest wait, and the share of the path's
-    /// rate that was used.
-    fn drive(path: &Path, seconds: u64) -> (Duration, f64) {
-        const MTU: u64 = 1_200;
-        let start = tokio::time::Instant::now().into_std();
-        let mut window = Window::new(start, 1_200);
-        let (mut now, mut number, mut free) = (start, 0, start);
-        // When each packet's acknowledgement comes; none for those lost.
-        let mut under_way: VecDeque<(u64, Instant, bool)> = VecDeque::new();
-        let (mut longest, mut delivered) = (Duration::ZERO, 0_u64);
-        let last = start + Duration::from_secs(seconds - 1);
-        while now < start + Duration::from_secs(seconds) {
-            while (under_way.len() as u64 + 1) * MTU <= window.window() {
-                number += 1;
-                window.on_sent(now, MTU, number);
-                free = free.max(now) + path.packet;
-                let lost = path.loses > 0 && number % path.loses == 0;
-                let others =
-                    if now > start + Duration::from_secs(1) { path.others } else { Duration::ZERO };
-                under_way.push_back((number, free + path.round_trip + others, lost));
-                if now >= last {
-                    longest = longest.max(free - now);
-                }
-            }
-            let (number, at, lost) = under_way.pop_front().unwrap();
-            now = now.max(at);
-            if lost {
-                window.on_congestion_event(now, now, false, MTU);
-            } else {
-                delivered += u64::from(now >= last);
-                let in_flight = under_way.len() as u64 * MTU;
-                window.on_end_acks(now, in_flight, false, Some(number));
-            }
-        }
-        (longest, delivered as f64 * path.packet.as_secs_f64())
-    }
-
-    #[test]
-    fn a_narrow_path_is_busy_and_nobody_waits_long_in_front_of_it() {
-        for round_trip in [5, 20, 100] {
-            let round_trip = Duration::from_millis(round_trip);
-            let (longest, busy) = drive(&Path { round_trip, ..Path::MEGABIT }, 10);
-            assert!(longest <= Duration::from_millis(30), "{round_trip:?}: {longest:?}");
-            assert!(busy > 0.85, "{round_trip:?}: {busy}");
-        }
-    }
-
-    #[test]
-    fn a_wide_path_is_used_within_seconds_and_losses_by_radio_do_not_matter() {
-        let packet = Path::MEGABIT.packet / 100;
-        let round_trip = Duration::from_millis(40);
-        for loses in [0, 20] {
-            let (longest, busy) = drive(&Path { packet, round_trip, loses, ..Path::MEGABIT }, 5);
-            assert!(longest <= Duration::from_millis(40), "{loses}: {longest:?}");
-            assert!(busy > 0.8, "{loses}: {busy}");
-        }
-    }
-    #[test]
-    fn a_queue_that_others_fill_leaves_a_share() {
-        for others in [30, 100, 300] {
-            let others = Duration::from_millis(others);
-            let packet = Path::MEGABIT.packet / 10;
-            let (_, busy) = drive(&Path { packet, others, ..Path::MEGABIT }, 10);
-            assert!(busy > 0.5, "{others:?}: {busy}");
-        }
-    }
-}
+mod path;
+#[cfg(test)]
+mod tests;
