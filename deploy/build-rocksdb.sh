@@ -22,7 +22,7 @@ for needed in "$list" "$lz4/lz4.h" "$zstd/zstd.h"; do
 done
 
 # Counted up when what is compiled, or how, changes here.
-kept="${XDG_CACHE_HOME:-$HOME/.cache}/verge/$(basename "$crate")-2"
+kept="${XDG_CACHE_HOME:-$HOME/.cache}/verge/$(basename "$crate")-3"
 library="$kept/librocksdb.a"
 
 if [ ! -e "$library" ]; then
@@ -31,18 +31,33 @@ if [ ! -e "$library" ]; then
     trap 'rm -rf "$work"' EXIT
     # What a stored message or a row that is read passes is compiled for speed, all else for size: two megabytes
     # of the node's program. About as many files in each unit as a compiler has memory for on a small machine.
-    grep -v '^util/build_version.cc' "$list" | awk -v work="$work" '
+    grep -Ev '^util/(build_version|crc32c)[.]cc' "$list" | awk -v work="$work" '
         BEGIN { fast = "^(cache|memory|port)/|^memtable/skiplistrep|^env/(fs|io)_posix|^file/(writable|random|file_pre)" \
                     "|^db/(arena_wrapped_db_iter|dbformat|db_iter|file_indexer|log_writer|memtable|table_cache)" \
                     "|^db/(version_set|write_batch|write_thread)[.]|^db/db_impl/db_impl(_write)?[.]" \
                     "|^db/compaction/compaction_(iterator|outputs)|^table/(block|format|get_context|iterator|merging)" \
-                    "|^util/(coding|comparator|compression|crc32c|dynamic_bloom|hash|status|thread_local|xxhash)" }
+                    "|^util/(coding|comparator|compression|dynamic_bloom|hash|status|thread_local|xxhash)" }
         NF { part = $1; sub("/.*", "", part)
              if (part !~ /^(db|table|util|utilities)$/) part = "rest"
              part = ($1 ~ fast ? "fast-" : "small-") part
              unit = part int((count[part]++) / 26)
              printf "#include \"%s\"\n", $1 > (work "/" unit ".cc") }'
     cp "$crate/build_version.cc" "$work/"
+    # The checksum of the log, twice. RocksDB uses the processor's instruction for it only where it may count on
+    # that everywhere; this way the program asks when it runs, and starts on any x86-64.
+    printf '#define Extend ExtendByTable\n#include "util/crc32c.cc"\n' > "$work/crc-table.cc"
+    printf '#define ROCKSDB_NAMESPACE rocksdb_sse\n#include "util/crc32c.cc"\n' > "$work/crc-sse.cc"
+    cat > "$work/crc.cc" <<CRC
+#include <cstddef>
+namespace rocksdb_sse::crc32c { uint32_t Extend(uint32_t, const char*, size_t); }
+namespace rocksdb::crc32c {
+uint32_t ExtendByTable(uint32_t, const char*, size_t);
+uint32_t Extend(uint32_t crc, const char* data, size_t size) {
+  const bool has = __builtin_cpu_supports("sse4.2") && __builtin_cpu_supports("pclmul");
+  return (has ? rocksdb_sse::crc32c::Extend : ExtendByTable)(crc, data, size);
+}
+}
+CRC
     cat > "$work/flags" <<FLAGS
 -fPIE -ffunction-sections -fdata-sections -std=c++20 -include cstdint -w
 -I$crate/rocksdb/include -I$crate/rocksdb -I$crate -I$lz4 -I$zstd
@@ -52,7 +67,7 @@ if [ ! -e "$library" ]; then
 FLAGS
     # Largest first, so that no core waits long for the last.
     (cd "$work" && ls -S ./*.cc | xargs -P "$(nproc)" -I{} sh -c '
-        case {} in *small-*) level=-Os ;; *) level=-O2 ;; esac
+        case {} in *small-*) level=-Os ;; *-sse*) level="-O2 -msse4.2 -mpclmul" ;; *) level=-O2 ;; esac
         c++ $level @flags -c {} -o {}.o')
     ar crs "$work/librocksdb.a" "$work"/*.o
     mkdir -p "$kept"
