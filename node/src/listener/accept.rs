@@ -18,6 +18,7 @@ use super::first_packet::{Verdict, judge};
 use super::gate::{self, Bench};
 use super::incoming::Incoming;
 use super::proxy::{self, ProxyError, Source};
+use super::steps;
 use super::transport::{self, Transport};
 use super::ws::{self, Violation, Ws};
 use super::{Arrival, Door, Listener, Seat, quic, tls};
@@ -92,6 +93,7 @@ pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::R
         };
         match accepted {
             Ok((stream, peer)) => {
+                steps::small_step().await;
                 let Some(seat) = listener.take_seat(&doorman) else { continue };
                 let peer = transport::canonical(peer);
                 let bench = listener
@@ -188,6 +190,7 @@ async fn welcome(
     let (seat, bench) = seats;
     let in_time = timeout(doorman.connect_timeout, introduced(listener, doorman, stream, peer));
     let (source, mut shown) = in_time.await.map_err(|_| NoConnection::ConnectTimeout)??;
+    steps::small_step().await;
     drop(bench);
     shown.transport.park()?;
     if let Some(server_name) = &source.server_name {

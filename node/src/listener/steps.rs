@@ -9,29 +9,42 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
+/// Small steps between two turns, of some ten microseconds each. A step of a handshake counts for all.
+const A_TURN: u8 = 8;
+
 thread_local! {
     static STEPS: RefCell<Steps> = const {
-        RefCell::new(Steps { shard: None, is_free: true, waiting: VecDeque::new() })
+        RefCell::new(Steps { shard: None, left: A_TURN, waiting: VecDeque::new() })
     };
 }
 
 struct Steps {
     /// The shard's task; on a thread without one, nobody waits.
     shard: Option<Waker>,
-    /// Whether a step may be done before the shard's next turn.
-    is_free: bool,
+    /// How many small steps may be done before the shard's next turn.
+    left: u8,
     /// Handshakes that wait: a few entries at most for each connection that has not said CONNECT.
-    waiting: VecDeque<Waker>,
+    waiting: VecDeque<(Waker, u8)>,
 }
 
 /// Ready when a handshake may do its next step.
 pub(super) fn poll_step(cx: &Context<'_>) -> Poll<()> {
+    poll_steps(cx, A_TURN)
+}
+
+/// Waits until a socket may be accepted, or given to its shard.
+pub(super) async fn small_step() {
+    std::future::poll_fn(|cx| poll_steps(cx, 1)).await;
+}
+
+fn poll_steps(cx: &Context<'_>, count: u8) -> Poll<()> {
     STEPS.with_borrow_mut(|steps| {
         let Some(shard) = &steps.shard else { return Poll::Ready(()) };
-        if std::mem::take(&mut steps.is_free) {
+        if steps.left > 0 {
+            steps.left = steps.left.saturating_sub(count);
             return Poll::Ready(());
         }
-        steps.waiting.push_back(cx.waker().clone());
+        steps.waiting.push_back((cx.waker().clone(), count));
         shard.wake_by_ref();
         Poll::Pending
     })
@@ -39,21 +52,23 @@ pub(super) fn poll_step(cx: &Context<'_>) -> Poll<()> {
 
 /// The shard of this thread has a turn: a handshake may do its next step then.
 pub(crate) fn shard_has_turn(cx: &Context<'_>) {
-    let next = STEPS.with_borrow_mut(|steps| {
+    STEPS.with_borrow_mut(|steps| {
         match &mut steps.shard {
             Some(shard) => shard.clone_from(cx.waker()),
             None => steps.shard = Some(cx.waker().clone()),
         }
-        steps.is_free = true;
-        let next = steps.waiting.pop_front();
+        steps.left = A_TURN;
+        let mut woken = 0;
+        while woken < A_TURN
+            && let Some((next, count)) = steps.waiting.pop_front()
+        {
+            woken += count;
+            next.wake();
+        }
         if !steps.waiting.is_empty() {
             cx.waker().wake_by_ref();
         }
-        next
     });
-    if let Some(next) = next {
-        next.wake();
-    }
 }
 
 #[cfg(test)]

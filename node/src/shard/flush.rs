@@ -38,6 +38,7 @@ impl Driver {
                 self.large.push(id);
                 continue;
             }
+            self.large.note_small();
             if left == 0 {
                 connection.unwritten = true;
                 self.unwritten.push_back(id);
@@ -95,7 +96,14 @@ impl Driver {
             if !out.has_remaining() {
                 break connection.transport.poll_flush(&mut cx);
             }
-            match connection.transport.poll_write_buf(&mut cx, &out) {
+            let room = self.large.bytes_a_turn().saturating_sub(before - out.remaining());
+            if room == 0 {
+                if !std::mem::replace(&mut connection.unwritten, true) {
+                    self.large.push_rest(id);
+                }
+                break connection.transport.poll_flush(&mut cx);
+            }
+            match connection.transport.poll_write_buf(&mut cx, &(&mut out).take(room)) {
                 Poll::Ready(Ok(0)) => break Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(Ok(count)) => out.advance(count),
                 Poll::Ready(Err(error)) => break Poll::Ready(Err(error)),

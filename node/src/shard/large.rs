@@ -11,8 +11,14 @@ use verge_broker_core::shard::api::ConnId;
 /// An output from this size on takes longer to copy than its system call takes.
 pub(super) const LARGE_BYTES: usize = 16 * 1024;
 
-/// Of large outputs so much is written in one turn: a fifth of a millisecond.
+/// Of large outputs so much is written in one turn: a fifth of a millisecond. No one write is larger.
 const BYTES_A_TURN: usize = 512 * 1024;
+
+/// As much while small outputs are written too. A byte costs a tenth more then.
+const BYTES_BESIDE_OTHERS: usize = 128 * 1024;
+
+/// For so many turns after one with a small output it is likely that more will come: some milliseconds.
+const TURNS_BESIDE_OTHERS: u8 = 64;
 
 /// A read from this size on is much.
 const MUCH_BYTES: usize = 4 * 1024;
@@ -36,6 +42,8 @@ pub(super) struct Large {
     senders: Vec<ConnId>,
     /// Whether an output joined the line in this turn.
     has_grown: bool,
+    /// For how many more turns others are thought to be served too.
+    beside_others: u8,
 }
 
 impl Large {
@@ -46,15 +54,37 @@ impl Large {
         }
     }
 
+    /// A connection has a small output.
+    pub(super) fn note_small(&mut self) {
+        self.beside_others = TURNS_BESIDE_OTHERS;
+    }
+
+    /// Whether large outputs wait while small ones are written too.
+    pub(super) fn is_beside_others(&self) -> bool {
+        self.beside_others > 0 && !self.line.is_empty()
+    }
+
+    /// Most bytes of a turn, and of one write.
+    pub(super) fn bytes_a_turn(&self) -> usize {
+        if self.beside_others > 0 { BYTES_BESIDE_OTHERS } else { BYTES_A_TURN }
+    }
+
     /// A connection has a large output.
     pub(super) fn push(&mut self, id: ConnId) {
         self.line.push_back(Waits::Write(id));
         self.has_grown = true;
     }
 
+    /// A write left the rest of an output, which goes before those who wait for it.
+    pub(super) fn push_rest(&mut self, id: ConnId) {
+        let first_reader = self.line.iter().position(|next| matches!(next, Waits::Read(_)));
+        self.line.insert(first_reader.unwrap_or(self.line.len()), Waits::Write(id));
+        self.has_grown = true;
+    }
+
     /// Who is next, if the turn has room.
     pub(super) fn pop(&mut self) -> Option<Waits> {
-        let has_room = self.written < BYTES_A_TURN;
+        let has_room = self.written < self.bytes_a_turn();
         self.line.pop_front_if(|next| has_room || matches!(next, Waits::Read(_)))
     }
 
@@ -71,6 +101,7 @@ impl Large {
         }
         self.senders.clear();
         self.written = 0;
+        self.beside_others = self.beside_others.saturating_sub(1);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -95,6 +126,17 @@ mod tests {
         large.push(ConnId(1));
         assert_eq!(turn(&mut large), [Waits::Write(ConnId(1))]);
         assert!(large.is_empty(), "nobody waits for what fits a turn");
+    }
+
+    #[test]
+    fn the_rest_of_an_output_goes_behind_other_outputs_and_before_its_sender() {
+        let mut large = Large::default();
+        large.note_read(ConnId(8), 60_000);
+        (1..=3).for_each(|id| large.push(ConnId(id)));
+        turn(&mut large);
+        large.push_rest(ConnId(2));
+        let next = [Waits::Write(ConnId(3)), Waits::Write(ConnId(2)), Waits::Read(ConnId(8))];
+        assert_eq!(turn(&mut large), next);
     }
 
     /// Two outputs fill it.

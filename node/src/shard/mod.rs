@@ -16,6 +16,7 @@
 
 mod commit;
 mod connection;
+mod courtesy;
 mod flush;
 mod large;
 pub mod mailbox;

@@ -6,6 +6,7 @@ use std::thread::Builder;
 
 use verge_broker_core::shard::api::{Mail, QUEUE_READS_MAX, QueueRead, ShardIndex};
 
+use super::courtesy::Courtesy;
 use super::{ShardMail, ShardMailbox};
 use crate::app::Alarm;
 
@@ -25,11 +26,10 @@ impl Reader {
         let (pages, wanted) = sync_channel::<QueueRead>(QUEUE_READS_MAX);
         Builder::new().name(format!("queues-{}", index.0)).spawn(move || {
             let _alarm = alarm;
+            let mut courtesy = Courtesy::default();
             for page in wanted {
                 mailbox.put(ShardMail(Mail::QueueRead(page.perform())));
-                // Pages are wanted by the dozen, and a thread that woke meanwhile would wait for a whole
-                // time slice of them.
-                std::thread::yield_now();
+                courtesy.offer();
             }
         })?;
         Ok(Self { pages })

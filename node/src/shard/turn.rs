@@ -40,6 +40,7 @@ use self::read::SCRATCH_BYTES;
 use self::rest::Rests;
 use super::commit::UnderWay;
 use super::connection::{CLOSE_LINGER, Connections};
+use super::courtesy::Courtesy;
 use super::large::Large;
 use super::once_more::OnceMore;
 use super::reader::Reader;
@@ -60,7 +61,7 @@ const PASSES_MAX: usize = 16;
 const ROUNDS_MAX: usize = 16;
 
 /// Arrivals taken in one turn: a session that is read back costs some tens of microseconds.
-const ARRIVALS_MAX: usize = 16;
+const ARRIVALS_MAX: usize = 8;
 
 /// How soon what was refused (a full mailbox, a full writer) is tried again.
 const RETRY: Duration = Duration::from_millis(1);
@@ -93,6 +94,7 @@ pub(super) struct Driver {
     served_others: bool,
     live_until: Millis,
     rests: Rests,
+    courtesy: Courtesy,
     /// A turn follows what is done now, so that nobody needs to ask for one.
     turn_is_next: bool,
     mail: VecDeque<ShardMail>,
@@ -151,6 +153,7 @@ impl Driver {
             served_others: false,
             live_until: Millis(0),
             rests: Rests::default(),
+            courtesy: Courtesy::default(),
             turn_is_next: false,
             mail: VecDeque::new(),
             completions: VecDeque::new(),
@@ -465,13 +468,17 @@ pub(super) async fn run(driver: Driver) {
             driver.take_ready(cx);
             for pass in 1.. {
                 driver.run_queue(&once_more);
-                if driver.serves_both() && driver.turn(cx, &own) {
-                    return Poll::Ready(());
+                if driver.serves_both() {
+                    if driver.turn(cx, &own) {
+                        return Poll::Ready(());
+                    }
+                    driver.let_others_go();
                 }
                 driver.catch_up(&once_more);
                 if driver.turn(cx, &own) {
                     return Poll::Ready(());
                 }
+                driver.let_others_go();
                 if pass == PASSES_MAX {
                     driver.has_unasked = true;
                     cx.waker().wake_by_ref();

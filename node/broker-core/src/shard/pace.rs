@@ -101,6 +101,7 @@ impl Shard {
     /// Says whether others are served too while some are behind: then these have smaller parts of a turn.
     pub fn set_beside_others(&mut self, beside_others: bool) {
         let part = if beside_others { PART_BESIDE_OTHERS } else { 1 };
+        self.reads.beside_others = beside_others;
         self.turn.settled_max = SETTLED_MAX / part;
         self.pace.turn = Allowance { messages: MESSAGES_A_TURN / part, bytes: BYTES_A_TURN / part };
     }
@@ -133,8 +134,8 @@ impl Shard {
             }
         }
         self.pace.left = self.pace.turn;
-        self.replay_in_turn(now);
         let rows_max = self.pace.turn.page(MESSAGES_A_TURN);
+        self.replay_in_turn(rows_max, now);
         self.hand_out_in_turn(rows_max, now);
         self.read_in_turn(rows_max, now);
         self.discard_in_turn(rows_max);

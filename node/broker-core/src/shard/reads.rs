@@ -34,6 +34,9 @@ const PAGE_ENTRIES: usize = 256;
 /// as to read some hundred entries.
 const QUICK_PAGE_ENTRIES: usize = 1_024;
 
+/// Most entries of a page while others are served, who may wait for the processor that reads it.
+const SHORT_PAGE_ENTRIES: usize = 128;
+
 /// Who takes an entry in this time or less takes them quickly.
 const QUICK: Duration = Duration::from_millis(1);
 
@@ -83,6 +86,8 @@ pub(super) struct Reads {
     waiting: VecDeque<SessionNo>,
     /// The last pages of at most [`QUICK_MAX`] sessions.
     last: FxHashMap<SessionNo, Last>,
+    /// Whether others are served too.
+    pub(super) beside_others: bool,
 }
 
 /// The last page that was asked for.
@@ -111,7 +116,11 @@ impl Reads {
         let mut entries_max = last.map_or(PAGE_ENTRIES, |last| last.entries_max);
         let mut wanted = outbound.wants(entries_max)?;
         let is_quick = last.is_some_and(|last| last.is_quick(now));
-        let next = if is_quick { QUICK_PAGE_ENTRIES } else { PAGE_ENTRIES };
+        let next = match (self.beside_others, is_quick) {
+            (true, _) => SHORT_PAGE_ENTRIES,
+            (false, true) => QUICK_PAGE_ENTRIES,
+            (false, false) => PAGE_ENTRIES,
+        };
         if next != entries_max {
             entries_max = next;
             wanted = outbound.wants(entries_max)?;

@@ -23,7 +23,6 @@ use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::key::LANE_OWN;
 
 use super::api::{ConnId, Delivery, Output, SessionNo};
-use super::pace::MESSAGES_A_TURN;
 use super::turn::Effect;
 use super::{Shard, Timer};
 use crate::debts::put_delivery;
@@ -34,6 +33,9 @@ use crate::router::parts::FilterParts;
 /// Retained messages sent at once for a SUBSCRIBE, whatever its filters. A client that was owed so many
 /// is not read from for a moment.
 const REPLAYED_AT_ONCE_MAX: usize = 1_000;
+
+/// As many, while some are sent in turn already.
+const REPLAYED_BESIDE_OTHERS: usize = 64;
 
 /// For each this many, a millisecond: a shard queues ten times as many, so that most of its time is
 /// left to others.
@@ -137,7 +139,9 @@ impl Shard {
         subscriptions: Vec<(TopicFilter, Subscription)>,
         now: Now,
     ) -> usize {
-        let mut share = Share::of(REPLAYED_AT_ONCE_MAX);
+        let is_alone = self.pace.replays.sessions.is_empty();
+        let mut share =
+            Share::of(if is_alone { REPLAYED_AT_ONCE_MAX } else { REPLAYED_BESIDE_OTHERS });
         for (filter, subscription) in subscriptions {
             let of = (filter, tag);
             // Asked for again it begins anew.
@@ -146,14 +150,15 @@ impl Shard {
             }
             self.replay_filter(no, of, Asked { subscription, after: None }, &mut share, now);
         }
+        self.turn.replayed(share.owed);
         self.forget_unsubscribed(no);
         self.replay_later(no, now);
         share.owed
     }
 
     /// Sends to those that have room, once a turn.
-    pub(super) fn replay_in_turn(&mut self, now: Now) {
-        let mut share = Share::of(MESSAGES_A_TURN);
+    pub(super) fn replay_in_turn(&mut self, messages_max: usize, now: Now) {
+        let mut share = Share::of(messages_max);
         for _ in 0..self.pace.replays.ready.len() {
             if share.left == 0 {
                 return;

@@ -283,6 +283,11 @@ impl Turn {
         self.settled += WOKEN + places / PLACES;
     }
 
+    /// Counts retained messages that a SUBSCRIBE was owed at once.
+    pub(super) fn replayed(&mut self, count: usize) {
+        self.settled += count;
+    }
+
     /// Counts a connection that was lost.
     pub(super) fn lost(&mut self) {
         self.settled += LOST;

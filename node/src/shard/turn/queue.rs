@@ -78,6 +78,20 @@ impl Driver {
         self.turn_is_next = false;
     }
 
+    /// Offers the processor, if long work goes on at once that others would wait for.
+    pub(super) fn let_others_go(&mut self) {
+        let goes_on = self.has_more() || self.has_queued();
+        let beside_others =
+            goes_on && (self.served_others || self.clock.now().mono < self.live_until);
+        if beside_others {
+            // The writer, too, gets its work in small pieces.
+            self.settle();
+        }
+        if beside_others || self.large.is_beside_others() {
+            self.courtesy.offer();
+        }
+    }
+
     fn look_after(&mut self, id: ConnId, once_more: &OnceMore) {
         let _span = self.connections.span(id).entered();
         // It is over when the connection is.

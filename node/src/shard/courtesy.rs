@@ -1,0 +1,63 @@
+//! A thread with long work offers its processor between the pieces.
+//!
+//! Linux wakes a thread on the processor of the one that woke it, and lets it wait there for up to a time slice:
+//! the writer that is to store a live message, or the application beside the node that is to read it. These
+//! need some microseconds. A thread that keeps what it is offered would get all of the processor that way, so
+//! after one of those nothing is offered for a while.
+
+use std::time::{Duration, Instant};
+
+use crate::clock::instant;
+
+/// Who has the processor for longer has long work too.
+const KEPT: Duration = Duration::from_millis(1);
+
+/// Nothing is offered for so many times as long then.
+const WITHHELD_TIMES: u32 = 8;
+
+/// The offers of one thread.
+#[derive(Debug, Default)]
+pub(super) struct Courtesy {
+    withheld_until: Option<Instant>,
+}
+
+impl Courtesy {
+    /// Lets whoever waits for this processor go first.
+    pub(super) fn offer(&mut self) {
+        self.offer_by(instant(), || {
+            std::thread::yield_now();
+            instant()
+        });
+    }
+
+    /// `give` says when the processor is back.
+    fn offer_by(&mut self, now: Instant, give: impl FnOnce() -> Instant) {
+        if self.withheld_until.is_none_or(|until| until <= now) {
+            let back = give();
+            self.withheld_until = (back - now > KEPT).then(|| back + (back - now) * WITHHELD_TIMES);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_is_brief_always_goes_first_and_who_is_not_gains_little() {
+        const PIECE: Duration = Duration::from_micros(100);
+        let offers_of_a_thousand = |kept: Duration| {
+            let (mut courtesy, mut now, mut offers) = (Courtesy::default(), instant(), 0);
+            for _ in 0..1_000 {
+                now += PIECE;
+                courtesy.offer_by(now, || {
+                    (now, offers) = (now + kept, offers + 1);
+                    now
+                });
+            }
+            offers
+        };
+        assert_eq!(offers_of_a_thousand(PIECE / 2), 1_000);
+        assert_eq!(offers_of_a_thousand(PIECE * 30), 5);
+    }
+}
