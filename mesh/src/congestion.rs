@@ -37,7 +37,7 @@ const WAIT_MAX: Duration = Duration::from_millis(12);
 const WAITING_PACKETS: u64 = 4;
 
 /// But for no longer than this.
-const WAITING_PACKETS_FOR: Duration = Duration::from_millis(40);
+const WAITING_PACKETS_FOR: Duration = Duration::from_millis(32);
 
 /// The shortest round trip is that of the last one to two of these: routes change.
 const BASE_PERIOD: Duration = Duration::from_secs(60);
@@ -181,8 +181,11 @@ impl Window {
         self.was_full = full;
         self.silence = (took * 2).clamp(SILENCE_MIN, SILENCE_MAX);
         let waited = took - self.base.with(took, now);
+        tracing::trace!(window_bytes = self.bytes, ?took, ?waited, full, lost, "a round");
         if let Some(before) = self.trial.take() {
-            if waited >= before.waited / 4 * 3 {
+            // Of the smallest windows there is no half, and their packets may wait for each other.
+            let is_half = before.bytes >= 2 * self.bytes;
+            if waited >= before.waited / 4 * 3 && (is_half || waited > WAITING_PACKETS_FOR) {
                 // What the path takes then is to be found out anew.
                 (self.starting, self.base) = (true, Shortest::new(took, now));
             }
@@ -259,9 +262,13 @@ impl Controller for Window {
         _rtt: &RttEstimator,
     ) {
         self.acked += bytes;
+        let took = now.saturating_duration_since(sent);
+        if self.starting {
+            // No round may ever find the path as empty as its first packets did.
+            self.base.with(took, now);
+        }
         let round = &mut self.round;
         if sent >= round.counts_from {
-            let took = now.saturating_duration_since(sent);
             round.took = Some(round.took.map_or(took, |known| known.min(took)));
             round.is_around |= sent >= round.began;
         }
