@@ -111,6 +111,8 @@ pub(crate) enum Family {
     Convoy,
     /// Publishers roam so between two regions, whose clocks differ by minutes.
     TalkersAbroad,
+    /// All roam, often, on good paths, while publishers send without a pause: nothing waits long.
+    Hasty,
 }
 
 /// The first seed of families of more than one region. They came later, and no plan of an earlier
@@ -146,6 +148,9 @@ pub(crate) const NEWS: u64 = 10_000_000_000;
 
 /// The first seed of families in which all that is published comes in order, on bad paths.
 pub(crate) const ORDER: u64 = 11_000_000_000;
+
+/// The first seed of those who move often while all is well.
+pub(crate) const HASTY: u64 = 12_000_000_000;
 
 impl Family {
     /// Every family of nodes that keep their sessions alone.
@@ -221,6 +226,7 @@ impl Family {
     /// The family of a seed.
     pub(crate) fn of(seed: u64) -> Self {
         let families = match seed {
+            HASTY.. => &[Self::Hasty][..],
             ORDER.. => &Self::OF_ORDER[..],
             NEWS.. => &[Self::News, Self::NewsRoaming],
             WIDE.. => &[Self::Wide],
@@ -270,6 +276,7 @@ impl Family {
         match self {
             Self::Alive
             | Self::PingPong
+            | Self::Hasty
             | Self::Publisher
             | Self::Clocks
             | Self::Regions
@@ -348,6 +355,7 @@ impl Family {
             | Self::Crash
             | Self::Cut
             | Self::PingPong
+            | Self::Hasty
             | Self::Forward
             | Self::Publisher
             | Self::Disk

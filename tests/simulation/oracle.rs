@@ -71,6 +71,8 @@ pub(crate) struct Receiver {
     pub(crate) since: Option<u64>,
     /// Messages in the order they were first delivered, and how often each was.
     pub(crate) deliveries: Vec<MessageNo>,
+    /// When each of those was.
+    pub(crate) delivered_at: Vec<u64>,
     /// How often each message was delivered.
     pub(crate) counts: BTreeMap<MessageNo, u32>,
     /// When it began or ended a connection, or was accepted.
@@ -267,6 +269,7 @@ impl Oracle {
         *count += 1;
         if *count == 1 {
             receiver.deliveries.push(message);
+            receiver.delivered_at.push(now);
         }
     }
 

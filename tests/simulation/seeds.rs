@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::ops::Range;
 
 use crate::family::{
-    BORDERS, COPIES, FETCHED, Family, NEWS, ORDER, REACH, SENT, SIGNS, SLOW, STORMS, WIDE,
+    BORDERS, COPIES, FETCHED, Family, HASTY, NEWS, ORDER, REACH, SENT, SIGNS, SLOW, STORMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -43,6 +43,9 @@ const SEEDS_OF_NEWS: u64 = 300;
 
 /// Seeds in which all comes in order on bad paths run by default.
 const SEEDS_OF_ORDER: u64 = 200;
+
+/// Seeds in which nothing may wait long run by default.
+const SEEDS_OF_HASTY: u64 = 100;
 
 /// Wide meshes run by default.
 const SEEDS_OF_WIDE: u64 = 1;
@@ -118,6 +121,11 @@ fn what_is_subscribed_to_behind_a_cut_is_made_up_for() {
 #[test]
 fn who_moves_on_bad_paths_is_heard_and_hears_in_order() {
     holds_unasked(seeds(ORDER, SEEDS_OF_ORDER));
+}
+
+#[test]
+fn who_moves_on_good_paths_waits_for_nothing_in_vain() {
+    holds_unasked(seeds(HASTY, SEEDS_OF_HASTY));
 }
 
 #[test]

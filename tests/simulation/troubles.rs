@@ -73,6 +73,11 @@ impl Maker {
                 self.roam(100..4_000);
                 self.talk_around_moves();
             }
+            Family::Hasty => {
+                self.roam(20..3_000);
+                self.publishers_roam();
+                self.talk();
+            }
             Family::Convoy => {
                 self.roam(100..4_000);
                 self.publishers_roam();
@@ -472,9 +477,8 @@ impl Maker {
         }
     }
 
-    /// Both publishers send without a pause while some clients move, and a way that matters to one of them
-    /// stands still, for less than a handover waits.
-    fn talk_around_moves(&mut self) {
+    /// Both publishers send without a pause, for the time that is returned.
+    fn talk(&mut self) -> Range<u64> {
         let begins = self.at() / 2;
         let ends = begins + 6 * SECOND;
         let command = format!("cmd/{}", self.plan.clients[self.vehicles[0]].name);
@@ -486,6 +490,13 @@ impl Maker {
                 at += self.rng.random_range(5..100) * MS;
             }
         }
+        begins..ends
+    }
+
+    /// The same, and for some who move meanwhile a way that matters stands still, for less than a handover
+    /// waits.
+    fn talk_around_moves(&mut self) {
+        let Range { start: begins, end: ends } = self.talk();
         let mut acts = self.plan.acts.clone();
         acts.sort_by_key(|(at, _)| *at);
         let mut places: Vec<usize> = self.plan.clients.iter().map(|part| part.node).collect();

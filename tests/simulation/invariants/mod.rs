@@ -16,6 +16,7 @@
 //! | [`groups`] | one member of a group gets each message, wherever it was published |
 //! | [`wills`] | the Will of a client whose node dies comes once, and not if the client is back |
 //! | [`order`] | what one publisher sends to one topic comes in order |
+//! | [`prompt`] | and where all is well, nothing waits long for that |
 
 mod bounded;
 mod copies;
@@ -25,6 +26,7 @@ mod groups;
 mod late_routes;
 mod order;
 mod owner;
+mod prompt;
 mod retained;
 mod routes;
 mod settled;
@@ -64,6 +66,7 @@ pub(crate) fn judge(world: &mut World, family: Family) {
     late_routes::judge(world);
     exactly_once::judge(world, family);
     order::judge(world, family);
+    prompt::judge(world, family);
     groups::judge(world, family);
     wills::judge(world, family);
 }

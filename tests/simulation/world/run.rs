@@ -502,6 +502,9 @@ fn said(mail: &HubMail) -> Option<String> {
                         let text = String::from_utf8_lossy(&entry.message.payload);
                         format!("{text} {:?}", entry.state)
                     });
+                    let texts = texts
+                        .zip(&entries)
+                        .map(|(text, entry)| text + if entry.ahead { " ahead" } else { "" });
                     let texts: Vec<_> = texts.collect();
                     format!("Entries {after:?} {texts:?} more {more} closed {closed}")
                 }

@@ -134,6 +134,7 @@ impl Shard {
         let actions = event(&mut state.import);
         self.act(no, fragment, actions, now);
         self.watch_trail(no, now);
+        self.watch_own_logs(no, now);
         self.arm(no);
     }
 
@@ -492,10 +493,9 @@ impl Shard {
         if let Some(entry) = &mut session.entry {
             entry.mark_drained(fragment);
         }
-        if let Some(oldest) = session.moving.fragments.keys().next().copied() {
-            session.moving.change().straight.begins_with(oldest);
-        } else {
-            let moves = session.moving.change();
+        let moves = session.moving.change();
+        moves.straight.keep_to(moves.fragments.keys().copied());
+        if moves.fragments.is_empty() {
             moves.seen.until = Some(now.mono + linger);
             moves.straight.clear();
             self.importing.remove(&no);
@@ -512,6 +512,8 @@ impl Shard {
             self.shared.counters.handover_completed(1);
         }
         self.put_registry(no);
+        // What waited for the log does so no longer.
+        self.pump(no, now);
         let ended = self.sessions.get(&no).is_some_and(|session| {
             session.moving.fragments.is_empty() && !session.is_durable() && session.conn.is_none()
         });

@@ -151,11 +151,19 @@ impl Shard {
 /// Notes how far a log has come, and says where its entry belongs, if that is part of a line.
 fn note_in_log(session: &mut Session, log: Claim, entry: &TransferEntry) -> Option<Place> {
     let moves = session.moving.change();
-    let mut older = moves.fragments.range(..log);
-    let ahead = entry.ahead && moves.hold_until.is_some() && older.any(|(_, log)| log.takes_more());
+    if !is_in_line(entry.id, entry.share.is_some()) {
+        return None;
+    }
     let source = (&*entry.message.publisher, entry.message.class);
-    is_in_line(entry.id, entry.share.is_some())
-        .then(|| moves.straight.note_in_log(log, source, entry.id, ahead))
+    let mut older = moves.fragments.range(..log);
+    let continued = older.clone().map(|(older, _)| *older).find(|older| older.node == log.node);
+    let ahead = entry.ahead
+        && moves.hold_until.is_some()
+        && older.any(|(older, state)| older.node != log.node && state.takes_more());
+    if let Some(continued) = continued {
+        moves.straight.note_in_log(continued, source, entry.id, false);
+    }
+    Some(moves.straight.note_in_log(log, source, entry.id, ahead))
 }
 
 /// The publisher of `next` went from a node that sends straight to one that does not yet. What waits of

@@ -13,7 +13,8 @@
 //! sent in one class at one node, so the first message of a line decides for all that follow.
 //!
 //! A session may move on while a message is ahead. Its log then says so, and the next owner waits for the
-//! logs before that one.
+//! logs before that one. A log that its session came back to gets nothing new (ADR 0044): the next log of the
+//! same node goes on with it, and stands for it here.
 
 use std::hash::BuildHasher as _;
 
@@ -23,7 +24,7 @@ use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Hold;
 
 use super::Shard;
-use super::api::Delivery;
+use super::api::{Delivery, SessionNo};
 use crate::rule::Scope;
 
 /// Most publishers that a session tells apart, at some 250 bytes each. Further ones count as one.
@@ -94,7 +95,7 @@ impl Way {
     fn is_after(self, log: Claim) -> bool {
         match self {
             Self::Straight(_) => true,
-            Self::Log(own) => log < own,
+            Self::Log(own) => log < own && log.node != own.node,
         }
     }
 }
@@ -248,9 +249,21 @@ impl Straight {
         !std::mem::take(&mut self.ahead).is_empty()
     }
 
-    /// Nothing waits for a log that is older than `oldest`: there is none.
-    pub(crate) fn begins_with(&mut self, oldest: Claim) {
-        self.ahead.retain(|ahead| ahead.way.is_after(oldest));
+    /// All is imported of a log of this node, with which what comes straight goes on: no line that has begun to
+    /// come so waits for it. True if one did.
+    fn goes_on_straight(&mut self, log: Claim) -> bool {
+        let before = self.ahead.len();
+        self.ahead.retain(|ahead| {
+            let mut lines = self.publishers.get(&ahead.source).into_iter().flat_map(|it| &it.lines);
+            let has_begun = lines.any(|line| line.node == ahead.id.node && line.first.is_some());
+            !(has_begun && matches!(ahead.way, Way::Log(own) if log < own))
+        });
+        self.ahead.len() < before
+    }
+
+    /// Nothing waits for a log but these, which are left.
+    pub(crate) fn keep_to(&mut self, logs: impl Iterator<Item = Claim> + Clone) {
+        self.ahead.retain(|ahead| logs.clone().any(|log| ahead.way.is_after(log)));
     }
 
     /// No older log is left.
@@ -316,6 +329,29 @@ impl Shard {
         });
         if is_ahead {
             session.hold();
+        }
+        self.watch_own_logs(delivery.session, now);
+    }
+
+    /// Lets go what waits for a log that the session had left at this node, if that has come as far.
+    pub(super) fn watch_own_logs(&mut self, no: SessionNo, now: Now) {
+        let Some(session) =
+            self.sessions.get(&no).filter(|it| !it.moving.straight.ahead.is_empty())
+        else {
+            return;
+        };
+        let mut own = session.moving.fragments.keys().filter(|log| log.node == self.config.node);
+        let Some(oldest) = own.clone().next().copied() else { return };
+        let is_imported = own.all(|log| {
+            let log = self.sealed.get(&(session.client.clone(), *log));
+            log.and_then(|log| self.sessions.get(log)).is_none_or(|log| log.outbound.is_empty())
+        });
+        if is_imported
+            && let Some(session) = self.sessions.get_mut(&no)
+            && session.moving.change().straight.goes_on_straight(oldest)
+        {
+            session.hold();
+            self.pump(no, now);
         }
     }
 }
