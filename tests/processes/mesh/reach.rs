@@ -9,10 +9,13 @@ use super::relay::Way;
 use crate::client::Client;
 use crate::node::{Node, linked, routed};
 use crate::site::Site;
-use crate::time::{Duration, millis, now, pause, until};
+use crate::time::{Duration, SOON, millis, now, pause, until};
 
 /// What a warning may take, with 10,000 messages of telemetry before it on a path of 1 Mbit/s.
 const WARNED_WITHIN: Duration = Duration::from_millis(50);
+
+/// Fifteen times as long as half a megabyte takes on that path.
+const ACROSS_WITHIN: Duration = Duration::from_secs(60);
 
 /// Waits until a node knows that a filter is wanted in other regions, under what it calls them.
 fn wanted_beyond(node: &Node, filter: &str, regions: &str) {
@@ -237,6 +240,7 @@ fn a_warning_passes_ten_thousand_queued_messages_on_a_narrow_path() {
         pause(millis(150));
         let began = now();
         witness.publish("a/v2x/denm/1", &number.to_string(), QoS::AtLeastOnce);
+        warned.step(SOON);
         assert_eq!(warned.next().text(), number.to_string());
         took.push(began.elapsed());
         witness.settle();
@@ -247,4 +251,43 @@ fn a_warning_passes_ten_thousand_queued_messages_on_a_narrow_path() {
     println!("{took:?}");
     assert!(took[took.len() / 2] < WARNED_WITHIN, "{took:?}");
     assert!(waiting > 0, "there was always something before them");
+}
+
+#[test]
+fn what_waited_on_both_sides_of_a_narrow_path_gets_across() {
+    const COUNT: usize = 3_000;
+    let site = Site::new();
+    let country = Country::new(&site, 2, []).started();
+    let topic = |to: usize| format!("to/{to}");
+    let mut readers = [0, 1].map(|at| {
+        let mut reader = Client::v5(&format!("reader-{at}"));
+        reader.connect(country.nodes[at].mqtt);
+        reader.subscribe(&topic(at), QoS::AtLeastOnce);
+        routed(&country.nodes[1 - at], &topic(at), &country.nodes[at]);
+        reader
+    });
+    country.relay.between(0, 1, Way::CUT);
+    for at in [0, 1] {
+        let mut writer = Client::v5(&format!("writer-{at}"));
+        writer.connect(country.nodes[at].mqtt);
+        for number in 0..COUNT {
+            writer.publish(&topic(1 - at), &format!("{number:100}"), QoS::AtLeastOnce);
+            if number % 100 == 99 {
+                writer.settle();
+            }
+        }
+    }
+    country.relay.between(
+        0,
+        1,
+        Way { bits_per_second: 1_000_000, delay: millis(20), ..Way::CLEAR },
+    );
+    let began = now();
+    for number in 0..COUNT {
+        for reader in &mut readers {
+            assert_eq!(reader.next().text().trim(), number.to_string());
+        }
+        assert!(began.elapsed() < ACROSS_WITHIN, "{number} of {COUNT}");
+    }
+    println!("{COUNT} each way in {:?}", began.elapsed());
 }

@@ -77,8 +77,8 @@ fn nothing_is_lost_while_sessions_roam_on_bad_paths() {
     let Some((nodes, span, seed)) = measures() else { return };
     let site = Site::new();
     // Nobody is served before it is known what the node before it did, however long that takes: so
-    // nothing comes twice either.
-    let patient = ["handover.lookup=10s", "handover.unreachable_wait=20s"];
+    // nothing comes twice either, or out of order.
+    let patient = ["handover.lookup=10s", "handover.unreachable_wait=20s", "handover.hold=20s"];
     let mut country = Country::new(&site, nodes, patient).started();
     let mut rng = StdRng::seed_from_u64(seed);
     let plan = plan(nodes, seed);
@@ -102,6 +102,7 @@ fn nothing_is_lost_while_sessions_roam_on_bad_paths() {
     // Every second and a half somebody moves; some take long.
     let moves_min = span.as_secs() / 4;
     assert!(outcome.moves >= moves_min && outcome.forgotten == 0, "{outcome:?}");
+    assert_eq!(outcome.overtaken, 0, "{outcome:?}");
     country.has_let_go(SOON);
     country.balances();
 }

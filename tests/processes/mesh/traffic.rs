@@ -100,8 +100,8 @@ pub(crate) struct Outcome {
     pub(crate) refused: u64,
     /// Messages that came again to those of whom that is borne.
     pub(crate) again: u64,
-    /// Messages that first came after later ones, where publisher or subscriber had moved: what was
-    /// on its way to the node before is overtaken by what the next one gets.
+    /// Messages that first came after later ones, where publisher or subscriber had moved: a way
+    /// was cut, or stood still for longer than `handover.hold`.
     pub(crate) overtaken: u64,
 }
 
@@ -238,6 +238,9 @@ impl Outcome {
             let number = topic.rsplit('/').next().and_then(|number| number.parse().ok());
             let stays = number.is_some_and(|number: usize| number < traveller.plan.publishers);
             if *habit != Habit::Settled || !stays {
+                if let Some(first) = difference.reordered.first() {
+                    println!("{}: {first} was overtaken", traveller.client.id());
+                }
                 self.overtaken += difference.reordered.len() as u64;
                 difference = difference.without_order();
             }
