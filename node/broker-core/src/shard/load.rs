@@ -515,10 +515,9 @@ impl Shard {
             if session.moving.note_seen(name) {
                 self.turn.batch.put_seen(no.0, name, now.wall);
             }
-            if lane == LANE_OWN && !session.moving.fragments.is_empty() && !session.is_sealed() {
-                if is_in_line(message.id, false) {
-                    session.moving.change().straight.note(&message, 0, || false);
-                }
+            let imports = !session.moving.fragments.is_empty() && !session.is_sealed();
+            if lane == LANE_OWN && imports && is_in_line(message.id, false) {
+                session.moving.change().straight.note(&message, 0, || false);
             }
         }
     }

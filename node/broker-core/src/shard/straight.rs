@@ -197,8 +197,10 @@ impl Straight {
         if line.first.is_some_and(|first| first <= id) {
             return Place::Behind;
         }
-        let is_joined =
-            |line: &Line| line.first.is_some_and(|first| line.has_come(first, Way::Straight(0)));
+        let is_joined = |line: &Line| {
+            let last = line.logs.iter().find(|(known, _)| *known == log);
+            line.first.zip(last).is_some_and(|(first, (_, last))| first <= *last)
+        };
         let others = publisher.lines.iter().any(|line| line.node != id.node && is_joined(line));
         if others && source.0.is_some() { Place::Between } else { Place::Before }
     }
