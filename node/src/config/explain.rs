@@ -99,7 +99,7 @@ const MEANINGS: &[(&str, &str)] = &[
     ("sessions", "promise and queue_policy by client, * is any text; topics go before"),
     ("share_groups", "shared subscriptions with a strategy of their own; the first match decides"),
     ("handover.lookup", "time to find out which node owns a session"),
-    ("handover.hold", "time new messages wait for older ones of which none comes"),
+    ("handover.hold", "time messages of and for a client that moved wait for earlier ones"),
     ("handover.unreachable_wait", "time a CONNECT waits for an old owner that does not answer"),
     (
         "handover.unreachable",
