@@ -24,7 +24,7 @@ const RUNS: u8 = 9;
 
 #[test]
 fn a_narrow_path_is_busy_and_nobody_waits_long_in_front_of_it() {
-    for (delay, waited_max) in [(2, 50), (10, 50), (50, 80)] {
+    for (delay, waited_max) in [(2, 50), (10, 50), (50, 70)] {
         let Carried { used, waited, .. } = median(&Path { delay, ..MEGABIT });
         assert!(used > 0.85 && waited <= ms(waited_max));
     }
@@ -51,7 +51,7 @@ fn two_ends_that_both_have_much_to_send_do_not_wait_for_each_other() {
     let narrow = [2, 10, 50].map(|delay| Path { delay, ..MEGABIT });
     for path in narrow.into_iter().chain([WIDE, CELLULAR, FLAPPING]) {
         let Carried { used, stood, .. } = median(&Path { both: true, ..path });
-        assert!(used > 0.15 && stood < ms(1_500));
+        assert!(used > 0.15 && stood < ms(1_000));
     }
 }
 
