@@ -81,6 +81,12 @@ impl Arrivals {
         self.0.read().brought.get(&no).is_none_or(|filters| filters.iter().any(wants))
     }
 
+    /// Whether a session came, and wanted a topic then.
+    pub(crate) fn brought_along(&self, no: SessionNo, topic: &str) -> bool {
+        let came = self.0.read().marks.contains_key(&no);
+        came && self.came_wanting(no, topic)
+    }
+
     /// A session that came left a log at this node before, which gets what is late.
     pub(crate) fn leave_to(&self, no: SessionNo, log: SessionNo) {
         let mut known = self.0.write();

@@ -497,7 +497,7 @@ fn said(mail: &HubMail) -> Option<String> {
                     header.settled.len(),
                     header.open_fragments
                 ),
-                Body::Entries { after, entries, more, closed } => {
+                Body::Entries { after, entries, more, closed, .. } => {
                     let texts = entries.iter().map(|entry| {
                         let text = String::from_utf8_lossy(&entry.message.payload);
                         format!("{text} {:?}", entry.state)

@@ -63,6 +63,9 @@ pub enum Body {
         more: bool,
         /// Whether nothing can follow: no route leads to the old owner any more.
         closed: bool,
+        /// Whether its routes have gone, so that little can. It stands last, where an earlier Verge does not look.
+        #[serde(skip)]
+        closing: bool,
     },
     /// Old → new: something new is there to pull.
     Nudge,
@@ -180,7 +183,7 @@ pub struct TransferEntry {
     pub enqueued_at: UnixMillis,
     /// How far it has come.
     pub state: EntryState,
-    /// Whether earlier messages of its publisher may yet come by an older log, which will hold this one too.
+    /// Whether earlier messages of its publisher may be missing before it, which come by another log.
     /// The places of such entries stand behind all else, where an earlier Verge does not look.
     #[serde(skip)]
     pub ahead: bool,
@@ -245,8 +248,9 @@ impl HandoverFrame {
         if !shares.is_empty() {
             out = postcard::to_extend(&shares, out).expect(WRITABLE);
         }
-        if !ahead.is_empty() {
-            out = postcard::to_extend(&ahead, out).expect(WRITABLE);
+        let closing = matches!(self.body, Body::Entries { closing: true, .. });
+        if !ahead.is_empty() || closing {
+            out = postcard::to_extend(&(ahead, closing), out).expect(WRITABLE);
         }
         out.into()
     }
@@ -267,11 +271,12 @@ impl HandoverFrame {
 
     fn decode_body(body: &[u8], has_shares: bool) -> Result<Self, postcard::Error> {
         let (mut frame, rest) = postcard::take_from_bytes::<Self>(body)?;
-        let Body::Entries { entries, .. } = &mut frame.body else { return Ok(frame) };
+        let Body::Entries { entries, closing, .. } = &mut frame.body else { return Ok(frame) };
         let (shares, rest): (Vec<(u32, Arc<str>)>, _) =
             if has_shares { postcard::take_from_bytes(rest)? } else { (Vec::new(), rest) };
-        let ahead: Vec<u32> =
-            if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest)? };
+        let (ahead, rest): (Vec<u32>, _) =
+            if rest.is_empty() { (Vec::new(), rest) } else { postcard::take_from_bytes(rest)? };
+        *closing = !rest.is_empty() && postcard::from_bytes(rest)?;
         for (place, share) in shares {
             if let Some(entry) = entries.get_mut(place as usize) {
                 entry.share = Some(share);
@@ -289,6 +294,20 @@ impl HandoverFrame {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn that_a_log_is_closing_stands_behind_what_an_earlier_verge_reads() {
+        let [open, closing] = [false, true].map(|closing| {
+            let (after, entries) = (Cursor::default(), Vec::new());
+            let body = Body::Entries { after, entries, more: false, closed: false, closing };
+            let (client, claim) = (ClientKey::anonymous("v1"), Claim::default());
+            let frame = HandoverFrame { client, fragment: claim, claim, body };
+            let bytes = frame.encode();
+            assert_eq!(HandoverFrame::decode(&bytes), Ok(frame));
+            bytes
+        });
+        assert_eq!(closing, [&open[..], &[0, 1]].concat());
+    }
 
     #[test]
     fn a_frame_reads_back_and_another_version_is_named() {

@@ -162,6 +162,12 @@ impl Import {
         self.caught_up
     }
 
+    /// Whether all is here that the giver has told of.
+    #[must_use]
+    pub fn is_quiet(&self) -> bool {
+        self.state == State::Following && self.unanswered == 0
+    }
+
     /// Everything up to here is durable at the new owner.
     #[must_use]
     pub fn cursor(&self) -> Cursor {
@@ -327,6 +333,12 @@ impl Import {
         }
     }
 
+    /// What was last said of the new owner's routes, if anything.
+    #[must_use]
+    pub fn routed_again(&self) -> Option<Action> {
+        self.routed.map(|(head, patient)| Action::Send(Body::Routed { head, patient }))
+    }
+
     fn proceed(&mut self, more: bool, closed: bool, now: Millis) -> Vec<Action> {
         self.closed |= closed;
         let mut actions = self.note_caught_up();
@@ -346,10 +358,8 @@ impl Import {
             }
             self.deadline = Some(now + self.follow);
             self.follow = (self.follow * 2).min(self.config.follow_max);
-            if let Some((head, patient)) = self.routed {
-                // Said again on every round, in case it was lost.
-                actions.push(Action::Send(Body::Routed { head, patient }));
-            }
+            // Said again on every round, in case it was lost.
+            actions.extend(self.routed_again());
         }
         actions
     }

@@ -21,7 +21,6 @@ use super::replica::merge_entry;
 use super::seek::LogThatWaits;
 use super::session::{Ownership, Session};
 use super::turn::Effect;
-use crate::debts;
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::router::parts::FilterParts;
 
@@ -81,7 +80,11 @@ impl Shard {
             }
             Body::Offer(offer) => self.handle_offer(from, client, fragment, offer, now),
             Body::Refused(refusal) => self.handle_refused(&client, (fragment, claim), refusal, now),
-            Body::Entries { after, entries, more, closed } => {
+            Body::Entries { after, entries, more, closed, closing } => {
+                let session = self.open_of(&client).and_then(|no| self.sessions.get_mut(&no));
+                if let Some(state) = session.and_then(|it| it.moving.fragment_mut(fragment)) {
+                    state.closing = closing;
+                }
                 self.import(&client, fragment, claim, now, |import| {
                     import.handle_entries(after, entries, more, closed, now.mono)
                 });
@@ -134,7 +137,7 @@ impl Shard {
         let actions = event(&mut state.import);
         self.act(no, fragment, actions, now);
         self.watch_trail(no, now);
-        self.watch_own_logs(no, now);
+        self.watch_ahead(no, now);
         self.arm(no);
     }
 
@@ -201,6 +204,8 @@ impl Shard {
     pub(super) fn act(&mut self, no: SessionNo, fragment: Claim, actions: Vec<Action>, now: Now) {
         for action in actions {
             match action {
+                // The log stays: a next owner hears of the trail from who has it.
+                Action::Send(Body::Routed { patient: true, .. }) if self.trails.is_open(no) => {}
                 Action::Send(body) => {
                     let Some(session) = self.sessions.get(&no) else { return };
                     let (client, claim) = (session.client.clone(), session.claim);
@@ -301,17 +306,6 @@ impl Shard {
             }
             session.restore_received(on_streams);
         }
-        for id in &header.settled {
-            if session.moving.note_seen(*id) {
-                self.turn.batch.put_seen(no.0, *id, now.wall);
-            }
-            // A copy may have come by another way already, and not have been sent.
-            if let Some(copy) = session.outbound.take_queued(*id) {
-                self.shared.counters.duplicate_suppressed(1);
-                self.shared.ledger.settle(Settled::HadAlready, copy.message.class, 1);
-                debts::delete(no, &copy, &mut self.turn.batch);
-            }
-        }
         for older in &header.open_fragments {
             let known = *older == session.claim || session.moving.fragments.contains_key(older);
             if !known {
@@ -319,6 +313,7 @@ impl Shard {
             }
         }
         self.turn.put_session(session);
+        self.take_settled(no, &header.settled, now);
         if came {
             self.shared.arrivals.note(no);
         }
@@ -494,7 +489,7 @@ impl Shard {
             entry.mark_drained(fragment);
         }
         let moves = session.moving.change();
-        moves.straight.keep_to(moves.fragments.keys().copied());
+        moves.straight.end_one();
         if moves.fragments.is_empty() {
             moves.seen.until = Some(now.mono + linger);
             moves.straight.clear();
@@ -513,6 +508,7 @@ impl Shard {
         }
         self.put_registry(no);
         // What waited for the log does so no longer.
+        self.watch_ahead(no, now);
         self.pump(no, now);
         let ended = self.sessions.get(&no).is_some_and(|session| {
             session.moving.fragments.is_empty() && !session.is_durable() && session.conn.is_none()

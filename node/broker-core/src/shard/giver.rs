@@ -315,14 +315,14 @@ impl Shard {
         let all = session.outbound.is_recalled();
         let Some(sealed) = session.sealed_mut() else { return };
         sealed.nudged = false;
-        let closed = sealed.closed && all;
+        let (closed, closing) = (sealed.closed && all, sealed.closes_at.is_some());
         // Who finds nothing asks later and later.
         let wait = match session.moving.reminder {
             Some((_, wait)) if entries.is_empty() && !closed => (wait * 2).min(REMINDER_LAST),
             Some(_) | None => REMINDER_FIRST,
         };
         session.moving.change().reminder = Some((now.mono + wait, wait));
-        let body = Body::Entries { after, entries, more, closed };
+        let body = Body::Entries { after, entries, more, closed, closing };
         let frame = HandoverFrame { client, fragment, claim, body }.encode();
         self.send_handover(from, frame);
         for mut entry in unsure {

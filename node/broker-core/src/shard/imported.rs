@@ -1,8 +1,9 @@
 //! Entries of an older log, as they come to the new owner.
 
+use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use verge_mesh_proto::handover::{EntryState, TransferEntry};
-use verge_model::{Claim, Mutation, Now};
+use verge_model::{Claim, Class, MessageId, Mutation, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Entry, InflightState, OrderKey, Stored, StreamTag};
 use verge_mqtt_proto::{PacketId, QoS};
@@ -12,13 +13,14 @@ use verge_storage::key::LANE_OWN;
 use super::Shard;
 use super::api::{Delivery, SessionNo, StreamNo};
 use super::redeliver::share_of;
-use super::session::Session;
+use super::session::{Session, order_of};
 use super::straight::{Place, is_in_line};
 use super::streams::api::Via;
 use super::turn::Effect;
 use crate::debts;
 use crate::ledger::Settled;
 use crate::record::{BadRecord, message_from_afar};
+use crate::shared::NodeShared;
 
 impl Shard {
     /// Takes an entry of an older log; `false`: it came by another way too.
@@ -40,11 +42,23 @@ impl Shard {
             }
         };
         let mut unreleased = false;
-        let place = note_in_log(session, log, &transfer);
         // To look through a long queue for each message takes longer than to bring it here.
         let name = transfer.name();
         let again = session.moving.has_seen(name)
             || !session.moving.remembers_all() && session.outbound.contains(name);
+        let moves = session.moving.change();
+        let may_wait = !again && moves.hold_until.is_some();
+        let place = is_in_line(transfer.id, transfer.share.is_some())
+            .then(|| moves.straight.note_in_log(log, &transfer, may_wait, self.config.node));
+        // Another log may have brought it before its line came straight.
+        let is_imported = || {
+            again
+                && session.moving.sorts()
+                && session.outbound.queued_order(name).is_some_and(|order| order.lane != LANE_OWN)
+        };
+        if place.is_some_and(|place| place.follows_others && (!place.behind || is_imported())) {
+            bring_forward(session, (log, self.config.node), &transfer, now, &mut self.turn.batch);
+        }
         if again && !Mutation::NoDedupe.is_on() {
             self.shared.counters.duplicate_suppressed(1);
             if session.is_durable()
@@ -89,12 +103,13 @@ impl Shard {
         // After four claims bands repeat; an id that is taken cannot be taken over.
         let inflight = inflight.filter(|(id, _)| session.outbound.inflight(*id).is_none());
         let message = message_from_afar(transfer.message, self.shared.next_message_id())?;
-        if place == Some(Place::Between) {
-            bring_forward(session, log, &message, now, &mut self.turn.batch);
-        }
         let order = match place {
-            Some(Place::Behind) => OrderKey { lane: LANE_OWN, seq: self.shared.next_queue_seq() },
-            Some(Place::Before | Place::Between) => session.import_order(Some(log), &message),
+            Some(Place { behind: true, .. }) => {
+                let seq = self.shared.next_queue_seq();
+                put_behind(session, &message, &self.shared, now, &mut self.turn.batch);
+                OrderKey { lane: LANE_OWN, seq }
+            }
+            Some(_) => session.import_order(Some(log), &message),
             None => session.import_order(None, &message),
         };
         let entry = Entry {
@@ -131,6 +146,30 @@ impl Shard {
         Ok(true)
     }
 
+    /// An earlier owner says that the client has had these messages. Copies may have come by other ways.
+    pub(super) fn take_settled(&mut self, no: SessionNo, settled: &[MessageId], now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let batch = &mut self.turn.batch;
+        let unsent: FxHashMap<_, _> = session.outbound.to_publish_again().collect();
+        for name in settled {
+            if session.moving.note_seen(*name) {
+                batch.put_seen(no.0, *name, now.wall);
+            }
+            session.moving.change().straight.vouch(*name);
+            if let Some(copy) = session.outbound.take_queued(*name) {
+                self.shared.counters.duplicate_suppressed(1);
+                self.shared.ledger.settle(Settled::HadAlready, copy.message.class, 1);
+                debts::delete(no, &copy, batch);
+            } else if let Some(id) = unsent.get(name)
+                && let Some(entry) = session.outbound.release_unsent(*id, *name)
+                && entry.marked
+            {
+                // A yet older log has it in flight: a PUBLISH would be a new message to the client.
+                debts::put_inflight(no, entry, *id, true, batch);
+            }
+        }
+    }
+
     /// Whether a message that came before, by way of an older log, takes the place of its copy here:
     /// that came by way of this node's own routes, and so in the order in which it was published,
     /// while the other was put behind what was on its way then.
@@ -148,34 +187,54 @@ impl Shard {
     }
 }
 
-/// Notes how far a log has come, and says where its entry belongs, if that is part of a line.
-fn note_in_log(session: &mut Session, log: Claim, entry: &TransferEntry) -> Option<Place> {
-    let moves = session.moving.change();
-    if !is_in_line(entry.id, entry.share.is_some()) {
-        return None;
+/// `late` has its place at the end of the queue. If a log brought later messages of its line before, these go
+/// behind it, with all of their publisher that follows them.
+pub(super) fn put_behind(
+    session: &mut Session,
+    late: &Message,
+    shared: &NodeShared,
+    now: Now,
+    batch: &mut Batch,
+) {
+    let moves = &session.moving;
+    if !(moves.sorts() && moves.straight.is_overtaken(late)) {
+        return;
     }
-    let source = (&*entry.message.publisher, entry.message.class);
-    let mut older = moves.fragments.range(..log);
-    let continued = older.clone().map(|(older, _)| *older).find(|older| older.node == log.node);
-    let ahead = entry.ahead
-        && moves.hold_until.is_some()
-        && older.any(|(older, state)| older.node != log.node && state.takes_more());
-    if let Some(continued) = continued {
-        moves.straight.note_in_log(continued, source, entry.id, false);
+    let mut follows = false;
+    let all = session.outbound.take_where(|entry| is_of(entry, &late.publisher, late.class));
+    for mut entry in all {
+        follows |= entry.message.id.node == late.id.node && entry.message.id > late.id;
+        if follows {
+            let order = OrderKey { lane: LANE_OWN, seq: shared.next_queue_seq() };
+            debts::move_entry(session.no, &mut entry, order, now, batch);
+        }
+        session.outbound.push(entry);
     }
-    Some(moves.straight.note_in_log(log, source, entry.id, ahead))
+}
+
+/// Whether an entry is in a line of a publisher.
+fn is_of(entry: &Entry, publisher: &str, class: Class) -> bool {
+    let message = &entry.message;
+    (&*message.publisher, message.class) == (publisher, class)
+        && is_in_line(message.id, entry.share.is_some())
 }
 
 /// The publisher of `next` went from a node that sends straight to one that does not yet. What waits of
-/// the first, and stands before `next` in the log, goes among what is imported, as `next` does.
-fn bring_forward(session: &mut Session, log: Claim, next: &Message, now: Now, batch: &mut Batch) {
+/// the first, and stands before `next` in the log, goes among what is imported, as `next` does or did.
+fn bring_forward(
+    session: &mut Session,
+    (log, here): (Claim, NodeKey),
+    next: &TransferEntry,
+    now: Now,
+    batch: &mut Batch,
+) {
     let straight = &session.moving.straight;
+    // All logs of one node take their places from one counter.
+    let came_before = |entry: &Entry| log.node == here && entry.order < order_of(next.cursor);
     let earlier = session.outbound.take_where(|entry| {
-        let message = &entry.message;
         entry.order.lane == LANE_OWN
-            && (&message.publisher, message.class) == (&next.publisher, next.class)
-            && is_in_line(message.id, entry.share.is_some())
-            && straight.has_brought(log, message)
+            && is_of(entry, &next.message.publisher, next.message.class)
+            && (came_before(entry) || straight.has_brought(log, &entry.message))
     });
     for mut entry in earlier {
         let order = session.import_order(Some(log), &entry.message);

@@ -296,6 +296,8 @@ impl Shard {
         for filter in filters {
             self.unroute(no, StreamTag::CONTROL, &filter);
         }
+        // A message may wait there for this log to come as far.
+        self.nudge(no);
         self.arm(no);
     }
 

@@ -147,6 +147,16 @@ impl Moves {
         }
     }
 
+    /// Whether what is imported is of more than one log.
+    pub(crate) fn merges(&self) -> bool {
+        self.fragments.len() > 1 || self.straight.has_one_ended()
+    }
+
+    /// Whether what several logs bring is still put in order.
+    pub(crate) fn sorts(&self) -> bool {
+        self.merges() && self.hold_until.is_some()
+    }
+
     fn is_nothing(&self) -> bool {
         !self.unconfirmed && self.is_nothing_but_doubt()
     }
@@ -213,6 +223,8 @@ pub(crate) struct Fragment {
     pub(crate) search: Option<Box<Search>>,
     /// Whether it is what another node had of such a log.
     pub(crate) gathered: bool,
+    /// Whether no route leads to it any more.
+    pub(crate) closing: bool,
     /// Messages whose rows are being stored.
     pub(crate) storing: Vec<MessageId>,
 }
@@ -220,7 +232,7 @@ pub(crate) struct Fragment {
 impl Fragment {
     /// A log to be pulled.
     pub(crate) fn new(import: Import, headed: bool) -> Self {
-        Self { import, headed, search: None, gathered: false, storing: Vec::new() }
+        Self { import, headed, search: None, gathered: false, closing: false, storing: Vec::new() }
     }
 
     /// An older log to be pulled; `decides`: its header says what the session is.

@@ -102,7 +102,8 @@ impl Shard {
         self.forget_copied(&client, older);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if claiming {
-            session.moving.change().claiming = Some(by);
+            let moves = session.moving.change();
+            (moves.claiming, moves.hold_until) = (Some(by), Some(wait));
         }
         if let Some(pending) = &mut session.pending {
             pending.deadline = wait;

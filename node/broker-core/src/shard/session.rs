@@ -346,7 +346,7 @@ impl Session {
         let (ahead, from) = self.moving.straight.held();
         let (held, from) = match self.moving.hold_until.filter(|_| !Mutation::NothingHeld.is_on()) {
             Some(_) if behind && self.moving.pace.long => (Hold::Routine, 0),
-            Some(_) if behind && self.moving.fragments.len() > 1 => (Hold::All, 0),
+            Some(_) if behind && self.moving.merges() => (Hold::All, 0),
             Some(_) if behind => (Hold::Own, 0),
             Some(_) => (ahead, from),
             None => (Hold::None, 0),

@@ -12,19 +12,29 @@
 //! goes before it, however late it comes. Both ways keep the order of a *line*, which is what one publisher
 //! sent in one class at one node, so the first message of a line decides for all that follow.
 //!
-//! A session may move on while a message is ahead. Its log then says so, and the next owner waits for the
-//! logs before that one. A log that its session came back to gets nothing new (ADR 0044): the next log of the
-//! same node goes on with it, and stands for it here.
+//! A session may move on while a message is ahead. Its log then says so, and the next owner has three *ways* or
+//! more, each of which holds some stretch of the line. The message waits until (ADR 0052)
+//!
+//! - any way brings it and does not say so: what is before it has come by that way; or
+//! - every way has come as far, or has ended: nothing that is before it can come any more.
+//!
+//! A log that its session came back to gets nothing new (ADR 0044): the next way by the same node goes on with it.
 
+use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
 
 use rustc_hash::{FxBuildHasher, FxHashMap};
+use verge_mesh_proto::handover::TransferEntry;
 use verge_model::{Claim, Class, MessageId, Millis, Mutation, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Hold;
+use verge_storage::key::LANE_OWN;
 
 use super::Shard;
 use super::api::{Delivery, SessionNo};
+use super::imported::put_behind;
+use super::moving::Fragment;
+use super::session::Session;
 use crate::rule::Scope;
 
 /// Most publishers that a session tells apart, at some 250 bytes each. Further ones count as one.
@@ -37,10 +47,12 @@ type Source = (Option<u64>, Class);
 #[derive(Debug)]
 pub(crate) struct Straight {
     publishers: FxHashMap<Source, Publisher>,
-    /// At most one for each line and log.
+    /// At most one for each line and owner that the session had within `handover.hold`.
     ahead: Vec<Ahead>,
     /// Until when what comes to a sealed log may be ahead.
     sealed_until: Option<Millis>,
+    /// Whether one of the logs has ended.
+    one_ended: bool,
 }
 
 #[derive(Debug, Default)]
@@ -56,54 +68,46 @@ struct Line {
     node: NodeKey,
     /// The first message that came straight.
     first: Option<MessageId>,
+    /// The last.
+    last: Option<MessageId>,
     /// Whether one came straight that an older log holds too.
     met: bool,
-    /// The last message that each older log brought.
-    logs: Vec<(Claim, MessageId)>,
+    /// How far each older log has come.
+    logs: Vec<Reach>,
     /// What is added to its stamps, since the clock of its publisher's node before was ahead.
     shift: u64,
 }
 
-/// A message that waits until a log older than its way has come as far.
+#[derive(Debug)]
+struct Reach {
+    log: Claim,
+    /// The last message that it brought.
+    last: MessageId,
+    /// The last that its owner had not imported.
+    own: Option<MessageId>,
+}
+
+/// A message before which others of its line may be missing.
 #[derive(Debug)]
 struct Ahead {
     source: Source,
     id: MessageId,
-    way: Way,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
-    /// It came straight, to this place in the queue.
-    Straight(u64),
-    /// It came by this log.
-    Log(Claim),
+    /// Its place in the queue, if it came straight.
+    seq: Option<u64>,
 }
 
 /// Where a message of an older log belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
-    /// Behind what came straight: its line comes that way too.
-    Behind,
-    /// Before what came straight.
-    Before,
-    /// The same, but behind what its publisher sent at other nodes and the log has brought.
-    Between,
-}
-
-impl Way {
-    fn is_after(self, log: Claim) -> bool {
-        match self {
-            Self::Straight(_) => true,
-            Self::Log(own) => log < own && log.node != own.node,
-        }
-    }
+pub(crate) struct Place {
+    /// Behind what came straight, since its line comes that way too; else before.
+    pub(crate) behind: bool,
+    /// Whether its publisher sent earlier ones at other nodes, which came straight.
+    pub(crate) follows_others: bool,
 }
 
 impl Line {
-    /// Whether a log before `way` has come as far as a message.
-    fn has_come(&self, id: MessageId, way: Way) -> bool {
-        self.logs.iter().any(|(log, last)| *last >= id && way.is_after(*log))
+    fn reach(&self, log: Claim) -> Option<&Reach> {
+        self.logs.iter().find(|reach| reach.log == log)
     }
 }
 
@@ -111,7 +115,14 @@ impl Publisher {
     fn line(&mut self, node: NodeKey) -> &mut Line {
         let at = self.lines.iter().position(|line| line.node == node).unwrap_or_else(|| {
             self.lines.reserve_exact(1);
-            self.lines.push(Line { node, first: None, met: false, logs: Vec::new(), shift: 0 });
+            self.lines.push(Line {
+                node,
+                first: None,
+                last: None,
+                met: false,
+                logs: Vec::new(),
+                shift: 0,
+            });
             self.lines.len() - 1
         });
         &mut self.lines[at]
@@ -125,6 +136,7 @@ impl Straight {
             publishers: FxHashMap::with_hasher(FxBuildHasher),
             ahead: Vec::new(),
             sealed_until: None,
+            one_ended: false,
         }
     }
 
@@ -132,7 +144,7 @@ impl Straight {
     pub(crate) fn held(&self) -> (Hold, u64) {
         let (mut held, mut from) = (Hold::None, None);
         for ahead in &self.ahead {
-            let Way::Straight(seq) = ahead.way else { return (Hold::All, 0) };
+            let Some(seq) = ahead.seq else { return (Hold::All, 0) };
             from = Some(from.map_or(seq, |from| seq.min(from)));
             held = if held == Hold::Own || ahead.source.1 == Class::Safety {
                 Hold::Own
@@ -148,6 +160,11 @@ impl Straight {
         self.ahead.iter().any(|ahead| ahead.id == id) && !Mutation::AheadUntold.is_on()
     }
 
+    /// Whether what is imported may be of more logs than are left.
+    pub(crate) fn has_one_ended(&self) -> bool {
+        self.one_ended
+    }
+
     /// Notes a message that came straight to the place `seq`; `waits` says whether an older log will hold
     /// it too. True if it is ahead.
     pub(crate) fn note(
@@ -156,62 +173,78 @@ impl Straight {
         seq: u64,
         waits: impl FnOnce() -> bool,
     ) -> bool {
-        let (source, id, way) =
-            (self.source(&message.publisher, message.class), message.id, Way::Straight(seq));
+        let (source, id) = (self.source(&message.publisher, message.class), message.id);
         let line = self.publishers.entry(source).or_default().line(id.node);
         line.first.get_or_insert(id);
-        line.met |= line.has_come(id, way);
+        line.last = line.last.max(Some(id));
         let is_ahead = !line.met && waits();
         if is_ahead {
             line.met = true;
-            self.ahead.push(Ahead { source, id, way });
+            self.ahead.push(Ahead { source, id, seq: Some(seq) });
         }
         is_ahead
     }
 
-    /// Notes that an older log holds a message, which may be `ahead` of yet older ones.
+    /// Notes a message that came straight after a log had brought it. True if it waits no longer.
+    fn note_again(&mut self, message: &Message) -> bool {
+        self.note(message, 0, || false);
+        let source = self.source(&message.publisher, message.class);
+        let line = self.publishers.entry(source).or_default().line(message.id.node);
+        let follows = std::mem::replace(&mut line.met, true);
+        // A sealed log may give the message before those that have come since.
+        follows && self.sealed_until.is_none() && self.vouch(message.id)
+    }
+
+    /// All that is before a message has come. True if it waited for that.
+    pub(crate) fn vouch(&mut self, id: MessageId) -> bool {
+        let at = self.ahead.iter().position(|ahead| ahead.id == id);
+        at.map(|at| self.ahead.swap_remove(at)).is_some()
+    }
+
+    /// Whether a log has brought a later message of the same line.
+    pub(crate) fn is_overtaken(&self, message: &Message) -> bool {
+        let line = self.line(self.source(&message.publisher, message.class), message.id.node);
+        line.is_some_and(|line| line.logs.iter().any(|reach| reach.last > message.id))
+    }
+
+    /// Notes that an older log holds a message, which `may_wait` if the log says that it is ahead.
+    /// `here` is this node.
     pub(crate) fn note_in_log(
         &mut self,
         log: Claim,
-        (publisher, class): (&str, Class),
-        id: MessageId,
-        ahead: bool,
+        entry: &TransferEntry,
+        may_wait: bool,
+        here: NodeKey,
     ) -> Place {
-        let source = self.source(publisher, class);
-        let of_line = |it: &Ahead| it.source == source && it.id.node == id.node;
-        self.ahead.retain(|it| !(of_line(it) && it.id <= id && it.way.is_after(log)));
+        let (source, id) = (self.source(&entry.message.publisher, entry.message.class), entry.id);
+        if !entry.ahead {
+            self.vouch(id);
+        } else if may_wait {
+            self.ahead.push(Ahead { source, id, seq: None });
+        }
         let publisher = self.publishers.entry(source).or_default();
         let line = publisher.line(id.node);
-        let way = Way::Log(log);
-        if ahead && !line.has_come(id, way) {
-            self.ahead.retain(|it| !(of_line(it) && it.way == way));
-            self.ahead.push(Ahead { source, id, way });
-        }
-        match line.logs.iter_mut().find(|(known, _)| *known == log) {
-            Some((_, last)) => *last = id.max(*last),
+        let own = (entry.cursor.lane == LANE_OWN).then_some(id);
+        match line.logs.iter_mut().find(|reach| reach.log == log) {
+            Some(reach) => (reach.last, reach.own) = (id.max(reach.last), own.max(reach.own)),
             None => {
                 line.logs.reserve_exact(1);
-                line.logs.push((log, id));
+                line.logs.push(Reach { log, last: id, own });
             }
         }
-        if line.first.is_some_and(|first| first <= id) {
-            return Place::Behind;
-        }
+        let behind = line.first.is_some_and(|first| first <= id);
         let is_joined = |line: &Line| {
-            let last = line.logs.iter().find(|(known, _)| *known == log);
-            line.first.zip(last).is_some_and(|(first, (_, last))| first <= *last)
+            let has_brought = |first| line.reach(log).is_some_and(|reach| first <= reach.last);
+            line.first.is_some_and(|first| log.node == here || has_brought(first))
         };
         let others = publisher.lines.iter().any(|line| line.node != id.node && is_joined(line));
-        if others && source.0.is_some() { Place::Between } else { Place::Before }
+        Place { behind, follows_others: others && source.0.is_some() }
     }
 
     /// Whether a log has brought a message, or a later one of its line.
     pub(crate) fn has_brought(&self, log: Claim, message: &Message) -> bool {
-        let publisher = self.publishers.get(&self.source(&message.publisher, message.class));
-        let lines = publisher.iter().flat_map(|publisher| &publisher.lines);
-        let mut logs =
-            lines.filter(|line| line.node == message.id.node).flat_map(|line| &line.logs);
-        logs.any(|(known, last)| *known == log && *last >= message.id)
+        let line = self.line(self.source(&message.publisher, message.class), message.id.node);
+        line.and_then(|line| line.reach(log)).is_some_and(|reach| reach.last >= message.id)
     }
 
     /// The place of a message among those that are imported; `free` gives the first from some place on.
@@ -251,21 +284,36 @@ impl Straight {
         !std::mem::take(&mut self.ahead).is_empty()
     }
 
-    /// All is imported of a log of this node, with which what comes straight goes on: no line that has begun to
-    /// come so waits for it. True if one did.
-    fn goes_on_straight(&mut self, log: Claim) -> bool {
-        let before = self.ahead.len();
-        self.ahead.retain(|ahead| {
-            let mut lines = self.publishers.get(&ahead.source).into_iter().flat_map(|it| &it.lines);
-            let has_begun = lines.any(|line| line.node == ahead.id.node && line.first.is_some());
-            !(has_begun && matches!(ahead.way, Way::Log(own) if log < own))
+    /// Lets go what every way has come as far as; true if there was some. `is_quiet` says of a log
+    /// whether all is imported that it is known to hold.
+    fn pass(
+        &mut self,
+        here: NodeKey,
+        logs: &BTreeMap<Claim, Fragment>,
+        is_quiet: impl Fn(Claim, &Fragment) -> bool,
+    ) -> bool {
+        let mut all = std::mem::take(&mut self.ahead);
+        let before = all.len();
+        all.retain(|ahead| {
+            let Some(line) = self.line(ahead.source, ahead.id.node) else { return false };
+            let so_far = || line.logs.iter().filter(|reach| reach.own >= Some(ahead.id));
+            let straight = line.last >= Some(ahead.id);
+            let has_come = |(log, state): (&Claim, &Fragment)| {
+                let goes_on = straight && log.node == here
+                    || so_far().any(|reach| reach.log.node == log.node && reach.log > *log);
+                !state.takes_more()
+                    || so_far().any(|reach| reach.log == *log)
+                    || (goes_on || state.closing) && is_quiet(*log, state)
+            };
+            !logs.iter().all(has_come)
         });
+        self.ahead = all;
         self.ahead.len() < before
     }
 
-    /// Nothing waits for a log but these, which are left.
-    pub(crate) fn keep_to(&mut self, logs: impl Iterator<Item = Claim> + Clone) {
-        self.ahead.retain(|ahead| logs.clone().any(|log| ahead.way.is_after(log)));
+    /// A log has ended.
+    pub(crate) fn end_one(&mut self) {
+        self.one_ended = true;
     }
 
     /// No older log is left.
@@ -276,6 +324,10 @@ impl Straight {
     /// Whether nothing is noted.
     pub(crate) fn is_empty(&self) -> bool {
         self.publishers.is_empty()
+    }
+
+    fn line(&self, source: Source, node: NodeKey) -> Option<&Line> {
+        self.publishers.get(&source)?.lines.iter().find(|line| line.node == node)
     }
 
     fn source(&self, publisher: &str, class: Class) -> Source {
@@ -309,49 +361,64 @@ impl Shard {
         {
             return;
         }
+        if had {
+            if moves.straight.note_again(message) {
+                session.hold();
+                self.pump(delivery.session, now);
+            }
+            return self.watch_ahead(delivery.session, now);
+        }
         let logs = &moves.fragments;
         let is_ahead = moves.straight.note(message, delivery.seq, || {
-            if had || !may_wait || Mutation::StraightAtOnce.is_on() {
+            if !may_wait || Mutation::StraightAtOnce.is_on() {
                 return false;
             }
             let topic = message.topic.as_str();
             let scope = shared.rules.for_topic(topic).scope;
-            let logs = logs.iter().filter(|(_, state)| state.takes_more());
-            let nodes = logs.map(|(log, _)| log.node).filter(|node| *node != config.node);
-            let held = |node| match shared.places.is_abroad(node) {
-                false => {
-                    matches!(scope, Scope::Region | Scope::Mesh)
-                        && shared.router.is_wanted_by(node, topic)
+            let mut logs = logs.iter().filter(|(_, state)| state.takes_more());
+            let all_here = logs.clone().all(|(log, _)| log.node == config.node);
+            logs.any(|(log, state)| {
+                if shared.places.is_abroad(log.node) {
+                    // What a node of another region wants is not known here; it wants what the session does
+                    // for as long as its log is open.
+                    return scope == Scope::Mesh;
                 }
-                // What a node of another region wants is not known here; it wants what the session does
-                // for as long as its log is open.
-                true => scope == Scope::Mesh,
-            };
-            nodes.into_iter().any(held)
+                // No route leads to a log that closes or was left here, but earlier messages may be in it.
+                let brings = all_here
+                    || log.node != config.node
+                        && state.import.is_caught_up()
+                        && !state.import.is_quiet();
+                matches!(scope, Scope::Region | Scope::Mesh)
+                    && (shared.router.is_wanted_by(log.node, topic)
+                        || brings && shared.arrivals.brought_along(delivery.session, topic))
+            })
         });
+        if !is_sealed {
+            put_behind(session, message, shared, now, &mut self.turn.batch);
+        }
         if is_ahead {
             session.hold();
+            self.watch_ahead(delivery.session, now);
         }
-        self.watch_own_logs(delivery.session, now);
     }
 
-    /// Lets go what waits for a log that the session had left at this node, if that has come as far.
-    pub(super) fn watch_own_logs(&mut self, no: SessionNo, now: Now) {
-        let Some(session) =
-            self.sessions.get(&no).filter(|it| !it.moving.straight.ahead.is_empty())
-        else {
-            return;
-        };
-        let mut own = session.moving.fragments.keys().filter(|log| log.node == self.config.node);
-        let Some(oldest) = own.clone().next().copied() else { return };
+    /// Lets go what waits for older logs that have all come as far.
+    pub(super) fn watch_ahead(&mut self, no: SessionNo, now: Now) {
+        let waits = |it: &&Session| !it.moving.straight.ahead.is_empty() && !it.is_sealed();
+        let Some(session) = self.sessions.get(&no).filter(waits) else { return };
+        let here = self.config.node;
+        let mut own = session.moving.fragments.keys().filter(|log| log.node == here);
         let is_imported = own.all(|log| {
             let log = self.sealed.get(&(session.client.clone(), *log));
             log.and_then(|log| self.sessions.get(log)).is_none_or(|log| log.outbound.is_empty())
         });
-        if is_imported
-            && let Some(session) = self.sessions.get_mut(&no)
-            && session.moving.change().straight.goes_on_straight(oldest)
-        {
+        let is_quiet = |log: Claim, state: &Fragment| match log.node == here {
+            true => is_imported,
+            false => state.import.is_quiet(),
+        };
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let moves = session.moving.change();
+        if moves.straight.pass(here, &moves.fragments, is_quiet) {
             session.hold();
             self.pump(no, now);
         }

@@ -60,6 +60,10 @@ impl Trails {
         !self.0.is_empty()
     }
 
+    pub(super) fn is_open(&self, no: SessionNo) -> bool {
+        self.0.contains_key(&no)
+    }
+
     /// A session has lost its connection.
     pub(super) fn disconnected(&mut self, no: SessionNo) {
         if let Some(trail) = self.0.get_mut(&no) {
@@ -223,6 +227,13 @@ impl Shard {
         self.shared.counters.publish_waited(
             trail.aside.iter().filter(|(_, it)| matches!(it, Aside::Publish(_))).count(),
         );
+        let session = self.sessions.get(&no).filter(|session| !session.is_sealed());
+        let logs = session.into_iter().flat_map(|session| &session.moving.fragments);
+        let withheld: Vec<_> =
+            logs.filter_map(|(log, state)| Some((*log, state.import.routed_again()?))).collect();
+        for (log, routed) in withheld {
+            self.act(no, log, vec![routed], now);
+        }
         for (via, aside) in trail.aside {
             // One of them may have ended the connection, and a stream may have been reset.
             if self.session_of(via.conn) != Some(no) || !self.has_stream(via) {

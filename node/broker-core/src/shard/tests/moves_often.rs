@@ -1,5 +1,9 @@
 //! Sessions that move again before all of their older logs have come.
 
+use std::time::Duration;
+
+use verge_mqtt_proto::AckKind;
+
 use super::client::{post, v5, want};
 use super::mesh::Mesh;
 
@@ -70,4 +74,57 @@ fn a_member_that_moved_gets_its_own_copy_and_the_groups() {
     mesh.wait(100);
     let got = mesh.at(1, |b| b.got(there));
     assert_eq!(got.len(), 3, "{got:?}");
+}
+
+#[test]
+fn what_the_second_owner_delivered_is_not_published_again_from_the_first_log() {
+    let mut mesh = Mesh::new(&["a", "b"]);
+    let who = v5("v").persistent();
+    let first = mesh.at(0, |a| a.connect(&who));
+    mesh.at(0, |a| {
+        a.send(first, first.subscribe(1, want("t", 2)));
+        a.forward(1, "t", "once");
+    });
+    // The first owner does not hear that its entry has arrived.
+    (mesh.lost, mesh.spared) = (vec!["Pull"], 1);
+    let second = mesh.at(1, |b| b.connect(&who));
+    mesh.at(1, |b| {
+        b.expect(second, &["connack present=1", "publish t q2 id=16385 dup \"once\""]);
+        b.send(second, second.ack(AckKind::Pubrec, 16_385));
+        b.send(second, second.ack(AckKind::Pubcomp, 16_385));
+    });
+    mesh.lost = vec!["Sealed"];
+    let third = mesh.at(0, |a| a.connect(&who));
+    mesh.lost.clear();
+    mesh.wait(1_000);
+    mesh.at(0, |a| a.expect(third, &["connack present=1", "pubrel 16385"]));
+}
+
+#[test]
+fn what_a_later_log_brought_waits_for_an_earlier_one_though_its_own_has_ended() {
+    let mut mesh = Mesh::new(&["a", "b", "c"]);
+    let who = v5("v").persistent();
+    let first = mesh.at(0, |a| a.connect(&who));
+    mesh.at(0, |a| {
+        a.send(first, first.subscribe(1, want("t", 1)));
+        a.lose(first);
+        a.forward(1, "t", "one");
+    });
+    mesh.lost = vec!["Entries"];
+    let second = mesh.at(1, |b| b.connect(&who));
+    mesh.at(1, |b| b.lose(second));
+    mesh.cut(0, 1);
+    mesh.cut(0, 2);
+    mesh.lost.clear();
+    mesh.wait(10);
+    mesh.at(1, |b| b.forward(2, "t", "two"));
+    mesh.nodes[2].shards[0].config.handover_hold = Duration::from_secs(60);
+    let third = mesh.at(2, |c| c.connect(&who));
+    mesh.wait(40_000);
+    assert!(mesh.frames.iter().any(|frame| frame == "c→b Drained"), "{:?}", mesh.frames);
+    mesh.at(2, |c| c.expect(third, &["connack present=1"]));
+    mesh.heal(0, 2);
+    mesh.at(2, |c| {
+        c.expect(third, &["publish t q1 id=49153 \"one\"", "publish t q1 id=49154 \"two\""])
+    });
 }

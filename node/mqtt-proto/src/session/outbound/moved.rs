@@ -91,6 +91,14 @@ impl Outbound {
         Some(&inflight.entry)
     }
 
+    /// Messages in flight at QoS 2 whose PUBLISH is yet to be sent again, with their packet ids.
+    pub fn to_publish_again(&self) -> impl Iterator<Item = (MessageId, PacketId)> {
+        self.inflight.iter().filter_map(|(id, Inflight { entry, state, sent, .. })| {
+            let is_due = *state == InflightState::Published && !sent;
+            (is_due && entry.qos == QoS::ExactlyOnce).then(|| (entry.name(), id))
+        })
+    }
+
     /// Notes whether the store has an entry of this message, and its packet id; returns it, with packet id
     /// and state if it is in flight, if that is new.
     pub fn note_stored(
