@@ -4,6 +4,7 @@ use verge_broker_core::copies::Copying;
 
 use crate::plan::TROUBLE;
 use crate::world::SECOND;
+use crate::world::node::Waits;
 
 /// What kind of trouble there is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,6 +114,9 @@ pub(crate) enum Family {
     TalkersAbroad,
     /// All roam, often, on good paths, while publishers send without a pause: nothing waits long.
     Hasty,
+    /// Many move among many nodes, often and without a pause, while all want what all send and several ways
+    /// stand still at once. Nodes are patient, and keep old routes for a second only.
+    Rush,
 }
 
 /// The first seed of families of more than one region. They came later, and no plan of an earlier
@@ -151,6 +155,9 @@ pub(crate) const ORDER: u64 = 11_000_000_000;
 
 /// The first seed of those who move often while all is well.
 pub(crate) const HASTY: u64 = 12_000_000_000;
+
+/// The first seed of rush hours, each of which takes as long as twenty others.
+pub(crate) const RUSH: u64 = 13_000_000_000;
 
 impl Family {
     /// Every family of nodes that keep their sessions alone.
@@ -226,6 +233,7 @@ impl Family {
     /// The family of a seed.
     pub(crate) fn of(seed: u64) -> Self {
         let families = match seed {
+            RUSH.. => &[Self::Rush][..],
             HASTY.. => &[Self::Hasty][..],
             ORDER.. => &Self::OF_ORDER[..],
             NEWS.. => &[Self::News, Self::NewsRoaming],
@@ -262,6 +270,11 @@ impl Family {
         } else {
             Copying::Alone
         }
+    }
+
+    /// How long nodes wait for each other.
+    pub(crate) fn waits(self) -> Waits {
+        if self == Self::Rush { Waits::PATIENT } else { Waits::USUAL }
     }
 
     /// How long trouble lasts: with Wills, a node is to be found dead, and they wait for that.
@@ -324,6 +337,7 @@ impl Family {
             | Self::Listeners
             | Self::Convoy
             | Self::TalkersAbroad
+            | Self::Rush
             | Self::Wide => false,
         }
     }
@@ -331,7 +345,7 @@ impl Family {
     /// Whether messages come in order however close to a handover they are sent.
     pub(crate) fn is_in_order(self) -> bool {
         self.is_fault_free()
-            || [Self::Far, Self::Fetched, Self::Straight].contains(&self)
+            || [Self::Far, Self::Fetched, Self::Straight, Self::Rush].contains(&self)
             || Self::OF_ORDER.contains(&self)
     }
 
@@ -388,6 +402,7 @@ impl Family {
             | Self::Listeners
             | Self::Convoy
             | Self::TalkersAbroad
+            | Self::Rush
             | Self::Wide
             | Self::Copies => false,
         }

@@ -12,6 +12,7 @@ mod invariants;
 mod mutations;
 mod oracle;
 mod plan;
+mod rush;
 mod scenario;
 mod seeds;
 mod shrink;

@@ -75,8 +75,10 @@ impl Plan {
     /// The plan of a seed.
     pub(crate) fn of(family: Family, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x706c_616e);
-        let own_cast = Family::BY_TWO_WAYS.contains(&family);
-        let sites = if own_cast {
+        let own_cast = Family::BY_TWO_WAYS.contains(&family) || family == Family::Rush;
+        let sites = if family == Family::Rush {
+            Site::one_region(rng.random_range(4..=10))
+        } else if own_cast {
             Site::one_region(3)
         } else if family == Family::Wide {
             Site::one_region(FEWEST + 10 * ((seed - WIDE) % 11) as usize)

@@ -3,7 +3,7 @@
 use crate::family::Family;
 use crate::invariants;
 use crate::plan::Plan;
-use crate::world::{Act, SECOND, World};
+use crate::world::{Act, MS, SECOND, World};
 
 /// How long a mesh may take to form.
 const FORMING_MAX: u64 = 30 * SECOND;
@@ -20,8 +20,7 @@ const RESCUED: u64 = 30 * SECOND;
 pub(crate) fn run(plan: &Plan) -> World {
     let Plan { family, seed, nodes, sites, clients, acts } = plan;
     let (family, nodes) = (*family, *nodes);
-    let (apart, copying) = (family.apart(), family.copying());
-    let mut world = World::new(*seed ^ 0x5bd1_e995, sites, apart, copying);
+    let mut world = World::new(*seed ^ 0x5bd1_e995, sites, family);
     for part in clients {
         world.add_client(&part.name, part.version, &part.wants, part.node);
         if let Some(client) = world.clients.last_mut() {
@@ -54,6 +53,10 @@ pub(crate) fn run(plan: &Plan) -> World {
     }
     if family == Family::Storm || Family::OF_ORDER.contains(&family) {
         world.network.move_apart(45, 0.02);
+    }
+    if family == Family::Rush {
+        world.network.move_apart(45, 0.02);
+        world.gap = 10 * MS;
     }
     if family == Family::Fetched {
         world.network.move_together();

@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 use std::ops::Range;
 
 use crate::family::{
-    BORDERS, COPIES, FETCHED, Family, HASTY, NEWS, ORDER, REACH, SENT, SIGNS, SLOW, STORMS, WIDE,
+    BORDERS, COPIES, FETCHED, Family, HASTY, NEWS, ORDER, REACH, RUSH, SENT, SIGNS, SLOW, STORMS,
+    WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -46,6 +47,9 @@ const SEEDS_OF_ORDER: u64 = 200;
 
 /// Seeds in which nothing may wait long run by default.
 const SEEDS_OF_HASTY: u64 = 100;
+
+/// Rush hours run by default.
+const SEEDS_OF_RUSH: u64 = 100;
 
 /// Wide meshes run by default.
 const SEEDS_OF_WIDE: u64 = 1;
@@ -126,6 +130,11 @@ fn who_moves_on_bad_paths_is_heard_and_hears_in_order() {
 #[test]
 fn who_moves_on_good_paths_waits_for_nothing_in_vain() {
     holds_unasked(seeds(HASTY, SEEDS_OF_HASTY));
+}
+
+#[test]
+fn all_comes_in_order_at_rush_hour() {
+    holds_unasked(seeds(RUSH, SEEDS_OF_RUSH));
 }
 
 #[test]

@@ -83,6 +83,7 @@ impl Maker {
                 self.publishers_roam();
                 self.talk_around_moves();
             }
+            Family::Rush => self.rush(),
             Family::News => self.news(),
             Family::NewsRoaming => {
                 self.news();
@@ -378,11 +379,11 @@ impl Maker {
         }
     }
 
-    fn node(&mut self) -> usize {
+    pub(crate) fn node(&mut self) -> usize {
         self.rng.random_range(0..self.plan.nodes)
     }
 
-    fn pair(&mut self) -> (usize, usize) {
+    pub(crate) fn pair(&mut self) -> (usize, usize) {
         let nodes = self.plan.nodes;
         let a = self.rng.random_range(0..nodes);
         (a, (a + self.rng.random_range(1..nodes)) % nodes)

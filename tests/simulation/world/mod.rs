@@ -12,6 +12,7 @@ pub(crate) mod honest;
 pub(crate) mod network;
 pub(crate) mod node;
 mod run;
+mod wires;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,17 +20,16 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use verge_broker_core::copies::Copying;
-use verge_broker_core::shard::api::ShardIndex;
-use verge_broker_core::shard::api::{ConnId, QueuePage};
+use verge_broker_core::shard::api::QueuePage;
 use verge_mesh_proto::{Lane, LinkKind};
-use verge_model::{ClientKey, Millis, NodeId, Now, Role, UnixMillis};
+use verge_model::{Millis, NodeId, Now, Role, UnixMillis};
 use verge_mqtt_proto::{ProtocolVersion, QoS};
 use verge_storage::memory::MemoryDisk;
 
 use self::network::Network;
 use self::node::{HubIn, Node, ShardIn, Thread, addr};
 use crate::client::Client;
+use crate::family::Family;
 use crate::oracle::Oracle;
 use crate::plan::Site;
 
@@ -64,6 +64,8 @@ pub(crate) struct World {
     next_conn: u64,
     /// How long a client takes to answer, at most.
     pub(crate) think: u64,
+    /// How long a client takes to reach the next node, at most.
+    pub(crate) gap: u64,
     /// Events that happened.
     pub(crate) steps: u64,
     /// How often a node that ended had served a session without its owner's word.
@@ -236,12 +238,8 @@ impl Act {
 impl World {
     /// A mesh of nodes at these sites. If two of them never have a link, or there is more than one
     /// region, nodes speak by way of others; else they do not, so that cuts cut.
-    pub(crate) fn new(
-        seed: u64,
-        sites: &[Site],
-        apart: Option<(usize, usize)>,
-        copying: Copying,
-    ) -> Self {
+    pub(crate) fn new(seed: u64, sites: &[Site], family: Family) -> Self {
+        let apart = family.apart();
         let mut rng = StdRng::seed_from_u64(seed);
         let relays = apart.is_some() || sites.iter().any(|site| site.region != sites[0].region);
         let nodes = sites
@@ -260,7 +258,8 @@ impl World {
                     relays,
                     join: if index == 0 { vec![] } else { vec![addr(0)] },
                     shards: rng.random_range(1..=2),
-                    copying,
+                    copying: family.copying(),
+                    waits: family.waits(),
                     is_lost: false,
                     disk: MemoryDisk::default(),
                     log_id: rng.random(),
@@ -282,6 +281,7 @@ impl World {
             wires: BTreeMap::new(),
             next_conn: 0,
             think: 10 * MS,
+            gap: 400 * MS,
             steps: 0,
             unreachable: 0,
             forgotten: 0,
@@ -509,7 +509,7 @@ impl World {
                 self.leave(client, polite);
                 self.clients[client].online = true;
                 self.clients[client].node = to;
-                let delay = self.chance(MS..400 * MS);
+                let delay = self.chance(MS..self.gap);
                 self.at(delay, Event::Try { client });
             }
             Act::Park { client, polite } => {
@@ -572,106 +572,5 @@ impl World {
                 self.fault(act);
             }
         }
-    }
-
-    /// A client's connection ends from its side.
-    fn leave(&mut self, client: usize, polite: bool) {
-        let Some(conn) = self.clients[client].conn else { return };
-        self.oracle.moves(&self.clients[client].name, self.now);
-        if polite && self.clients[client].up {
-            let farewell = self.clients[client].farewell().freeze();
-            self.send_up(client, farewell);
-        }
-        self.clients[client].closed();
-        let delay = self.chance(MS..50 * MS);
-        let Some(wire) = self.wires.get_mut(&conn) else { return };
-        wire.client_open = false;
-        wire.up_until = wire.up_until.max(self.now + delay);
-        let delay = wire.up_until - self.now;
-        self.at(delay, Event::UpClosed { conn });
-    }
-
-    /// A client tries to connect to the node it would be at.
-    fn try_connect(&mut self, client: usize) {
-        let state = &self.clients[client];
-        if !state.online {
-            return;
-        }
-        if state.conn.is_some() {
-            let waited = self.now.saturating_sub(state.connecting_since);
-            if state.up || waited < CONNACK_WAIT {
-                return;
-            }
-            // No CONNACK: it gives up and begins again.
-            self.leave(client, false);
-        }
-        let node = self.clients[client].node;
-        let retry = self.chance(100 * MS..500 * MS);
-        if self.nodes[node].is_lost {
-            // It finds another one, wherever it was to be.
-            self.oracle.roams(&self.clients[client].name);
-            self.clients[client].node = (node + 1) % self.nodes.len();
-        }
-        if self.nodes[node].process.is_none() {
-            return self.at(retry, Event::Try { client });
-        }
-        self.next_conn += 1;
-        let conn = self.next_conn;
-        let key = ClientKey::anonymous(&self.clients[client].name);
-        let wire = Wire {
-            client,
-            node,
-            life: self.nodes[node].life,
-            shard: usize::from(ShardIndex::of(&key, self.nodes[node].shards).0),
-            up_until: self.now,
-            down_until: self.now,
-            client_open: true,
-            node_open: true,
-        };
-        self.wires.insert(conn, wire);
-        self.make_will(client);
-        let hello = self.clients[client].opened(conn, self.now).freeze();
-        self.oracle.moves(&self.clients[client].name, self.now);
-        let delay = self.chance(MS..5 * MS);
-        self.wires.get_mut(&conn).expect("it was made above").up_until = self.now + delay;
-        self.at(delay, Event::Accept { conn });
-        self.send_up(client, hello);
-        self.at(CONNACK_WAIT + MS, Event::Try { client });
-    }
-
-    /// A client that has Wills has another for each connection.
-    fn make_will(&mut self, client: usize) {
-        let state = &self.clients[client];
-        if state.has_wills {
-            let (name, topic) = (state.name.clone(), state.will_topic());
-            let will = self.oracle.make(&name, &topic, QoS::ExactlyOnce);
-            self.oracle.sent(will, self.now);
-            self.clients[client].will = Some(will);
-        }
-    }
-
-    /// Sends bytes of a client.
-    fn send_up(&mut self, client: usize, bytes: Bytes) {
-        let Some(conn) = self.clients[client].conn else { return };
-        if bytes.is_empty() {
-            return;
-        }
-        let delay = self.chance(MS..8 * MS);
-        let Some(wire) = self.wires.get_mut(&conn) else { return };
-        wire.up_until = wire.up_until.max(self.now + delay);
-        let delay = wire.up_until - self.now;
-        self.at(delay, Event::Up { conn, bytes });
-    }
-
-    /// Sends bytes of a node to a client.
-    fn send_down(&mut self, conn: ConnId, bytes: Bytes) {
-        if bytes.is_empty() {
-            return;
-        }
-        let (latency, think) = (self.chance(MS..8 * MS), self.chance(0..self.think + 1));
-        let Some(wire) = self.wires.get_mut(&conn.0) else { return };
-        wire.down_until = wire.down_until.max(self.now + latency + think);
-        let delay = wire.down_until - self.now;
-        self.at(delay, Event::Down { conn: conn.0, bytes });
     }
 }

@@ -23,8 +23,32 @@ use verge_storage::{Batch, LogKey, MemoryStore, Promise, Store};
 
 use super::honest::Honesty;
 
-/// How long old routes stay after a handover, at least: shorter than many cuts last.
-pub(crate) const LINGER: Duration = Duration::from_secs(5);
+/// The times of `[handover]`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Waits {
+    hold: Duration,
+    unreachable_wait: Duration,
+    lookup: Duration,
+    linger: Duration,
+}
+
+impl Waits {
+    /// The defaults, but that old routes go sooner than many cuts end.
+    pub(crate) const USUAL: Self = Self {
+        hold: Duration::from_secs(2),
+        unreachable_wait: Duration::from_secs(2),
+        lookup: Duration::from_millis(300),
+        linger: Duration::from_secs(5),
+    };
+
+    /// Those of the storms of real processes: nobody is given up, and logs close while their sessions move on.
+    pub(crate) const PATIENT: Self = Self {
+        hold: Duration::from_secs(20),
+        unreachable_wait: Duration::from_secs(20),
+        lookup: Duration::from_secs(10),
+        linger: Duration::from_secs(1),
+    };
+}
 
 /// A vehicle goes on as soon as it is nearer to another node, and back if it must.
 const STEERING: SteeringTerms =
@@ -46,6 +70,8 @@ pub(crate) struct Node {
     pub(crate) shards: u16,
     /// How well it keeps sessions.
     pub(crate) copying: Copying,
+    /// How long it waits for others.
+    pub(crate) waits: Waits,
     /// What is left of it while it does not run.
     pub(crate) disk: MemoryDisk,
     /// The name of its logs.
@@ -264,10 +290,10 @@ impl Node {
             output_bytes_high: 4 * 1024,
             promise: Promise::Buffered,
             qos_max: QoS::ExactlyOnce,
-            handover_hold: Duration::from_secs(2),
-            handover_unreachable_wait: Duration::from_secs(2),
-            handover_lookup: Duration::from_millis(300),
-            handover_linger: LINGER,
+            handover_hold: self.waits.hold,
+            handover_unreachable_wait: self.waits.unreachable_wait,
+            handover_lookup: self.waits.lookup,
+            handover_linger: self.waits.linger,
             handovers_max: 64,
             terms: Terms { steering: Some(STEERING), ..Terms::default() },
         }
