@@ -78,6 +78,11 @@ pub(crate) fn move_entry(
     if entry.stored.is_stored() {
         batch.delete_queue(key_of(no, entry));
     }
+    // A buddy learns of a message that rows name only with the batch that stores it.
+    if entry.stored == Stored::ByName {
+        batch.release_message(entry.message.row());
+        entry.stored = Stored::Whole;
+    }
     entry.order = order;
     put_entry(no, entry, now, batch);
 }

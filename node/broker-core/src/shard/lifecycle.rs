@@ -311,9 +311,16 @@ impl Shard {
         let from = (session.client.clone(), Claim::default());
         let logs = self.sealed.range(from..).take_while(|((of, _), _)| *of == session.client);
         let is_replaced = |log: &SessionNo| {
-            let mut filters =
-                self.sessions.get(log).into_iter().flat_map(|log| log.subscriptions.keys());
-            filters.all(|filter| session.subscriptions.contains_key(filter))
+            self.sessions.get(log).is_some_and(|log| {
+                // What was gathered of another node's log is closed from the start, and takes nothing that is late.
+                let is_closed =
+                    matches!(&log.ownership, Ownership::Sealed(sealed) if sealed.closed);
+                !is_closed
+                    && log
+                        .subscriptions
+                        .keys()
+                        .all(|filter| session.subscriptions.contains_key(filter))
+            })
         };
         let mut due: Vec<_> = logs.map(|(_, log)| *log).filter(is_replaced).collect();
         let Some(last) = due.pop() else { return };

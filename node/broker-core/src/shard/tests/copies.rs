@@ -300,3 +300,19 @@ fn answer_lookups(bed: &mut Bed) {
         }
     }
 }
+
+#[test]
+fn what_a_buddy_gathers_does_not_close_the_log_that_the_session_had_left_there() {
+    let mut mesh = mesh();
+    mesh.unflushed = true;
+    let who = v5("v").persistent();
+    let first = mesh.at(BUDDY, |buddy| buddy.connect(&who));
+    mesh.at(BUDDY, |buddy| buddy.send(first, first.subscribe(1, want("t", 2))));
+    mesh.at(OLD, |old| old.connect(&who));
+    mirror(&mesh);
+    die(&mut mesh);
+    mesh.at(BUDDY, |buddy| buddy.connect(&who));
+    mesh.wait(10_000);
+    let entry = mesh.registry.values().next().unwrap();
+    assert!(entry.open_fragments().any(|log| log.epoch == 1), "what is late comes by it");
+}
