@@ -169,6 +169,13 @@ pub const FORWARD_BACKLOG_BYTES: usize = 1024 * 1024;
 /// How long a peer whose answer did not do is left alone before it is asked to flush again.
 pub const FLUSH_PERIOD: Duration = Duration::from_secs(2);
 
+/// How long after one sweep of a region or of the mesh began a node begins the next, at the earliest.
+pub const SWEEP_PERIOD: Duration = Duration::from_secs(2);
+
+/// How long the log of a session that crossed a border waits for nodes of all regions. Among a country's nodes
+/// one may always be away.
+pub const SWEEP_PATIENCE: Duration = Duration::from_secs(3_600);
+
 /// How long a peer may take to answer before it is asked to flush again.
 pub const FLUSH_PATIENCE: Duration = Duration::from_secs(30);
 

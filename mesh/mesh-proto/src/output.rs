@@ -78,6 +78,8 @@ pub struct LookupAnswer {
     pub entry: Option<RegistryEntry>,
     /// Whether every home answered. If not, an owner may exist that nobody reached knows.
     pub complete: bool,
+    /// False if another region could not be asked. One that is found dead leaves the answer complete.
+    pub all_regions: bool,
     /// Whether any home answered, this node included if it is one.
     pub heard: bool,
 }

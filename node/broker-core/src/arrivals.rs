@@ -15,12 +15,16 @@
 //!
 //! That log may be one of this node, which the session left and came back to. It gets what is late, and
 //! nothing else: all that is new comes to the session itself.
+//!
+//! What crossed a border was planned anew on its way, and says nothing of its first sender's routes. For a session
+//! that crossed one too, stamps decide, until all that was on its way has arrived (`shard/border.rs`).
 
 use std::collections::VecDeque;
 
 use parking_lot::RwLock;
 use rustc_hash::{FxHashMap, FxHashSet};
 use verge_mesh_proto::RouteHead;
+use verge_model::UnixMillis;
 use verge_mqtt_proto::{TopicFilter, matches};
 
 use crate::router::parts::FilterParts;
@@ -40,6 +44,8 @@ struct Known {
     marks: FxHashMap<SessionNo, Option<RouteHead>>,
     /// The filters that they came with, if they subscribed to others while older logs were open.
     brought: FxHashMap<SessionNo, Vec<TopicFilter>>,
+    /// When those came that crossed a border, for as long as their older logs are kept open.
+    crossed: FxHashMap<SessionNo, UnixMillis>,
     /// In the order in which they came, those that ended included.
     order: VecDeque<SessionNo>,
     /// The logs that sessions left at this node before, of which each has the last.
@@ -120,6 +126,24 @@ impl Arrivals {
         marks.get(&no).is_some_and(|mark| mark.is_none_or(|mark| known < mark))
     }
 
+    /// A session that came has logs in other regions.
+    pub(crate) fn note_crossing(&self, no: SessionNo, now: UnixMillis) {
+        let mut known = self.0.write();
+        if known.marks.contains_key(&no) {
+            known.crossed.insert(no, now);
+        }
+    }
+
+    /// When it came, until [`end_crossing`](Self::end_crossing).
+    pub(crate) fn crossed_at(&self, no: SessionNo) -> Option<UnixMillis> {
+        self.0.read().crossed.get(&no).copied()
+    }
+
+    /// It takes all that comes from other regions.
+    pub(crate) fn end_crossing(&self, no: SessionNo) {
+        self.0.write().crossed.remove(&no);
+    }
+
     /// Whether there is none.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.read().marks.is_empty()
@@ -129,6 +153,7 @@ impl Arrivals {
 impl Known {
     fn forget(&mut self, no: SessionNo) {
         self.marks.remove(&no);
+        self.crossed.remove(&no);
         self.brought.remove(&no);
         self.left.remove(&no);
         self.logs.remove(&no);

@@ -68,6 +68,10 @@ pub enum Mutation {
     CarriersNotAsked,
     /// An owner does not tell the next what waits for an older log.
     AheadUntold,
+    /// The log of a session that left its region does not wait for what is on its way between regions.
+    BordersNotSwept,
+    /// A session that crossed a border takes what was on its way there before.
+    CopiesCrossLate,
     /// Of what comes straight only the first of each node waits.
     PublishersNotToldApart,
     /// A message that waited for its link goes to sessions that came meanwhile, too.
@@ -96,7 +100,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 44] = [
         Self::ForgottenWhenSent,
         Self::CustodyBeforeCommit,
         Self::AckBeforeCommit,
@@ -127,6 +131,8 @@ impl Mutation {
         Self::EarlierTrailsUntold,
         Self::CarriersNotAsked,
         Self::AheadUntold,
+        Self::CopiesCrossLate,
+        Self::BordersNotSwept,
         Self::PublishersNotToldApart,
         Self::LateCopiesTaken,
         Self::HandedOverNotSettled,

@@ -217,6 +217,16 @@ impl MeshView {
             ),
             ("mesh_violations_total", "Peers closed for breaking the protocol", core.violations),
             ("mesh_refusals_total", "Greetings refused", core.refusals),
+            (
+                "mesh_border_logs",
+                "Logs of sessions that left the region, waiting for what is on its way between regions",
+                core.sweeps_awaited,
+            ),
+            (
+                "mesh_border_logs_given_up_total",
+                "Such logs that closed while some node was away",
+                core.sweeps_given_up,
+            ),
             ("mesh_wills_kept", "Wills kept for clients of other nodes", core.wills_kept),
             (
                 "mesh_wills_refused_total",

@@ -18,7 +18,7 @@ const WARNED_WITHIN: Duration = Duration::from_millis(50);
 const ACROSS_WITHIN: Duration = Duration::from_secs(60);
 
 /// Waits until a node knows that a filter is wanted in other regions, under what it calls them.
-fn wanted_beyond(node: &Node, filter: &str, regions: &str) {
+pub(super) fn wanted_beyond(node: &Node, filter: &str, regions: &str) {
     until(&format!("{} knows that {regions} want {filter}", node.name), || {
         let routes = node.list("routes");
         routes.iter().any(|route| route["filter"] == filter && route["node"] == regions)
@@ -26,7 +26,7 @@ fn wanted_beyond(node: &Node, filter: &str, regions: &str) {
 }
 
 /// Two regions, each a regional node and a node of the road.
-fn two_regions(site: &Site) -> [Node; 4] {
+pub(super) fn two_regions(site: &Site) -> [Node; 4] {
     let at = |name: &str, role: &str, region: &str, join: &[&Node]| {
         let mut node = site.mesh_node(name, role, join).with(["handover.linger=1s"]);
         node.args(["--region", region]);

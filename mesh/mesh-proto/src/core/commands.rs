@@ -117,7 +117,13 @@ impl MeshCore {
     /// [`Output::Lookup`](crate::Output::Lookup), at once if there is nobody to ask.
     pub fn lookup(&mut self, ticket: u64, client: ClientKey, now: Now) {
         let deadline = now.mono + self.lookup_wait;
-        self.registry.lookup(ticket, client, deadline, &mut self.fx);
+        self.registry.lookup(
+            ticket,
+            client,
+            deadline,
+            |node| self.membership.is_up(node),
+            &mut self.fx,
+        );
         self.settle();
     }
 
@@ -188,15 +194,10 @@ impl MeshCore {
     /// Answers with [`Output::Flushed`](crate::Output::Flushed) when whatever other nodes planned
     /// before they had the owner's routes up to `head` has reached this node. Nodes that are away
     /// are waited for until they are back, or forgotten.
-    pub fn flush(&mut self, owner: NodeKey, head: RouteHead) {
+    /// For an owner in another region all regions are swept first.
+    pub fn flush(&mut self, owner: NodeKey, head: RouteHead, now: Now) {
         if self.registry.is_abroad(owner) {
-            // Its routes are known here as those of its region. That the session is wanted there was
-            // told while its log lingered: what was planned until now is waited for, by a mark among
-            // this node's own routes.
-            let own = self.own.key();
-            self.own_routes.mark();
-            let mark = self.own_routes.head();
-            self.flushes.want_marked((own, mark), (owner, head));
+            self.sweeps.want(owner, head, now.mono);
         } else {
             self.flushes.want(owner, head);
         }

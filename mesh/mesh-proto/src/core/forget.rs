@@ -62,6 +62,9 @@ impl MeshCore {
         self.receivers.forget(node, &mut self.fx);
         self.senders.forget(node, &mut self.fx);
         self.flushes.forget(node);
+        self.sweeps.forget(node);
+        // It begins anew, since there may be no carrier any more.
+        self.unswept.clear();
         self.wills.forget(node);
         self.refresh_homes();
         self.fx.push(Output::Forgotten { node, messages });

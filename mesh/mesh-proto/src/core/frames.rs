@@ -105,6 +105,7 @@ impl MeshCore {
             | Frame::RepairEntries(_)
             | Frame::Clock(_)
             | Frame::FlushAsk
+            | Frame::Sweep(_)
             | Frame::FlushDone(_)
             | Frame::Wills(_) => return self.take_shared(peer, frame, now),
         }
@@ -123,6 +124,7 @@ impl MeshCore {
                 | Frame::TakenOver(_)
                 | Frame::LookupAsk(_)
                 | Frame::LookupReply(_)
+                | Frame::Sweep(_)
         );
         let may = |info: &NodeInfo| {
             let both = self.own.serves_clients() && info.serves_clients();
@@ -165,6 +167,7 @@ impl MeshCore {
             Frame::BucketKeys(keys) => self.registry.handle_keys(peer, keys, fx),
             Frame::RepairWants(wants) => self.registry.handle_wants(peer, &wants, fx),
             Frame::RepairEntries(entries) => self.registry.handle_entries(entries, fx),
+            Frame::Sweep(frame) => self.sweeps.handle_frame(peer, frame),
             Frame::FlushAsk => self.flushes.handle_ask(peer),
             Frame::FlushDone(done) => return self.flushes.handle_done(peer, done, now.mono),
             Frame::Wills(frame) => {

@@ -22,6 +22,7 @@ mod forget;
 mod frames;
 mod links;
 mod relay;
+mod sweep;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -37,7 +38,7 @@ use crate::config::{MeshConfig, NodeInfo};
 use crate::crdt::routes::{OwnRoutes, Replicas, Speaks};
 use crate::crdt::sessions::Registry;
 use crate::effects::Effects;
-use crate::forward::{Carries, Flushes, Receivers, Senders};
+use crate::forward::{Carries, Flushes, Receivers, Senders, Sweeps};
 use crate::limits::{
     CLOCK_PERIOD, LOOKUP_PATIENCE, RELAY_PERIOD, REPAIR_PERIOD, WILL_KEEPERS, WIRE_VERSION,
     WIRE_VERSION_MIN,
@@ -67,6 +68,9 @@ pub struct MeshCore {
     receivers: Receivers,
     carries: Carries,
     flushes: Flushes,
+    sweeps: Sweeps,
+    /// What the sweep of this node waits for.
+    unswept: Vec<sweep::Awaited>,
     wills: Wills,
     repair_due: Millis,
     /// When peers are told this node's clock; it is looked at with each repair.
@@ -117,6 +121,10 @@ pub struct Counters {
     pub flushes_awaited: u64,
     /// Answers of peers that what they had planned has arrived.
     pub flushes_answered: u64,
+    /// Logs of sessions that have left the region, and wait for what is on its way between regions.
+    pub sweeps_awaited: u64,
+    /// Such logs that waited no longer, since a node was away.
+    pub sweeps_given_up: u64,
     /// Frames passed on between other nodes.
     pub relayed: u64,
     /// Wills kept for clients of other nodes.
@@ -144,6 +152,8 @@ impl MeshCore {
             receivers: Receivers::default(),
             carries: Carries::default(),
             flushes: Flushes::default(),
+            sweeps: Sweeps::new(own.key()),
+            unswept: Vec::new(),
             wills: Wills::new(restored.wills),
             lookup_timeout: config.lookup_timeout,
             lookup_wait: config.lookup_timeout,
@@ -177,7 +187,8 @@ impl MeshCore {
         }
         this.registry.restore(restored.registry);
         for info in this.membership.infos().filter(|info| info.region != this.own.region) {
-            this.registry.place_abroad(info.key(), region_key(&info.region), false);
+            let is_home = info.role == Role::Regional && this.own.serves_clients();
+            this.registry.place_abroad(info.key(), region_key(&info.region), is_home);
         }
         this.refresh_homes();
         this.settle();
@@ -209,6 +220,7 @@ impl MeshCore {
         self.membership.handle_timeout(now.mono, &mut self.fx);
         self.registry.handle_timeout(now.mono, &mut self.fx);
         self.flushes.handle_timeout(now.mono, &mut self.fx);
+        self.sweeps.handle_timeout(now.mono);
         self.carries.handle_timeout();
         self.regions.handle_timeout(now.mono, &self.fx);
         self.seek_ways(now);
@@ -228,6 +240,7 @@ impl MeshCore {
         let others = [
             self.registry.poll_timeout(),
             self.flushes.poll_timeout(),
+            self.sweeps.poll_timeout(),
             self.wills.poll_timeout(),
             self.receivers.poll_timeout(),
             self.regions.ways().poll_timeout(),
@@ -243,6 +256,7 @@ impl MeshCore {
     /// Counts since the start.
     #[must_use]
     pub fn counters(&self) -> Counters {
+        let (sweeps_awaited, sweeps_given_up) = self.sweeps.counts();
         Counters {
             packets_dropped: self.membership.packets_dropped(),
             packets_refused: self.membership.packets_refused(),
@@ -252,6 +266,8 @@ impl MeshCore {
             forwards_oversized: self.senders.oversized(),
             flushes_awaited: self.flushes.awaited() as u64,
             flushes_answered: self.flushes.answered(),
+            sweeps_awaited,
+            sweeps_given_up,
             wills_kept: self.wills.kept() as u64,
             wills_refused: self.wills.refused(),
             wills_published: self.wills.published_here(),
@@ -269,6 +285,7 @@ impl MeshCore {
         let waits = |node, class| senders.pending_of(node, class);
         let via = |region, class| regions.ways().in_order(region, class);
         self.carries.push(via, waits, &mut self.fx);
+        self.sweep();
         self.flush_logs();
         self.wills.push(&mut self.fx);
         self.fx.flush();

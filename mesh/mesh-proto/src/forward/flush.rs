@@ -41,6 +41,8 @@ pub(crate) struct Flushes {
     answers: BTreeMap<NodeKey, Answer>,
     /// Whether a barrier is on its way.
     barrier: bool,
+    /// How many are to pass for a sweep.
+    barriers_wanted: u8,
     /// Owners in other regions, and their heads, by the mark that stands for them.
     marked: Vec<Marked>,
     /// When some peer may be asked.
@@ -174,9 +176,20 @@ impl Flushes {
         Ok(())
     }
 
+    /// Asks for a barrier behind all that was planned until now.
+    pub(crate) fn ask_barrier(&mut self) {
+        self.barriers_wanted = 1 + u8::from(self.barrier);
+    }
+
+    /// Whether that has passed.
+    pub(crate) fn is_barrier_passed(&self) -> bool {
+        self.barriers_wanted == 0
+    }
+
     /// Everything planned when the barrier was asked for is committed.
     pub(crate) fn barrier_passed(&mut self, senders: &Senders) {
         self.barrier = false;
+        self.barriers_wanted = self.barriers_wanted.saturating_sub(1);
         for (peer, answer) in &mut self.answers {
             if let Answer::Barrier(heads) = answer {
                 let (heads, ends) = (Arc::clone(heads), senders.ends(*peer));
@@ -230,7 +243,7 @@ impl Flushes {
             false
         });
         let asked = |answer: &Answer| matches!(answer, Answer::Asked);
-        if !self.barrier && self.answers.values().any(asked) {
+        if !self.barrier && (self.barriers_wanted > 0 || self.answers.values().any(asked)) {
             self.barrier = true;
             let heads = Arc::new(heads());
             for answer in self.answers.values_mut().filter(|answer| asked(answer)) {

@@ -18,11 +18,13 @@ pub(crate) mod carry;
 pub(crate) mod flush;
 pub(crate) mod receiver;
 pub(crate) mod sender;
+pub(crate) mod sweep;
 
 pub(crate) use carry::Carries;
 pub(crate) use flush::Flushes;
 pub(crate) use receiver::Receivers;
 pub(crate) use sender::Senders;
+pub(crate) use sweep::Sweeps;
 
 use verge_model::{Class, NodeKey};
 use verge_storage::LogBounds;

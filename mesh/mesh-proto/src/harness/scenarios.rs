@@ -18,7 +18,7 @@ pub(super) fn settled(nodes: usize, seed: u64) -> World {
 /// A node waits for what others planned without the routes an owner has now.
 fn flush(world: &mut World, node: usize, owner: usize) {
     let (key, head) = (world.key(owner), world.core(owner).route_head());
-    world.with(node, |core, _| core.flush(key, head));
+    world.with(node, |core, now| core.flush(key, head, now));
 }
 
 fn subscription(filter: &str) -> SubscriptionEntry {

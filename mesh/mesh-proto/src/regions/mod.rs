@@ -303,6 +303,20 @@ impl Regions {
         self.replicas.iter().filter_map(region)
     }
 
+    /// Whether this node tells another, which serves clients, what regions want.
+    pub(crate) fn tells(&self, peer: &NodeInfo) -> bool {
+        let (near, speaks) = (peer.region == self.region, peer.role == Role::Regional);
+        self.regional && if near { !speaks && !self.speakers.is_empty() } else { speaks }
+    }
+
+    /// What it is told then, once somebody has asked for that.
+    pub(crate) fn told(&self, peer: &NodeInfo) -> Option<&OwnRoutes> {
+        match peer.region == self.region {
+            true => self.beyond.as_ref().map(|beyond| &beyond.routes),
+            false => self.union.as_ref().map(|union| &union.routes),
+        }
+    }
+
     fn hear(&mut self, fx: &mut Effects) {
         for RoutesChanged { speaks, origin, added, removed } in fx.take_routes() {
             match speaks {

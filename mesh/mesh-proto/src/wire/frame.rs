@@ -15,6 +15,7 @@ use super::registry::{
 };
 use super::relayed::Relayed;
 use super::service::Service;
+use super::sweep::SweepFrame;
 use super::trail::TrailFrame;
 use super::wills::WillsFrame;
 use crate::limits::FRAME_BYTES_MAX;
@@ -86,6 +87,8 @@ pub enum Frame {
     Clock(u64),
     /// 33: how far the messages of a client have come that has moved.
     Trail(TrailFrame),
+    /// 34: what is on its way between regions is to arrive, or has.
+    Sweep(SweepFrame),
     /// 40: a step of the exchange of retained messages.
     Retained(Bytes),
     /// 30: Wills of connected clients, which others publish when their node is dead.
@@ -251,6 +254,7 @@ const TAKEN_OVER: u8 = 29;
 const BEGINNINGS: u8 = 31;
 const CLOCK: u8 = 32;
 const TRAIL: u8 = 33;
+const SWEEP: u8 = 34;
 const RETAINED: u8 = 40;
 const WILLS: u8 = 30;
 const TWIN: u8 = 60;
@@ -308,6 +312,7 @@ impl Frame {
             Self::Beginnings(body) => encode(BEGINNINGS, body),
             Self::Clock(body) => encode(CLOCK, body),
             Self::Trail(body) => encode(TRAIL, body),
+            Self::Sweep(body) => encode(SWEEP, body),
             Self::Retained(body) => raw(RETAINED, body),
             Self::Wills(body) => encode(WILLS, body),
             Self::Twin(body) => encode(TWIN, body),
@@ -382,6 +387,7 @@ impl Frame {
             BEGINNINGS => Self::Beginnings(decode(kind, &bytes)?),
             CLOCK => Self::Clock(decode(kind, &bytes)?),
             TRAIL => Self::Trail(decode(kind, &bytes)?),
+            SWEEP => Self::Sweep(decode(kind, &bytes)?),
             RETAINED => Self::Retained(bytes),
             WILLS => Self::Wills(decode(kind, &bytes)?),
             TWIN => Self::Twin(decode(kind, &bytes)?),

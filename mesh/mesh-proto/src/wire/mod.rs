@@ -10,6 +10,7 @@ mod hello;
 mod registry;
 mod relayed;
 mod service;
+mod sweep;
 mod trail;
 mod wills;
 
@@ -25,5 +26,6 @@ pub use registry::{
 };
 pub use relayed::{Relayed, Word};
 pub use service::Service;
+pub use sweep::{Sweep, SweepFrame, SweepStep};
 pub use trail::{TrailFrame, TrailWord};
 pub use wills::{KeptWill, WillsFrame};

@@ -86,25 +86,32 @@ impl Hub {
             return Plan::default();
         }
         let mut plan = self.planner.plan_from(&message, origin, extent, now, &mut self.batch);
-        if let Some(known) = routes.filter(|_| !Mutation::LateCopiesTaken.is_on()) {
-            self.leave_to_older_logs(&mut plan, known, now);
+        if !Mutation::LateCopiesTaken.is_on() {
+            self.leave_to_older_logs(&mut plan, routes, now);
         }
         plan
     }
 
     /// Takes out of a plan whom the message was owed elsewhere, as far as its sender knew; or gives it to
     /// the log that the session left here.
-    fn leave_to_older_logs(&mut self, plan: &mut Plan, known: RouteHead, now: Now) {
+    fn leave_to_older_logs(&mut self, plan: &mut Plan, known: Option<RouteHead>, now: Now) {
         let Self { shared, batch, .. } = self;
         if shared.arrivals.is_empty() {
             return;
         }
         plan.deliveries.retain_mut(|(_, delivery)| {
+            let (no, message) = (delivery.session, &delivery.message);
+            let crossed_after = || {
+                shared.arrivals.crossed_at(no).is_some_and(|at| {
+                    message.stamp.wall() < at && shared.places.is_abroad(message.id.node)
+                })
+            };
             // A group's message went to no other node; at QoS 0 no log has it.
             let elsewhere = delivery.share.is_none()
                 && delivery.qos != QoS::AtMostOnce
-                && shared.arrivals.came_after(delivery.session, known)
-                && shared.arrivals.came_wanting(delivery.session, delivery.message.topic.as_str());
+                && (known.is_some_and(|known| shared.arrivals.came_after(no, known))
+                    || crossed_after())
+                && shared.arrivals.came_wanting(no, message.topic.as_str());
             if !elsewhere {
                 return true;
             }

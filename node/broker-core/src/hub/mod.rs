@@ -249,7 +249,7 @@ impl Hub {
                 let mail = Mail::RouteHead { token, head: self.core.mark_routes() };
                 self.outputs.push_back(HubOutput::Mail { to: shard, mail });
             }
-            HubMail::Flush { owner, head } => self.core.flush(owner, head),
+            HubMail::Flush { owner, head } => self.core.flush(owner, head, now),
             HubMail::Trail { to, frame } => self.say_of_trail(to, *frame, now),
             HubMail::Barrier => self.pass_barrier(),
             HubMail::Handover { to, frame } => {

@@ -70,7 +70,7 @@ impl Shard {
                 });
             }
             Body::Refused(Refusal::Unknown)
-                if self.sealed.contains_key(&(client.clone(), fragment)) =>
+                if self.sealed_for(&client, fragment, claim).is_some() =>
             {
                 self.unwanted(&client, fragment, claim, now);
             }
@@ -204,8 +204,7 @@ impl Shard {
     pub(super) fn act(&mut self, no: SessionNo, fragment: Claim, actions: Vec<Action>, now: Now) {
         for action in actions {
             match action {
-                // The log stays: a next owner hears of the trail from who has it.
-                Action::Send(Body::Routed { patient: true, .. }) if self.trails.is_open(no) => {}
+                Action::Send(Body::Routed { patient: true, .. }) if self.keeps_logs_open(no) => {}
                 Action::Send(body) => {
                     let Some(session) = self.sessions.get(&no) else { return };
                     let (client, claim) = (session.client.clone(), session.claim);
@@ -312,10 +311,11 @@ impl Shard {
                 session.moving.change().fragments.insert(*older, Fragment::to_pull(false, now));
             }
         }
+        session.moving.change().storing += 1;
         self.turn.put_session(session);
         self.take_settled(no, &header.settled, now);
         if came {
-            self.shared.arrivals.note(no);
+            self.note_arrival(no, now);
         }
         self.adopt_subscriptions(no, now);
         self.turn.promise(self.config.promise);
@@ -324,6 +324,7 @@ impl Shard {
 
     /// The header is stored: the client may be told, and the log pulled.
     pub(super) fn header_stored(&mut self, no: SessionNo, fragment: Claim, now: Now) {
+        self.not_storing(no);
         let hold = now.mono + self.config.handover_hold;
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let decides = session.moving.claiming == Some(fragment);
@@ -344,6 +345,7 @@ impl Shard {
         self.act(no, fragment, actions, now);
         self.ask_route_head(no);
         self.claim_stored(no, now);
+        self.pump(no, now);
     }
 
     /// Asks how far the routes of this node are, with those of the session among them.
@@ -428,7 +430,7 @@ impl Shard {
         self.turn.when_durable(Effect::EntriesStored { session: no, fragment });
     }
 
-    /// A batch with entries is stored, or will not be.
+    /// A batch with entries or a header is stored, or will not be.
     pub(super) fn not_storing(&mut self, no: SessionNo) {
         let session = self.sessions.get_mut(&no);
         if let Some(moves) = session.and_then(|session| session.moving.kept()) {
@@ -453,6 +455,7 @@ impl Shard {
 
     /// The header of an older log was not stored, and comes again.
     pub(super) fn header_not_stored(&mut self, no: SessionNo, fragment: Claim, now: Now) {
+        self.not_storing(no);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let decides = session.moving.claiming == Some(fragment);
         let Some(state) = session.moving.fragment_mut(fragment) else { return };

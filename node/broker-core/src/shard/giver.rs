@@ -3,10 +3,8 @@
 //! The state is the session's [`Ownership`]: open, sealed, closed, gone. Every question is answered
 //! the same way however often it is asked.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
-use rustc_hash::{FxHashMap, FxHashSet};
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::handover::{
     Body, Cursor, EntryState, HandoverFrame, Refusal, SealedHeader, TransferEntry,
@@ -38,62 +36,6 @@ const CHUNK_ENTRIES: usize = 256;
 /// from then on. An owner that is there asks more often.
 pub(super) const REMINDER_FIRST: Duration = Duration::from_secs(8);
 const REMINDER_LAST: Duration = Duration::from_secs(60);
-
-/// Most clients remembered as handed over, to point later claimants to the node that has them.
-const POINTERS_MAX: usize = 65_536;
-
-/// Most sessions remembered as ended: their homes hear of it within seconds.
-const ENDED_MAX: usize = 16_384;
-
-/// Where sessions went whose logs have gone too; the oldest are forgotten first.
-#[derive(Debug, Default)]
-pub(super) struct Pointers {
-    to: FxHashMap<ClientKey, Claim>,
-    order: VecDeque<ClientKey>,
-}
-
-impl Pointers {
-    fn insert(&mut self, client: ClientKey, claim: Claim) {
-        if self.to.insert(client.clone(), claim).is_none() {
-            self.order.push_back(client);
-        }
-        if self.order.len() > POINTERS_MAX
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.to.remove(&oldest);
-        }
-    }
-
-    pub(super) fn get(&self, client: &ClientKey) -> Option<Claim> {
-        self.to.get(client).copied()
-    }
-}
-
-/// Sessions that ended here a short time ago, of which their homes may not have heard yet: by a hash of
-/// the client, the oldest first.
-#[derive(Debug, Default)]
-pub(super) struct Ended {
-    clients: FxHashSet<u64>,
-    order: VecDeque<u64>,
-}
-
-impl Ended {
-    pub(super) fn note(&mut self, client: &ClientKey) {
-        let hash = client.stable_hash();
-        if self.clients.insert(hash) {
-            self.order.push_back(hash);
-        }
-        if self.order.len() > ENDED_MAX
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.clients.remove(&oldest);
-        }
-    }
-
-    fn has(&self, client: &ClientKey) -> bool {
-        self.clients.contains(&client.stable_hash())
-    }
-}
 
 impl Shard {
     /// Another node claims a session this node has, had, or is thought to have.
@@ -377,6 +319,7 @@ impl Shard {
     /// What any node planned without the owner's routes up to `head` has arrived: logs that waited
     /// for it need no routes any more.
     pub(super) fn flushed(&mut self, owner: NodeKey, head: RouteHead, now: Now) {
+        self.border_swept(head, now);
         let waits = |session: &Session| match &session.ownership {
             Ownership::Sealed(sealed) => {
                 let routed = sealed.routed.is_some_and(|routed| routed <= head);
@@ -473,7 +416,12 @@ impl Shard {
         }
     }
 
-    fn sealed_for(&self, client: &ClientKey, fragment: Claim, claim: Claim) -> Option<SessionNo> {
+    pub(super) fn sealed_for(
+        &self,
+        client: &ClientKey,
+        fragment: Claim,
+        claim: Claim,
+    ) -> Option<SessionNo> {
         let no = *self.sealed.get(&(client.clone(), fragment))?;
         match &self.sessions.get(&no)?.ownership {
             Ownership::Sealed(sealed) if sealed.to == claim => Some(no),
@@ -489,6 +437,10 @@ impl Shard {
                 if sealed.to > claim && self.shared.places.is_forgotten(sealed.to.node) =>
             {
                 Refusal::Superseded { by: sealed.to }
+            }
+            // What was pulled has ended, and this was gathered since for an earlier owner. It will remind of itself.
+            Some(Ownership::Sealed(sealed)) if sealed.to < claim && sealed.closed => {
+                Refusal::Unknown
             }
             Some(Ownership::Sealed(_) | Ownership::Open) | None => Refusal::Busy,
         }

@@ -38,7 +38,7 @@ pub(crate) struct Moves {
     pub(crate) homes: Homes,
     /// Older logs being pulled, by the claim they were written under.
     pub(crate) fragments: BTreeMap<Claim, Fragment>,
-    /// Batches under way with entries of older logs. What is in flight is not told again before them:
+    /// Batches under way with parts of older logs. What is in flight is not told again before them:
     /// the next life must know which ids the client was told of.
     pub(crate) storing: u32,
     /// When messages stop waiting for imports that come before them, unless those get on.

@@ -151,6 +151,7 @@ impl Shard {
                 if (open.is_none() || unconfirmed)
                     && !known
                     && !complete
+                    && answered != Answered::Living
                     && now.mono < pending.deadline
                 {
                     // Who knows the session may be in reach in a moment, after a start say.
@@ -168,8 +169,21 @@ impl Shard {
                 if refuses && entry.is_none() && answered == Answered::Nobody {
                     return self.refuse_unreachable(pending.conn, now);
                 }
+                let unasked = (entry.is_none() && !complete).then(|| pending.client.clone());
                 self.resume_from(*pending, entry, now);
+                if let Some(client) = unasked {
+                    self.tell_all_regions(&client);
+                }
             }
+        }
+    }
+
+    /// A session was begun whose client may have one in a region that could not be asked.
+    fn tell_all_regions(&mut self, client: &ClientKey) {
+        let Some(no) = self.open_of(client) else { return };
+        if let Some(entry) = self.sessions.get_mut(&no).and_then(|session| session.entry.as_mut()) {
+            entry.begun_unasked();
+            self.put_registry(no);
         }
     }
 

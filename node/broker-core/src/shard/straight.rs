@@ -285,15 +285,18 @@ impl Straight {
     }
 
     /// Lets go what every way has come as far as; true if there was some. `is_quiet` says of a log
-    /// whether all is imported that it is known to hold.
+    /// whether all is imported that it is known to hold; `close_soon`: one may close before the next has begun.
     fn pass(
         &mut self,
         here: NodeKey,
         logs: &BTreeMap<Claim, Fragment>,
+        close_soon: bool,
         is_quiet: impl Fn(Claim, &Fragment) -> bool,
     ) -> bool {
         let mut all = std::mem::take(&mut self.ahead);
         let before = all.len();
+        // A log closes when what it would get comes straight.
+        let one_closes = close_soon && (self.one_ended || logs.values().any(|state| state.closing));
         all.retain(|ahead| {
             let Some(line) = self.line(ahead.source, ahead.id.node) else { return false };
             let so_far = || line.logs.iter().filter(|reach| reach.own >= Some(ahead.id));
@@ -305,7 +308,7 @@ impl Straight {
                     || so_far().any(|reach| reach.log == *log)
                     || (goes_on || state.closing) && is_quiet(*log, state)
             };
-            !logs.iter().all(has_come)
+            !logs.iter().all(has_come) || one_closes && !straight
         });
         self.ahead = all;
         self.ahead.len() < before
@@ -418,7 +421,8 @@ impl Shard {
         };
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let moves = session.moving.change();
-        if moves.straight.pass(here, &moves.fragments, is_quiet) {
+        let close_soon = self.config.handover_linger < self.config.handover_hold;
+        if moves.straight.pass(here, &moves.fragments, close_soon, is_quiet) {
             session.hold();
             self.pump(no, now);
         }

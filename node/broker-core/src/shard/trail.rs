@@ -227,13 +227,7 @@ impl Shard {
         self.shared.counters.publish_waited(
             trail.aside.iter().filter(|(_, it)| matches!(it, Aside::Publish(_))).count(),
         );
-        let session = self.sessions.get(&no).filter(|session| !session.is_sealed());
-        let logs = session.into_iter().flat_map(|session| &session.moving.fragments);
-        let withheld: Vec<_> =
-            logs.filter_map(|(log, state)| Some((*log, state.import.routed_again()?))).collect();
-        for (log, routed) in withheld {
-            self.act(no, log, vec![routed], now);
-        }
+        self.say_routed(no, now);
         for (via, aside) in trail.aside {
             // One of them may have ended the connection, and a stream may have been reset.
             if self.session_of(via.conn) != Some(no) || !self.has_stream(via) {

@@ -201,6 +201,11 @@ impl OwnRoutes {
         self.peers.get(&peer).map(|progress| self.head - progress.acked)
     }
 
+    /// Whether a peer has acknowledged the operations up to `seq`.
+    pub(crate) fn has_reached(&self, peer: NodeKey, seq: u64) -> bool {
+        self.peers.get(&peer).is_some_and(|progress| progress.acked >= seq)
+    }
+
     fn want(&mut self, filter: Arc<str>, since: Millis) {
         self.record(Operation::Add { filter: Arc::clone(&filter), since });
         self.filters.insert(filter, Wanted { added: self.head, since });

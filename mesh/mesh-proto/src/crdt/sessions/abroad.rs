@@ -4,17 +4,23 @@
 //! log, or lately had one, are told as well: there its client may come back. And for a client that no
 //! home of its region knows, or that is known to be elsewhere, a home of every other region is asked.
 //!
-//! Only regional nodes are homes for other regions, and only those that greeted in this life of the
-//! node: earlier versions know of no sessions elsewhere.
+//! A session that was begun while some region could not be asked is told to all.
+//!
+//! Only regional nodes are homes for other regions, unless they greet with an earlier version, which knows of no
+//! sessions elsewhere.
 
 use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
-use verge_model::NodeKey;
+use verge_model::{Claim, NodeKey};
 
 use super::entry::RegistryEntry;
 use super::homes::{Candidate, Homes};
 use crate::limits::HOMES;
+use crate::regions::BEYOND;
+
+/// Stands among the logs of a session that may have had one in any region.
+pub(super) const ANYWHERE: Claim = Claim { epoch: 0, node: BEYOND };
 
 /// What is known of other regions.
 #[derive(Debug, Default)]
@@ -48,6 +54,11 @@ impl Abroad {
     /// Whether a node is of another region.
     pub(super) fn is_abroad(&self, node: NodeKey) -> bool {
         self.nodes.contains_key(&node)
+    }
+
+    /// Whether a node keeps entries for other regions.
+    pub(super) fn is_home(&self, node: NodeKey) -> bool {
+        self.nodes.get(&node).is_some_and(|(_, is_home)| *is_home)
     }
 
     /// The homes of a group in each other region.

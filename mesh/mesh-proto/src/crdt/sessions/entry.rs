@@ -162,6 +162,12 @@ impl RegistryEntry {
         self.fragments.insert(fragment, FragmentState::Drained);
     }
 
+    /// Records that the session was begun while not all could be asked for an older one. Homes of all regions
+    /// are told of it then, as if it had had a log in each, and who has the older one hears of it.
+    pub fn begun_unasked(&mut self) {
+        self.mark_drained(super::abroad::ANYWHERE);
+    }
+
     /// Records that the session ended: nobody owes it anything, and its entry may be forgotten.
     pub fn end(&mut self) {
         for state in self.fragments.values_mut() {

@@ -50,6 +50,8 @@ struct Pending {
     /// The session is known to be in this region: no other need be waited for.
     is_near: bool,
     complete: bool,
+    /// Set if some other region was not heard: whether it may be in a moment.
+    unheard: Option<bool>,
     /// Whether any home in this region answered.
     is_heard: bool,
     deadline: Millis,
@@ -73,12 +75,13 @@ impl Registry {
     /// Asks every linked home, those before the last change and this node included, and answers when
     /// all did or at `deadline`. If no home that answered by then knows the session, those that are
     /// linked have [`LOOKUP_PATIENCE`] more: a client is not told that its session is gone because
-    /// the way to who knows it is long.
+    /// the way to who knows it is long. `is_up` says whether a member is thought to be alive.
     pub(crate) fn lookup(
         &mut self,
         ticket: u64,
         client: ClientKey,
         deadline: Millis,
+        is_up: impl Fn(NodeKey) -> bool,
         fx: &mut Effects,
     ) {
         self.lookups.next += 1;
@@ -90,6 +93,7 @@ impl Registry {
             abroad: SmallVec::new(),
             is_near: false,
             complete: true,
+            unheard: None,
             is_heard: self.homes_of(&client).contains(&self.own),
             deadline,
             client: client.clone(),
@@ -113,6 +117,9 @@ impl Registry {
         for homes in self.abroad.all(group_of(client.stable_hash())).filter(|_| !full) {
             let asked = homes.iter().find(|home| fx.send(**home, Lane::Control, &ask));
             pending.abroad.extend(asked.copied());
+            if asked.is_none() {
+                pending.unheard = pending.unheard.max(Some(homes.iter().copied().any(&is_up)));
+            }
         }
         pending.is_near = self.is_near(pending.found.as_ref());
         self.lookups.pending.insert(id, pending);
@@ -157,6 +164,9 @@ impl Registry {
             let is_home = pending.waiting.contains(&peer);
             if pending.heard(peer) {
                 pending.complete &= !is_home;
+                if !is_home {
+                    pending.unheard = Some(true);
+                }
                 touched.push(*id);
             }
         }
@@ -208,8 +218,10 @@ impl Registry {
 }
 
 fn answer(pending: Pending, fx: &mut Effects) {
+    let unheard = pending.unheard.filter(|_| !pending.is_near);
     let Pending { ticket, client, found: entry, complete, is_heard: heard, .. } = pending;
-    fx.push(Output::Lookup(LookupAnswer { ticket, client, entry, complete, heard }));
+    let (complete, all_regions) = (complete && unheard != Some(true), unheard.is_none());
+    fx.push(Output::Lookup(LookupAnswer { ticket, client, entry, complete, all_regions, heard }));
 }
 
 #[cfg(test)]
@@ -252,9 +264,24 @@ mod tests {
     }
 
     #[test]
+    fn a_region_without_a_link_is_missed_and_worth_waiting_for_while_it_is_alive() {
+        for is_up in [true, false] {
+            let (mut registry, mut fx, client) = registry();
+            registry.place_abroad(NodeKey(9), NodeKey(100), true);
+            registry.lookup(1, client, Millis(300), |_| is_up, &mut fx);
+            assert_eq!(answers(&mut fx), []);
+            for home in HOMES {
+                registry.handle_reply(home, LookupReply { id: 1, entry: None }, &mut fx);
+            }
+            let Some(Output::Lookup(answer)) = fx.poll() else { panic!("no answer") };
+            assert_eq!((answer.complete, answer.all_regions), (!is_up, false));
+        }
+    }
+
+    #[test]
     fn the_greatest_claim_of_all_homes_is_the_answer() {
         let (mut registry, mut fx, client) = registry();
-        registry.lookup(1, client, Millis(300), &mut fx);
+        registry.lookup(1, client, Millis(300), |_| true, &mut fx);
         assert_eq!(answers(&mut fx), []);
         registry.handle_reply(HOMES[0], LookupReply { id: 1, entry: entry(4, OWN) }, &mut fx);
         registry.handle_reply(HOMES[0], LookupReply { id: 1, entry: entry(9, OWN) }, &mut fx);
@@ -266,7 +293,7 @@ mod tests {
     #[test]
     fn homes_that_do_not_answer_make_the_answer_incomplete() {
         let (mut registry, mut fx, client) = registry();
-        registry.lookup(1, client.clone(), Millis(300), &mut fx);
+        registry.lookup(1, client.clone(), Millis(300), |_| true, &mut fx);
         registry.handle_reply(HOMES[0], LookupReply { id: 1, entry: None }, &mut fx);
         assert_eq!(registry.poll_timeout(), Some(Millis(300)));
         registry.handle_timeout(Millis(300), &mut fx);
@@ -278,24 +305,24 @@ mod tests {
         registry.handle_timeout(late, &mut fx);
         assert_eq!(answers(&mut fx), [(None, false)], "late");
 
-        registry.lookup(4, client.clone(), Millis(300), &mut fx);
+        registry.lookup(4, client.clone(), Millis(300), |_| true, &mut fx);
         registry.handle_reply(HOMES[0], LookupReply { id: 2, entry: entry(1, OWN) }, &mut fx);
         registry.handle_timeout(Millis(300), &mut fx);
         assert_eq!(answers(&mut fx), [(Some(1), false)], "what one home knows is served");
 
-        registry.lookup(5, client.clone(), Millis(300), &mut fx);
+        registry.lookup(5, client.clone(), Millis(300), |_| true, &mut fx);
         registry.handle_timeout(Millis(300), &mut fx);
         registry.handle_reply(HOMES[0], LookupReply { id: 3, entry: None }, &mut fx);
         registry.handle_reply(HOMES[1], LookupReply { id: 3, entry: entry(2, OWN) }, &mut fx);
         assert_eq!(answers(&mut fx), [(Some(2), true)], "from far away");
 
-        registry.lookup(2, client.clone(), Millis(900), &mut fx);
+        registry.lookup(2, client.clone(), Millis(900), |_| true, &mut fx);
         registry.handle_reply(HOMES[1], LookupReply { id: 4, entry: entry(1, OWN) }, &mut fx);
         registry.peer_down(HOMES[0], &mut fx);
         assert_eq!(answers(&mut fx), [(Some(1), false)], "gone");
 
         let junk = Some(Bytes::from_static(b"junk"));
-        registry.lookup(3, client, Millis(900), &mut fx);
+        registry.lookup(3, client, Millis(900), |_| true, &mut fx);
         registry.handle_reply(HOMES[0], LookupReply { id: 5, entry: junk }, &mut fx);
         registry.handle_reply(HOMES[1], LookupReply { id: 5, entry: None }, &mut fx);
         assert_eq!(answers(&mut fx), [(None, false)], "makes no sense");

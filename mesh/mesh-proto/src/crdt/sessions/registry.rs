@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 use verge_model::{Claim, ClientKey, Mutation, NodeKey};
 use verge_storage::record::RegistryRecord;
 
-use super::abroad::Abroad;
+use super::abroad::{ANYWHERE, Abroad};
 use super::begun::Begun;
 use super::entry::{EntryError, RegistryEntry};
 use super::homes::{Candidate, Homes};
@@ -336,7 +336,15 @@ impl Registry {
         self.next_put += 1;
         let group = group_of(client.stable_hash());
         let entry = self.entry(&client).filter(|_| !self.abroad.is_empty());
-        let abroad = entry.map_or_else(SmallVec::new, |entry| self.abroad.of(group, &entry));
+        let abroad = entry.map_or_else(SmallVec::new, |entry| {
+            // However long a border is cut, half is left for sessions that are known to have moved.
+            match entry.fragments.contains_key(&ANYWHERE)
+                && self.dirty.len() < DIRTY_ENTRIES_MAX / 2
+            {
+                true => self.abroad.all(group).flatten().copied().collect(),
+                false => self.abroad.of(group, &entry),
+            }
+        });
         let homes: SmallVec<[NodeKey; HOMES]> =
             self.homes_of(&client).iter().chain(&abroad).copied().collect();
         let dirty = Dirty { id: self.next_put, acked: SmallVec::new(), abroad };
@@ -389,7 +397,8 @@ impl Registry {
     /// Sends a peer the entries it may lack.
     pub(crate) fn send_dirty(&self, peer: NodeKey, fx: &mut Effects) {
         for (client, dirty) in &self.dirty {
-            let is_home = self.homes_of(client).contains(&peer) || dirty.abroad.contains(&peer);
+            let is_home = self.homes_of(client).contains(&peer)
+                || dirty.abroad.contains(&peer) && self.abroad.is_home(peer);
             if is_home && !dirty.acked.contains(&peer) {
                 self.send_put(peer, client, fx);
             }
@@ -400,7 +409,7 @@ impl Registry {
         let homes = self.homes_of(client);
         let Some(dirty) = self.dirty.get(client) else { return };
         let has = |home: &NodeKey| *home == self.own || dirty.acked.contains(home);
-        let mut abroad = dirty.abroad.iter().filter(|home| self.abroad.is_abroad(**home));
+        let mut abroad = dirty.abroad.iter().filter(|home| self.abroad.is_home(**home));
         if homes.is_empty() || !homes.iter().all(has) || !abroad.all(has) {
             return;
         }
