@@ -117,6 +117,18 @@ pub(crate) enum Family {
     /// Many move among many nodes, often and without a pause, while all want what all send and several ways
     /// stand still at once. Nodes are patient, and keep old routes for a second only.
     Rush,
+    /// The same, while nodes crash.
+    RushCrash,
+    /// The same, while links are cut.
+    RushCut,
+    /// Both, among nodes that wait no longer than by default.
+    RushHard,
+    /// The same, and sessions have second copies.
+    RushCopies,
+    /// Nothing fails, in two regions or three.
+    RushAbroad,
+    /// Nodes crash and links are cut, in two regions or three.
+    RushAbroadHard,
 }
 
 /// The first seed of families of more than one region. They came later, and no plan of an earlier
@@ -158,6 +170,9 @@ pub(crate) const HASTY: u64 = 12_000_000_000;
 
 /// The first seed of rush hours, each of which takes as long as twenty others.
 pub(crate) const RUSH: u64 = 13_000_000_000;
+
+/// The first seed of rush hours with more trouble.
+pub(crate) const JAMS: u64 = 14_000_000_000;
 
 impl Family {
     /// Every family of nodes that keep their sessions alone.
@@ -209,7 +224,9 @@ impl Family {
 
     /// Whether there is more than one region.
     pub(crate) fn has_borders(self) -> bool {
-        Self::ACROSS.contains(&self) || self == Self::GroupsCut || self == Self::TalkersAbroad
+        Self::ACROSS.contains(&self)
+            || [Self::GroupsCut, Self::TalkersAbroad, Self::RushAbroad, Self::RushAbroadHard]
+                .contains(&self)
     }
 
     /// Whether there is a group of a shared subscription.
@@ -230,9 +247,25 @@ impl Family {
     pub(crate) const OF_ORDER: [Self; 4] =
         [Self::Talkers, Self::Listeners, Self::Convoy, Self::TalkersAbroad];
 
+    /// Rush hours with more trouble.
+    const JAMS: [Self; 6] = [
+        Self::RushCrash,
+        Self::RushCut,
+        Self::RushHard,
+        Self::RushCopies,
+        Self::RushAbroad,
+        Self::RushAbroadHard,
+    ];
+
+    /// Whether it is a rush hour.
+    pub(crate) fn is_rush(self) -> bool {
+        self == Self::Rush || Self::JAMS.contains(&self)
+    }
+
     /// The family of a seed.
     pub(crate) fn of(seed: u64) -> Self {
         let families = match seed {
+            JAMS.. => &Self::JAMS[..],
             RUSH.. => &[Self::Rush][..],
             HASTY.. => &[Self::Hasty][..],
             ORDER.. => &Self::OF_ORDER[..],
@@ -263,7 +296,7 @@ impl Family {
 
     /// How well sessions are kept.
     pub(crate) fn copying(self) -> Copying {
-        if self == Self::Copies {
+        if self == Self::Copies || self == Self::RushCopies {
             Copying::Available
         } else if self == Self::Lost {
             Copying::Strict
@@ -274,7 +307,9 @@ impl Family {
 
     /// How long nodes wait for each other.
     pub(crate) fn waits(self) -> Waits {
-        if self == Self::Rush { Waits::PATIENT } else { Waits::USUAL }
+        let patient =
+            [Self::Rush, Self::RushCrash, Self::RushCut, Self::RushAbroad, Self::RushAbroadHard];
+        if patient.contains(&self) { Waits::PATIENT } else { Waits::USUAL }
     }
 
     /// How long trouble lasts: with Wills, a node is to be found dead, and they wait for that.
@@ -338,6 +373,12 @@ impl Family {
             | Self::Convoy
             | Self::TalkersAbroad
             | Self::Rush
+            | Self::RushCrash
+            | Self::RushCut
+            | Self::RushHard
+            | Self::RushCopies
+            | Self::RushAbroad
+            | Self::RushAbroadHard
             | Self::Wide => false,
         }
     }
@@ -345,7 +386,8 @@ impl Family {
     /// Whether messages come in order however close to a handover they are sent.
     pub(crate) fn is_in_order(self) -> bool {
         self.is_fault_free()
-            || [Self::Far, Self::Fetched, Self::Straight, Self::Rush].contains(&self)
+            || [Self::Far, Self::Fetched, Self::Straight, Self::Rush, Self::RushAbroad]
+                .contains(&self)
             || Self::OF_ORDER.contains(&self)
     }
 
@@ -364,6 +406,9 @@ impl Family {
             | Self::Slow
             | Self::News
             | Self::NewsRoaming
+            | Self::RushHard
+            | Self::RushCopies
+            | Self::RushAbroadHard
             | Self::SlowForgotten => true,
             Self::Alive
             | Self::Crash
@@ -403,6 +448,9 @@ impl Family {
             | Self::Convoy
             | Self::TalkersAbroad
             | Self::Rush
+            | Self::RushCrash
+            | Self::RushCut
+            | Self::RushAbroad
             | Self::Wide
             | Self::Copies => false,
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use verge_model::Mutation;
 use verge_model::mutation::choose;
 
-use crate::family::{COPIES, FETCHED, Family, NEWS, ORDER, REACH};
+use crate::family::{COPIES, FETCHED, Family, JAMS, NEWS, ORDER, REACH};
 use crate::plan::Plan;
 use crate::shrink::judge;
 
@@ -33,6 +33,8 @@ fn first_seed(mutation: Mutation) -> u64 {
         ORDER
     } else if mutation == Mutation::EarlierTrailsUntold {
         TWICE_AT_ONCE
+    } else if [Mutation::BordersNotSwept, Mutation::CopiesCrossLate].contains(&mutation) {
+        JAMS
     } else if news.contains(&mutation) {
         NEWS
     } else if ways.contains(&mutation) {

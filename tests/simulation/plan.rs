@@ -50,10 +50,10 @@ impl Site {
         (0..nodes).map(|node| Self { role: role(node), region: "north" }).collect()
     }
 
-    /// Two regions, each of a roadside unit and a regional node or two.
-    fn two_regions(rng: &mut StdRng) -> Vec<Self> {
+    /// Regions, each of a roadside unit and a regional node or two.
+    fn regions(count: usize, rng: &mut StdRng) -> Vec<Self> {
         let mut sites = Vec::new();
-        for region in ["north", "south"] {
+        for region in ["north", "south", "east"].into_iter().take(count) {
             let regional = rng.random_range(1..=2);
             let roles = std::iter::repeat_n(Role::Regional, regional).chain([Role::Rsu]);
             sites.extend(roles.map(|role| Self { role, region }));
@@ -75,15 +75,16 @@ impl Plan {
     /// The plan of a seed.
     pub(crate) fn of(family: Family, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x706c_616e);
-        let own_cast = Family::BY_TWO_WAYS.contains(&family) || family == Family::Rush;
-        let sites = if family == Family::Rush {
+        let own_cast = Family::BY_TWO_WAYS.contains(&family) || family.is_rush();
+        let sites = if family.has_borders() {
+            let count = if family.is_rush() { rng.random_range(2..=3) } else { 2 };
+            Site::regions(count, &mut rng)
+        } else if family.is_rush() {
             Site::one_region(rng.random_range(4..=10))
         } else if own_cast {
             Site::one_region(3)
         } else if family == Family::Wide {
             Site::one_region(FEWEST + 10 * ((seed - WIDE) % 11) as usize)
-        } else if family.has_borders() {
-            Site::two_regions(&mut rng)
         } else {
             Site::one_region(rng.random_range(3..=4))
         };

@@ -3,7 +3,9 @@
 use rand::RngExt as _;
 use verge_mqtt_proto::QoS;
 
+use crate::family::Family;
 use crate::plan::{Maker, TROUBLE};
+use crate::troubles::SHORT;
 use crate::world::{Act, MS};
 
 const PUBLISHERS: usize = 3;
@@ -37,6 +39,14 @@ impl Maker {
                     self.put(at, Act::Deaf { from: b, to: a, down });
                 }
             }
+        }
+        let family = self.plan.family;
+        let both = [Family::RushHard, Family::RushCopies, Family::RushAbroadHard].contains(&family);
+        if both || family == Family::RushCrash {
+            self.crashes_under_vehicles(1..=5);
+        }
+        if both || family == Family::RushCut {
+            self.cuts(4..=16, SHORT);
         }
     }
 

@@ -54,7 +54,7 @@ pub(crate) fn run(plan: &Plan) -> World {
     if family == Family::Storm || Family::OF_ORDER.contains(&family) {
         world.network.move_apart(45, 0.02);
     }
-    if family == Family::Rush {
+    if family.is_rush() {
         world.network.move_apart(45, 0.02);
         world.gap = 10 * MS;
     }

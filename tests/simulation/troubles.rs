@@ -12,7 +12,7 @@ use crate::plan::{Maker, OPERATOR, SIGN, TROUBLE};
 use crate::world::{Act, MS, SECOND};
 
 /// How long a pair that is cut off cannot talk, in milliseconds.
-const SHORT: Range<u64> = 100..4_000;
+pub(crate) const SHORT: Range<u64> = 100..4_000;
 const LONG: Range<u64> = 6_000..20_000;
 const BLINK: Range<u64> = 20..300;
 
@@ -83,7 +83,13 @@ impl Maker {
                 self.publishers_roam();
                 self.talk_around_moves();
             }
-            Family::Rush => self.rush(),
+            Family::Rush
+            | Family::RushCrash
+            | Family::RushCut
+            | Family::RushHard
+            | Family::RushCopies
+            | Family::RushAbroad
+            | Family::RushAbroadHard => self.rush(),
             Family::News => self.news(),
             Family::NewsRoaming => {
                 self.news();
@@ -398,7 +404,7 @@ impl Maker {
     }
 
     /// Nodes crash soon after a vehicle came: among hundreds, others would hardly matter.
-    fn crashes_under_vehicles(&mut self, count: std::ops::RangeInclusive<usize>) {
+    pub(crate) fn crashes_under_vehicles(&mut self, count: std::ops::RangeInclusive<usize>) {
         let came = |(at, act): &(u64, Act)| {
             if let Act::Roam { to, .. } = act { Some((*at, *to)) } else { None }
         };
@@ -411,7 +417,7 @@ impl Maker {
         }
     }
 
-    fn cuts(&mut self, count: std::ops::RangeInclusive<usize>, lengths: Range<u64>) {
+    pub(crate) fn cuts(&mut self, count: std::ops::RangeInclusive<usize>, lengths: Range<u64>) {
         for _ in 0..self.rng.random_range(count) {
             let (at, (a, b)) = (self.at(), self.pair());
             let kind = LinkKind::ALL[self.rng.random_range(0..2)];

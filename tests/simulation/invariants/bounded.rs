@@ -25,6 +25,7 @@ pub(super) fn unsettled(world: &mut World) -> Option<String> {
             ("registry entries", counters.entries, homed as u64),
             ("entries that homes may lack", counters.entries_dirty, 0),
             ("flushes awaited", counters.flushes_awaited, 0),
+            ("sweeps awaited", counters.sweeps_awaited, 0),
             ("messages for other regions", core.held_for_regions(), 0),
             ("members", core.members().len() as u64, world.living() as u64 - 1),
         ];

@@ -30,6 +30,8 @@ pub(super) fn judge(world: &mut World, family: Family) {
                 .max();
             let unsure = message.resent_to_new_session
                 || (message.resent_elsewhere && !family.is_fault_free());
+            // Beyond a border that is cut it was told that its session is new.
+            let unsure = unsure || family == Family::RushAbroadHard && receiver.lost_sessions > 0;
             if *count > 1 && qos == Some(QoS::ExactlyOnce) && !unsure {
                 doubled.push(format!("{name} got {} {count} times", number.0));
             }
