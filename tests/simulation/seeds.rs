@@ -135,6 +135,8 @@ fn who_moves_on_good_paths_waits_for_nothing_in_vain() {
 #[test]
 fn all_comes_in_order_at_rush_hour() {
     holds_unasked(seeds(RUSH, SEEDS_OF_RUSH));
+    // What an owner had imported was taken for how far its own way had come.
+    holds_unasked(RUSH + 4_211..RUSH + 4_212);
 }
 
 #[test]

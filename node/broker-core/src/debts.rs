@@ -67,7 +67,7 @@ pub(crate) fn put_entry(no: SessionNo, entry: &Entry, now: Now, batch: &mut Batc
     put(key_of(no, entry), &head, &entry.message, entry.stored, batch);
 }
 
-/// Gives an entry another place in its queue.
+/// Gives an entry another place in its queue. The row of its packet id, if any, is to be put again.
 pub(crate) fn move_entry(
     no: SessionNo,
     entry: &mut Entry,
@@ -77,6 +77,9 @@ pub(crate) fn move_entry(
 ) {
     if entry.stored.is_stored() {
         batch.delete_queue(key_of(no, entry));
+    }
+    if entry.marked {
+        batch.delete_inflight(key_of(no, entry));
     }
     // A buddy learns of a message that rows name only with the batch that stores it.
     if entry.stored == Stored::ByName {

@@ -276,6 +276,7 @@ impl Shard {
         let came =
             session.moving.claiming.is_some() && session.subscriptions.keys().next().is_none();
         let Some(state) = session.moving.fragment_mut(fragment) else { return };
+        state.sealed_at = header.end;
         let first = !std::mem::replace(&mut state.headed, true);
         if decides {
             session.moving.change().unproven = None;

@@ -65,8 +65,7 @@ impl Shard {
         if had {
             self.shared.counters.duplicate_suppressed(1);
             if !self.gives_way(&delivery) {
-                debts::delete(no, &entry_of(delivery), &mut self.turn.batch);
-                return;
+                return self.leave_place(no, &entry_of(delivery), now);
             }
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };

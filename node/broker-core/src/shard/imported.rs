@@ -170,6 +170,20 @@ impl Shard {
         }
     }
 
+    /// Drops the second copy of a message. If the first is in flight behind it, that takes its place: what is
+    /// sent again is so in the order of places [MQTT-4.6.0-1].
+    pub(super) fn leave_place(&mut self, no: SessionNo, copy: &Entry, now: Now) {
+        let batch = &mut self.turn.batch;
+        debts::delete(no, copy, batch);
+        let Some(session) = self.sessions.get_mut(&no).filter(|it| !it.is_sealed()) else { return };
+        session.outbound.move_inflight(copy.name(), copy.order, |entry, id, state| {
+            debts::move_entry(no, entry, copy.order, now, batch);
+            if entry.marked {
+                debts::put_inflight(no, entry, id, state == InflightState::Released, batch);
+            }
+        });
+    }
+
     /// Whether a message that came before, by way of an older log, takes the place of its copy here:
     /// that came by way of this node's own routes, and so in the order in which it was published,
     /// while the other was put behind what was on its way then.

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use rustc_hash::{FxBuildHasher, FxHashSet};
-use verge_mesh_proto::handover::{Import, ImportConfig};
+use verge_mesh_proto::handover::{Cursor, Import, ImportConfig};
 use verge_model::{Claim, MessageId, Millis, Mutation, Now};
 
 use super::rescue::Search;
@@ -223,6 +223,8 @@ pub(crate) struct Fragment {
     pub(crate) search: Option<Box<Search>>,
     /// Whether it is what another node had of such a log.
     pub(crate) gathered: bool,
+    /// Where it ended when its header was said.
+    pub(crate) sealed_at: Cursor,
     /// Whether no route leads to it any more.
     pub(crate) closing: bool,
     /// Messages whose rows are being stored.
@@ -232,7 +234,15 @@ pub(crate) struct Fragment {
 impl Fragment {
     /// A log to be pulled.
     pub(crate) fn new(import: Import, headed: bool) -> Self {
-        Self { import, headed, search: None, gathered: false, closing: false, storing: Vec::new() }
+        Self {
+            import,
+            headed,
+            search: None,
+            gathered: false,
+            closing: false,
+            sealed_at: Cursor::default(),
+            storing: Vec::new(),
+        }
     }
 
     /// An older log to be pulled; `decides`: its header says what the session is.

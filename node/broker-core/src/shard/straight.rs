@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
 
 use rustc_hash::{FxBuildHasher, FxHashMap};
-use verge_mesh_proto::handover::TransferEntry;
+use verge_mesh_proto::handover::{Cursor, TransferEntry};
 use verge_model::{Claim, Class, MessageId, Millis, Mutation, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Hold;
@@ -83,8 +83,8 @@ struct Reach {
     log: Claim,
     /// The last message that it brought.
     last: MessageId,
-    /// The last that its owner had not imported.
-    own: Option<MessageId>,
+    /// The last of its owner's own lane, and its place there.
+    own: Option<(MessageId, Cursor)>,
 }
 
 /// A message before which others of its line may be missing.
@@ -224,7 +224,7 @@ impl Straight {
         }
         let publisher = self.publishers.entry(source).or_default();
         let line = publisher.line(id.node);
-        let own = (entry.cursor.lane == LANE_OWN).then_some(id);
+        let own = (entry.cursor.lane == LANE_OWN).then_some((id, entry.cursor));
         match line.logs.iter_mut().find(|reach| reach.log == log) {
             Some(reach) => (reach.last, reach.own) = (id.max(reach.last), own.max(reach.own)),
             None => {
@@ -299,7 +299,14 @@ impl Straight {
         let one_closes = close_soon && (self.one_ended || logs.values().any(|state| state.closing));
         all.retain(|ahead| {
             let Some(line) = self.line(ahead.source, ahead.id.node) else { return false };
-            let so_far = || line.logs.iter().filter(|reach| reach.own >= Some(ahead.id));
+            let is_so_far = |reach: &&Reach| {
+                reach.own.is_some_and(|(id, at)| {
+                    // Before the seal that lane may hold what the owner imported, of a log that has closed since.
+                    let is_late = || logs.get(&reach.log).is_none_or(|log| log.sealed_at < at);
+                    id >= ahead.id && (!close_soon || is_late())
+                })
+            };
+            let so_far = || line.logs.iter().filter(is_so_far);
             let straight = line.last >= Some(ahead.id);
             let has_come = |(log, state): (&Claim, &Fragment)| {
                 let goes_on = straight && log.node == here

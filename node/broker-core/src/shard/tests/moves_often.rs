@@ -6,6 +6,7 @@ use verge_mqtt_proto::AckKind;
 
 use super::client::{post, v5, want};
 use super::mesh::Mesh;
+use crate::router::ForwardTargets;
 
 /// Each message would go through every log that it left, else.
 #[test]
@@ -127,4 +128,31 @@ fn what_a_later_log_brought_waits_for_an_earlier_one_though_its_own_has_ended() 
     mesh.at(2, |c| {
         c.expect(third, &["publish t q1 id=49153 \"one\"", "publish t q1 id=49154 \"two\""])
     });
+}
+
+#[test]
+fn what_the_old_log_brought_first_is_sent_again_in_its_order() {
+    let mut mesh = Mesh::new(&["a", "b"]);
+    let who = v5("v").persistent();
+    let first = mesh.at(0, |a| a.connect(&who));
+    mesh.at(0, |a| a.send(first, first.subscribe(1, want("t", 2))));
+    let second = mesh.at(1, |b| b.connect(&who));
+    mesh.at(1, |b| b.forward(1, "t", "one"));
+    let targets = ForwardTargets { plain: true, ..ForwardTargets::default() };
+    let planned = [(2_u64, "two"), (3, "three")]
+        .map(|(seq, text)| mesh.nodes[1].plan_forward(seq, "t", text, &targets));
+    mesh.at(0, |a| a.forward(2, "t", "two"));
+    for (_, mail) in planned.into_iter().flatten() {
+        mesh.at(1, |b| b.mail(0, mail));
+    }
+    assert_eq!(mesh.at(1, |b| b.got(second)).len(), 4);
+    mesh.crash(1);
+    let third = mesh.at(1, |b| b.connect(&who));
+    let again = [
+        "connack present=1",
+        "publish t q2 id=32769 dup \"one\"",
+        "publish t q2 id=32770 dup \"two\"",
+        "publish t q2 id=32771 dup \"three\"",
+    ];
+    mesh.at(1, |b| b.expect(third, &again));
 }

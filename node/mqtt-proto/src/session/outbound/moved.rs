@@ -91,6 +91,26 @@ impl Outbound {
         Some(&inflight.entry)
     }
 
+    /// Lets `change` give a message that is in flight behind `place` another place in the order.
+    pub fn move_inflight(
+        &mut self,
+        message: MessageId,
+        place: OrderKey,
+        change: impl FnOnce(&mut Entry, PacketId, InflightState),
+    ) {
+        if self.inflight.last_order() <= Some(place) {
+            return;
+        }
+        let is_due = |entry: &Entry| entry.order > place && entry.name() == message;
+        let id = self.inflight.iter().find(|(_, it)| is_due(&it.entry)).map(|(id, _)| id);
+        if let Some(id) = id
+            && let Some(mut inflight) = self.inflight.remove(id)
+        {
+            change(&mut inflight.entry, id, inflight.state);
+            self.inflight.insert(id, inflight);
+        }
+    }
+
     /// Messages in flight at QoS 2 whose PUBLISH is yet to be sent again, with their packet ids.
     pub fn to_publish_again(&self) -> impl Iterator<Item = (MessageId, PacketId)> {
         self.inflight.iter().filter_map(|(id, Inflight { entry, state, sent, .. })| {
