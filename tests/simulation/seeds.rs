@@ -137,6 +137,8 @@ fn all_comes_in_order_at_rush_hour() {
     holds_unasked(seeds(RUSH, SEEDS_OF_RUSH));
     // What an owner had imported was taken for how far its own way had come.
     holds_unasked(RUSH + 4_211..RUSH + 4_212);
+    // What was made up for went to a log that had begun after it.
+    holds_unasked(RUSH + 4_788..RUSH + 4_789);
 }
 
 #[test]

@@ -115,7 +115,13 @@ impl Hub {
             if !elsewhere {
                 return true;
             }
-            if let Some(log) = shared.arrivals.log_of(delivery.session) {
+            // That log may have begun after it too: what is made up for would stand behind later ones there.
+            let was_owed = |log: &_| {
+                !(known.is_some_and(|known| shared.arrivals.came_after(*log, known))
+                    && shared.arrivals.came_wanting(*log, message.topic.as_str())
+                    && shared.arrivals.log_of(*log).is_none())
+            };
+            if let Some(log) = shared.arrivals.log_of(no).filter(was_owed) {
                 debts::pass_delivery(delivery, log, now, batch);
                 return true;
             }

@@ -324,6 +324,10 @@ impl Shard {
         };
         let mut due: Vec<_> = logs.map(|(_, log)| *log).filter(is_replaced).collect();
         let Some(last) = due.pop() else { return };
+        if !due.is_empty() {
+            // It stands for them, and takes what is late however old that is.
+            self.shared.arrivals.forget(last);
+        }
         // One whose routes have gone lacks what came since: what it got now would overtake that.
         let sealed = self.sessions.get_mut(&last).and_then(|log| log.sealed_mut());
         if sealed.is_some_and(|sealed| sealed.closes_at.is_none()) {
