@@ -34,7 +34,7 @@ use crate::parked::Counted;
 const WAITING_MAX: usize = 32;
 
 /// What was read of a queue.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Ahead {
     pub(super) places: Vec<Waiting>,
     /// What was not read yet.
@@ -203,7 +203,7 @@ impl Shard {
         let slots = &self.parking.slots;
         let short = slots.size(no).is_some_and(|size| size.0 <= MESSAGES_A_TURN);
         let is_near = self.sessions.contains_key(&no) || self.parking.is_gone(no);
-        if is_near || short && !slots.is_uncounted(no) {
+        if is_near || slots.is_all_noted(no) || short && !slots.is_uncounted(no) {
             return Ok(false);
         }
         if self.ahead.read.contains_key(&no) {

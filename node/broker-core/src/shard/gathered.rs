@@ -30,6 +30,7 @@ use super::Shard;
 use super::ahead::Ahead;
 use super::api::SessionNo;
 use super::load::{self, readable};
+use super::slot::Noted;
 use super::turn::Effect;
 use crate::parked::Counted;
 use crate::record::ForwardRecord;
@@ -291,7 +292,7 @@ impl Shard {
                 store,
                 no.0,
                 header,
-                (Ahead::none(no.0, shared.first_queue_seq()), &[]),
+                (Ahead::none(no.0, shared.first_queue_seq()), Noted::default()),
                 &mut bad,
             )
             .map(Some)

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use verge_mqtt_proto::session::{OrderKey, Waiting};
+use verge_mqtt_proto::session::OrderKey;
 use verge_storage::key::QueueKey;
 use verge_storage::record::{Held, QueueRecord, Record as _};
 use verge_storage::{Batch, Family, Key as _, KeyRange, StoreError, StoreRows as _};
@@ -120,17 +120,13 @@ impl Shard {
 
     /// Deletes the queue of a session that is not in memory: what earlier lives left in it, and what
     /// is noted of it. What is under way to it ends when it comes.
-    pub(super) fn discard_queue(
-        &mut self,
-        no: SessionNo,
-        noted: &[Waiting],
-    ) -> Result<(), StoreError> {
+    pub(super) fn discard_queue(&mut self, no: SessionNo) -> Result<(), StoreError> {
         let shared = Arc::clone(&self.shared);
         let (store, mut bad, mut rows) = (shared.store(), 0, Vec::new());
         for row in store.rows::<QueueKey>(queue_before(no.0, shared.first_queue_seq())) {
             rows.extend(readable(row, &mut bad)?);
         }
-        for place in noted {
+        for place in self.parking.slots.noted(no, shared.first_queue_seq()) {
             let key = QueueKey { session_no: no.0, lane: place.order.lane, seq: place.order.seq };
             let record = readable(store.queued(key), &mut bad)?.flatten();
             rows.extend(record.map(|record| (key, record)));

@@ -34,6 +34,7 @@ use super::moving::Fragment;
 use super::replica::Replica;
 use super::rows::Stored;
 use super::session::{Ownership, Sealed, Session};
+use super::slot::Noted;
 use super::straight::is_in_line;
 use crate::debts;
 use crate::ledger::{Opened, Settled};
@@ -49,6 +50,8 @@ pub struct RestoredSession {
     /// Filters of those that were made on a stream other than the control stream.
     on_streams: BTreeSet<TopicFilter>,
     queue: Vec<Waiting>,
+    /// More places, none of which is in flight.
+    noted: Noted,
     sent: Vec<(PacketId, InflightState, Entry)>,
     /// Rows of debts that cannot be paid.
     unreadable: Vec<QueueKey>,
@@ -76,7 +79,7 @@ pub(super) fn read<S: Store + ?Sized>(
     store: &S,
     no: u64,
     record: SessionRecord,
-    (ahead, noted): (Ahead, &[Waiting]),
+    (ahead, noted): (Ahead, Noted),
     bad: &mut u64,
 ) -> Result<RestoredSession, StoreError> {
     let mut session = RestoredSession {
@@ -85,6 +88,7 @@ pub(super) fn read<S: Store + ?Sized>(
         subscriptions: Vec::new(),
         on_streams: BTreeSet::new(),
         queue: Vec::new(),
+        noted: Noted::default(),
         sent: Vec::new(),
         unreadable: Vec::new(),
         received: Vec::new(),
@@ -137,7 +141,7 @@ impl RestoredSession {
     fn read_queue<S: Store + ?Sized>(
         &mut self,
         store: &S,
-        (ahead, noted): (Ahead, &[Waiting]),
+        (ahead, mut noted): (Ahead, Noted),
         bad: &mut u64,
     ) -> Result<(), StoreError> {
         let mut inflight = BTreeMap::new();
@@ -145,7 +149,9 @@ impl RestoredSession {
             let Some((key, record)) = readable(row, bad)? else { continue };
             inflight.insert(key.0, record);
         }
-        self.read_places(store, &ahead.places, &mut inflight, bad)?;
+        let mut places = ahead.places.into_iter();
+        self.read_places(store, &mut places, &mut inflight, bad)?;
+        self.queue.extend(places);
         for row in ahead.rest.into_iter().flat_map(|rest| store.rows(rest)) {
             let Some((key, record)) = readable::<(QueueKey, _)>(row, bad)? else { continue };
             let Some((id, state)) = inflight.remove(&key).and_then(state_of) else {
@@ -154,26 +160,26 @@ impl RestoredSession {
             };
             self.read_sent(store, key, (id, state), record, bad)?;
         }
-        self.read_places(store, noted, &mut inflight, bad)
+        self.read_places(store, &mut noted, &mut inflight, bad)?;
+        self.noted = noted;
+        Ok(())
     }
 
-    /// Takes in places that are known; of messages that are in flight the rows are read.
+    /// Takes in places that are known, up to the last that is in flight; of those the rows are read.
     fn read_places<S: Store + ?Sized>(
         &mut self,
         store: &S,
-        places: &[Waiting],
+        places: &mut impl Iterator<Item = Waiting>,
         inflight: &mut BTreeMap<QueueKey, InflightRecord>,
         bad: &mut u64,
     ) -> Result<(), StoreError> {
-        if inflight.is_empty() {
-            self.queue.extend_from_slice(places);
-            return Ok(());
-        }
-        for waiting in places {
+        while !inflight.is_empty()
+            && let Some(waiting) = places.next()
+        {
             let OrderKey { lane, seq } = waiting.order;
             let key = QueueKey { session_no: self.no, lane, seq };
             let Some(sent) = inflight.remove(&key).and_then(state_of) else {
-                self.queue.push(*waiting);
+                self.queue.push(waiting);
                 continue;
             };
             match readable(store.queued(key), bad)?.flatten() {
@@ -315,15 +321,18 @@ impl Shard {
             return Ok(false);
         };
         let client = record.client.clone();
-        let noted = self.parking.slots.noted(no, shared.first_queue_seq()).unwrap_or_default();
-        let ahead = ahead.unwrap_or_else(|| Ahead::none(no.0, shared.first_queue_seq()));
-        let restored = read(store, no.0, record, (ahead, &noted), &mut bad)?;
+        let (slots, life) = (&self.parking.slots, shared.first_queue_seq());
+        let ahead = match slots.is_all_noted(no) {
+            true => Ahead::default(),
+            false => ahead.unwrap_or_else(|| Ahead::none(no.0, life)),
+        };
+        let restored = read(store, no.0, record, (ahead, slots.noted(no, life)), &mut bad)?;
         shared.parked.add(Counted::Damaged, bad);
-        self.turn.woke(restored.queue.len());
+        self.turn.woke(restored.queue.len().max(slots.size(no).map_or(0, |size| size.0)));
         // Its end, or that it was given away, was not stored, and the client's next session was.
         let named = readable(store.open_session(&client), &mut bad)?.flatten();
         if self.open_of(&client).is_some() || named.is_some_and(|named| named != no.0) {
-            self.discard_queue(no, &noted)?;
+            self.discard_queue(no)?;
             self.discard_rows(&restored);
             self.forget_slot(no);
             return Ok(false);
@@ -422,12 +431,11 @@ impl Shard {
         let (is_noted, life) = (owed.is_some(), self.shared.first_queue_seq());
         let is_earlier = |order: OrderKey| order.lane != LANE_OWN || order.seq < life;
         let is_new = |order| !is_noted || uncounted && is_earlier(order);
-        for Waiting { class, order, bytes, share } in queue {
-            if is_new(order) {
-                recovered.add(class, 1, bytes);
-            }
-            session.outbound.push_away(class, order, bytes, share);
+        for place in queue.iter().filter(|place| is_new(place.order)) {
+            recovered.add(place.class, 1, place.bytes);
         }
+        session.outbound.extend_away(queue.into_iter());
+        session.outbound.extend_away(restored.noted);
         for (id, state, entry) in sent {
             if is_new(entry.order) {
                 recovered.add(entry.message.class, 1, entry.message.queue_bytes());

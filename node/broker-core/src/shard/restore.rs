@@ -27,6 +27,7 @@ use super::api::{SessionNo, ShardIndex};
 pub use super::delayed::RestoredDelayed;
 pub use super::load::RestoredSession;
 use super::load::{self, damaged, readable};
+use super::slot::Noted;
 use crate::record::{message_from_record, planned_as, subscription_from_record};
 use crate::retained::RetainedValue;
 use crate::router::Subscriber;
@@ -82,7 +83,13 @@ pub fn load_but_routes<S: Store + ?Sized>(
         {
             let ahead = Ahead::none(key.session_no, shared.first_queue_seq());
             let bad = &mut restored.damaged;
-            restored.sessions.push(load::read(store, key.session_no, record, (ahead, &[]), bad)?);
+            restored.sessions.push(load::read(
+                store,
+                key.session_no,
+                record,
+                (ahead, Noted::default()),
+                bad,
+            )?);
         }
     }
     load_retained(store, shared, &mut restored)?;

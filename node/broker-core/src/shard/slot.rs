@@ -48,11 +48,59 @@ struct Slot {
     places: Vec<u8>,
     /// Whether only what came in this life is noted.
     uncounted: bool,
+    /// Whether any place is one that is read again.
+    has_earlier: bool,
+    /// A bit for each class of which there are places.
+    classes: u8,
+}
+
+/// The places that a slot has of this life, which stay a few bytes each until they are asked for.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Noted {
+    places: Vec<u8>,
+    /// Bytes of them that were gone through.
+    read: usize,
+    /// [`OrderKey::seq`] of the last one.
+    seq: u64,
+}
+
+impl Iterator for Noted {
+    type Item = Waiting;
+
+    #[inline]
+    fn next(&mut self) -> Option<Waiting> {
+        let mut rest = &self.places[self.read..];
+        loop {
+            let (bits, bytes) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
+            if bits & READ_AGAIN == 0 {
+                let step = bits >> STEP_SHIFT;
+                self.seq = self.seq.wrapping_add((step >> 1) ^ (step & 1).wrapping_neg());
+                self.read = self.places.len() - rest.len();
+                let order = OrderKey { lane: LANE_OWN, seq: self.seq };
+                let (class, share) = (class_of(bits), bits & SHARE != 0);
+                return Some(Waiting { class, order, bytes: bytes as usize, share });
+            }
+        }
+    }
+}
+
+#[inline]
+fn class_of(bits: u64) -> Class {
+    Class::ALL[(bits & (SHARE - 1)) as usize]
 }
 
 impl Slot {
     fn new(no: SessionNo) -> Self {
-        Self { no, messages: 0, last: 0, bytes: 0, places: Vec::new(), uncounted: false }
+        Self {
+            no,
+            messages: 0,
+            last: 0,
+            bytes: 0,
+            places: Vec::new(),
+            uncounted: false,
+            has_earlier: false,
+            classes: 0,
+        }
     }
 
     /// Notes a message.
@@ -70,26 +118,10 @@ impl Slot {
         }
         put_varint(&mut self.places, bits);
         put_varint(&mut self.places, place.bytes as u64);
+        self.has_earlier |= again;
+        self.classes |= 1 << place.class as u8;
         self.messages += 1;
         self.bytes += place.bytes as u64;
-    }
-
-    /// What was noted in a life that began there: places that are read again have none.
-    fn places(&self, life: u64) -> Vec<(Waiting, bool)> {
-        let (mut rest, mut last) = (&self.places[..], 0_u64);
-        let mut places = Vec::with_capacity(self.messages as usize);
-        while let (Some(bits), Some(bytes)) = (take_varint(&mut rest), take_varint(&mut rest)) {
-            let again = bits & READ_AGAIN != 0;
-            if !again {
-                let step = bits >> STEP_SHIFT;
-                last = last.wrapping_add((step >> 1) ^ (step & 1).wrapping_neg());
-            }
-            let class = Class::from_u8((bits & (SHARE - 1)) as u8).unwrap_or(Class::Bulk);
-            let order = OrderKey { lane: LANE_OWN, seq: life + last };
-            let share = bits & SHARE != 0;
-            places.push((Waiting { class, order, bytes: bytes as usize, share }, again));
-        }
-        places
     }
 }
 
@@ -101,6 +133,7 @@ fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
+#[inline]
 fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
@@ -128,10 +161,19 @@ impl Slots {
     }
 
     /// Where the messages of this life stand in a session's queue; none if nothing is noted of it.
-    pub(super) fn noted(&self, no: SessionNo, life: u64) -> Option<Vec<Waiting>> {
-        let slot = self.slots.get(hash(no), |slot| slot.no == no)?;
-        let here = slot.places(life).into_iter().filter(|(_, again)| !again);
-        Some(here.map(|(place, _)| place).collect())
+    pub(super) fn noted(&self, no: SessionNo, life: u64) -> Noted {
+        let slot = self.slots.get(hash(no), |slot| slot.no == no);
+        slot.map_or_else(Noted::default, |slot| Noted {
+            places: slot.places.clone(),
+            read: 0,
+            seq: life,
+        })
+    }
+
+    /// Whether those are all of its queue, so that no rows need to be looked for.
+    pub(super) fn is_all_noted(&self, no: SessionNo) -> bool {
+        let slot = self.slots.get(hash(no), |slot| slot.no == no);
+        slot.is_some_and(|slot| !slot.uncounted && !slot.has_earlier)
     }
 
     /// A session leaves memory, and is owed this.
@@ -203,7 +245,15 @@ impl Slots {
 
 fn held_of(slot: &Slot) -> Held {
     let mut held = Held::default();
-    slot.places(0).iter().for_each(|(place, _)| held.add(place.class, 1, place.bytes));
+    if slot.classes.is_power_of_two() {
+        let only = class_of(slot.classes.trailing_zeros().into());
+        held.add(only, slot.messages as usize, slot.bytes as usize);
+        return held;
+    }
+    let mut rest = &slot.places[..];
+    while let (Some(bits), Some(bytes)) = (take_varint(&mut rest), take_varint(&mut rest)) {
+        held.add(class_of(bits), 1, bytes as usize);
+    }
     held
 }
 
@@ -397,11 +447,15 @@ mod tests {
             life,
             (9, 100_000)
         ));
-        assert_eq!(slots.noted(no, life).unwrap(), own);
+        assert_eq!(slots.noted(no, life).collect::<Vec<_>>(), own);
+        assert!(!slots.is_all_noted(no));
         assert_eq!((slots.held().total(), slots.held().total_bytes()), (5, 70_031));
         assert_eq!(slots.take(no).unwrap().messages[Class::Safety as usize], 2);
         assert_eq!(slots.held(), Held::default());
-        assert_eq!(slots.noted(no, life), None);
+        assert_eq!(slots.noted(no, life).next(), None);
+        slots.insert(no, &own[1..2], life);
+        assert!(slots.is_all_noted(no));
+        assert_eq!(slots.take(no).unwrap().bytes[Class::Safety as usize], 70_000);
     }
 
     #[test]

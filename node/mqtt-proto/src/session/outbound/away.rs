@@ -3,7 +3,7 @@
 use verge_model::Class;
 
 use super::lane::Lane;
-use super::{Entry, Hold, OrderKey, Outbound};
+use super::{Entry, Hold, OrderKey, Outbound, Waiting};
 
 /// What is to be read from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,6 +84,25 @@ impl Outbound {
         self.bytes += bytes;
         self.behind = true;
         self.lane(class, order.lane).push_away(order.seq, bytes, share);
+    }
+
+    /// The same for many, in a few nanoseconds each: a client may come back to a hundred thousand.
+    pub fn extend_away(&mut self, mut places: impl Iterator<Item = Waiting>) {
+        let mut next = places.next();
+        while let Some(first) = next {
+            let lane = self.lane(first.class, first.order.lane);
+            let before = (lane.len(), lane.bytes());
+            while let Some(place) = next
+                && (place.class, place.order.lane) == (lane.class, lane.lane)
+            {
+                lane.push_away(place.order.seq, place.bytes, place.share);
+                next = places.next();
+            }
+            let (count, bytes) = (lane.len() - before.0, lane.bytes() - before.1);
+            self.queued += count;
+            self.bytes += bytes;
+            self.behind = true;
+        }
     }
 
     /// Forgets the messages of entries that the store has: nobody is there to be sent them.

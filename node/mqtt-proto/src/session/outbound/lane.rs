@@ -114,6 +114,7 @@ impl Lane {
     }
 
     /// Notes an entry that only the store has.
+    #[inline]
     pub(super) fn push_away(&mut self, seq: u64, bytes: usize, share: bool) {
         self.away_bytes += bytes;
         self.away_shares += usize::from(share);
