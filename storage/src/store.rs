@@ -47,6 +47,21 @@ pub trait Store: Send + Sync {
     /// The disk's; no rows are returned.
     fn scan(&self, family: Family, range: &KeyRange, limit: usize) -> Result<ScanPage, StoreError>;
 
+    /// The same, for a thread that lets others go first: a store for which it takes long calls `between`
+    /// every ten microseconds or so.
+    ///
+    /// # Errors
+    /// As [`scan`](Self::scan).
+    fn scan_in_pieces(
+        &self,
+        family: Family,
+        range: &KeyRange,
+        limit: usize,
+        _between: &mut dyn FnMut(),
+    ) -> Result<ScanPage, StoreError> {
+        self.scan(family, range, limit)
+    }
+
     /// Which rows of `log` there are. A log that never was is empty and begins at 1.
     ///
     /// # Errors

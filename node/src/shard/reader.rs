@@ -28,7 +28,8 @@ impl Reader {
             let _alarm = alarm;
             let mut courtesy = Courtesy::default();
             for page in wanted {
-                mailbox.put(ShardMail(Mail::QueueRead(page.perform())));
+                let page = page.perform_with(|| courtesy.offer());
+                mailbox.put(ShardMail(Mail::QueueRead(page)));
                 courtesy.offer();
             }
         })?;

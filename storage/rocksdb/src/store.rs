@@ -20,6 +20,9 @@ use crate::recover::Failed;
 use crate::room::Room;
 use crate::{damage, error, references};
 
+/// Rows that a scan reads without a break.
+const ROWS_A_PIECE: usize = 16;
+
 /// Bytes a write takes in RocksDB's batch beside its key and value, about.
 const WRITE_BYTES: usize = 16;
 
@@ -145,11 +148,16 @@ impl Store for RocksStore {
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    fn scan(
+    fn scan(&self, family: Family, range: &KeyRange, limit: usize) -> Result<ScanPage, StoreError> {
+        self.scan_in_pieces(family, range, limit, &mut || ())
+    }
+
+    fn scan_in_pieces(
         &self,
         in_family: Family,
         range: &KeyRange,
         limit: usize,
+        between: &mut dyn FnMut(),
     ) -> Result<ScanPage, StoreError> {
         let mut page = ScanPage::default();
         if range.is_empty() {
@@ -167,6 +175,9 @@ impl Store for RocksStore {
             if references::is_gone(in_family, value) {
                 rows.next();
                 continue;
+            }
+            if found.ends.len().is_multiple_of(ROWS_A_PIECE) {
+                between();
             }
             found.push(key, value);
             rows.next();

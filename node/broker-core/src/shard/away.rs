@@ -34,6 +34,9 @@ const PAGE_BYTES: usize = 256 * 1024;
 /// Rows read in a row where those that are wanted lie among others.
 const ROWS_AT_ONCE: usize = 64;
 
+/// Rows that are made into entries without a break: some twenty microseconds.
+const ROWS_A_PIECE: usize = 32;
+
 /// When a row that is not there yet is looked for again.
 const AGAIN: Duration = Duration::from_millis(50);
 
@@ -127,7 +130,7 @@ impl Shard {
 
     /// Reads rows into a session's queue; whether some came, or will not come.
     pub(super) fn fetch(&mut self, no: SessionNo, wanted: &Wanted, now: Now) -> bool {
-        let page = read(self.shared.store(), no, wanted);
+        let page = read(self.shared.store(), no, wanted, &mut || ());
         self.take_page(no, wanted, page, now)
     }
 
@@ -217,8 +220,13 @@ impl Shard {
     }
 }
 
-/// Reads the rows that are wanted, up to the bounds of a page.
-pub(super) fn read(store: &dyn Store, no: SessionNo, wanted: &Wanted) -> Result<Page, StoreError> {
+/// Reads the rows that are wanted, up to the bounds of a page. `between` is called between its pieces.
+pub(super) fn read(
+    store: &dyn Store,
+    no: SessionNo,
+    wanted: &Wanted,
+    between: &mut dyn FnMut(),
+) -> Result<Page, StoreError> {
     let mut page = Page { rows: Vec::with_capacity(wanted.seqs.len()), missing: None };
     let mut bytes = 0;
     let mut left = wanted.seqs.as_slice();
@@ -231,7 +239,7 @@ pub(super) fn read(store: &dyn Store, no: SessionNo, wanted: &Wanted) -> Result<
         // Nothing lies between places that follow each other.
         let is_dense = left.last().is_some_and(|last| last - first < left.len() as u64);
         let rows_max = if is_dense { left.len() } else { left.len().min(ROWS_AT_ONCE) };
-        let found = store.scan(Family::Queue, &range, rows_max)?;
+        let found = store.scan_in_pieces(Family::Queue, &range, rows_max, between)?;
         let before = left.len();
         // Where rows cannot be read, those up to the next that can are lost.
         let last = found.rows.last().map(|(key, _)| key.clone());
@@ -250,6 +258,9 @@ pub(super) fn read(store: &dyn Store, no: SessionNo, wanted: &Wanted) -> Result<
             }
             if found.seq > *next {
                 break;
+            }
+            if page.rows.len().is_multiple_of(ROWS_A_PIECE) {
+                between();
             }
             left = &left[1..];
             bytes += value.len();

@@ -34,9 +34,6 @@ const PAGE_ENTRIES: usize = 256;
 /// as to read some hundred entries.
 const QUICK_PAGE_ENTRIES: usize = 1_024;
 
-/// Most entries of a page while others are served, who may wait for the processor that reads it.
-const SHORT_PAGE_ENTRIES: usize = 128;
-
 /// Who takes an entry in this time or less takes them quickly.
 const QUICK: Duration = Duration::from_millis(1);
 
@@ -52,6 +49,7 @@ pub struct QueueRead {
     store: Arc<dyn Store>,
     no: SessionNo,
     wanted: Wanted,
+    beside_others: bool,
 }
 
 impl QueueRead {
@@ -59,7 +57,18 @@ impl QueueRead {
     /// [`Mail::QueueRead`](super::api::Mail::QueueRead).
     #[must_use]
     pub fn perform(self) -> QueuePage {
-        let page = read(&*self.store, self.no, &self.wanted);
+        self.perform_with(|| ())
+    }
+
+    /// The same. While the shard serves others, `between` is called every some tens of microseconds.
+    #[must_use]
+    pub fn perform_with(self, mut between: impl FnMut()) -> QueuePage {
+        let mut between = || {
+            if self.beside_others {
+                between();
+            }
+        };
+        let page = read(&*self.store, self.no, &self.wanted, &mut between);
         QueuePage { no: self.no, wanted: self.wanted, page }
     }
 }
@@ -116,11 +125,8 @@ impl Reads {
         let mut entries_max = last.map_or(PAGE_ENTRIES, |last| last.entries_max);
         let mut wanted = outbound.wants(entries_max)?;
         let is_quick = last.is_some_and(|last| last.is_quick(now));
-        let next = match (self.beside_others, is_quick) {
-            (true, _) => SHORT_PAGE_ENTRIES,
-            (false, true) => QUICK_PAGE_ENTRIES,
-            (false, false) => PAGE_ENTRIES,
-        };
+        // Others would wait while a long page is taken into its queue.
+        let next = if is_quick && !self.beside_others { QUICK_PAGE_ENTRIES } else { PAGE_ENTRIES };
         if next != entries_max {
             entries_max = next;
             wanted = outbound.wants(entries_max)?;
@@ -149,7 +155,8 @@ impl Shard {
             self.reads.waiting.push_back(no);
         } else {
             let store = self.shared.store_handle();
-            self.turn.outputs.push_back(Output::ReadQueue(QueueRead { store, no, wanted }));
+            let read = QueueRead { store, no, wanted, beside_others: self.reads.beside_others };
+            self.turn.outputs.push_back(Output::ReadQueue(read));
         }
     }
 
