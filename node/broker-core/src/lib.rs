@@ -27,6 +27,7 @@ pub mod histogram;
 pub mod hub;
 pub mod late;
 pub mod ledger;
+mod liveness;
 pub mod memory;
 pub mod meter;
 pub mod parked;

@@ -18,6 +18,7 @@ use crate::extension::{EventKind, Extensions};
 use crate::histogram::Histogram;
 use crate::late::Notices;
 use crate::ledger::{Counters, Ledger, Settled};
+use crate::liveness::Liveness;
 use crate::memory::Memory;
 use crate::parked::ParkedCounts;
 use crate::places::Places;
@@ -73,6 +74,7 @@ pub struct NodeShared {
     pub storage: Arc<Health>,
     /// How much memory is in use, and may be.
     pub memory: Memory,
+    pub(crate) liveness: Liveness,
     /// Sessions that ended and have rows in their queues still, which the shards they were of discard. Others
     /// know sessions by number only, and leave these alone. Bounded by the sessions that there were.
     pub(crate) discards: Mutex<FxHashSet<SessionNo>>,
@@ -120,6 +122,7 @@ impl NodeShared {
             copies: Copies::default(),
             storage: Arc::default(),
             memory: Memory::default(),
+            liveness: Liveness::default(),
             discards: Mutex::default(),
             peers: RwLock::new(Arc::from([])),
             message_seq: AtomicU64::new(1),

@@ -12,6 +12,9 @@ use std::task::{Context, Poll, Waker};
 /// Small steps between two turns, of some ten microseconds each. A step of a handshake counts for all.
 const A_TURN: u8 = 8;
 
+/// As many while messages go through the node.
+const BESIDE_OTHERS: u8 = 4;
+
 thread_local! {
     static STEPS: RefCell<Steps> = const {
         RefCell::new(Steps { shard: None, left: A_TURN, waiting: VecDeque::new() })
@@ -50,16 +53,21 @@ fn poll_steps(cx: &Context<'_>, count: u8) -> Poll<()> {
     })
 }
 
+/// Whether steps wait for the next turn.
+pub(crate) fn are_waiting() -> bool {
+    STEPS.with_borrow(|steps| !steps.waiting.is_empty())
+}
+
 /// The shard of this thread has a turn: a handshake may do its next step then.
-pub(crate) fn shard_has_turn(cx: &Context<'_>) {
+pub(crate) fn shard_has_turn(cx: &Context<'_>, is_live: bool) {
     STEPS.with_borrow_mut(|steps| {
         match &mut steps.shard {
             Some(shard) => shard.clone_from(cx.waker()),
             None => steps.shard = Some(cx.waker().clone()),
         }
-        steps.left = A_TURN;
+        steps.left = if is_live { BESIDE_OTHERS } else { A_TURN };
         let mut woken = 0;
-        while woken < A_TURN
+        while woken < steps.left
             && let Some((next, count)) = steps.waiting.pop_front()
         {
             woken += count;
@@ -99,7 +107,7 @@ mod tests {
         };
         let turn = || {
             let waker = Waker::from(Arc::clone(&shard));
-            shard_has_turn(&Context::from_waker(&waker));
+            shard_has_turn(&Context::from_waker(&waker), false);
         };
         assert!(step(&one) && step(&one), "no shard is on this thread");
         turn();

@@ -108,6 +108,8 @@ pub(super) struct Connections {
     queue: VecDeque<ConnId>,
     /// Those that let the others go first.
     last: VecDeque<ConnId>,
+    /// Those that have yet to say CONNECT, and let the others go first.
+    newcomers: VecDeque<ConnId>,
     /// What slow ones are owed.
     pub(super) owed: Owed,
     /// What events of a connection are logged in, where anybody asks for it.
@@ -197,11 +199,8 @@ impl Connections {
 
     /// The next to be looked after.
     pub(super) fn next_queued(&mut self) -> Option<ConnId> {
-        let id = self.queue.pop_front()?;
-        if let Some(connection) = self.get_mut(id) {
-            connection.queued = false;
-        }
-        Some(id)
+        let id = self.queue.pop_front();
+        self.unqueued(id)
     }
 
     /// Lets all others be looked after before this one, which was in the queue.
@@ -219,15 +218,45 @@ impl Connections {
 
     /// The next of those.
     pub(super) fn next_last(&mut self) -> Option<ConnId> {
-        let id = self.last.pop_front()?;
-        if let Some(connection) = self.get_mut(id) {
+        let id = self.last.pop_front();
+        self.unqueued(id)
+    }
+
+    /// Lets a connection that was in the queue wait among the newcomers, if it is one.
+    pub(super) fn waits_as_newcomer(&mut self, id: ConnId) -> bool {
+        let Some(connection) = self.get_mut(id).filter(|it| it.is_silent()) else { return false };
+        connection.queued = true;
+        self.newcomers.push_back(id);
+        true
+    }
+
+    /// Whether newcomers wait.
+    pub(super) fn has_newcomers(&self) -> bool {
+        !self.newcomers.is_empty()
+    }
+
+    /// The next of those.
+    pub(super) fn next_newcomer(&mut self) -> Option<ConnId> {
+        let id = self.newcomers.pop_front();
+        self.unqueued(id)
+    }
+
+    fn unqueued(&mut self, id: Option<ConnId>) -> Option<ConnId> {
+        if let Some(connection) = self.get_mut(id?) {
             connection.queued = false;
         }
-        Some(id)
+        id
     }
 
     pub(super) fn get_mut(&mut self, id: ConnId) -> Option<&mut Connection> {
         self.slots.get_mut(slot(id)).filter(|connection| connection.id == id)
+    }
+
+    /// Whether a connection left more than so many bytes of a packet.
+    pub(super) fn is_amid_more_than(&mut self, id: ConnId, bytes: usize) -> bool {
+        self.get_mut(id)
+            .and_then(|it| it.partial.as_ref())
+            .is_some_and(|partial| partial.0.len() > bytes)
     }
 
     /// Connections that left more than so many bytes of a packet.

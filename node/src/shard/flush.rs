@@ -57,6 +57,9 @@ impl Driver {
         while let Some((id, stream)) = self.core.poll_dirty_stream() {
             self.write_stream(id, stream, now);
         }
+        if left < WRITES_A_TURN && !self.large.is_empty() {
+            self.courtesy.offer();
+        }
         self.write_large(now);
         let high = self.connections.owed.high(self.outputs.one, self.outputs.total);
         self.core.set_output_bytes_high(high);

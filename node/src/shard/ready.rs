@@ -9,9 +9,14 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags, EventVec};
 use rustix::io::Errno;
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use verge_broker_core::shard::api::ConnId;
@@ -24,9 +29,14 @@ const EVENTS_MAX: usize = 1_024;
 /// What every socket is watched for.
 const READS: EventFlags = EventFlags::IN.union(EventFlags::RDHUP).union(EventFlags::ET);
 
+/// What the kernel says for the timer; no connection is given it.
+const TIMER: ConnId = ConnId(u64::MAX);
+
 /// The sockets of a shard.
 pub(super) struct Sockets {
     epoll: AsyncFd<OwnedFd>,
+    /// For waits below a millisecond, which the runtime rounds up.
+    timer: OwnedFd,
     events: EventVec,
 }
 
@@ -34,13 +44,24 @@ impl Sockets {
     /// Of the present runtime's thread; watches nothing yet.
     pub(super) fn new() -> io::Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
+        let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
+        epoll::add(&epoll, &timer, EventData::new_u64(TIMER.0), EventFlags::IN | EventFlags::ET)?;
         #[expect(
             deprecated,
             reason = "its successor is unsafe, since a source might close its \
                                        descriptor; an `OwnedFd` that nobody else has does not"
         )]
         let epoll = AsyncFd::with_interest(epoll, Interest::READABLE)?;
-        Ok(Self { epoll, events: EventVec::with_capacity(EVENTS_MAX) })
+        Ok(Self { epoll, timer, events: EventVec::with_capacity(EVENTS_MAX) })
+    }
+
+    /// Wakes who waits in [`Sockets::poll`] after so long, which is less than a second and more than nothing.
+    pub(super) fn wake_after(&self, wait: Duration) -> io::Result<()> {
+        let never = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let wait = Timespec { tv_sec: 0, tv_nsec: wait.subsec_nanos().into() };
+        let once = Itimerspec { it_interval: never, it_value: wait };
+        timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &once)?;
+        Ok(())
     }
 
     /// Watches a socket until it is closed: for something to read, and with `writes` for room to write.
@@ -101,7 +122,7 @@ impl Sockets {
     }
 
     fn tell(&self, became_ready: &mut impl FnMut(ConnId, Ready)) {
-        for event in &self.events {
+        for event in self.events.iter().filter(|event| event.data.u64() != TIMER.0) {
             let gone = EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR;
             let flags = event.flags;
             let ended = flags.intersects(gone);

@@ -31,7 +31,7 @@ use tokio::time::Sleep;
 use verge_broker_core::authn::{PasswordCheck, PasswordVerdict};
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{ConnId, Mail, Output, PIECES_BYTES, ShardIndex, Ticket};
-use verge_model::{Millis, Now};
+use verge_model::Now;
 use verge_storage::{Batch, Promise};
 use verge_storage_rocksdb::WriterHandle;
 
@@ -90,11 +90,18 @@ pub(super) struct Driver {
     has_unasked: bool,
     /// The last turn had room for no more.
     crowded: bool,
-    /// While somebody was behind, somebody else was served; and until when that counts.
+    /// Whether this turn served somebody who is not behind.
     served_others: bool,
-    live_until: Millis,
+    /// Whether messages go through the node just now.
+    is_live: bool,
+    /// How many more newcomers this turn greets.
+    newcomers_left: usize,
+    /// Whether this turn did a piece of long work after which there is no rest.
+    is_busy: bool,
+    /// When this turn began a piece of long work beside them.
+    piece_began: Option<Instant>,
     rests: Rests,
-    courtesy: Courtesy,
+    pub(super) courtesy: Courtesy,
     /// A turn follows what is done now, so that nobody needs to ask for one.
     turn_is_next: bool,
     mail: VecDeque<ShardMail>,
@@ -151,7 +158,10 @@ impl Driver {
             has_unasked: false,
             crowded: false,
             served_others: false,
-            live_until: Millis(0),
+            is_live: false,
+            newcomers_left: 0,
+            is_busy: false,
+            piece_began: None,
             rests: Rests::default(),
             courtesy: Courtesy::default(),
             turn_is_next: false,
@@ -324,6 +334,9 @@ impl Driver {
 
     fn take_arrivals(&mut self, cx: &mut Context<'_>, own: &Rc<RefCell<Self>>, now: Now) {
         for _ in 0..ARRIVALS_MAX {
+            if self.newcomers_left == 0 {
+                break;
+            }
             let Poll::Ready(Some(arrival)) = self.arrivals.poll_recv(cx) else { return };
             let Arrival { transport, info, bytes, seat, bench } = arrival;
             let is_silent = bytes.is_empty();
@@ -342,6 +355,7 @@ impl Driver {
             }
             self.core.handle_open(id, info, now);
             if !is_silent {
+                (self.newcomers_left, self.is_busy) = (self.newcomers_left - 1, true);
                 self.feed(id, now);
             }
             if !is_quic {
@@ -414,6 +428,7 @@ impl Driver {
         while !self.is_congested()
             && let Some(conn) = self.unfed.pop_front()
         {
+            self.is_busy |= self.core.is_behind(conn);
             self.feed(conn, now);
             self.wake_reader(conn);
             self.again = true;
@@ -451,8 +466,7 @@ impl Driver {
         let retry = blocked.then(|| self.clock.now().mono + RETRY);
         let (lingering, stall) = (self.connections.next_deadline(), self.stalls.next_deadline());
         let due = [self.core.poll_timeout(), lingering, stall, retry];
-        let due = due.into_iter().flatten().min().map(|due| self.clock.instant_of(due));
-        due.into_iter().chain(self.rests.until()).min()
+        due.into_iter().flatten().min().map(|due| self.clock.instant_of(due))
     }
 }
 
@@ -462,7 +476,7 @@ pub(super) async fn run(driver: Driver) {
     let mut timer: Option<(Instant, Pin<Box<Sleep>>)> = None;
     let once_more = OnceMore::new();
     std::future::poll_fn(|cx| {
-        listener::steps::shard_has_turn(cx);
+        listener::steps::shard_has_turn(cx, own.borrow().is_live);
         loop {
             let mut driver = own.borrow_mut();
             driver.take_ready(cx);
@@ -475,6 +489,7 @@ pub(super) async fn run(driver: Driver) {
                     driver.let_others_go();
                 }
                 driver.catch_up(&once_more);
+                driver.greet(&once_more);
                 if driver.turn(cx, &own) {
                     return Poll::Ready(());
                 }

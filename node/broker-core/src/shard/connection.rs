@@ -243,8 +243,10 @@ impl Shard {
         match event {
             Event::Connect(connect) => self.handle_connect(id, &connect, now),
             Event::Publish(publish) => return self.handle_publish(via, &publish, now),
-            Event::Subscribe(subscribe) => self.handle_subscribe(via, &subscribe, now),
-            Event::Unsubscribe(unsubscribe) => self.handle_unsubscribe(via, &unsubscribe, now),
+            Event::Subscribe(subscribe) => return self.handle_subscribe(via, &subscribe, now),
+            Event::Unsubscribe(unsubscribe) => {
+                return self.handle_unsubscribe(via, &unsubscribe, now);
+            }
             Event::Pingreq => self.write_raw(via, &PINGRESP),
             Event::Disconnect(disconnect) => self.handle_disconnect(id, &disconnect, now),
             Event::Auth(auth) => self.handle_auth(id, &auth, now),

@@ -85,6 +85,7 @@ mod lifecycle;
 mod listener;
 mod load;
 mod make_up;
+mod many_filters;
 mod marks;
 mod moving;
 mod offer;
@@ -384,7 +385,10 @@ impl Shard {
     /// Mail from another shard, the hub or the administrator.
     pub fn handle_mail(&mut self, mail: Mail, now: Now) {
         match mail {
-            Mail::Deliver(deliveries) => self.take_mailed(deliveries, now),
+            Mail::Deliver(deliveries) => {
+                self.shared.liveness.note(now.mono);
+                self.take_mailed(deliveries, now);
+            }
             Mail::Handover { from, frame } => self.handle_handover(from, &frame, now),
             Mail::LookupHint { ticket, entry } => {
                 self.owner_known(ticket, entry, now);
@@ -453,6 +457,9 @@ impl Shard {
 
     /// Ends the turn: its rows are handed out as one batch.
     pub fn end_turn(&mut self, now: Now) {
+        if self.turn.searched > 0 {
+            self.shared.liveness.note(now.mono);
+        }
         self.end_rests();
         self.steer(now);
         while let Some(frame) = self.turn.loopback.pop_front() {

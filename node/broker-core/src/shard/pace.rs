@@ -17,10 +17,11 @@
 
 use std::collections::VecDeque;
 
-use verge_model::Now;
+use verge_model::{Millis, Now};
 
 use super::Shard;
 use super::api::{ConnId, SessionNo};
+use super::many_filters::ManyFilters;
 use super::replay::Replays;
 use super::turn::SETTLED_MAX;
 
@@ -80,12 +81,20 @@ pub(super) struct Pace {
     turn: Allowance,
     /// Who is still to be sent retained messages.
     pub(super) replays: Replays,
+    /// Whose filters are still to be taken.
+    pub(super) filters: ManyFilters,
 }
 
 impl Default for Pace {
     fn default() -> Self {
         let turn = Allowance::TURN;
-        Self { ready: VecDeque::new(), left: turn, turn, replays: Replays::default() }
+        Self {
+            ready: VecDeque::new(),
+            left: turn,
+            turn,
+            replays: Replays::default(),
+            filters: ManyFilters::default(),
+        }
     }
 }
 
@@ -95,7 +104,18 @@ impl Shard {
     #[must_use]
     pub fn has_more(&self) -> bool {
         let sends = !self.pace.ready.is_empty() || !self.pace.replays.ready.is_empty();
-        sends || !self.ahead.is_empty() || !self.discards.is_empty() || !self.wide.is_empty()
+        sends
+            || !self.ahead.is_empty()
+            || !self.discards.is_empty()
+            || !self.wide.is_empty()
+            || !self.pace.filters.is_empty()
+    }
+
+    /// Looks whether messages go through the node just now, and says so. Until it looks again, the shard then
+    /// takes long work in small pieces.
+    pub fn look_for_others(&mut self, now: Millis) -> bool {
+        self.turn.is_live = self.shared.liveness.is_live(now);
+        self.turn.is_live
     }
 
     /// Says whether others are served too while some are behind: then these have smaller parts of a turn.
@@ -111,7 +131,9 @@ impl Shard {
     #[must_use]
     pub fn is_behind(&self, conn: ConnId) -> bool {
         let session = self.session_of(conn).and_then(|no| self.sessions.get(&no));
-        session.is_none_or(|session| session.outbound.has_to_catch_up())
+        session.is_none_or(|session| {
+            session.outbound.has_to_catch_up() || self.pace.replays.is_for(session.no)
+        })
     }
 
     /// Sends to those that are behind, once a turn.
@@ -138,6 +160,7 @@ impl Shard {
         self.replay_in_turn(rows_max, now);
         self.hand_out_in_turn(rows_max, now);
         self.read_in_turn(rows_max, now);
+        self.filters_in_turn(rows_max, now);
         self.discard_in_turn(rows_max);
     }
 

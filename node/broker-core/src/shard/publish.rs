@@ -137,6 +137,9 @@ impl Shard {
         let Some(message) = self.message_of(no, publish, &topic, now) else { return };
         let message = Arc::new(message);
         let extent = self.extent_of(via.conn, publish, &topic);
+        if message.retain {
+            self.turn.retained();
+        }
         if message.retain && !self.admits_retained(via, publish.packet_id, &message, extent, now) {
             return;
         }

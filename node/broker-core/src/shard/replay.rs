@@ -34,7 +34,7 @@ use crate::router::parts::FilterParts;
 /// is not read from for a moment.
 const REPLAYED_AT_ONCE_MAX: usize = 1_000;
 
-/// As many, while some are sent in turn already.
+/// As many, while some are sent in turn already, or messages go through the node.
 const REPLAYED_BESIDE_OTHERS: usize = 64;
 
 /// For each this many, a millisecond: a shard queues ten times as many, so that most of its time is
@@ -62,6 +62,13 @@ pub(super) struct Replays {
     sessions: FxHashMap<SessionNo, Asking>,
     /// Those that have room, the longest waiting first.
     pub(super) ready: VecDeque<SessionNo>,
+}
+
+impl Replays {
+    /// Whether a session is still to be sent some.
+    pub(super) fn is_for(&self, no: SessionNo) -> bool {
+        self.sessions.contains_key(&no)
+    }
 }
 
 /// What a session's subscriptions still want.
@@ -139,9 +146,13 @@ impl Shard {
         subscriptions: Vec<(TopicFilter, Subscription)>,
         now: Now,
     ) -> usize {
-        let is_alone = self.pace.replays.sessions.is_empty();
-        let mut share =
-            Share::of(if is_alone { REPLAYED_AT_ONCE_MAX } else { REPLAYED_BESIDE_OTHERS });
+        let (replays, is_live) = (&self.pace.replays, self.turn.is_live);
+        let mut share = Share::of(match is_live {
+            // It gets no more by asking again.
+            true if replays.is_for(no) => 0,
+            false if replays.sessions.is_empty() => REPLAYED_AT_ONCE_MAX,
+            true | false => REPLAYED_BESIDE_OTHERS,
+        });
         for (filter, subscription) in subscriptions {
             let of = (filter, tag);
             // Asked for again it begins anew.

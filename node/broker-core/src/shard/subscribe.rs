@@ -6,8 +6,8 @@ use verge_mqtt_proto::packet::ack::ResponseProperties;
 use verge_mqtt_proto::packet::suback::ReasonCodes;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
 use verge_mqtt_proto::{
-    Encode, ReasonCode, RetainHandling, Suback, Subscribe, SubscriptionRequest, TopicFilter,
-    Unsuback, Unsubscribe,
+    Encode, PacketId, ReasonCode, RetainHandling, Suback, Subscribe, SubscriptionRequest,
+    TopicFilter, Unsuback, Unsubscribe,
 };
 
 use std::borrow::Cow;
@@ -34,32 +34,111 @@ const LONG_BYTES_MAX: usize = 1024 * 1024;
 /// Most levels of a session's long filters together, unless it is a single one.
 const LONG_LEVELS_MAX: usize = 16_384;
 
+/// The answer to a SUBSCRIBE or UNSUBSCRIBE, as far as its filters were taken.
+#[derive(Debug)]
+pub(super) struct Answer {
+    pub(super) via: Via,
+    packet_id: PacketId,
+    subscription_id: Option<u32>,
+    /// Whether it is a SUBACK.
+    subscribes: bool,
+    codes: Vec<ReasonCode>,
+    /// Why the first filter was refused that was.
+    words: Option<String>,
+    /// Subscriptions for which retained messages are to be sent.
+    retained: Vec<(TopicFilter, Subscription)>,
+}
+
+impl Answer {
+    fn to(via: Via, packet_id: PacketId) -> Self {
+        let (codes, retained) = (Vec::new(), Vec::new());
+        Self {
+            via,
+            packet_id,
+            subscription_id: None,
+            subscribes: false,
+            codes,
+            words: None,
+            retained,
+        }
+    }
+}
+
 impl Shard {
-    pub(super) fn handle_subscribe(&mut self, via: Via, subscribe: &Subscribe<'_>, now: Now) {
+    /// False if the packet must wait.
+    pub(super) fn handle_subscribe(
+        &mut self,
+        via: Via,
+        subscribe: &Subscribe<'_>,
+        now: Now,
+    ) -> bool {
+        let Subscribe { packet_id, subscription_id, filters, .. } = *subscribe;
+        let answer = Answer { subscription_id, subscribes: true, ..Answer::to(via, packet_id) };
+        self.handle_filters(answer, || filters.iter(), now)
+    }
+
+    /// False if the packet must wait.
+    pub(super) fn handle_unsubscribe(
+        &mut self,
+        via: Via,
+        unsubscribe: &Unsubscribe<'_>,
+        now: Now,
+    ) -> bool {
+        if let Some(conn) = self.conns.get_mut(&via.conn) {
+            conn.has_long_filters = false;
+        }
+        let request = |filter| SubscriptionRequest { filter, options: Default::default() };
+        let answer = Answer::to(via, unsubscribe.packet_id);
+        self.handle_filters(answer, || unsubscribe.filters.iter().map(request), now)
+    }
+
+    /// Subscribes or unsubscribes some filters of a packet.
+    pub(super) fn take_filters<'a>(
+        &mut self,
+        answer: &mut Answer,
+        requests: impl Iterator<Item = SubscriptionRequest<'a>>,
+        now: Now,
+    ) {
+        let (via, before) = (answer.via, answer.codes.len());
         let Some(no) = self.session_of(via.conn) else { return };
         let Some(tag) = self.tag_of(via, no) else { return };
-        let mut codes = Vec::new();
-        let mut retained = Vec::new();
-        for request in &subscribe.filters {
-            let (code, wants) =
-                self.subscribe_one(via, tag, &request, subscribe.subscription_id, now);
+        for request in requests {
+            let code = if answer.subscribes {
+                let (code, wants) =
+                    self.subscribe_one(via, tag, &request, answer.subscription_id, now);
+                answer.retained.extend(wants);
+                code
+            } else {
+                match self.asked(via.conn, request.filter) {
+                    Ok(filter) => self.unsubscribe_one(no, tag, &filter, now),
+                    Err(_) => ReasonCode::TopicFilterInvalid,
+                }
+            };
             if code.is_error() {
                 self.shared.counters.subscription_refused(code.name());
+                answer.words.get_or_insert_with(|| words::of_filter(request.filter, code));
             }
-            codes.push(code);
-            retained.extend(wants);
+            answer.codes.push(code);
         }
+        self.turn.subscribed(answer.codes.len() - before);
+    }
+
+    /// All filters of a packet were taken.
+    pub(super) fn answer_filters(&mut self, answer: Answer, now: Now) {
+        let Answer { via, packet_id, .. } = answer;
+        let Some(no) = self.session_of(via.conn) else { return };
+        let Some(tag) = self.tag_of(via, no) else { return };
         let Some(conn) = self.conns.get(&via.conn) else { return };
-        let words = words::of_filters(subscribe.filters.iter().map(|it| it.filter), &codes);
-        let reason_string = conn.words(words.as_deref());
-        let suback = Suback {
-            packet_id: subscribe.packet_id,
-            reasons: ReasonCodes::from_slice(&codes),
-            properties: ResponseProperties { reason_string, ..ResponseProperties::default() },
-        };
-        self.reply_when_stored(via, no, conn.version(), &suback);
+        let (version, reason_string) = (conn.version(), conn.words(answer.words.as_deref()));
+        let reasons = ReasonCodes::from_slice(&answer.codes);
+        let properties = ResponseProperties { reason_string, ..ResponseProperties::default() };
+        if !answer.subscribes {
+            self.reply_when_stored(via, no, version, &Unsuback { packet_id, reasons, properties });
+            return self.put_subscriptions(no, now);
+        }
+        self.reply_when_stored(via, no, version, &Suback { packet_id, reasons, properties });
         self.put_subscriptions(no, now);
-        let count = self.replay(no, tag, retained, now);
+        let count = self.replay(no, tag, answer.retained, now);
         self.replayed(via.conn, count, now);
     }
 
@@ -237,35 +316,6 @@ impl Shard {
                 self.unroute(no, StreamTag::CONTROL, &filter);
             }
         }
-    }
-
-    pub(super) fn handle_unsubscribe(&mut self, via: Via, unsubscribe: &Unsubscribe<'_>, now: Now) {
-        let Some(no) = self.session_of(via.conn) else { return };
-        let Some(tag) = self.tag_of(via, no) else { return };
-        if let Some(conn) = self.conns.get_mut(&via.conn) {
-            conn.has_long_filters = false;
-        }
-        let mut codes = Vec::new();
-        for filter in &unsubscribe.filters {
-            let code = match self.asked(via.conn, filter) {
-                Ok(filter) => self.unsubscribe_one(no, tag, &filter, now),
-                Err(_) => ReasonCode::TopicFilterInvalid,
-            };
-            if code.is_error() {
-                self.shared.counters.subscription_refused(code.name());
-            }
-            codes.push(code);
-        }
-        let Some(conn) = self.conns.get(&via.conn) else { return };
-        let words = words::of_filters(unsubscribe.filters.iter(), &codes);
-        let reason_string = conn.words(words.as_deref());
-        let unsuback = Unsuback {
-            packet_id: unsubscribe.packet_id,
-            reasons: ReasonCodes::from_slice(&codes),
-            properties: ResponseProperties { reason_string, ..ResponseProperties::default() },
-        };
-        self.reply_when_stored(via, no, conn.version(), &unsuback);
-        self.put_subscriptions(no, now);
     }
 
     fn unsubscribe_one(

@@ -40,6 +40,12 @@ pub(super) const WOKEN: usize = 32;
 /// So many places of its queue take as long as one.
 const PLACES: usize = 4;
 
+/// What a filter counts, in settled debts: few make a turn full, since nothing is gained by more at once.
+const FILTER: usize = 8;
+
+/// The same for a message that is retained.
+const RETAINED: usize = 8;
+
 /// What a connection that is lost costs, in settled debts.
 const LOST: usize = 8;
 
@@ -185,6 +191,8 @@ pub(super) struct Turn {
     settled: usize,
     /// How many make the turn full.
     pub(super) settled_max: usize,
+    /// Whether messages went through the node just before this turn.
+    pub(super) is_live: bool,
     /// What publications of this turn took to find and to serve those who want them, in nodes looked at.
     pub(super) searched: usize,
     /// Bytes of a payload that count as one more message.
@@ -216,6 +224,7 @@ impl Turn {
             mailed: 0,
             settled: 0,
             settled_max: SETTLED_MAX,
+            is_live: false,
             searched: 0,
             mailed_max: (config.queue_messages_max / MAILED_PART).clamp(1, MAILED_MAX),
             message_bytes: (config.queue_bytes_max / config.queue_messages_max.max(1)).max(1),
@@ -275,7 +284,7 @@ impl Turn {
     /// Counts what a publication takes: the search for who wants it, if there was one, and sending it.
     #[inline]
     pub(super) fn found(&mut self, matches: &mut Matches) {
-        self.searched += std::mem::take(&mut matches.steps) + matches.locals.len() * SENT;
+        self.searched += 1 + std::mem::take(&mut matches.steps) + matches.locals.len() * SENT;
     }
 
     /// Counts a session that was read, with so many places of its queue.
@@ -286,6 +295,16 @@ impl Turn {
     /// Counts retained messages that a SUBSCRIBE was owed at once.
     pub(super) fn replayed(&mut self, count: usize) {
         self.settled += count;
+    }
+
+    /// Counts filters that were subscribed or unsubscribed, if others wait meanwhile.
+    pub(super) fn subscribed(&mut self, count: usize) {
+        self.settled += usize::from(self.is_live) * count * FILTER;
+    }
+
+    /// Counts a message that is to be retained, if others wait meanwhile.
+    pub(super) fn retained(&mut self) {
+        self.settled += usize::from(self.is_live) * RETAINED;
     }
 
     /// Counts a connection that was lost.

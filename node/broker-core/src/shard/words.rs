@@ -36,17 +36,13 @@ pub(super) fn of_publish(reason: ReasonCode) -> Option<&'static str> {
     })
 }
 
-/// Why a SUBSCRIBE or UNSUBSCRIBE is refused: the first of its filters that is.
-pub(super) fn of_filters<'a>(
-    filters: impl Iterator<Item = &'a str>,
-    codes: &[ReasonCode],
-) -> Option<String> {
-    let (filter, code) = filters.zip(codes).find(|(_, code)| code.is_error())?;
+/// Why a filter of a SUBSCRIBE or UNSUBSCRIBE was refused.
+pub(super) fn of_filter(filter: &str, code: ReasonCode) -> String {
     let quoted: String = filter.chars().take(QUOTE_CHARS_MAX).collect();
-    Some(match TopicFilter::parse(filter) {
+    match TopicFilter::parse(filter) {
         Err(error) => format!("{quoted}: {error}"),
         Ok(_) => format!("{quoted}: {}", code.name()),
-    })
+    }
 }
 
 #[cfg(test)]
@@ -54,17 +50,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_refused_filter_is_named_and_no_more_of_it_than_helps() {
-        let ok = ReasonCode::Success;
+    fn a_refused_filter_is_named_and_no_more_of_it_than_helps() {
         let bad = ReasonCode::TopicFilterInvalid;
-        let words =
-            |filters: &[&str], codes: &[ReasonCode]| of_filters(filters.iter().copied(), codes);
-        assert_eq!(words(&["a", "b"], &[ok, ok]), None);
-        let said = words(&["a", "b/#/c"], &[ok, bad]).unwrap();
+        let said = of_filter("b/#/c", bad);
         assert_eq!(said, "b/#/c: # stands alone in the last level [MQTT-4.7.1-1]");
-        let said = words(&["a"], &[ReasonCode::NotAuthorized]).unwrap();
-        assert_eq!(said, "a: Not authorized");
-        let long = "+a".repeat(40_000);
-        assert!(words(&[&long], &[bad]).unwrap().len() < 256);
+        assert_eq!(of_filter("a", ReasonCode::NotAuthorized), "a: Not authorized");
+        assert!(of_filter(&"+a".repeat(40_000), bad).len() < 256);
     }
 }

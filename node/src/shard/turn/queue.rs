@@ -2,16 +2,24 @@
 //! catch up with what waited for them.
 
 use std::task::Context;
-use std::time::Duration;
 
 use verge_broker_core::shard::api::ConnId;
 
 use super::Driver;
+use super::rest::Rests;
 use crate::clock::instant;
+use crate::listener::steps;
 use crate::shard::once_more::OnceMore;
 
-/// For how long after somebody was served who is not behind it is likely that more will come soon.
-const LIVE_FOR: Duration = Duration::from_millis(20);
+/// Newcomers that are greeted in a turn while messages go through the node, some twenty microseconds each.
+const NEWCOMERS_BESIDE_OTHERS: usize = 2;
+
+/// And one more for so many other connections that the turn serves, so that they get their share of a busy
+/// node. Not one for each: who was just greeted is served several times, and turns would grow without end.
+const SERVED_FOR_A_NEWCOMER: usize = 8;
+
+/// As many otherwise.
+const NEWCOMERS_ALONE: usize = 128;
 
 impl Driver {
     /// Looks after the connections in the queue, once each. While somebody is behind, or there is more
@@ -19,20 +27,31 @@ impl Driver {
     /// acknowledge fills turns, and what is live would wait for all of it.
     pub(super) fn run_queue(&mut self, once_more: &OnceMore) {
         self.turn_is_next = true;
+        self.is_live = self.core.look_for_others(self.clock.now().mono);
         let crowded = self.crowded || self.is_behind();
+        let mut served = 0;
         for _ in 0..self.connections.queued() {
             // What does not fit has another turn at once.
             if self.core.is_turn_full() {
                 break;
             }
             let Some(id) = self.connections.next_queued() else { break };
+            if self.is_live && self.connections.waits_as_newcomer(id) {
+                continue;
+            }
             if crowded && self.core.is_behind(id) {
                 self.connections.put_last(id);
             } else {
-                self.served_others |= crowded;
+                served += 1;
                 self.look_after(id, once_more);
             }
         }
+        self.served_others = served > 0;
+        self.newcomers_left = if self.is_live {
+            NEWCOMERS_BESIDE_OTHERS + served / SERVED_FOR_A_NEWCOMER
+        } else {
+            NEWCOMERS_ALONE
+        };
         self.crowded = self.core.is_turn_full();
         self.turn_is_next = false;
     }
@@ -44,23 +63,40 @@ impl Driver {
 
     /// Whether others were served while somebody is behind: what they caused is written first.
     pub(super) fn serves_both(&self) -> bool {
-        self.served_others && self.is_behind()
+        self.served_others && (self.is_behind() || self.connections.has_newcomers())
+    }
+
+    /// Reads the CONNECTs of some newcomers. There is no rest after that: vehicles that come back by the
+    /// thousand have only so long to connect.
+    pub(super) fn greet(&mut self, once_more: &OnceMore) {
+        self.turn_is_next = true;
+        while self.connections.has_newcomers()
+            && self.newcomers_left > 0
+            && !self.is_congested()
+            && let Some(id) = self.connections.next_newcomer()
+        {
+            self.newcomers_left -= 1;
+            self.is_busy = true;
+            self.look_after(id, once_more);
+        }
+        self.turn_is_next = false;
     }
 
     /// Does a little for those who are behind, for another turn to send: what is live has been written.
     pub(super) fn catch_up(&mut self, once_more: &OnceMore) {
-        let rests = self.rests.lasts();
-        if rests || !self.is_behind() {
+        if self.rests.is_resting() {
+            self.rests.end_by(instant());
+        }
+        if self.rests.is_resting() {
             return;
         }
-        let now = self.clock.now();
-        if std::mem::take(&mut self.served_others) {
-            self.live_until = now.mono + LIVE_FOR;
+        if !self.is_behind() {
+            return self.core.set_beside_others(false);
         }
+        let now = self.clock.now();
         let began = instant();
         self.turn_is_next = true;
-        let beside_others = now.mono < self.live_until;
-        self.core.set_beside_others(beside_others);
+        self.core.set_beside_others(self.is_live);
         for _ in 0..self.connections.last_queued() {
             if self.is_congested() {
                 break;
@@ -71,23 +107,24 @@ impl Driver {
         if self.core.has_more() {
             self.core.handle_more(now);
         }
-        if beside_others {
-            self.rests.worked(began, instant());
-        }
+        self.piece_began = self.is_live.then_some(began);
         self.crowded = self.core.is_turn_full();
         self.turn_is_next = false;
     }
 
-    /// Offers the processor, if long work goes on at once that others would wait for.
+    /// After a piece of long work beside others: leaves the processor to them.
     pub(super) fn let_others_go(&mut self) {
-        let goes_on = self.has_more() || self.has_queued();
-        let beside_others =
-            goes_on && (self.served_others || self.clock.now().mono < self.live_until);
-        if beside_others {
+        if let Some(began) = self.piece_began.take() {
             // The writer, too, gets its work in small pieces.
             self.settle();
+            let rest = self.rests.begin(began, instant());
+            if let Err(error) = self.sockets.wake_after(rest) {
+                tracing::error!(%error, "a timer cannot be set");
+                self.rests = Rests::default();
+            }
         }
-        if beside_others || self.large.is_beside_others() {
+        let is_busy = std::mem::take(&mut self.is_busy) | steps::are_waiting();
+        if (is_busy && self.is_live) || self.large.is_beside_others() {
             self.courtesy.offer();
         }
     }
@@ -103,13 +140,13 @@ impl Driver {
 
     /// Whether the core has more to send, and may.
     pub(super) fn has_more(&self) -> bool {
-        self.rests.until().is_none() && self.core.has_more()
+        !self.rests.is_resting() && self.core.has_more()
     }
 
     /// Whether connections are to be looked after, and may be.
     pub(super) fn has_queued(&self) -> bool {
-        let behind = self.rests.until().is_none() && self.connections.last_queued() > 0;
-        let waits = behind || !self.unfed.is_empty();
+        let behind = !self.rests.is_resting() && self.connections.last_queued() > 0;
+        let waits = behind || self.connections.has_newcomers() || !self.unfed.is_empty();
         self.connections.queued() > 0 || (waits && !self.is_congested())
     }
 }

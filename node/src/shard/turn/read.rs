@@ -60,6 +60,14 @@ impl Driver {
                 Ok(()) => self.broken(id, &io::ErrorKind::UnexpectedEof.into(), now),
                 Err(error) => self.broken(id, &error, now),
             }
+            // A packet that is larger than the scratch buffer gains nothing by reads that follow each other.
+            if self.is_live
+                && count == READ_BYTES
+                && self.connections.is_amid_more_than(id, READ_BYTES)
+            {
+                self.is_busy = true;
+                break;
+            }
         }
         cx.waker().wake_by_ref();
         Poll::Pending

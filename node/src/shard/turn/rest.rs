@@ -1,135 +1,103 @@
-//! Rests between what is done for those who are behind, while others are live and processors are scarce.
+//! Rests between the pieces of long work, while others are live.
 //!
 //! A drained queue keeps more threads busy than the shard's: the store's, and the client's if it is near.
 //! Where there are not processors for all, live messages wait until one is free, which takes milliseconds.
-//! Linux says how long a thread waited for one (`schedstat`, the second number, in nanoseconds). If the
-//! shard's did, it leaves its processor free for a while after each slice of such work.
+//! So the shard leaves them time after each piece. The end of a rest tells how a live message fares: if the
+//! thread comes late to it, rests get longer, and else shorter.
 
-use std::cell::OnceCell;
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
-use crate::clock::instant;
+/// A rest is at most so many times as long as the piece before it.
+const TIMES_MAX: f32 = 6.0;
 
-/// Work after which there is a rest.
-const SLICE: Duration = Duration::from_micros(300);
+/// And at least so many: without rests nothing would tell that they are needed again.
+const TIMES_MIN: f32 = 0.25;
 
-/// The longest rest. A queue is drained at a quarter of its pace then.
+/// The longest rest, after a piece in which the thread waited for the disk, say.
 const REST_MAX: Duration = Duration::from_millis(2);
 
-/// Below this there is none: timers are no finer than a millisecond.
-const REST_MIN: Duration = Duration::from_micros(250);
+/// The shortest: about what it takes to set a timer.
+const REST_MIN: Duration = Duration::from_micros(5);
 
-/// How often it is looked whether the thread waited.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// Who comes so long after the end of a rest is late: a message through an idle node takes as long.
+const LATE: Duration = Duration::from_micros(50);
 
-/// What was seen longer ago says nothing of now.
-const SEEN_FOR: Duration = Duration::from_millis(50);
+/// What rests are multiplied by when the thread was late.
+const LONGER: f32 = 2.0;
 
-/// Processors are scarce if the thread waited for one for more than this part of the time.
-const WAITS_PART: u32 = 50;
+/// And when it was not: they stay as they are if it is late once in 350 times.
+const SHORTER: f32 = 0.998;
 
-/// What is left of a rest each time that the thread did not wait.
-const SHORTER: f32 = 0.9;
-
-#[derive(Debug, Default)]
+/// The rests of one shard.
+#[derive(Debug)]
 pub(super) struct Rests {
-    /// What Linux says of this thread, if it does.
-    told: OnceCell<Option<File>>,
-    /// When it was looked at last, and how long the thread had waited by then.
-    seen: Option<(Instant, Duration)>,
-    /// How long a rest is now.
-    length: Duration,
-    /// Work since the last.
-    spent: Duration,
+    /// How many times as long as its piece a rest is now.
+    times: f32,
     until: Option<Instant>,
 }
 
-impl Rests {
-    /// Until when there is a rest.
-    pub(super) fn until(&self) -> Option<Instant> {
-        self.until
+impl Default for Rests {
+    fn default() -> Self {
+        Self { times: TIMES_MAX, until: None }
     }
+}
 
-    /// Whether there is a rest. One that is over ends here.
-    pub(super) fn lasts(&mut self) -> bool {
-        self.until = self.until.filter(|until| *until > instant());
+impl Rests {
+    /// Whether there is one.
+    pub(super) fn is_resting(&self) -> bool {
         self.until.is_some()
     }
 
-    /// Something was done from `began` to `now` for those who are behind, while others are live.
-    pub(super) fn worked(&mut self, began: Instant, now: Instant) {
-        self.spent += now - began;
-        if self.spent < SLICE {
-            return;
-        }
-        self.spent = Duration::ZERO;
-        if self.seen.is_none_or(|(last, _)| now - last >= LOOK_EVERY)
-            && let Some(waited) = self.waited()
-        {
-            self.see(now, waited);
-        }
-        self.until = Some(now + self.length).filter(|_| !self.length.is_zero());
+    /// A piece was done from `began` to `now`; how long the rest is that begins.
+    pub(super) fn begin(&mut self, began: Instant, now: Instant) -> Duration {
+        let length = (now - began).mul_f32(self.times).clamp(REST_MIN, REST_MAX);
+        self.until = Some(now + length);
+        length
     }
 
-    /// The thread had waited so long by now.
-    fn see(&mut self, now: Instant, waited: Duration) {
-        let last = self.seen.replace((now, waited)).filter(|(last, _)| now - *last < SEEN_FOR);
-        let is_scarce = |(last, before): (Instant, Duration)| {
-            waited.saturating_sub(before) * WAITS_PART > now - last
-        };
-        // Who begins does so slowly.
-        self.length = match last.is_none_or(is_scarce) {
-            true => REST_MAX,
-            false => self.length.mul_f32(SHORTER),
-        };
-        if self.length < REST_MIN {
-            self.length = Duration::ZERO;
+    /// Ends the rest if it is over.
+    pub(super) fn end_by(&mut self, now: Instant) {
+        if let Some(until) = self.until.take_if(|until| *until <= now) {
+            let change = if now - until > LATE { LONGER } else { SHORTER };
+            self.times = (self.times * change).clamp(TIMES_MIN, TIMES_MAX);
         }
-    }
-
-    /// For how long this thread had to wait for a processor since it began.
-    fn waited(&self) -> Option<Duration> {
-        let told = self.told.get_or_init(|| File::open("/proc/thread-self/schedstat").ok());
-        let mut text = [0; 64];
-        let len = told.as_ref()?.read_at(&mut text, 0).ok()?;
-        let text = str::from_utf8(&text[..len]).ok()?;
-        text.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::instant;
 
-    #[test]
-    fn rests_are_long_while_the_thread_waits_for_a_processor_and_then_end() {
-        let (mut rests, mut now, mut waited) = (Rests::default(), instant(), Duration::ZERO);
-        let mut pass = |waits: Duration| {
-            (now, waited) = (now + LOOK_EVERY, waited + waits);
-            rests.see(now, waited);
-            rests.length
-        };
-        assert_eq!(pass(Duration::ZERO), REST_MAX, "nothing is known yet");
-        assert!(pass(Duration::ZERO) < REST_MAX);
-        assert_eq!(pass(LOOK_EVERY / 10), REST_MAX);
-        let looks = std::iter::repeat_with(|| pass(Duration::ZERO)).take_while(|it| !it.is_zero());
-        assert!((10..30).contains(&looks.count()));
-        now += SEEN_FOR;
-        rests.see(now, waited);
-        assert_eq!(rests.length, REST_MAX, "what was seen is too old");
+    const PIECE: Duration = Duration::from_micros(100);
+
+    /// The last rest of many, in pieces, where the thread is late once in so many times.
+    fn settled(rests: &mut Rests, late_every: u32) -> f32 {
+        let (mut now, mut length) = (instant(), Duration::ZERO);
+        for number in 1..=3_000 {
+            length = rests.begin(now, now + PIECE);
+            now += PIECE + length + if number % late_every == 0 { LATE * 2 } else { LATE / 2 };
+            rests.end_by(now);
+        }
+        length.div_duration_f32(PIECE)
     }
 
     #[test]
-    fn there_is_a_rest_after_each_slice_where_the_system_says_how_long_a_thread_waits() {
+    fn rests_are_short_where_processors_are_free_and_long_where_they_are_not() {
+        let mut rests = Rests::default();
+        assert!(settled(&mut rests, u32::MAX) < 0.3);
+        assert!(settled(&mut rests, 100) > 4.0);
+        assert!(settled(&mut rests, 2_000) < 0.3);
+    }
+
+    #[test]
+    fn a_rest_lasts_until_its_end_and_is_bounded() {
         let (mut rests, began) = (Rests::default(), instant());
-        rests.worked(began, began + SLICE / 2);
-        assert_eq!(rests.until(), None);
-        rests.worked(began + SLICE / 2, began + SLICE);
-        let expected = rests.waited().map(|_| began + SLICE + REST_MAX);
-        assert_eq!(rests.until(), expected);
-        while rests.lasts() {}
-        assert_eq!(rests.until(), None);
+        let now = began + Duration::from_secs(1);
+        assert_eq!(rests.begin(began, now), REST_MAX);
+        rests.end_by(now + REST_MAX / 2);
+        assert!(rests.is_resting());
+        rests.end_by(now + REST_MAX);
+        assert!(!rests.is_resting());
     }
 }

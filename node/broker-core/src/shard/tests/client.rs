@@ -214,7 +214,14 @@ impl Want {
 
 impl Client {
     pub(super) fn subscribe(self, packet_id: u16, want: Want) -> BytesMut {
-        let request = [SubscriptionRequest { filter: want.filter, options: want.options }];
+        self.subscribe_all(packet_id, &[want.filter], want)
+    }
+
+    /// Several filters, each with the options of `want`.
+    pub(super) fn subscribe_all(self, packet_id: u16, filters: &[&str], want: Want) -> BytesMut {
+        let request =
+            filters.iter().map(|filter| SubscriptionRequest { filter, options: want.options });
+        let request: Vec<_> = request.collect();
         let packet = Packet::Subscribe(Subscribe {
             packet_id: id(packet_id),
             subscription_id: want.id,
@@ -225,11 +232,14 @@ impl Client {
     }
 
     pub(super) fn unsubscribe(self, packet_id: u16, filter: &str) -> BytesMut {
-        let filters = [filter];
+        self.unsubscribe_all(packet_id, &[filter])
+    }
+
+    pub(super) fn unsubscribe_all(self, packet_id: u16, filters: &[&str]) -> BytesMut {
         let packet = Packet::Unsubscribe(Unsubscribe {
             packet_id: id(packet_id),
             user_properties: UserProperties::NONE,
-            filters: UnsubscribeFilters::from_slice(&filters),
+            filters: UnsubscribeFilters::from_slice(filters),
         });
         encode(self.version, &packet)
     }

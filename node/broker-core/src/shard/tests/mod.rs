@@ -33,6 +33,7 @@ mod journal;
 mod leftover;
 mod lost;
 mod make_up;
+mod many_filters;
 mod marks;
 mod moves_often;
 mod offer;
