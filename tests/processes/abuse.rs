@@ -32,6 +32,31 @@ const EVERY: Duration = Duration::from_millis(1);
 /// Their messages before anybody misbehaves.
 const CALM: usize = 500;
 
+/// With `VERGE_ABUSE_APART` the node and those who behave have one processor, and those who do not have
+/// another, as if they were on a machine of their own.
+fn is_apart() -> bool {
+    std::env::var_os("VERGE_ABUSE_APART").is_some()
+}
+
+/// A shard for each processor.
+fn shards() -> [&'static str; 1] {
+    [if is_apart() { "node.shards=1" } else { "node.shards=2" }]
+}
+
+/// Keeps a process to a processor then, or else this thread and what it starts from now on.
+fn keep_to(processor: &str, process: Option<u32>) {
+    if !is_apart() {
+        return;
+    }
+    let thread = std::fs::read_link("/proc/thread-self").expect("Linux names a thread");
+    let mut taskset = installed("taskset");
+    match process {
+        Some(id) => taskset.args(["-apc", processor, &id.to_string()]),
+        None => taskset.args(["-pc", processor]).args(thread.file_name()),
+    };
+    assert!(taskset.output().is_ok_and(|it| it.status.success()), "there are two processors");
+}
+
 /// A QoS 1 publisher and its subscriber, who go on while others misbehave.
 struct Traffic {
     thread: Option<JoinHandle<Vec<Duration>>>,
@@ -41,6 +66,8 @@ struct Traffic {
 
 impl Traffic {
     fn at(node: &Node) -> Self {
+        keep_to("0", Some(node.pid()));
+        keep_to("0", None);
         let (count, ends) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let (mut publisher, mut subscriber) = (Client::v5("good-pub"), Client::v5("good-sub"));
         subscriber.connect(node.mqtt);
@@ -64,6 +91,7 @@ impl Traffic {
             }
             took
         });
+        keep_to("1", None);
         until("others are served", || count.load(Ordering::Relaxed) >= CALM as u64);
         Self { thread: Some(thread), count, ends }
     }
@@ -151,7 +179,7 @@ fn publish(first: u8, topic: &str, id: u16, payload: &[u8]) -> Vec<u8> {
 fn security_a_subscriber_that_never_reads_costs_its_queue_and_no_more() {
     let site = Site::new();
     let settings = ["queue.messages_max=500", "queue.bytes_max=4194304"];
-    let mut node = site.node("patient").with(settings).started();
+    let mut node = site.node("patient").with(settings).with(shards()).started();
     let traffic = Traffic::at(&node);
     let mut deaf = Vec::new();
     for qos in [0, 1] {
@@ -183,7 +211,7 @@ fn security_a_subscriber_that_never_reads_costs_its_queue_and_no_more() {
 fn security_many_subscribers_that_never_read_share_what_they_may_cost() {
     let site = Site::new();
     let settings = ["queue.output_bytes_high=4194304", "queue.output_bytes_total=33554432"];
-    let mut node = site.node("patient").with(settings).started();
+    let mut node = site.node("patient").with(settings).with(shards()).started();
     let traffic = Traffic::at(&node);
     let mut deaf = Vec::new();
     for number in 0..200 {
@@ -213,12 +241,12 @@ fn security_many_subscribers_that_never_read_share_what_they_may_cost() {
 fn security_the_largest_packets_are_taken_and_one_byte_more_is_not() {
     const LARGEST: usize = 1024 * 1024;
     let site = Site::new();
-    let mut node = site.node("patient").started();
+    let mut node = site.node("patient").with(shards()).started();
     let traffic = Traffic::at(&node);
     // Behind the fixed header, the topic, the packet identifier and the length of properties.
     let payload = vec![b'x'; LARGEST - 4 - 5 - 2 - 1];
     let mut raw = Raw::connected_as(&node, V5, 0, "large");
-    for id in 1..=50 {
+    for id in 1..=1_000 {
         let bytes = publish(0x32, "big", id, &payload);
         assert_eq!(bytes.len(), LARGEST);
         raw.send(&bytes);
@@ -265,7 +293,7 @@ fn security_slow_and_silent_crowds_are_bounded_and_counted() {
         "[[listeners]]\nurl = \"tcp://{mqtt}\"\nconnecting_max = 512\n\
          [session]\nconnect_timeout = \"3s\"\n"
     );
-    let mut node = site.configured("bounded", mqtt, &toml).started();
+    let mut node = site.configured("bounded", mqtt, &toml).with(shards()).started();
     let traffic = Traffic::at(&node);
     let ended =
         |node: &Node| node.closed_for("connecting_full") + node.closed_for("connect_timeout");
@@ -283,7 +311,7 @@ fn security_slow_and_silent_crowds_are_bounded_and_counted() {
 fn security_thousands_who_connect_at_once_are_served_or_refused() {
     const COUNT: u64 = 12_000;
     let site = Site::new();
-    let mut node = site.node("crowded").started();
+    let mut node = site.node("crowded").with(shards()).started();
     let traffic = Traffic::at(&node);
     let before = node.metric("verge_connections_accepted_total", "");
     let (answered, closed) = crowd(&node, COUNT, "connect", &traffic);
@@ -297,7 +325,8 @@ fn security_thousands_who_connect_at_once_are_served_or_refused() {
 #[test]
 fn security_who_sends_halves_of_large_packets_ends_at_the_ceiling_of_memory() {
     let site = Site::new();
-    let mut node = site.node("small").with(["node.memory_bytes_max=83886080"]).started();
+    let mut node =
+        site.node("small").with(["node.memory_bytes_max=83886080"]).with(shards()).started();
     let traffic = Traffic::at(&node);
     let mut halves: Vec<Raw> =
         (0..200).map(|number| Raw::connected_as(&node, V5, 0, &format!("half-{number}"))).collect();
@@ -318,7 +347,7 @@ fn security_who_sends_halves_of_large_packets_ends_at_the_ceiling_of_memory() {
 #[test]
 fn security_aliases_and_identifiers_out_of_place_end_the_connection_or_are_told() {
     let site = Site::new();
-    let mut node = site.node("patient").started();
+    let mut node = site.node("patient").with(shards()).started();
     let traffic = Traffic::at(&node);
     let alias = |topic: &str, alias: u16| {
         let properties = [&[3, 0x23][..], &alias.to_be_bytes()].concat();
@@ -364,7 +393,7 @@ fn security_aliases_and_identifiers_out_of_place_end_the_connection_or_are_told(
 #[test]
 fn security_a_session_with_too_many_filters_is_told_and_counted() {
     let site = Site::new();
-    let mut node = site.node("patient").started();
+    let mut node = site.node("patient").with(shards()).started();
     let traffic = Traffic::at(&node);
     let mut raw = Raw::connected_as(&node, V5, 0, "greedy");
     let (mut granted, mut refused) = (0, 0);
@@ -391,7 +420,8 @@ fn security_a_session_with_too_many_filters_is_told_and_counted() {
 #[test]
 fn security_a_flood_of_retained_messages_and_who_asks_for_all_of_them_are_bounded() {
     let site = Site::new();
-    let mut node = site.node("patient").with(["retained.messages_max=2000"]).started();
+    let mut node =
+        site.node("patient").with(["retained.messages_max=2000"]).with(shards()).started();
     let traffic = Traffic::at(&node);
     let mut raw = Raw::connected_as(&node, V5, 0, "hoarder");
     let (mut kept, mut refused) = (0_u64, 0_u64);
@@ -417,7 +447,7 @@ fn security_a_flood_of_retained_messages_and_who_asks_for_all_of_them_are_bounde
     // Twenty who subscribe to everything again and again, and do not read.
     let storm: Vec<u8> =
         (1..=500).flat_map(|id| subscribe(id, std::iter::once("#".to_owned()), 0)).collect();
-    let stormers: Vec<Raw> = (0..20)
+    let mut stormers: Vec<Raw> = (0..20)
         .map(|number| {
             let mut raw = Raw::connected_as(&node, V5, 0, &format!("storm-{number}"));
             raw.send(&storm);
@@ -427,7 +457,9 @@ fn security_a_flood_of_retained_messages_and_who_asks_for_all_of_them_are_bounde
     for _ in 0..20 {
         traffic.goes_on();
     }
+    let again = subscribe(501, std::iter::once("#".to_owned()), 0);
     until("what nobody reads is dropped and counted", || {
+        stormers.iter_mut().for_each(|raw| raw.send(&again));
         node.metric("verge_messages_dropped_qos0_total", "output_full") > 0
     });
     drop(stormers);

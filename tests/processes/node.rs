@@ -162,9 +162,14 @@ impl Node {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
+    /// The number of its process.
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.as_ref().expect("a node that runs").id()
+    }
+
     /// The most memory of the machine's that the process ever had.
     pub(crate) fn resident_bytes_peak(&self) -> u64 {
-        let id = self.child.as_ref().expect("a node that runs").id();
+        let id = self.pid();
         let status = fs::read_to_string(format!("/proc/{id}/status")).expect("it runs");
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         let size = line.expect("it has memory").trim().trim_end_matches(" kB");
