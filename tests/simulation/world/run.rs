@@ -147,6 +147,7 @@ impl World {
         let mut again = true;
         while std::mem::take(&mut again) {
             let core = &mut process.shards[shard];
+            core.look_for_others(now.mono);
             core.handle_more(now);
             again |= core.has_more();
             core.end_turn(now);

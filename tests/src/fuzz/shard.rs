@@ -283,6 +283,7 @@ impl Site {
                 self.shard.handle_mail(letter, now);
                 again = true;
             }
+            self.shard.look_for_others(now.mono);
             self.shard.handle_more(now);
             again |= self.shard.has_more();
             self.shard.end_turn(now);
