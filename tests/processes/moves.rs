@@ -218,3 +218,27 @@ fn a_node_that_is_forgotten_is_so_everywhere_and_what_it_held_comes_if_it_comes_
     });
     assert_eq!(late.text(), "1");
 }
+
+#[test]
+fn a_node_that_stays_away_is_forgotten_without_an_operator_and_what_waited_for_it_is_counted() {
+    let site = Site::new();
+    let a = site.mesh_node("a", "rsu", &[]).with(["mesh.forget_after=1s"]).started();
+    let b = site.mesh_node("b", "rsu", &[&a]).started();
+    let mut c = site.mesh_node("c", "rsu", &[&a]).started();
+    linked(&[&a, &b, &c]);
+    let _vehicle = Vehicle::new(Client::v5("v"), &c);
+    routed(&b, "fleet", &c);
+    c.kill();
+    let mut operator = Client::v5("operator");
+    operator.connect(b.mqtt);
+    operator.publish("fleet", "1", QoS::AtLeastOnce);
+    operator.settle();
+    // Nodes look every half minute; the first look begins their time.
+    pause(millis(55_000));
+    until("it is given up", || b.metric("verge_forward_forgotten_messages_total", "") == 1);
+    assert!(a.log().contains("longer than mesh.forget_after"));
+    for node in [&a, &b] {
+        until("it is forgotten", || node.list("members").iter().all(|one| one["node_id"] != "c"));
+        node.balances();
+    }
+}

@@ -34,6 +34,8 @@ pub struct MeshConfig {
     pub join: Vec<SocketAddr>,
     /// How long a look-up waits for homes that do not answer.
     pub lookup_timeout: Duration,
+    /// How long a member may be away before it is forgotten; `None`: until an operator says so.
+    pub forget_after: Option<Duration>,
 }
 
 impl MeshConfig {

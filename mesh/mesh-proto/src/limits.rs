@@ -52,7 +52,7 @@ pub const JOIN_REPORT_PERIOD: Duration = Duration::from_secs(60);
 /// How often a linked peer that is no member is announced to.
 pub const ANNOUNCE_PERIOD: Duration = Duration::from_secs(2);
 
-/// Own route operations kept for peers that were away; one that missed more gets a snapshot.
+/// Most own route operations kept for peers that were away; one that missed more gets a snapshot.
 pub const ROUTE_OPS_KEPT: usize = 65_536;
 
 /// Most filters of one origin, own or remote.

@@ -196,6 +196,7 @@ pub(super) fn mesh(
         dials_only,
         join: config.mesh.join.clone(),
         lookup_timeout: config.handover.lookup.0.0,
+        forget_after: config.mesh.forget_after.0.0,
     }
 }
 

@@ -96,6 +96,11 @@ fn numbers(config: &Config) -> Result<(), ConfigError> {
             QUEUE_AGE_LEAST.as_secs()
         ));
     }
+    if config.mesh.forget_after.0.0.is_some_and(|after| after.is_zero()) {
+        return wrong(
+            "mesh.forget_after = \"0s\": longer than any repair takes, or never".to_owned(),
+        );
+    }
     let gather = config.storage.gather();
     if gather > GATHER_MOST {
         return wrong(format!(
@@ -306,6 +311,7 @@ mod tests {
             (&["session.qos_max=3"], "session.qos_max = 3"),
             (&["session.response_information=a/#"], "session.response_information = \"a/#\": not"),
             (&["queue.messages_max=0"], "queue.messages_max = 0: at least 1"),
+            (&["mesh.forget_after=0s"], "longer than any repair takes, or never"),
             (&["queue.age_max=0s"], "queue.age_max = \"0s\": at least 1 s, or never"),
             (&["queue.publisher_hold_max=0s"], ""),
             (&["queue.publisher_hold_max=11s"], "queue.publisher_hold_max = \"11s\": at most 10 s"),

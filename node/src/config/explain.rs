@@ -124,6 +124,7 @@ const MEANINGS: &[(&str, &str)] = &[
         "mesh.wire_max",
         "highest version of the mesh's wire to speak; lower while a mesh is upgraded",
     ),
+    ("mesh.forget_after", "time after which a node that is away is given up; or never"),
     ("mesh.late_routes_age_max", "time messages are kept for who subscribes behind a cut link"),
     ("mesh.late_routes_bytes_max", "memory for them; 0: none are kept"),
     (

@@ -9,6 +9,7 @@ pub mod compare;
 pub mod error;
 pub mod explain;
 pub mod extensions;
+mod listeners;
 pub mod load;
 pub mod profile;
 pub mod sections;

@@ -125,6 +125,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             ca: None,
             crl: None,
             wire_max: verge_mesh_proto::WIRE_VERSION,
+            forget_after: Text(SpanOrNever(Some(days(30)))),
             late_routes_age_max: secs(600),
             late_routes_bytes_max: pick(16 * MIB, 64 * MIB),
         },

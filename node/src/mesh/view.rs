@@ -218,6 +218,11 @@ impl MeshView {
             ("mesh_violations_total", "Peers closed for breaking the protocol", core.violations),
             ("mesh_refusals_total", "Greetings refused", core.refusals),
             (
+                "mesh_route_log_operations",
+                "Changes of this node's routes that are kept, since some peer may lack them",
+                core.route_operations_kept,
+            ),
+            (
                 "mesh_border_logs",
                 "Logs of sessions that left the region, waiting for what is on its way between regions",
                 core.sweeps_awaited,

@@ -184,6 +184,7 @@ fn mesh_config(config: &Config, listening: SocketAddr, store: &RocksStore) -> Me
         dials_only: config.mesh.dials_only || advertise.ip().is_unspecified(),
         join: config.mesh.join.clone(),
         lookup_timeout: MeshConfig::LOOKUP_TIMEOUT,
+        forget_after: None,
     }
 }
 

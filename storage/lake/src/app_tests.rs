@@ -208,6 +208,7 @@ async fn run_node(id: NodeId, identity: MeshIdentity, cloud: SocketAddr, rows: u
         dials_only: false,
         join: vec![cloud],
         lookup_timeout: MeshConfig::LOOKUP_TIMEOUT,
+        forget_after: None,
     };
     let core = MeshCore::new(core_config, Restored::default(), clock.now(), rand::random());
     let store = Arc::new(MemoryStore::new(&id, 7));

@@ -225,6 +225,7 @@ impl Node {
             dials_only: false,
             join: self.join.clone(),
             lookup_timeout: MeshConfig::LOOKUP_TIMEOUT,
+            forget_after: None,
         };
         let mut core = MeshCore::new(config, mesh_restored, now, seed);
         if !self.relays {

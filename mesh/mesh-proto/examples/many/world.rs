@@ -113,6 +113,7 @@ impl World {
                     dials_only: false,
                     join: if node == 0 { vec![] } else { vec![addr(0)] },
                     lookup_timeout: MeshConfig::LOOKUP_TIMEOUT,
+                    forget_after: None,
                 };
                 let core = MeshCore::new(config, restored(node), now_at(1_000), rng.random());
                 Node { core, up: 0, downs: 0, routes_added: 0, woken_at: u64::MAX }

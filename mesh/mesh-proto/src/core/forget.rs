@@ -1,8 +1,9 @@
 //! Nodes that will not come back.
 
-use verge_model::NodeKey;
+use verge_model::{Millis, NodeKey};
 
 use super::MeshCore;
+use crate::crdt::routes::OwnRoutes;
 use crate::output::{Lane, LinkKind, Output};
 use crate::wire::{Departure, Frame};
 
@@ -21,6 +22,17 @@ impl MeshCore {
         }
         self.settle();
         true
+    }
+
+    /// Forgets members that have been away for too long, and route operations that all others have.
+    pub(super) fn collect_garbage(&mut self, now: Millis) {
+        for node in self.membership.overdue(now) {
+            if self.forget_node(node.key()) {
+                tracing::warn!(peer = %node, "a node was away for longer than mesh.forget_after");
+            }
+        }
+        self.own_routes.truncate();
+        self.regions.logs().for_each(OwnRoutes::truncate);
     }
 
     /// Nodes that were forgotten.
@@ -55,6 +67,7 @@ impl MeshCore {
         }
         let kept = self.senders.custody().into_iter().filter(|held| held.peer == node);
         let messages = kept.map(|held| held.messages).sum();
+        self.own_routes.forget(node);
         self.replicas.forget(node, &mut self.fx);
         self.regions.forget(node, &mut self.fx);
         self.registry.forget_abroad(node);

@@ -125,6 +125,8 @@ pub struct Counters {
     pub sweeps_awaited: u64,
     /// Such logs that waited no longer, since a node was away.
     pub sweeps_given_up: u64,
+    /// Own route operations that are kept, since some peer may lack them.
+    pub route_operations_kept: u64,
     /// Frames passed on between other nodes.
     pub relayed: u64,
     /// Wills kept for clients of other nodes.
@@ -229,6 +231,7 @@ impl MeshCore {
             self.repair_due = now.mono + REPAIR_PERIOD;
             self.registry.tick(&mut self.fx);
             self.tell_clock(now);
+            self.collect_garbage(now.mono);
         }
         self.settle();
     }
@@ -268,6 +271,7 @@ impl MeshCore {
             flushes_answered: self.flushes.answered(),
             sweeps_awaited,
             sweeps_given_up,
+            route_operations_kept: self.own_routes.kept() as u64,
             wills_kept: self.wills.kept() as u64,
             wills_refused: self.wills.refused(),
             wills_published: self.wills.published_here(),

@@ -29,6 +29,7 @@ fn config(name: &str) -> MeshConfig {
         dials_only: false,
         join: Vec::new(),
         lookup_timeout: MeshConfig::LOOKUP_TIMEOUT,
+        forget_after: None,
     }
 }
 

@@ -128,6 +128,7 @@ impl World {
             dials_only: false,
             join,
             lookup_timeout: MeshConfig::LOOKUP_TIMEOUT,
+            forget_after: Some(std::time::Duration::from_millis(super::garbage::FORGET_AFTER)),
         };
         let node = Node {
             store: MemoryStore::new(&id, log_id),

@@ -1,4 +1,4 @@
-//! Nodes that an operator said will not come back.
+//! Nodes that an operator said will not come back, or that were [away for too long](super::overdue).
 //!
 //! The word goes to every node of the mesh, also to those that are away now. A node that comes back
 //! all the same is taken in again, and that goes round too. Both are one number for each node, of which

@@ -8,7 +8,7 @@
 //! unknown ──join, SWIM, greeting──▶ known ──dialled until linked──▶ linked
 //!                                     │ SWIM: alive, and greeted ──▶ MemberUp
 //!                                     │ SWIM: down, or Leaving   ──▶ MemberDown; dialled on
-//!                                     └ forget (operator)        ──▶ unknown
+//!                                     └ an operator, or overdue  ──▶ unknown
 //! ```
 //!
 //! Known members are on disk, so that a node that restarts without its join addresses finds its
@@ -18,6 +18,7 @@ mod departed;
 mod dialer;
 mod identity;
 mod links;
+mod overdue;
 mod service;
 mod state;
 mod swim;
@@ -33,6 +34,7 @@ use verge_storage::record::MemberRecord;
 use self::departed::Departed;
 use self::dialer::{Dialer, Target};
 use self::identity::Identity;
+use self::overdue::Patience;
 pub use self::state::MemberState;
 use self::state::Standing;
 use self::swim::{Swim, SwimEvent};
@@ -85,6 +87,7 @@ pub(crate) struct Membership {
     dialer: Dialer,
     members: BTreeMap<NodeKey, Member>,
     departed: Departed,
+    patience: Patience,
     joins: BTreeMap<SocketAddr, Join>,
     quarantined: BTreeMap<NodeKey, Millis>,
     announce_due: Millis,
@@ -140,6 +143,7 @@ impl Membership {
             dialer: Dialer::new(seed.rotate_left(32)),
             members: BTreeMap::new(),
             departed: Departed::default(),
+            patience: Patience::new(config.forget_after),
             joins: BTreeMap::new(),
             quarantined: BTreeMap::new(),
             announce_due: now + ANNOUNCE_PERIOD,

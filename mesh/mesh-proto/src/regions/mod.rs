@@ -223,7 +223,14 @@ impl Regions {
         // Before it is forgotten of which region it spoke.
         self.hear(fx);
         self.speakers.remove(&peer);
+        self.logs().for_each(|routes| routes.forget(peer));
         self.touched = true;
+    }
+
+    /// What this node tells others of regions.
+    pub(crate) fn logs(&mut self) -> impl Iterator<Item = &mut OwnRoutes> {
+        let union = self.union.iter_mut().map(|union| &mut union.routes);
+        union.chain(self.beyond.iter_mut().map(|beyond| &mut beyond.routes))
     }
 
     /// A frame of routes that speaks of a region. `routes` are those of this region now, for a

@@ -316,6 +316,7 @@ impl Node {
             dials_only: false,
             join: vec![],
             lookup_timeout: MeshConfig::LOOKUP_TIMEOUT,
+            forget_after: None,
         };
         let now = Now { mono: Millis(start), wall: UnixMillis(start) };
         let core = MeshCore::new(config, Restored::default(), now, number as u64);

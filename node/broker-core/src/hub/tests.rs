@@ -32,6 +32,7 @@ fn hub(restored: Restored) -> (Hub, Arc<NodeShared>) {
         dials_only: false,
         join: vec![],
         lookup_timeout: MeshConfig::LOOKUP_TIMEOUT,
+        forget_after: None,
     };
     let core = MeshCore::new(config, restored, Now::default(), 1);
     let shared = Arc::new(NodeShared::new(id.key(), 2, TopicRules::default()));

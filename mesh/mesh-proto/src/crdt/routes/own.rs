@@ -29,6 +29,8 @@ pub(crate) struct OwnRoutes {
     /// The operations `head - log.len() + 1 ..= head`.
     log: VecDeque<Operation>,
     peers: BTreeMap<NodeKey, Progress>,
+    /// Peers without a link, and the last operation that each has: they go on from there.
+    away: BTreeMap<NodeKey, u64>,
     /// Something changed since the last push.
     touched: bool,
 }
@@ -79,6 +81,7 @@ impl OwnRoutes {
             head: 0,
             log: VecDeque::new(),
             peers: BTreeMap::new(),
+            away: BTreeMap::new(),
             touched: false,
         }
     }
@@ -114,11 +117,39 @@ impl OwnRoutes {
     pub(crate) fn peer_up(&mut self, peer: NodeKey, known: Option<RouteHead>) {
         let progress = self.resume(known);
         self.touched = true;
+        self.away.remove(&peer);
         self.peers.insert(peer, progress);
     }
 
     pub(crate) fn peer_down(&mut self, peer: NodeKey) {
-        self.peers.remove(&peer);
+        if let Some(progress) = self.peers.remove(&peer) {
+            self.away.insert(peer, progress.acked);
+        }
+    }
+
+    /// A peer will not come back.
+    pub(crate) fn forget(&mut self, peer: NodeKey) {
+        self.away.remove(&peer);
+    }
+
+    /// Drops the operations that all peers have. One that was never linked in this life, or missed more than
+    /// the log holds, needs none: it gets a snapshot.
+    pub(crate) fn truncate(&mut self) {
+        let oldest = self.oldest();
+        self.away.retain(|_, has| *has + 1 >= oldest);
+        let linked = self.peers.values().map(|progress| match &progress.snapshot {
+            Some(snapshot) => snapshot.head,
+            None => progress.acked.max(progress.base),
+        });
+        let all_have = linked.chain(self.away.values().copied()).min().unwrap_or(self.head);
+        let needed = usize::try_from(self.head - all_have).unwrap_or(usize::MAX);
+        self.log.drain(..self.log.len().saturating_sub(needed));
+        self.log.shrink_to_fit();
+    }
+
+    /// How many operations the log holds.
+    pub(crate) fn kept(&self) -> usize {
+        self.log.len()
     }
 
     /// What the peer has does not go together with what was sent.
@@ -364,6 +395,36 @@ mod tests {
         assert_eq!(transcript(&mut routes, &mut fx), [""; 0]);
         routes.add("d", Millis(0));
         assert_eq!(transcript(&mut routes, &mut fx), ["ops 5 to 5"]);
+    }
+
+    #[test]
+    fn the_log_is_cut_behind_the_peer_that_has_least_though_it_is_away() {
+        let (mut routes, mut fx) = linked();
+        let kept = |routes: &mut OwnRoutes| {
+            routes.truncate();
+            routes.kept()
+        };
+        routes.peer_up(PEER, Some(head(0)));
+        for filter in ["a", "b", "c"] {
+            routes.add(filter, Millis(0));
+        }
+        transcript(&mut routes, &mut fx);
+        assert_eq!(kept(&mut routes), 3, "sent is not durable");
+        routes.handle_ack(PEER, head(2));
+        routes.peer_down(PEER);
+        assert_eq!(kept(&mut routes), 1);
+        routes.peer_up(PEER, Some(head(2)));
+        assert_eq!(transcript(&mut routes, &mut fx), ["ops 3 to 3"]);
+        routes.handle_ack(PEER, head(3));
+        assert_eq!(kept(&mut routes), 0);
+        // It comes back with an older disk.
+        routes.peer_up(PEER, Some(head(1)));
+        routes.add("d", Millis(0));
+        assert_eq!(kept(&mut routes), 1, "what follows its snapshot");
+        assert_eq!(
+            transcript(&mut routes, &mut fx),
+            ["chunk 0 of 3: 4 routes, last", "ops 4 to 4"]
+        );
     }
 
     #[test]

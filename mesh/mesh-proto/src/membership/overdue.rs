@@ -1,0 +1,49 @@
+//! Members that have been away for so long that they are given up.
+//!
+//! A node cannot tell whether the others are away or it is. So only time counts in which it saw most members
+//! alive: a roadside unit whose backhaul is cut keeps what it has for the others, however long that takes. Time
+//! is the monotonic clock's, and begins anew with the process: a wall clock that leaps makes nobody overdue.
+
+use std::time::Duration;
+
+use verge_model::{Millis, NodeId, Role};
+
+use super::{Member, MemberState, Membership};
+
+/// What a node needs to know who is overdue.
+#[derive(Debug)]
+pub(super) struct Patience {
+    /// [`MeshConfig::forget_after`](crate::MeshConfig::forget_after).
+    length: Option<Duration>,
+    /// Since when most members were alive whenever it was looked.
+    among_most_since: Option<Millis>,
+}
+
+impl Patience {
+    pub(super) fn new(length: Option<Duration>) -> Self {
+        Self { length, among_most_since: None }
+    }
+}
+
+impl Membership {
+    /// Who is to be forgotten. It is asked at even intervals.
+    pub(crate) fn overdue(&mut self, now: Millis) -> Vec<NodeId> {
+        let Some(length) = self.patience.length else { return Vec::new() };
+        // Who said good-bye is not on the other side of a cut.
+        let is_silent = |member: &&Member| member.standing.state() == MemberState::Down;
+        let silent = self.members.values().filter(is_silent).count();
+        let alive = 1 + self.members.values().filter(|member| member.up).count();
+        if alive <= silent {
+            self.patience.among_most_since = None;
+            return Vec::new();
+        }
+        let seen_since = *self.patience.among_most_since.get_or_insert(now);
+        let is_overdue = |member: &&Member| {
+            let since = member.standing.since().map_or(seen_since, |since| since.max(seen_since));
+            // Outboxes have bounds of their own, and nothing else is kept for the cloud tier.
+            let is_cloud = member.info.as_ref().is_some_and(|info| info.role == Role::Cloud);
+            !member.up && !is_cloud && now.since(since) >= length
+        };
+        self.members.values().filter(is_overdue).map(|member| member.node_id.clone()).collect()
+    }
+}

@@ -1,0 +1,119 @@
+//! The sections that say how clients reach a node.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use verge_storage::Promise;
+
+use super::text::{ListenerUrl, Network, Text};
+
+/// `[[listeners]]`
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListenerSection {
+    /// Scheme, host and port.
+    pub url: Text<ListenerUrl>,
+    /// Promise for what is published here; `None` takes the storage's.
+    #[serde(default)]
+    pub promise: Option<Text<Promise>>,
+    /// Most connections at once.
+    #[serde(default = "ListenerSection::default_connections_max")]
+    pub connections_max: usize,
+    /// Most connections at once that have not said CONNECT.
+    #[serde(default = "ListenerSection::default_connecting_max")]
+    pub connecting_max: usize,
+    /// Most of them from one address; 0 for any.
+    #[serde(default = "ListenerSection::default_connecting_per_address_max")]
+    pub connecting_per_address_max: usize,
+    /// Most CONNECTs in a second; 0 for any.
+    #[serde(default)]
+    pub connect_rate_max: u32,
+    /// Clients are behind proxies, which say for whom they speak.
+    #[serde(default)]
+    pub proxy_protocol: bool,
+    /// Proxies that are believed.
+    #[serde(default = "ListenerSection::default_proxy_trusted")]
+    pub proxy_trusted: Vec<Text<Network>>,
+}
+
+impl ListenerSection {
+    /// What the operating system's default of a million open files leaves room for, and far more
+    /// than a roadside unit sees.
+    fn default_connections_max() -> usize {
+        100_000
+    }
+
+    /// All vehicles of a cell that comes back, or of a server that fails, at some kilobytes each. That they
+    /// are no more than there is room for, `node.memory_bytes_max` sees to.
+    fn default_connecting_max() -> usize {
+        65_536
+    }
+
+    /// Half of all: one address alone keeps nobody else out. Thousands of vehicles may share the
+    /// address of their network.
+    fn default_connecting_per_address_max() -> usize {
+        Self::default_connecting_max() / 2
+    }
+
+    /// Proxies of this machine.
+    fn default_proxy_trusted() -> Vec<Text<Network>> {
+        Network::loopback().map(Text).into()
+    }
+
+    /// A listener with nothing but its address given.
+    #[must_use]
+    pub fn of(url: ListenerUrl) -> Self {
+        Self {
+            url: Text(url),
+            promise: None,
+            connections_max: Self::default_connections_max(),
+            connecting_max: Self::default_connecting_max(),
+            connecting_per_address_max: Self::default_connecting_per_address_max(),
+            connect_rate_max: 0,
+            proxy_protocol: false,
+            proxy_trusted: Self::default_proxy_trusted(),
+        }
+    }
+}
+
+/// `[tls]`
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TlsSection {
+    /// The listeners' certificate chain, PEM.
+    pub cert: Option<PathBuf>,
+    /// Its private key, PEM.
+    pub key: Option<PathBuf>,
+    /// Authorities whose client certificates are accepted, PEM.
+    pub client_ca: Option<PathBuf>,
+    /// Revoked client certificates, PEM.
+    pub client_crl: Option<PathBuf>,
+    /// Whether clients show a certificate.
+    pub client_certificate: ClientCertificate,
+    /// Certificates for clients that ask for a server by name.
+    pub certificates: Vec<CertificateSection>,
+}
+
+/// `[[tls.certificates]]`
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CertificateSection {
+    /// Server names that get it; `*.` before a name stands for one label.
+    pub names: Vec<String>,
+    /// The certificate chain, PEM.
+    pub cert: PathBuf,
+    /// Its private key, PEM.
+    pub key: PathBuf,
+}
+
+/// Whether clients show a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ClientCertificate {
+    /// None is asked for.
+    None,
+    /// One that is shown is verified.
+    Optional,
+    /// Without one there is no connection.
+    Required,
+}
