@@ -16,7 +16,6 @@
 
 mod commit;
 mod connection;
-mod courtesy;
 mod flush;
 mod large;
 pub mod mailbox;

@@ -5,8 +5,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::Builder;
 
 use verge_broker_core::shard::api::{Mail, QUEUE_READS_MAX, QueueRead, ShardIndex};
+use verge_storage_rocksdb::Courtesy;
 
-use super::courtesy::Courtesy;
 use super::{ShardMail, ShardMailbox};
 use crate::app::Alarm;
 

@@ -33,14 +33,13 @@ use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{ConnId, Mail, Output, PIECES_BYTES, ShardIndex, Ticket};
 use verge_model::Now;
 use verge_storage::{Batch, Promise};
-use verge_storage_rocksdb::WriterHandle;
+use verge_storage_rocksdb::{Courtesy, WriterHandle};
 
 pub(super) use self::read::READ_BYTES;
 use self::read::SCRATCH_BYTES;
 use self::rest::Rests;
 use super::commit::UnderWay;
 use super::connection::{CLOSE_LINGER, Connections};
-use super::courtesy::Courtesy;
 use super::large::Large;
 use super::once_more::OnceMore;
 use super::reader::Reader;
@@ -100,6 +99,8 @@ pub(super) struct Driver {
     is_busy: bool,
     /// When this turn began a piece of long work beside them.
     piece_began: Option<Instant>,
+    /// Whether that piece sends, if there is something to read too.
+    sends_now: bool,
     rests: Rests,
     pub(super) courtesy: Courtesy,
     /// A turn follows what is done now, so that nobody needs to ask for one.
@@ -162,6 +163,7 @@ impl Driver {
             newcomers_left: 0,
             is_busy: false,
             piece_began: None,
+            sends_now: false,
             rests: Rests::default(),
             courtesy: Courtesy::default(),
             turn_is_next: false,

@@ -7,7 +7,7 @@ use rocksdb::{
 use verge_storage::Family;
 
 use crate::open::Config;
-use crate::references;
+use crate::{courtesy, references};
 
 /// A memtable's memory is taken in steps of this size. RocksDB's own choice, an eighth of the
 /// memtable, would cost an idle node several megabytes over all families.
@@ -70,6 +70,9 @@ pub(crate) fn of(family: Family, cache: &Cache, config: &Config) -> Options {
     if is_short_lived(family) {
         options.set_compaction_style(DBCompactionStyle::Universal);
         options.set_level_zero_file_num_compaction_trigger(QUEUE_FILES);
+    }
+    if family == Family::Queue {
+        courtesy::in_compactions(&mut options);
     }
     if family == Family::Message {
         references::count_in(&mut options);

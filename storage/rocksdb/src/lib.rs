@@ -9,6 +9,7 @@
 
 mod backup;
 mod column_family;
+mod courtesy;
 mod damage;
 mod details;
 mod error;
@@ -29,6 +30,7 @@ mod watch;
 mod writer;
 
 pub use backup::renew;
+pub use courtesy::Courtesy;
 pub use details::{FamilyDetails, StoreDetails};
 pub use open::Config;
 pub use profile::Profile;

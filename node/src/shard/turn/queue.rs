@@ -97,14 +97,19 @@ impl Driver {
         let began = instant();
         self.turn_is_next = true;
         self.core.set_beside_others(self.is_live);
+        // Beside others a piece either reads what they acknowledged or sends them more.
+        let takes_turns =
+            self.is_live && self.connections.last_queued() > 0 && self.core.has_more();
+        self.sends_now = !self.sends_now;
+        let (reads, sends) = (!takes_turns || !self.sends_now, !takes_turns || self.sends_now);
         for _ in 0..self.connections.last_queued() {
-            if self.is_congested() {
+            if !reads || self.is_congested() {
                 break;
             }
             let Some(id) = self.connections.next_last() else { break };
             self.look_after(id, once_more);
         }
-        if self.core.has_more() {
+        if sends && self.core.has_more() {
             self.core.handle_more(now);
         }
         self.piece_began = self.is_live.then_some(began);

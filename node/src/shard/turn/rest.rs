@@ -25,8 +25,8 @@ const LATE: Duration = Duration::from_micros(50);
 /// What rests are multiplied by when the thread was late.
 const LONGER: f32 = 2.0;
 
-/// And when it was not: they stay as they are if it is late once in 350 times.
-const SHORTER: f32 = 0.998;
+/// And when it was not: they stay as they are if it is late once in 1,400 times.
+const SHORTER: f32 = 0.9995;
 
 /// The rests of one shard.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ mod tests {
     /// The last rest of many, in pieces, where the thread is late once in so many times.
     fn settled(rests: &mut Rests, late_every: u32) -> f32 {
         let (mut now, mut length) = (instant(), Duration::ZERO);
-        for number in 1..=3_000 {
+        for number in 1..=12_000 {
             length = rests.begin(now, now + PIECE);
             now += PIECE + length + if number % late_every == 0 { LATE * 2 } else { LATE / 2 };
             rests.end_by(now);
@@ -87,7 +87,7 @@ mod tests {
         let mut rests = Rests::default();
         assert!(settled(&mut rests, u32::MAX) < 0.3);
         assert!(settled(&mut rests, 100) > 4.0);
-        assert!(settled(&mut rests, 2_000) < 0.3);
+        assert!(settled(&mut rests, 8_000) < 0.3);
     }
 
     #[test]

@@ -5,9 +5,11 @@
 //! need some microseconds. A thread that keeps what it is offered would get all of the processor that way, so
 //! after one of those nothing is offered for a while.
 
+use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-use crate::clock::instant;
+use rocksdb::Options;
+use rocksdb::compaction_filter::Decision;
 
 /// Who has the processor for longer has long work too.
 const KEPT: Duration = Duration::from_millis(1);
@@ -15,15 +17,18 @@ const KEPT: Duration = Duration::from_millis(1);
 /// Nothing is offered for so many times as long then.
 const WITHHELD_TIMES: u32 = 8;
 
+/// Rows that a compaction copies between two offers: some twenty microseconds.
+const ROWS_A_PIECE: u8 = 32;
+
 /// The offers of one thread.
 #[derive(Debug, Default)]
-pub(super) struct Courtesy {
+pub struct Courtesy {
     withheld_until: Option<Instant>,
 }
 
 impl Courtesy {
     /// Lets whoever waits for this processor go first.
-    pub(super) fn offer(&mut self) {
+    pub fn offer(&mut self) {
         self.offer_by(instant(), || {
             std::thread::yield_now();
             instant()
@@ -37,6 +42,29 @@ impl Courtesy {
             self.withheld_until = (back - now > KEPT).then(|| back + (back - now) * WITHHELD_TIMES);
         }
     }
+}
+
+/// Makes the compactions of a family courteous. To be nice is not enough: it gives them fewer time slices, not
+/// shorter ones. A filter is the one place where they can be reached; it keeps every row.
+pub(crate) fn in_compactions(options: &mut Options) {
+    thread_local!(static OFFERS: RefCell<(Courtesy, u8)> = RefCell::default());
+    options.set_compaction_filter("courtesy", |_level, _key, _value| {
+        OFFERS.with_borrow_mut(|(courtesy, rows)| {
+            *rows = (*rows + 1) % ROWS_A_PIECE;
+            if *rows == 0 {
+                courtesy.offer();
+            }
+        });
+        Decision::Keep
+    });
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it is about this machine's processors, in real time"
+)]
+fn instant() -> Instant {
+    Instant::now()
 }
 
 #[cfg(test)]
