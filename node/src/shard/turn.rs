@@ -97,6 +97,10 @@ pub(super) struct Driver {
     newcomers_left: usize,
     /// Whether this turn did a piece of long work after which there is no rest.
     is_busy: bool,
+    /// When this turn began, if somebody was behind then.
+    turn_began: Option<Instant>,
+    /// Whether the others took long before the last piece.
+    was_long: bool,
     /// When this turn began a piece of long work beside them.
     piece_began: Option<Instant>,
     /// Whether that piece sends, if there is something to read too.
@@ -162,6 +166,8 @@ impl Driver {
             is_live: false,
             newcomers_left: 0,
             is_busy: false,
+            turn_began: None,
+            was_long: false,
             piece_began: None,
             sends_now: false,
             rests: Rests::default(),

@@ -99,6 +99,9 @@ impl Shard {
             return self.overflow(no, entry, now);
         }
         let (filling, away) = (session.outbound.is_filling(), session.conn.is_none());
+        if !away && session.outbound.is_behind() {
+            self.pace.grows();
+        }
         if session.is_sealed() {
             self.nudge(no);
         } else {

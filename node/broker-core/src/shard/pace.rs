@@ -37,6 +37,9 @@ pub(super) const BYTES_A_TURN: usize = 256 * 1024;
 /// waits for some tens of microseconds. To send to them so few at a time costs a quarter more.
 pub(super) const PART_BESIDE_OTHERS: usize = 4;
 
+/// Most that is remembered of how the queues of those who are behind have grown.
+const GROWN_MAX: usize = 8 * MESSAGES_A_TURN;
+
 /// What may be done still.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Allowance {
@@ -79,6 +82,8 @@ pub(super) struct Pace {
     left: Allowance,
     /// What may be done in a turn.
     turn: Allowance,
+    /// Messages that came for them, less half of those that they could be sent since.
+    grown: usize,
     /// Who is still to be sent retained messages.
     pub(super) replays: Replays,
     /// Whose filters are still to be taken.
@@ -91,6 +96,7 @@ impl Default for Pace {
         Self {
             ready: VecDeque::new(),
             left: turn,
+            grown: 0,
             turn,
             replays: Replays::default(),
             filters: ManyFilters::default(),
@@ -98,7 +104,20 @@ impl Default for Pace {
     }
 }
 
+impl Pace {
+    /// A message came for a client that is there, and behind.
+    pub(super) fn grows(&mut self) {
+        self.grown = GROWN_MAX.min(self.grown + 1);
+    }
+}
+
 impl Shard {
+    /// Whether so much comes for those who are behind that they would not catch up in small pieces.
+    #[must_use]
+    pub fn must_keep_up(&self) -> bool {
+        self.pace.grown > MESSAGES_A_TURN
+    }
+
     /// Whether [`handle_more`](Self::handle_more) has something to do: the next turn begins without
     /// waiting for anything.
     #[must_use]
@@ -156,6 +175,7 @@ impl Shard {
             }
         }
         self.pace.left = self.pace.turn;
+        self.pace.grown = self.pace.grown.saturating_sub(self.pace.turn.messages / 2);
         let rows_max = self.pace.turn.page(MESSAGES_A_TURN);
         self.replay_in_turn(rows_max, now);
         self.hand_out_in_turn(rows_max, now);

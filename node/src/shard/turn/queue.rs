@@ -2,6 +2,7 @@
 //! catch up with what waited for them.
 
 use std::task::Context;
+use std::time::Duration;
 
 use verge_broker_core::shard::api::ConnId;
 
@@ -21,6 +22,10 @@ const SERVED_FOR_A_NEWCOMER: usize = 8;
 /// As many otherwise.
 const NEWCOMERS_ALONE: usize = 128;
 
+/// Where the others took this long in a turn they gain little by small pieces and rests, and those who are
+/// behind would never catch up with them.
+const LONG_TURN: Duration = Duration::from_micros(250);
+
 impl Driver {
     /// Looks after the connections in the queue, once each. While somebody is behind, or there is more
     /// than fits into a turn, those whose clients are behind are left for [`Self::catch_up`]: what they
@@ -29,6 +34,7 @@ impl Driver {
         self.turn_is_next = true;
         self.is_live = self.core.look_for_others(self.clock.now().mono);
         let crowded = self.crowded || self.is_behind();
+        self.turn_began = crowded.then(instant);
         let mut served = 0;
         for _ in 0..self.connections.queued() {
             // What does not fit has another turn at once.
@@ -96,10 +102,14 @@ impl Driver {
         let now = self.clock.now();
         let began = instant();
         self.turn_is_next = true;
-        self.core.set_beside_others(self.is_live);
+        let was_long = self.turn_began.is_some_and(|turn| began - turn >= LONG_TURN);
+        // One may be long by chance.
+        let are_long = std::mem::replace(&mut self.was_long, was_long) && was_long;
+        let beside_others = self.is_live && !are_long && !self.core.must_keep_up();
+        self.core.set_beside_others(beside_others);
         // Beside others a piece either reads what they acknowledged or sends them more.
         let takes_turns =
-            self.is_live && self.connections.last_queued() > 0 && self.core.has_more();
+            beside_others && self.connections.last_queued() > 0 && self.core.has_more();
         self.sends_now = !self.sends_now;
         let (reads, sends) = (!takes_turns || !self.sends_now, !takes_turns || self.sends_now);
         for _ in 0..self.connections.last_queued() {
@@ -112,7 +122,7 @@ impl Driver {
         if sends && self.core.has_more() {
             self.core.handle_more(now);
         }
-        self.piece_began = self.is_live.then_some(began);
+        self.piece_began = beside_others.then_some(began);
         self.crowded = self.core.is_turn_full();
         self.turn_is_next = false;
     }

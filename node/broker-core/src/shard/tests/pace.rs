@@ -207,3 +207,21 @@ fn owed_while_away(bed: &mut Bed) -> (Vec<&'static str>, Client) {
     }
     (names, publisher)
 }
+
+#[test]
+fn those_for_whom_more_comes_than_they_are_sent_must_keep_up_until_it_ends() {
+    let mut bed = Bed::new(1);
+    let (names, publisher) = owed_while_away(&mut bed);
+    bed.pages_wait = true;
+    for name in names {
+        bed.connect(&v5(name).persistent());
+    }
+    assert!(!bed.shards[0].must_keep_up(), "what came while they were away does not count");
+    bed.paused = true;
+    for id in 1..=5 {
+        bed.send(publisher, publisher.publish(post("t", "m").q1(id)));
+    }
+    let must: Vec<bool> =
+        (0..30).map(|_| (bed.turn_once(), bed.shards[0].must_keep_up()).1).collect();
+    assert!(must.contains(&true) && must.last() == Some(&false), "{must:?}");
+}
