@@ -263,9 +263,10 @@ fn unknown(place: Source, key: String, known: Vec<String>) -> ConfigError {
 }
 
 /// How unlike two keys are. Sections count double: the right section with a strange key says more
-/// than a short key of a strange section.
+/// than a short key of a strange section. Not so for the very key in another section.
 fn unlikeness(a: &str, b: &str) -> usize {
     match (a.split_once('.'), b.split_once('.')) {
+        (Some((a_section, a)), Some((b_section, b))) if a == b => distance(a_section, b_section),
         (Some((a_section, a)), Some((b_section, b))) => {
             2 * distance(a_section, b_section) + distance(a, b)
         }
