@@ -33,6 +33,11 @@ build: deps ## Build the release binaries, verge and verge-cloud.
 	$(CARGO) build --release --workspace --bins
 	@echo "built: $(BIN)/verge $(BIN)/verge-cloud"
 
+.PHONY: dist
+dist: deps ## The node's program as it goes to roadside units: optimised as a whole, 18 MB. A build of its own.
+	$(CARGO) build --profile dist -p verge --bin verge
+	@echo "built: $(TARGET)/dist/verge"
+
 run: build ## The main job: a mesh on loopback, vehicles driving through it, a report.
 	$(BIN)/verge demo $(DEMO_ARGS)
 
