@@ -129,6 +129,26 @@ pub(crate) enum Family {
     RushAbroad,
     /// Nodes crash and links are cut, in two regions or three.
     RushAbroadHard,
+    /// Nothing fails; nodes are emptied, and vehicles are steered.
+    RushSent,
+    /// The same, while nodes crash and links are cut.
+    RushSentHard,
+    /// Nothing fails, and those who move are the members of a group.
+    RushGroups,
+    /// The same, while nodes crash and links are cut.
+    RushGroupsHard,
+    /// Nothing is acknowledged before it has a second copy, while nodes crash and links are cut.
+    RushStrict,
+    /// The same promise, and a node is lost for good.
+    RushLost,
+    /// Disks take long, clocks leap, processes stand still, and several start again at once.
+    RushMachines,
+    /// Two nodes never have a link, and nodes crash.
+    RushRelayed,
+    /// Nodes are emptied and vehicles steered, in two regions or three.
+    RushAbroadSent,
+    /// The members of a group move between two regions or three.
+    RushAbroadGroups,
 }
 
 /// The first seed of families of more than one region. They came later, and no plan of an earlier
@@ -174,6 +194,9 @@ pub(crate) const RUSH: u64 = 13_000_000_000;
 /// The first seed of rush hours with more trouble.
 pub(crate) const JAMS: u64 = 14_000_000_000;
 
+/// The first seed of rush hours in which the other things that a mesh does go on too.
+pub(crate) const GRIDLOCKS: u64 = 15_000_000_000;
+
 impl Family {
     /// Every family of nodes that keep their sessions alone.
     pub(crate) const ALL: [Self; 17] = [
@@ -215,7 +238,7 @@ impl Family {
 
     /// Two nodes that never have a link.
     pub(crate) fn apart(self) -> Option<(usize, usize)> {
-        [Self::Relayed, Self::RelayedCrash].contains(&self).then_some((1, 2))
+        [Self::Relayed, Self::RelayedCrash, Self::RushRelayed].contains(&self).then_some((1, 2))
     }
 
     /// Families in which sessions move on purpose.
@@ -227,11 +250,13 @@ impl Family {
         Self::ACROSS.contains(&self)
             || [Self::GroupsCut, Self::TalkersAbroad, Self::RushAbroad, Self::RushAbroadHard]
                 .contains(&self)
+            || [Self::RushAbroadSent, Self::RushAbroadGroups].contains(&self)
     }
 
     /// Whether there is a group of a shared subscription.
     pub(crate) fn has_group(self) -> bool {
         [Self::Groups, Self::GroupsCrash, Self::GroupsDead, Self::GroupsCut].contains(&self)
+            || [Self::RushGroups, Self::RushGroupsHard, Self::RushAbroadGroups].contains(&self)
     }
 
     /// Families in which sessions have second copies.
@@ -257,14 +282,29 @@ impl Family {
         Self::RushAbroadHard,
     ];
 
+    /// Rush hours in which the other things that a mesh does go on too.
+    const GRIDLOCKS: [Self; 10] = [
+        Self::RushSent,
+        Self::RushSentHard,
+        Self::RushGroups,
+        Self::RushGroupsHard,
+        Self::RushStrict,
+        Self::RushLost,
+        Self::RushMachines,
+        Self::RushRelayed,
+        Self::RushAbroadSent,
+        Self::RushAbroadGroups,
+    ];
+
     /// Whether it is a rush hour.
     pub(crate) fn is_rush(self) -> bool {
-        self == Self::Rush || Self::JAMS.contains(&self)
+        self == Self::Rush || Self::JAMS.contains(&self) || Self::GRIDLOCKS.contains(&self)
     }
 
     /// The family of a seed.
     pub(crate) fn of(seed: u64) -> Self {
         let families = match seed {
+            GRIDLOCKS.. => &Self::GRIDLOCKS[..],
             JAMS.. => &Self::JAMS[..],
             RUSH.. => &[Self::Rush][..],
             HASTY.. => &[Self::Hasty][..],
@@ -286,7 +326,8 @@ impl Family {
 
     /// Whether vehicles ask to be sent to the nearest node.
     pub(crate) fn is_steered(self) -> bool {
-        self == Self::Steered || self == Self::SteeredHard
+        [Self::Steered, Self::SteeredHard, Self::RushSent, Self::RushSentHard, Self::RushAbroadSent]
+            .contains(&self)
     }
 
     /// Whether vehicles leave Wills.
@@ -294,11 +335,16 @@ impl Family {
         self == Self::Wills || self == Self::WillsCut
     }
 
+    /// Whether a node is lost for good.
+    pub(crate) fn loses_a_node(self) -> bool {
+        self == Self::Lost || self == Self::RushLost
+    }
+
     /// How well sessions are kept.
     pub(crate) fn copying(self) -> Copying {
         if self == Self::Copies || self == Self::RushCopies {
             Copying::Available
-        } else if self == Self::Lost {
+        } else if self.loses_a_node() || self == Self::RushStrict {
             Copying::Strict
         } else {
             Copying::Alone
@@ -307,9 +353,9 @@ impl Family {
 
     /// How long nodes wait for each other.
     pub(crate) fn waits(self) -> Waits {
-        let patient =
-            [Self::Rush, Self::RushCrash, Self::RushCut, Self::RushAbroad, Self::RushAbroadHard];
-        if patient.contains(&self) { Waits::PATIENT } else { Waits::USUAL }
+        let usual = [Self::RushHard, Self::RushSentHard].contains(&self)
+            || self.copying() != Copying::Alone;
+        if self.is_rush() && !usual { Waits::PATIENT } else { Waits::USUAL }
     }
 
     /// How long trouble lasts: with Wills, a node is to be found dead, and they wait for that.
@@ -379,6 +425,16 @@ impl Family {
             | Self::RushCopies
             | Self::RushAbroad
             | Self::RushAbroadHard
+            | Self::RushSent
+            | Self::RushSentHard
+            | Self::RushGroups
+            | Self::RushGroupsHard
+            | Self::RushStrict
+            | Self::RushLost
+            | Self::RushMachines
+            | Self::RushRelayed
+            | Self::RushAbroadSent
+            | Self::RushAbroadGroups
             | Self::Wide => false,
         }
     }
@@ -388,6 +444,7 @@ impl Family {
         self.is_fault_free()
             || [Self::Far, Self::Fetched, Self::Straight, Self::Rush, Self::RushAbroad]
                 .contains(&self)
+            || [Self::RushSent, Self::RushAbroadSent].contains(&self)
             || Self::OF_ORDER.contains(&self)
     }
 
@@ -409,6 +466,10 @@ impl Family {
             | Self::RushHard
             | Self::RushCopies
             | Self::RushAbroadHard
+            | Self::RushSentHard
+            | Self::RushStrict
+            | Self::RushLost
+            | Self::RushMachines
             | Self::SlowForgotten => true,
             Self::Alive
             | Self::Crash
@@ -452,6 +513,12 @@ impl Family {
             | Self::RushCut
             | Self::RushAbroad
             | Self::Wide
+            | Self::RushSent
+            | Self::RushGroups
+            | Self::RushGroupsHard
+            | Self::RushRelayed
+            | Self::RushAbroadSent
+            | Self::RushAbroadGroups
             | Self::Copies => false,
         }
     }

@@ -15,6 +15,7 @@ mod plan;
 mod rush;
 mod scenario;
 mod seeds;
+mod sent;
 mod shrink;
 mod troubles;
 mod world;

@@ -13,19 +13,23 @@ const PUBLISHERS: usize = 3;
 impl Maker {
     /// Publishers, the last of which moves; vehicles that want all they send; and ways that stand still.
     pub(crate) fn rush(&mut self) {
+        let family = self.plan.family;
+        let (kind, filter) =
+            if family.has_group() { ("job", "$share/g/job/#") } else { ("road", "road/#") };
         for number in 0..PUBLISHERS {
             let node = self.node();
             let client = self.add(format!("app-{number}"), Vec::new(), node);
             let qos = if self.rng.random() { QoS::ExactlyOnce } else { QoS::AtLeastOnce };
             for at in self.moments(400) {
-                self.put(at, Act::Publish { client, topic: format!("road/{number}"), qos });
+                self.put(at, Act::Publish { client, topic: format!("{kind}/{number}"), qos });
             }
         }
         self.hurry(PUBLISHERS - 1);
         for number in 0..self.rng.random_range(2..=5) {
             let node = self.node();
             let client =
-                self.add(format!("v{number}"), vec![("road/#".into(), QoS::ExactlyOnce)], node);
+                self.add(format!("v{number}"), vec![(filter.into(), QoS::ExactlyOnce)], node);
+            self.vehicles.push(client);
             self.hurry(client);
         }
         let mut stood = Vec::new();
@@ -40,13 +44,26 @@ impl Maker {
                 }
             }
         }
-        let family = self.plan.family;
-        let both = [Family::RushHard, Family::RushCopies, Family::RushAbroadHard].contains(&family);
-        if both || family == Family::RushCrash {
+        let both = [Family::RushHard, Family::RushCopies, Family::RushAbroadHard].contains(&family)
+            || [Family::RushSentHard, Family::RushGroupsHard, Family::RushStrict].contains(&family);
+        if both || [Family::RushCrash, Family::RushRelayed].contains(&family) {
             self.crashes_under_vehicles(1..=5);
         }
         if both || family == Family::RushCut {
             self.cuts(4..=16, SHORT);
+        }
+        if family.is_steered() {
+            self.drives();
+            self.drains();
+        }
+        if family.loses_a_node() {
+            self.a_node_is_lost();
+        }
+        if family == Family::RushMachines {
+            self.slow_disks();
+            self.clocks();
+            self.pauses(1..=3);
+            self.restarts();
         }
     }
 

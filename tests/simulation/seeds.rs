@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::ops::Range;
 
 use crate::family::{
-    BORDERS, COPIES, FETCHED, Family, HASTY, JAMS, NEWS, ORDER, REACH, RUSH, SENT, SIGNS, SLOW,
-    STORMS, WIDE,
+    BORDERS, COPIES, FETCHED, Family, GRIDLOCKS, HASTY, JAMS, NEWS, ORDER, REACH, RUSH, SENT,
+    SIGNS, SLOW, STORMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -146,6 +146,11 @@ fn every_invariant_holds_in_jams() {
     holds_unasked(seeds(JAMS, SEEDS_OF_RUSH));
     // A log was gathered anew for an earlier owner while a later one pulled it.
     holds_unasked(JAMS + 595..JAMS + 596);
+}
+
+#[test]
+fn every_invariant_holds_in_gridlocks() {
+    holds_unasked(seeds(GRIDLOCKS, SEEDS_OF_RUSH));
 }
 
 #[test]

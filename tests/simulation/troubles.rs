@@ -89,7 +89,17 @@ impl Maker {
             | Family::RushHard
             | Family::RushCopies
             | Family::RushAbroad
-            | Family::RushAbroadHard => self.rush(),
+            | Family::RushAbroadHard
+            | Family::RushSent
+            | Family::RushSentHard
+            | Family::RushGroups
+            | Family::RushGroupsHard
+            | Family::RushStrict
+            | Family::RushLost
+            | Family::RushMachines
+            | Family::RushRelayed
+            | Family::RushAbroadSent
+            | Family::RushAbroadGroups => self.rush(),
             Family::News => self.news(),
             Family::NewsRoaming => {
                 self.news();
@@ -356,7 +366,7 @@ impl Maker {
     }
 
     /// A node is lost for good.
-    fn a_node_is_lost(&mut self) {
+    pub(crate) fn a_node_is_lost(&mut self) {
         let (at, node) = (self.rng.random_range(3_000..15_000) * MS, self.node());
         self.put(at, Act::Die { node });
     }
@@ -439,7 +449,7 @@ impl Maker {
         }
     }
 
-    fn slow_disks(&mut self) {
+    pub(crate) fn slow_disks(&mut self) {
         for _ in 0..self.rng.random_range(1..=4) {
             let (at, node) = (self.at(), self.node());
             let down = self.rng.random_range(500..6_000) * MS;
@@ -449,7 +459,7 @@ impl Maker {
     }
 
     /// Clocks differ by up to five minutes from the beginning, and leap as far.
-    fn clocks(&mut self) {
+    pub(crate) fn clocks(&mut self) {
         for node in 0..self.plan.nodes {
             let by = self.rng.random_range(-300_000..300_000);
             self.put(0, Act::Leap { node, by });
@@ -544,7 +554,7 @@ impl Maker {
     }
 
     /// Two nodes, or all, within some milliseconds.
-    fn restarts(&mut self) {
+    pub(crate) fn restarts(&mut self) {
         for _ in 0..self.rng.random_range(1..=3) {
             let (at, first) = (self.at(), self.node());
             let count = if self.rng.random() { 2 } else { self.plan.nodes };
@@ -557,36 +567,7 @@ impl Maker {
         }
     }
 
-    /// Every vehicle drives from node to node, saying where it is some times a second; now and then
-    /// its radio has another idea.
-    fn drives(&mut self) {
-        for client in self.vehicles.clone() {
-            let (mut at, mut near) = (0, self.plan.clients[client].node);
-            while at < TROUBLE {
-                let there = at + self.rng.random_range(500..5_000) * MS;
-                while at < there {
-                    self.put(at, Act::Drive { client, near });
-                    at += self.rng.random_range(50..400) * MS;
-                }
-                near = self.node();
-                if self.rng.random_bool(0.2) {
-                    let polite = self.rng.random_bool(0.3);
-                    self.put(at, Act::Roam { client, to: near, polite });
-                }
-            }
-        }
-    }
-
-    /// Nodes are emptied, for as long as an upgrade takes or for longer.
-    fn drains(&mut self) {
-        for _ in 0..self.rng.random_range(1..=4) {
-            let (at, node) = (self.at(), self.node());
-            let down = self.rng.random_range(200..8_000) * MS;
-            self.put(at, Act::Drain { node, down });
-        }
-    }
-
-    fn pauses(&mut self, count: std::ops::RangeInclusive<usize>) {
+    pub(crate) fn pauses(&mut self, count: std::ops::RangeInclusive<usize>) {
         for _ in 0..self.rng.random_range(count) {
             let (at, node) = (self.at(), self.node());
             let down = self.rng.random_range(200..9_000) * MS;

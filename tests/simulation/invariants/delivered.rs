@@ -13,7 +13,7 @@ use crate::world::{ROUTES_HEARD, World};
 
 pub(super) fn judge(world: &mut World, family: Family) {
     // Where sessions have second copies, their clients were served before a node was given up.
-    let forgotten = if family == Family::Lost { 0 } else { world.forgotten() };
+    let forgotten = if family.loses_a_node() { 0 } else { world.forgotten() };
     let oracle = &mut world.oracle;
     let (mut lost, mut distinct) = (Vec::new(), BTreeSet::new());
     for (name, receiver) in &oracle.receivers {
@@ -27,7 +27,7 @@ pub(super) fn judge(world: &mut World, family: Family) {
             let wanted = own.any(|(filter, _)| {
                 matches(filter, &message.topic) && !receiver.later.contains_key(filter)
             });
-            let given_up = |node| family != Family::Lost && world.given_up.contains_key(&node);
+            let given_up = |node| !family.loses_a_node() && world.given_up.contains_key(&node);
             let acked = message.acked_at.is_some() && !message.acked_by.is_some_and(given_up);
             // Nobody knew any more what the clients of a node want that was given up.
             let unknown = receiver.given_up.and_then(|node| world.given_up.get(&node));
