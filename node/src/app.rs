@@ -41,7 +41,7 @@ use crate::backup::manifest::MANIFEST;
 use crate::clock::{self, Clock};
 use crate::config::{Config, ConfigError};
 use crate::listener::quic::keys::KeyError;
-use crate::listener::{Arrival, Doorman, ListenError, Listener};
+use crate::listener::{Arrival, Doorman, ListenError, Listener, Room};
 use crate::mesh::links::{IdentitySetupError, links_config};
 use crate::mesh::view::MeshView;
 use crate::mesh::{HubMailbox, MeshError, MeshSetup};
@@ -230,9 +230,10 @@ impl Node {
         // Not before everything that may be in the way: a refusal is one line.
         let incarnation = store.identity().incarnation;
         tracing::info!(node = %id, incarnation, sessions, damaged, "data directory opened");
+        let sockets_max = descriptors::sockets_max(open_files_max, count);
         if let Some(open_files_max) = open_files_max {
-            let connections_max = config.sockets_max();
-            tracing::info!(open_files_max, connections_max, "as many clients as both allow");
+            let clients_max = config.sockets_max().min(sockets_max);
+            tracing::info!(open_files_max, clients_max, "room for clients over TCP");
         }
 
         let ready = Arc::new(AtomicBool::new(false));
@@ -245,6 +246,7 @@ impl Node {
             clock,
             writer: writer.clone(),
             mailboxes: &mailboxes,
+            room: Room::new(sockets_max),
             passwords: passwords.map(|(_, threads)| threads),
             alarm: alarm.clone(),
         };
@@ -433,6 +435,7 @@ struct Clients<'a> {
     clock: Clock,
     writer: WriterHandle,
     mailboxes: &'a Mailboxes,
+    room: Room,
     passwords: Option<PasswordThreads>,
     alarm: threads::Alarm,
 }
@@ -445,6 +448,7 @@ impl Clients<'_> {
         let doorman = Doorman {
             shards: doors.into(),
             here: ShardIndex(0),
+            room: self.room,
             connect_timeout: self.config.session.connect_timeout.0.0,
             limits: settings::decode_limits(self.config),
             has_users: self.passwords.is_some(),

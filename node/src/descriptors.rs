@@ -5,8 +5,23 @@ use std::fs::File;
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Files a node has open beside its clients' sockets: the database's, links, the admin API's.
+use crate::listener::room::STANDING_MAX;
+
+/// More files than a node has open beside its clients' sockets.
 const OTHERS: u64 = 1_024;
+
+/// Files that are kept from clients: 256 tables of the store; its logs, links and the admin API; and those who
+/// are told that there is no place.
+const KEPT: usize = 256 + 64 + STANDING_MAX;
+
+/// And for each shard: its epolls, timer and wakers.
+const KEPT_FOR_A_SHARD: usize = 8;
+
+/// How many sockets clients may have in a process that may open so many files: half of them at least.
+pub fn sockets_max(open_max: Option<u64>, shards: u16) -> usize {
+    let open_max = open_max.and_then(|max| usize::try_from(max).ok()).unwrap_or(usize::MAX);
+    open_max - (KEPT + KEPT_FOR_A_SHARD * usize::from(shards)).min(open_max / 2)
+}
 
 /// Lets the process open as many files as the system allows it, and makes the table of them as long as
 /// `connections` need. Returns how many it may open; `None` where there is no limit.

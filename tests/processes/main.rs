@@ -21,6 +21,7 @@ mod demo;
 mod extensions;
 mod faults;
 mod formats;
+mod full;
 mod half_open;
 mod handover;
 mod interop;

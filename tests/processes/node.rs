@@ -33,6 +33,8 @@ pub(crate) struct Node {
     dir: PathBuf,
     home: PathBuf,
     env: Vec<(String, OsString)>,
+    /// A hard limit of its own.
+    pub(crate) open_files_max: Option<usize>,
     child: Option<Child>,
     /// Its `ready` lines before it was started last.
     lives: usize,
@@ -56,6 +58,7 @@ impl Node {
             dir: dir.to_owned(),
             home: dir.join("home"),
             env: Vec::new(),
+            open_files_max: None,
             child: None,
             lives: 0,
         }
@@ -121,7 +124,8 @@ impl Node {
         self.lives = self.ready_lines().len();
         // Few open files, as from any shell: a node takes what it needs.
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", r#"ulimit -S -n 256; exec "$0" "$@""#]);
+        let limit = self.open_files_max.map_or("-S -n 256".into(), |max| format!("-n {max}"));
+        command.args(["-c", &format!(r#"ulimit {limit}; exec "$0" "$@""#)]);
         command.arg(&self.program).args(&self.args).current_dir(&self.dir);
         without_settings(&mut command);
         command.env("HOME", &self.home).stdin(Stdio::null());

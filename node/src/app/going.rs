@@ -53,7 +53,8 @@ impl Node {
     pub(super) fn tell_service(&self, draining: bool) {
         let (taken, places) = self.listeners.seats();
         let clients = u32::try_from(taken).unwrap_or(u32::MAX);
-        self.mailboxes.hub.serve(Service { draining, full: taken >= places, clients });
+        let full = taken >= places || self.listeners.lack_room();
+        self.mailboxes.hub.serve(Service { draining, full, clients });
     }
 
     /// Gives clients and sessions to other nodes, as far as there are any and the time allows.

@@ -134,6 +134,12 @@ impl Listeners {
             .fold((0, 0), |(taken, places), (more, seats)| (taken + more, places + seats))
     }
 
+    /// Whether clients are refused whatever their listeners allow: for lack of files, or of memory.
+    #[must_use]
+    pub fn lack_room(&self) -> bool {
+        self.doors.doorman.room.is_full() || self.doors.doorman.shared.memory.is_full()
+    }
+
     /// No listener accepts any more.
     pub fn stop(&self) {
         for one in &self.state.lock().serving {

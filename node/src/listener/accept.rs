@@ -15,13 +15,13 @@ use verge_broker_core::shared::NodeShared;
 use verge_mqtt_proto::DecodeLimits;
 
 use super::first_packet::{Verdict, judge};
-use super::gate::{self, Bench};
+use super::gate::{self, Bench, Refusal};
 use super::incoming::Incoming;
 use super::proxy::{self, ProxyError, Source};
 use super::steps;
 use super::transport::{self, Transport};
 use super::ws::{self, Violation, Ws};
-use super::{Arrival, Door, Listener, Seat, quic, tls};
+use super::{Arrival, Door, Listener, Place, Room, quic, tls};
 use crate::clock::Clock;
 use crate::config::sections::Anonymous;
 
@@ -38,6 +38,9 @@ const FAREWELL_BYTES_MAX: u64 = 64 * 1024;
 /// that vehicles use, and short beside the time to connect.
 const FAREWELL: Duration = Duration::from_millis(500);
 
+/// How long a client for which there is no place may take to say CONNECT, and be told so.
+const STANDING: Duration = Duration::from_secs(2);
+
 /// Shows arrivals to their shard.
 #[derive(Debug, Clone)]
 pub struct Doorman {
@@ -53,6 +56,8 @@ pub struct Doorman {
     pub has_users: bool,
     /// What the listeners' rates go by.
     pub clock: Clock,
+    /// The sockets that clients may have.
+    pub room: Room,
     /// Where connections that come to nothing are counted.
     pub shared: Arc<NodeShared>,
 }
@@ -94,8 +99,11 @@ pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::R
         match accepted {
             Ok((stream, peer)) => {
                 steps::small_step().await;
-                let Some(seat) = listener.take_seat(&doorman) else { continue };
                 let peer = transport::canonical(peer);
+                let Some(place) = listener.take_place(&doorman) else {
+                    turn_away(&listener, &doorman, stream, peer);
+                    continue;
+                };
                 let bench = listener
                     .take_bench()
                     .and_then(|mut bench| listener.count_address(&mut bench, peer).map(|()| bench));
@@ -109,13 +117,13 @@ pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::R
                 if let Some(shard) = doorman.only_shard().filter(|_| listener.is_plain()) {
                     let (transport, info) = (Transport::bare(stream), listener.info(peer, None));
                     let (bytes, bench) = (Vec::new(), Some(Box::new(bench)));
-                    doorman.send(shard, Arrival { transport, info, bytes, seat, bench }).await;
+                    doorman.send(shard, Arrival { transport, info, bytes, place, bench }).await;
                     continue;
                 }
                 let (listener, doorman) = (Arc::clone(&listener), doorman.clone());
                 tokio::task::spawn_local(async move {
                     if let Err(error) =
-                        welcome(&listener, &doorman, stream, peer, (seat, bench)).await
+                        welcome(&listener, &doorman, stream, peer, (place, bench)).await
                     {
                         doorman.shared.counters.connection_closed(error.label());
                         tracing::debug!(listener = %listener.url, %peer, %error, "no connection");
@@ -130,6 +138,18 @@ pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::R
             }
         }
     }
+}
+
+/// Answers the CONNECT of a client for which there is no place, unless too many wait for that.
+fn turn_away(listener: &Arc<Listener>, doorman: &Doorman, stream: TcpStream, peer: SocketAddr) {
+    let Some(standing) = doorman.room.stand() else { return };
+    let (listener, doorman) = (Arc::clone(listener), doorman.clone());
+    tokio::task::spawn_local(async move {
+        let told = introduced(&listener, &doorman, stream, peer, Some(Refusal::Full));
+        // It was counted, however this ends.
+        let _ = timeout(STANDING, told).await;
+        drop(standing);
+    });
 }
 
 /// Whether the error concerns this machine, not the one connection.
@@ -185,10 +205,11 @@ async fn welcome(
     doorman: &Doorman,
     stream: TcpStream,
     peer: SocketAddr,
-    seats: (Seat, Bench),
+    places: (Place, Bench),
 ) -> Result<(), NoConnection> {
-    let (seat, bench) = seats;
-    let in_time = timeout(doorman.connect_timeout, introduced(listener, doorman, stream, peer));
+    let (place, bench) = places;
+    let in_time =
+        timeout(doorman.connect_timeout, introduced(listener, doorman, stream, peer, None));
     let (source, mut shown) = in_time.await.map_err(|_| NoConnection::ConnectTimeout)??;
     steps::small_step().await;
     drop(bench);
@@ -202,7 +223,7 @@ async fn welcome(
     let is_own = source.is_known && !shown.foreign_page;
     info.allow_anonymous &= is_own || listener.terms.load().anonymous != Anonymous::Loopback;
     let arrival =
-        Arrival { transport: shown.transport, info, bytes: shown.bytes, seat, bench: None };
+        Arrival { transport: shown.transport, info, bytes: shown.bytes, place, bench: None };
     doorman.send(shown.shard, arrival).await;
     Ok(())
 }
@@ -213,6 +234,7 @@ async fn introduced(
     doorman: &Doorman,
     stream: TcpStream,
     peer: SocketAddr,
+    refusal: Option<Refusal>,
 ) -> Result<(Source, Shown), NoConnection> {
     let mut socket = transport::accepted(stream)?;
     let terms = listener.terms.load_full();
@@ -224,10 +246,14 @@ async fn introduced(
         None => {
             let subject = source.subject.take();
             match listener.ws_path() {
-                None => Guest::of(socket, Transport::Tcp, subject).shown(listener, doorman).await,
+                None => {
+                    Guest::of(socket, Transport::Tcp, subject)
+                        .shown(listener, doorman, refusal)
+                        .await
+                }
                 Some(path) => {
                     let guest = web_guest(listener, path, socket, Transport::Ws, subject).await?;
-                    guest.shown(listener, doorman).await
+                    guest.shown(listener, doorman, refusal).await
                 }
             }
         }
@@ -238,12 +264,12 @@ async fn introduced(
             match listener.ws_path() {
                 None => {
                     Guest::of(Box::new(stream), Transport::Tls, subject)
-                        .shown(listener, doorman)
+                        .shown(listener, doorman, refusal)
                         .await
                 }
                 Some(path) => {
                     let guest = web_guest(listener, path, stream, Transport::Wss, subject).await?;
-                    guest.shown(listener, doorman).await
+                    guest.shown(listener, doorman, refusal).await
                 }
             }
         }
@@ -322,14 +348,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guest<S> {
         mut self,
         listener: &Listener,
         doorman: &Doorman,
+        refusal: Option<Refusal>,
     ) -> Result<Shown, NoConnection> {
         let read = first_packet(doorman, &mut self.stream, self.subject.as_ref(), self.bytes);
         let (shard, bytes) = match read.await {
             Ok(read) => read,
             Err(error) => return Err(told(&mut self.stream, error).await.into()),
         };
-        if !listener.admits(doorman) {
-            let answer = gate::turned_away(&bytes, &doorman.limits);
+        if let Some(why) = refusal.or_else(|| (!listener.admits(doorman)).then_some(Refusal::Rate))
+        {
+            let answer = gate::turned_away(&bytes, &doorman.limits, why);
             self.stream.write_all(&answer).await?;
             farewell(&mut self.stream).await;
             return Err(NoConnection::Rate);

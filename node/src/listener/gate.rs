@@ -18,7 +18,7 @@ use verge_mqtt_proto::{
     Connack, DecodeLimits, Encode, Packet, ProtocolVersion, ReasonCode, decode,
 };
 
-use super::{Seat, Seats};
+use super::room::{Seat, Seats};
 
 /// Why a client cannot even say who it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -143,15 +143,29 @@ impl Drop for Address {
     }
 }
 
-/// The answer to a CONNECT beyond the rate; nothing to what is none, or to a client that takes no
-/// packet of this size.
-pub(super) fn turned_away(first: &[u8], limits: &DecodeLimits) -> BytesMut {
+/// Why a CONNECT is answered by its listener.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// It is beyond the rate.
+    Rate,
+    /// There is no place for its connection.
+    Full,
+}
+
+/// The answer to such a CONNECT; nothing to what is none, or to a client that takes no packet of this size.
+pub(super) fn turned_away(first: &[u8], limits: &DecodeLimits, why: Refusal) -> BytesMut {
     let mut out = BytesMut::new();
     let Ok(Some((Packet::Connect(connect), _))) = decode(first, ProtocolVersion::V5, limits) else {
         return out;
     };
-    let mut connack = Connack::refused(ReasonCode::ConnectionRateExceeded);
-    connack.properties.reason_string = Some("too many clients come at once; try again later");
+    let (reason, words) = match why {
+        Refusal::Rate => {
+            (ReasonCode::ConnectionRateExceeded, "too many clients come at once; try again later")
+        }
+        Refusal::Full => (ReasonCode::ServerBusy, "this node has as many clients as it takes"),
+    };
+    let mut connack = Connack::refused(reason);
+    connack.properties.reason_string = Some(words);
     let limit = connect.properties.maximum_packet_size;
     let limit = limit.and_then(|max| usize::try_from(max).ok()).unwrap_or(PACKET_BYTES_MAX);
     // What is too large is left out [MQTT-3.1.2-24].
@@ -218,13 +232,17 @@ mod tests {
     fn each_version_is_told_in_its_words() {
         let limits = DecodeLimits::default();
         let v4 = b"\x10\x0d\0\x04MQTT\x04\x02\0\x3c\0\x01c";
-        assert_eq!(turned_away(v4, &limits)[..], b"\x20\x02\0\x03"[..]);
+        assert_eq!(turned_away(v4, &limits, Refusal::Rate)[..], b"\x20\x02\0\x03"[..]);
         let v5 = b"\x10\x0e\0\x04MQTT\x05\x02\0\x3c\0\0\x01c";
-        let out = turned_away(v5, &limits);
+        let out = turned_away(v5, &limits, Refusal::Rate);
         assert_eq!(out[2..4], [0, 0x9F], "0x9F Connection rate exceeded (3.2.2.2)");
         assert!(out.ends_with(b"try again later"));
         let small = b"\x10\x13\0\x04MQTT\x05\x02\0\x3c\x05\x27\0\0\0\x05\0\x01c";
-        assert_eq!(turned_away(small, &limits)[..], b"\x20\x03\0\x9f\0"[..], "no words fit");
-        assert!(turned_away(b"\xc0\0", &limits).is_empty(), "PINGREQ");
+        assert_eq!(
+            turned_away(small, &limits, Refusal::Rate)[..],
+            b"\x20\x03\0\x9f\0"[..],
+            "no words fit"
+        );
+        assert!(turned_away(b"\xc0\0", &limits, Refusal::Rate).is_empty(), "PINGREQ");
     }
 }

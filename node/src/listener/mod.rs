@@ -14,6 +14,7 @@ mod gate;
 mod incoming;
 mod proxy;
 pub mod quic;
+pub(crate) mod room;
 pub(crate) mod steps;
 pub mod tls;
 pub mod transport;
@@ -23,7 +24,7 @@ use std::fmt;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -33,6 +34,7 @@ use verge_storage::Promise;
 
 use self::gate::{Gate, GateTerms, NoBench};
 use self::quic::keys::QuicKeys;
+use self::room::{Full, Seats};
 use self::tls::live::{Live, Material};
 use self::transport::Transport;
 use crate::config::Config;
@@ -42,6 +44,7 @@ use crate::config::text::{ListenerUrl, Network, Scheme, Text};
 pub use self::accept::{Doorman, serve, violation};
 pub use self::first_packet::client_id;
 pub use self::gate::Bench;
+pub use self::room::{Place, Room};
 
 /// Connections the system completes before they are accepted.
 const BACKLOG: i32 = 1_024;
@@ -228,26 +231,23 @@ impl Listener {
     /// How many connections it has, and may have.
     #[must_use]
     pub fn seats(&self) -> (usize, usize) {
-        (self.seats.0.load(Ordering::Relaxed), self.terms.load().connections_max)
+        (self.seats.taken(), self.terms.load().connections_max)
     }
 
     /// A place for one more connection; if there is none, that is told and counted.
-    fn take_seat(&self, doorman: &Doorman) -> Option<Seat> {
-        let connections_max = self.terms.load().connections_max;
-        let seat = self.seats.take(connections_max);
-        if seat.is_some() {
-            self.full.store(false, Ordering::Relaxed);
-        } else {
-            if !self.full.swap(true, Ordering::Relaxed) {
-                tracing::warn!(
-                    listener = %self.url,
-                    connections_max,
-                    "listener is full, connections are refused"
-                );
+    fn take_place(&self, doorman: &Doorman) -> Option<Place> {
+        let seat = self.seats.take(self.terms.load().connections_max).ok_or(Full::Listener);
+        let has_socket = matches!(self.door, Door::Tcp(_));
+        let place = seat.and_then(|seat| doorman.room.place(seat, has_socket));
+        let was_full = self.full.swap(place.is_err(), Ordering::Relaxed);
+        if let Err(why) = &place {
+            if !was_full {
+                let connections = self.seats.taken();
+                tracing::warn!(listener = %self.url, connections, %why, "connections are refused");
             }
-            doorman.shared.counters.connection_closed("listener_full");
+            doorman.shared.counters.connection_closed(why.label());
         }
-        seat
+        place.ok()
     }
 
     /// A place for a connection until its CONNECT is read.
@@ -357,27 +357,6 @@ fn again(
     both.map_err(|source| ListenError::Address { url: url.to_string(), source })
 }
 
-/// Counted places.
-#[derive(Debug, Clone, Default)]
-struct Seats(Arc<AtomicUsize>);
-
-impl Seats {
-    fn take(&self, max: usize) -> Option<Seat> {
-        let seat = Seat(Arc::clone(&self.0));
-        if self.0.fetch_add(1, Ordering::Relaxed) < max { Some(seat) } else { None }
-    }
-}
-
-/// A connection's place among those of its listener; free again when dropped.
-#[derive(Debug)]
-pub struct Seat(Arc<AtomicUsize>);
-
-impl Drop for Seat {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 /// A connection on its way to its shard.
 pub struct Arrival {
     /// Its parked transport.
@@ -387,7 +366,7 @@ pub struct Arrival {
     /// What was read: the CONNECT, unless that is not what the client sent.
     pub bytes: Vec<u8>,
     /// Its place.
-    pub seat: Seat,
+    pub place: Place,
     /// Its place among those who have not said who they are, if it has not: until it has.
     pub bench: Option<Box<Bench>>,
 }
@@ -413,14 +392,5 @@ mod tests {
         let url = "tcp://192.0.2.1:1883".parse().unwrap();
         let said = bind(&url, listen, std::net::TcpListener::local_addr).unwrap_err().to_string();
         assert!(said.starts_with("listener tcp://192.0.2.1:1883: "), "{said}");
-    }
-
-    #[test]
-    fn seats_are_bounded_and_given_back() {
-        let seats = Seats::default();
-        let first = seats.take(1);
-        assert!(first.is_some() && seats.take(1).is_none());
-        drop(first);
-        assert!(seats.take(1).is_some());
     }
 }

@@ -22,7 +22,7 @@ use verge_model::Millis;
 
 use super::owed::Owed;
 use crate::listener::transport::{Ready, Transport};
-use crate::listener::{self, Bench, Seat};
+use crate::listener::{self, Bench, Place};
 
 /// How long a closed connection may take to read its last packet and end its side.
 pub(super) const CLOSE_LINGER: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ pub(super) struct Connection {
     pub(super) transport: Transport,
     partial: Option<Box<Partial>>,
     pub(super) closing: Option<Box<Closing>>,
-    _seat: Seat,
+    _place: Place,
     /// Until it has said who it is, if its shard had it before.
     bench: Option<Box<Bench>>,
     /// The transport took less than there was; it goes on when it is writable. Only then it is in
@@ -122,7 +122,7 @@ impl Connections {
         &mut self,
         transport: Transport,
         bytes: Vec<u8>,
-        seat: Seat,
+        place: Place,
         bench: Option<Box<Bench>>,
     ) -> ConnId {
         let entry = self.slots.vacant_entry();
@@ -135,7 +135,7 @@ impl Connections {
             transport,
             partial: (!bytes.is_empty()).then(|| Box::new(Partial(bytes))),
             closing: None,
-            _seat: seat,
+            _place: place,
             bench,
             write_blocked: false,
             unwritten: false,

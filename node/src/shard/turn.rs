@@ -346,7 +346,7 @@ impl Driver {
                 break;
             }
             let Poll::Ready(Some(arrival)) = self.arrivals.poll_recv(cx) else { return };
-            let Arrival { transport, info, bytes, seat, bench } = arrival;
+            let Arrival { transport, info, bytes, place, bench } = arrival;
             let is_silent = bytes.is_empty();
             let span = tracing::debug_span!(
                 "client",
@@ -355,7 +355,7 @@ impl Driver {
                 listener = %info.listener,
             );
             let is_quic = matches!(transport, Transport::Quic(_));
-            let id = self.connections.insert(transport, bytes, seat, bench);
+            let id = self.connections.insert(transport, bytes, place, bench);
             if !is_quic && let Err(error) = self.watch(id) {
                 tracing::warn!(peer = %info.peer, %error, "connection lost on its way to its shard");
                 self.connections.remove(id);

@@ -29,7 +29,7 @@ use crate::listener::gate::{self, Bench, NoBench};
 use crate::listener::steps;
 use crate::listener::tls::common_name;
 use crate::listener::transport::{self, Transport};
-use crate::listener::{Arrival, Listener, Seat};
+use crate::listener::{Arrival, Listener, Place};
 
 /// Open handshakes beyond which a client must first show that it receives at its address.
 const HANDSHAKES_UNPROVEN_MAX: usize = 512;
@@ -178,12 +178,12 @@ fn admit(
             return incoming.refuse();
         }
     };
-    let Some(seat) = listener.take_seat(doorman) else { return incoming.refuse() };
+    let Some(place) = listener.take_place(doorman) else { return incoming.refuse() };
     let (listener, doorman) = (Arc::clone(listener), doorman.clone());
     let (check, handshake) = (door.check.clone(), handshakes.begin());
     tokio::task::spawn_local(async move {
         let peer = transport::canonical(incoming.remote_address());
-        let places = Places { seat, bench, handshake };
+        let places = Places { place, bench, handshake };
         let outcome = welcome(&listener, &doorman, &check, incoming, peer, places).await;
         if let Err(error) = outcome {
             doorman.shared.counters.connection_closed(error.label());
@@ -194,7 +194,7 @@ fn admit(
 
 /// Where a client that is taken in counts.
 struct Places {
-    seat: Seat,
+    place: Place,
     bench: Bench,
     handshake: Handshake,
 }
@@ -208,7 +208,7 @@ async fn welcome(
     peer: SocketAddr,
     places: Places,
 ) -> Result<(), NoConnection> {
-    let Places { seat, mut bench, handshake } = places;
+    let Places { place, mut bench, handshake } = places;
     let limit = doorman.connect_timeout;
     poll_fn(|cx| steps::poll_step(cx)).await;
     let (connection, early) = timeout(limit, shake_hands(incoming))
@@ -255,7 +255,7 @@ async fn welcome(
             transport: Transport::Quic(transport),
             info,
             bytes,
-            seat,
+            place,
             bench: None,
         });
     }
@@ -268,7 +268,7 @@ async fn turn_away(
     first: &[u8],
     doorman: &Doorman,
 ) -> NoConnection {
-    let answer = gate::turned_away(first, &doorman.limits);
+    let answer = gate::turned_away(first, &doorman.limits, gate::Refusal::Rate);
     // A first write fits into any window; however it ends, the connection is over.
     let _ = poll_fn(|cx| transport.poll_write(cx, &answer)).await;
     let _ = poll_fn(|cx| transport.poll_shutdown(cx)).await;
