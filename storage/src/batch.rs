@@ -289,6 +289,11 @@ impl Batch {
         self.put(&SeenKey { session_no, message }, &SeenRecord { seen_at });
     }
 
+    /// Marks that its client has had it for good.
+    pub fn put_over(&mut self, session_no: u64, message: MessageId) {
+        self.put(&SeenKey { session_no, message }, &SeenRecord::OVER);
+    }
+
     /// Removes the mark that a session had a message.
     pub fn delete_seen(&mut self, session_no: u64, message: MessageId) {
         self.delete(&SeenKey { session_no, message });

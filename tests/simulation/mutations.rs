@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use verge_model::Mutation;
 use verge_model::mutation::choose;
 
-use crate::family::{COPIES, FETCHED, Family, JAMS, NEWS, ORDER, REACH};
+use crate::family::{COPIES, FETCHED, Family, JAMS, NEWS, ORDER, REACH, RUSH};
 use crate::plan::Plan;
 use crate::shrink::judge;
 
@@ -35,6 +35,8 @@ fn first_seed(mutation: Mutation) -> u64 {
         TWICE_AT_ONCE
     } else if [Mutation::BordersNotSwept, Mutation::CopiesCrossLate].contains(&mutation) {
         JAMS
+    } else if mutation == Mutation::UnservedOwnerDecides {
+        RUSH
     } else if news.contains(&mutation) {
         NEWS
     } else if ways.contains(&mutation) {

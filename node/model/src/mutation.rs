@@ -96,11 +96,13 @@ pub enum Mutation {
     MadeUpThoughSent,
     /// What a session subscribes to after it came is left to its older log, which does not want it.
     AllLeftToOlderLogs,
+    /// An owner that never served its client says which packet ids that may repeat.
+    UnservedOwnerDecides,
 }
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 45] = [
         Self::ForgottenWhenSent,
         Self::CustodyBeforeCommit,
         Self::AckBeforeCommit,
@@ -145,6 +147,7 @@ impl Mutation {
         Self::LateRoutesNotMadeUp,
         Self::MadeUpThoughSent,
         Self::AllLeftToOlderLogs,
+        Self::UnservedOwnerDecides,
     ];
 
     /// Whether it shows only where sessions have second copies.

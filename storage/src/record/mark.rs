@@ -26,6 +26,11 @@ pub struct SeenRecord {
     pub seen_at: UnixMillis,
 }
 
+impl SeenRecord {
+    /// Its client has had it for good: a row that still owes it is a second copy's.
+    pub const OVER: Self = Self { seen_at: UnixMillis(0) };
+}
+
 impl Record for SeenRecord {
     const NAME: &'static str = "seen";
     const VERSION: u8 = 1;

@@ -8,6 +8,7 @@
 //! message may also come twice whose publisher sent it again to a node that could not ask the one it
 //! sent it to at first, or to a session that was said to be new.
 
+use verge_broker_core::copies::Copying;
 use verge_mqtt_proto::QoS;
 
 use crate::family::Family;
@@ -29,7 +30,7 @@ pub(super) fn judge(world: &mut World, family: Family) {
                 .map(|(_, qos)| message.qos.min(*qos))
                 .max();
             let unsure = message.resent_to_new_session
-                || (message.resent_elsewhere && !family.is_fault_free());
+                || (message.resent_elsewhere && (is_borne || family.copying() != Copying::Alone));
             // Beyond a border that is cut it was told that its session is new.
             let unsure = unsure || family == Family::RushAbroadHard && receiver.lost_sessions > 0;
             if *count > 1 && qos == Some(QoS::ExactlyOnce) && !unsure {

@@ -10,12 +10,10 @@ use verge_mesh_proto::handover::{
     Action, Body, HandoverFrame, Import, Refusal, SealedHeader, TransferEntry,
 };
 use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
-use verge_mqtt_proto::PacketId;
 use verge_mqtt_proto::session::Stored;
 
 use super::Shard;
 use super::api::{HubMail, Output, SessionNo, Side};
-use super::giver::speaks_for_all;
 use super::moving::{Fragment, Homes, Pace};
 use super::replica::merge_entry;
 use super::seek::LogThatWaits;
@@ -277,34 +275,12 @@ impl Shard {
             session.moving.claiming.is_some() && session.subscriptions.keys().next().is_none();
         let Some(state) = session.moving.fragment_mut(fragment) else { return };
         state.sealed_at = header.end;
-        let first = !std::mem::replace(&mut state.headed, true);
+        state.headed |= !decides;
         if decides {
             session.moving.change().unproven = None;
         }
         if !header.subscriptions.is_empty() {
             merge_entry(session, header);
-        }
-        // Ids received by the giver count as long as the client was not told anything else. A
-        // client that was served before the header came has sent those PUBLISH again.
-        if first && decides {
-            // What this node received before its client went elsewhere is over there, unless it was
-            // not served: an id that stays would swallow the next message that is sent under it.
-            let latest = header.open_fragments.iter().max();
-            let went_on = latest.is_some_and(|latest| latest.node != self.config.node);
-            if went_on || speaks_for_all(&header.received) {
-                session.forget_all_received();
-                self.turn.batch.delete_received_of(no.0);
-            }
-            let mut ids = header.received.iter().copied();
-            for id in ids.by_ref().map_while(PacketId::new) {
-                session.inbound.handle_publish(id);
-                self.turn.batch.put_received(no.0, id.get());
-            }
-            let on_streams: Vec<PacketId> = ids.filter_map(PacketId::new).collect();
-            for id in &on_streams {
-                self.turn.batch.put_received_on_stream(no.0, id.get());
-            }
-            session.restore_received(on_streams);
         }
         for older in &header.open_fragments {
             let known = *older == session.claim || session.moving.fragments.contains_key(older);
@@ -313,8 +289,13 @@ impl Shard {
             }
         }
         session.moving.change().storing += 1;
+        // A client that was served before the header came has sent those PUBLISH again.
+        if session.moving.claiming.is_some() {
+            self.take_received(no, fragment, header);
+        }
+        let Some(session) = self.sessions.get_mut(&no) else { return };
         self.turn.put_session(session);
-        self.take_settled(no, &header.settled, now);
+        self.take_settled(no, &header.settled);
         if came {
             self.note_arrival(no, now);
         }
@@ -328,7 +309,8 @@ impl Shard {
         self.not_storing(no);
         let hold = now.mono + self.config.handover_hold;
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let decides = session.moving.claiming == Some(fragment);
+        let is_headed = session.moving.fragments.get(&fragment).is_none_or(|it| it.headed);
+        let decides = session.moving.claiming == Some(fragment) && is_headed;
         if decides {
             // Nobody was served until now, so that nothing waited long.
             let moves = session.moving.change();
@@ -502,6 +484,7 @@ impl Shard {
         session.hold();
         if session.moving.claiming == Some(fragment) {
             // The node that was thought to have the session has none.
+            let held = held || session.moving.passed_on;
             self.owner_heard(no, held, now);
             if !self.sessions.contains_key(&no) {
                 return;

@@ -19,6 +19,8 @@ use super::ahead::Said;
 use super::api::{SessionNo, Side};
 use super::due::Due;
 use super::moving::Homes;
+use super::received::received_of;
+use super::seek::LogThatWaits;
 use super::session::{Ownership, Sealed, Session, cursor_of, order_of};
 use super::turn::Effect;
 use crate::debts;
@@ -201,13 +203,17 @@ impl Shard {
             sealed.flushing = false;
         }
         session.moving.change().reminder = Some((now.mono + REMINDER_FIRST, REMINDER_FIRST));
-        let header = Body::Sealed(Box::new(header_of(session, now)));
+        let header = header_of(session, now);
+        let vouches = self.turn.is_order_held() && header.received.iter().any(|id| *id != 0);
+        let header = Body::Sealed(Box::new(header));
         self.turn.put_session(session);
         self.turn.promise(self.config.promise);
         self.tell_trail(no, &client, from);
         let frame = HandoverFrame { client, fragment, claim, body: header }.encode();
         if Mutation::SealedBeforeCommit.is_on() {
             self.send_handover(from, frame);
+        } else if vouches {
+            self.turn.when_durable(Effect::Vouch { to: from, frame });
         } else {
             self.turn.when_durable(Effect::Handover { to: from, frame });
         }
@@ -390,6 +396,11 @@ impl Shard {
         session.moving.change().reminder = Some((now.mono + wait, (wait * 2).min(REMINDER_LAST)));
         let (client, fragment) = (session.client.clone(), session.claim);
         let claim = self.owned_beyond(no, &client, claim).unwrap_or(claim);
+        let from = self.config.node;
+        if claim.node != from && !self.peers.contains(&claim.node) {
+            // It may have died before it told anybody of this log, and the session gone on without it.
+            self.ask_after(LogThatWaits { from, client: client.clone(), fragment, claim }, now);
+        }
         let frame = HandoverFrame { client, fragment, claim, body: Body::Nudge }.encode();
         self.send_handover(claim.node, frame);
         self.arm(no);
@@ -474,29 +485,6 @@ fn header_of(session: &mut Session, now: Now) -> SealedHeader {
         subscriptions: session.encoded_entry(),
         open_fragments: session.moving.fragments.keys().copied().collect(),
     }
-}
-
-/// Packet ids received on the control stream; then, if there is more to say, 0 and those received on
-/// other streams; and another 0 if these are all there are: the session was served here, so that who
-/// had it before knows of ids that the client has let go of since ([`speaks_for_all`]).
-fn received_of(session: &Session) -> Vec<u16> {
-    let mut received: Vec<u16> = session.inbound.iter().map(|id| id.get()).collect();
-    let on_streams = session.received_on_streams();
-    let was_served = session.moving.fragments.values().all(|older| older.headed);
-    if !on_streams.is_empty() || was_served {
-        received.push(0);
-        received.extend(on_streams.iter().map(|id| id.get()));
-    }
-    if was_served {
-        received.push(0);
-    }
-    received
-}
-
-/// Whether the packet ids that an owner told are all that its client may repeat, whatever is known of
-/// earlier owners.
-pub(super) fn speaks_for_all(received: &[u16]) -> bool {
-    received.iter().filter(|id| **id == 0).count() > 1
 }
 
 /// Whether a chunk after a cursor is in memory.

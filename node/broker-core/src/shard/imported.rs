@@ -147,13 +147,13 @@ impl Shard {
     }
 
     /// An earlier owner says that the client has had these messages. Copies may have come by other ways.
-    pub(super) fn take_settled(&mut self, no: SessionNo, settled: &[MessageId], now: Now) {
+    pub(super) fn take_settled(&mut self, no: SessionNo, settled: &[MessageId]) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let batch = &mut self.turn.batch;
         let unsent: FxHashMap<_, _> = session.outbound.to_publish_again().collect();
         for name in settled {
             if session.moving.note_seen(*name) {
-                batch.put_seen(no.0, *name, now.wall);
+                batch.put_over(no.0, *name);
             }
             session.moving.change().straight.vouch(*name);
             if let Some(copy) = session.outbound.take_queued(*name) {

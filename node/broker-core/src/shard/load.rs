@@ -20,7 +20,9 @@ use verge_mqtt_proto::session::{
 };
 use verge_mqtt_proto::{PacketId, TopicFilter};
 use verge_storage::key::{LANE_OWN, QueueKey};
-use verge_storage::record::{Held, InflightRecord, QueueRecord, SessionRecord, SessionState};
+use verge_storage::record::{
+    Held, InflightRecord, QueueRecord, SeenRecord, SessionRecord, SessionState,
+};
 use verge_storage::{Key as _, KeyRange, Store, StoreError, StoreRows};
 
 use super::Shard;
@@ -58,6 +60,8 @@ pub struct RestoredSession {
     received: Vec<u16>,
     received_on_streams: Vec<u16>,
     seen: Vec<MessageId>,
+    /// Those of them that the client has had for good.
+    over: BTreeSet<MessageId>,
 }
 
 /// How long the Will of a session that may be another node's by now waits: its homes are told of the
@@ -94,6 +98,7 @@ pub(super) fn read<S: Store + ?Sized>(
         received: Vec::new(),
         received_on_streams: Vec::new(),
         seen: Vec::new(),
+        over: BTreeSet::new(),
     };
     (session.subscriptions, session.on_streams) = read_subscriptions(store, no, bad)?;
     for row in store.received_of(no) {
@@ -104,8 +109,9 @@ pub(super) fn read<S: Store + ?Sized>(
         }
     }
     for row in store.seen_of(no) {
-        let Some((key, _)) = readable(row, bad)? else { continue };
+        let Some((key, mark)) = readable(row, bad)? else { continue };
         session.seen.push(key.message);
+        session.over.extend((mark == SeenRecord::OVER).then_some(key.message));
     }
     session.read_queue(store, (ahead, noted), bad)?;
     Ok(session)
@@ -493,7 +499,7 @@ impl Shard {
         }
         if moves {
             self.recall(no, now);
-            self.note_recalled(no, now);
+            self.note_recalled(no, &restored.over, now);
         }
         self.tell_will(no);
         self.may_leave_later(no, now);
@@ -506,10 +512,11 @@ impl Shard {
 
     /// A delivery is stored before its session takes note of it, or sees that it came by another way
     /// already. A plan for several streams of a session owes it a message more than once.
-    fn note_recalled(&mut self, no: SessionNo, now: Now) {
+    fn note_recalled(&mut self, no: SessionNo, over: &BTreeSet<MessageId>, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if session.streams.is_none() {
-            for copy in session.outbound.take_copies() {
+            let had = session.outbound.take_where(|entry| over.contains(&entry.name()));
+            for copy in had.into_iter().chain(session.outbound.take_copies()) {
                 self.shared.counters.duplicate_suppressed(1);
                 self.shared.ledger.settle(Settled::HadAlready, copy.message.class, 1);
                 debts::delete(no, &copy, &mut self.turn.batch);

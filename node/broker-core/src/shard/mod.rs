@@ -41,7 +41,7 @@
 //! | `last_words` | Wills that outlive the node of their client |
 //! | `replica` | what a session's homes are told, and when |
 //! | [`copying`], `gathered`, `rescue` | second copies: of this node's sessions, of other nodes' sessions that are asked for, and asking |
-//! | `claimant`, `giver`, `rivals`, `moving` | the two sides of a handover, nodes that claim one session at once, and what a session keeps of it |
+//! | `claimant`, `giver`, `received`, `rivals`, `moving` | the two sides of a handover, nodes that claim one session at once, and what a session keeps of it |
 //! | `straight` | the order of what comes to a new owner by two ways |
 //! | `offer`, `drain`, `steer` | sessions that move before their clients, a node that is emptied, vehicles that leave |
 //! | [`terms`] | what clients are granted |
@@ -102,6 +102,7 @@ mod positions;
 mod publish;
 mod pulls;
 mod reads;
+mod received;
 mod recount;
 mod redeliver;
 mod replay;

@@ -8,6 +8,7 @@ use rustc_hash::{FxBuildHasher, FxHashSet};
 use verge_mesh_proto::handover::{Cursor, Import, ImportConfig};
 use verge_model::{Claim, MessageId, Millis, Mutation, Now};
 
+use super::received::Received;
 use super::rescue::Search;
 use super::straight::Straight;
 use super::token::Unproven;
@@ -27,6 +28,8 @@ pub(crate) struct Moves {
     /// The log whose header says what the session is. Until it came, or is given up, no connection
     /// is served.
     pub(crate) claiming: Option<Claim>,
+    /// Whether a later owner than that had the session, and left the word to it.
+    pub(crate) passed_on: bool,
     /// A greater claim than ours, whose owner has not come for our log yet.
     pub(crate) superseded: Option<Claim>,
     /// Whether the node was away since it last served the session: its client may have been served
@@ -130,6 +133,7 @@ impl Moves {
     const fn nothing() -> Self {
         Self {
             claiming: None,
+            passed_on: false,
             superseded: None,
             unconfirmed: false,
             reminder: None,
@@ -176,7 +180,8 @@ impl Moves {
             straight,
             routes_token,
             offered,
-            // These two are set only beside others.
+            // These are set only beside others.
+            passed_on: _,
             unproven: _,
             without_owner: _,
         } = self;
@@ -219,6 +224,8 @@ pub(crate) struct Fragment {
     /// Whether it is decided what its header is to the client: it was taken in, or the client was
     /// served without it.
     pub(crate) headed: bool,
+    /// Of its header, if that came while another was to decide.
+    pub(crate) received: Option<Box<Received>>,
     /// The search for it at others, if its node does not answer.
     pub(crate) search: Option<Box<Search>>,
     /// Whether it is what another node had of such a log.
@@ -237,6 +244,7 @@ impl Fragment {
         Self {
             import,
             headed,
+            received: None,
             search: None,
             gathered: false,
             closing: false,

@@ -83,16 +83,20 @@ impl Shard {
         let older = std::mem::replace(&mut session.claim, claim);
         session.outbound.set_ids(claim.epoch, 0);
         let moves = session.moving.change();
-        (moves.superseded, moves.reminder) = (None, None);
+        (moves.superseded, moves.reminder, moves.passed_on) = (None, None, false);
         if moves.homes != Homes::Heard {
             moves.homes = Homes::Asked;
+        }
+        if let Some(unproven) = &mut moves.unproven {
+            // It was said of another log than the one that decides from now on.
+            unproven.refusal = None;
         }
         let claiming = moves.claiming.is_some();
         moves.fragments.entry(by).or_insert_with(|| Fragment::to_pull(claiming, now));
         // Who was asked under the old claim is asked under the new one.
         for (fragment, state) in &mut moves.fragments {
             state.import = Import::new(ImportConfig::default(), now.mono);
-            state.search = None;
+            (state.search, state.received) = (None, None);
             if claiming {
                 state.headed = *fragment != by;
             }

@@ -44,7 +44,7 @@ pub(super) enum Lookup {
     Offered(Box<Offered>),
 }
 
-/// A log that another node keeps for this one to pull.
+/// A log that another node keeps for this one to pull, or this one for a node that is out of reach.
 #[derive(Debug)]
 pub(super) struct LogThatWaits {
     /// The node that has it.
@@ -52,7 +52,7 @@ pub(super) struct LogThatWaits {
     pub(super) client: ClientKey,
     /// The claim it was written under.
     pub(super) fragment: Claim,
-    /// The claim of this node it was sealed for.
+    /// The claim it was sealed for.
     pub(super) claim: Claim,
 }
 
@@ -353,6 +353,8 @@ impl Shard {
         }
         let (to, claim, body) = match entry.map(|entry| (entry.is_ended(), entry.owner_claim())) {
             None if !complete => return,
+            // Only the node that it waits for knows that nobody will come.
+            None | Some((true, _)) if claim.node != self.config.node => return,
             None | Some((true, _)) => (from, claim, Body::Refused(Refusal::Unknown)),
             Some((false, owner)) if owner > claim && owner.node != self.config.node => {
                 (owner.node, owner, Body::Nudge)

@@ -25,7 +25,7 @@ pub const TOKEN: &str = "verge-token";
 #[derive(Debug, Default)]
 pub(crate) struct Unproven {
     /// What the node that was named said before the homes were heard.
-    refusal: Option<Refusal>,
+    pub(super) refusal: Option<Refusal>,
     /// The earlier owner that the homes know.
     pub(super) instead: Option<Claim>,
 }

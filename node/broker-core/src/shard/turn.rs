@@ -81,6 +81,8 @@ pub(super) enum Effect {
     Connected { conn: ConnId, session: SessionNo, session_present: bool },
     /// Send a frame to another node.
     Handover { to: NodeKey, frame: Bytes },
+    /// Send a header with packet ids for which this node has yet to say PUBREC: the next owner will.
+    Vouch { to: NodeKey, frame: Bytes },
     /// Tell another node of a client's trail.
     Trail { to: NodeKey, frame: Box<TrailFrame> },
     /// Tell the homes of a session what is stored of it here.
@@ -123,6 +125,7 @@ impl Effect {
         matches!(
             self,
             Self::Acknowledge { .. }
+                | Self::Vouch { .. }
                 | Self::EntriesStored { .. }
                 | Self::Publish { .. }
                 | Self::Release { .. }
@@ -144,6 +147,7 @@ impl Effect {
             | Self::Connected { .. }
             | Self::Release { .. }
             | Self::Handover { .. }
+            | Self::Vouch { .. }
             | Self::Trail { .. }
             | Self::Registered { .. }
             | Self::Claimed { .. }

@@ -10,7 +10,7 @@ use verge_model::ClientKey;
 
 use super::bed::Bed;
 use crate::copies::Copying;
-use crate::shard::api::{Answered, HubMail, Mail};
+use crate::shard::api::{Answered, CopySaid, HubMail, Mail};
 
 pub(super) struct Mesh {
     pub(super) nodes: Vec<Bed>,
@@ -31,6 +31,8 @@ pub(super) struct Mesh {
     /// Whether flushes are not answered for now.
     pub(super) unflushed: bool,
     flushes: Vec<(usize, usize, Mail)>,
+    /// What each node said of copies; nobody answers.
+    pub(super) copies: Vec<(usize, CopySaid)>,
     /// Every frame that passed, or would have.
     pub(super) frames: Vec<String>,
 }
@@ -48,6 +50,7 @@ impl Mesh {
             lookups: Vec::new(),
             unflushed: false,
             flushes: Vec::new(),
+            copies: Vec::new(),
             frames: Vec::new(),
         }
     }
@@ -203,12 +206,12 @@ impl Mesh {
                         self.nodes[to].mail(0, mail);
                     }
                 }
+                HubMail::Copy(said) => self.copies.push((node, said)),
                 HubMail::AddRoute(_)
                 | HubMail::RemoveRoute(_)
                 | HubMail::Trail { .. }
                 | HubMail::Barrier
                 | HubMail::Will(_)
-                | HubMail::Copy(_)
                 | HubMail::Transient { .. } => {}
             }
             self.answer_flushes();

@@ -37,6 +37,7 @@ mod many_filters;
 mod marks;
 mod moves_often;
 mod offer;
+mod once;
 mod pace;
 mod pages;
 mod parked;

@@ -79,6 +79,22 @@ fn nothing_stays_of_a_claim_by_an_old_token_whose_client_has_gone() {
     assert_eq!(mesh.registered("v"), ["t"]);
 }
 
+#[test]
+fn what_the_node_of_an_old_token_refused_is_not_taken_for_the_word_of_the_next() {
+    let mut mesh = linked();
+    subscribed(&mut mesh, 0);
+    mesh.at(2, |c| c.connect(&v5("v").persistent()));
+    let client = comes(&mut mesh, 1, 0);
+    mesh.cut(1, 2);
+    let (key, now) = (ClientKey::anonymous("v"), mesh.nodes[1].clock());
+    let winner = mesh.registry[&key].owner_claim();
+    let shard = &mut mesh.nodes[1].shards[0];
+    shard.claim_again(shard.open_of(&key).unwrap(), winner, now);
+    mesh.answer_lookups();
+    mesh.heal(1, 2);
+    mesh.at(1, |b| b.expect(client, &["connack present=1"]));
+}
+
 fn linked() -> Mesh {
     let mut mesh = Mesh::new(&["a", "b", "c"]);
     [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(a, b)| mesh.heal(a, b));

@@ -1,0 +1,96 @@
+//! Packet ids of QoS 2 messages that a client sent and has not released, on their way from owner to owner.
+//!
+//! Whoever serves a client must have them from the node that served it last: with one too few a message is
+//! taken twice, with one too many the next under that id is swallowed [MQTT-4.3.3-10]. That need not be the
+//! last owner, whom the client may have left before CONNACK. Such an owner says so, and the one before decides.
+
+use verge_mesh_proto::handover::SealedHeader;
+use verge_model::{Claim, Mutation};
+use verge_mqtt_proto::PacketId;
+use verge_storage::Batch;
+
+use super::Shard;
+use super::api::SessionNo;
+use super::session::Session;
+
+/// What the header of an older log says of them.
+#[derive(Debug)]
+pub(crate) struct Received {
+    /// As in [`SealedHeader::received`].
+    ids: Vec<u16>,
+    /// The latest of the logs that its owner was pulling.
+    before: Option<Claim>,
+}
+
+impl Received {
+    /// Whether they are all that the client may repeat, whatever is known of earlier owners.
+    fn is_all(&self) -> bool {
+        self.ids.iter().filter(|id| **id == 0).count() > 1
+    }
+
+    fn add_to(&self, session: &mut Session, batch: &mut Batch) {
+        let mut ids = self.ids.iter().copied();
+        for id in ids.by_ref().map_while(PacketId::new) {
+            session.inbound.handle_publish(id);
+            batch.put_received(session.no.0, id.get());
+        }
+        let on_streams: Vec<PacketId> = ids.filter_map(PacketId::new).collect();
+        for id in &on_streams {
+            batch.put_received_on_stream(session.no.0, id.get());
+        }
+        session.restore_received(on_streams);
+    }
+
+    /// The log for whose header its owner was still waiting.
+    fn awaited(&self) -> Option<Claim> {
+        self.before.filter(|_| !self.is_all() && self.ids.last() == Some(&0))
+    }
+}
+
+/// [`SealedHeader::received`] of a session.
+pub(super) fn received_of(session: &Session) -> Vec<u16> {
+    let mut received: Vec<u16> = session.inbound.iter().map(|id| id.get()).collect();
+    received.push(0);
+    received.extend(session.received_on_streams().iter().map(|id| id.get()));
+    if session.moving.fragments.values().all(|older| older.headed) {
+        received.push(0);
+    }
+    received
+}
+
+impl Shard {
+    /// The header of `log` came while the session's client is not served. If the one that decides is here now,
+    /// its ids are taken, and the client waits only for this batch.
+    pub(super) fn take_received(&mut self, no: SessionNo, log: Claim, header: &SealedHeader) {
+        let Self { sessions, sealed, turn, config, .. } = self;
+        let Some(session) = sessions.get_mut(&no) else { return };
+        let before = header.open_fragments.iter().max().copied();
+        if let Some(state) = session.moving.fragment_mut(log) {
+            state.received = Some(Box::new(Received { ids: header.received.clone(), before }));
+        }
+        while let Some(decides) = session.moving.claiming
+            && let Some(state) = session.moving.fragment_mut(decides).filter(|it| !it.headed)
+            && let Some(received) = state.received.take()
+        {
+            state.headed = true;
+            // What this node received before its client went elsewhere is over there, unless it was not served.
+            let went_on = received.before.is_some_and(|log| log.node != config.node);
+            if received.is_all() || went_on && !session.moving.passed_on {
+                session.forget_all_received();
+                turn.batch.delete_received_of(no.0);
+            }
+            received.add_to(session, &mut turn.batch);
+            // A session that never left this node has its ids here.
+            let is_a_log =
+                |log: &Claim| went_on || sealed.contains_key(&(session.client.clone(), *log));
+            let earlier = received.awaited().filter(|log| *log < decides && is_a_log(log));
+            let moves = session.moving.change();
+            match earlier.and_then(|log| moves.fragments.get_mut(&log)) {
+                Some(state) if !Mutation::UnservedOwnerDecides.is_on() => {
+                    (state.headed, moves.claiming, moves.passed_on) = (false, earlier, true);
+                }
+                Some(_) | None => moves.claiming = Some(log),
+            }
+        }
+    }
+}
