@@ -3,6 +3,7 @@
 //! their messages in order meanwhile. How long those took is printed, and is worth reading where the
 //! cases run one at a time (`make bench-abuse`).
 
+use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,6 +32,9 @@ const EVERY: Duration = Duration::from_millis(1);
 
 /// Their messages before anybody misbehaves.
 const CALM: usize = 500;
+
+/// Most connections of one process of a crowd.
+const CROWD_OF_A_PROCESS: u64 = 10_000;
 
 /// With `VERGE_ABUSE_APART` the node and those who behave have one processor, and those who do not have
 /// another, as if they were on a machine of their own.
@@ -269,20 +273,29 @@ fn security_the_largest_packets_are_taken_and_one_byte_more_is_not() {
     traffic.end(&mut node, "large packets");
 }
 
-/// Connections of another process, which may open as many files as the system allows.
+/// Connections of other processes, which may open as many files as the system allows. How many were served,
+/// and how many not.
 fn crowd(node: &Node, count: u64, how: &str, traffic: &Traffic) -> (u64, u64) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/processes/crowd.py");
-    let mut python = installed("python3");
-    python.args([script, &node.mqtt.port().to_string(), &count.to_string(), how]);
-    let mut crowd = python.stdout(Stdio::piped()).spawn().expect("python can be started");
-    while crowd.try_wait().expect("a child can be waited for").is_none() {
-        traffic.goes_on();
+    let parts = count.div_ceil(CROWD_OF_A_PROCESS);
+    let start = |_| {
+        let mut python = installed("python3");
+        python.args([script, &node.mqtt.port().to_string(), &(count / parts).to_string(), how]);
+        python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("python can be started")
+    };
+    let mut crowds: Vec<_> = (0..parts).map(start).collect();
+    let (mut served, mut refused) = (0, 0);
+    for said in crowds.iter_mut().filter_map(|crowd| crowd.stdout.take()) {
+        let line = BufReader::new(said).lines().next().expect("none hangs").expect("text");
+        let (one, other) = line.split_once(' ').expect("two numbers");
+        served += one.parse::<u64>().expect("a number");
+        refused += other.parse::<u64>().expect("a number");
     }
-    let output = crowd.wait_with_output().expect("a child can be waited for");
-    assert!(output.status.success(), "none hangs");
-    let text = String::from_utf8(output.stdout).expect("numbers");
-    let (answered, closed) = text.trim().split_once(' ').expect("two numbers");
-    (answered.parse().expect("a number"), closed.parse().expect("a number"))
+    traffic.goes_on();
+    for mut crowd in crowds {
+        assert!(crowd.wait().expect("a child can be waited for").success());
+    }
+    (served, refused)
 }
 
 #[test]
@@ -309,7 +322,7 @@ fn security_slow_and_silent_crowds_are_bounded_and_counted() {
 
 #[test]
 fn security_thousands_who_connect_at_once_are_served_or_refused() {
-    const COUNT: u64 = 12_000;
+    const COUNT: u64 = 20_000;
     let site = Site::new();
     let mut node = site.node("crowded").with(shards()).started();
     let traffic = Traffic::at(&node);
@@ -317,9 +330,35 @@ fn security_thousands_who_connect_at_once_are_served_or_refused() {
     let (answered, closed) = crowd(&node, COUNT, "connect", &traffic);
     assert_eq!(answered + closed, COUNT);
     assert_eq!(node.metric("verge_connections_accepted_total", "") - before, answered);
-    let refused = node.closed_for("connecting_full") + node.closed_for("connecting_address_full");
+    let refused = node.closed_for("open_files_full");
     assert_eq!(refused, closed);
     traffic.end(&mut node, "a crowd that connects");
+}
+
+#[test]
+fn security_who_never_ends_its_connect_keeps_nobody_out() {
+    let site = Site::new();
+    let mut node =
+        site.node("patient").with(["node.shards=1", "session.connect_timeout=2m"]).started();
+    let traffic = Traffic::at(&node);
+    let mut crowd: Vec<_> = (0..200).map(|_| Raw::open(&node)).collect();
+    for raw in &mut crowd {
+        raw.0.set_nodelay(true).expect("it is TCP");
+        // A CONNECT of 65,535 bytes.
+        raw.send(&[0x10, 0xff, 0xff, 0x03]);
+    }
+    let mqtt = node.mqtt;
+    let others = std::thread::spawn(move || {
+        for _ in 0..200 {
+            Client::v5("newcomer").with_clean_start().connect(mqtt);
+        }
+    });
+    while !others.is_finished() {
+        crowd.iter_mut().for_each(|raw| raw.send(&[0]));
+    }
+    others.join().expect("all are served");
+    assert_eq!(node.closed_for("connect_timeout"), 0);
+    traffic.end(&mut node, "endless CONNECTs");
 }
 
 #[test]

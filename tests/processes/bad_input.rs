@@ -28,7 +28,7 @@ const SILENT: u64 = 1_000;
 pub(crate) struct Raw(pub(crate) TcpStream);
 
 impl Raw {
-    fn open(node: &Node) -> Self {
+    pub(crate) fn open(node: &Node) -> Self {
         let stream = TcpStream::connect(node.mqtt).expect("the node listens");
         stream.set_read_timeout(Some(SOON)).expect("a timeout can be set");
         Self(stream)

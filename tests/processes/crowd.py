@@ -2,9 +2,10 @@
 
 slow: each sends a byte of a CONNECT every second. silent: none says anything. connect: each sends
 its CONNECT and waits for the answer. Ends with status 0 when every one was answered or closed, and
-prints how many were answered, and how many closed without an answer.
+prints how many were accepted, and how many not. The accepted stay until standard input ends.
 """
 
+import os
 import resource
 import selectors
 import socket
@@ -12,13 +13,15 @@ import struct
 import sys
 import time
 
+ACCEPTED, UNAVAILABLE = b"\x20\x02\0\0", b"\x20\x02\0\x03"
+
 port, count, how = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
 _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def connect(number):
-    client_id = f"crowd-{number}".encode()
+    client_id = f"crowd-{os.getpid()}-{number}".encode()
     body = b"\x00\x04MQTT\x04\x02\x00\x00" + struct.pack(">H", len(client_id)) + client_id
     return b"\x10" + bytes([len(body)]) + body
 
@@ -61,11 +64,12 @@ while waiting:
             word = b""
         selector.unregister(each)
         del waiting[each]
-        if word:
-            assert word[:1] == b"\x20", word
+        assert word in (b"", ACCEPTED, UNAVAILABLE), word
+        if word == ACCEPTED:
             answered += 1
             held.append(each)
         else:
             closed += 1
             each.close()
-print(answered, closed)
+print(answered, closed, flush=True)
+sys.stdin.read()

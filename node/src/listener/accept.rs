@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use super::gate::{self, Bench, Refusal};
 use super::incoming::Incoming;
 use super::proxy::{self, ProxyError, Source};
 use super::steps;
-use super::transport::{self, Transport};
+use super::transport::{self, Socket, Transport};
 use super::ws::{self, Violation, Ws};
 use super::{Arrival, Door, Listener, Place, Room, quic, tls};
 use crate::clock::Clock;
@@ -145,7 +146,7 @@ fn turn_away(listener: &Arc<Listener>, doorman: &Doorman, stream: TcpStream, pee
     let Some(standing) = doorman.room.stand() else { return };
     let (listener, doorman) = (Arc::clone(listener), doorman.clone());
     tokio::task::spawn_local(async move {
-        let told = introduced(&listener, &doorman, stream, peer, Some(Refusal::Full));
+        let told = spoken(&listener, &doorman, stream, peer, Some(Refusal::Full));
         // It was counted, however this ends.
         let _ = timeout(STANDING, told).await;
         drop(standing);
@@ -208,10 +209,13 @@ async fn welcome(
     places: (Place, Bench),
 ) -> Result<(), NoConnection> {
     let (place, bench) = places;
-    let in_time =
-        timeout(doorman.connect_timeout, introduced(listener, doorman, stream, peer, None));
-    let (source, mut shown) = in_time.await.map_err(|_| NoConnection::ConnectTimeout)??;
-    steps::small_step().await;
+    let mut coming = pin!(spoken(listener, doorman, stream, peer, None));
+    let Ok(came) = timeout(doorman.connect_timeout, &mut coming).await else {
+        // The time of a crowd ends at once, and it takes a while to close a socket.
+        steps::small_step().await;
+        return Err(NoConnection::ConnectTimeout);
+    };
+    let (source, mut shown) = came?;
     drop(bench);
     shown.transport.park()?;
     if let Some(server_name) = &source.server_name {
@@ -228,15 +232,31 @@ async fn welcome(
     Ok(())
 }
 
-/// All that comes before the client's session is known.
-async fn introduced(
+/// Waits for a client's first byte. Only then it is given the kilobytes that an introduction takes.
+async fn spoken(
     listener: &Listener,
     doorman: &Doorman,
     stream: TcpStream,
     peer: SocketAddr,
     refusal: Option<Refusal>,
 ) -> Result<(Source, Shown), NoConnection> {
-    let mut socket = transport::accepted(stream)?;
+    let socket = transport::accepted(stream)?;
+    std::future::poll_fn(|cx| socket.poll_readable(cx)).await?;
+    // A handshake has steps of its own.
+    if listener.tls.is_none() {
+        steps::small_step().await;
+    }
+    Box::pin(introduced(listener, doorman, socket, peer, refusal)).await
+}
+
+/// All that comes before the client's session is known.
+async fn introduced(
+    listener: &Listener,
+    doorman: &Doorman,
+    mut socket: Socket,
+    peer: SocketAddr,
+    refusal: Option<Refusal>,
+) -> Result<(Source, Shown), NoConnection> {
     let terms = listener.terms.load_full();
     let mut source = match &terms.proxies {
         None => Source::direct(peer),

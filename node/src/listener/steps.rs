@@ -35,7 +35,7 @@ pub(super) fn poll_step(cx: &Context<'_>) -> Poll<()> {
     poll_steps(cx, A_TURN)
 }
 
-/// Waits until a socket may be accepted, or given to its shard.
+/// Waits until a socket may be accepted, read, or closed.
 pub(super) async fn small_step() {
     std::future::poll_fn(|cx| poll_steps(cx, 1)).await;
 }

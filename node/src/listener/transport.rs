@@ -63,6 +63,14 @@ impl Socket {
         Self(Home::Runtime(Box::new(stream)))
     }
 
+    /// Ready when it is worth a read.
+    pub(super) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match &self.0 {
+            Home::Runtime(stream) => stream.poll_read_ready(cx),
+            Home::Shard { .. } | Home::Lost => Poll::Ready(Ok(())),
+        }
+    }
+
     /// Looks at what can be read without taking it.
     pub(super) async fn peek(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         match &self.0 {

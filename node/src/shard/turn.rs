@@ -95,6 +95,8 @@ pub(super) struct Driver {
     is_live: bool,
     /// How many more newcomers this turn greets.
     newcomers_left: usize,
+    /// And how many that arrive with their CONNECT read: neither kind keeps the other out.
+    arrivals_left: usize,
     /// Whether this turn did a piece of long work after which there is no rest.
     is_busy: bool,
     /// When this turn began, if somebody was behind then.
@@ -165,6 +167,7 @@ impl Driver {
             served_others: false,
             is_live: false,
             newcomers_left: 0,
+            arrivals_left: 0,
             is_busy: false,
             turn_began: None,
             was_long: false,
@@ -342,7 +345,7 @@ impl Driver {
 
     fn take_arrivals(&mut self, cx: &mut Context<'_>, own: &Rc<RefCell<Self>>, now: Now) {
         for _ in 0..ARRIVALS_MAX {
-            if self.newcomers_left == 0 {
+            if self.arrivals_left == 0 {
                 break;
             }
             let Poll::Ready(Some(arrival)) = self.arrivals.poll_recv(cx) else { return };
@@ -363,7 +366,7 @@ impl Driver {
             }
             self.core.handle_open(id, info, now);
             if !is_silent {
-                (self.newcomers_left, self.is_busy) = (self.newcomers_left - 1, true);
+                (self.arrivals_left, self.is_busy) = (self.arrivals_left - 1, true);
                 self.feed(id, now);
             }
             if !is_quic {

@@ -58,6 +58,7 @@ impl Driver {
         } else {
             NEWCOMERS_ALONE
         };
+        self.arrivals_left = self.newcomers_left;
         self.crowded = self.core.is_turn_full();
         self.turn_is_next = false;
     }
