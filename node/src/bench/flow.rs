@@ -5,6 +5,7 @@
 //! **Open loop**: messages are due at even times whatever the broker does, and latency counts from
 //! when a message was due, so that a broker that stalls is not asked less.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
 
@@ -114,6 +115,10 @@ const PUBLISHER: u32 = 1 << 30;
 /// Due times are multiples of this: fewer wake-ups, and less than a loopback's latency.
 const TICK: u64 = 100_000;
 
+/// Publishers that write in open loop before what has arrived is read. If all did, a message would wait for a
+/// second round of the generator's own writes, and that would count as the broker's latency.
+const PUBLISHERS_A_STEP: usize = 4;
+
 /// An exchange under way.
 pub(super) struct Flow {
     exchange: Exchange,
@@ -123,7 +128,7 @@ pub(super) struct Flow {
     streams: Vec<Stream>,
     /// How many receive each message.
     fan: u64,
-    listed: Vec<usize>,
+    listed: VecDeque<usize>,
     sending: bool,
     start: u64,
     /// The window in which latency is counted.
@@ -151,7 +156,7 @@ impl Flow {
             streams: (0..streams).map(|_| Stream::default()).collect(),
             fan,
             run,
-            listed: Vec::new(),
+            listed: VecDeque::new(),
             sending: false,
             start: 0,
             measured: (0, 0),
@@ -224,11 +229,15 @@ impl Flow {
             self.next_due += 1;
             self.list(publisher);
         }
-        for publisher in std::mem::take(&mut self.listed) {
+        let most = if self.exchange.rate.is_some() { PUBLISHERS_A_STEP } else { usize::MAX };
+        for _ in 0..most {
+            let Some(publisher) = self.listed.pop_front() else { break };
             self.publishers[publisher].listed = false;
             self.publish(net, publisher);
         }
-        if self.exchange.rate.is_some() && self.sending {
+        if !self.listed.is_empty() {
+            at
+        } else if self.exchange.rate.is_some() && self.sending {
             self.due_at(self.next_due)
         } else {
             at + SEC / 10
@@ -251,7 +260,7 @@ impl Flow {
 
     fn list(&mut self, publisher: usize) {
         if !std::mem::replace(&mut self.publishers[publisher].listed, true) {
-            self.listed.push(publisher);
+            self.listed.push_back(publisher);
         }
     }
 
