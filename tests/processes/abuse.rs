@@ -5,128 +5,24 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::JoinHandle;
 
 use verge_mqtt_proto::{DecodeLimits, Packet, ProtocolVersion, QoS, ReasonCode, decode};
 
-use crate::bad_input::{Raw, packet, text};
+use crate::bad_input::{Raw, levels, packet, text};
 use crate::client::Client;
 use crate::node::Node;
 use crate::ports;
-use crate::programs::installed;
+use crate::programs::{installed, output_of};
+use crate::quic::Road;
 use crate::site::Site;
-use crate::time::{Duration, SOON, now, pause, until};
+use crate::time::{SOON, now, until};
+use crate::traffic::{Traffic, shards};
+use crate::ws::{self, Web};
 
 const V5: ProtocolVersion = ProtocolVersion::V5;
 
-const MIB: u64 = 1024 * 1024;
-
-/// Most memory a node of these tests may ever have: it begins with some 20 MiB, and thousands of
-/// connections at once bring it to 50. A roadside unit has 512.
-const RESIDENT_MAX: u64 = 128 * MIB;
-
-/// How often a message of the well-behaved is due. Its latency counts from then.
-const EVERY: Duration = Duration::from_millis(1);
-
-/// Their messages before anybody misbehaves.
-const CALM: usize = 500;
-
 /// Most connections of one process of a crowd.
 const CROWD_OF_A_PROCESS: u64 = 10_000;
-
-/// With `VERGE_ABUSE_APART` the node and those who behave have one processor, and those who do not have
-/// another, as if they were on a machine of their own.
-fn is_apart() -> bool {
-    std::env::var_os("VERGE_ABUSE_APART").is_some()
-}
-
-/// A shard for each processor.
-fn shards() -> [&'static str; 1] {
-    [if is_apart() { "node.shards=1" } else { "node.shards=2" }]
-}
-
-/// Keeps a process to a processor then, or else this thread and what it starts from now on.
-fn keep_to(processor: &str, process: Option<u32>) {
-    if !is_apart() {
-        return;
-    }
-    let thread = std::fs::read_link("/proc/thread-self").expect("Linux names a thread");
-    let mut taskset = installed("taskset");
-    match process {
-        Some(id) => taskset.args(["-apc", processor, &id.to_string()]),
-        None => taskset.args(["-pc", processor]).args(thread.file_name()),
-    };
-    assert!(taskset.output().is_ok_and(|it| it.status.success()), "there are two processors");
-}
-
-/// A QoS 1 publisher and its subscriber, who go on while others misbehave.
-struct Traffic {
-    thread: Option<JoinHandle<Vec<Duration>>>,
-    count: Arc<AtomicU64>,
-    ends: Arc<AtomicBool>,
-}
-
-impl Traffic {
-    fn at(node: &Node) -> Self {
-        keep_to("0", Some(node.pid()));
-        keep_to("0", None);
-        let (count, ends) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (mut publisher, mut subscriber) = (Client::v5("good-pub"), Client::v5("good-sub"));
-        subscriber.connect(node.mqtt);
-        subscriber.subscribe("good", QoS::AtLeastOnce);
-        publisher.connect(node.mqtt);
-        let (counts, until_then) = (Arc::clone(&count), Arc::clone(&ends));
-        let thread = std::thread::spawn(move || {
-            let (mut due, mut took) = (now(), Vec::new());
-            while !until_then.load(Ordering::Relaxed) {
-                pause(due.saturating_duration_since(now()));
-                let number = counts.load(Ordering::Relaxed).to_string();
-                publisher.publish("good", &number, QoS::AtLeastOnce);
-                // Each ends with the one packet that it waits for.
-                publisher.step(SOON);
-                subscriber.step(SOON);
-                publisher.settle();
-                assert_eq!(subscriber.next().text(), number, "everything, in order");
-                counts.fetch_add(1, Ordering::Relaxed);
-                took.push(due.elapsed());
-                due += EVERY;
-            }
-            took
-        });
-        keep_to("1", None);
-        until("others are served", || count.load(Ordering::Relaxed) >= CALM as u64);
-        Self { thread: Some(thread), count, ends }
-    }
-
-    /// Messages go on: some that are sent from now on arrive.
-    fn goes_on(&self) {
-        let before = self.count.load(Ordering::Relaxed);
-        until("others are served", || self.count.load(Ordering::Relaxed) >= before + 3);
-    }
-
-    /// Ends it, after a last look at the node.
-    fn end(mut self, node: &mut Node, what: &str) {
-        self.goes_on();
-        self.ends.store(true, Ordering::Relaxed);
-        let thread = self.thread.take().expect("it ends once");
-        let mut took = thread.join().expect("the well-behaved got everything");
-        let (before, beside) = took.split_at_mut(CALM);
-        let p99 = |took: &mut [Duration]| *took.select_nth_unstable(took.len() * 99 / 100).1;
-        let resident = node.resident_bytes_peak();
-        eprintln!(
-            "{what}: {} MiB, p99 of others {:.2?} before, {:.2?} beside it ({} messages)",
-            resident / MIB,
-            p99(before),
-            p99(beside),
-            beside.len()
-        );
-        assert!(resident < RESIDENT_MAX, "{what}: {} MiB", resident / MIB);
-        assert!(node.is_running());
-        node.balances();
-    }
-}
 
 /// Reads packets until `wanted` says it has enough.
 fn read_until(raw: &mut Raw, mut enough: impl FnMut(&Packet<'_>) -> bool) {
@@ -250,12 +146,12 @@ fn security_the_largest_packets_are_taken_and_one_byte_more_is_not() {
     // Behind the fixed header, the topic, the packet identifier and the length of properties.
     let payload = vec![b'x'; LARGEST - 4 - 5 - 2 - 1];
     let mut raw = Raw::connected_as(&node, V5, 0, "large");
-    for id in 1..=1_000 {
-        let bytes = publish(0x32, "big", id, &payload);
-        assert_eq!(bytes.len(), LARGEST);
+    let bytes = publish(0x32, "big", 1, &payload);
+    assert_eq!(bytes.len(), LARGEST);
+    traffic.beside(|| {
         raw.send(&bytes);
         read_until(&mut raw, |packet| matches!(packet, Packet::Ack(_)));
-    }
+    });
     traffic.goes_on();
     for number in 1..=20 {
         let mut raw = Raw::connected_as(&node, V5, 0, "larger");
@@ -349,7 +245,7 @@ fn security_who_never_ends_its_connect_keeps_nobody_out() {
     }
     let mqtt = node.mqtt;
     let others = std::thread::spawn(move || {
-        for _ in 0..200 {
+        for _ in 0..1_000 {
             Client::v5("newcomer").with_clean_start().connect(mqtt);
         }
     });
@@ -503,4 +399,49 @@ fn security_a_flood_of_retained_messages_and_who_asks_for_all_of_them_are_bounde
     });
     drop(stormers);
     traffic.end(&mut node, "retained messages");
+}
+
+#[test]
+fn security_ten_thousand_levels_are_refused_however_often() {
+    let site = Site::new();
+    let mut node = site.node("patient").with(shards()).started();
+    let traffic = Traffic::at(&node);
+    let (filter, topic) =
+        (subscribe(1, std::iter::once(levels()), 0), publish(0x32, &levels(), 2, b""));
+    let times = traffic.beside(|| {
+        let mut raw = Raw::connected_as(&node, V5, 0, "deep");
+        raw.send(&filter);
+        read_until(&mut raw, |packet| {
+            matches!(packet, Packet::Suback(it) if it.reasons.iter().eq([ReasonCode::TopicFilterInvalid]))
+        });
+        raw.send(&topic);
+        assert_eq!(farewell(&mut raw), Some(ReasonCode::TopicNameInvalid));
+    });
+    until("each is counted", || node.closed_for("topic_name") == times);
+    traffic.end(&mut node, "10,000 levels");
+}
+
+#[test]
+fn security_text_frames_are_refused_however_often() {
+    let site = Site::new();
+    let (mut node, addr) = ws::started(&site, shards());
+    let traffic = Traffic::at(&node);
+    let times = traffic.beside(|| {
+        let mut web = Web::connected(addr);
+        web.send(&ws::frame(0x81, b"hello"));
+        assert_eq!(web.close_code(), 1_003);
+    });
+    until("each is counted", || node.closed_for("websocket_text_frame") == times);
+    traffic.end(&mut node, "WebSocket text frames");
+}
+
+#[test]
+fn security_floods_of_quic_streams_are_bounded_and_counted() {
+    let mut road = Road::new();
+    let mut flood = road.script("quic_streams", &["flood"]);
+    road.node = road.node.with(shards()).started();
+    let traffic = Traffic::at(&road.node);
+    let times = traffic.beside(|| assert!(output_of(&mut flood).ends_with("ok\n")));
+    assert!(road.node.metric("verge_streams_reset_total", "partial_bytes_max") >= times);
+    traffic.end(&mut road.node, "QUIC streams");
 }

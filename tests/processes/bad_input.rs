@@ -154,7 +154,7 @@ pub(crate) fn text(text: &str) -> Vec<u8> {
     [&length.to_be_bytes(), text.as_bytes()].concat()
 }
 
-fn levels() -> String {
+pub(crate) fn levels() -> String {
     vec!["a"; LEVELS].join("/")
 }
 

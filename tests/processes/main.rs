@@ -49,5 +49,6 @@ mod site;
 mod slow;
 mod time;
 mod tls_names;
+mod traffic;
 mod users;
 mod ws;

@@ -25,16 +25,16 @@ const HALF_OPEN: u64 = 600;
 const SILENT: u64 = 50;
 
 /// A node with a `quic://` listener, and what its clients trust.
-struct Road {
+pub(crate) struct Road {
     site: Site,
-    node: Node,
+    pub(crate) node: Node,
     quic: SocketAddr,
     ca: String,
 }
 
 impl Road {
     /// A node that is not started.
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let site = Site::new();
         let (ca, certs) = (text(&site, "ca"), text(&site, "certs"));
         output_of(&mut site.verge(["pki", "init", "--ca", &ca]));
@@ -78,7 +78,7 @@ impl Road {
         [format!("{out}/{name}.pem"), format!("{out}/{name}.key")]
     }
 
-    fn script(&self, script: &str, args: &[&str]) -> Command {
+    pub(crate) fn script(&self, script: &str, args: &[&str]) -> Command {
         let script = format!("{}/processes/{script}.py", env!("CARGO_MANIFEST_DIR"));
         let mut command = Command::new(python_with(AIOQUIC));
         command.args([script, self.quic.port().to_string(), self.ca.clone()]).args(args);

@@ -21,7 +21,7 @@ const REQUEST: &str = "GET /mqtt HTTP/1.1\r\nHost: broker\r\nUpgrade: websocket\
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n";
 
 /// A WebSocket client made of bytes.
-struct Web(TcpStream);
+pub(crate) struct Web(TcpStream);
 
 impl Web {
     fn open(addr: SocketAddr) -> Self {
@@ -40,7 +40,7 @@ impl Web {
     }
 
     /// After a CONNECT that was accepted.
-    fn connected(addr: SocketAddr) -> Self {
+    pub(crate) fn connected(addr: SocketAddr) -> Self {
         let mut web = Self::granted(addr);
         web.send(&frame(0x82, &bytes_of(&connect("web", V5, true), V5)));
         let (opcode, payload) = web.frame();
@@ -49,7 +49,7 @@ impl Web {
     }
 
     /// Writes; the node may have closed before the last byte.
-    fn send(&mut self, bytes: &[u8]) {
+    pub(crate) fn send(&mut self, bytes: &[u8]) {
         let _ = self.0.write_all(bytes);
     }
 
@@ -78,7 +78,7 @@ impl Web {
     }
 
     /// The node's Close, and the end.
-    fn close_code(&mut self) -> u16 {
+    pub(crate) fn close_code(&mut self) -> u16 {
         let (opcode, payload) = self.frame();
         assert_eq!(opcode, 0x88, "a Close: {payload:x?}");
         assert_eq!(self.rest(), b"", "nothing follows a Close");
@@ -98,7 +98,7 @@ impl Web {
 }
 
 /// A short frame of a client: its first byte and its payload.
-fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let length = u8::try_from(payload.len()).expect("frames of these tests are short");
     assert!(length < 126);
     let mask = [0x11, 0x22, 0x33, 0x44];
@@ -108,7 +108,7 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     out
 }
 
-fn started(site: &Site, settings: [&str; 1]) -> (Node, SocketAddr) {
+pub(crate) fn started(site: &Site, settings: [&str; 1]) -> (Node, SocketAddr) {
     let ws = ports::free();
     let mut node = site.node("web").with(settings);
     node.args(["--listen", &format!("ws://{ws}")]);
