@@ -149,6 +149,12 @@ pub(crate) enum Family {
     RushAbroadSent,
     /// The members of a group move between two regions or three.
     RushAbroadGroups,
+    /// Sessions that have second copies move on purpose, while nodes crash and links are cut.
+    RushSentCopies,
+    /// Sessions that have second copies move between regions, while nodes crash.
+    RushAbroadCopies,
+    /// A hundred nodes and more in three regions, of which some crash, and vehicles that cross between all.
+    WideAbroad,
 }
 
 /// The first seed of families of more than one region. They came later, and no plan of an earlier
@@ -196,6 +202,9 @@ pub(crate) const JAMS: u64 = 14_000_000_000;
 
 /// The first seed of rush hours in which the other things that a mesh does go on too.
 pub(crate) const GRIDLOCKS: u64 = 15_000_000_000;
+
+/// The first seed of wide meshes of several regions.
+pub(crate) const COUNTRY: u64 = 16_000_000_000;
 
 impl Family {
     /// Every family of nodes that keep their sessions alone.
@@ -250,7 +259,13 @@ impl Family {
         Self::ACROSS.contains(&self)
             || [Self::GroupsCut, Self::TalkersAbroad, Self::RushAbroad, Self::RushAbroadHard]
                 .contains(&self)
-            || [Self::RushAbroadSent, Self::RushAbroadGroups].contains(&self)
+            || [
+                Self::RushAbroadSent,
+                Self::RushAbroadGroups,
+                Self::RushAbroadCopies,
+                Self::WideAbroad,
+            ]
+            .contains(&self)
     }
 
     /// Whether there is a group of a shared subscription.
@@ -283,7 +298,7 @@ impl Family {
     ];
 
     /// Rush hours in which the other things that a mesh does go on too.
-    const GRIDLOCKS: [Self; 10] = [
+    const GRIDLOCKS: [Self; 12] = [
         Self::RushSent,
         Self::RushSentHard,
         Self::RushGroups,
@@ -294,7 +309,14 @@ impl Family {
         Self::RushRelayed,
         Self::RushAbroadSent,
         Self::RushAbroadGroups,
+        Self::RushSentCopies,
+        Self::RushAbroadCopies,
     ];
+
+    /// Whether there are a hundred nodes and more.
+    pub(crate) fn is_wide(self) -> bool {
+        self == Self::Wide || self == Self::WideAbroad
+    }
 
     /// Whether it is a rush hour.
     pub(crate) fn is_rush(self) -> bool {
@@ -304,6 +326,7 @@ impl Family {
     /// The family of a seed.
     pub(crate) fn of(seed: u64) -> Self {
         let families = match seed {
+            COUNTRY.. => &[Self::WideAbroad],
             GRIDLOCKS.. => &Self::GRIDLOCKS[..],
             JAMS.. => &Self::JAMS[..],
             RUSH.. => &[Self::Rush][..],
@@ -326,8 +349,15 @@ impl Family {
 
     /// Whether vehicles ask to be sent to the nearest node.
     pub(crate) fn is_steered(self) -> bool {
-        [Self::Steered, Self::SteeredHard, Self::RushSent, Self::RushSentHard, Self::RushAbroadSent]
-            .contains(&self)
+        [
+            Self::Steered,
+            Self::SteeredHard,
+            Self::RushSent,
+            Self::RushSentHard,
+            Self::RushSentCopies,
+            Self::RushAbroadSent,
+        ]
+        .contains(&self)
     }
 
     /// Whether vehicles leave Wills.
@@ -342,7 +372,9 @@ impl Family {
 
     /// How well sessions are kept.
     pub(crate) fn copying(self) -> Copying {
-        if self == Self::Copies || self == Self::RushCopies {
+        if [Self::Copies, Self::RushCopies, Self::RushSentCopies, Self::RushAbroadCopies]
+            .contains(&self)
+        {
             Copying::Available
         } else if self.loses_a_node() || self == Self::RushStrict {
             Copying::Strict
@@ -435,6 +467,9 @@ impl Family {
             | Self::RushRelayed
             | Self::RushAbroadSent
             | Self::RushAbroadGroups
+            | Self::RushSentCopies
+            | Self::RushAbroadCopies
+            | Self::WideAbroad
             | Self::Wide => false,
         }
     }
@@ -470,6 +505,8 @@ impl Family {
             | Self::RushStrict
             | Self::RushLost
             | Self::RushMachines
+            | Self::RushSentCopies
+            | Self::RushAbroadCopies
             | Self::SlowForgotten => true,
             Self::Alive
             | Self::Crash
@@ -519,6 +556,7 @@ impl Family {
             | Self::RushRelayed
             | Self::RushAbroadSent
             | Self::RushAbroadGroups
+            | Self::WideAbroad
             | Self::Copies => false,
         }
     }

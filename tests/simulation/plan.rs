@@ -7,7 +7,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use verge_model::Role;
 use verge_mqtt_proto::{ProtocolVersion, QoS};
 
-use crate::family::{Family, WIDE};
+use crate::family::{COUNTRY, Family, WIDE};
 use crate::world::{Act, MS, SECOND};
 
 /// What the topics of retained messages begin with.
@@ -18,6 +18,8 @@ pub(crate) const TROUBLE: u64 = 20 * SECOND;
 
 /// Nodes of the smallest wide mesh; there are up to twice as many.
 const FEWEST: usize = 100;
+
+const REGIONS: [&str; 3] = ["north", "south", "east"];
 
 /// A run.
 #[derive(Debug, Clone)]
@@ -50,10 +52,18 @@ impl Site {
         (0..nodes).map(|node| Self { role: role(node), region: "north" }).collect()
     }
 
+    /// All regions, each with two regional nodes.
+    fn country(nodes: usize) -> Vec<Self> {
+        let role = |node| if node < 2 * REGIONS.len() { Role::Regional } else { Role::Rsu };
+        (0..nodes)
+            .map(|node| Self { role: role(node), region: REGIONS[node % REGIONS.len()] })
+            .collect()
+    }
+
     /// Regions, each of a roadside unit and a regional node or two.
     fn regions(count: usize, rng: &mut StdRng) -> Vec<Self> {
         let mut sites = Vec::new();
-        for region in ["north", "south", "east"].into_iter().take(count) {
+        for region in REGIONS.into_iter().take(count) {
             let regional = rng.random_range(1..=2);
             let roles = std::iter::repeat_n(Role::Regional, regional).chain([Role::Rsu]);
             sites.extend(roles.map(|role| Self { role, region }));
@@ -76,7 +86,9 @@ impl Plan {
     pub(crate) fn of(family: Family, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x706c_616e);
         let own_cast = Family::BY_TWO_WAYS.contains(&family) || family.is_rush();
-        let sites = if family.has_borders() {
+        let sites = if family == Family::WideAbroad {
+            Site::country(FEWEST + 10 * ((seed - COUNTRY) % 11) as usize)
+        } else if family.has_borders() {
             let count = if family.is_rush() { rng.random_range(2..=3) } else { 2 };
             Site::regions(count, &mut rng)
         } else if family.is_rush() {
@@ -174,7 +186,7 @@ impl Maker {
             let node = self.rng.random_range(0..nodes);
             self.add(format!("worker-{number}"), wants, node);
         }
-        let vehicles = if self.plan.family == Family::Wide { 12..=20 } else { 2..=3 };
+        let vehicles = if self.plan.family.is_wide() { 12..=20 } else { 2..=3 };
         for number in 0..self.rng.random_range(vehicles) {
             let name = format!("v{number}");
             let command = format!("cmd/{name}");

@@ -45,8 +45,16 @@ impl Maker {
             }
         }
         let both = [Family::RushHard, Family::RushCopies, Family::RushAbroadHard].contains(&family)
-            || [Family::RushSentHard, Family::RushGroupsHard, Family::RushStrict].contains(&family);
-        if both || [Family::RushCrash, Family::RushRelayed].contains(&family) {
+            || [
+                Family::RushSentHard,
+                Family::RushSentCopies,
+                Family::RushGroupsHard,
+                Family::RushStrict,
+            ]
+            .contains(&family);
+        if both
+            || [Family::RushCrash, Family::RushRelayed, Family::RushAbroadCopies].contains(&family)
+        {
             self.crashes_under_vehicles(1..=5);
         }
         if both || family == Family::RushCut {

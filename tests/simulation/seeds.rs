@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::ops::Range;
 
 use crate::family::{
-    BORDERS, COPIES, FETCHED, Family, GRIDLOCKS, HASTY, JAMS, NEWS, ORDER, REACH, RUSH, SENT,
-    SIGNS, SLOW, STORMS, WIDE,
+    BORDERS, COPIES, COUNTRY, FETCHED, Family, GRIDLOCKS, HASTY, JAMS, NEWS, ORDER, REACH, RUSH,
+    SENT, SIGNS, SLOW, STORMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -157,6 +157,11 @@ fn every_invariant_holds_in_gridlocks() {
 fn every_invariant_holds_among_hundreds_of_nodes() {
     let count = if number("VERGE_SIM_ROUND").is_some() { 10 } else { SEEDS_OF_WIDE };
     holds_unasked(seeds(WIDE, count));
+}
+
+#[test]
+fn every_invariant_holds_across_the_borders_of_a_country() {
+    holds_unasked(seeds(COUNTRY, SEEDS_OF_WIDE));
 }
 
 /// Seeds of a family, unless some are asked for: those are run by the first test.

@@ -99,7 +99,9 @@ impl Maker {
             | Family::RushMachines
             | Family::RushRelayed
             | Family::RushAbroadSent
-            | Family::RushAbroadGroups => self.rush(),
+            | Family::RushAbroadGroups
+            | Family::RushSentCopies
+            | Family::RushAbroadCopies => self.rush(),
             Family::News => self.news(),
             Family::NewsRoaming => {
                 self.news();
@@ -120,7 +122,7 @@ impl Maker {
                 let long = if self.rng.random() { SHORT } else { LONG };
                 self.cuts(2..=8, long);
             }
-            Family::Wide => {
+            Family::Wide | Family::WideAbroad => {
                 self.roam(1_000..5_000);
                 self.crashes_under_vehicles(10..=30);
                 self.cuts(20..=60, SHORT);
@@ -271,7 +273,7 @@ impl Maker {
     /// A node of the region in which a client begins, or any if it crosses borders.
     fn node_near(&mut self, client: usize) -> usize {
         let (sites, from) = (&self.plan.sites, self.plan.clients[client].node);
-        let all = self.plan.family == Family::Migrants;
+        let all = self.plan.family == Family::Migrants || self.plan.family.is_wide();
         let near = |node: &usize| all || sites[*node].region == sites[from].region;
         let near: Vec<usize> = (0..sites.len()).filter(near).collect();
         near[self.rng.random_range(0..near.len())]
