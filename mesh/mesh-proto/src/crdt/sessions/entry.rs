@@ -113,6 +113,7 @@ impl RegistryEntry {
             self.subscriptions = Orswot::new();
         }
         self.forget_drained();
+        self.keep_bounded();
     }
 
     /// Records a subscription made under `claim`; it replaces one with the same filter.
@@ -160,6 +161,7 @@ impl RegistryEntry {
     /// Records that a later owner has all of a log.
     pub fn mark_drained(&mut self, fragment: Claim) {
         self.fragments.insert(fragment, FragmentState::Drained);
+        self.keep_bounded();
     }
 
     /// Records that the session was begun while not all could be asked for an older one. Homes of all regions
@@ -204,7 +206,16 @@ impl RegistryEntry {
             *held = state.max(*held);
         }
         self.forget_drained();
+        self.keep_bounded();
         Ok(())
+    }
+
+    /// An entry beyond the bound would be refused, and every later word of its session with it. The oldest logs
+    /// are mostly over, of which some home has not heard; one that is not reminds the owner of itself.
+    fn keep_bounded(&mut self) {
+        while self.fragments.len() > ENTRY_FRAGMENTS_MAX {
+            self.fragments.pop_first();
+        }
     }
 
     /// The greatest claim: who owns the session.
@@ -413,6 +424,16 @@ mod tests {
         let mut out = a.clone();
         out.merge(b.clone()).unwrap();
         out
+    }
+
+    #[test]
+    fn logs_that_a_home_thinks_open_do_not_make_it_refuse_later_owners() {
+        let mut known = RegistryEntry::new(claim(1, 1), false);
+        for epoch in 2..200 {
+            known.merge(RegistryEntry::new(claim(epoch, 1), false)).unwrap();
+            let read = RegistryEntry::decode(&known.encode().unwrap()).unwrap();
+            assert_eq!(read.open_fragments().last(), Some(claim(epoch, 1)));
+        }
     }
 
     #[test]
