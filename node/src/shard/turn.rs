@@ -13,6 +13,7 @@
 //! which read and wake the turn; the runtime runs ready tasks in the order they became ready, so
 //! the turn has theirs as well.
 
+mod apart;
 mod queue;
 mod read;
 mod rest;
@@ -492,7 +493,7 @@ pub(super) async fn run(driver: Driver) {
             let mut driver = own.borrow_mut();
             driver.take_ready(cx);
             for pass in 1.. {
-                driver.run_queue(&once_more);
+                let is_part = driver.run_queue(&once_more);
                 if driver.serves_both() {
                     if driver.turn(cx, &own) {
                         return Poll::Ready(());
@@ -513,7 +514,7 @@ pub(super) async fn run(driver: Driver) {
                 // Sockets are read between what is sent to those who are behind.
                 let has_more =
                     driver.has_more() || !driver.unwritten.is_empty() || !driver.large.is_empty();
-                if !driver.take_more() && !has_more && !driver.has_queued() {
+                if !is_part && !driver.take_more() && !has_more && !driver.has_queued() {
                     break;
                 }
             }

@@ -519,3 +519,12 @@ impl Default for ShardConfig {
         }
     }
 }
+
+/// What a turn has caused so far.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct SoFar {
+    /// A number that grows with each publication.
+    pub work: usize,
+    /// Connections that are to be written to.
+    pub dirty: usize,
+}

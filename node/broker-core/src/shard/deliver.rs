@@ -102,6 +102,9 @@ impl Shard {
         if !away && session.outbound.is_behind() {
             self.pace.grows();
         }
+        if !away && (session.outbound.is_behind() || !session.outbound.may_send_now()) {
+            self.turn.queued();
+        }
         if session.is_sealed() {
             self.nudge(no);
         } else {

@@ -476,6 +476,12 @@ impl Shard {
         self.turn.is_full()
     }
 
+    /// What this turn has caused so far; `None` if there are rows or mail, which are cheaper many at a time.
+    #[must_use]
+    pub fn turn_so_far(&self) -> Option<api::SoFar> {
+        self.turn.so_far()
+    }
+
     /// The next thing for the driver to do, in order.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.turn.outputs.pop_front()

@@ -108,6 +108,8 @@ impl Pace {
     /// A message came for a client that is there, and behind.
     pub(super) fn grows(&mut self) {
         self.grown = GROWN_MAX.min(self.grown + 1);
+        // However much a turn brings them, it may send them more.
+        self.left.messages = GROWN_MAX.min(self.left.messages + 1);
     }
 }
 

@@ -10,7 +10,7 @@ use verge_mqtt_proto::{AckKind, PacketId, ReasonCode};
 use verge_storage::{Batch, Promise};
 
 use super::api::{
-    ConnId, Delivery, Mail, Output, SessionNo, ShardConfig, ShardIndex, StreamNo, Ticket,
+    ConnId, Delivery, Mail, Output, SessionNo, ShardConfig, ShardIndex, SoFar, StreamNo, Ticket,
 };
 use super::connection::Conn;
 use super::delayed::DelayedMessage;
@@ -33,6 +33,9 @@ const MAILED_MAX: usize = 512;
 /// Most debts that clients settle before a turn is full: each is about a microsecond's work, and one
 /// read of a socket may bring thousands.
 pub(super) const SETTLED_MAX: usize = 256;
+
+/// And so many more at most, where messages come as fast.
+const CREDIT_MAX: usize = 8 * SETTLED_MAX;
 
 /// To read a session takes as long as so many debts to settle.
 pub(super) const WOKEN: usize = 32;
@@ -195,6 +198,8 @@ pub(super) struct Turn {
     settled: usize,
     /// How many make the turn full.
     pub(super) settled_max: usize,
+    /// Debts that may be settled beyond that, since as many came for clients that are there.
+    credit: usize,
     /// Whether messages went through the node just before this turn.
     pub(super) is_live: bool,
     /// What publications of this turn took to find and to serve those who want them, in nodes looked at.
@@ -227,6 +232,7 @@ impl Turn {
             deliveries: (0..config.count).map(|_| Vec::new()).collect(),
             mailed: 0,
             settled: 0,
+            credit: 0,
             settled_max: SETTLED_MAX,
             is_live: false,
             searched: 0,
@@ -282,7 +288,16 @@ impl Turn {
     /// Counts a debt that a client settled.
     #[inline]
     pub(super) fn settled(&mut self) {
-        self.settled += 1;
+        match self.credit.checked_sub(1) {
+            Some(left) => self.credit = left,
+            None => self.settled += 1,
+        }
+    }
+
+    /// A message waits for a client that is there. If a turn took fewer of its acknowledgements than it brings
+    /// messages, one that fell behind a hundred publishers would stay there.
+    pub(super) fn queued(&mut self) {
+        self.credit = CREDIT_MAX.min(self.credit + 2);
     }
 
     /// Counts what a publication takes: the search for who wants it, if there was one, and sending it.
@@ -322,6 +337,12 @@ impl Turn {
     #[inline]
     pub(super) fn is_full(&self) -> bool {
         self.mailed >= self.mailed_max || self.settled >= self.settled_max
+    }
+
+    /// What publications have caused in this turn, if that is nothing but outputs.
+    pub(super) fn so_far(&self) -> Option<SoFar> {
+        let is_plain = self.mailed == 0 && self.batch.is_empty() && self.outputs.is_empty();
+        is_plain.then_some(SoFar { work: self.searched, dirty: self.dirty.len() })
     }
 
     /// Notes that a connection's output has grown.

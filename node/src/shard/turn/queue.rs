@@ -7,6 +7,7 @@ use std::time::Duration;
 use verge_broker_core::shard::api::ConnId;
 
 use super::Driver;
+use super::apart::Apart;
 use super::rest::Rests;
 use crate::clock::instant;
 use crate::listener::steps;
@@ -30,15 +31,18 @@ impl Driver {
     /// Looks after the connections in the queue, once each. While somebody is behind, or there is more
     /// than fits into a turn, those whose clients are behind are left for [`Self::catch_up`]: what they
     /// acknowledge fills turns, and what is live would wait for all of it.
-    pub(super) fn run_queue(&mut self, once_more: &OnceMore) {
+    ///
+    /// True if the turn ends early, with some left for the next.
+    pub(super) fn run_queue(&mut self, once_more: &OnceMore) -> bool {
         self.turn_is_next = true;
         self.is_live = self.core.look_for_others(self.clock.now().mono);
         let crowded = self.crowded || self.is_behind();
         self.turn_began = crowded.then(instant);
-        let mut served = 0;
+        let (mut served, mut ends_early) = (0, false);
+        let mut apart = Apart::from(self.core.turn_so_far().filter(|_| !crowded));
         for _ in 0..self.connections.queued() {
             // What does not fit has another turn at once.
-            if self.core.is_turn_full() {
+            if ends_early || self.core.is_turn_full() {
                 break;
             }
             let Some(id) = self.connections.next_queued() else { break };
@@ -50,6 +54,7 @@ impl Driver {
             } else {
                 served += 1;
                 self.look_after(id, once_more);
+                ends_early = apart.is_enough(self.core.turn_so_far());
             }
         }
         self.served_others = served > 0;
@@ -61,6 +66,7 @@ impl Driver {
         self.arrivals_left = self.newcomers_left;
         self.crowded = self.core.is_turn_full();
         self.turn_is_next = false;
+        ends_early && self.connections.queued() > 0
     }
 
     /// Whether something may be done for those who are behind.

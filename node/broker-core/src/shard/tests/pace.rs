@@ -225,3 +225,21 @@ fn those_for_whom_more_comes_than_they_are_sent_must_keep_up_until_it_ends() {
         (0..30).map(|_| (bed.turn_once(), bed.shards[0].must_keep_up()).1).collect();
     assert!(must.contains(&true) && must.last() == Some(&false), "{must:?}");
 }
+
+#[test]
+fn a_turn_takes_as_many_acknowledgements_as_messages_came_to_wait() {
+    let mut bed = Bed::new(1);
+    let name = |number| &*format!("v{number}").leak();
+    let subs: Vec<Client> = (0..2 * SETTLED_MAX)
+        .map(|it| bed.connect(&v5(name(it)).persistent().receive_maximum(1)))
+        .collect();
+    subs.iter().for_each(|sub| bed.send(*sub, sub.subscribe(1, want("t", 1))));
+    let publisher = bed.connect(&v5("pub"));
+    (1..=2).for_each(|id| bed.send(publisher, publisher.publish(post("t", "m").q1(id))));
+    subs.iter().for_each(|sub| drop(bed.got(*sub)));
+    bed.paused = true;
+    subs.iter().for_each(|sub| bed.send(*sub, sub.ack(AckKind::Puback, 16_385)));
+    assert!(!bed.shards[0].is_turn_full());
+    bed.turn_once();
+    assert!(subs.iter().all(|sub| bed.got(*sub).len() == 1));
+}
