@@ -151,6 +151,19 @@ fn every_invariant_holds_in_jams() {
 #[test]
 fn every_invariant_holds_in_gridlocks() {
     holds_unasked(seeds(GRIDLOCKS, SEEDS_OF_RUSH));
+    let found = [
+        // A buddy that started again said of what it had given that the client has had it.
+        1_828, 2_687,
+        // The release of a spare packet id was taken for the client's PUBREC.
+        2_285,
+        // A packet id that the buddy did not know was sent on the next connection.
+        3_077,
+        // An imported message whose place was taken got behind the next of its line.
+        3_380,
+        // The last owner's log was imported while that of the one before was waited for.
+        3_403,
+    ];
+    found.into_iter().for_each(|seed| holds_unasked(GRIDLOCKS + seed..GRIDLOCKS + seed + 1));
 }
 
 #[test]

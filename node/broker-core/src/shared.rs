@@ -246,7 +246,7 @@ impl NodeShared {
         MessageId { node: self.node, incarnation: self.incarnation, seq }
     }
 
-    /// The name of a Will that other nodes keep as well.
+    /// A name that says nothing of order, as for a Will that other nodes keep as well.
     #[must_use]
     pub fn next_will_id(&self) -> MessageId {
         let id = self.next_message_id();

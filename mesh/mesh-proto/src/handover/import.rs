@@ -225,6 +225,10 @@ impl Import {
         match (self.state, refusal) {
             (State::Finished | State::Header | State::Storing { .. }, _) => Vec::new(),
             (State::Asking | State::Pulling | State::Following, Refusal::Busy) => {
+                if self.state == State::Asking {
+                    // It is there, and knows more than any copy.
+                    self.unanswered = 0;
+                }
                 self.deadline = Some(now + self.config.retry_min);
                 Vec::new()
             }

@@ -268,6 +268,7 @@ impl Shard {
     fn take_header(&mut self, no: SessionNo, fragment: Claim, header: &SealedHeader, now: Now) {
         self.take_will(no, header, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.moving.change().hear_later(fragment);
         let decides = session.moving.claiming == Some(fragment);
         // Who was here when its client went elsewhere, and was not told, is owed what comes late.
         // The header of an older log may be here before the one that decides.

@@ -399,6 +399,7 @@ impl Shard {
             let filters: Vec<_> = session.subscriptions.keys().cloned().collect();
             self.shared.router.set_durable(no, &filters, durable);
         }
+        self.hold_resending(no);
         let effect = Effect::Connected { conn: pending.conn, session: no, session_present };
         if durable || self.turn.is_waiting() {
             self.turn.promise(self.storage_promise());

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
+use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::session::{InflightState, OrderKey};
 use verge_storage::key::{CopiedKey, CopiedLog, Key as _, MessageKey, QueueKey, SessionKey};
 use verge_storage::record::QueueRecord;
@@ -121,6 +122,26 @@ impl Shard {
         now
     }
 
+    /// A client is back. A PUBLISH or PUBREL at QoS 2 that waited for the buddy does so for its new connection too.
+    pub(super) fn hold_resending(&mut self, no: SessionNo) {
+        let waits = self.shared.copies.is_strict();
+        let Some(session) = self.sessions.get_mut(&no).filter(|_| waits) else { return };
+        if session
+            .outbound
+            .after(OrderKey::default())
+            .any(|(entry, sent)| sent.is_some() && entry.qos == QoS::ExactlyOnce)
+        {
+            session.moving.change().storing += 1;
+            self.turn.when_durable(Effect::Resend(no));
+        }
+    }
+
+    /// The buddy knows their packet ids.
+    pub(super) fn resend(&mut self, no: SessionNo, now: Now) {
+        self.not_storing(no);
+        self.pump(no, now);
+    }
+
     /// Tells the new buddy of some more sessions.
     pub(super) fn fill_timeout(&mut self, now: Now) {
         let Some(filling) = self.filling.take() else { return };
@@ -219,9 +240,7 @@ impl Shard {
         };
         self.turn.put_session(session);
         let batch = &mut self.turn.batch;
-        for id in session.moving.all_seen() {
-            batch.put_seen(no.0, id, now.wall);
-        }
+        session.put_all_seen(now.wall, batch);
         for (entry, inflight) in session.outbound.after(OrderKey::default()) {
             if let Some((id, state)) = inflight.filter(|_| entry.marked) {
                 debts::put_inflight(no, entry, id, state == InflightState::Released, batch);

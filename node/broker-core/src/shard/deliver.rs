@@ -316,10 +316,6 @@ impl Shard {
         if let Some(class) = session.outbound.passed(packet_id, AckKind::Pubcomp) {
             tally.settled_class(Settled::Delivered, class, shared);
         } else if let Some(entry) = session.outbound.handle_pubcomp(packet_id) {
-            if entry.stored.is_stored() && session.moving.has_seen(entry.name()) {
-                // A second copy is stored before this shard sees it, and the node may end in between.
-                turn.batch.put_over(no.0, entry.name());
-            }
             tally.settled(Settled::Delivered, &session.client, &entry.message, shared);
             settle_row(session, &entry, now, &mut turn.batch);
             turn.settled();
@@ -371,9 +367,9 @@ impl Shard {
             Effect::Connected { conn, session, session_present } => {
                 self.connected(conn, session, session_present, now);
             }
-            Effect::Handover { to, frame } | Effect::Vouch { to, frame } => {
-                self.send_handover(to, frame)
-            }
+            Effect::Handover { to, frame } => self.send_handover(to, frame),
+            Effect::Vouch(no) => self.vouch(no, now),
+            Effect::Resend(no) => self.resend(no, now),
             Effect::Trail { to, frame } => {
                 self.turn.outputs.push_back(Output::Hub(HubMail::Trail { to, frame }));
             }
@@ -461,7 +457,9 @@ impl Shard {
             Effect::Registered { .. } => {}
             // It is told whenever the log is.
             Effect::Trail { .. } => {}
-            Effect::Handover { .. } | Effect::Vouch { .. } | Effect::Claimed { .. } => {
+            Effect::Vouch(no) => self.vouch(no, now),
+            Effect::Resend(no) => self.resend(no, now),
+            Effect::Handover { .. } | Effect::Claimed { .. } => {
                 tracing::warn!(%error, "a step of a handover was not stored; it is asked for again");
             }
         }
@@ -488,6 +486,10 @@ pub(super) fn settle_row(session: &mut Session, entry: &Entry, now: Now, batch: 
     debts::delete(session.no, entry, batch);
     if session.entry.is_some() {
         session.note_settled(entry.name(), now.wall);
+        if entry.stored.is_stored() && session.moving.has_seen(entry.name()) {
+            // A second copy is stored before this shard sees it, and the node may end in between.
+            batch.put_over(session.no.0, entry.name());
+        }
     }
 }
 

@@ -21,7 +21,8 @@ use verge_storage::key::{
     CopiedKey, CopiedLog, CopyKey, Key as _, KeyBuf, LANE_IMPORTED, LinkInKey, QueueKey, TimerKey,
 };
 use verge_storage::record::{
-    Held, LinkInRecord, MessageRecord, QueueRecord, Record as _, SessionRecord, SessionState,
+    Held, LinkInRecord, MessageRecord, QueueRecord, Record as _, SeenRecord, SessionRecord,
+    SessionState,
 };
 use verge_storage::store::SCAN_ROWS_MAX;
 use verge_storage::{Batch, Family, KeyRange, LogKey, Op, Store, StoreError, StoreRows as _};
@@ -267,7 +268,7 @@ impl Shard {
         batch.put_session(no.0, &header);
         batch.put_timer(no.0, TimerKey::MOVING, client.stable_hash());
         if let Some(copy) = copy {
-            take_copy(&copy, no, !places.copied, &mut order, batch);
+            take_copy(&copy, no, &mut order, batch);
             places.copied = true;
         }
         for queued in waiting {
@@ -382,16 +383,9 @@ fn taken_by(store: &dyn Store, disk: CopiedLog) -> Result<Vec<TakenLog>, StoreEr
     Ok(taken.collect())
 }
 
-/// Puts the rows of a copy under a session of this node. They are given once, all but the header. What is
-/// marked as seen and not in the queue is over; only the first time, since later such a mark may be of
-/// what was given from the queue before.
-fn take_copy(
-    copy: &Copy,
-    no: SessionNo,
-    is_first: bool,
-    order: &mut impl FnMut() -> QueueKey,
-    batch: &mut Batch,
-) {
+/// Puts the rows of a copy under a session of this node. They are given once, all but the header. Of the marks
+/// only those count that say that a message is over: any other may be of what was given from the queue before.
+fn take_copy(copy: &Copy, no: SessionNo, order: &mut impl FnMut() -> QueueKey, batch: &mut Batch) {
     let mut moved: BTreeMap<&[u8], QueueKey> = BTreeMap::new();
     for (key, value) in copy.rows.iter().filter(|(key, _)| key.family == Family::Queue) {
         let place = order();
@@ -404,7 +398,9 @@ fn take_copy(
                 let (family, key) = (Family::Inflight, place.encode());
                 batch.push(Op::Put { family, key, value: value.clone() });
             }
-        } else if key.family == Family::Seen && is_first {
+        } else if key.family == Family::Seen
+            && SeenRecord::decode(value).is_ok_and(|mark| mark == SeenRecord::OVER)
+        {
             let (family, key) = (key.family, key.row_of(no.0));
             batch.push(Op::Put { family, key, value: value.clone() });
         }

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use verge_mesh_proto::RouteHead;
+use verge_mesh_proto::crdt::sessions::FragmentState;
 use verge_mesh_proto::handover::{
     Body, Cursor, EntryState, HandoverFrame, Refusal, SealedHeader, TransferEntry,
 };
@@ -83,12 +84,25 @@ impl Shard {
             let given = self.pointers.get(client).is_some_and(|to| to > fragment);
             let refusal = match self.pointer_beyond(client, fragment, claim) {
                 Some(by) => Refusal::Superseded { by },
-                None if given || self.ended.has(client) => Refusal::Unknown,
+                None if given || self.went_on_here(client, fragment) || self.ended.has(client) => {
+                    Refusal::Unknown
+                }
                 None => Refusal::Lost,
             };
             return self.refuse_handover(from, client, fragment, claim, refusal);
         };
         self.give_again(no, from, claim, now);
+    }
+
+    /// Whether a later log of this node has all that `log` had: the session was claimed anew without having
+    /// left, or has imported it.
+    fn went_on_here(&self, client: &ClientKey, log: Claim) -> bool {
+        let later =
+            self.sealed.range((client.clone(), log)..).take_while(|((of, _), _)| of == client);
+        later.filter_map(|(_, no)| self.sessions.get(no)).any(|session| {
+            let state = session.entry.as_ref().and_then(|entry| entry.fragments.get(&log));
+            state == Some(&FragmentState::Drained) && !session.moving.fragments.contains_key(&log)
+        })
     }
 
     /// A claim later than the log asked for that whoever claims it cannot have known of: the one
@@ -148,6 +162,7 @@ impl Shard {
             closes_at: None,
             closed: false,
             nudged: true,
+            unvouched: false,
             given: Some(OrderKey::default()),
         }));
         let (client, own) = (session.client.clone(), session.claim);
@@ -159,6 +174,7 @@ impl Shard {
         self.importing.remove(&no);
         self.sealed.insert((client, own), no);
         self.shared.counters.handover_given(1);
+        self.await_vouching(no);
         self.give_again(no, from, claim, now);
     }
 
@@ -202,18 +218,17 @@ impl Shard {
             sealed.routed = None;
             sealed.flushing = false;
         }
+        if sealed.unvouched {
+            return self.refuse_handover(from, &client, fragment, claim, Refusal::Busy);
+        }
         session.moving.change().reminder = Some((now.mono + REMINDER_FIRST, REMINDER_FIRST));
-        let header = header_of(session, now);
-        let vouches = self.turn.is_order_held() && header.received.iter().any(|id| *id != 0);
-        let header = Body::Sealed(Box::new(header));
+        let header = Body::Sealed(Box::new(header_of(session, now)));
         self.turn.put_session(session);
         self.turn.promise(self.config.promise);
         self.tell_trail(no, &client, from);
         let frame = HandoverFrame { client, fragment, claim, body: header }.encode();
         if Mutation::SealedBeforeCommit.is_on() {
             self.send_handover(from, frame);
-        } else if vouches {
-            self.turn.when_durable(Effect::Vouch { to: from, frame });
         } else {
             self.turn.when_durable(Effect::Handover { to: from, frame });
         }

@@ -28,7 +28,7 @@ impl Shard {
         &mut self,
         no: SessionNo,
         log: Claim,
-        transfer: TransferEntry,
+        mut transfer: TransferEntry,
         now: Now,
     ) -> Result<bool, BadRecord> {
         let Some(session) = self.sessions.get_mut(&no) else { return Ok(false) };
@@ -96,12 +96,19 @@ impl Shard {
                 // is never released would hide the next message that is sent under it.
                 inflight = Some((id, InflightState::Released));
                 unreleased = true;
+                // Or it has yet to get it, under another id. By the message's name this entry would tell the next owner
+                // that it has.
+                transfer.message.id = self.shared.next_will_id();
             } else {
                 return Ok(false);
             }
         }
         // After four claims bands repeat; an id that is taken cannot be taken over.
-        let inflight = inflight.filter(|(id, _)| session.outbound.inflight(*id).is_none());
+        let taken = inflight.take_if(|(id, _)| session.outbound.inflight(*id).is_some());
+        if let Some((_, InflightState::Released)) = taken {
+            self.take_settled(no, &[name]);
+            return Ok(false);
+        }
         let message = message_from_afar(transfer.message, self.shared.next_message_id())?;
         let order = match place {
             Some(Place { behind: true, .. }) => {
@@ -152,11 +159,12 @@ impl Shard {
         let batch = &mut self.turn.batch;
         let unsent: FxHashMap<_, _> = session.outbound.to_publish_again().collect();
         for name in settled {
-            if session.moving.note_seen(*name) {
+            let copy = session.outbound.take_queued(*name);
+            if session.moving.note_seen(*name) || copy.is_some() && session.moving.has_seen(*name) {
                 batch.put_over(no.0, *name);
             }
             session.moving.change().straight.vouch(*name);
-            if let Some(copy) = session.outbound.take_queued(*name) {
+            if let Some(copy) = copy {
                 self.shared.counters.duplicate_suppressed(1);
                 self.shared.ledger.settle(Settled::HadAlready, copy.message.class, 1);
                 debts::delete(no, &copy, batch);

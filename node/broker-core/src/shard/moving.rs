@@ -151,6 +151,19 @@ impl Moves {
         }
     }
 
+    /// The header of a log came. If one of an earlier owner was waited for, this one decides instead.
+    pub(crate) fn hear_later(&mut self, log: Claim) {
+        let is_awaited = |it: &Claim| self.fragments.get(it).is_some_and(|state| !state.headed);
+        let earlier = self.claiming.filter(|it| it.epoch < log.epoch && is_awaited(it));
+        if earlier.is_some()
+            && !self.passed_on
+            && self.fragments.get(&log).is_some_and(|it| !it.gathered)
+        {
+            self.fragments.iter_mut().for_each(|(it, state)| state.headed = *it != log);
+            self.claiming = Some(log);
+        }
+    }
+
     /// Whether what is imported is of more than one log.
     pub(crate) fn merges(&self) -> bool {
         self.fragments.len() > 1 || self.straight.has_one_ended()

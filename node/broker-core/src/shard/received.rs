@@ -5,13 +5,14 @@
 //! last owner, whom the client may have left before CONNACK. Such an owner says so, and the one before decides.
 
 use verge_mesh_proto::handover::SealedHeader;
-use verge_model::{Claim, Mutation};
+use verge_model::{Claim, Mutation, Now};
 use verge_mqtt_proto::PacketId;
 use verge_storage::Batch;
 
 use super::Shard;
 use super::api::SessionNo;
 use super::session::Session;
+use super::turn::Effect;
 
 /// What the header of an older log says of them.
 #[derive(Debug)]
@@ -59,6 +60,30 @@ pub(super) fn received_of(session: &Session) -> Vec<u16> {
 }
 
 impl Shard {
+    /// The next owner says PUBREC for each id of a log that was just sealed. Under `strict` it is not told
+    /// them before this node would have said so itself.
+    pub(super) fn await_vouching(&mut self, no: SessionNo) {
+        let waits = self.shared.copies.is_strict() && self.turn.is_order_held();
+        let Some(session) = self.sessions.get_mut(&no).filter(|_| waits) else { return };
+        if received_of(session).iter().any(|id| *id != 0)
+            && let Some(sealed) = session.sealed_mut()
+        {
+            sealed.unvouched = true;
+            self.turn.put_session(session);
+            self.turn.when_durable(Effect::Vouch(no));
+        }
+    }
+
+    /// Now it would.
+    pub(super) fn vouch(&mut self, no: SessionNo, now: Now) {
+        let Some(sealed) = self.sessions.get_mut(&no).and_then(|it| it.sealed_mut()) else {
+            return;
+        };
+        sealed.unvouched = false;
+        let to = sealed.to;
+        self.give_again(no, to.node, to, now);
+    }
+
     /// The header of `log` came while the session's client is not served. If the one that decides is here now,
     /// its ids are taken, and the client waits only for this batch.
     pub(super) fn take_received(&mut self, no: SessionNo, log: Claim, header: &SealedHeader) {

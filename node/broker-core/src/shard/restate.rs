@@ -99,7 +99,7 @@ impl Shard {
         for id in session.received_on_streams() {
             batch.put_received_on_stream(no.0, id.get());
         }
-        session.moving.all_seen().for_each(|id| batch.put_seen(no.0, id, now.wall));
+        session.put_all_seen(now.wall, batch);
         for (entry, sent) in session.outbound.after(OrderKey::default()) {
             // What several are owed was stored with them, or was not handed out.
             if entry.stored != Stored::Whole {

@@ -12,6 +12,7 @@ use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Hold, Inbound, OrderKey, OutboundLimits, StreamTag, Will};
 use verge_mqtt_proto::topic::share::SHARE_PREFIX;
+use verge_storage::Batch;
 use verge_storage::key::LANE_IMPORTED;
 use verge_storage::record::{FragmentRecord, SessionRecord, SessionState};
 
@@ -62,6 +63,8 @@ pub(crate) struct Sealed {
     pub(crate) closed: bool,
     /// Whether the new owner was told of what came since its last pull.
     pub(crate) nudged: bool,
+    /// Whether its packet ids stand for messages that this node has alone, under `strict`.
+    pub(crate) unvouched: bool,
     /// Up to where a new owner was given it; unknown in a node's next life until it asks.
     pub(crate) given: Option<OrderKey>,
 }
@@ -273,6 +276,23 @@ impl Session {
         over
     }
 
+    /// Writes anew what it has seen.
+    pub(crate) fn put_all_seen(&self, wall: UnixMillis, batch: &mut Batch) {
+        if self.moving.seen.until.is_none() {
+            return;
+        }
+        let owed: FxHashSet<MessageId> =
+            self.outbound.after(OrderKey::default()).map(|(entry, _)| entry.name()).collect();
+        // What is only in the store may be any of them.
+        let knows_all = self.outbound.first_away().is_none();
+        for name in self.moving.all_seen() {
+            match knows_all && !owed.contains(&name) {
+                true => batch.put_over(self.no.0, name),
+                false => batch.put_seen(self.no.0, name, wall),
+            }
+        }
+    }
+
     /// Forgets what was to be remembered for a while only.
     pub(in crate::shard) fn tidy(&mut self, now: Now) {
         self.forget_settled(now.wall);
@@ -365,7 +385,7 @@ impl Session {
         let free = |from| (from..=u64::MAX).find(is_free).unwrap_or(from);
         order(match log {
             Some(log) => self.moving.change().straight.import(log, message, free),
-            None => free(message.stamp.0),
+            None => free(super::straight::place_of(message)),
         })
     }
 }

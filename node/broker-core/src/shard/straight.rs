@@ -257,7 +257,7 @@ impl Straight {
         free: impl FnOnce(u64) -> u64,
     ) -> u64 {
         let (source, node, stamp) =
-            (self.source(&message.publisher, message.class), message.id.node, message.stamp.0);
+            (self.source(&message.publisher, message.class), message.id.node, place_of(message));
         let publisher = self.publishers.entry(source).or_default();
         let before = publisher
             .imported
@@ -347,6 +347,13 @@ impl Straight {
         let apart = fits && class != Class::Safety && !Mutation::PublishersNotToldApart.is_on();
         if apart { source } else { (None, class) }
     }
+}
+
+/// The first place that an imported message may have. Each stamp has several, since nodes give the same ones:
+/// who finds a place taken must not get behind the next of its own line.
+pub(super) fn place_of(message: &Message) -> u64 {
+    const PLACES_A_STAMP: u64 = 16;
+    message.stamp.0.wrapping_mul(PLACES_A_STAMP)
 }
 
 /// Whether a message is part of a line. A group's went to one of its members only, and Wills are

@@ -84,8 +84,10 @@ pub(super) enum Effect {
     Connected { conn: ConnId, session: SessionNo, session_present: bool },
     /// Send a frame to another node.
     Handover { to: NodeKey, frame: Bytes },
-    /// Send a header with packet ids for which this node has yet to say PUBREC: the next owner will.
-    Vouch { to: NodeKey, frame: Bytes },
+    /// A sealed log may be given: what its client published here is elsewhere too.
+    Vouch(SessionNo),
+    /// What is in flight may be sent again: its packet ids are elsewhere too.
+    Resend(SessionNo),
     /// Tell another node of a client's trail.
     Trail { to: NodeKey, frame: Box<TrailFrame> },
     /// Tell the homes of a session what is stored of it here.
@@ -128,7 +130,8 @@ impl Effect {
         matches!(
             self,
             Self::Acknowledge { .. }
-                | Self::Vouch { .. }
+                | Self::Vouch(_)
+                | Self::Resend(_)
                 | Self::EntriesStored { .. }
                 | Self::Publish { .. }
                 | Self::Release { .. }
@@ -150,7 +153,8 @@ impl Effect {
             | Self::Connected { .. }
             | Self::Release { .. }
             | Self::Handover { .. }
-            | Self::Vouch { .. }
+            | Self::Vouch(_)
+            | Self::Resend(_)
             | Self::Trail { .. }
             | Self::Registered { .. }
             | Self::Claimed { .. }

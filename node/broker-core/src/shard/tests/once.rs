@@ -39,6 +39,24 @@ fn a_publish_is_not_taken_again_after_a_node_that_its_client_only_passed() {
 }
 
 #[test]
+fn nor_after_its_client_came_back_and_left_again_before_anybody_answered() {
+    let mut mesh = Mesh::new(&["a", "b", "c"]);
+    let first = comes(&mut mesh, 0);
+    mesh.at(0, |a| a.send(first, first.publish(post("t", "m").q2(7))));
+    mesh.cut(0, 1);
+    comes(&mut mesh, 1);
+    // It asks the homes who had the session meanwhile.
+    mesh.crash(0);
+    let back = comes(&mut mesh, 0);
+    mesh.at(0, |a| a.expect(back, &[]));
+    let last = comes(&mut mesh, 2);
+    mesh.at(2, |c| {
+        c.send(last, last.ack(AckKind::Pubrel, 7));
+        c.expect(last, &["connack present=1", "pubcomp 7"]);
+    });
+}
+
+#[test]
 fn a_second_copy_that_was_stored_when_its_node_ended_is_not_delivered() {
     let mut mesh = Mesh::new(&["a", "b"]);
     subscribed(&mut mesh, 0);
@@ -61,13 +79,16 @@ fn a_second_copy_that_was_stored_when_its_node_ended_is_not_delivered() {
 #[test]
 fn under_strict_the_next_owner_does_not_acknowledge_what_one_node_has_alone() {
     let mut mesh = Mesh::new(&[]);
-    mesh.nodes = ["a", "b"].map(|name| Bed::copying(name, Copying::Strict)).into();
+    mesh.nodes = ["a", "b", "k"].map(|name| Bed::copying(name, Copying::Strict)).into();
+    mesh.heal(1, 2);
     mesh.heal(0, 1);
     let first = comes(&mut mesh, 0);
     mesh.at(0, |a| a.send(first, first.subscribe(1, want("t", 1))));
     mesh.at(0, |a| a.send(first, first.publish(post("t", "m").q2(7))));
     let next = comes(&mut mesh, 1);
+    mesh.wait(1_500);
     mesh.at(1, |b| b.expect(next, &[]));
+    assert!(!mesh.frames.iter().any(|frame| frame.ends_with("Copy")), "the copy has no packet ids");
     for (node, said) in std::mem::take(&mut mesh.copies) {
         if let CopySaid::Await { ticket, .. } = said {
             mesh.at(node, |bed| bed.mail(0, Mail::Copy(CopyMail::Copied(ticket))));
