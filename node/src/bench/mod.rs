@@ -215,14 +215,12 @@ fn suite(args: &SuiteArgs) -> Result<(), Failure> {
     });
     let dir = tempfile::tempdir().map_err(Failure::setup)?;
     interrupt::clean_up_after(dir.path().to_owned()).map_err(Failure::setup)?;
+    let seconds = args.seconds.unwrap_or(if args.quick { 1.0 } else { 3.0 }).max(0.1);
     let suite = Suite {
         folder: dir.path().to_owned(),
         works,
         rounds: args.rounds.unwrap_or(if args.quick { 1 } else { 3 }).max(1),
-        timing: Timing {
-            warmup: if args.quick { 0.3 } else { 1.0 },
-            seconds: args.seconds.unwrap_or(if args.quick { 1.0 } else { 3.0 }).max(0.1),
-        },
+        timing: Timing { warmup: (seconds / 3.0).clamp(0.3, 1.0), seconds },
         files: Some(server_files(dir.path())?),
         tls: any_server()?,
         sweep: args.svg.is_some(),
