@@ -486,7 +486,10 @@ pub(super) fn settle_row(session: &mut Session, entry: &Entry, now: Now, batch: 
     debts::delete(session.no, entry, batch);
     if session.entry.is_some() {
         session.note_settled(entry.name(), now.wall);
-        if entry.stored.is_stored() && session.moving.has_seen(entry.name()) {
+        if session.moving.has_seen(entry.name())
+            && entry.stored.is_stored()
+            && !Mutation::SeenNotStored.is_on()
+        {
             // A second copy is stored before this shard sees it, and the node may end in between.
             batch.put_over(session.no.0, entry.name());
         }
