@@ -286,6 +286,8 @@ impl Batch {
 
     /// Marks that a session had a message.
     pub fn put_seen(&mut self, session_no: u64, message: MessageId, seen_at: UnixMillis) {
+        // A clock that was never set must not say `SeenRecord::OVER`.
+        let seen_at = seen_at.max(UnixMillis(1));
         self.put(&SeenKey { session_no, message }, &SeenRecord { seen_at });
     }
 
