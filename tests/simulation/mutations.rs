@@ -36,7 +36,8 @@ fn first_seed(mutation: Mutation) -> u64 {
     } else if [Mutation::BordersNotSwept, Mutation::CopiesCrossLate].contains(&mutation) {
         JAMS
     } else if mutation == Mutation::UnservedOwnerDecides {
-        RUSH
+        // One in a thousand meets it.
+        RUSH + 950
     } else if news.contains(&mutation) {
         NEWS
     } else if ways.contains(&mutation) {
