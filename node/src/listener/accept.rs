@@ -241,7 +241,10 @@ async fn spoken(
     refusal: Option<Refusal>,
 ) -> Result<(Source, Shown), NoConnection> {
     let socket = transport::accepted(stream)?;
-    std::future::poll_fn(|cx| socket.poll_readable(cx)).await?;
+    // A proxy has less time for its header, and a stranger in its place none.
+    if listener.terms.load().proxies.is_none() {
+        std::future::poll_fn(|cx| socket.poll_readable(cx)).await?;
+    }
     // A handshake has steps of its own.
     if listener.tls.is_none() {
         steps::small_step().await;
