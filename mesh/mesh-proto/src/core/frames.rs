@@ -104,7 +104,7 @@ impl MeshCore {
             | Frame::RepairWants(_)
             | Frame::RepairEntries(_)
             | Frame::Clock(_)
-            | Frame::FlushAsk
+            | Frame::FlushAsk(_)
             | Frame::Sweep(_)
             | Frame::FlushDone(_)
             | Frame::Wills(_) => return self.take_shared(peer, frame, now),
@@ -168,7 +168,7 @@ impl MeshCore {
             Frame::RepairWants(wants) => self.registry.handle_wants(peer, &wants, fx),
             Frame::RepairEntries(entries) => self.registry.handle_entries(entries, fx),
             Frame::Sweep(frame) => self.sweeps.handle_frame(peer, frame),
-            Frame::FlushAsk => self.flushes.handle_ask(peer),
+            Frame::FlushAsk(owners) => self.flushes.handle_ask(peer, owners),
             Frame::FlushDone(done) => return self.flushes.handle_done(peer, done, now.mono),
             Frame::Wills(frame) => {
                 let life = self.greeted.get(&peer).map_or(0, |info| info.incarnation);

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! node that asks                          every node that shares sessions, up or down
-//!   │ FlushAsk ─────────────────────────────▶ │ notes how far it has everyone's routes
+//!   │ FlushAsk(owners) ─────────────────────▶ │ notes how far it has their routes
 //!   │                                         │ Output::Barrier: all planned so far is committed
 //!   │                                         │ notes where its logs for the asker end
 //!   │ ◀──────────────── custody up to there   │
@@ -15,11 +15,10 @@
 //! ```
 //!
 //! An owner is *flushed up to a head* when every node has answered with at least that head. One
-//! answer serves all sessions and owners; a peer is asked again only while an owner is waited for
-//! that its last answer did not cover.
+//! answer serves all sessions of the owners that are waited for; a peer is asked again only while its last
+//! answer does not cover one of them. It says nothing of other nodes: each of hundreds would speak of hundreds.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use verge_model::{Class, Millis, Mutation, NodeKey};
 
@@ -84,12 +83,12 @@ struct Peer {
 /// How far an answer is.
 #[derive(Debug)]
 enum Answer {
-    /// It waits for the next barrier.
-    Asked,
+    /// It waits for the next barrier; for these owners, in order, or for all.
+    Asked(Vec<NodeKey>),
     /// What was planned without these routes is being committed.
-    Barrier(Arc<Heads>),
+    Barrier(Heads),
     /// Custody is awaited up to these ends.
-    Custody { heads: Arc<Heads>, ends: [u64; Class::ALL.len()] },
+    Custody { heads: Heads, ends: [u64; Class::ALL.len()] },
 }
 
 impl Flushes {
@@ -148,8 +147,12 @@ impl Flushes {
     }
 
     /// The peer asks.
-    pub(crate) fn handle_ask(&mut self, peer: NodeKey) {
-        self.answers.entry(peer).or_insert(Answer::Asked);
+    pub(crate) fn handle_ask(&mut self, peer: NodeKey, mut owners: Vec<NodeKey>) {
+        if owners.len() > MEMBERS_MAX {
+            owners = Vec::new();
+        }
+        owners.sort_unstable();
+        self.answers.entry(peer).or_insert(Answer::Asked(owners));
     }
 
     /// The peer answers.
@@ -192,7 +195,7 @@ impl Flushes {
         self.barriers_wanted = self.barriers_wanted.saturating_sub(1);
         for (peer, answer) in &mut self.answers {
             if let Answer::Barrier(heads) = answer {
-                let (heads, ends) = (Arc::clone(heads), senders.ends(*peer));
+                let (heads, ends) = (std::mem::take(heads), senders.ends(*peer));
                 *answer = Answer::Custody { heads, ends };
             }
         }
@@ -210,7 +213,7 @@ impl Flushes {
             known.compare(owners);
             if known.lacks {
                 known.due = now + FLUSH_PATIENCE;
-                fx.send(*peer, Lane::Control, &Frame::FlushAsk);
+                fx.send(*peer, Lane::Control, &Frame::FlushAsk(owners.keys().copied().collect()));
             }
         }
         self.plan();
@@ -238,16 +241,19 @@ impl Flushes {
             if !senders.reached(*peer, ends) && !Mutation::FlushedTooEarly.is_on() {
                 return true;
             }
-            let done = Frame::FlushDone(FlushDone { heads: heads.to_vec() });
+            let done = Frame::FlushDone(FlushDone { heads: std::mem::take(heads) });
             fx.send_committed(*peer, Lane::Control, &done);
             false
         });
-        let asked = |answer: &Answer| matches!(answer, Answer::Asked);
+        let asked = |answer: &Answer| matches!(answer, Answer::Asked(_));
         if !self.barrier && (self.barriers_wanted > 0 || self.answers.values().any(asked)) {
             self.barrier = true;
-            let heads = Arc::new(heads());
-            for answer in self.answers.values_mut().filter(|answer| asked(answer)) {
-                *answer = Answer::Barrier(Arc::clone(&heads));
+            let heads = heads();
+            for answer in self.answers.values_mut() {
+                let Answer::Asked(owners) = answer else { continue };
+                let is_asked = |origin| owners.is_empty() || owners.binary_search(origin).is_ok();
+                let wanted = heads.iter().filter(|(origin, _)| is_asked(origin));
+                *answer = Answer::Barrier(wanted.copied().collect());
             }
             fx.push(Output::Barrier);
         }
@@ -346,8 +352,11 @@ mod tests {
         std::iter::from_fn(|| fx.poll())
             .map(|output| match output {
                 Output::Send { peer, frame, .. } => match Frame::decode(frame).unwrap().unwrap() {
-                    Frame::FlushAsk => format!("ask {}", peer.0),
-                    Frame::FlushDone(done) => format!("done {:?}", done.heads[0].1.seq),
+                    Frame::FlushAsk(_) => format!("ask {}", peer.0),
+                    Frame::FlushDone(done) => done
+                        .heads
+                        .iter()
+                        .fold("done".into(), |said, it| format!("{said} {}", it.1.seq)),
                     other => format!("{other:?}"),
                 },
                 Output::Flushed { head, .. } => format!("flushed {}", head.seq),
@@ -411,10 +420,10 @@ mod tests {
             transcript(fx)
         };
         flushes.peer_up(PEER);
-        flushes.handle_ask(PEER);
+        flushes.handle_ask(PEER, vec![OWNER]);
         assert_eq!(answer(&mut flushes, &senders, 5, &mut fx), ["barrier"]);
         // What another asks meanwhile waits for a barrier that begins after it.
-        flushes.handle_ask(AWAY);
+        flushes.handle_ask(AWAY, vec![OWNER]);
         assert_eq!(answer(&mut flushes, &senders, 6, &mut fx), [""; 0]);
         senders.appended(PEER, Class::Safety, 1, Bytes::from_static(b"planned"));
         flushes.barrier_passed(&senders);
@@ -425,5 +434,22 @@ mod tests {
         assert!(said.iter().any(|line| line.starts_with("Persist")), "{said:?}");
         fx.committed(crate::output::Ticket(1));
         assert_eq!(transcript(&mut fx), ["done 5"], "the routes it had when it was asked");
+    }
+
+    #[test]
+    fn an_answer_is_of_the_owners_that_were_named_or_of_all() {
+        let unnamed = Frame::decode(Bytes::from_static(&[26])).unwrap();
+        assert_eq!(unnamed, Some(Frame::FlushAsk(Vec::new())), "as an earlier Verge asks");
+        for (owners, said) in [(vec![OWNER, NodeKey(1)], "done 1 5"), (vec![], "done 1 2 3 4 5")] {
+            let mut fx = Effects::default();
+            fx.set_link(PEER, LinkKind::Fast, LinkState::Established);
+            let (mut flushes, senders) = (Flushes::default(), Senders::new(7));
+            let heads = || (1..=5).map(|node| (NodeKey(node), head(node))).collect();
+            flushes.handle_ask(PEER, owners);
+            flushes.answer(&senders, heads, &mut fx);
+            flushes.barrier_passed(&senders);
+            flushes.answer(&senders, heads, &mut fx);
+            assert_eq!(transcript(&mut fx), ["barrier", said]);
+        }
     }
 }

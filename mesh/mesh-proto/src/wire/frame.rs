@@ -69,12 +69,13 @@ pub enum Frame {
     RegistryForget(RegistryForget),
     /// 23: a message that nobody keeps (QoS 0): it goes now or never.
     Transient(Bytes),
-    /// 24: the receiver is suspected to be dead; an update of SWIM's.
+    /// 24: the receiver is suspected, or said, to be dead; an update of SWIM's.
     Suspected(Bytes),
     /// 25: a SWIM packet that must not be lost.
     Swim(Bytes),
-    /// 26: say when all you owe me from before you had your routes has reached me.
-    FlushAsk,
+    /// 26: say when all you owe me from before you had the routes of these nodes has reached me. An earlier
+    /// Verge names none, and speaks of all.
+    FlushAsk(Vec<NodeKey>),
     /// 27: it has.
     FlushDone(FlushDone),
     /// 28: a new session begins at the sender.
@@ -199,7 +200,7 @@ pub struct ForwardAck {
 /// receiver's custody, as far as it is the receiver's.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlushDone {
-    /// How far the sender has each origin's routes, its own among them.
+    /// How far the sender has the routes of each origin that it was asked for.
     pub heads: Vec<(NodeKey, RouteHead)>,
 }
 
@@ -305,7 +306,7 @@ impl Frame {
             Self::Suspected(body) => raw(SUSPECTED, body),
             Self::Swim(body) => raw(SWIM, body),
             Self::Leaving => Bytes::from_static(&[LEAVING]),
-            Self::FlushAsk => Bytes::from_static(&[FLUSH_ASK]),
+            Self::FlushAsk(body) => encode(FLUSH_ASK, body),
             Self::FlushDone(body) => encode(FLUSH_DONE, body),
             Self::Begun(body) => encode(BEGUN, body),
             Self::TakenOver(body) => encode(TAKEN_OVER, body),
@@ -380,7 +381,8 @@ impl Frame {
             SUSPECTED => Self::Suspected(bytes),
             SWIM => Self::Swim(bytes),
             LEAVING => Self::Leaving,
-            FLUSH_ASK => Self::FlushAsk,
+            FLUSH_ASK if bytes.is_empty() => Self::FlushAsk(Vec::new()),
+            FLUSH_ASK => Self::FlushAsk(decode(kind, &bytes)?),
             FLUSH_DONE => Self::FlushDone(decode(kind, &bytes)?),
             BEGUN => Self::Begun(decode(kind, &bytes)?),
             TAKEN_OVER => Self::TakenOver(decode(kind, &bytes)?),
@@ -511,7 +513,7 @@ mod tests {
             Frame::Suspected(Bytes::from_static(b"update")),
             Frame::Swim(Bytes::from_static(b"packet")),
             Frame::Leaving,
-            Frame::FlushAsk,
+            Frame::FlushAsk(vec![NodeKey(4)]),
             Frame::Twin("10.0.0.1:7883".parse().unwrap()),
             Frame::FlushDone(FlushDone { heads: vec![(winner.node, head)] }),
             Frame::Retained(Bytes::from_static(b"digests")),
