@@ -78,6 +78,10 @@ impl Standing {
 
     pub(super) fn says_good_bye(&mut self) {
         self.leaving = true;
+        // SWIM's word of it may have been quicker.
+        if self.state == MemberState::Down {
+            self.state = MemberState::Left;
+        }
     }
 
     pub(super) fn suspected(&mut self, is: bool, now: Millis) {
@@ -105,7 +109,7 @@ mod tests {
     #[test]
     fn a_member_is_shown_as_it_was_last_seen_and_since_when() {
         type Step = fn(&mut Standing, Millis);
-        let steps: [(Step, &str, u64); 9] = [
+        let steps: [(Step, &str, u64); 12] = [
             (|it, now| it.suspected(true, now), "down", 0),
             (Standing::came, "alive", 2),
             (Standing::came, "alive", 2),
@@ -115,6 +119,9 @@ mod tests {
             (Standing::came, "alive", 7),
             (|it, _| it.says_good_bye(), "alive", 7),
             (Standing::went, "left", 9),
+            (Standing::came, "alive", 10),
+            (Standing::went, "down", 11),
+            (|it, _| it.says_good_bye(), "left", 11),
         ];
         let mut standing = Standing::default();
         for (at, (step, state, since)) in (1..).zip(steps) {
