@@ -43,6 +43,16 @@ pub const DIAL_BACKOFF_MIN: Duration = Duration::from_millis(200);
 /// Longest wait before a dial is repeated.
 pub const DIAL_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
+/// So many nodes may dial one roadside unit at once. Where there are more they wait, for as long again with each
+/// so many: a dial in vain is some 8 KB, and it is enough that one member finds it.
+pub const DIALLERS_AT_ONCE: usize = 16;
+
+/// The others dial it so far apart, all together: the links of a pair then take 80 kbit/s of its backhaul.
+pub const DIALLERS_APART: Duration = Duration::from_secs(1);
+
+/// For how long after its first link a node is the one that has come, and holds no dial back.
+pub const NEWCOMER_FOR: Duration = Duration::from_secs(120);
+
 /// How long the node with the greater id leaves dialling to the other.
 pub const DIAL_COURTESY: Duration = Duration::from_secs(1);
 
@@ -51,6 +61,10 @@ pub const JOIN_REPORT_PERIOD: Duration = Duration::from_secs(60);
 
 /// How often a linked peer that is no member is announced to.
 pub const ANNOUNCE_PERIOD: Duration = Duration::from_secs(2);
+
+/// How long a linked member has to answer before it is believed to be down. A suspect is asked within an
+/// [`ANNOUNCE_PERIOD`], so that this is over when the shortest suspicion is.
+pub const HEARSAY_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Most own route operations kept for peers that were away; one that missed more gets a snapshot.
 pub const ROUTE_OPS_KEPT: usize = 65_536;

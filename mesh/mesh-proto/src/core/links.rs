@@ -89,7 +89,7 @@ impl MeshCore {
             }
             self.fx.set_link(key, kind, LinkState::Down);
             self.refuse(peer.clone(), kind, reason);
-            self.membership.link_down(key, now.mono);
+            self.membership.link_down(key, now.mono, &self.fx);
             self.settle();
             return;
         }
@@ -240,7 +240,7 @@ impl MeshCore {
             }
         }
         if before != LinkState::Down {
-            self.membership.link_down(peer, now.mono);
+            self.membership.link_down(peer, now.mono, &self.fx);
         }
         let linked = |kind| self.fx.link(peer, kind) != LinkState::Down;
         if !LinkKind::ALL.into_iter().any(linked) {

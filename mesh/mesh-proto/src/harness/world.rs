@@ -52,6 +52,10 @@ pub(super) struct Node {
     pub(super) wanted: BTreeSet<String>,
     pub(super) remote: BTreeMap<NodeKey, BTreeSet<String>>,
     pub(super) up: BTreeMap<NodeId, NodeInfo>,
+    /// Whom it was told to be down, each time.
+    pub(super) downs: Vec<NodeId>,
+    /// How often it dialled.
+    pub(super) dials: u64,
     pub(super) lookups: Vec<LookupAnswer>,
     pub(super) told: Vec<String>,
     life: u64,
@@ -138,6 +142,8 @@ impl World {
             wanted: BTreeSet::new(),
             remote: BTreeMap::new(),
             up: BTreeMap::new(),
+            downs: Vec::new(),
+            dials: 0,
             lookups: Vec::new(),
             told: Vec::new(),
             life: 0,

@@ -58,6 +58,7 @@ impl Membership {
         }
         let Some(Member { node_id, turn, .. }) = self.members.remove(&node) else { return false };
         self.drop_targets(node);
+        self.inquiries.end(node);
         self.departed.note(Departure { node: node_id, turn: turn + 1 }, fx);
         true
     }

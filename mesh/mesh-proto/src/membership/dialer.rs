@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
 use rand::{RngExt, SeedableRng};
 use verge_model::{Millis, NodeKey};
 
@@ -19,9 +21,20 @@ pub(crate) enum Target {
     Member(NodeKey, LinkKind),
 }
 
-/// Targets, each with its next attempt. The waits double from [`DIAL_BACKOFF_MIN`] to
-/// [`DIAL_BACKOFF_MAX`], and each is shortened by up to half at random, so that a mesh that lost
-/// a node does not meet it again all at once.
+/// The bounds of the waits between attempts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Waits {
+    pub(crate) min: Duration,
+    pub(crate) max: Duration,
+}
+
+impl Waits {
+    /// Unless there are many who dial.
+    pub(crate) const USUAL: Self = Self { min: DIAL_BACKOFF_MIN, max: DIAL_BACKOFF_MAX };
+}
+
+/// Targets, each with its next attempt. The waits double within their bounds, and each is shortened by up to half
+/// at random, so that a mesh that lost a node does not meet it again all at once.
 #[derive(Debug)]
 pub(crate) struct Dialer {
     targets: BTreeMap<Target, Attempt>,
@@ -48,30 +61,48 @@ impl Dialer {
         self.next = Some(self.next.map_or(due, |next| next.min(due)));
     }
 
+    /// Any time up to so long.
+    pub(crate) fn some_time(&mut self, within: Duration) -> Duration {
+        match millis(within) {
+            0 => Duration::ZERO,
+            within => Duration::from_millis(self.rng.random_range(0..within)),
+        }
+    }
+
     pub(crate) fn drop_target(&mut self, target: Target) {
         self.targets.remove(&target);
     }
 
-    /// The next target whose time has come, and how often it was tried before; its next time is set.
-    pub(crate) fn poll_due(&mut self, now: Millis) -> Option<(Target, u32)> {
-        if self.next.is_none_or(|next| next > now) {
-            return None;
+    /// All targets are due, and waited for as if they were new.
+    pub(crate) fn hurry(&mut self, now: Millis) {
+        for attempt in self.targets.values_mut() {
+            (attempt.due, attempt.backoff_millis) = (now, 0);
+            self.next = Some(now);
         }
-        let polled = self.try_due(now);
-        self.next = self.targets.values().map(|attempt| attempt.due).min();
-        polled
     }
 
-    fn try_due(&mut self, now: Millis) -> Option<(Target, u32)> {
-        let due = self.targets.iter_mut().find(|(_, attempt)| attempt.due <= now);
-        let (target, attempt) = due?;
-        let (min, max) = (millis(DIAL_BACKOFF_MIN), millis(DIAL_BACKOFF_MAX));
-        attempt.backoff_millis = (attempt.backoff_millis * 2).clamp(min, max);
-        let wait = self.rng.random_range(attempt.backoff_millis / 2..=attempt.backoff_millis);
-        attempt.due = Millis(now.0 + wait);
-        let before = attempt.attempts;
-        attempt.attempts = before.saturating_add(1);
-        Some((*target, before))
+    /// The targets whose time has come, and how often each was tried before; their next times are set.
+    pub(crate) fn take_due(
+        &mut self,
+        now: Millis,
+        mut waits: impl FnMut(Target) -> Waits,
+    ) -> Vec<(Target, u32)> {
+        if self.next.is_none_or(|next| next > now) {
+            return Vec::new();
+        }
+        let mut due = Vec::new();
+        for (target, attempt) in self.targets.iter_mut().filter(|(_, attempt)| attempt.due <= now) {
+            let Waits { min, max } = waits(*target);
+            attempt.backoff_millis = (attempt.backoff_millis * 2).min(millis(max)).max(millis(min));
+            let wait = self.rng.random_range(attempt.backoff_millis / 2..=attempt.backoff_millis);
+            attempt.due = Millis(now.0 + wait);
+            due.push((*target, attempt.attempts));
+            attempt.attempts = attempt.attempts.saturating_add(1);
+        }
+        self.next = self.targets.values().map(|attempt| attempt.due).min();
+        // Else all would begin with the same.
+        due.shuffle(&mut self.rng);
+        due
     }
 
     /// The target needs nothing for now: look again in a while, with patience renewed.
@@ -81,13 +112,13 @@ impl Dialer {
         }
     }
 
-    /// When [`poll_due`](Self::poll_due) may have something: a mesh of hundreds asks after each packet.
+    /// When [`take_due`](Self::take_due) may have something: a mesh of hundreds asks after each packet.
     pub(crate) fn poll_timeout(&self) -> Option<Millis> {
         self.next
     }
 }
 
-fn millis(duration: std::time::Duration) -> u64 {
+fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).expect("the constants are seconds")
 }
 
@@ -102,8 +133,8 @@ mod tests {
         dialer.want(target, Millis(0));
         let (mut now, mut waits) = (Millis(0), Vec::new());
         for attempt in 0..14 {
-            assert_eq!(dialer.poll_due(now), Some((target, attempt)));
-            assert_eq!(dialer.poll_due(now), None);
+            assert_eq!(dialer.take_due(now, |_| Waits::USUAL), [(target, attempt)]);
+            assert_eq!(dialer.take_due(now, |_| Waits::USUAL), []);
             let due = dialer.poll_timeout().unwrap();
             waits.push(due.0 - now.0);
             now = due;

@@ -1,13 +1,16 @@
 //! Who is dialled, and who is not any more.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use verge_model::{Millis, NodeKey};
+use verge_model::{Millis, NodeKey, Role};
 
-use super::dialer::Target;
+use super::dialer::{Target, Waits};
 use super::{Member, Membership};
 use crate::effects::{Effects, LinkState};
-use crate::limits::{DIAL_COURTESY, JOIN_REPORT_PERIOD};
+use crate::limits::{
+    DIAL_COURTESY, DIALLERS_APART, DIALLERS_AT_ONCE, JOIN_REPORT_PERIOD, NEWCOMER_FOR,
+};
 use crate::output::{LinkKind, Output};
 
 /// Dials of a join address before it is first reported: some seconds.
@@ -15,20 +18,69 @@ const JOIN_REPORT_ATTEMPTS: u32 = 5;
 
 impl Membership {
     /// A member is to be linked, by one of the two first.
-    pub(super) fn want_links(&mut self, node: NodeKey, now: Millis) {
+    pub(super) fn want_links(&mut self, node: NodeKey, now: Millis, fx: &Effects) {
         let Some(member) = self.members.get(&node) else { return };
-        if self.left || member.info.as_ref().is_some_and(|info| info.dials_only) {
+        if self.left || !member.is_dialled() {
             return;
         }
         let first = self.own.dials_only || self.own.node_id < member.node_id;
-        let due = if first { now } else { now + DIAL_COURTESY };
+        let mut due = if first { now } else { now + DIAL_COURTESY };
+        if !fx.is_direct(node, LinkKind::Fast) && member.is_one_of_many() {
+            due = due + self.dialer.some_time(self.restraint(now, fx));
+        }
         for kind in LinkKind::ALL {
             self.dialer.want(Target::Member(node, kind), due);
         }
     }
 
+    /// Within how long this node dials a roadside unit. If that is all it lacks, then all others lack it too, and
+    /// would fill its backhaul; it dials them itself, at its own pace.
+    fn restraint(&self, now: Millis, fx: &Effects) -> Duration {
+        if self.members.len() <= DIALLERS_AT_ONCE || now.since(self.came) < NEWCOMER_FOR {
+            return Duration::ZERO;
+        }
+        let (mut linked, mut lacking) = (0_usize, 0);
+        for (node, member) in &self.members {
+            match fx.is_direct(*node, LinkKind::Fast) {
+                true => linked += 1,
+                false => lacking += u32::from(member.up && member.is_dialled()),
+            }
+        }
+        let others = u32::try_from(linked.saturating_sub(DIALLERS_AT_ONCE)).unwrap_or(u32::MAX);
+        DIALLERS_APART * others / lacking.max(1)
+    }
+
+    /// A link is established. If it is the only one, the fault may have been this node's: all are dialled anew.
+    pub(super) fn note_link(&mut self, peer: NodeKey, now: Millis, fx: &Effects) {
+        if !fx.established(peer, LinkKind::Bulk) && fx.peers(LinkKind::Fast).eq([peer]) {
+            self.came = now;
+            self.dialer.hurry(now);
+        }
+    }
+
+    /// Dials whom it is time to.
+    pub(super) fn dial_due(&mut self, now: Millis, fx: &mut Effects) {
+        if self.dialer.poll_timeout().is_none_or(|due| due > now) {
+            return;
+        }
+        let times = u32::try_from(self.members.len().div_ceil(DIALLERS_AT_ONCE)).unwrap_or(1);
+        let Waits { min, max } = Waits::USUAL;
+        let among_many = Waits { min: min.max(self.restraint(now, fx)), max: max * times };
+        let is_one_of_many = |node| self.members.get(&node).is_some_and(Member::is_one_of_many);
+        let due = self.dialer.take_due(now, |target| match target {
+            Target::Member(node, _) if is_one_of_many(node) => among_many,
+            Target::Member(..) | Target::Join(_) => Waits::USUAL,
+        });
+        for (target, attempts) in due {
+            match target {
+                Target::Join(addr) => self.dial_join(addr, attempts, now, fx),
+                Target::Member(node, kind) => self.dial_member(node, kind, fx),
+            }
+        }
+    }
+
     /// A member is due to be dialled, if it still has to be.
-    pub(super) fn dial_member(&mut self, node: NodeKey, kind: LinkKind, fx: &mut Effects) {
+    fn dial_member(&mut self, node: NodeKey, kind: LinkKind, fx: &mut Effects) {
         let target = Target::Member(node, kind);
         let Some(member) = self.members.get(&node).filter(|_| !self.left) else {
             self.dialer.drop_target(target);
@@ -49,13 +101,7 @@ impl Membership {
     }
 
     /// An address that was given to join by is due to be dialled, if nobody there is linked.
-    pub(super) fn dial_join(
-        &mut self,
-        addr: SocketAddr,
-        attempts: u32,
-        now: Millis,
-        fx: &mut Effects,
-    ) {
+    fn dial_join(&mut self, addr: SocketAddr, attempts: u32, now: Millis, fx: &mut Effects) {
         let Some(join) = self.joins.get_mut(&addr).filter(|_| !self.left) else {
             self.dialer.drop_target(Target::Join(addr));
             return;
@@ -76,5 +122,16 @@ impl Membership {
             join.reported = Some(now);
             fx.push(Output::JoinUnanswered { addr, attempts });
         }
+    }
+}
+
+impl Member {
+    fn is_dialled(&self) -> bool {
+        self.info.as_ref().is_none_or(|info| !info.dials_only)
+    }
+
+    /// Whether it is a roadside unit, or may be.
+    fn is_one_of_many(&self) -> bool {
+        self.info.as_ref().is_none_or(|info| info.role == Role::Rsu)
     }
 }

@@ -16,6 +16,7 @@
 
 mod departed;
 mod dialer;
+mod hearsay;
 mod identity;
 mod links;
 mod overdue;
@@ -33,6 +34,7 @@ use verge_storage::record::MemberRecord;
 
 use self::departed::Departed;
 use self::dialer::{Dialer, Target};
+use self::hearsay::Inquiries;
 use self::identity::Identity;
 use self::overdue::Patience;
 pub use self::state::MemberState;
@@ -88,8 +90,11 @@ pub(crate) struct Membership {
     members: BTreeMap<NodeKey, Member>,
     departed: Departed,
     patience: Patience,
+    inquiries: Inquiries,
     joins: BTreeMap<SocketAddr, Join>,
     quarantined: BTreeMap<NodeKey, Millis>,
+    /// When this node last got its first link.
+    came: Millis,
     announce_due: Millis,
     reconcile_due: Millis,
     left: bool,
@@ -144,8 +149,10 @@ impl Membership {
             members: BTreeMap::new(),
             departed: Departed::default(),
             patience: Patience::new(config.forget_after),
+            inquiries: Inquiries::default(),
             joins: BTreeMap::new(),
             quarantined: BTreeMap::new(),
+            came: now,
             announce_due: now + ANNOUNCE_PERIOD,
             reconcile_due: now + RECONCILE_PERIOD,
             left: false,
@@ -153,6 +160,7 @@ impl Membership {
             packets_dropped: 0,
             own,
         };
+        let unlinked = Effects::default();
         for MemberRecord { node_id, body } in restored {
             if this.departed.restore(&node_id, &body) {
                 continue;
@@ -163,7 +171,7 @@ impl Membership {
                 let turn = postcard::from_bytes(rest).unwrap_or_default();
                 let member = Member { turn, ..Member::new(node_id.clone(), addr, info) };
                 this.members.insert(node_id.key(), member);
-                this.want_links(node_id.key(), now);
+                this.want_links(node_id.key(), now, &unlinked);
             }
         }
         for addr in config.join.iter().filter(|addr| **addr != config.advertise) {
@@ -223,6 +231,7 @@ impl Membership {
     /// The peer greeted and was accepted.
     pub(crate) fn greeted(&mut self, info: &NodeInfo, now: Millis, fx: &mut Effects) {
         let key = info.key();
+        self.inquiries.end(key);
         let departed = &mut self.departed;
         let member = self.members.entry(key).or_insert_with(|| {
             let turn = departed.returns(key);
@@ -246,13 +255,14 @@ impl Membership {
             let to = Identity::unknown(info.node_id.clone(), info.mesh_addr);
             self.swim.announce(to, now);
         }
-        self.want_links(key, now);
+        self.note_link(key, now, fx);
+        self.want_links(key, now, fx);
         self.pump(now, fx);
     }
 
     /// A link is gone.
-    pub(crate) fn link_down(&mut self, peer: NodeKey, now: Millis) {
-        self.want_links(peer, now);
+    pub(crate) fn link_down(&mut self, peer: NodeKey, now: Millis, fx: &Effects) {
+        self.want_links(peer, now, fx);
     }
 
     /// A peer knows this life or a later one of this node; returns whether it is a later one.
@@ -264,14 +274,12 @@ impl Membership {
         later
     }
 
-    pub(crate) fn handle_datagram(&mut self, bytes: &[u8], now: Millis, fx: &mut Effects) {
-        self.swim.handle_data(bytes, now);
-        self.pump(now, fx);
-    }
-
     pub(crate) fn handle_timeout(&mut self, now: Millis, fx: &mut Effects) {
         self.quarantined.retain(|_, until| *until > now);
         self.swim.handle_timeout(now);
+        while let Some(dead) = self.inquiries.poll_dead(now) {
+            self.swim.declare_down(dead, now);
+        }
         if self.announce_due <= now {
             self.announce_due = now + ANNOUNCE_PERIOD;
             self.announce_to_linked(now, fx);
@@ -281,17 +289,13 @@ impl Membership {
             self.reconcile(now, fx);
         }
         self.pump(now, fx);
-        while let Some((target, attempts)) = self.dialer.poll_due(now) {
-            match target {
-                Target::Join(addr) => self.dial_join(addr, attempts, now, fx),
-                Target::Member(node, kind) => self.dial_member(node, kind, fx),
-            }
-        }
+        self.dial_due(now, fx);
     }
 
     pub(crate) fn poll_timeout(&self) -> Millis {
         let own = self.announce_due.min(self.reconcile_due);
-        let others = [self.swim.poll_timeout(), self.dialer.poll_timeout()];
+        let others =
+            [self.swim.poll_timeout(), self.dialer.poll_timeout(), self.inquiries.poll_timeout()];
         others.into_iter().flatten().fold(own, Millis::min)
     }
 
@@ -308,7 +312,7 @@ impl Membership {
         }
     }
 
-    /// A peer's SWIM suspects this node, which lives: it says so on the link, where nothing is lost.
+    /// A peer has heard that this node is suspected, or down. It lives, and says so on the link, where nothing is lost.
     pub(crate) fn handle_suspected(
         &mut self,
         peer: NodeKey,
@@ -446,12 +450,13 @@ impl Membership {
         for kind in LinkKind::ALL {
             self.dialer.drop_target(Target::Member(key, kind));
         }
-        self.want_links(key, now);
+        self.want_links(key, now, fx);
     }
 
     fn on_down(&mut self, name: &NodeId, now: Millis, fx: &mut Effects) {
         let known = self.members.get_mut(&name.key());
         let Some(member) = known.filter(|known| known.node_id == *name) else { return };
+        self.inquiries.end(name.key());
         member.up = false;
         member.standing.went(now);
         if member.told {
@@ -482,7 +487,7 @@ impl Membership {
             member.persist(fx);
         }
         member.identity = Some(identity);
-        self.want_links(key, now);
+        self.want_links(key, now, fx);
     }
 
     /// Linked peers that are not up are asked to take this node in, and so to say that they live; all are
@@ -498,7 +503,7 @@ impl Membership {
             member.standing.suspected(suspected, now);
         }
         for (peer, update) in suspects {
-            fx.send(peer, Lane::Control, &Frame::Suspected(update));
+            self.inquiries.ask(peer, update, now, fx);
         }
         for peer in fx.peers(LinkKind::Fast) {
             let all = !self.swim.takes_part();

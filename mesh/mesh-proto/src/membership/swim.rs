@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf as _, BufMut as _, Bytes};
 use foca::{
-    AccumulatingRuntime, Config, Foca, Member, NoCustomBroadcast, OwnedNotification, PostcardCodec,
-    State, Timer,
+    AccumulatingRuntime, Codec as _, Config, Foca, Header, Member, NoCustomBroadcast,
+    OwnedNotification, PostcardCodec, State, Timer,
 };
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -105,7 +105,7 @@ impl Swim {
         self.after(result, now);
     }
 
-    /// Someone suspects this node: it refutes.
+    /// Someone suspects this node, which refutes it; or says that it is down, and it takes a new identity.
     ///
     /// `update` may speak of this node only; what it says of others is not believed.
     pub(crate) fn refute(&mut self, update: &[u8], now: Millis) {
@@ -113,7 +113,7 @@ impl Swim {
             self.errors += 1;
             return;
         };
-        if update.id() == self.foca.identity() && update.state() == State::Suspect {
+        if update.id() == self.foca.identity() && update.state() != State::Alive {
             let result = self.foca.apply_many(std::iter::once(update), false, &mut self.runtime);
             self.after(result, now);
         }
@@ -124,14 +124,11 @@ impl Swim {
         self.foca
             .iter_membership_state()
             .filter(|member| member.state() == State::Suspect)
-            .map(|member| {
-                let update = postcard::to_stdvec(member).expect("an update is plain data");
-                (member.id().node_id.key(), update.into())
-            })
+            .map(|member| (member.id().node_id.key(), encode(member)))
             .collect()
     }
 
-    /// A member said itself that it leaves.
+    /// A member said itself that it leaves, or did not answer when it was said to be down.
     pub(crate) fn declare_down(&mut self, identity: Identity, now: Millis) {
         let down = std::iter::once(Member::down(identity));
         let result = self.foca.apply_many(down, true, &mut self.runtime);
@@ -218,6 +215,51 @@ impl Swim {
             }
         }
     }
+}
+
+/// A packet as foca writes it: a header, and the number of updates before them if there are any.
+pub(crate) struct Packet<'a> {
+    sender: NodeKey,
+    header: &'a [u8],
+    updates: Vec<Member<Identity>>,
+}
+
+impl<'a> Packet<'a> {
+    /// `None` for what foca will refuse.
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let mut rest = bytes;
+        let Header::<Identity> { src, .. } = PostcardCodec.decode_header(&mut rest).ok()?;
+        let header = &bytes[..bytes.len() - rest.len()];
+        let count = rest.try_get_u16().unwrap_or(0);
+        let updates = (0..count).map(|_| PostcardCodec.decode_member(&mut rest).ok());
+        let updates = updates.collect::<Option<_>>()?;
+        Some(Self { sender: src.node_id.key(), header, updates })
+    }
+
+    pub(crate) fn sender(&self) -> NodeKey {
+        self.sender
+    }
+
+    /// The packet without the deaths that are doubted; `None` if none is. `doubts` is given who is said to be
+    /// down, and what to tell them of it.
+    pub(crate) fn without_deaths(
+        mut self,
+        mut doubts: impl FnMut(&Identity, Bytes) -> bool,
+    ) -> Option<Vec<u8>> {
+        let before = self.updates.len();
+        self.updates.retain(|it| it.state() != State::Down || !doubts(it.id(), encode(it)));
+        if self.updates.len() == before {
+            return None;
+        }
+        let mut bytes = self.header.to_vec();
+        bytes.put_u16(u16::try_from(self.updates.len()).expect("there are fewer than before"));
+        self.updates.iter().for_each(|update| bytes.extend(encode(update)));
+        Some(bytes)
+    }
+}
+
+fn encode(update: &Member<Identity>) -> Bytes {
+    postcard::to_stdvec(update).expect("an update is plain data").into()
 }
 
 fn config(size: usize) -> Config {

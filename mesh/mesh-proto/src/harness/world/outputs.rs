@@ -40,6 +40,7 @@ impl World {
                 }
             }
             Output::Dial { addr: at, kind, .. } => {
+                self.nodes[index].dials += u64::from(kind == LinkKind::Fast);
                 if let Some(to) = (0..self.nodes.len()).find(|to| addr(*to) == at) {
                     self.at(2 * latency, Event::Connect { from: index, to, kind });
                 }
@@ -76,6 +77,7 @@ impl World {
             }
             Output::MemberDown(node) => {
                 assert!(self.nodes[index].up.remove(&node).is_some(), "{node} was not up");
+                self.nodes[index].downs.push(node);
             }
             Output::Service { .. } | Output::Forgotten { .. } => {}
             Output::WillAsked { .. } | Output::PublishWill { .. } | Output::WillsPublished(_) => {}
