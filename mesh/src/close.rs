@@ -17,7 +17,12 @@ pub(crate) enum CloseCode {
     WrongNode = 4,
     /// A certificate of the link has expired.
     Expired = 5,
+    /// Nothing was heard of the peer for too long.
+    Silent = 6,
 }
+
+/// Why a connection ends whose other end is not heard.
+pub(crate) const NO_ANSWER: &str = "no answer";
 
 impl CloseCode {
     pub(crate) fn varint(self) -> VarInt {
@@ -34,7 +39,7 @@ pub(crate) fn is_duplicate(error: &ConnectionError) -> bool {
 /// One line on why a connection ended or was never made.
 pub(crate) fn explain(error: &ConnectionError) -> String {
     match error {
-        ConnectionError::TimedOut => "no answer".to_owned(),
+        ConnectionError::TimedOut => NO_ANSWER.to_owned(),
         ConnectionError::LocallyClosed => "closed by this node".to_owned(),
         ConnectionError::Reset => {
             "the peer does not know this connection (it restarted)".to_owned()

@@ -21,6 +21,16 @@ pub const DIALS_MAX: usize = 256;
 /// their address is theirs.
 pub const HANDSHAKES_MAX: usize = 256;
 
+/// Dials that a roadside unit has under way at once, of those that take turns: each is some 10 KB on its backhaul,
+/// each way.
+pub const DIALS_AT_ONCE_NARROW: usize = 2;
+
+/// As many where the path is wide.
+pub const DIALS_AT_ONCE: usize = 64;
+
+/// How long a link of a node behind a NAT is silent at most: many forget a mapping after 30 s (RFC 9000, 10.1.2).
+pub const KEEP_ALIVE_MAX_BEHIND_NAT: Duration = Duration::from_secs(20);
+
 /// Nodes with a link to this one: far more than a region has, and regions meet at few nodes.
 pub const PEERS_MAX: usize = 4096;
 
@@ -35,6 +45,9 @@ pub const SOCKET_BUFFER_BYTES: usize = 8 << 20;
 
 /// Largest UDP payload that path discovery tries: Ethernet less IP and UDP headers.
 const MTU_DISCOVERY_MAX: u16 = 1452;
+/// Only the largest is tried: a search for one in between costs each link more than its handshake does, and
+/// would gain less than one byte in a hundred.
+const MTU_CHANGE_MIN: u16 = MTU_DISCOVERY_MAX - MTU_INITIAL;
 /// The payload every path carries. (RFC 9000, 14)
 const MTU_INITIAL: u16 = 1200;
 /// The round trip assumed before one was measured: a cellular backhaul.
@@ -63,11 +76,15 @@ impl Default for Windows {
 /// How long links wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// A link that hears nothing for so long is down. That is no statement about the node: only
-    /// membership declares a death.
+    /// A link that hears nothing for so long, though it has asked, is down. That is no statement about the
+    /// node: only membership declares a death.
     pub idle: Duration,
-    /// How often a silent link is kept alive.
+    /// How often a silent link is kept alive, of a node that has few.
     pub keep_alive: Duration,
+    /// One that has many keeps one of them alive so often.
+    pub keep_alive_each: Duration,
+    /// But each within about this time.
+    pub keep_alive_max: Duration,
     /// From the first packet to a link that may be used.
     pub handshake: Duration,
     /// How long a replaced connection may take to hand over what it has queued.
@@ -85,6 +102,9 @@ impl Default for Timing {
         Self {
             idle: Duration::from_secs(10),
             keep_alive: Duration::from_secs(3),
+            keep_alive_each: Duration::from_millis(100),
+            // What a firewall remembers at least (RFC 4787, REQ-5).
+            keep_alive_max: Duration::from_secs(90),
             handshake: Duration::from_secs(5),
             drain: Duration::from_secs(1),
             shutdown: Duration::from_secs(3),
@@ -136,6 +156,8 @@ pub struct LinksConfig {
     pub timing: Timing,
     /// Bounds of queues.
     pub queues: Queues,
+    /// Dials that are under way at once, of those that take turns.
+    pub dials_at_once: usize,
     /// The highest version of the wire that is spoken.
     pub version_max: u16,
     /// Whether the kernel splits large writes into packets. Off for network cards that lose them.
@@ -153,6 +175,7 @@ impl LinksConfig {
             windows: Windows::default(),
             timing: Timing::default(),
             queues: Queues::default(),
+            dials_at_once: DIALS_AT_ONCE,
             version_max: verge_mesh_proto::WIRE_VERSION,
             segmentation_offload: true,
         }
@@ -176,7 +199,7 @@ impl LinksConfig {
     fn transport(&self, lane_bytes: u32) -> TransportConfig {
         let connection_bytes = u64::from(lane_bytes) * (u64::from(STREAMS_MAX) + 1);
         let mut mtu = MtuDiscoveryConfig::default();
-        mtu.upper_bound(MTU_DISCOVERY_MAX);
+        mtu.upper_bound(MTU_DISCOVERY_MAX).minimum_change(MTU_CHANGE_MIN);
         let mut transport = TransportConfig::default();
         transport
             .max_concurrent_bidi_streams(VarInt::from_u32(0))
@@ -184,8 +207,8 @@ impl LinksConfig {
             .stream_receive_window(VarInt::from_u32(lane_bytes))
             .receive_window(VarInt::from_u64(connection_bytes).unwrap_or(VarInt::MAX))
             .send_window(connection_bytes)
-            .max_idle_timeout(Some(idle_timeout(self.timing.idle)))
-            .keep_alive_interval(Some(self.timing.keep_alive))
+            // For connections that are no links. Links are kept alive and given up by `links/keep_alive.rs`.
+            .max_idle_timeout(Some(idle_timeout(self.timing.keep_alive_max * 2 + self.timing.idle)))
             .initial_mtu(MTU_INITIAL)
             .mtu_discovery_config(Some(mtu))
             .initial_rtt(INITIAL_RTT)

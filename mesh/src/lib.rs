@@ -31,8 +31,9 @@ mod stats;
 mod tls;
 
 pub use config::{
-    DATAGRAM_RECEIVE_BYTES_MAX, DATAGRAM_SEND_BYTES_MAX, DIALS_MAX, FRAME_BYTES_MAX,
-    HANDSHAKES_MAX, LinksConfig, PEERS_MAX, Queues, SOCKET_BUFFER_BYTES, Timing, Windows,
+    DATAGRAM_RECEIVE_BYTES_MAX, DATAGRAM_SEND_BYTES_MAX, DIALS_AT_ONCE, DIALS_AT_ONCE_NARROW,
+    DIALS_MAX, FRAME_BYTES_MAX, HANDSHAKES_MAX, KEEP_ALIVE_MAX_BEHIND_NAT, LinksConfig, PEERS_MAX,
+    Queues, SOCKET_BUFFER_BYTES, Timing, Windows,
 };
 pub use event::{BindError, DatagramError, LinkEvent, SendError};
 pub use identity::{IdentityError, IdentityFiles, MeshIdentity};

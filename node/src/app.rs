@@ -138,7 +138,8 @@ impl Node {
         let admin_server = AdminServer::bind(config.admin.listen)?;
         let (mut listeners, live) = Listener::bind_all(&config)?;
         let urls: Vec<Arc<str>> = listeners.iter().map(|listener| listener.url().clone()).collect();
-        let links = if config.mesh.is_on() { Some(links_config(&config.mesh, id)?) } else { None };
+        let links = config.mesh.is_on().then(|| links_config(&config.mesh, id, config.node.role));
+        let links = links.transpose()?;
 
         let passwords = authn(&config, clock)?;
         if config.node.data_dir.join(MANIFEST).exists() {

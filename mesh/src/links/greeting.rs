@@ -20,6 +20,7 @@ use verge_model::NodeId;
 use super::Shared;
 use super::link::{self, Link};
 use super::table::Admission;
+use super::turns::Pace;
 use crate::close::{self, CloseCode};
 use crate::config::HANDSHAKES_MAX;
 use crate::election::Claim;
@@ -85,12 +86,17 @@ enum MeetError {
 }
 
 /// Dials a fast link and tells the outcome if it is none.
-pub(super) async fn dial(shared: Arc<Shared>, addr: SocketAddr, expect: Option<NodeId>) {
+pub(super) async fn dial(
+    shared: Arc<Shared>,
+    addr: SocketAddr,
+    expect: Option<NodeId>,
+    pace: Pace,
+) {
     let mut stop = shared.stop.subscribe();
     let outcome = tokio::select! {
         biased;
         _ = stop.wait_for(|stop| *stop) => Ok(Met::Linked),
-        outcome = connect(&shared, addr, LinkKind::Fast, expect.as_ref()) => outcome,
+        outcome = connect_in_turn(&shared, addr, expect.as_ref(), pace) => outcome,
     };
     // Before the event, so that the node may dial again when it takes it.
     shared.table.lock().end_dial(addr);
@@ -98,6 +104,21 @@ pub(super) async fn dial(shared: Arc<Shared>, addr: SocketAddr, expect: Option<N
         Ok(Met::Linked) => {}
         Ok(Met::Answered(peer)) => shared.tell(LinkEvent::DialAnswered { peer, addr }).await,
         Err(failure) => shared.tell(failure.event(addr)).await,
+    }
+}
+
+/// Makes a fast link when it is its turn, unless the other end has made it by then.
+async fn connect_in_turn(
+    shared: &Arc<Shared>,
+    addr: SocketAddr,
+    expect: Option<&NodeId>,
+    pace: Pace,
+) -> Result<Met, DialFailure> {
+    let turn = shared.dials.take(pace).await;
+    let linked = shared.table.lock().fast_to(addr).map(|link| link.node.clone());
+    match linked {
+        Some(node) => Ok(Met::Answered(node)),
+        None => turn.spend(connect(shared, addr, LinkKind::Fast, expect)).await,
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quinn::{Connection, ConnectionError, RecvStream};
+use quinn::{Connection, ConnectionError, ConnectionStats, FrameStats, RecvStream};
 use rand::RngExt;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use verge_model::{NodeId, NodeKey};
 
 use super::greeting::{self, Greeting};
+use super::keep_alive::{Frames, Silence};
 use super::lane_io::{read_hello, read_lane, write_hello, write_lane};
 use super::{LaneInfo, LinkInfo, Shared, Signal};
 use crate::close::{self, CloseCode};
@@ -34,6 +35,10 @@ use crate::{LinkKind, clock, socket};
 
 /// Longest sleep before the wall clock is looked at again: it may be set.
 const CLOCK_CHECK: Duration = Duration::from_secs(60);
+
+/// The headers of UDP and of IP, by its version.
+const HEADER_BYTES_V4: u64 = 8 + 20;
+const HEADER_BYTES_V6: u64 = 8 + 40;
 
 /// A connection that both sides admitted.
 pub(super) struct Link {
@@ -48,6 +53,8 @@ pub(super) struct Link {
     /// What came on each lane.
     received: [LaneCounter; LANES_PER_LINK],
     since: Instant,
+    /// Only who keeps links alive looks at it.
+    silence: Mutex<Silence>,
     /// The node took `Up`.
     open: AtomicBool,
     /// Takes the hello to its writer, once.
@@ -97,6 +104,7 @@ impl Link {
             queues: [LaneQueue::new(lane_bytes), LaneQueue::new(lane_bytes)],
             received: Default::default(),
             since: Instant::now(),
+            silence: Mutex::default(),
             open: AtomicBool::new(false),
             hello: Mutex::new(Some(hello)),
             to_say: Mutex::new(Some(to_say)),
@@ -134,6 +142,22 @@ impl Link {
         self.conn.close(code.varint(), reason.as_bytes());
     }
 
+    /// Has the other end say that it is there: its QUIC acknowledges an empty datagram.
+    pub(super) fn ask(&self) {
+        // A loss is seen by the link's own task.
+        let _ = self.conn.send_datagram(Bytes::new());
+    }
+
+    /// What is known of the other end, so long after this was last asked.
+    pub(super) fn silence_after(&self, step: Duration) -> Silence {
+        let ConnectionStats { frame_rx, frame_tx, .. } = self.conn.stats();
+        let to_be_acknowledged = |of: FrameStats| of.stream + of.datagram + of.ping;
+        let heard = frame_rx.acks + to_be_acknowledged(frame_rx);
+        let mut silence = self.silence.lock();
+        silence.pass(step, Frames { heard, sent: to_be_acknowledged(frame_tx) });
+        *silence
+    }
+
     /// The peer opens its stream of a lane; false the second time.
     pub(super) fn begin_read(&self, place: usize) -> bool {
         !self.lanes_read[place].swap(true, Ordering::Relaxed)
@@ -165,7 +189,8 @@ impl Link {
     }
 
     pub(super) fn info(&self) -> LinkInfo {
-        let stats = self.conn.stats().path;
+        let ConnectionStats { path: stats, udp_tx, .. } = self.conn.stats();
+        let headers = if self.addr().is_ipv4() { HEADER_BYTES_V4 } else { HEADER_BYTES_V6 };
         let place = |place: usize| LaneInfo {
             lane: lanes_of(self.kind)[place],
             queued_bytes: self.queues[place].bytes(),
@@ -181,6 +206,7 @@ impl Link {
             queued_bytes: self.queues.iter().map(LaneQueue::bytes).sum(),
             age: self.since.elapsed(),
             sent_packets: stats.sent_packets,
+            sent_bytes: udp_tx.bytes + udp_tx.datagrams * headers,
             lost_packets: stats.lost_packets,
             congestion_window: stats.cwnd,
             lanes: [place(0), place(1)],
@@ -390,6 +416,8 @@ async fn read_all(
                 Err(error) => return End::Lost(link.reason_of(&error)),
             },
             datagram = link.conn.read_datagram(), if greeted && datagrams => match datagram {
+                // It keeps the link alive.
+                Ok(bytes) if bytes.is_empty() => {}
                 Ok(bytes) => {
                     shared.counters.datagrams_received.add(1);
                     let event = LinkEvent::Datagram { peer: link.key, bytes };

@@ -1,10 +1,12 @@
 //! The links of a node: commands from the node, events to it, and the table in between.
 
 mod greeting;
+mod keep_alive;
 mod lane_io;
 mod link;
 mod renew;
 mod table;
+mod turns;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,8 +23,9 @@ use verge_model::{NodeId, NodeKey};
 use self::link::Link;
 use self::renew::Current;
 use self::table::Table;
+use self::turns::{Pace, Turns};
 use crate::close::CloseCode;
-use crate::config::{FRAME_BYTES_MAX, LinksConfig};
+use crate::config::{DIALS_MAX, FRAME_BYTES_MAX, LinksConfig};
 use crate::event::{BindError, DatagramError, LinkEvent, SendError};
 use crate::identity::MeshIdentity;
 use crate::lanes::place_of;
@@ -31,6 +34,9 @@ use crate::{Lane, LinkKind, socket, tls};
 
 /// How long closing may take after everything was flushed.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
+
+/// How often a peer is told that its connection is unknown here. After a cut hundreds have such a one.
+const RESET_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The links of a node. Clones are handles to the same links; commands never wait, except
 /// [`shutdown`](Self::shutdown).
@@ -45,6 +51,8 @@ pub struct Links {
 /// that was meant for the old one can slip onto the new one.
 pub struct LinkEvents {
     receiver: mpsc::Receiver<Signal>,
+    /// The last one taken was a [`LinkEvent::Down`].
+    after_down: bool,
 }
 
 /// A link, for the operator.
@@ -66,7 +74,9 @@ pub struct LinkInfo {
     pub queued_bytes: usize,
     /// Packets sent since the link came up.
     pub sent_packets: u64,
-    /// Of those, packets that were lost.
+    /// Their bytes, with those of UDP and IP: what a backhaul is paid for.
+    pub sent_bytes: u64,
+    /// Of those packets, those that were lost.
     pub lost_packets: u64,
     /// Bytes that may be in flight now, as congestion control sees it.
     pub congestion_window: u64,
@@ -112,6 +122,7 @@ struct Shared {
     admissions: watch::Sender<()>,
     /// Links whose task runs.
     running: watch::Sender<usize>,
+    dials: Turns,
     // Held for look-ups and insertions, never across an await.
     table: Mutex<Table>,
 }
@@ -130,8 +141,10 @@ impl Links {
             return Err(BindError::NotLoopback { addr });
         }
         let listen = |source| BindError::Listen { addr, source };
+        let mut endpoint = EndpointConfig::default();
+        endpoint.min_reset_interval(RESET_INTERVAL);
         let endpoint = Endpoint::new(
-            EndpointConfig::default(),
+            endpoint,
             Some(server_config(&config, &config.identity)?),
             socket::bind(addr).map_err(listen)?,
             Arc::new(TokioRuntime),
@@ -140,6 +153,7 @@ impl Links {
         let (events, receiver) = mpsc::channel(config.queues.events.max(1));
         let shared = Arc::new(Shared {
             current: RwLock::new(Arc::new(Current::new(&config, config.identity.clone())?)),
+            dials: Turns::new(config.dials_at_once),
             config,
             endpoint,
             instance: rand::random(),
@@ -152,7 +166,8 @@ impl Links {
             table: Mutex::default(),
         });
         shared.runtime.spawn(greeting::accept_all(Arc::clone(&shared)));
-        Ok((Self { shared }, LinkEvents { receiver }))
+        shared.runtime.spawn(keep_alive::watch(Arc::downgrade(&shared), shared.config.timing));
+        Ok((Self { shared }, LinkEvents { receiver, after_down: false }))
     }
 
     /// Dials a fast link, and its bulk link once it is up; a lost bulk link is dialled again for as
@@ -160,14 +175,29 @@ impl Links {
     ///
     /// True if a dial began; its outcome is [`LinkEvent::Up`], [`LinkEvent::DialAnswered`] or
     /// [`LinkEvent::DialFailed`]. False if that address is being dialled or linked, or
-    /// [`DIALS_MAX`](crate::DIALS_MAX) dials are under way.
+    /// [`DIALS_MAX`] dials are under way.
     pub fn dial(&self, addr: SocketAddr, expect: Option<NodeId>) -> bool {
+        self.begin_dial(addr, expect, Pace::AtOnce)
+    }
+
+    /// As [`dial`](Self::dial), for one of many: it waits while
+    /// [`dials_at_once`](LinksConfig::dials_at_once) such are under way, and leaves half of all dials
+    /// to those that do not.
+    pub fn dial_in_turn(&self, addr: SocketAddr, expect: Option<NodeId>) -> bool {
+        self.begin_dial(addr, expect, Pace::InTurn)
+    }
+
+    fn begin_dial(&self, addr: SocketAddr, expect: Option<NodeId>, pace: Pace) -> bool {
         let addr = socket::canonical(addr);
-        if *self.shared.stop.borrow() || !self.shared.table.lock().begin_dial(addr) {
+        let dials_max = match pace {
+            Pace::AtOnce => DIALS_MAX,
+            Pace::InTurn => DIALS_MAX / 2,
+        };
+        if *self.shared.stop.borrow() || !self.shared.table.lock().begin_dial(addr, dials_max) {
             return false;
         }
         let shared = Arc::clone(&self.shared);
-        self.shared.runtime.spawn(greeting::dial(shared, addr, expect));
+        self.shared.runtime.spawn(greeting::dial(shared, addr, expect, pace));
         true
     }
 
@@ -293,21 +323,28 @@ impl Links {
 impl LinkEvents {
     /// The next event. Cancelling it loses none.
     pub async fn recv(&mut self) -> Option<LinkEvent> {
-        self.receiver.recv().await.map(taken)
+        let signal = self.receiver.recv().await?;
+        Some(self.take(signal))
     }
 
-    /// The next event, if one is there.
+    /// The next event, if one is there that may be handled together with those before it. Once after a
+    /// [`LinkEvent::Down`] there is none: what they caused is sent first, and so not on the next link.
     pub fn try_recv(&mut self) -> Option<LinkEvent> {
-        self.receiver.try_recv().ok().map(taken)
+        if std::mem::take(&mut self.after_down) {
+            return None;
+        }
+        let signal = self.receiver.try_recv().ok()?;
+        Some(self.take(signal))
     }
-}
 
-fn taken(signal: Signal) -> LinkEvent {
-    match signal {
-        Signal::Event(event) => event,
-        Signal::Up(event, link) => {
-            link.open();
-            event
+    fn take(&mut self, signal: Signal) -> LinkEvent {
+        self.after_down = matches!(signal, Signal::Event(LinkEvent::Down { .. }));
+        match signal {
+            Signal::Event(event) => event,
+            Signal::Up(event, link) => {
+                link.open();
+                event
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use verge_model::{NodeId, NodeKey};
 
 use super::link::Link;
 use crate::LinkKind;
-use crate::config::{DIALS_MAX, PEERS_MAX};
+use crate::config::PEERS_MAX;
 use crate::election;
 use crate::lanes::kind_index;
 
@@ -51,6 +51,8 @@ impl Table {
             && present.is_live()
             && !election::newcomer_stays(own, &link.node, present.claim, link.claim)
         {
+            // The peer may have dialled because it has given that one up.
+            present.ask();
             return Admission::Duplicate;
         }
         let before = slot.replace(Arc::clone(link));
@@ -73,9 +75,16 @@ impl Table {
     }
 
     /// Notes that an address is being dialled; false if it is already, or linked, or too many are.
-    pub(super) fn begin_dial(&mut self, addr: SocketAddr) -> bool {
-        let linked = self.live().iter().any(|l| l.kind == LinkKind::Fast && l.addr() == addr);
-        !linked && self.dialling.len() < DIALS_MAX && self.dialling.insert(addr)
+    pub(super) fn begin_dial(&mut self, addr: SocketAddr, dials_max: usize) -> bool {
+        let is_new = self.dialling.len() < dials_max && !self.dialling.contains(&addr);
+        is_new && self.fast_to(addr).is_none() && self.dialling.insert(addr)
+    }
+
+    /// The fast link that leads to an address.
+    pub(super) fn fast_to(&self, addr: SocketAddr) -> Option<&Arc<Link>> {
+        let mut fast =
+            self.links.values().filter_map(|pair| pair[kind_index(LinkKind::Fast)].as_ref());
+        fast.find(|link| link.addr() == addr && link.is_live())
     }
 
     /// The dial of an address ended.

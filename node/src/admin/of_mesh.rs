@@ -20,6 +20,7 @@ const STATE: Kind = ("mesh_member_state", "1 for the state a node is in", false)
 const LINK_UP: Kind = ("link_up", "Whether a link to a node is up", false);
 const RTT: Kind = ("link_rtt_seconds", "The round trip to a node as estimated now", false);
 const SENT: Kind = ("link_sent_packets_total", "Packets sent since the link came up", true);
+const SENT_BYTES: Kind = ("link_sent_bytes_total", "Bytes of those packets, with UDP and IP", true);
 const LOST: Kind = ("link_lost_packets_total", "Packets lost since the link came up", true);
 const LANE_QUEUED: Kind = ("link_lane_queued_bytes", "Bytes that wait for QUIC", false);
 const LANE_SENT: Kind =
@@ -107,6 +108,7 @@ fn of_member(member: &MemberView, samples: &mut Samples) {
         let Some(link) = link else { continue };
         samples.add(RTT, &labels, link.rtt_ms / 1_000.0);
         samples.add(SENT, &labels, link.sent_packets as f64);
+        samples.add(SENT_BYTES, &labels, link.sent_bytes as f64);
         samples.add(LOST, &labels, link.lost_packets as f64);
         for lane in &link.lanes {
             let labels = [("peer", &*member.node_id), ("lane", lane.lane)];

@@ -36,6 +36,10 @@ const FORWARD_ROWS_MAX: usize = 4_096;
 /// How often the view is made anew when nothing asks for it.
 const VIEW_PERIOD: Duration = Duration::from_secs(1);
 
+/// For each other member it is made so much later after a change, within that period. A member takes some
+/// microseconds, and when one of hundreds comes back there is a change for each.
+const VIEW_REST_A_MEMBER: Duration = Duration::from_millis(5);
+
 /// Retained messages that expire or are forgotten in one period; the rest follows in the next.
 const RETAINED_TIDIED_MAX: usize = 1_024;
 
@@ -73,6 +77,8 @@ pub(super) struct Driver {
     rows: mpsc::Receiver<RowsRead>,
     view: Arc<ArcSwap<MeshView>>,
     view_due: Millis,
+    /// The soonest that it is made anew.
+    view_rests_until: Millis,
     mail: VecDeque<HubItem>,
     done: VecDeque<HubDone>,
     mail_out: Vec<VecDeque<ShardMail>>,
@@ -124,6 +130,7 @@ impl Driver {
             rows,
             view,
             view_due: Millis(0),
+            view_rests_until: Millis(0),
             mail: VecDeque::new(),
             done: VecDeque::new(),
             commits: VecDeque::new(),
@@ -274,7 +281,7 @@ impl Driver {
                 if kind == LinkKind::Bulk {
                     self.uplink.handle_link_down(peer.key());
                 }
-                self.view_due = now.mono;
+                self.view_is_old();
             }
             LinkEvent::Frame { peer, lane, bytes } => {
                 let _span = tracing::debug_span!("peer", node_key = %peer, ?lane).entered();
@@ -296,7 +303,7 @@ impl Driver {
             return;
         }
         tracing::info!(%peer, ?kind, "link established");
-        self.view_due = now.mono;
+        self.view_is_old();
         let role = self.hub.core().info(key).map(|info| info.role);
         if kind == LinkKind::Bulk && role == Some(Role::Cloud) {
             self.uplink.handle_link_up(key, now);
@@ -350,10 +357,12 @@ impl Driver {
                 self.check_sent(peer, sent);
             }
             HubOutput::Send { peer, lane, frame } => {
+                tracing::trace!(%peer, ?lane, kind = frame.first(), bytes = frame.len(), "frame sent");
                 let sent = self.links.as_ref().map(|l| l.send(peer, lane_of(lane), frame));
                 self.check_sent(peer, sent);
             }
             HubOutput::Datagram { peer, bytes } => {
+                tracing::trace!(%peer, bytes = bytes.len(), "datagram sent");
                 if let Some(links) = &self.links {
                     // Membership expects loss.
                     let _ = links.datagram(peer, bytes);
@@ -415,11 +424,11 @@ impl Driver {
                 if info.role == Role::Cloud {
                     self.uplink.add_peer(info.key());
                 }
-                self.view_due = now.mono;
+                self.view_is_old();
             }
             HubOutput::MemberDown(node) => {
                 tracing::warn!(peer = %node, "member down");
-                self.view_due = now.mono;
+                self.view_is_old();
             }
         }
         false
@@ -435,7 +444,12 @@ impl Driver {
     fn dial(&self, addr: SocketAddr, node: Option<NodeId>, kind: verge_mesh_proto::LinkKind) {
         match (kind, &self.links) {
             (verge_mesh_proto::LinkKind::Fast, Some(links)) => {
-                links.dial(addr, node);
+                // Those that a node cannot do without are few, and wait for nobody.
+                let role = |node: &NodeId| self.hub.core().info(node.key()).map(|info| info.role);
+                match node.as_ref().map(role) {
+                    None | Some(Some(Role::Regional | Role::Cloud)) => links.dial(addr, node),
+                    Some(None | Some(Role::Rsu)) => links.dial_in_turn(addr, node),
+                };
             }
             (verge_mesh_proto::LinkKind::Fast, None) | (verge_mesh_proto::LinkKind::Bulk, _) => {}
         }
@@ -502,6 +516,10 @@ impl Driver {
         }
     }
 
+    fn view_is_old(&mut self) {
+        self.view_due = self.view_due.min(self.view_rests_until);
+    }
+
     fn publish(&mut self, now: Now) {
         self.view_due = now.mono + VIEW_PERIOD;
         let links = self.links.as_ref().map_or_else(Vec::new, Links::links);
@@ -510,6 +528,8 @@ impl Driver {
         let core = self.hub.core();
         let stats = self.links.as_ref().map_or_else(LinkStats::default, Links::stats);
         let (members, peers) = (core.members(), core.peers());
+        let others = u32::try_from(members.len()).unwrap_or(u32::MAX);
+        self.view_rests_until = now.mono + VIEW_REST_A_MEMBER * others;
         let service = core.service();
         let seen = Seen { members: &members, peers: &peers, links: &links, service, now };
         let mut view = MeshView::new(core.own(), seen, core.counters(), stats)

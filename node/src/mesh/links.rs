@@ -6,8 +6,11 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use verge_mesh::pki::{self, PkiError};
-use verge_mesh::{IdentityError, IdentityFiles, Lane, LinkKind, LinksConfig, MeshIdentity};
-use verge_model::NodeId;
+use verge_mesh::{
+    DIALS_AT_ONCE_NARROW, IdentityError, IdentityFiles, KEEP_ALIVE_MAX_BEHIND_NAT, Lane, LinkKind,
+    LinksConfig, MeshIdentity,
+};
+use verge_model::{NodeId, Role};
 
 use crate::config::sections::MeshSection;
 
@@ -35,10 +38,17 @@ pub enum IdentitySetupError {
 pub fn links_config(
     section: &MeshSection,
     node: &NodeId,
+    role: Role,
 ) -> Result<LinksConfig, IdentitySetupError> {
     let mut config = LinksConfig::new(listen_addr(section), identity(section, node)?);
     config.dev = section.dev;
     config.version_max = section.wire_max;
+    if role == Role::Rsu {
+        config.dials_at_once = DIALS_AT_ONCE_NARROW;
+    }
+    if advertised(section, config.listen).1 {
+        config.timing.keep_alive_max = KEEP_ALIVE_MAX_BEHIND_NAT;
+    }
     Ok(config)
 }
 
@@ -129,8 +139,6 @@ pub fn core_kind(kind: LinkKind) -> verge_mesh_proto::LinkKind {
 
 #[cfg(test)]
 mod tests {
-    use verge_model::Role;
-
     use super::*;
     use crate::config::profile;
 

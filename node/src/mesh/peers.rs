@@ -24,7 +24,9 @@ pub struct LinkView {
     pub rtt_ms: f64,
     /// Packets sent.
     pub sent_packets: u64,
-    /// Of those, packets that were lost.
+    /// Their bytes, with those of UDP and IP.
+    pub sent_bytes: u64,
+    /// Of those packets, those that were lost.
     pub lost_packets: u64,
     /// Bytes that may be in flight now.
     pub congestion_window: u64,
@@ -72,6 +74,7 @@ impl LinkView {
             since: rfc3339(UnixMillis(now.wall.0.saturating_sub(up_for))),
             rtt_ms: link.rtt.as_micros() as f64 / 1_000.0,
             sent_packets: link.sent_packets,
+            sent_bytes: link.sent_bytes,
             lost_packets: link.lost_packets,
             congestion_window: link.congestion_window,
             queued_bytes: link.queued_bytes,

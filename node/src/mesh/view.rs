@@ -67,19 +67,21 @@ impl MemberView {
         Self { is_self: true, state, mesh_addr, ..Self::of_info(info) }.serving(service)
     }
 
-    /// Another node.
-    #[must_use]
-    pub fn of_member(member: &MemberSnapshot, seen: &Seen<'_>) -> Self {
+    /// Another node, with what is known of it as a peer and the links to it.
+    fn of_member(
+        member: &MemberSnapshot,
+        peer: Option<&PeerSnapshot>,
+        links: &[LinkInfo],
+        seen: &Seen<'_>,
+    ) -> Self {
         let base = member.info.as_ref().map(Self::of_info).unwrap_or_default();
-        let peer = seen.peers.iter().find(|peer| peer.node_id == member.node_id);
-        let links = seen.links.iter().filter(|link| link.peer == member.node_id);
         Self {
             node_id: member.node_id.to_string(),
             mesh_addr: Some(member.addr),
             state: member.state.as_str(),
             since: member.since.map(|since| seen.stamp(since)),
             linked: peer.is_some_and(|peer| peer.fast && peer.bulk),
-            links: links.map(|link| LinkView::of(link, seen.now)).collect(),
+            links: links.iter().map(|link| LinkView::of(link, seen.now)).collect(),
             lag: peer.map(LagView::of).unwrap_or_default(),
             ..match member.service {
                 Some(service) => base.serving(service),
@@ -151,7 +153,7 @@ pub struct Seen<'a> {
     pub members: &'a [MemberSnapshot],
     /// Those with a link.
     pub peers: &'a [PeerSnapshot],
-    /// The links.
+    /// The links, by peer.
     pub links: &'a [LinkInfo],
     /// How this node serves.
     pub service: Service,
@@ -171,7 +173,13 @@ impl MeshView {
     /// The view of a node.
     #[must_use]
     pub fn new(own: &NodeInfo, seen: Seen<'_>, counters: Counters, links: LinkStats) -> Self {
-        let others = seen.members.iter().map(|member| MemberView::of_member(member, &seen));
+        let peers: BTreeMap<_, _> = seen.peers.iter().map(|peer| (&peer.node_id, peer)).collect();
+        let pairs = seen.links.chunk_by(|one, other| one.peer == other.peer);
+        let pairs: BTreeMap<_, _> = pairs.map(|pair| (&pair[0].peer, pair)).collect();
+        let others = seen.members.iter().map(|member| {
+            let links = pairs.get(&member.node_id).copied().unwrap_or_default();
+            MemberView::of_member(member, peers.get(&member.node_id).copied(), links, &seen)
+        });
         let mut views: Vec<_> = others.chain([MemberView::of_self(own, seen.service)]).collect();
         views.sort_by(|a, b| a.node_id.cmp(&b.node_id));
         let names = seen.members.iter().map(|member| &member.node_id).chain([&own.node_id]);
@@ -190,8 +198,8 @@ impl MeshView {
     pub fn with_custody(mut self, custody: Vec<CustodySnapshot>) -> Self {
         for held in &custody {
             let name = self.name_of(held.peer);
-            if let Some(member) = self.members.iter_mut().find(|member| member.node_id == name) {
-                member.forward_pending += held.messages;
+            if let Ok(at) = self.members.binary_search_by(|member| member.node_id.cmp(&name)) {
+                self.members[at].forward_pending += held.messages;
             }
         }
         self.custody = custody;

@@ -139,6 +139,9 @@ fn links_config(config: &Config, node_id: &NodeId) -> Result<LinksConfig, String
     };
     let mut links = LinksConfig::new(mesh.listen.unwrap_or(anywhere), identity(config, node_id)?);
     links.dev = mesh.dev;
+    if mesh.dials_only || mesh.advertise.unwrap_or(links.listen).ip().is_unspecified() {
+        links.timing.keep_alive_max = verge_mesh::KEEP_ALIVE_MAX_BEHIND_NAT;
+    }
     Ok(links)
 }
 

@@ -159,3 +159,23 @@ async fn security_a_dialler_that_does_not_greet_gets_no_link() {
     assert_eq!(b.events.try_recv(), None);
     assert!(b.links.stats().refused <= 2);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dials_take_turns_and_who_does_not_answer_keeps_nobody_waiting_for_long() {
+    let authority = Authority::new();
+    let mut config = authority.config("a");
+    config.dials_at_once = 1;
+    config.timing.handshake = HANG * 2;
+    let (mut a, mut b, mut c) = (Node::bind(config), authority.node("b"), authority.node("c"));
+    let silent = [(); 2].map(|()| std::net::UdpSocket::bind(loopback()).unwrap());
+    for socket in &silent {
+        assert!(a.links.dial_in_turn(socket.local_addr().unwrap(), None));
+        while a.links.stats().dials == 0 {
+            tokio::task::yield_now().await;
+        }
+    }
+    assert!(a.links.dial_in_turn(b.addr(), None));
+    assert!(a.links.dial(c.addr(), None));
+    tokio::join!(a.linked("c"), c.linked("a"));
+    tokio::join!(a.linked("b"), b.linked("a"));
+}

@@ -141,3 +141,34 @@ async fn an_expired_certificate_closes_its_links() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_link_is_not_taken_together_with_the_end_of_the_last() {
+    let authority = Authority::new();
+    let (mut a, b) = pair(&authority).await;
+    b.links.close_link(key("a"), LinkKind::Bulk, "once more");
+    // Its end, and the link that is dialled in its place.
+    while a.events.receiver.len() < 2 {
+        tokio::task::yield_now().await;
+    }
+    assert!(matches!(a.events.try_recv(), Some(LinkEvent::Down { .. })));
+    assert_eq!(a.events.try_recv(), None);
+    assert_eq!(a.links.send(key("b"), Lane::Bulk, numbered(1)), Err(SendError::NoLink));
+    assert!(matches!(a.events.try_recv(), Some(LinkEvent::Up { .. })));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_link_that_nobody_uses_is_kept_alive_without_a_word_to_the_node() {
+    let authority = Authority::new();
+    let [a, b] = ["a", "b"].map(|name| {
+        let mut config = authority.config(name);
+        config.timing.idle = Duration::from_secs(2);
+        config.timing.keep_alive = Duration::from_millis(300);
+        Node::bind(config)
+    });
+    let (mut a, mut b) = link(a, b).await;
+    let either = async {
+        tokio::select! { event = a.next() => event, event = b.next() => event }
+    };
+    assert_eq!(timeout(Duration::from_secs(5), either).await.ok(), None);
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::links::turns::Pace;
 
 /// Sends numbered frames on all lanes and datagrams; the receiver must see each lane in order.
 async fn exchange(from: &Node, from_id: &str, to: &mut Node, to_id: &str) {
@@ -86,7 +87,7 @@ async fn dialling_each_other_at_once_gives_one_link_per_kind() {
         for (from, to) in [(first, second), (second, first)] {
             // Past the check for a link that is there already, as if both looked at one moment.
             let shared = std::sync::Arc::clone(&from.links.shared);
-            tokio::spawn(crate::links::greeting::dial(shared, to.addr(), None));
+            tokio::spawn(crate::links::greeting::dial(shared, to.addr(), None, Pace::AtOnce));
         }
         // The fast link that stays was dialled by the smaller id; bulk links follow it.
         let (mut at_a, mut at_b) = (Settling::default(), Settling::default());
@@ -184,7 +185,7 @@ async fn a_linked_node_found_behind_another_address_is_told_and_its_link_stays()
     let (mut a, mut b) = pair(&authority).await;
     // "a" dialled and has the smaller id, so what "b" dials loses.
     let shared = std::sync::Arc::clone(&b.links.shared);
-    tokio::spawn(crate::links::greeting::dial(shared, a.addr(), None));
+    tokio::spawn(crate::links::greeting::dial(shared, a.addr(), None, Pace::AtOnce));
     let answered = LinkEvent::DialAnswered { peer: node("a"), addr: a.addr() };
     assert_eq!(b.next().await, answered);
     exchange(&a, "a", &mut b, "b").await;

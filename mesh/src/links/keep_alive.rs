@@ -1,0 +1,193 @@
+//! Whether the other end of each link is still there, at a cost that does not grow with the mesh.
+//!
+//! QUIC's own keep-alive and idle timeout are fixed when a connection is made, and what suits three nodes
+//! costs each of two hundred ten times what its membership does. So a node looks at its links itself. To *ask*
+//! is to send an empty datagram, which the other end's QUIC acknowledges.
+//!
+//! | a link | is |
+//! |---|---|
+//! | that was silent for its period, which grows with the number of links | asked |
+//! | that was silent for [`Timing::keep_alive`] while the other link of its pair is missing or does not answer, or no link is heard at all | asked |
+//! | on which something was sent that has no answer for as long | asked again |
+//! | that was silent for [`Timing::idle`], and has had most of that time to answer | lost |
+//!
+//! So a link that is used is found lost as soon in a large mesh as in a small one. Time is counted in looks:
+//! a process that stood still has not waited for any answer meanwhile.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::Shared;
+use super::link::Link;
+use crate::LinkKind;
+use crate::close::{CloseCode, NO_ANSWER};
+use crate::config::Timing;
+
+/// Looks within [`Timing::keep_alive`].
+const LOOKS: u32 = 3;
+
+/// Links that came up together are due together, and are asked within this part of their period.
+const SPREAD: u32 = 4;
+
+/// How far a connection has counted frames.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Frames {
+    /// Those that came.
+    pub(super) heard: u64,
+    /// Those that were sent, and are to be acknowledged.
+    pub(super) sent: u64,
+}
+
+/// What is known of the other end of a link.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Silence {
+    frames: Frames,
+    /// Since anything came.
+    lasts: Duration,
+    /// Since the first thing was sent that nothing came after; zero if there is none.
+    unanswered: Duration,
+}
+
+/// What becomes of a link after a look.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Wait,
+    Ask,
+    Lost,
+}
+
+/// One look at all links.
+struct Look {
+    timing: Timing,
+    /// How long a link may be silent that nothing speaks against.
+    period: Duration,
+    /// How many of those may still be asked.
+    asks_left: u128,
+}
+
+/// Looks after a node's links until it stops.
+pub(super) async fn watch(shared: Weak<Shared>, timing: Timing) {
+    let step = timing.keep_alive / LOOKS;
+    loop {
+        sleep(step).await;
+        let Some(shared) = shared.upgrade().filter(|shared| !*shared.stop.borrow()) else { return };
+        let links = shared.table.lock().live();
+        let seen: Vec<(Arc<Link>, Silence)> =
+            links.into_iter().map(|link| (Arc::clone(&link), link.silence_after(step))).collect();
+        let is_alone = seen.iter().all(|(_, silence)| silence.lasts >= timing.keep_alive);
+        let mut look = Look::at(seen.len(), timing);
+        for pair in seen.chunk_by(|(one, _), (other, _)| one.key == other.key) {
+            let is_in_doubt = is_alone
+                || pair.len() < LinkKind::ALL.len()
+                || pair.iter().any(|(_, silence)| silence.unanswered > step);
+            for (link, silence) in pair {
+                match look.judge(*silence, is_in_doubt) {
+                    Verdict::Wait => {}
+                    Verdict::Ask => link.ask(),
+                    Verdict::Lost => link.close(CloseCode::Silent, NO_ANSWER),
+                }
+            }
+        }
+    }
+}
+
+impl Silence {
+    /// So much time has passed since the last look, and the connection has counted so far.
+    pub(super) fn pass(&mut self, step: Duration, frames: Frames) {
+        let before = std::mem::replace(&mut self.frames, frames);
+        if frames.heard != before.heard {
+            // What was sent after it is sent again, or probed for, if it has no answer.
+            (self.lasts, self.unanswered) = (Duration::ZERO, Duration::ZERO);
+            return;
+        }
+        self.lasts += step;
+        if frames.sent != before.sent || !self.unanswered.is_zero() {
+            self.unanswered += step;
+        }
+    }
+}
+
+impl Look {
+    fn at(links: usize, timing: Timing) -> Self {
+        let links = u32::try_from(links).unwrap_or(u32::MAX);
+        let shared = timing.keep_alive_each.saturating_mul(links).min(timing.keep_alive_max);
+        let period = shared.max(timing.keep_alive);
+        let step = (timing.keep_alive / LOOKS).as_nanos().max(1);
+        let looks = (period / SPREAD).as_nanos().div_ceil(step);
+        Self { timing, period, asks_left: u128::from(links).div_ceil(looks.max(1)) }
+    }
+
+    fn judge(&mut self, silence: Silence, is_in_doubt: bool) -> Verdict {
+        let Timing { idle, keep_alive, .. } = self.timing;
+        let Silence { lasts, unanswered, .. } = silence;
+        if lasts >= idle && unanswered >= idle.saturating_sub(keep_alive) {
+            Verdict::Lost
+        } else if unanswered >= keep_alive || (is_in_doubt && lasts >= keep_alive) {
+            Verdict::Ask
+        } else if lasts >= self.period && unanswered.is_zero() && self.asks_left > 0 {
+            self.asks_left -= 1;
+            Verdict::Ask
+        } else {
+            Verdict::Wait
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// When one of so many links, whose other end is gone, is first asked and when it is lost, in seconds. The
+    /// node sends something on it in the second `used`.
+    fn gone(links: usize, used: Option<u32>, is_in_doubt: bool) -> (u32, u32) {
+        let (mut silence, mut frames, mut asked) = (Silence::default(), Frames::default(), None);
+        for second in 1..1_000 {
+            frames.sent += u64::from(used == Some(second));
+            silence.pass(SECOND, frames);
+            match Look::at(links, Timing::default()).judge(silence, is_in_doubt) {
+                Verdict::Wait => {}
+                Verdict::Ask => (frames.sent, asked) = (frames.sent + 1, asked.or(Some(second))),
+                Verdict::Lost => return (asked.unwrap(), second),
+            }
+        }
+        panic!("it is never lost");
+    }
+
+    #[test]
+    fn a_link_that_is_used_or_in_doubt_is_lost_as_soon_among_many_as_among_few() {
+        assert_eq!(gone(4, None, false), (3, 10));
+        assert_eq!(gone(400, None, false), (40, 47));
+        assert_eq!(gone(8_000, None, false), (90, 97));
+        assert_eq!(gone(400, None, true), (3, 10));
+        assert_eq!(gone(4, Some(1), false), (3, 10));
+        assert_eq!(gone(400, Some(1), false), (3, 10));
+        assert_eq!(gone(400, Some(30), false), (32, 36));
+    }
+
+    #[test]
+    fn as_many_are_asked_in_a_second_whatever_their_number_and_never_all_at_once() {
+        for count in [30, 400, 900] {
+            let mut links = vec![(Silence::default(), Frames::default()); count];
+            let asked: Vec<usize> = (0..3_600)
+                .map(|_| {
+                    let mut look = Look::at(count, Timing::default());
+                    let asks = links.iter_mut().map(|(silence, frames)| {
+                        silence.pass(SECOND, *frames);
+                        let verdict = look.judge(*silence, false);
+                        assert!(silence.lasts <= look.period + look.period / SPREAD);
+                        frames.heard += u64::from(verdict == Verdict::Ask);
+                        verdict
+                    });
+                    asks.filter(|verdict| *verdict == Verdict::Ask).count()
+                })
+                .collect();
+            let each_second = asked.iter().sum::<usize>() / asked.len();
+            assert!((7..=10).contains(&each_second), "{count}: {each_second}");
+            assert!(asked.iter().all(|asked| *asked <= 40), "{count}");
+        }
+    }
+}
