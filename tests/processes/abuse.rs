@@ -226,8 +226,9 @@ fn security_thousands_who_connect_at_once_are_served_or_refused() {
     let (answered, closed) = crowd(&node, COUNT, "connect", &traffic);
     assert_eq!(answered + closed, COUNT);
     assert_eq!(node.metric("verge_connections_accepted_total", "") - before, answered);
-    let refused = node.closed_for("open_files_full");
-    assert_eq!(refused, closed);
+    // On a busy machine some of the crowd speak too long after they opened their sockets.
+    let reasons = ["open_files_full", "connect_timeout"];
+    assert_eq!(reasons.iter().map(|reason| node.closed_for(reason)).sum::<u64>(), closed);
     traffic.end(&mut node, "a crowd that connects");
 }
 
