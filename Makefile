@@ -44,6 +44,7 @@ run: build ## The main job: a mesh on loopback, vehicles driving through it, a r
 test: build test-deps ## Every test.
 	$(CARGO) test --release --workspace
 	VERGE_MESH_NODES=4 $(CARGO) test --release --workspace --test processes mesh::storms::
+	VERGE_REGION_NODES=40 $(CARGO) test --release --workspace --test processes mesh::region::
 	$(CARGO) test --manifest-path tests/differential/Cargo.toml --target-dir $(abspath $(TARGET))/differential
 
 conformance: build test-deps ## What the standard says, whole, over each transport; then other people's judges (docs/conformance.md).
@@ -72,8 +73,9 @@ mutations: ## Break each rule of the mesh in turn, and see that the simulation n
 	RUSTFLAGS="--cfg mutation" CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_TARGET_DIR=$(abspath $(TARGET))/mutations \
 		$(CARGO) test -p verge-simulation mutations -- --nocapture
 
-mesh-scale: ## Meshes of 16 to 500 nodes and a million sessions in virtual time: the tables of docs/simulation.md.
+mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual time, then 200 real nodes (6 GB): the tables of docs/simulation.md.
 	$(CARGO) run --release -p verge-mesh-proto --example many
+	VERGE_REGION_NODES=$${VERGE_REGION_NODES:-200} $(CARGO) test --release --workspace --test processes mesh::region:: -- --nocapture
 
 .PHONY: bench bench-abuse bench-micro bench-counts bench-scale
 bench: build ## The same work against Verge, a null broker, Mosquitto and rumqttd; writes docs/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 2' for an hour, PEERS=… for others.

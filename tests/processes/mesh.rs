@@ -11,6 +11,7 @@ mod far;
 mod heavy;
 mod land;
 mod reach;
+mod region;
 mod relay;
 mod restored;
 mod storms;
