@@ -1,5 +1,7 @@
 //! `verge`: arguments, then what they ask for.
 
+mod allocator;
+
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -7,10 +9,6 @@ use verge::app::{self, Node, Reason};
 use verge::cli::run::RunArgs;
 use verge::cli::{self, Cli, Command, Failure};
 use verge::{bench, client, demo, telemetry};
-
-/// The C library's allocator costs a tenth more time a message and a seventh more memory a connection.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     let outcome = match Cli::parse().command {
@@ -33,6 +31,7 @@ fn main() -> ExitCode {
 fn run(args: &RunArgs) -> Result<(), Failure> {
     let config = args.load(app::environment()).map_err(Failure::setup)?.config;
     telemetry::init(&config.log).map_err(Failure::setup)?;
+    allocator::keep_small().map_err(Failure::setup)?;
     let again = args.clone();
     let source = move || Ok(again.load(app::environment())?.config);
     let mut node = Node::start(config, Box::new(source)).map_err(Failure::setup)?;
