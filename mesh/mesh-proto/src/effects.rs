@@ -4,6 +4,7 @@
 //! which links are up, since a frame for a link that is not is no frame at all.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use verge_model::NodeKey;
@@ -46,8 +47,8 @@ pub(crate) struct Way {
 pub(crate) struct RoutesChanged {
     pub(crate) speaks: Speaks,
     pub(crate) origin: NodeKey,
-    pub(crate) added: Vec<String>,
-    pub(crate) removed: Vec<String>,
+    pub(crate) added: Vec<Arc<str>>,
+    pub(crate) removed: Vec<Arc<str>>,
 }
 
 /// A frame that waits for a commit.

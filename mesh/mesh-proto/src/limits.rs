@@ -69,8 +69,14 @@ pub const HEARSAY_PATIENCE: Duration = Duration::from_secs(3);
 /// Most own route operations kept for peers that were away; one that missed more gets a snapshot.
 pub const ROUTE_OPS_KEPT: usize = 65_536;
 
-/// Most filters of one origin, own or remote.
+/// Most filters that one origin tells others; wider ones stand for the rest.
 pub const ROUTES_PER_ORIGIN_MAX: usize = 1_000_000;
+
+/// So many of them are told as they are. The other places are for covers, and for groups, which have none.
+pub const ROUTES_EXACT_MAX: usize = 950_000;
+
+/// Covers that keep the first level of what they stand for.
+pub const ROUTE_COVERS_MAX: usize = 4_096;
 
 /// Filters by which a roadside unit knows what is wanted beyond its region: some 400 KB.
 pub const BEYOND_FILTERS_MAX: usize = 4_096;

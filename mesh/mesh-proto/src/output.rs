@@ -1,6 +1,7 @@
 //! What the core asks of its driver, and tells the node.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use verge_model::{Claim, Class, ClientKey, MessageId, Millis, NodeId, NodeKey};
@@ -212,9 +213,9 @@ pub enum Output {
         /// Who wants them.
         origin: NodeKey,
         /// Filters now wanted.
-        added: Vec<String>,
+        added: Vec<Arc<str>>,
         /// Filters not wanted any more.
-        removed: Vec<String>,
+        removed: Vec<Arc<str>>,
     },
     /// How far another node's route operations are known. Said at the start for all restored ones, and
     /// after [`Output::RemoteRoutes`].
@@ -231,9 +232,9 @@ pub enum Output {
         /// The region.
         region: NodeKey,
         /// Filters now wanted.
-        added: Vec<String>,
+        added: Vec<Arc<str>>,
         /// Filters not wanted any more.
-        removed: Vec<String>,
+        removed: Vec<Arc<str>>,
     },
     /// Somebody is linked who carries messages to a region, or nobody is any more.
     RegionReach {

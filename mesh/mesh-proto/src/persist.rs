@@ -1,6 +1,7 @@
 //! What a core begins with after a restart.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use verge_model::{Class, ClientKey, MessageId, NodeKey};
@@ -38,7 +39,7 @@ pub struct RestoredRoutes {
     /// How far its operations are in.
     pub head: RouteHead,
     /// Its filters and the sequences of their additions.
-    pub routes: Vec<(String, u64)>,
+    pub routes: Vec<(Arc<str>, u64)>,
 }
 
 /// What was taken from one log.
@@ -80,7 +81,7 @@ impl Restored {
             }
             if let Some((RouteKey { origin, filter }, record)) = this.readable(row)? {
                 let known = routes.entry(origin).or_insert_with(|| RestoredRoutes::of(origin));
-                known.routes.push((filter.to_string(), record.seq));
+                known.routes.push((Arc::from(&*filter), record.seq));
             }
         }
         this.routes = routes.into_values().collect();

@@ -40,7 +40,7 @@ use verge_storage::{Store, Trouble};
 use verge_storage_rocksdb::{RocksStore, WriterHandle};
 
 use self::metrics::Gauge;
-use self::page::{ApiError, Page, PageQuery};
+use self::page::{ApiError, First, Page, PageQuery};
 use self::views::{ClientAnswer, NodeAnswer, RetainedAnswer, RouteAnswer};
 use crate::app::{Listeners, Reloaded, Wanted};
 use crate::mesh::view::MeshView;
@@ -223,19 +223,16 @@ async fn mesh_routes(
     UrlQuery(page): UrlQuery<PageQuery>,
 ) -> Json<Page<RouteAnswer>> {
     let mesh = admin.mesh.load();
-    let own = admin.shared.router.routes();
-    let own = own.iter().map(|filter| RouteAnswer {
-        filter: filter.as_str().to_owned(),
-        node: admin.node.node_id.clone(),
-    });
-    let remote = admin.shared.router.remote_routes();
-    let remote = remote.into_iter().flat_map(|(key, filters)| {
-        let node = mesh.name_of(key);
-        filters.into_iter().map(move |filter| RouteAnswer { filter, node: node.clone() })
-    });
-    let mut list: Vec<RouteAnswer> = own.chain(remote).collect();
-    list.sort();
-    Json(Page::of(list, page))
+    let mut first = First::for_page(page);
+    let mut offer = |filter: &str, node: &dyn Fn() -> String| {
+        let may_be = |last: &RouteAnswer| filter <= last.filter.as_str();
+        first.offer(may_be, || RouteAnswer { filter: filter.to_owned(), node: node() });
+    };
+    for filter in admin.shared.router.routes() {
+        offer(filter.as_str(), &|| admin.node.node_id.clone());
+    }
+    admin.shared.router.remote_routes(|node, filter| offer(filter, &|| mesh.name_of(node)));
+    Json(first.page())
 }
 
 async fn retained(

@@ -1,5 +1,7 @@
 //! Pages of lists, and refusals.
 
+use std::collections::BinaryHeap;
+
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -52,6 +54,41 @@ impl<T> Page<T> {
     }
 }
 
+/// The least entries of a long list that comes in no order: no more are kept than a page and those before it.
+#[derive(Debug)]
+pub struct First<T> {
+    query: PageQuery,
+    kept: BinaryHeap<T>,
+    kept_max: usize,
+    total: usize,
+}
+
+impl<T: Ord> First<T> {
+    /// For the page that is wanted.
+    #[must_use]
+    pub fn for_page(query: PageQuery) -> Self {
+        let kept_max = query.page.max(1).saturating_mul(query.limit.clamp(1, PAGE_ENTRIES_MAX));
+        Self { query, kept: BinaryHeap::new(), kept_max, total: 0 }
+    }
+
+    /// One more entry, which is made only if it `may_be` less than the greatest that is kept.
+    pub fn offer(&mut self, may_be: impl FnOnce(&T) -> bool, make: impl FnOnce() -> T) {
+        self.total += 1;
+        if self.kept.len() < self.kept_max {
+            self.kept.push(make());
+        } else if self.kept.peek().is_some_and(may_be) {
+            self.kept.push(make());
+            self.kept.pop();
+        }
+    }
+
+    /// The page.
+    #[must_use]
+    pub fn page(self) -> Page<T> {
+        Page { total: self.total, ..Page::of(self.kept.into_sorted_vec(), self.query) }
+    }
+}
+
 /// A refusal: status and one line.
 #[derive(Debug)]
 pub struct ApiError {
@@ -85,5 +122,16 @@ mod tests {
         assert_eq!(page(4, 2), Page { items: vec![], page: 4, limit: 2, total: 5 });
         assert_eq!(page(0, 0), Page { items: vec![0], page: 1, limit: 1, total: 5 });
         assert_eq!(page(usize::MAX, usize::MAX).limit, PAGE_ENTRIES_MAX);
+    }
+
+    #[test]
+    fn the_first_of_a_list_in_no_order_give_the_page_of_the_sorted_one() {
+        for query in [0, 1, 2, 34, 35, usize::MAX].map(|page| PageQuery { page, limit: 3 }) {
+            let mut first = First::for_page(query);
+            for entry in (0..101).map(|number| number * 37 % 101) {
+                first.offer(|last| entry <= *last, || entry);
+            }
+            assert_eq!(first.page(), Page::of((0..101).collect(), query));
+        }
     }
 }

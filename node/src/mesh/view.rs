@@ -231,6 +231,16 @@ impl MeshView {
                 core.route_operations_kept,
             ),
             (
+                "mesh_routes_covered",
+                "Filters that are too many to be told to other nodes, so that a wider one is",
+                core.routes_covered,
+            ),
+            (
+                "mesh_routes_untold",
+                "Filters that are too many and have no wider one: other nodes send nothing for them",
+                core.routes_untold,
+            ),
+            (
                 "mesh_border_logs",
                 "Logs of sessions that left the region, waiting for what is on its way between regions",
                 core.sweeps_awaited,

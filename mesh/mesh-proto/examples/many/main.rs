@@ -197,7 +197,8 @@ fn routes_memory() {
     let world = World::new(1, 1, |_| {
         let of = |node: usize| {
             let each = SESSIONS / nodes as u64;
-            let route = |number: u64| (format!("cmd/obu-{:08}", number * 16 + node as u64), number);
+            let route =
+                |number: u64| (format!("cmd/obu-{:08}", number * 16 + node as u64).into(), number);
             let head = RouteHead { incarnation: 1, seq: each };
             let origin: NodeKey = name(node + 1).key();
             RestoredRoutes { origin, head, routes: (0..each).map(route).collect() }

@@ -36,8 +36,8 @@ pub struct PeerSnapshot {
 /// Routes.
 impl MeshCore {
     /// This node wants messages matching `filter`. Asked when the first subscriber appears.
-    /// `false`: it is wanted already, or there are too many
-    /// ([`ROUTES_PER_ORIGIN_MAX`](crate::ROUTES_PER_ORIGIN_MAX)).
+    /// `false`: it is wanted already. Near [`ROUTES_PER_ORIGIN_MAX`](crate::ROUTES_PER_ORIGIN_MAX) others are
+    /// told a wider filter in its place.
     pub fn add_route(&mut self, filter: impl Into<Arc<str>>, now: Now) -> bool {
         let filter = filter.into();
         let added = self.own.serves_clients() && self.own_routes.add(Arc::clone(&filter), now.mono);

@@ -127,6 +127,10 @@ pub struct Counters {
     pub sweeps_given_up: u64,
     /// Own route operations that are kept, since some peer may lack them.
     pub route_operations_kept: u64,
+    /// Filters of this node, or of a region that it speaks for, that others are told by a wider one.
+    pub routes_covered: u64,
+    /// Those that others are not told at all.
+    pub routes_untold: u64,
     /// Frames passed on between other nodes.
     pub relayed: u64,
     /// Wills kept for clients of other nodes.
@@ -260,7 +264,10 @@ impl MeshCore {
     #[must_use]
     pub fn counters(&self) -> Counters {
         let (sweeps_awaited, sweeps_given_up) = self.sweeps.counts();
+        let (own, union) = (self.own_routes.overflown(), self.regions.overflown());
         Counters {
+            routes_covered: (own.0 + union.0) as u64,
+            routes_untold: (own.1 + union.1) as u64,
             packets_dropped: self.membership.packets_dropped(),
             packets_refused: self.membership.packets_refused(),
             entries_refused: self.registry.refused(),

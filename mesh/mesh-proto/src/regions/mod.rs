@@ -25,6 +25,7 @@ mod cover;
 mod ways;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use verge_model::{Incarnation, Millis, NodeKey, Role};
 
@@ -227,6 +228,11 @@ impl Regions {
         self.touched = true;
     }
 
+    /// Of what this region wants, how much is told by wider filters, and how much not at all.
+    pub(crate) fn overflown(&self) -> (usize, usize) {
+        self.union.as_ref().map_or((0, 0), |union| union.routes.overflown())
+    }
+
     /// What this node tells others of regions.
     pub(crate) fn logs(&mut self) -> impl Iterator<Item = &mut OwnRoutes> {
         let union = self.union.iter_mut().map(|union| &mut union.routes);
@@ -341,8 +347,8 @@ impl Regions {
     fn heard(
         &mut self,
         speaker: NodeKey,
-        added: Vec<String>,
-        removed: Vec<String>,
+        added: Vec<Arc<str>>,
+        removed: Vec<Arc<str>>,
         fx: &mut Effects,
     ) {
         let Some(region) = self.speakers.get(&speaker).copied() else { return };
@@ -350,9 +356,9 @@ impl Regions {
         let others = others.filter(|(other, of)| **of == region && **other != speaker);
         let others: Vec<NodeKey> = others.map(|(other, _)| *other).collect();
         let alone =
-            |filter: &String| !others.iter().any(|other| self.replicas.wants(*other, filter));
-        let added: Vec<String> = added.into_iter().filter(alone).collect();
-        let removed: Vec<String> = removed.into_iter().filter(alone).collect();
+            |filter: &Arc<str>| !others.iter().any(|other| self.replicas.wants(*other, filter));
+        let added: Vec<Arc<str>> = added.into_iter().filter(alone).collect();
+        let removed: Vec<Arc<str>> = removed.into_iter().filter(alone).collect();
         if added.is_empty() && removed.is_empty() {
             return;
         }
@@ -416,6 +422,6 @@ impl Regions {
     }
 }
 
-fn texts(filters: &[String]) -> impl Iterator<Item = &str> {
-    filters.iter().map(String::as_str)
+fn texts(filters: &[impl AsRef<str>]) -> impl Iterator<Item = &str> {
+    filters.iter().map(AsRef::as_ref)
 }

@@ -22,12 +22,13 @@ pub enum Entry {
     Nobody,
     /// One session with the bare filter, and nobody else: most filters have no other.
     One(Subscriber),
+    /// One other node with the bare filter, and nobody else: so it is with a vehicle's own at all nodes but one.
+    Remote(NodeKey),
     /// Whoever wants it.
     Many(Box<Many>),
 }
 
-/// Those who want a filter that more than one session, or another than a session with the bare
-/// filter, wants or wanted.
+/// Those who want a filter that more than one wants, or one with a prefix.
 #[derive(Debug, Default)]
 pub struct Many {
     /// Sessions with the bare filter.
@@ -69,7 +70,7 @@ impl Entry {
                 *known = subscriber;
                 Change { existed: true, edge: false }
             }
-            Self::Nobody | Self::One(_) | Self::Many(_) => {
+            Self::Nobody | Self::One(_) | Self::Remote(_) | Self::Many(_) => {
                 self.many_mut().subscribe(parts, subscriber, settings)
             }
         }
@@ -82,15 +83,19 @@ impl Entry {
                 *self = Self::Nobody;
                 Change { existed: true, edge: true }
             }
-            Self::Nobody | Self::One(_) => Change { existed: false, edge: false },
-            Self::Many(many) => many.unsubscribe(parts, of),
+            Self::Nobody | Self::One(_) | Self::Remote(_) => Change { existed: false, edge: false },
+            Self::Many(many) => {
+                let change = many.unsubscribe(parts, of);
+                self.shrink();
+                change
+            }
         }
     }
 
     /// Says whether a session outlives its connection.
     pub fn set_durable(&mut self, parts: &FilterParts<'_>, session: SessionNo, durable: bool) {
         match self {
-            Self::Nobody => {}
+            Self::Nobody | Self::Remote(_) => {}
             Self::One(known) => {
                 if parts.is_bare() && who(known) == (session, StreamTag::CONTROL) {
                     known.durable = durable;
@@ -119,18 +124,29 @@ impl Entry {
         node: NodeKey,
         settings: &SharedSettings,
     ) {
-        self.many_mut().add_remote(parts, node, settings);
+        match self {
+            Self::Nobody if parts.is_bare() => *self = Self::Remote(node),
+            Self::Remote(known) if parts.is_bare() && *known == node => {}
+            Self::Nobody | Self::One(_) | Self::Remote(_) | Self::Many(_) => {
+                self.many_mut().add_remote(parts, node, settings);
+            }
+        }
     }
 
     /// Whether a node wants the bare filter.
     pub(super) fn has_remote(&self, node: NodeKey) -> bool {
-        self.many().is_some_and(|many| many.remotes.binary_search(&node).is_ok())
+        self.remotes().binary_search(&node).is_ok()
     }
 
     /// Takes note that a node wants the filter no more.
     pub fn remove_remote(&mut self, parts: &FilterParts<'_>, node: NodeKey) {
-        if let Self::Many(many) = self {
-            many.remove_remote(parts, node);
+        match self {
+            Self::Remote(known) if parts.is_bare() && *known == node => *self = Self::Nobody,
+            Self::Nobody | Self::One(_) | Self::Remote(_) => {}
+            Self::Many(many) => {
+                many.remove_remote(parts, node);
+                self.shrink();
+            }
         }
     }
 
@@ -147,6 +163,10 @@ impl Entry {
                 let list = if wanted { std::slice::from_ref(known) } else { &[] };
                 Sources { lists: collect_list(list, ask.publisher, out), groups: 0 }
             }
+            Self::Remote(_) => {
+                add_remotes(self.remotes(), origin, ask, out);
+                Sources::default()
+            }
             Self::Many(many) => many.collect(origin, ask, out),
         }
     }
@@ -154,16 +174,29 @@ impl Entry {
     /// Adds the texts of this node's routes for `filter` to `out`.
     pub fn routes(&self, filter: &Arc<str>, out: &mut Vec<Arc<str>>) {
         match self {
-            Self::Nobody => {}
+            Self::Nobody | Self::Remote(_) => {}
             Self::One(_) => out.push(Arc::clone(filter)),
             Self::Many(many) => many.routes(filter, out),
+        }
+    }
+
+    /// Visits the routes of other nodes for `filter`.
+    pub fn remote_routes(&self, filter: &str, visit: &mut impl FnMut(NodeKey, &str)) {
+        self.remotes().iter().for_each(|node| visit(*node, filter));
+        let Some(many) = self.many() else { return };
+        for narrowed in many.narrowed.iter() {
+            let text = format!("{}{filter}", narrowed.prefix);
+            narrowed.remotes.iter().for_each(|node| visit(*node, &text));
+        }
+        for group in &many.groups {
+            group.remotes().iter().for_each(|node| visit(*node, group.name()));
         }
     }
 
     /// Whether the route of these parts is one of this node's.
     pub fn has_route(&self, parts: &FilterParts<'_>) -> bool {
         match self {
-            Self::Nobody => false,
+            Self::Nobody | Self::Remote(_) => false,
             Self::One(_) => parts.is_bare(),
             Self::Many(many) => many.has_route(parts),
         }
@@ -174,14 +207,36 @@ impl Entry {
     pub fn is_empty(&self) -> bool {
         match self {
             Self::Nobody => true,
-            Self::One(_) => false,
+            Self::One(_) | Self::Remote(_) => false,
             Self::Many(many) => many.is_empty(),
+        }
+    }
+
+    /// Nodes with subscribers of the bare filter, sorted.
+    fn remotes(&self) -> &[NodeKey] {
+        match self {
+            Self::Nobody | Self::One(_) => &[],
+            Self::Remote(node) => std::slice::from_ref(node),
+            Self::Many(many) => &many.remotes,
+        }
+    }
+
+    /// Takes the small form again if one is left: each move of a session has two want its filters for a while.
+    fn shrink(&mut self) {
+        let Self::Many(many) = self else { return };
+        if !(many.local.is_empty() && many.narrowed.is_empty() && many.groups.is_empty()) {
+            return;
+        }
+        match (many.plain.as_slice(), many.remotes.as_slice()) {
+            ([last], []) => *self = Self::One(last.clone()),
+            ([], [last]) => *self = Self::Remote(*last),
+            _ => {}
         }
     }
 
     fn many(&self) -> Option<&Many> {
         match self {
-            Self::Nobody | Self::One(_) => None,
+            Self::Nobody | Self::One(_) | Self::Remote(_) => None,
             Self::Many(many) => Some(many),
         }
     }
@@ -189,14 +244,18 @@ impl Entry {
     fn many_mut(&mut self) -> &mut Many {
         if !matches!(self, Self::Many(_)) {
             let mut many = Box::<Many>::default();
-            if let Self::One(known) = std::mem::take(self) {
-                many.plain.insert(known);
+            match std::mem::take(self) {
+                Self::One(known) => _ = many.plain.insert(known),
+                Self::Remote(node) => many.remotes.push(node),
+                Self::Nobody | Self::Many(_) => {}
             }
             *self = Self::Many(many);
         }
         match self {
             Self::Many(many) => many,
-            Self::Nobody | Self::One(_) => unreachable!("it has just been made so"),
+            Self::Nobody | Self::One(_) | Self::Remote(_) => {
+                unreachable!("it has just been made so")
+            }
         }
     }
 }
@@ -296,8 +355,11 @@ impl Many {
             }
             return self.remove_group_if_empty(parts);
         }
-        let narrowed = self.narrowed.get_mut(parts);
-        let remotes = narrowed.map_or(&mut self.remotes, |narrowed| &mut narrowed.remotes);
+        let remotes = match self.narrowed.get_mut(parts) {
+            Some(narrowed) => &mut narrowed.remotes,
+            None if parts.is_bare() => &mut self.remotes,
+            None => return,
+        };
         if let Ok(place) = remotes.binary_search(&node) {
             remotes.remove(place);
         }

@@ -45,7 +45,7 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockWriteGuard};
 use smallvec::SmallVec;
 use verge_mesh_proto::RouteHead;
 use verge_model::{ClientId, NodeKey};
@@ -62,13 +62,21 @@ pub use self::matches::{ForwardTargets, Match, Matches, Origin, RemoteMatch};
 use self::narrow::Whence;
 use self::parts::FilterParts;
 use self::remote::RemoteNodes;
-pub use self::remote::{REMOTE_FILTERS_PER_NODE_MAX, RemoteOutcome};
+pub use self::remote::RemoteOutcome;
 use self::shared::{Ask, Chosen, Whom};
 pub use self::strategy::{GroupStrategy, Redeliver, ShareStrategy, SharedSettings};
 use self::trie::LevelTrie;
 
+/// Routes of another node that are changed before those who plan messages have their turn: some 100 µs.
+const REMOTE_CHANGES_AT_ONCE: usize = 256;
+
 /// How far nodes' routes are known, as many as a message goes to.
 pub(crate) type Heads = SmallVec<[Option<RouteHead>; 4]>;
+
+/// The text of a route. One that is shared already is not copied.
+pub trait RouteText: AsRef<str> + Clone + Into<Arc<str>> {}
+
+impl<S: AsRef<str> + Clone + Into<Arc<str>>> RouteText for S {}
 
 /// One subscription of one session of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -300,23 +308,28 @@ impl Router {
         found.is_some_and(|group| group.is_awake(&table.remotes))
     }
 
-    /// Takes note of what another node wants, and wants no more. Applying a change twice is the
-    /// same as once.
-    pub fn set_remote<S: AsRef<str>>(
+    /// Takes note of what another node wants, and then of what it wants no more. Applying a change twice is
+    /// the same as once. A long one is seen in parts.
+    pub fn set_remote<S: RouteText>(
         &self,
         node: NodeKey,
         added: &[S],
         removed: &[S],
     ) -> RemoteOutcome {
         let mut table = self.table.write();
-        for filter in removed {
-            table.remove_remote(node, filter.as_ref());
-        }
         let mut outcome = RemoteOutcome::default();
-        for filter in added {
-            outcome.count(table.add_remote(node, filter.as_ref(), &self.settings));
+        for part in added.chunks(REMOTE_CHANGES_AT_ONCE) {
+            for filter in part {
+                outcome.count(table.add_remote(node, filter.clone().into(), &self.settings));
+            }
+            self.changed();
+            RwLockWriteGuard::bump(&mut table);
         }
-        self.changed();
+        for part in removed.chunks(REMOTE_CHANGES_AT_ONCE) {
+            part.iter().for_each(|filter| table.remove_remote(node, filter.as_ref()));
+            self.changed();
+            RwLockWriteGuard::bump(&mut table);
+        }
         outcome
     }
 
@@ -332,18 +345,9 @@ impl Router {
     }
 
     /// As [`set_remote`](Self::set_remote), for what another region wants, or all others together.
-    pub fn set_region<S: AsRef<str>>(&self, region: NodeKey, added: &[S], removed: &[S]) {
+    pub fn set_region<S: RouteText>(&self, region: NodeKey, added: &[S], removed: &[S]) {
         self.table.write().remotes.is_a_region(region);
         self.set_remote(region, added, removed);
-    }
-
-    /// Forgets a node that is gone for good, with all it wanted.
-    pub fn clear_remote(&self, node: NodeKey) {
-        let mut table = self.table.write();
-        for filter in table.remotes.take(node) {
-            table.remove_remote_filter(node, &filter);
-        }
-        self.changed();
     }
 
     /// Says whether a node can be reached now. What is for all of its subscribers is sent to it in
@@ -437,10 +441,11 @@ impl Router {
         table.entry(parts.filter).is_some_and(|entry| entry.has_route(&parts))
     }
 
-    /// The routes of other nodes, by node and filter.
-    #[must_use]
-    pub fn remote_routes(&self) -> Vec<(NodeKey, Vec<String>)> {
-        self.table.read().remotes.list()
+    /// Visits the routes of other nodes, in no order. No subscription changes meanwhile.
+    pub fn remote_routes(&self, mut visit: impl FnMut(NodeKey, &str)) {
+        let table = self.table.read();
+        table.exact.for_each(|filter, entry| entry.remote_routes(filter, &mut visit));
+        table.wild.for_each(|filter, entry| entry.remote_routes(filter, &mut visit));
     }
 
     /// Subscriptions of sessions of this node.
@@ -513,26 +518,18 @@ impl Table {
         })
     }
 
-    /// Whether the route was taken: it is valid and within the node's bound.
-    fn add_remote(&mut self, node: NodeKey, text: &str, settings: &SharedSettings) -> bool {
-        if TopicFilter::try_from(Arc::from(text)).is_err() {
+    /// Whether the route was taken: it is a filter, and not for its own node only.
+    fn add_remote(&mut self, node: NodeKey, text: Arc<str>, settings: &SharedSettings) -> bool {
+        let Ok(filter) = TopicFilter::try_from(text) else { return false };
+        let parts = FilterParts::of(filter.as_str());
+        if parts.is_local() {
             return false;
         }
-        let parts = FilterParts::of(text);
-        if parts.is_local() || !self.remotes.add(node, text) {
-            return false;
-        }
-        self.entry_or_insert(&parts, || text.into()).add_remote(&parts, node, settings);
+        self.entry_or_insert(&parts, || filter.shared_text()).add_remote(&parts, node, settings);
         true
     }
 
     fn remove_remote(&mut self, node: NodeKey, text: &str) {
-        if self.remotes.remove(node, text) {
-            self.remove_remote_filter(node, text);
-        }
-    }
-
-    fn remove_remote_filter(&mut self, node: NodeKey, text: &str) {
         let parts = FilterParts::of(text);
         self.update(parts.filter, |entry| entry.remove_remote(&parts, node));
     }

@@ -71,7 +71,7 @@ impl Narrow {
 #[derive(Debug)]
 pub struct Narrowed {
     /// Their prefix as it was written: equal circles written otherwise are routes of their own.
-    prefix: Box<str>,
+    pub(super) prefix: Box<str>,
     pub(super) narrow: Narrow,
     /// Sessions of this node.
     pub(super) subscribers: Subscribers,

@@ -71,8 +71,9 @@ fn other_nodes_hear_of_narrow_filters_and_are_sent_what_lies_in_them() {
     assert_eq!(nodes(Origin::Here, Some(FAR)), [7]);
     assert_eq!(nodes(Origin::Forwarded(&plain()), Some(NEAR)), [0; 0]);
     router.set_remote(NodeKey(7), &[], &["$region/a/b"]);
-    router.clear_remote(NodeKey(7));
-    router.clear_remote(NodeKey(8));
+    assert_eq!(super::tests::remote_routes(&router), [7, 8].map(|node| format!("{node} {ROUND}")));
+    router.set_remote(NodeKey(7), &[], &[ROUND]);
+    router.set_remote(NodeKey(8), &[], &[ROUND]);
     assert_eq!(router.filter_count(), 0);
 }
 

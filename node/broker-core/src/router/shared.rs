@@ -254,6 +254,11 @@ impl Group {
         Some(GroupTurns { members: Arc::clone(members), turn: Arc::clone(&self.turn), seed })
     }
 
+    /// The nodes that have members, sorted.
+    pub(super) fn remotes(&self) -> &[NodeKey] {
+        &self.remotes
+    }
+
     /// Takes note that a node has members.
     pub fn add_remote(&mut self, node: NodeKey) {
         if let Err(place) = self.remotes.binary_search(&node) {

@@ -137,14 +137,20 @@ fn remote_nodes_get_one_copy_each_and_forwarded_messages_go_no_further() {
 
     // Once more is the same as once, and so is a removal of what is not there.
     router.set_remote(NodeKey(3), &["a/b"], &["x"]);
-    let listed = router.remote_routes();
-    let texts = |node: usize| listed[node].1.iter().map(String::as_str).collect::<Vec<_>>();
-    assert_eq!((listed[0].0, texts(0)), (NodeKey(3), vec!["a/b"]));
-    assert_eq!((listed[1].0, texts(1)), (NodeKey(7), vec!["#", "a/+", "a/b"]));
+    router.set_remote(NodeKey(7), &[], &["$region/a/b", "$share/g/a/b", "$local/a/b"]);
+    assert_eq!(remote_routes(&router), ["3 a/b", "7 #", "7 a/+", "7 a/b"]);
 
-    router.set_remote(NodeKey(3), &[] as &[&str], &["a/b"]);
-    router.clear_remote(NodeKey(7));
-    assert_eq!((router.filter_count(), router.remote_routes().len()), (0, 0));
+    router.set_remote(NodeKey(3), &[], &["a/b"]);
+    assert_eq!(nodes("a/b", Origin::Here), [7]);
+    router.set_remote(NodeKey(7), &[], &["#", "a/+", "a/b"]);
+    assert_eq!((router.filter_count(), remote_routes(&router).len()), (0, 0));
+}
+
+pub(super) fn remote_routes(router: &Router) -> Vec<String> {
+    let mut all = Vec::new();
+    router.remote_routes(|node, filter| all.push(format!("{} {filter}", node.0)));
+    all.sort();
+    all
 }
 
 #[test]
@@ -198,7 +204,7 @@ fn a_group_prefers_members_here_and_else_sends_to_one_node() {
         assert_eq!(remotes(&found), ["5 $share/g/a $share/h/a", "6 plain"]);
     }
     // Unless there is no other.
-    router.clear_remote(NodeKey(5));
+    router.set_remote(NodeKey(5), &[], &["$share/g/a", "$share/h/a"]);
     let found = matches(&router, "a", Origin::Here, "p");
     assert_eq!(remotes(&found), ["6 plain $share/g/a $share/h/a"]);
 }
@@ -267,8 +273,8 @@ fn every_change_is_a_new_generation_and_nothing_else_is() {
     changed("set_remote", true);
     router.set_reachable(NodeKey(1), false);
     changed("set_reachable", true);
-    router.clear_remote(NodeKey(1));
-    changed("clear_remote", true);
+    router.set_remote(NodeKey(1), &[], &["a"]);
+    changed("a removal by set_remote", true);
 }
 
 /// One step of a random history.
@@ -308,17 +314,19 @@ impl Naive {
                 assert_eq!(outcome, UnsubscribeOutcome { existed, withdraw });
             }
             Step::AddRemote { filter, node } => {
-                router.set_remote(NodeKey(*node), &[filter], &[]);
+                router.set_remote(NodeKey(*node), &[filter.as_str()], &[]);
                 if !filter.starts_with("$local/") {
                     self.remote.insert((*node, filter.clone()));
                 }
             }
             Step::RemoveRemote { filter, node } => {
-                router.set_remote(NodeKey(*node), &[], &[filter]);
+                router.set_remote(NodeKey(*node), &[], &[filter.as_str()]);
                 self.remote.remove(&(*node, filter.clone()));
             }
             Step::ClearRemote { node } => {
-                router.clear_remote(NodeKey(*node));
+                let of_node = self.remote.iter().filter(|(known, _)| known == node);
+                let all: Vec<&str> = of_node.map(|(_, filter)| filter.as_str()).collect();
+                router.set_remote(NodeKey(*node), &[], &all);
                 self.remote.retain(|(known, _)| known != node);
             }
         }
@@ -438,6 +446,8 @@ proptest! {
         let expected: BTreeSet<_> = local.filter(|filter| !filter.starts_with("$local/")).collect();
         prop_assert_eq!(routes, expected.into_iter().collect::<Vec<_>>());
         prop_assert_eq!(router.subscription_count(), naive.local.len());
+        let remote = naive.remote.iter().map(|(node, filter)| format!("{node} {filter}"));
+        prop_assert_eq!(remote_routes(&router), remote.collect::<Vec<_>>());
 
         // Taken down again, nothing is left.
         for (filter, session) in naive.local.clone() {

@@ -18,6 +18,7 @@
 //! it late can make up for that ([`clocks`]).
 
 mod clocks;
+mod overflow;
 mod own;
 mod replica;
 

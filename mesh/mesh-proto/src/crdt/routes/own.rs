@@ -7,10 +7,10 @@ use std::sync::Arc;
 use verge_model::{Incarnation, Millis, Mutation, NodeKey};
 
 use super::Speaks;
+use super::overflow::{Overflow, Place};
 use crate::effects::Effects;
 use crate::limits::{
-    ROUTE_FRAME_BYTES, ROUTE_OPS_IN_FLIGHT, ROUTE_OPS_KEPT, ROUTES_PER_ORIGIN_MAX,
-    SNAPSHOT_CHUNKS_IN_FLIGHT,
+    ROUTE_FRAME_BYTES, ROUTE_OPS_IN_FLIGHT, ROUTE_OPS_KEPT, SNAPSHOT_CHUNKS_IN_FLIGHT,
 };
 use crate::output::Lane;
 use crate::wire::{Frame, RouteChange, RouteChunk, RouteHead, RouteOps};
@@ -22,8 +22,10 @@ const CHANGE_OVERHEAD: usize = 24;
 pub(crate) struct OwnRoutes {
     speaks: Speaks,
     incarnation: Incarnation,
-    /// Filters wanted.
+    /// Filters that others are told.
     filters: BTreeMap<Arc<str>, Wanted>,
+    /// Those that are wanted beyond them.
+    overflow: Overflow,
     /// The latest operation.
     head: u64,
     /// The operations `head - log.len() + 1 ..= head`.
@@ -78,6 +80,7 @@ impl OwnRoutes {
             speaks,
             incarnation,
             filters: BTreeMap::new(),
+            overflow: Overflow::default(),
             head: 0,
             log: VecDeque::new(),
             peers: BTreeMap::new(),
@@ -86,13 +89,15 @@ impl OwnRoutes {
         }
     }
 
-    /// Wants a filter; `false`: it is wanted already, or there are too many.
+    /// Wants a filter; `false`: it is wanted already.
     pub(crate) fn add(&mut self, filter: impl Into<Arc<str>>, since: Millis) -> bool {
         let filter = filter.into();
-        if self.filters.contains_key(&filter) || self.filters.len() >= ROUTES_PER_ORIGIN_MAX {
-            return false;
+        let is_told = |filter: &str| self.filters.contains_key(filter);
+        match self.overflow.add(&filter, self.filters.len(), is_told) {
+            Place::Known => return false,
+            Place::Tell(filter) => self.want(filter, since),
+            Place::Kept => {}
         }
-        self.want(filter, since);
         true
     }
 
@@ -106,9 +111,13 @@ impl OwnRoutes {
 
     /// Does not want a filter any more; `false`: it was not wanted.
     pub(crate) fn remove(&mut self, filter: &str) -> bool {
-        let Some((filter, Wanted { added, .. })) = self.filters.remove_entry(filter) else {
-            return false;
+        let told = match self.overflow.remove(filter) {
+            Some(None) => return true,
+            Some(Some(cover)) => self.filters.remove_entry(&cover),
+            None if self.overflow.is_cover(filter) => None,
+            None => self.filters.remove_entry(filter),
         };
+        let Some((filter, Wanted { added, .. })) = told else { return false };
         self.record(Operation::Remove { filter, added });
         true
     }
@@ -219,8 +228,15 @@ impl OwnRoutes {
         }
     }
 
+    /// The filters that are wanted, however others are told of them.
     pub(crate) fn filters(&self) -> impl Iterator<Item = &str> {
-        self.filters.keys().map(AsRef::as_ref)
+        let told = self.filters.keys().map(AsRef::as_ref);
+        told.filter(|filter| !self.overflow.is_cover(filter)).chain(self.overflow.filters())
+    }
+
+    /// How many of them are told by a wider one, and how many not at all.
+    pub(crate) fn overflown(&self) -> (usize, usize) {
+        self.overflow.counts()
     }
 
     pub(crate) fn head(&self) -> RouteHead {

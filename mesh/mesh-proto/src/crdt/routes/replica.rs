@@ -1,6 +1,7 @@
 //! What other nodes want.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crdts::{CmRDT, Dot, VClock};
 use verge_model::{Incarnation, Millis, Mutation, NodeKey};
@@ -35,8 +36,8 @@ struct Replica {
     /// The life the head counts in. Kept beside the clock: as part of the actor, every restart
     /// of every node would stay in every clock.
     incarnation: Incarnation,
-    /// Filters and the sequences of their additions.
-    routes: BTreeMap<Box<str>, u64>,
+    /// Filters, whose texts the router shares, and the sequences of their additions.
+    routes: BTreeMap<Arc<str>, u64>,
     staged: Option<Staged>,
     /// A resync is asked for and not answered yet.
     resyncing: bool,
@@ -47,7 +48,7 @@ struct Replica {
 struct Staged {
     head: RouteHead,
     next: u64,
-    routes: BTreeMap<Box<str>, u64>,
+    routes: BTreeMap<Arc<str>, u64>,
     /// Those that are new, and since when they are wanted by their origin's clock.
     new: Vec<(String, u64)>,
 }
@@ -62,11 +63,11 @@ impl Replicas {
         &mut self,
         origin: NodeKey,
         head: RouteHead,
-        routes: Vec<(String, u64)>,
+        routes: Vec<(Arc<str>, u64)>,
         fx: &mut Effects,
     ) {
         let added = routes.iter().map(|(filter, _)| filter.clone()).collect();
-        let routes = routes.into_iter().map(|(filter, seq)| (filter.into(), seq)).collect();
+        let routes = routes.into_iter().collect();
         let replica = Replica { incarnation: head.incarnation, routes, ..Replica::default() };
         self.origins.insert(origin, replica);
         self.heads.apply(Dot::new(origin, head.seq));
@@ -135,7 +136,7 @@ impl Replicas {
         if replica.routes.len() + ops.changes.len() > 2 * ROUTES_PER_ORIGIN_MAX {
             return Err(format!("it wants more than {ROUTES_PER_ORIGIN_MAX} filters"));
         }
-        let mut changed: BTreeMap<Box<str>, Option<u64>> = BTreeMap::new();
+        let mut changed: BTreeMap<Arc<str>, Option<u64>> = BTreeMap::new();
         let before = self.heads.get(&origin);
         for (seq, change) in (ops.first..).zip(ops.changes).skip_while(|(seq, _)| *seq <= before) {
             let (filter, now) = match change {
@@ -207,7 +208,7 @@ impl Replicas {
             return Ok(());
         }
         let Some(staged) = replica.staged.take() else { return Ok(()) };
-        let mut changed: BTreeMap<Box<str>, Option<u64>> = BTreeMap::new();
+        let mut changed: BTreeMap<Arc<str>, Option<u64>> = BTreeMap::new();
         for filter in replica.routes.keys().filter(|filter| !staged.routes.contains_key(*filter)) {
             changed.insert(filter.clone(), None);
         }
@@ -235,7 +236,7 @@ impl Replicas {
         let stored = self.speaks.stored_as(origin);
         fx.batch.delete_routes_of(stored);
         fx.batch.delete_route_head(stored);
-        let removed = replica.routes.into_keys().map(String::from).collect();
+        let removed = replica.routes.into_keys().collect();
         report(self.speaks, origin, Vec::new(), removed, fx);
     }
 
@@ -269,8 +270,8 @@ fn apply(
     speaks: Speaks,
     origin: NodeKey,
     head: RouteHead,
-    routes: &mut BTreeMap<Box<str>, u64>,
-    changed: BTreeMap<Box<str>, Option<u64>>,
+    routes: &mut BTreeMap<Arc<str>, u64>,
+    changed: BTreeMap<Arc<str>, Option<u64>>,
     fx: &mut Effects,
 ) {
     let (mut added, mut removed) = (Vec::new(), Vec::new());
@@ -281,13 +282,13 @@ fn apply(
                 let record = RouteRecord { incarnation: head.incarnation, seq };
                 fx.batch.put_route(stored, &filter, record);
                 if routes.insert(filter.clone(), seq).is_none() {
-                    added.push(filter.into());
+                    added.push(filter);
                 }
             }
             None => {
                 if routes.remove(&filter).is_some() {
                     fx.batch.delete_route(stored, &filter);
-                    removed.push(filter.into());
+                    removed.push(filter);
                 }
             }
         }
@@ -320,8 +321,8 @@ fn report_head(speaks: Speaks, origin: NodeKey, head: RouteHead, fx: &mut Effect
 fn report(
     speaks: Speaks,
     origin: NodeKey,
-    added: Vec<String>,
-    removed: Vec<String>,
+    added: Vec<Arc<str>>,
+    removed: Vec<Arc<str>>,
     fx: &mut Effects,
 ) {
     fx.routes_changed(RoutesChanged { speaks, origin, added, removed });

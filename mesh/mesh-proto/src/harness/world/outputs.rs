@@ -66,10 +66,10 @@ impl World {
             Output::RemoteRoutes { origin, added, removed } => {
                 let known = self.nodes[index].remote.entry(origin).or_default();
                 for filter in removed {
-                    assert!(known.remove(&filter), "{filter} was not there");
+                    assert!(known.remove(&*filter), "{filter} was not there");
                 }
                 for filter in added {
-                    assert!(known.insert(filter.clone()), "{filter} was there");
+                    assert!(known.insert(filter.to_string()), "{filter} was there");
                 }
             }
             Output::MemberUp(info) => {

@@ -1,0 +1,212 @@
+//! Filters that an origin wants beyond those it may tell.
+//!
+//! A peer keeps at most [`ROUTES_PER_ORIGIN_MAX`] routes of one origin. Near that bound a new filter is told by a
+//! *cover*, which wants all that it wants: `cmd/#` stands for `cmd/obu-1/brake`, and `#` when covers become many
+//! too. Then messages come that nobody wants, and end here; none is missed. A cover goes with the last filter that
+//! it stands for.
+//!
+//! A group of a shared subscription is named by its whole text and has no cover: the last places are for them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::limits::{ROUTE_COVERS_MAX, ROUTES_EXACT_MAX, ROUTES_PER_ORIGIN_MAX};
+
+/// What has to be done for a filter that is wanted.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// Nothing: it was wanted before.
+    Known,
+    /// This is to be told: the filter, or a new cover.
+    Tell(Arc<str>),
+    /// Nothing more is told.
+    Kept,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Overflow {
+    /// Each with its cover; without one if there was no room even for that.
+    filters: BTreeMap<Arc<str>, Option<Arc<str>>>,
+    /// For how many each stands. One that is wanted itself is among `filters`, as its own cover.
+    covers: BTreeMap<Arc<str>, usize>,
+    untold: usize,
+}
+
+impl Overflow {
+    /// Finds a place for a filter beside `told` others.
+    pub(super) fn add(
+        &mut self,
+        filter: &Arc<str>,
+        told: usize,
+        is_told: impl Fn(&str) -> bool,
+    ) -> Place {
+        if self.filters.contains_key(filter) {
+            return Place::Known;
+        }
+        if self.is_cover(filter) {
+            self.cover(filter, filter);
+            return Place::Kept;
+        }
+        if is_told(filter) {
+            return Place::Known;
+        }
+        // The very last place is for what covers most.
+        let fits = |text: &str| told + usize::from(text != "#") < ROUTES_PER_ORIGIN_MAX;
+        if told < ROUTES_EXACT_MAX || (is_group(filter) && fits(filter)) {
+            return Place::Tell(Arc::clone(filter));
+        }
+        for (cover, is_widest) in covers_of(filter).into_iter().flatten().zip([false, true]) {
+            let is_new = !is_told(&cover);
+            if is_new && !(fits(&cover) && (is_widest || self.covers.len() < ROUTE_COVERS_MAX)) {
+                continue;
+            }
+            if self.covers.is_empty() {
+                tracing::warn!(%cover, "more than {ROUTES_EXACT_MAX} filters: other nodes are told wider ones, and send messages that nobody wants");
+            }
+            if !is_new && !self.is_cover(&cover) {
+                self.cover(&cover, &cover);
+            }
+            self.cover(filter, &cover);
+            return if is_new { Place::Tell(cover) } else { Place::Kept };
+        }
+        if self.untold == 0 {
+            tracing::error!(%filter, "more than {ROUTES_PER_ORIGIN_MAX} filters: other nodes are not told of this one and its like, and send nothing for them");
+        }
+        self.untold += 1;
+        self.filters.insert(Arc::clone(filter), None);
+        Place::Kept
+    }
+
+    /// Forgets a filter if it is one of these, and gives its cover if that stands for no other.
+    pub(super) fn remove(&mut self, filter: &str) -> Option<Option<Arc<str>>> {
+        let Some(cover) = self.filters.remove(filter)? else {
+            self.untold -= 1;
+            return Some(None);
+        };
+        let count = self.covers.get_mut(&cover)?;
+        *count -= 1;
+        let is_last = *count == 0;
+        if is_last {
+            self.covers.remove(&cover);
+        }
+        Some(is_last.then_some(cover))
+    }
+
+    /// Whether a filter is told as a cover.
+    pub(super) fn is_cover(&self, filter: &str) -> bool {
+        self.covers.contains_key(filter)
+    }
+
+    pub(super) fn filters(&self) -> impl Iterator<Item = &str> {
+        self.filters.keys().map(AsRef::as_ref)
+    }
+
+    /// How many have a cover, and how many have none.
+    pub(super) fn counts(&self) -> (usize, usize) {
+        (self.filters.len() - self.untold, self.untold)
+    }
+
+    fn cover(&mut self, filter: &Arc<str>, cover: &Arc<str>) {
+        let entry = self.covers.entry(Arc::clone(cover));
+        self.filters.insert(Arc::clone(filter), Some(Arc::clone(entry.key())));
+        *entry.or_default() += 1;
+    }
+}
+
+fn is_group(filter: &str) -> bool {
+    filter.starts_with("$share/")
+}
+
+/// A cover by the filter's first level, and the widest there is. Both keep what it says of where messages are from.
+fn covers_of(filter: &str) -> Option<[Arc<str>; 2]> {
+    if is_group(filter) {
+        return None;
+    }
+    let circle = || Some(filter.strip_prefix("$geo/")?.split_once('/')?.1);
+    let bare = filter.strip_prefix("$region/").or_else(circle).unwrap_or(filter);
+    let scope = &filter[..filter.len() - bare.len()];
+    let all: Arc<str> = format!("{scope}#").into();
+    let first = bare.split('/').next().unwrap_or_default();
+    let narrow = if first == "#" { Arc::clone(&all) } else { format!("{scope}{first}/#").into() };
+    // No wildcard matches a first level that begins with `$` [MQTT-4.7.2-1].
+    let widest = if first.starts_with('$') { Arc::clone(&narrow) } else { all };
+    Some([narrow, widest])
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// An origin that has told so many other filters.
+    struct Origin {
+        others: usize,
+        told: BTreeSet<Arc<str>>,
+        overflow: Overflow,
+    }
+
+    impl Origin {
+        fn with(others: usize) -> Self {
+            Self { others, told: BTreeSet::new(), overflow: Overflow::default() }
+        }
+
+        /// What is told for it.
+        fn add(&mut self, filter: &str) -> Option<String> {
+            let count = self.others + self.told.len();
+            let place = self.overflow.add(&filter.into(), count, |text| self.told.contains(text));
+            let Place::Tell(text) = place else { return None };
+            assert!(self.told.insert(Arc::clone(&text)) && count < ROUTES_PER_ORIGIN_MAX);
+            Some(text.to_string())
+        }
+    }
+
+    #[test]
+    fn a_cover_wants_all_that_its_filter_wants_from_where_that_does() {
+        for (filter, narrow, widest) in [
+            ("cmd/v1/brake", "cmd/#", "#"),
+            ("cmd", "cmd/#", "#"),
+            ("/a", "/#", "#"),
+            ("+/a", "+/#", "#"),
+            ("#", "#", "#"),
+            ("$SYS/a", "$SYS/#", "$SYS/#"),
+            ("$region/a/b", "$region/a/#", "$region/#"),
+            ("$geo/1,2,3/a/+", "$geo/1,2,3/a/#", "$geo/1,2,3/#"),
+        ] {
+            assert_eq!(covers_of(filter), Some([narrow.into(), widest.into()]));
+        }
+    }
+
+    #[test]
+    fn a_cover_stays_while_it_stands_for_a_filter_or_is_wanted_itself() {
+        let mut origin = Origin::with(ROUTES_EXACT_MAX - 1);
+        assert_eq!(origin.add("a/#").as_deref(), Some("a/#"));
+        assert_eq!(origin.add("a/1"), None);
+        assert_eq!(origin.add("b/1").as_deref(), Some("b/#"));
+        assert_eq!((origin.add("b/2"), origin.add("b/2"), origin.add("b/#")), (None, None, None));
+        assert_eq!(origin.overflow.counts(), (5, 0));
+        for (filter, withdrawn) in [
+            ("a/#", None),
+            ("a/1", Some("a/#")),
+            ("b/1", None),
+            ("b/2", None),
+            ("b/#", Some("b/#")),
+        ] {
+            assert_eq!(origin.overflow.remove(filter), Some(withdrawn.map(Arc::from)), "{filter}");
+        }
+        assert_eq!(origin.overflow.remove("b/2"), None);
+    }
+
+    #[test]
+    fn covers_are_bounded_too_and_what_has_no_place_is_counted() {
+        let mut origin = Origin::with(ROUTES_EXACT_MAX);
+        for first in 0..ROUTE_COVERS_MAX {
+            assert_eq!(origin.add(&format!("{first}/x")), Some(format!("{first}/#")));
+        }
+        let groups = (0..).map_while(|group| origin.add(&format!("$share/{group}/x"))).count();
+        assert_eq!(groups, ROUTES_PER_ORIGIN_MAX - ROUTES_EXACT_MAX - ROUTE_COVERS_MAX - 1);
+        assert_eq!(origin.add("one/more").as_deref(), Some("#"));
+        assert_eq!(origin.add("and/more"), None);
+        assert_eq!(origin.overflow.counts(), (ROUTE_COVERS_MAX + 2, 1));
+    }
+}
