@@ -112,11 +112,11 @@ pub(super) fn churn_figures(found: &Connected) -> Figures {
 pub(super) fn subscribe_figures(found: &Subscribed) -> Figures {
     Figures {
         values: vec![
-            ("CPU us/subscribe", Some(found.subscribe_cpu_us)),
+            ("CPU us/subscribe", found.subscribe_cpu_us),
             ("subscribes/s", Some(found.subscribe_rate)),
-            ("CPU us/match", Some(found.match_cpu_us)),
+            ("CPU us/match", found.match_cpu_us),
             ("matches/s", Some(found.match_rate)),
-            ("CPU us/unsubscribe", Some(found.unsubscribe_cpu_us)),
+            ("CPU us/unsubscribe", found.unsubscribe_cpu_us),
             ("unsubscribes/s", Some(found.unsubscribe_rate)),
             ("bytes/filter", Some(found.bytes_each)),
         ],

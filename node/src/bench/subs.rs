@@ -36,17 +36,17 @@ pub(super) struct Subscribed {
     /// Filters subscribed to in a second.
     pub(super) subscribe_rate: f64,
     /// The broker's CPU, in microseconds a filter.
-    pub(super) subscribe_cpu_us: f64,
+    pub(super) subscribe_cpu_us: Option<f64>,
     /// Resident bytes of the broker for each filter.
     pub(super) bytes_each: f64,
     /// Messages a second, each matched by one filter.
     pub(super) match_rate: f64,
     /// The broker's CPU, in microseconds a message.
-    pub(super) match_cpu_us: f64,
+    pub(super) match_cpu_us: Option<f64>,
     /// Filters unsubscribed from in a second.
     pub(super) unsubscribe_rate: f64,
     /// The broker's CPU, in microseconds a filter.
-    pub(super) unsubscribe_cpu_us: f64,
+    pub(super) unsubscribe_cpu_us: Option<f64>,
     /// Packets or messages that never came.
     pub(super) missing: u64,
 }
@@ -99,9 +99,7 @@ pub(super) fn subscribe(
             net.turn(subs, now() + SEC / 10);
         }
         outcome.missing += (wanted - subs.done) as u64;
-        let done = subs.done.max(1) as f64;
-        let secs = (subs.last - start) as f64 / SEC as f64;
-        (done / secs, Usage::of(pids).since(cpu).cpu_secs / done * 1e6)
+        pace(subs.done, subs.last - start, Usage::of(pids).since(cpu).cpu_secs)
     };
     let window = CONNECTIONS * WINDOW;
     let subscribing = phase(&mut subs, &mut net, Phase::Subscribe, filters, window);
@@ -114,6 +112,15 @@ pub(super) fn subscribe(
     outcome.bytes_each = grown as f64 / filters as f64;
     net.leave_all();
     Ok(outcome)
+}
+
+/// How many were done in a second, and the CPU of each in microseconds. A broker that did none has a rate of 0,
+/// and no cost that could be compared.
+fn pace(done: usize, nanos: u64, cpu_secs: f64) -> (f64, Option<f64>) {
+    if done == 0 {
+        return (0.0, None);
+    }
+    (done as f64 * SEC as f64 / nanos.max(1) as f64, Some(cpu_secs / done as f64 * 1e6))
 }
 
 impl Subs {
@@ -195,5 +202,16 @@ impl App for Subs {
         self.done += done;
         self.last = at;
         self.next(net);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_that_does_nothing_wins_nothing() {
+        assert_eq!(pace(0, 0, 0.0), (0.0, None));
+        assert_eq!(pace(1_000, SEC / 2, 0.25), (2_000.0, Some(250.0)));
     }
 }
