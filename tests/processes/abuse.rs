@@ -25,7 +25,7 @@ const V5: ProtocolVersion = ProtocolVersion::V5;
 const CROWD_OF_A_PROCESS: u64 = 10_000;
 
 /// Reads packets until `wanted` says it has enough.
-fn read_until(raw: &mut Raw, mut enough: impl FnMut(&Packet<'_>) -> bool) {
+pub(crate) fn read_until(raw: &mut Raw, mut enough: impl FnMut(&Packet<'_>) -> bool) {
     use std::io::Read as _;
     let (mut input, deadline) = (Vec::new(), now() + SOON);
     let mut bytes = vec![0; 64 * 1024];
@@ -61,7 +61,7 @@ fn farewell(raw: &mut Raw) -> Option<ReasonCode> {
 }
 
 /// A SUBSCRIBE without properties.
-fn subscribe(id: u16, filters: impl Iterator<Item = String>, qos: u8) -> Vec<u8> {
+pub(crate) fn subscribe(id: u16, filters: impl Iterator<Item = String>, qos: u8) -> Vec<u8> {
     let mut body = [&id.to_be_bytes()[..], &[0]].concat();
     for filter in filters {
         body.extend_from_slice(&text(&filter));

@@ -10,6 +10,7 @@ mod cut_off;
 mod far;
 mod heavy;
 mod land;
+mod large;
 mod reach;
 mod region;
 mod relay;

@@ -151,6 +151,12 @@ pub const ENTRY_BYTES_MAX: usize = 60 * 1024;
 /// Most registry entries put here whose homes have not all acknowledged them.
 pub const DIRTY_ENTRIES_MAX: usize = 65_536;
 
+/// Entries that a home is sent of those it lacks before it has acknowledged them: a second of 500 kbit/s.
+pub const REGISTRY_PORTION_BYTES: usize = 64 * 1024;
+
+/// Entries that a node is no home of any more, and takes up at once to give them to their homes.
+pub const STRAYS_AT_ONCE: usize = 4_096;
+
 /// Most sessions that nobody keeps of which a home remembers where they began: some 3 MB.
 pub const BEGUN_MAX: usize = 65_536;
 
@@ -169,6 +175,9 @@ pub const REPAIR_PERIOD: Duration = Duration::from_secs(30);
 
 /// Size at which a repair frame is full.
 pub const REPAIR_FRAME_BYTES: usize = 64 * 1024;
+
+/// Bytes that wait on a lane beyond which repair adds nothing to it: a part of what any lane holds.
+pub const REPAIR_QUEUED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Groups repaired in one round, so that a round is some thousand entries of a full registry.
 pub const REPAIR_GROUPS_PER_ROUND: usize = 8;

@@ -15,7 +15,9 @@ use verge_broker_core::hub::{Hub, HubOutput};
 use verge_broker_core::shard::api::Ticket;
 use verge_broker_core::shared::NodeShared;
 use verge_mesh::{LinkEvent, LinkEvents, LinkKind, LinkStats, Links, SendError};
+use verge_mesh_proto::REPAIR_QUEUED_BYTES_MAX;
 use verge_mesh_proto::membership::TWINS;
+use verge_mesh_proto::wire::may_be_left_out;
 use verge_model::{Class, ClientKey, Millis, NodeId, NodeKey, Now, Role};
 use verge_storage::{Batch, LogKey, Promise, Store, StoreError};
 use verge_storage_rocksdb::{Refused, RefusedReason, WriterHandle};
@@ -358,8 +360,7 @@ impl Driver {
             }
             HubOutput::Send { peer, lane, frame } => {
                 tracing::trace!(%peer, ?lane, kind = frame.first(), bytes = frame.len(), "frame sent");
-                let sent = self.links.as_ref().map(|l| l.send(peer, lane_of(lane), frame));
-                self.check_sent(peer, sent);
+                self.send(peer, lane_of(lane), frame);
             }
             HubOutput::Datagram { peer, bytes } => {
                 tracing::trace!(%peer, bytes = bytes.len(), "datagram sent");
@@ -455,7 +456,16 @@ impl Driver {
         }
     }
 
-    /// Frames of a lane are never skipped: a lane that takes no more ends its links, and both sides
+    /// Repair may find more missing than a lane holds: it does without what comes while much waits.
+    fn send(&self, peer: NodeKey, lane: verge_mesh::Lane, frame: Bytes) {
+        let Some(links) = &self.links else { return };
+        if may_be_left_out(&frame) && links.queued_bytes(peer, lane) > REPAIR_QUEUED_BYTES_MAX {
+            return tracing::debug!(%peer, "the lane is busy: the next repair is to bring the rest");
+        }
+        self.check_sent(peer, Some(links.send(peer, lane, frame)));
+    }
+
+    /// Other frames of a lane are never skipped: a lane that takes no more ends its links, and both sides
     /// begin again where they know they stand.
     fn check_sent(&self, peer: NodeKey, sent: Option<Result<(), SendError>>) {
         match sent {

@@ -230,6 +230,7 @@ impl MeshView {
                 "Changes of this node's routes that are kept, since some peer may lack them",
                 core.route_operations_kept,
             ),
+            ("mesh_registry_entries", "Sessions of which this node keeps the entry", core.entries),
             (
                 "mesh_routes_covered",
                 "Filters that are too many to be told to other nodes, so that a wider one is",

@@ -109,6 +109,11 @@ impl RetainedFrame {
         bytes.expect("frames hold only what postcard can write, into memory that grows").into()
     }
 
+    /// Whether these are the bytes of `Keys`, `Wants` or `Values`: the exchange goes on without them.
+    pub(crate) fn may_be_left_out(bytes: &[u8]) -> bool {
+        matches!(bytes, [3..=5, ..])
+    }
+
     /// The inverse of [`RetainedFrame::encode`].
     ///
     /// # Errors
@@ -242,6 +247,14 @@ mod tests {
             RetainedFrame::Values { values: vec![value] },
         ] {
             let bytes = frame.encode();
+            let is_spare = matches!(
+                frame,
+                RetainedFrame::Keys { .. }
+                    | RetainedFrame::Wants { .. }
+                    | RetainedFrame::Values { .. }
+            );
+            let sent = crate::wire::Frame::Retained(bytes.clone()).encode();
+            assert_eq!(crate::wire::may_be_left_out(&sent), is_spare, "{frame:?}");
             assert_eq!(RetainedFrame::decode(&bytes), Ok(frame));
             for len in 0..bytes.len() {
                 assert!(RetainedFrame::decode(&bytes[..len]).is_err());

@@ -17,7 +17,7 @@ mod wills;
 pub use departure::Departure;
 pub use frame::{
     FlushDone, Forward, ForwardAck, Frame, RouteAck, RouteChange, RouteChunk, RouteChunkAck,
-    RouteOps, RouteResync, WireError,
+    RouteOps, RouteResync, WireError, may_be_left_out,
 };
 pub use hello::{Hello, Received, RouteHead};
 pub use registry::{

@@ -23,6 +23,13 @@ pub struct RegistryItem {
     pub entry: Bytes,
 }
 
+impl RegistryItem {
+    /// What it takes in a frame, at most.
+    pub(crate) fn bytes(&self) -> usize {
+        self.entry.len() + self.client.client_id.len() + self.client.principal.len() + 16
+    }
+}
+
 /// Merged and durable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegistryAck {

@@ -158,6 +158,7 @@ impl Registry {
 
     /// A home that is gone does not answer.
     pub(crate) fn peer_down(&mut self, peer: NodeKey, fx: &mut Effects) {
+        self.backlogs.peer_down(peer);
         let mut touched = Vec::new();
         let Lookups { pending, patient, .. } = &mut self.lookups;
         for (id, pending) in pending.iter_mut().chain(patient) {

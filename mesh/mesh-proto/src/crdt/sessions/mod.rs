@@ -13,12 +13,14 @@
 //! | `table` | entries in order of their hash, with digests by bucket and group |
 //! | `rows` | what a table holds, packed |
 //! | `registry` | putting, acknowledging, superseding |
+//! | `backlog` | what a home lacks, in portions |
 //! | `lag` | how far homes are behind |
 //! | `lookup` | asking all homes |
 //! | `remind` | telling a node with another disk which sessions it had |
 //! | `repair` | comparing two homes' tables and exchanging what differs |
 
 mod abroad;
+mod backlog;
 mod begun;
 mod entry;
 mod homes;

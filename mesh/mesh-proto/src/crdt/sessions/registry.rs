@@ -9,9 +9,11 @@
 //!
 //! The putter keeps the entry, on disk too, until every home has acknowledged it, so that a claim is
 //! not lost with a link or a process. A node that is no home of it any more keeps an entry likewise
-//! until the new homes have it.
+//! until the new homes have it. When very many wait for a home that is away, further ones wait for the linked
+//! homes only: from those it learns them by repair.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -19,6 +21,7 @@ use verge_model::{Claim, ClientKey, Mutation, NodeKey};
 use verge_storage::record::RegistryRecord;
 
 use super::abroad::{ANYWHERE, Abroad};
+use super::backlog::Backlogs;
 use super::begun::Begun;
 use super::entry::{EntryError, RegistryEntry};
 use super::homes::{Candidate, Homes};
@@ -26,7 +29,7 @@ use super::lookup::Lookups;
 use super::remind::Reminders;
 use super::table::{Table, group_of};
 use crate::effects::Effects;
-use crate::limits::{DIRTY_ENTRIES_MAX, HOMES};
+use crate::limits::{DIRTY_ENTRIES_MAX, HOMES, STRAYS_AT_ONCE};
 use crate::output::{Lane, LinkKind, Output};
 use crate::wire::{Frame, RegistryAck, RegistryForget, RegistryItem, RegistryPut, Superseded};
 
@@ -41,6 +44,9 @@ pub(crate) struct Registry {
     pub(super) abroad: Abroad,
     pub(super) begun: Begun,
     pub(super) reminders: Reminders,
+    pub(super) backlogs: Backlogs,
+    /// Whether there are more entries that this node is no home of than it has offered.
+    pub(super) has_strays: bool,
     candidates: Vec<Candidate>,
     /// Entries here that some home may lack.
     dirty: BTreeMap<ClientKey, Dirty>,
@@ -89,6 +95,8 @@ impl Registry {
             abroad: Abroad::default(),
             begun: Begun::default(),
             reminders: Reminders::default(),
+            backlogs: Backlogs::default(),
+            has_strays: false,
             candidates: Vec::new(),
             dirty: BTreeMap::new(),
             ended: BTreeSet::new(),
@@ -133,7 +141,7 @@ impl Registry {
         for client in dirty {
             self.finish_if_acked(&client, fx);
         }
-        self.sweep(fx);
+        self.mark_strays();
         let peers: Vec<NodeKey> = fx.peers(LinkKind::Fast).collect();
         let sharers = self.sharers();
         for peer in peers {
@@ -177,7 +185,8 @@ impl Registry {
 
     /// Once per [`REPAIR_PERIOD`](crate::REPAIR_PERIOD).
     pub(crate) fn tick(&mut self, fx: &mut Effects) {
-        self.sweep(fx);
+        self.go_on_anyway(fx);
+        self.offer_strays(fx);
         self.forget_ended(fx);
         let linked = |peer: &NodeKey| fx.established(*peer, LinkKind::Fast);
         let peers: Vec<NodeKey> = self.sharers().into_iter().filter(linked).collect();
@@ -214,12 +223,14 @@ impl Registry {
             fx.push(Output::Superseded { client: client.clone(), winner, clean });
         }
         let homes = self.homes.of(group_of(client.stable_hash()));
-        let Some(dirty) = self.dirty.get_mut(&client) else { return };
-        let is_home = homes.contains(&peer) || dirty.abroad.contains(&peer);
-        if dirty.id == id && is_home && !dirty.acked.contains(&peer) {
-            dirty.acked.push(peer);
-            self.finish_if_acked(&client, fx);
+        if let Some(dirty) = self.dirty.get_mut(&client) {
+            let is_home = homes.contains(&peer) || dirty.abroad.contains(&peer);
+            if dirty.id == id && is_home && !dirty.acked.contains(&peer) {
+                dirty.acked.push(peer);
+                self.finish_if_acked(&client, fx);
+            }
         }
+        self.go_on_after(peer, id, fx);
     }
 
     pub(crate) fn handle_superseded(&mut self, superseded: Superseded, fx: &mut Effects) {
@@ -333,9 +344,17 @@ impl Registry {
     }
 
     fn mark_dirty(&mut self, client: ClientKey, fx: &mut Effects) {
+        for home in self.mark(&client) {
+            self.send_put(home, &client, fx);
+        }
+        self.finish_if_acked(&client, fx);
+    }
+
+    /// Takes note that all homes of an entry lack it, and gives them.
+    fn mark(&mut self, client: &ClientKey) -> SmallVec<[NodeKey; HOMES]> {
         self.next_put += 1;
         let group = group_of(client.stable_hash());
-        let entry = self.entry(&client).filter(|_| !self.abroad.is_empty());
+        let entry = self.entry(client).filter(|_| !self.abroad.is_empty());
         let abroad = entry.map_or_else(SmallVec::new, |entry| {
             // However long a border is cut, half is left for sessions that are known to have moved.
             match entry.fragments.contains_key(&ANYWHERE)
@@ -345,14 +364,10 @@ impl Registry {
                 false => self.abroad.of(group, &entry),
             }
         });
-        let homes: SmallVec<[NodeKey; HOMES]> =
-            self.homes_of(&client).iter().chain(&abroad).copied().collect();
+        let homes = self.homes_of(client).iter().chain(&abroad).copied().collect();
         let dirty = Dirty { id: self.next_put, acked: SmallVec::new(), abroad };
         self.dirty.insert(client.clone(), dirty);
-        for home in homes {
-            self.send_put(home, &client, fx);
-        }
-        self.finish_if_acked(&client, fx);
+        homes
     }
 
     /// Tells homes of this region what another region told its regional nodes only. A client that comes to
@@ -381,36 +396,48 @@ impl Registry {
         }
     }
 
-    fn send_put(&self, home: NodeKey, client: &ClientKey, fx: &mut Effects) {
+    /// Gives about how many bytes that were.
+    pub(super) fn send_put(&self, home: NodeKey, client: &ClientKey, fx: &mut Effects) -> usize {
         if home == self.own || !fx.established(home, LinkKind::Fast) {
-            return;
+            return 0;
         }
         let (Some(dirty), Some(row)) = (self.dirty.get(client), self.table.get(client)) else {
-            return;
+            return 0;
         };
         let entry = Bytes::copy_from_slice(row.entry);
         let item = RegistryItem { client: client.clone(), entry };
+        let bytes = item.bytes();
         let put = Frame::RegistryPut(RegistryPut { id: dirty.id, item });
         fx.send_committed(home, Lane::Control, &put);
+        bytes
     }
 
-    /// Sends a peer the entries it may lack.
-    pub(crate) fn send_dirty(&self, peer: NodeKey, fx: &mut Effects) {
-        for (client, dirty) in &self.dirty {
-            let is_home = self.homes_of(client).contains(&peer)
-                || dirty.abroad.contains(&peer) && self.abroad.is_home(peer);
-            if is_home && !dirty.acked.contains(&peer) {
-                self.send_put(peer, client, fx);
-            }
-        }
+    /// The clients after one whose entries a peer is to have and has not acknowledged, each with its put.
+    pub(super) fn lacked_by(
+        &self,
+        peer: NodeKey,
+        after: Option<&ClientKey>,
+    ) -> impl Iterator<Item = (&ClientKey, u64)> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let rest = self.dirty.range::<ClientKey, _>((from, Bound::Unbounded));
+        let lacked = rest.filter(move |(client, dirty)| {
+            !dirty.acked.contains(&peer)
+                && (self.homes_of(client).contains(&peer)
+                    || dirty.abroad.contains(&peer) && self.abroad.is_home(peer))
+        });
+        lacked.map(|(client, dirty)| (client, dirty.id))
     }
 
     fn finish_if_acked(&mut self, client: &ClientKey, fx: &mut Effects) {
         let homes = self.homes_of(client);
         let Some(dirty) = self.dirty.get(client) else { return };
         let has = |home: &NodeKey| *home == self.own || dirty.acked.contains(home);
+        // Otherwise a home that stays away would at last keep all others from being told anything.
+        let is_crowded = self.dirty.len() > DIRTY_ENTRIES_MAX / 2 && homes.iter().any(has);
+        let is_done =
+            |home: &NodeKey| has(home) || is_crowded && !fx.established(*home, LinkKind::Fast);
         let mut abroad = dirty.abroad.iter().filter(|home| self.abroad.is_home(**home));
-        if homes.is_empty() || !homes.iter().all(has) || !abroad.all(has) {
+        if homes.is_empty() || !homes.iter().all(is_done) || !abroad.all(has) {
             return;
         }
         self.dirty.remove(client);
@@ -419,18 +446,22 @@ impl Registry {
         }
     }
 
-    /// Finds entries this node is no home of, and offers them to those that are.
-    fn sweep(&mut self, fx: &mut Effects) {
-        let mut strays = Vec::new();
-        for group in (0..=u8::MAX).filter(|group| !self.homes.holds(*group, self.own)) {
-            let room = DIRTY_ENTRIES_MAX.saturating_sub(self.dirty.len() + strays.len());
-            let found = self.table.group(group).map(|row| row.client());
-            let found = found.filter(|client| !self.dirty.contains_key(client));
-            strays.extend(found.take(room));
+    /// Offers some of the entries that this node is no home of to those that are.
+    pub(super) fn offer_strays(&mut self, fx: &mut Effects) {
+        for home in self.mark_strays() {
+            self.send_dirty(home, fx);
         }
-        for client in strays {
-            self.mark_dirty(client, fx);
-        }
+    }
+
+    /// Finds some of them, and gives their homes. Room is left for what this node puts itself.
+    fn mark_strays(&mut self) -> BTreeSet<NodeKey> {
+        let room = (DIRTY_ENTRIES_MAX / 4 * 3).saturating_sub(self.dirty.len()).min(STRAYS_AT_ONCE);
+        let groups = (0..=u8::MAX).filter(|group| !self.homes.holds(*group, self.own));
+        let found = groups.flat_map(|group| self.table.group(group)).map(|row| row.client());
+        let strays: Vec<ClientKey> =
+            found.filter(|client| !self.dirty.contains_key(client)).take(room).collect();
+        self.has_strays = strays.len() == room;
+        strays.iter().flat_map(|client| self.mark(client)).collect()
     }
 
     /// Drops ended sessions' entries at all homes, while all are there and nothing is on its way.

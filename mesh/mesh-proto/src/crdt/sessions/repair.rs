@@ -11,7 +11,8 @@
 //! ```
 //!
 //! Equal registries exchange one frame of some 4 kB. Begun on each link-up and once a period; it
-//! carries no state from frame to frame, so that a link may end anywhere in between.
+//! carries no state from frame to frame, so that a link may end anywhere in between, and a full lane may leave
+//! out keys and entries ([`may_be_left_out`](crate::wire::may_be_left_out)).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -187,7 +188,7 @@ fn send_items(peer: NodeKey, items: Vec<RegistryItem>, fx: &mut Effects) {
     let mut frame = RepairEntries { items: Vec::new() };
     let mut bytes = 0;
     for item in items {
-        let len = item.entry.len() + item.client.client_id.len() + item.client.principal.len() + 16;
+        let len = item.bytes();
         if bytes + len > REPAIR_FRAME_BYTES && bytes > 0 {
             let full = std::mem::replace(&mut frame, RepairEntries { items: Vec::new() });
             fx.send(peer, lane(peer, fx), &Frame::RepairEntries(full));

@@ -1,0 +1,172 @@
+//! Entries that a home lacks go to it in portions.
+//!
+//! When a link comes up or homes change, a peer may lack tens of thousands. Sent at once they would be more than
+//! its lane holds, which ends the link, and the next link would begin with the same. So a portion follows when the
+//! last put of the one before is acknowledged, and handovers pass between portions. What is put meanwhile goes
+//! at once.
+
+use std::collections::BTreeMap;
+
+use verge_model::{ClientKey, NodeKey};
+
+use super::registry::Registry;
+use crate::effects::Effects;
+use crate::limits::REGISTRY_PORTION_BYTES;
+use crate::output::LinkKind;
+
+/// Linked peers that are being sent what they lack.
+#[derive(Debug, Default)]
+pub(super) struct Backlogs(BTreeMap<NodeKey, Backlog>);
+
+#[derive(Debug)]
+struct Backlog {
+    /// The last put of the portion that is under way.
+    awaited: u64,
+    /// Its client; none if the next portion is to begin at the first again.
+    after: Option<ClientKey>,
+}
+
+impl Backlogs {
+    /// What was under way is lost with its link.
+    pub(super) fn peer_down(&mut self, peer: NodeKey) {
+        self.0.remove(&peer);
+    }
+}
+
+impl Registry {
+    /// Sends a peer the entries it may lack.
+    pub(crate) fn send_dirty(&mut self, peer: NodeKey, fx: &mut Effects) {
+        match self.backlogs.0.get_mut(&peer) {
+            Some(backlog) => backlog.after = None,
+            None => self.send_portion(peer, None, fx),
+        }
+    }
+
+    /// A peer has acknowledged a put.
+    pub(super) fn go_on_after(&mut self, peer: NodeKey, id: u64, fx: &mut Effects) {
+        if self.backlogs.0.get(&peer).is_some_and(|backlog| backlog.awaited == id) {
+            self.go_on(peer, fx);
+            if self.has_strays && !self.backlogs.0.contains_key(&peer) {
+                self.offer_strays(fx);
+            }
+        }
+    }
+
+    /// A put that a home refuses is never acknowledged: once a period all go on without.
+    pub(super) fn go_on_anyway(&mut self, fx: &mut Effects) {
+        for peer in self.backlogs.0.keys().copied().collect::<Vec<_>>() {
+            self.go_on(peer, fx);
+        }
+    }
+
+    fn go_on(&mut self, peer: NodeKey, fx: &mut Effects) {
+        if let Some(Backlog { after, .. }) = self.backlogs.0.remove(&peer) {
+            self.send_portion(peer, after.as_ref(), fx);
+        }
+    }
+
+    fn send_portion(&mut self, peer: NodeKey, after: Option<&ClientKey>, fx: &mut Effects) {
+        if !fx.established(peer, LinkKind::Fast) {
+            return;
+        }
+        let (mut bytes, mut last) = (0, None);
+        for (client, id) in self.lacked_by(peer, after) {
+            bytes += self.send_put(peer, client, fx);
+            last = Some((client, id));
+            if bytes >= REGISTRY_PORTION_BYTES {
+                break;
+            }
+        }
+        if let Some((client, awaited)) = last {
+            let after = Some(client.clone());
+            self.backlogs.0.insert(peer, Backlog { awaited, after });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_model::Claim;
+
+    use super::super::{Candidate, RegistryEntry};
+    use super::*;
+    use crate::effects::LinkState;
+    use crate::limits::{DIRTY_ENTRIES_MAX, STRAYS_AT_ONCE};
+    use crate::output::{Output, Ticket};
+    use crate::wire::{Frame, RegistryAck, RegistryPut};
+
+    const OWN: NodeKey = NodeKey(1);
+    const HOMES: [NodeKey; 3] = [NodeKey(2), NodeKey(3), NodeKey(4)];
+    const CLAIM: Claim = Claim { epoch: 1, node: OWN };
+
+    fn client(number: usize) -> ClientKey {
+        ClientKey::anonymous(&format!("obu-{number}"))
+    }
+
+    /// A node with so many entries that is a home of none, and is linked with some who are.
+    fn holding(entries: usize, linked: &[NodeKey]) -> (Registry, Effects) {
+        let (mut registry, mut fx) = (Registry::new(OWN), Effects::default());
+        linked.iter().for_each(|home| fx.set_link(*home, LinkKind::Fast, LinkState::Established));
+        let entry = RegistryEntry::new(CLAIM, false).encode().unwrap();
+        registry.restore((0..entries).map(|number| (client(number), entry.clone())).collect());
+        let homes = HOMES.map(|node| Candidate { node, regional: true });
+        registry.set_candidates(homes.to_vec(), &mut fx);
+        (registry, fx)
+    }
+
+    fn puts(fx: &mut Effects) -> Vec<(NodeKey, RegistryPut)> {
+        fx.flush();
+        fx.committed(Ticket(u64::MAX));
+        let put = |output| {
+            let Output::Send { peer, frame, .. } = output else { return None };
+            let Ok(Some(Frame::RegistryPut(put))) = Frame::decode(frame) else { return None };
+            Some((peer, put))
+        };
+        std::iter::from_fn(|| fx.poll()).filter_map(put).collect()
+    }
+
+    fn acknowledge(registry: &mut Registry, puts: Vec<(NodeKey, RegistryPut)>, fx: &mut Effects) {
+        for (home, RegistryPut { id, item }) in puts {
+            let ack = RegistryAck { id, client: item.client, winner: CLAIM, clean: false };
+            registry.handle_ack(home, ack, fx);
+        }
+    }
+
+    #[test]
+    fn many_entries_go_to_new_homes_a_portion_at_a_time() {
+        let (mut registry, mut fx) = holding(5 * STRAYS_AT_ONCE, &HOMES);
+        while registry.len() > 0 {
+            let sent = puts(&mut fx);
+            assert!(!sent.is_empty(), "{} are left, and nothing is under way", registry.len());
+            for home in HOMES {
+                let its = sent.iter().filter(|(peer, _)| *peer == home);
+                let bytes: usize = its.map(|(_, put)| put.item.bytes()).sum();
+                assert!(bytes < REGISTRY_PORTION_BYTES + 100, "{bytes}");
+            }
+            acknowledge(&mut registry, sent, &mut fx);
+        }
+    }
+
+    #[test]
+    fn a_portion_without_an_answer_is_given_up_with_its_link_or_after_a_period() {
+        let (mut registry, mut fx) = holding(STRAYS_AT_ONCE - 1, &HOMES[..1]);
+        let first = puts(&mut fx);
+        registry.peer_down(HOMES[0], &mut fx);
+        registry.peer_up(HOMES[0], &mut fx);
+        assert_eq!(puts(&mut fx), first);
+        registry.tick(&mut fx);
+        assert!(puts(&mut fx)[0].1.item.client > first[first.len() - 1].1.item.client);
+    }
+
+    #[test]
+    fn a_home_that_stays_away_does_not_keep_the_others_from_being_told() {
+        let (mut registry, mut fx) = holding(0, &HOMES[..2]);
+        for number in 0..DIRTY_ENTRIES_MAX + 100 {
+            registry.put(&client(number), RegistryEntry::new(CLAIM, false), &mut fx).unwrap();
+            let sent = puts(&mut fx);
+            assert_eq!(sent.len(), 2);
+            acknowledge(&mut registry, sent, &mut fx);
+        }
+        assert_eq!(registry.dirty_len(), DIRTY_ENTRIES_MAX / 2);
+    }
+}
