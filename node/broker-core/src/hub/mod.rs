@@ -164,17 +164,17 @@ impl Hub {
         self.core.handle_hello(peer, kind, frame, now);
         self.drain(now);
         if kind == LinkKind::Fast && self.core.is_linked(peer.key(), kind) {
-            self.linked(peer.key());
+            self.linked(peer.key(), now);
             self.drain(now);
         }
     }
 
     /// Frames can be sent to the peer.
-    fn linked(&mut self, peer: NodeKey) {
+    fn linked(&mut self, peer: NodeKey, now: Now) {
         self.set_reachable(peer, true);
         self.mail_all(|| Mail::PeerUp(peer));
         self.refresh_peers();
-        self.begin_repair(peer);
+        self.begin_repair(peer, now);
     }
 
     /// No frame reaches the peer.
@@ -514,7 +514,7 @@ impl Hub {
                     self.shared.router.set_head(origin, head);
                 }
                 CoreOutput::Relayed { peer, kind: LinkKind::Fast, up } => match up {
-                    true => self.linked(peer),
+                    true => self.linked(peer, now),
                     false => self.unlinked(peer),
                 },
                 CoreOutput::Relayed { kind: LinkKind::Bulk, .. } => {}

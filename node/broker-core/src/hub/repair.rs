@@ -4,8 +4,12 @@
 //! Begun on each link-up by the node with the smaller key, and once a period with the next few of
 //! its peers. What is learnt is not delivered to those who are subscribed already: it reached, or
 //! reaches, them as a publication.
+//!
+//! Who lacks much learns it from one peer, and not from each. Who has no room for what it is given compares so seldom
+//! that this is little in a second.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use verge_mesh_proto::LinkKind;
 use verge_mesh_proto::crdt::retained::{
@@ -24,17 +28,40 @@ use crate::retained::{Learnt, RetainedValue, With};
 /// 16 bytes a second, however many nodes there are. What one node learns the next learns from it.
 const PEERS_PER_PERIOD: usize = 8;
 
+/// Bytes of values from which on a node takes them from one peer only.
+const MUCH_BYTES: usize = 256 * 1024;
+
+/// For how long no value has come when it compares with others again.
+const MUCH_ENDS_AFTER: Duration = Duration::from_secs(5);
+
+/// How long a node compares with nobody for each byte of values that it had no room for.
+const REST_A_BYTE: Duration = Duration::from_millis(1);
+
+/// The longest such rest: half of the time for which removals are remembered.
+const REST_MAX: Duration = Duration::from_secs(12 * 3_600);
+
 /// What is remembered between periods.
 #[derive(Debug)]
 pub(super) struct Repair {
     due: Millis,
     /// The last peer compared with.
     last: NodeKey,
+    /// Bytes of values that came lately, and when the last did.
+    lately: (usize, Millis),
+    /// Whose they were when they became much.
+    teacher: Option<NodeKey>,
+    rests_until: Millis,
 }
 
 impl Default for Repair {
     fn default() -> Self {
-        Self { due: Millis(0) + REPAIR_PERIOD, last: NodeKey(0) }
+        Self {
+            due: Millis(0) + REPAIR_PERIOD,
+            last: NodeKey(0),
+            lately: (0, Millis(0)),
+            teacher: None,
+            rests_until: Millis(0),
+        }
     }
 }
 
@@ -42,12 +69,34 @@ impl Repair {
     pub(super) fn poll_timeout(&self) -> Millis {
         self.due
     }
+
+    /// Whether much is being learnt from another peer.
+    fn is_taught_by_another(&self, peer: NodeKey, now: Millis) -> bool {
+        self.teacher.is_some_and(|teacher| teacher != peer) && now < self.lately.1 + MUCH_ENDS_AFTER
+    }
+
+    fn note_values(&mut self, peer: NodeKey, bytes: usize, now: Millis) {
+        if now >= self.lately.1 + MUCH_ENDS_AFTER {
+            (self.lately.0, self.teacher) = (0, None);
+        }
+        self.lately = (self.lately.0 + bytes, now);
+        if self.lately.0 >= MUCH_BYTES {
+            self.teacher.get_or_insert(peer);
+        }
+    }
+
+    fn note_no_room(&mut self, bytes: usize, now: Millis) {
+        let rest = REST_A_BYTE.saturating_mul(u32::try_from(bytes).unwrap_or(u32::MAX));
+        self.rests_until = (self.rests_until.max(now) + rest).min(now + REST_MAX);
+    }
 }
 
 impl Hub {
     /// A link to the peer is up.
-    pub(super) fn begin_repair(&mut self, peer: NodeKey) {
-        if self.shared.node < peer && self.repairs_with(peer) {
+    pub(super) fn begin_repair(&mut self, peer: NodeKey, now: Now) {
+        let is_free = self.repair.rests_until <= now.mono
+            && !self.repair.is_taught_by_another(peer, now.mono);
+        if is_free && self.shared.node < peer && self.repairs_with(peer) {
             let digest = self.shared.retained.root(self.with(peer)).to_be_bytes();
             self.send_repair(peer, &RetainedFrame::Root { digest });
         }
@@ -74,7 +123,7 @@ impl Hub {
             self.repair.last = *last;
         }
         for peer in next {
-            self.begin_repair(peer);
+            self.begin_repair(peer, now);
         }
     }
 
@@ -91,7 +140,14 @@ impl Hub {
             return;
         }
         let with = self.with(peer);
+        let is_taught = self.repair.is_taught_by_another(peer, now.mono);
         match frame {
+            RetainedFrame::Root { .. } if now.mono < self.repair.rests_until => {}
+            RetainedFrame::Root { .. }
+            | RetainedFrame::Groups { .. }
+            | RetainedFrame::Buckets { .. }
+            | RetainedFrame::Keys { .. }
+                if is_taught => {}
             RetainedFrame::Root { digest } => {
                 if self.shared.retained.root(with).to_be_bytes() != digest {
                     self.send_groups(peer, 0);
@@ -113,6 +169,7 @@ impl Hub {
                 self.send_values(peer, topics);
             }
             RetainedFrame::Values { values } => {
+                self.repair.note_values(peer, bytes.len(), now.mono);
                 for value in values {
                     self.learn(peer, &value, now);
                 }
@@ -219,7 +276,10 @@ impl Hub {
                 self.batch.put_retained(topic.as_str(), &record);
             }
             // What is ahead is offered again, until this node's clock is there.
-            Learnt::Ahead | Learnt::Known | Learnt::Full => {}
+            Learnt::Ahead | Learnt::Known => {}
+            Learnt::Full => {
+                self.repair.note_no_room(sent.topic.len() + sent.record.len(), now.mono)
+            }
         }
     }
 

@@ -38,6 +38,41 @@ fn a_node_that_joins_later_learns_what_others_keep() {
 }
 
 #[test]
+fn who_lacks_much_learns_it_from_one_of_its_peers() {
+    const PEERS: usize = 10;
+    let mut mesh = Mesh::new(&["north"; PEERS + 1]);
+    let text = "m".repeat(4_000);
+    (0..1_000).for_each(|number| mesh.set(0, &format!("t/{number}"), Some(&text), Reach::Mesh));
+    (1..PEERS).for_each(|peer| mesh.link(0, peer));
+    mesh.pass(10_000);
+    mesh.set(1, "only/here", Some("m"), Reach::Mesh);
+    mesh.bytes = 0;
+    (0..PEERS).for_each(|peer| mesh.begin_link(peer, PEERS));
+    mesh.settle();
+    assert!(mesh.kept(PEERS).len() >= 1_000 && mesh.bytes < 8_000_000, "{}", mesh.bytes);
+    mesh.pass(120_000);
+    assert_eq!(mesh.kept(PEERS).len(), 1_001);
+}
+
+#[test]
+fn who_has_no_room_is_not_sent_the_same_twice_a_minute() {
+    let mut mesh = Mesh::new(&["north", "north"]);
+    let text = "m".repeat(1_000_000);
+    // Each has as much as it may keep.
+    for (node, number) in (0..2).flat_map(|node| (0..67).map(move |number| (node, number))) {
+        mesh.set(node, &format!("{node}/{number}"), Some(&text), Reach::Mesh);
+    }
+    mesh.link(0, 1);
+    assert!(mesh.bytes > 60_000_000);
+    mesh.bytes = 0;
+    mesh.pass(600_000);
+    assert!(mesh.bytes < 1_000, "{}", mesh.bytes);
+    mesh.set(0, "0/0", None, Reach::Mesh);
+    mesh.pass(DAY / 2);
+    assert_eq!(mesh.removed(1), 1, "a removal is learnt before it is forgotten");
+}
+
+#[test]
 fn equal_nodes_say_one_frame() {
     let mut mesh = Mesh::new(&["north", "north"]);
     mesh.set(0, "t", Some("m"), Reach::Mesh);
@@ -171,6 +206,8 @@ struct Mesh {
     now: u64,
     /// Steps of the exchange that were sent.
     frames: usize,
+    /// Their bytes.
+    bytes: usize,
 }
 
 struct Node {
@@ -184,7 +221,7 @@ impl Mesh {
     fn new(regions: &[&str]) -> Self {
         let start = 1_000_000_000_000;
         let nodes = (0..regions.len()).map(|number| Node::new(number, regions[number], start));
-        Self { nodes: nodes.collect(), now: start, frames: 0 }
+        Self { nodes: nodes.collect(), now: start, frames: 0, bytes: 0 }
     }
 
     fn now(&self) -> Now {
@@ -221,6 +258,11 @@ impl Mesh {
     }
 
     fn link(&mut self, a: usize, b: usize) {
+        self.begin_link(a, b);
+        self.settle();
+    }
+
+    fn begin_link(&mut self, a: usize, b: usize) {
         let now = self.now();
         for (node, peer) in [(a, b), (b, a)] {
             let id = self.nodes[peer].id.clone();
@@ -229,7 +271,6 @@ impl Mesh {
                 self.nodes[node].hub.handle_link_up(&id, kind, addr, now);
             }
         }
-        self.settle();
     }
 
     fn cut(&mut self, a: usize, b: usize) {
@@ -271,6 +312,7 @@ impl Mesh {
                 Step::Hello(kind, frame) => node.hub.handle_hello(&from_id, kind, frame, now),
                 Step::Frame(lane, frame) => {
                     self.frames += usize::from(frame[0] == 40);
+                    self.bytes += if frame[0] == 40 { frame.len() } else { 0 };
                     node.hub.handle_frame(from, lane, frame, now);
                 }
             }
