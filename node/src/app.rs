@@ -25,7 +25,7 @@ use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{Mail, ShardIndex};
 use verge_broker_core::shared::NodeShared;
 use verge_mesh::Links;
-use verge_mesh_proto::{MeshCore, Restored};
+use verge_mesh_proto::MeshCore;
 use verge_storage::{Store, StoreError};
 use verge_storage_rocksdb::{RocksStore, Writer, WriterHandle};
 
@@ -160,8 +160,8 @@ impl Node {
             .with_store(Arc::clone(&store) as Arc<dyn Store>)
             .with_copies(config.session.copying());
         let shared = Arc::new(shared);
-        let restored = restored::load(&store, &shared, settings::shard_count(&config))?;
-        let mesh_restored = Restored::load(&*store)?;
+        let (restored, mesh_restored) =
+            restored::load(&store, &shared, settings::shard_count(&config))?;
         let (sessions, damaged) = (restored.sessions.len(), restored.damaged);
 
         let count = settings::shard_count(&config);

@@ -154,6 +154,9 @@ pub const DIRTY_ENTRIES_MAX: usize = 65_536;
 /// Entries that a home is sent of those it lacks before it has acknowledged them: a second of 500 kbit/s.
 pub const REGISTRY_PORTION_BYTES: usize = 64 * 1024;
 
+/// Puts that a home has not acknowledged from which on those wait that can.
+pub const PUTS_UNANSWERED_MAX: usize = 512;
+
 /// Entries that a node is no home of any more, and takes up at once to give them to their homes.
 pub const STRAYS_AT_ONCE: usize = 4_096;
 

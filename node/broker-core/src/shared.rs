@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashSet;
@@ -75,6 +75,9 @@ pub struct NodeShared {
     /// How much memory is in use, and may be.
     pub memory: Memory,
     pub(crate) liveness: Liveness,
+    /// Whether homes may be told of a page of stored sessions. The shard that does so takes it, and the hub gives it
+    /// back while they keep up.
+    pub(crate) may_tell_homes: AtomicBool,
     /// Sessions that ended and have rows in their queues still, which the shards they were of discard. Others
     /// know sessions by number only, and leave these alone. Bounded by the sessions that there were.
     pub(crate) discards: Mutex<FxHashSet<SessionNo>>,
@@ -123,6 +126,7 @@ impl NodeShared {
             storage: Arc::default(),
             memory: Memory::default(),
             liveness: Liveness::default(),
+            may_tell_homes: AtomicBool::new(true),
             discards: Mutex::default(),
             peers: RwLock::new(Arc::from([])),
             message_seq: AtomicU64::new(1),

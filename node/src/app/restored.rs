@@ -16,20 +16,21 @@ pub(super) fn load(
     store: &Arc<RocksStore>,
     shared: &NodeShared,
     shards: u16,
-) -> Result<Restored, StoreError> {
+) -> Result<(Restored, verge_mesh_proto::Restored), StoreError> {
     let threads = available_parallelism().map_or(1, |cores| cores.get()).min(THREADS_MAX);
     let parts = restore::parts(&**store, threads)?;
-    let (restored, routes) = thread::scope(|scope| {
+    let (restored, of_mesh, routes) = thread::scope(|scope| {
         let read = |part| scope.spawn(move || restore::routes(&**store, shared, shards, part));
         let reading: Vec<_> = parts.into_iter().map(read).collect();
         let restored = restore::load_but_routes(&**store, shared);
+        let of_mesh = verge_mesh_proto::Restored::load(&**store);
         let join = |thread: thread::ScopedJoinHandle<'_, _>| {
             thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         };
         let routes: Result<u64, StoreError> = reading.into_iter().map(join).sum();
-        (restored, routes)
+        (restored, of_mesh, routes)
     });
     let mut restored = restored?;
     restored.damaged += routes?;
-    Ok(restored)
+    Ok((restored, of_mesh?))
 }

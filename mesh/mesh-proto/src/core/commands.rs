@@ -90,6 +90,13 @@ impl MeshCore {
 
 /// Registry.
 impl MeshCore {
+    /// Whether the homes keep up with what is put. What can wait, as all that a node tells after its start, should
+    /// if not.
+    #[must_use]
+    pub fn homes_keep_up(&self) -> bool {
+        self.registry.keeps_up()
+    }
+
     /// Merges an entry here and at the session's homes. The entry must descend from what this node
     /// last put or found for the session. A greater claim, known now or met later, is reported
     /// by [`Output::Superseded`](crate::Output::Superseded).

@@ -23,6 +23,7 @@ mod trail;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use verge_mesh_proto::Ticket as CoreTicket;
@@ -457,10 +458,19 @@ impl Hub {
         ShardIndex::of(client, self.config.shards)
     }
 
+    /// Lets the shards tell homes of more stored sessions, if those keep up.
+    fn pace_stored_sessions(&self) {
+        let may = &self.shared.may_tell_homes;
+        if !may.load(Ordering::Relaxed) && self.core.homes_keep_up() {
+            may.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Takes what the core has to say.
     fn drain(&mut self, now: Now) {
         self.release_awaited();
         self.watch_trails(now);
+        self.pace_stored_sessions();
         while let Some(output) = self.core.poll_output() {
             match output {
                 CoreOutput::Hello { peer, kind, frame } => {

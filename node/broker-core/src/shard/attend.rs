@@ -10,6 +10,7 @@
 //! A leap forward of the wall clock is no time without a connection: what was written in this life before
 //! it is read as if it were written later. A leap back lets sessions end later by as much.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use verge_model::{Incarnation, Millis, Now, UnixMillis};
@@ -30,6 +31,9 @@ const NAMES_AT_ONCE: usize = 1_024;
 
 /// How soon the next page is read, if there is more to do: clients come first.
 pub(super) const NEXT_PAGE: Duration = Duration::from_millis(10);
+
+/// How soon homes are told more of whom a shard has found them behind.
+const HOMES_BEHIND: Duration = Duration::from_millis(20);
 
 /// How often a shard looks at the clock and the first row, if nothing is due before.
 pub(super) const EVERY: Duration = Duration::from_secs(1);
@@ -101,7 +105,8 @@ impl Shard {
         }
         // Last of all: whoever was taken into memory meanwhile is counted there.
         let recount = self.recount(now)?;
-        Ok(next.into_iter().chain(recount).min())
+        let untold = self.attend.untold.map(|_| HOMES_BEHIND);
+        Ok(next.into_iter().chain(recount).chain(untold).min())
     }
 
     /// Those who were connected are parked from now on.
@@ -157,9 +162,12 @@ impl Shard {
         Ok(last.map(|(key, _)| TimerKey { session_no: key.session_no + 1, ..*key }))
     }
 
-    /// Tells the homes of sessions of earlier lives what is stored of them.
+    /// Tells the homes of sessions of earlier lives what is stored of them, as fast as they take it.
     fn tell_homes(&mut self, now: Now) -> Result<bool, StoreError> {
         let Some(from) = self.attend.untold else { return Ok(false) };
+        if !self.shared.may_tell_homes.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
         let bytes = |no: u64| SessionKey(no).encode().to_vec().into();
         let range = KeyRange { start: bytes(from), end: Some(bytes(self.shared.life_floor())) };
         let (mut bad, mut page) = (0, Vec::new());
@@ -176,6 +184,9 @@ impl Shard {
             let open = header.state == SessionState::Open && header.open_fragments.is_empty();
             let told = header.confirmed_in == shared.incarnation;
             if here && open && !told {
+                if read == ROWS_AT_ONCE {
+                    shared.may_tell_homes.store(false, Ordering::Relaxed);
+                }
                 self.tell_stored(SessionNo(key.0), &header, now)?;
             }
         }

@@ -11,12 +11,16 @@ use verge_model::{ClientKey, NodeKey};
 
 use super::registry::Registry;
 use crate::effects::Effects;
-use crate::limits::REGISTRY_PORTION_BYTES;
+use crate::limits::{DIRTY_ENTRIES_MAX, PUTS_UNANSWERED_MAX, REGISTRY_PORTION_BYTES};
 use crate::output::LinkKind;
 
-/// Linked peers that are being sent what they lack.
 #[derive(Debug, Default)]
-pub(super) struct Backlogs(BTreeMap<NodeKey, Backlog>);
+pub(super) struct Backlogs {
+    /// Linked peers that are being sent what they lack.
+    portions: BTreeMap<NodeKey, Backlog>,
+    /// About how many puts that went at once each has not acknowledged.
+    unanswered: BTreeMap<NodeKey, usize>,
+}
 
 #[derive(Debug)]
 struct Backlog {
@@ -29,14 +33,32 @@ struct Backlog {
 impl Backlogs {
     /// What was under way is lost with its link.
     pub(super) fn peer_down(&mut self, peer: NodeKey) {
-        self.0.remove(&peer);
+        self.portions.remove(&peer);
+        self.unanswered.remove(&peer);
+    }
+
+    pub(super) fn sent_at_once(&mut self, home: NodeKey) {
+        *self.unanswered.entry(home).or_default() += 1;
+    }
+
+    fn answered(&mut self, home: NodeKey) {
+        match self.unanswered.get_mut(&home) {
+            Some(count) if *count > 1 => *count -= 1,
+            Some(_) | None => _ = self.unanswered.remove(&home),
+        }
     }
 }
 
 impl Registry {
+    /// Whether the linked homes keep up, so that puts which could wait need not.
+    pub(crate) fn keeps_up(&self) -> bool {
+        self.dirty_len() < DIRTY_ENTRIES_MAX / 4 * 3
+            && self.backlogs.unanswered.values().all(|count| *count < PUTS_UNANSWERED_MAX)
+    }
+
     /// Sends a peer the entries it may lack.
     pub(crate) fn send_dirty(&mut self, peer: NodeKey, fx: &mut Effects) {
-        match self.backlogs.0.get_mut(&peer) {
+        match self.backlogs.portions.get_mut(&peer) {
             Some(backlog) => backlog.after = None,
             None => self.send_portion(peer, None, fx),
         }
@@ -44,9 +66,10 @@ impl Registry {
 
     /// A peer has acknowledged a put.
     pub(super) fn go_on_after(&mut self, peer: NodeKey, id: u64, fx: &mut Effects) {
-        if self.backlogs.0.get(&peer).is_some_and(|backlog| backlog.awaited == id) {
+        self.backlogs.answered(peer);
+        if self.backlogs.portions.get(&peer).is_some_and(|backlog| backlog.awaited == id) {
             self.go_on(peer, fx);
-            if self.has_strays && !self.backlogs.0.contains_key(&peer) {
+            if self.has_strays && !self.backlogs.portions.contains_key(&peer) {
                 self.offer_strays(fx);
             }
         }
@@ -54,13 +77,14 @@ impl Registry {
 
     /// A put that a home refuses is never acknowledged: once a period all go on without.
     pub(super) fn go_on_anyway(&mut self, fx: &mut Effects) {
-        for peer in self.backlogs.0.keys().copied().collect::<Vec<_>>() {
+        self.backlogs.unanswered.clear();
+        for peer in self.backlogs.portions.keys().copied().collect::<Vec<_>>() {
             self.go_on(peer, fx);
         }
     }
 
     fn go_on(&mut self, peer: NodeKey, fx: &mut Effects) {
-        if let Some(Backlog { after, .. }) = self.backlogs.0.remove(&peer) {
+        if let Some(Backlog { after, .. }) = self.backlogs.portions.remove(&peer) {
             self.send_portion(peer, after.as_ref(), fx);
         }
     }
@@ -79,7 +103,7 @@ impl Registry {
         }
         if let Some((client, awaited)) = last {
             let after = Some(client.clone());
-            self.backlogs.0.insert(peer, Backlog { awaited, after });
+            self.backlogs.portions.insert(peer, Backlog { awaited, after });
         }
     }
 }
@@ -91,7 +115,7 @@ mod tests {
     use super::super::{Candidate, RegistryEntry};
     use super::*;
     use crate::effects::LinkState;
-    use crate::limits::{DIRTY_ENTRIES_MAX, STRAYS_AT_ONCE};
+    use crate::limits::STRAYS_AT_ONCE;
     use crate::output::{Output, Ticket};
     use crate::wire::{Frame, RegistryAck, RegistryPut};
 
@@ -156,6 +180,20 @@ mod tests {
         assert_eq!(puts(&mut fx), first);
         registry.tick(&mut fx);
         assert!(puts(&mut fx)[0].1.item.client > first[first.len() - 1].1.item.client);
+    }
+
+    #[test]
+    fn puts_that_can_wait_do_while_a_linked_home_is_behind() {
+        let (mut registry, mut fx) = holding(0, &HOMES);
+        for number in 0..PUTS_UNANSWERED_MAX {
+            assert!(registry.keeps_up());
+            registry.put(&client(number), RegistryEntry::new(CLAIM, false), &mut fx).unwrap();
+        }
+        let quick = puts(&mut fx).into_iter().filter(|(home, _)| *home != HOMES[0]).collect();
+        acknowledge(&mut registry, quick, &mut fx);
+        assert!(!registry.keeps_up());
+        registry.peer_down(HOMES[0], &mut fx);
+        assert!(registry.keeps_up());
     }
 
     #[test]

@@ -105,19 +105,18 @@ impl Registry {
         }
     }
 
-    /// Takes in entries as they were on disk.
-    pub(crate) fn restore(&mut self, entries: Vec<(ClientKey, Bytes)>) {
-        for (client, entry) in entries {
-            match RegistryEntry::decode(&entry) {
-                Ok(known) => {
-                    self.table.insert(&client, &entry);
-                    if known.is_ended() {
-                        self.ended.insert(client);
-                    }
-                }
+    /// Begins with the entries that were on disk.
+    pub(crate) fn restore(&mut self, mut entries: Vec<(ClientKey, Bytes)>) {
+        entries.retain(|(client, entry)| {
+            let known = RegistryEntry::decode(entry);
+            match &known {
+                Ok(known) if known.is_ended() => _ = self.ended.insert(client.clone()),
+                Ok(_) => {}
                 Err(_) => self.refused += 1,
             }
-        }
+            known.is_ok()
+        });
+        self.table = Table::of(entries);
     }
 
     /// These nodes may be homes. If they changed, every linked peer is told what it may lack, and
@@ -345,7 +344,9 @@ impl Registry {
 
     fn mark_dirty(&mut self, client: ClientKey, fx: &mut Effects) {
         for home in self.mark(&client) {
-            self.send_put(home, &client, fx);
+            if self.send_put(home, &client, fx) > 0 {
+                self.backlogs.sent_at_once(home);
+            }
         }
         self.finish_if_acked(&client, fx);
     }

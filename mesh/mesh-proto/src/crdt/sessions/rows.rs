@@ -6,6 +6,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 use verge_model::ClientKey;
 
@@ -124,6 +125,25 @@ fn view(row: &[u8]) -> TableRow<'_> {
 }
 
 impl Rows {
+    /// Rows of different clients, in any order: a start reads a million, and no piece is copied for each.
+    pub(super) fn of(mut rows: Vec<(u64, ClientKey, Bytes)>) -> Self {
+        let head = |(hash, client, _): &(u64, ClientKey, Bytes)| Head::of(*hash, client).0;
+        rows.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| head(a).cmp(&head(b))));
+        let (len, mut pieces, mut piece) = (rows.len(), Vec::new(), Vec::new());
+        for (hash, client, entry) in rows {
+            let mut row = Head::of(hash, &client).0;
+            put_length(&mut row, entry.len());
+            if piece.len() + row.len() + entry.len() > PIECE_BYTES && !piece.is_empty() {
+                pieces.push(Piece(piece.as_slice().into()));
+                piece.clear();
+            }
+            piece.extend_from_slice(&row);
+            piece.extend_from_slice(&entry);
+        }
+        pieces.extend((!piece.is_empty()).then(|| Piece(piece.into())));
+        Self { pieces: pieces.into_iter().collect(), len }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -249,6 +269,13 @@ mod tests {
             assert_eq!(rows.put(&head, entry.as_deref()).as_deref(), before.as_deref());
             assert_eq!(rows.get(&head).map(|row| row.entry), entry.as_deref());
             assert_eq!(rows.len(), model.len());
+            if step % 2_500 == 0 {
+                // As after a start.
+                let row = |((hash, _, key), entry): (&(u64, usize, ClientKey), &Vec<u8>)| {
+                    (*hash, key.clone(), entry.clone().into())
+                };
+                rows = Rows::of(model.iter().rev().map(row).collect());
+            }
             if step % 500 == 0 {
                 let (first, last) =
                     (rng.random_range(0..150_000), rng.random_range(150_000..300_000));

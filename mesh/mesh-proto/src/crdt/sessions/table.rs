@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use verge_model::ClientKey;
 
 use super::homes::mix;
@@ -67,6 +68,18 @@ impl Default for Table {
 }
 
 impl Table {
+    /// The entries of different clients.
+    pub(crate) fn of(entries: Vec<(ClientKey, Bytes)>) -> Self {
+        let mut this = Self::default();
+        let row = |(client, entry): (ClientKey, Bytes)| {
+            let hash = client.stable_hash();
+            this.toggle(hash, &entry);
+            (hash, client, entry)
+        };
+        let rows = Rows::of(entries.into_iter().map(row).collect());
+        Self { rows, ..this }
+    }
+
     pub(crate) fn insert(&mut self, client: &ClientKey, entry: &[u8]) {
         let hash = client.stable_hash();
         if let Some(before) = self.rows.put(&Head::of(hash, client), Some(entry)) {

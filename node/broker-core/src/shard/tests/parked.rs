@@ -466,6 +466,27 @@ fn homes_hear_of_sessions_after_a_restart_without_a_connection() {
 }
 
 #[test]
+fn homes_hear_of_many_stored_sessions_as_fast_as_they_keep_up() {
+    let mut mesh = Mesh::new(&["a"]);
+    let names: Vec<&str> = (0..600).map(|number| &*format!("v{number}").leak()).collect();
+    for &name in &names {
+        let sub = mesh.at(0, |a| a.connect(&v5(name).persistent()));
+        mesh.at(0, |a| {
+            a.send(sub, sub.subscribe(1, want("t", 2)));
+            a.lose(sub);
+        });
+    }
+    mesh.wait(5_000);
+    mesh.forget_registry();
+    mesh.crash(0);
+    for told in [256, 512, 600] {
+        mesh.wait(2_000);
+        assert_eq!(names.iter().filter(|name| !mesh.registered(name).is_empty()).count(), told);
+        mesh.nodes[0].shared.may_tell_homes.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+}
+
+#[test]
 fn one_that_was_discarded_elsewhere_goes() {
     let mut mesh = Mesh::new(&["a", "b"]);
     let sub = mesh.at(0, |a| a.connect(&v5("v").persistent()));
