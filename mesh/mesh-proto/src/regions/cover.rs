@@ -9,6 +9,7 @@
 //! [MQTT-4.7.2-1]. So do filters of more than [`LEVELS_MAX`] levels, which hardly anybody writes.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use super::Filters;
 
@@ -184,8 +185,9 @@ impl Level {
                 }
             }
             [level, rest @ ..] => {
-                let wanted = |name: &str| name == *level || *level == "+";
-                for (name, below) in self.below.iter().filter(|(name, _)| wanted(name)) {
+                // Beside a vehicle's level stand those of all others.
+                let end = if *level == "+" { Bound::Unbounded } else { Bound::Included(*level) };
+                for (name, below) in self.below.range::<str, _>((end, end)) {
                     path.push(name);
                     below.collect(rest, same && **name == **level, path, found);
                     path.pop();
@@ -279,6 +281,17 @@ mod tests {
         let deep = "x/".repeat(40_000);
         assert_eq!(heard.add(&deep).len(), 3);
         assert_eq!(heard.remove(&deep).len(), 2);
+    }
+
+    /// In quadratic time this takes most of an hour.
+    #[test]
+    fn a_filter_of_each_vehicle_comes_and_goes_without_a_look_at_the_others() {
+        let (mut cover, mut told) = (Cover::default(), Vec::new());
+        let filters = || (0..500_000).map(|number| format!("cmd/obu-{number}/#"));
+        filters().for_each(|filter| cover.add(&filter, &mut told));
+        assert_eq!(cover.len(), 500_000);
+        filters().for_each(|filter| cover.remove(&filter, &mut told));
+        assert_eq!((cover.len(), told.len()), (0, 1_000_000));
     }
 
     fn covers(one: &str, other: &str) -> bool {
