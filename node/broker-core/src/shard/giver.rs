@@ -17,7 +17,7 @@ use verge_storage::key::LANE_OWN;
 
 use super::Shard;
 use super::ahead::Said;
-use super::api::{SessionNo, Side};
+use super::api::{HubMail, Output, SessionNo, Side};
 use super::due::Due;
 use super::moving::Homes;
 use super::received::received_of;
@@ -341,19 +341,23 @@ impl Shard {
     /// for it need no routes any more.
     pub(super) fn flushed(&mut self, owner: NodeKey, head: RouteHead, now: Now) {
         self.border_swept(head, now);
-        let waits = |session: &Session| match &session.ownership {
-            Ownership::Sealed(sealed) => {
-                let routed = sealed.routed.is_some_and(|routed| routed <= head);
-                sealed.to.node == owner && sealed.flushing && routed
+        let reached =
+            (owner, RouteHead::default(), SessionNo(0))..=(owner, head, SessionNo(u64::MAX));
+        let due: Vec<_> = self.flushing.extract_if(reached, |_| true).collect();
+        for flush @ (.., no) in due {
+            if waits_for(self.sessions.get(&no), flush) {
+                self.begin_closing(no, now);
             }
-            Ownership::Open => false,
-        };
-        let logs = self.sealed.values().filter_map(|no| self.sessions.get(no));
-        let due: Vec<SessionNo> =
-            logs.filter(|session| waits(session)).map(|session| session.no).collect();
-        for no in due {
-            self.begin_closing(no, now);
         }
+    }
+
+    /// Asks to be told when that holds for a log. Tens of thousands may wait, and each is told by itself.
+    pub(super) fn ask_for_flush(&mut self, no: SessionNo, owner: NodeKey, head: RouteHead) {
+        if self.flushing.len() > 2 * self.sealed.len() {
+            self.flushing.retain(|flush @ (.., no)| waits_for(self.sessions.get(no), *flush));
+        }
+        self.flushing.insert((owner, head, no));
+        self.turn.outputs.push_back(Output::Hub(HubMail::Flush { owner, head }));
     }
 
     /// The new owner has the whole log, and it is closed.
@@ -548,4 +552,10 @@ fn chunk_after(session: &Session, after: Cursor) -> (Vec<TransferEntry>, bool) {
         }
     }
     (chunk, entries.next().is_some() || end.is_some())
+}
+
+/// Whether a log still waits for this very flush.
+fn waits_for(log: Option<&Session>, (owner, head, _): (NodeKey, RouteHead, SessionNo)) -> bool {
+    let Some(Ownership::Sealed(sealed)) = log.map(|log| &log.ownership) else { return false };
+    sealed.flushing && sealed.to.node == owner && sealed.routed == Some(head)
 }

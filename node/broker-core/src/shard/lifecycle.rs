@@ -7,7 +7,7 @@ use verge_mqtt_proto::session::StreamTag;
 use verge_mqtt_proto::{Disconnect, ReasonCode};
 use verge_storage::Promise;
 
-use super::api::{ConnId, HubMail, Output, SessionNo};
+use super::api::{ConnId, SessionNo};
 use super::connection::Phase;
 use super::due::Due;
 use super::session::{Ownership, Sealed};
@@ -272,8 +272,7 @@ impl Shard {
         match (closes_at, routed) {
             (None, Some(head)) if linger_until <= now.mono && !flushing => {
                 sealed.flushing = true;
-                let mail = HubMail::Flush { owner: to.node, head };
-                self.turn.outputs.push_back(Output::Hub(mail));
+                self.ask_for_flush(no, to.node, head);
             }
             (Some(at), _) if at <= now.mono && !closed => {
                 sealed.closed = true;

@@ -140,6 +140,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashMap;
+use verge_mesh_proto::RouteHead;
 use verge_model::{Claim, ClientKey, MessageId, Millis, NodeKey, Now};
 use verge_storage::StoreError;
 
@@ -204,6 +205,8 @@ pub struct Shard {
     listeners: Listeners,
     /// Logs on their way out, by client and the claim they were written under.
     sealed: BTreeMap<(ClientKey, Claim), SessionNo>,
+    /// Those that wait until their owner is flushed up to a head, among some that did.
+    flushing: BTreeSet<(NodeKey, RouteHead, SessionNo)>,
     /// Where clients went whose logs have gone too.
     pointers: Pointers,
     /// Whose sessions ended a short time ago.
@@ -295,6 +298,7 @@ impl Shard {
             open: Open::default(),
             listeners: Listeners::default(),
             sealed: BTreeMap::new(),
+            flushing: BTreeSet::new(),
             pointers: Pointers::default(),
             ended: Ended::default(),
             restate: Restate::default(),
