@@ -179,8 +179,9 @@ pub const REPAIR_PERIOD: Duration = Duration::from_secs(30);
 /// Size at which a repair frame is full.
 pub const REPAIR_FRAME_BYTES: usize = 64 * 1024;
 
-/// Bytes that wait on a lane beyond which repair adds nothing to it: a part of what any lane holds.
-pub const REPAIR_QUEUED_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Bytes that wait on a lane beyond which it is given nothing that [may be left out](crate::wire::may_be_left_out):
+/// a part of what any lane holds.
+pub const LANE_BUSY_BYTES: usize = 4 * 1024 * 1024;
 
 /// Groups repaired in one round, so that a round is some thousand entries of a full registry.
 pub const REPAIR_GROUPS_PER_ROUND: usize = 8;

@@ -15,7 +15,7 @@ use verge_broker_core::hub::{Hub, HubOutput};
 use verge_broker_core::shard::api::Ticket;
 use verge_broker_core::shared::NodeShared;
 use verge_mesh::{LinkEvent, LinkEvents, LinkKind, LinkStats, Links, SendError};
-use verge_mesh_proto::REPAIR_QUEUED_BYTES_MAX;
+use verge_mesh_proto::LANE_BUSY_BYTES;
 use verge_mesh_proto::membership::TWINS;
 use verge_mesh_proto::wire::may_be_left_out;
 use verge_model::{Class, ClientKey, Millis, NodeId, NodeKey, Now, Role};
@@ -456,11 +456,12 @@ impl Driver {
         }
     }
 
-    /// Repair may find more missing than a lane holds: it does without what comes while much waits.
+    /// Repair may find more missing than a lane holds, and more sessions may wait for a node that is back: both do
+    /// without what comes while much waits.
     fn send(&self, peer: NodeKey, lane: verge_mesh::Lane, frame: Bytes) {
         let Some(links) = &self.links else { return };
-        if may_be_left_out(&frame) && links.queued_bytes(peer, lane) > REPAIR_QUEUED_BYTES_MAX {
-            return tracing::debug!(%peer, "the lane is busy: the next repair is to bring the rest");
+        if may_be_left_out(&frame) && links.queued_bytes(peer, lane) > LANE_BUSY_BYTES {
+            return tracing::debug!(%peer, "the lane is busy: a frame is left to be said again");
         }
         self.check_sent(peer, Some(links.send(peer, lane, frame)));
     }

@@ -270,6 +270,14 @@ impl HandoverFrame {
         }
     }
 
+    /// Whether these are the bytes of Takeover, Sealed, Pull or Nudge: a timer has each said again until it is
+    /// answered.
+    pub(crate) fn is_said_again(bytes: &[u8]) -> bool {
+        let [VERSION, rest @ ..] = bytes else { return false };
+        let head = postcard::from_bytes::<(ClientKey, Claim, Claim, u32)>(rest);
+        matches!(head, Ok((.., 0 | 1 | 3 | 5)))
+    }
+
     fn decode_body(body: &[u8], has_shares: bool) -> Result<Self, postcard::Error> {
         let (mut frame, rest) = postcard::take_from_bytes::<Self>(body)?;
         let Body::Entries { entries, closing, .. } = &mut frame.body else { return Ok(frame) };
@@ -308,6 +316,32 @@ mod tests {
             bytes
         });
         assert_eq!(closing, [&open[..], &[0, 1]].concat());
+    }
+
+    #[test]
+    fn a_busy_lane_may_do_without_what_a_timer_says_again() {
+        let after = Cursor::default();
+        let entries = Body::Entries {
+            after,
+            entries: Vec::new(),
+            more: false,
+            closed: false,
+            closing: false,
+        };
+        for (body, is_spare) in [
+            (Body::Takeover, true),
+            (Body::Refused(Refusal::Busy), false),
+            (Body::Pull { after }, true),
+            (entries, false),
+            (Body::Nudge, true),
+            (Body::Routed { head: RouteHead::default(), patient: true }, false),
+            (Body::Drained, false),
+        ] {
+            let (client, claim) = (ClientKey::anonymous("v1"), Claim::default());
+            let frame = HandoverFrame { client, fragment: claim, claim, body };
+            let sent = crate::wire::Frame::Handover(frame.encode()).encode();
+            assert_eq!(crate::wire::may_be_left_out(&sent), is_spare, "{frame:?}");
+        }
     }
 
     #[test]

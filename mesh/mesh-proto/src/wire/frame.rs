@@ -19,6 +19,7 @@ use super::sweep::SweepFrame;
 use super::trail::TrailFrame;
 use super::wills::WillsFrame;
 use crate::crdt::retained::RetainedFrame;
+use crate::handover::HandoverFrame;
 use crate::limits::FRAME_BYTES_MAX;
 
 /// What travels on a link. The numbers are on the wire: never re-use one.
@@ -272,11 +273,12 @@ const RELAYED_HEADER: usize = 32;
 const FORWARD_HEADER: usize = 1 + 1 + 8;
 
 /// Whether these bytes are a frame that need not be sent: keys, wants or values of a repair, which the next repair
-/// finds missing again. Every other frame of a lane must arrive, or its link end.
+/// finds missing again, or a step of a handover that is repeated. Every other frame of a lane must arrive, or its link end.
 #[must_use]
 pub fn may_be_left_out(frame: &[u8]) -> bool {
     match frame {
         [BUCKET_KEYS | REPAIR_WANTS | REPAIR_ENTRIES, ..] => true,
+        [HANDOVER, step @ ..] => HandoverFrame::is_said_again(step),
         [RETAINED, step @ ..] => RetainedFrame::may_be_left_out(step),
         _ => false,
     }
