@@ -39,7 +39,7 @@ mod limits;
 mod persist;
 
 pub use crate::config::{MeshConfig, NodeInfo};
-pub use crate::core::{Counters, LogPlace, MeshCore, PeerSnapshot, PutError};
+pub use crate::core::{Counters, LogPlace, MeshCore, PeerSnapshot};
 pub use crate::crdt::sessions::{
     EntryError, FragmentState, Owner, RegistryEntry, SubscriptionEntry,
 };

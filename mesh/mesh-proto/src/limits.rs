@@ -148,7 +148,8 @@ pub const ENTRY_DRAINED_KEPT: usize = 16;
 /// Largest encoded registry entry.
 pub const ENTRY_BYTES_MAX: usize = 60 * 1024;
 
-/// Most registry entries put here whose homes have not all acknowledged them.
+/// Most registry entries put here of which it is known which homes have not acknowledged them. Others wait for
+/// their turn.
 pub const DIRTY_ENTRIES_MAX: usize = 65_536;
 
 /// Entries that a home is sent of those it lacks before it has acknowledged them: a second of 500 kbit/s.

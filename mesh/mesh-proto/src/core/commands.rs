@@ -7,7 +7,7 @@ use verge_model::{Class, ClientKey, MessageId, NodeId, NodeKey, Now};
 
 use super::MeshCore;
 use crate::config::NodeInfo;
-use crate::crdt::sessions::{PutError, RegistryEntry};
+use crate::crdt::sessions::{EntryError, RegistryEntry};
 use crate::forward::CustodySnapshot;
 use crate::limits::FRAME_BYTES_MAX;
 use crate::membership::MemberSnapshot;
@@ -107,7 +107,7 @@ impl MeshCore {
         &mut self,
         client: &ClientKey,
         entry: RegistryEntry,
-    ) -> Result<(), PutError> {
+    ) -> Result<(), EntryError> {
         let put = self.registry.put(client, entry, &mut self.fx);
         self.settle();
         put

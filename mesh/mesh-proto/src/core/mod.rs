@@ -32,7 +32,6 @@ use verge_model::{ClientKey, Millis, NodeKey, Now, Role};
 
 pub use self::commands::PeerSnapshot;
 pub use self::copies::LogPlace;
-pub use crate::crdt::sessions::PutError;
 
 use crate::config::{MeshConfig, NodeInfo};
 use crate::crdt::routes::{OwnRoutes, Replicas, Speaks};

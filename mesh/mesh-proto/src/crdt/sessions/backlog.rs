@@ -197,6 +197,21 @@ mod tests {
     }
 
     #[test]
+    fn more_puts_than_may_be_under_way_reach_their_homes_later() {
+        let (mut registry, mut fx) = holding(0, &HOMES);
+        for number in 0..DIRTY_ENTRIES_MAX + 100 {
+            registry.put(&client(number), RegistryEntry::new(CLAIM, false), &mut fx).unwrap();
+        }
+        assert_eq!(registry.dirty_len(), DIRTY_ENTRIES_MAX);
+        for left in [100, 0] {
+            let sent = puts(&mut fx);
+            acknowledge(&mut registry, sent, &mut fx);
+            assert_eq!(registry.len(), left);
+            registry.tick(&mut fx);
+        }
+    }
+
+    #[test]
     fn a_home_that_stays_away_does_not_keep_the_others_from_being_told() {
         let (mut registry, mut fx) = holding(0, &HOMES[..2]);
         for number in 0..DIRTY_ENTRIES_MAX + 100 {

@@ -34,5 +34,4 @@ mod table;
 
 pub use entry::{EntryError, FragmentState, Owner, RegistryEntry, SubscriptionEntry};
 pub(crate) use homes::{Candidate, buddies};
-pub use registry::PutError;
 pub(crate) use registry::Registry;

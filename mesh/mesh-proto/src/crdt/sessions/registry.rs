@@ -65,17 +65,6 @@ struct Dirty {
     abroad: SmallVec<[NodeKey; HOMES]>,
 }
 
-/// Why an entry was not put; nothing changed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PutError {
-    /// The entry itself.
-    #[error(transparent)]
-    Entry(#[from] EntryError),
-    /// [`DIRTY_ENTRIES_MAX`] entries wait for their homes.
-    #[error("{DIRTY_ENTRIES_MAX} registry entries wait for their homes; try again later")]
-    Full,
-}
-
 /// What a merge did.
 pub(super) struct Merged {
     /// The owner's claim before.
@@ -159,17 +148,19 @@ impl Registry {
         client: &ClientKey,
         entry: RegistryEntry,
         fx: &mut Effects,
-    ) -> Result<(), PutError> {
-        if self.dirty.len() >= DIRTY_ENTRIES_MAX && !self.dirty.contains_key(client) {
-            return Err(PutError::Full);
-        }
+    ) -> Result<(), EntryError> {
         let claim = entry.owner_claim();
         let merged = self.merge(client, entry, fx)?;
         if merged.winner > claim {
             report(client, &merged, fx);
         }
         self.notify_loser(client, &merged, fx);
-        self.mark_dirty(client.clone(), fx);
+        if self.dirty.len() < DIRTY_ENTRIES_MAX || self.dirty.contains_key(client) {
+            self.mark_dirty(client.clone(), fx);
+        } else {
+            // It follows as a stray, or by repair if this node is a home.
+            self.has_strays = true;
+        }
         Ok(())
     }
 
