@@ -1,5 +1,5 @@
 //! Much replicated state between real nodes: more routes than a node may tell, and more entries of sessions than a
-//! lane holds. `make mesh-scale` prints what they cost.
+//! lane holds.
 
 use verge_mqtt_proto::{Packet, ProtocolVersion, QoS};
 
