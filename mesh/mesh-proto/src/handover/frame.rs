@@ -330,6 +330,7 @@ mod tests {
         };
         for (body, is_spare) in [
             (Body::Takeover, true),
+            (Body::Sealed(super::super::import::tests::header(0)), true),
             (Body::Refused(Refusal::Busy), false),
             (Body::Pull { after }, true),
             (entries, false),
