@@ -210,9 +210,8 @@ impl Node {
                     core.speak_at_most(config.mesh.wire_max);
                     // Without a mesh nobody else is told of them.
                     let told = config.mesh.is_on().then(|| shared.router.routes());
-                    for filter in told.into_iter().flatten() {
-                        core.add_route(filter.shared_text(), clock.now());
-                    }
+                    let told = told.into_iter().flatten().map(|filter| filter.shared_text());
+                    core.add_routes(told, clock.now());
                     Hub::new(settings::hub(&config, count), core, shared)
                 })
             },

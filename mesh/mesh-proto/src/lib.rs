@@ -41,7 +41,7 @@ mod persist;
 pub use crate::config::{MeshConfig, NodeInfo};
 pub use crate::core::{Counters, LogPlace, MeshCore, PeerSnapshot};
 pub use crate::crdt::sessions::{
-    EntryError, FragmentState, Owner, RegistryEntry, SubscriptionEntry,
+    EntryError, FragmentState, Owner, RegistryEntry, StoredEntries, SubscriptionEntry,
 };
 pub use crate::forward::{CustodySnapshot, ForwardBounds};
 pub use crate::limits::*;

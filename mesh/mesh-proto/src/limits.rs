@@ -112,6 +112,9 @@ pub const DETOUR_SETTLES: Duration = Duration::from_millis(500);
 /// stay where any such node can have them. Twice what 20 ms there and back take at 5,000 a second.
 pub const CARRIED_MAX: u64 = 256;
 
+/// Filters that a regional node sums up before others have their turn: about a millisecond.
+pub const FILTERS_SUMMED_AT_ONCE: usize = 512;
+
 /// Most routes of one snapshot that are reported as late: some megabytes, for a moment.
 pub const LATE_ROUTES_MAX: usize = 65_536;
 

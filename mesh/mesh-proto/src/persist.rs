@@ -3,24 +3,24 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use verge_model::{Class, ClientKey, MessageId, NodeKey};
+use verge_model::{Class, MessageId, NodeKey};
 use verge_storage::key::{LinkInKey, RouteHeadKey, RouteKey};
 use verge_storage::record::MemberRecord;
 use verge_storage::{LogKey, StoreError, StoreRows};
 
+use crate::crdt::sessions::StoredEntries;
 use crate::forward::ForwardBounds;
 use crate::wire::RouteHead;
 
 /// The mesh's part of a node's disk. `Default`: a node's first start.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Default)]
 pub struct Restored {
     /// Known members.
     pub members: Vec<MemberRecord>,
     /// Routes of other origins.
     pub routes: Vec<RestoredRoutes>,
-    /// Registry entries, encoded.
-    pub registry: Vec<(ClientKey, Bytes)>,
+    /// Registry entries.
+    pub registry: StoredEntries,
     /// What was taken from other nodes' logs.
     pub links: Vec<RestoredLink>,
     /// This node's logs for others.
@@ -62,6 +62,31 @@ impl Restored {
     /// # Errors
     /// The store's, when it cannot be read at all.
     pub fn load(store: &impl StoreRows) -> Result<Self, StoreError> {
+        Ok(Self::load_but_registry(store)?.with_registry_of(Self::load_registry(store)?))
+    }
+
+    /// Reads the registry's entries alone, which may be the most work.
+    ///
+    /// # Errors
+    /// As [`load`](Self::load).
+    pub fn load_registry(store: &impl StoreRows) -> Result<Self, StoreError> {
+        let mut this = Self::default();
+        let rows = store.registry_all().filter_map(|row| this.readable(row).transpose());
+        let entries = rows.map(|row| row.map(|(key, entry)| (key.0, entry.body)));
+        Ok(Self { registry: entries.collect::<Result<_, _>>()?, ..this })
+    }
+
+    /// Puts together what was read apart.
+    #[must_use]
+    pub fn with_registry_of(self, other: Self) -> Self {
+        Self { registry: other.registry, corrupt: self.corrupt + other.corrupt, ..self }
+    }
+
+    /// Reads all but the registry's entries.
+    ///
+    /// # Errors
+    /// As [`load`](Self::load).
+    pub fn load_but_registry(store: &impl StoreRows) -> Result<Self, StoreError> {
         let mut this = Self::default();
         let mut routes: BTreeMap<NodeKey, RestoredRoutes> = BTreeMap::new();
         for row in store.route_heads() {
@@ -93,10 +118,6 @@ impl Restored {
         for row in store.members() {
             let member = this.readable(row)?.map(|(_, member)| member);
             this.members.extend(member);
-        }
-        for row in store.registry_all() {
-            let entry = this.readable(row)?.map(|(key, entry)| (key.0, entry.body));
-            this.registry.extend(entry);
         }
         for row in store.published_wills() {
             let will = this.readable(row)?.map(|(key, _)| key.0);

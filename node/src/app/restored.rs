@@ -11,7 +11,7 @@ use verge_storage_rocksdb::RocksStore;
 /// More threads wait for the router, which they fill, and for the disk.
 const THREADS_MAX: usize = 4;
 
-/// Reads what must be in memory: subscriptions in parts, side by side, and the rest beside them.
+/// Reads what must be in memory: subscriptions in parts, side by side, and the registry and the rest beside them.
 pub(super) fn load(
     store: &Arc<RocksStore>,
     shared: &NodeShared,
@@ -19,18 +19,17 @@ pub(super) fn load(
 ) -> Result<(Restored, verge_mesh_proto::Restored), StoreError> {
     let threads = available_parallelism().map_or(1, |cores| cores.get()).min(THREADS_MAX);
     let parts = restore::parts(&**store, threads)?;
-    let (restored, of_mesh, routes) = thread::scope(|scope| {
+    thread::scope(|scope| {
+        let registry = scope.spawn(|| verge_mesh_proto::Restored::load_registry(&**store));
         let read = |part| scope.spawn(move || restore::routes(&**store, shared, shards, part));
         let reading: Vec<_> = parts.into_iter().map(read).collect();
-        let restored = restore::load_but_routes(&**store, shared);
-        let of_mesh = verge_mesh_proto::Restored::load(&**store);
-        let join = |thread: thread::ScopedJoinHandle<'_, _>| {
-            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        };
-        let routes: Result<u64, StoreError> = reading.into_iter().map(join).sum();
-        (restored, of_mesh, routes)
-    });
-    let mut restored = restored?;
-    restored.damaged += routes?;
-    Ok((restored, of_mesh?))
+        let mut restored = restore::load_but_routes(&**store, shared)?;
+        let of_mesh = verge_mesh_proto::Restored::load_but_registry(&**store)?;
+        restored.damaged += reading.into_iter().map(join).sum::<Result<u64, StoreError>>()?;
+        Ok((restored, of_mesh.with_registry_of(join(registry)?)))
+    })
+}
+
+fn join<T>(thread: thread::ScopedJoinHandle<'_, T>) -> T {
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

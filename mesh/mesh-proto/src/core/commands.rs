@@ -48,6 +48,16 @@ impl MeshCore {
         added
     }
 
+    /// The same for all that restored sessions want.
+    pub fn add_routes(&mut self, filters: impl IntoIterator<Item = Arc<str>>, now: Now) {
+        for filter in filters.into_iter().filter(|_| self.own.serves_clients()) {
+            if self.own_routes.add(Arc::clone(&filter), now.mono) {
+                self.regions.own_route(&filter, true);
+            }
+        }
+        self.settle();
+    }
+
     /// The last subscriber is gone. `false`: it was not wanted.
     pub fn remove_route(&mut self, filter: &str) -> bool {
         let removed = self.own_routes.remove(filter);
@@ -60,17 +70,17 @@ impl MeshCore {
 
     /// The filters this node wants.
     pub fn own_routes(&self) -> impl Iterator<Item = &str> {
-        self.own_routes.filters()
+        self.own_routes.filters().map(AsRef::as_ref)
     }
 
     /// What other nodes want, by node and filter.
     pub fn remote_routes(&self) -> impl Iterator<Item = (NodeKey, &str)> {
-        self.replicas.iter()
+        self.replicas.iter().map(|(origin, filter)| (origin, &**filter))
     }
 
     /// What is wanted beyond this region, by region and filter, as each node says that speaks of it.
     pub fn region_routes(&self) -> impl Iterator<Item = (NodeKey, &str)> {
-        self.regions.wanted()
+        self.regions.wanted().map(|(region, filter)| (region, &**filter))
     }
 
     /// Marks a moment among this node's route operations: who has them up to here has heard of all that

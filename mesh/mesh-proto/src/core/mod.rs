@@ -13,7 +13,7 @@
 //! | greeting | as down, then up | established, or refused: down | ignored, counted | down |
 //! | established | as down, then up | breaks the protocol: closed | taken | down |
 //!
-//! Before the first `handle_link_up`, `add_route` says what restored sessions subscribe to:
+//! Before the first `handle_link_up`, `add_routes` says what restored sessions subscribe to:
 //! otherwise peers would drop those routes for a moment.
 
 mod commands;
@@ -249,7 +249,7 @@ impl MeshCore {
             self.sweeps.poll_timeout(),
             self.wills.poll_timeout(),
             self.receivers.poll_timeout(),
-            self.regions.ways().poll_timeout(),
+            self.regions.poll_timeout(),
         ];
         others.into_iter().flatten().fold(own, Millis::min)
     }

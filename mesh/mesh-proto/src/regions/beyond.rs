@@ -7,8 +7,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::Filters;
 use super::cover::{Cover, Told};
+use super::summary::Filters;
 use crate::limits::BEYOND_FILTERS_MAX;
 
 /// Levels left at first when filters are cut.

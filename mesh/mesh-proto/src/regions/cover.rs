@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use super::Filters;
+use super::summary::Filters;
 
 /// Filters with more levels are not compared with others, so that no text is too deep to walk.
 const LEVELS_MAX: usize = 32;

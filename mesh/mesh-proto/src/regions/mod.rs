@@ -22,6 +22,7 @@
 
 mod beyond;
 mod cover;
+mod summary;
 mod ways;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +31,8 @@ use std::sync::Arc;
 use verge_model::{Incarnation, Millis, NodeKey, Role};
 
 use self::beyond::Beyond;
-use self::cover::{Cover, Told};
+use self::cover::Cover;
+use self::summary::Summary;
 pub(crate) use self::ways::Ways;
 use crate::config::NodeInfo;
 use crate::crdt::routes::{OwnRoutes, Replicas, Speaks};
@@ -53,58 +55,13 @@ pub const fn region_key(region: &str) -> NodeKey {
     NodeKey((hash ^ b'/' as u64).wrapping_mul(0x0000_0100_0000_01b3))
 }
 
-/// Filters of which fewer are told. What changes of those is said.
-trait Filters {
-    /// Adds a filter once.
-    fn add(&mut self, filter: &str, told: &mut Vec<Told>);
-    /// Takes a filter back once.
-    fn remove(&mut self, filter: &str, told: &mut Vec<Told>);
-}
-
-/// What a regional node tells others: filters, and how far each has them.
-#[derive(Debug)]
-struct Summary<F> {
-    filters: F,
-    routes: OwnRoutes,
-}
-
-impl<F: Filters + Default> Summary<F> {
-    fn new<'a>(incarnation: Incarnation, filters: impl Iterator<Item = &'a str>) -> Self {
-        let routes = OwnRoutes::new(incarnation, Speaks::Region);
-        let mut this = Self { filters: F::default(), routes };
-        filters.for_each(|filter| this.change([filter], []));
-        this
-    }
-
-    /// Filters that come are told before others go.
-    fn change<'a>(
-        &mut self,
-        added: impl IntoIterator<Item = &'a str>,
-        removed: impl IntoIterator<Item = &'a str>,
-    ) {
-        let mut told = Vec::new();
-        let goes_on = |filter: &&str| !stays_within(filter);
-        for filter in added.into_iter().filter(goes_on) {
-            self.filters.add(filter, &mut told);
-        }
-        for filter in removed.into_iter().filter(goes_on) {
-            self.filters.remove(filter, &mut told);
-        }
-        for told in told {
-            match told {
-                // Nothing is made up for across a border, so nobody asks since when.
-                Told::Add(filter) => self.routes.add(filter, Millis(0)),
-                Told::Remove(filter) => self.routes.remove(&filter),
-            };
-        }
-    }
-}
-
-/// Whether a filter is for what is published in one's own region.
-fn stays_within(filter: &str) -> bool {
-    const REGION: &str = "$region/";
-    let group = filter.strip_prefix("$share/").and_then(|rest| rest.split_once('/'));
-    filter.starts_with(REGION) || group.is_some_and(|(_, filter)| filter.starts_with(REGION))
+/// What a regional node is asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Asked {
+    /// What its region wants, by one who speaks for another.
+    Union,
+    /// What is wanted beyond, by another of its region.
+    Beyond,
 }
 
 #[derive(Debug)]
@@ -117,8 +74,8 @@ pub(crate) struct Regions {
     union: Option<Summary<Cover>>,
     /// What others want, for this region. Made when there is another.
     beyond: Option<Summary<Beyond>>,
-    /// Nodes of this region that asked before there was, and how far they were.
-    asked: BTreeMap<NodeKey, Option<RouteHead>>,
+    /// Nodes that asked for one of the two before it was whole, and how far they were.
+    asked: BTreeMap<NodeKey, (Asked, Option<RouteHead>)>,
     /// What regional nodes said.
     replicas: Replicas,
     /// Of which region each of them speaks.
@@ -187,6 +144,15 @@ impl Regions {
     /// Ends what was to last until now.
     pub(crate) fn handle_timeout(&mut self, now: Millis, fx: &Effects) {
         self.touched |= self.ways.handle_timeout(now, fx);
+        self.union.iter_mut().for_each(Summary::go_on);
+        self.beyond.iter_mut().for_each(Summary::go_on);
+    }
+
+    /// At once while a summary is being made.
+    pub(crate) fn poll_timeout(&self) -> Option<Millis> {
+        let is_whole = self.union.as_ref().is_none_or(Summary::is_whole)
+            && self.beyond.as_ref().is_none_or(Summary::is_whole);
+        if is_whole { self.ways.poll_timeout() } else { Some(Millis(0)) }
     }
 
     /// A fast link to a node is up.
@@ -249,22 +215,22 @@ impl Regions {
         &mut self,
         peer: &NodeInfo,
         frame: Frame,
-        routes: impl FnOnce() -> Vec<String>,
+        routes: impl FnOnce() -> Vec<Arc<str>>,
         fx: &mut Effects,
     ) -> Result<(), String> {
         let key = peer.key();
-        if let Frame::RouteResync(resync) = &frame
-            && self.regional
-            && peer.region == self.region
-            && self.speakers.is_empty()
-        {
-            self.asked.insert(key, resync.head);
-            return Ok(());
-        }
         if !matches!(frame, Frame::RouteOps(_) | Frame::RouteChunk(_)) {
-            let Some(told) = self.told_to(peer, routes, fx) else { return Ok(()) };
+            let Some(asked) = self.asked_by(peer) else { return Ok(()) };
+            if let Frame::RouteResync(resync) = frame {
+                if asked == Asked::Union && self.union.is_none() {
+                    fx.keep_routes();
+                    self.union = Some(Summary::new(self.incarnation, routes()));
+                }
+                self.asked.insert(key, (asked, resync.head));
+                return Ok(());
+            }
+            let Some(told) = self.whole(asked) else { return Ok(()) };
             match frame {
-                Frame::RouteResync(resync) => told.peer_up(key, resync.head),
                 Frame::RouteAck(ack) => told.handle_ack(key, ack.head),
                 Frame::RouteChunkAck(ack) => told.handle_chunk_ack(key, ack.head, ack.index),
                 _ => return Err("it says of a region what nobody says of one".into()),
@@ -287,8 +253,8 @@ impl Regions {
     pub(crate) fn own_route(&mut self, filter: &str, wanted: bool) {
         if let Some(union) = &mut self.union {
             match wanted {
-                true => union.change([filter], []),
-                false => union.change([], [filter]),
+                true => union.change(&[filter.into()], &[]),
+                false => union.change(&[], &[filter.into()]),
             }
         }
     }
@@ -297,11 +263,7 @@ impl Regions {
     pub(crate) fn push(&mut self, fx: &mut Effects) {
         self.hear(fx);
         self.choose_carriers(fx);
-        if !self.speakers.is_empty() && self.regional {
-            for (peer, head) in std::mem::take(&mut self.asked) {
-                self.told_beyond().peer_up(peer, head);
-            }
-        }
+        self.answer();
         if let Some(union) = &mut self.union {
             union.routes.push(fx);
         }
@@ -311,7 +273,7 @@ impl Regions {
     }
 
     /// What is known to be wanted, by region and filter; once for each who said so.
-    pub(crate) fn wanted(&self) -> impl Iterator<Item = (NodeKey, &str)> {
+    pub(crate) fn wanted(&self) -> impl Iterator<Item = (NodeKey, &Arc<str>)> {
         let region = |(peer, filter)| Some((*self.speakers.get(&peer)?, filter));
         self.replicas.iter().filter_map(region)
     }
@@ -322,11 +284,15 @@ impl Regions {
         self.regional && if near { !speaks && !self.speakers.is_empty() } else { speaks }
     }
 
-    /// What it is told then, once somebody has asked for that.
+    /// What it is told then, once somebody has asked for that and it is whole.
     pub(crate) fn told(&self, peer: &NodeInfo) -> Option<&OwnRoutes> {
         match peer.region == self.region {
-            true => self.beyond.as_ref().map(|beyond| &beyond.routes),
-            false => self.union.as_ref().map(|union| &union.routes),
+            true => {
+                self.beyond.as_ref().filter(|beyond| beyond.is_whole()).map(|beyond| &beyond.routes)
+            }
+            false => {
+                self.union.as_ref().filter(|union| union.is_whole()).map(|union| &union.routes)
+            }
         }
     }
 
@@ -335,7 +301,7 @@ impl Regions {
             match speaks {
                 Speaks::Node => {
                     if let Some(union) = &mut self.union {
-                        union.change(texts(&added), texts(&removed));
+                        union.change(&added, &removed);
                     }
                 }
                 Speaks::Region => self.heard(origin, added, removed, fx),
@@ -363,7 +329,7 @@ impl Regions {
             return;
         }
         if let Some(beyond) = &mut self.beyond {
-            beyond.change(texts(&added), texts(&removed));
+            beyond.change(&added, &removed);
         }
         fx.push(Output::RegionRoutes { region, added, removed });
     }
@@ -389,39 +355,56 @@ impl Regions {
         }
     }
 
-    /// What a node is told by this one: the union of this region if it speaks for another, and to
-    /// others of this region what is beyond.
-    fn told_to(
-        &mut self,
-        peer: &NodeInfo,
-        routes: impl FnOnce() -> Vec<String>,
-        fx: &mut Effects,
-    ) -> Option<&mut OwnRoutes> {
-        let speaks = peer.role == Role::Regional;
+    /// What a node may ask this one for.
+    fn asked_by(&self, peer: &NodeInfo) -> Option<Asked> {
         if !self.regional || !peer.serves_clients() {
             return None;
         }
-        match (peer.region == self.region, speaks) {
-            (true, false) => Some(self.told_beyond()),
-            (false, true) => {
-                fx.keep_routes();
-                let make = || Summary::new(self.incarnation, texts(&routes()));
-                Some(&mut self.union.get_or_insert_with(make).routes)
-            }
+        match (peer.region == self.region, peer.role == Role::Regional) {
+            (true, false) => Some(Asked::Beyond),
+            (false, true) => Some(Asked::Union),
             (true, true) | (false, false) => None,
         }
     }
 
-    /// What others of this region are told.
-    fn told_beyond(&mut self) -> &mut OwnRoutes {
-        let beyond = self.beyond.take().unwrap_or_else(|| {
-            let all: BTreeSet<(NodeKey, &str)> = self.wanted().collect();
-            Summary::new(self.incarnation, all.into_iter().map(|(_, filter)| filter))
-        });
-        &mut self.beyond.insert(beyond).routes
+    /// What is told for it, if that is whole.
+    fn whole(&mut self, asked: Asked) -> Option<&mut OwnRoutes> {
+        match asked {
+            Asked::Union => {
+                self.union.as_mut().filter(|union| union.is_whole()).map(|union| &mut union.routes)
+            }
+            Asked::Beyond => self
+                .beyond
+                .as_mut()
+                .filter(|beyond| beyond.is_whole())
+                .map(|beyond| &mut beyond.routes),
+        }
     }
-}
 
-fn texts(filters: &[impl AsRef<str>]) -> impl Iterator<Item = &str> {
-    filters.iter().map(AsRef::as_ref)
+    /// Begins to tell those who asked. Nothing is beyond while there is no other region.
+    fn answer(&mut self) {
+        let is_needed = || self.asked.values().any(|(asked, _)| *asked == Asked::Beyond);
+        if self.beyond.is_none() && !self.speakers.is_empty() && is_needed() {
+            self.beyond = Some(Summary::new(self.incarnation, self.wanted_once()));
+        }
+        if self.union.is_none() && self.beyond.is_none() {
+            return;
+        }
+        for (peer, (asked, head)) in std::mem::take(&mut self.asked) {
+            let is_known = asked == Asked::Union || !self.speakers.is_empty();
+            match self.whole(asked).filter(|_| is_known) {
+                Some(told) => told.peer_up(peer, head),
+                None => _ = self.asked.insert(peer, (asked, head)),
+            }
+        }
+    }
+
+    /// What other regions want, once for each region that does.
+    fn wanted_once(&self) -> Vec<Arc<str>> {
+        let mut all: Vec<(NodeKey, &Arc<str>)> = self.wanted().collect();
+        // A stable sort merges what is in order already, as each speaker's filters are.
+        all.sort();
+        all.dedup();
+        all.into_iter().map(|(_, filter)| Arc::clone(filter)).collect()
+    }
 }

@@ -186,26 +186,26 @@ impl<V> LevelTrie<V> {
 
     /// Visits every value with its path, in no order.
     pub fn for_each(&self, mut visit: impl FnMut(&str, &V)) {
-        let mut open = vec![(ROOT, None::<String>)];
-        while let Some((at, path)) = open.pop() {
+        // With each node its level, and how much of `path` is its parent's, with the slash.
+        let (mut open, mut path) = (vec![(ROOT, "", 0)], String::new());
+        while let Some((at, level, above)) = open.pop() {
             let node = &self.nodes[at];
-            let below = |level: &str| match &path {
-                Some(path) => format!("{path}/{level}"),
-                None => level.to_owned(),
-            };
+            path.truncate(above);
+            if at != ROOT {
+                path.push_str(level);
+                node.here.iter().for_each(|value| visit(&path, value));
+                path.push('/');
+            }
+            let above = path.len();
             if let Some(value) = &node.multi {
-                visit(&below("#"), value);
+                path.push('#');
+                visit(&path, value);
             }
             if node.single != NONE {
-                open.push((node.single, Some(below("+"))));
+                open.push((node.single, "+", above));
             }
-            open.extend(self.children(node).map(|child| {
-                let text = text_of(self.nodes[child].level.as_bytes());
-                (child, Some(below(text)))
-            }));
-            if let (Some(path), Some(value)) = (&path, &node.here) {
-                visit(path, value);
-            }
+            let below = |child: u32| (child, text_of(self.nodes[child].level.as_bytes()), above);
+            open.extend(self.children(node).map(below));
         }
     }
 

@@ -21,6 +21,7 @@ mod clocks;
 mod overflow;
 mod own;
 mod replica;
+mod staged;
 
 pub(crate) use own::OwnRoutes;
 pub(crate) use replica::Replicas;

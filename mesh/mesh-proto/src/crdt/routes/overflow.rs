@@ -97,8 +97,8 @@ impl Overflow {
         self.covers.contains_key(filter)
     }
 
-    pub(super) fn filters(&self) -> impl Iterator<Item = &str> {
-        self.filters.keys().map(AsRef::as_ref)
+    pub(super) fn filters(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.filters.keys()
     }
 
     /// How many have a cover, and how many have none.

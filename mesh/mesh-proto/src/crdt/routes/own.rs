@@ -229,8 +229,8 @@ impl OwnRoutes {
     }
 
     /// The filters that are wanted, however others are told of them.
-    pub(crate) fn filters(&self) -> impl Iterator<Item = &str> {
-        let told = self.filters.keys().map(AsRef::as_ref);
+    pub(crate) fn filters(&self) -> impl Iterator<Item = &Arc<str>> {
+        let told = self.filters.keys();
         told.filter(|filter| !self.overflow.is_cover(filter)).chain(self.overflow.filters())
     }
 

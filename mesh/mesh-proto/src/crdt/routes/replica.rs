@@ -9,8 +9,9 @@ use verge_storage::record::{RouteHeadRecord, RouteRecord};
 
 use super::Speaks;
 use super::clocks::Clocks;
+use super::staged::Staged;
 use crate::effects::{Effects, RoutesChanged};
-use crate::limits::{LATE_ROUTES_MAX, ROUTES_PER_ORIGIN_MAX};
+use crate::limits::ROUTES_PER_ORIGIN_MAX;
 use crate::output::{Lane, LateRoutes, Output};
 use crate::wire::{
     Frame, RouteAck, RouteChange, RouteChunk, RouteChunkAck, RouteHead, RouteOps, RouteResync,
@@ -21,6 +22,12 @@ const FILTER_BYTES_MAX: usize = verge_model::limits::MQTT_STRING_BYTES_MAX;
 
 /// Beyond it a sequence is not believed: no node does so much in a life.
 const SEQ_MAX: u64 = 1 << 48;
+
+/// Filters, whose texts the router shares, and the sequences of their additions.
+pub(super) type Routes = BTreeMap<Arc<str>, u64>;
+
+/// A filter with the sequence of its addition, or without one if it is removed.
+pub(super) type Change = (Arc<str>, Option<u64>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Replicas {
@@ -36,21 +43,10 @@ struct Replica {
     /// The life the head counts in. Kept beside the clock: as part of the actor, every restart
     /// of every node would stay in every clock.
     incarnation: Incarnation,
-    /// Filters, whose texts the router shares, and the sequences of their additions.
-    routes: BTreeMap<Arc<str>, u64>,
+    routes: Routes,
     staged: Option<Staged>,
     /// A resync is asked for and not answered yet.
     resyncing: bool,
-}
-
-/// A snapshot that is not complete.
-#[derive(Debug, Default)]
-struct Staged {
-    head: RouteHead,
-    next: u64,
-    routes: BTreeMap<Arc<str>, u64>,
-    /// Those that are new, and since when they are wanted by their origin's clock.
-    new: Vec<(String, u64)>,
 }
 
 impl Replicas {
@@ -161,11 +157,12 @@ impl Replicas {
             is_wanted && !replica.routes.contains_key(filter.as_str())
         });
         report_late(origin, known, late.into_iter().collect(), fx);
-        apply(self.speaks, origin, head, &mut replica.routes, changed, fx);
+        apply(self.speaks, origin, head.incarnation, &mut replica.routes, changed, fx);
+        acknowledge(self.speaks, origin, head, fx);
         Ok(())
     }
 
-    /// Stages a chunk of a snapshot, and applies the snapshot when it is complete.
+    /// Takes a chunk of a snapshot ([`Staged`]). The head moves with the last one.
     ///
     /// # Errors
     /// The peer broke the protocol.
@@ -182,49 +179,33 @@ impl Replicas {
         let replica = self.origins.entry(origin).or_default();
         replica.resyncing = false;
         if chunk.index == 0 {
-            replica.staged = Some(Staged { head: chunk.head, ..Staged::default() });
+            replica.staged = Some(Staged::at(chunk.head));
         }
         let Some(staged) = &mut replica.staged else {
             return Err("a snapshot chunk belongs to no snapshot".into());
         };
-        if staged.head != chunk.head || staged.next != chunk.index {
-            return Err("a snapshot chunk does not follow the one before".into());
-        }
-        staged.next += 1;
-        let timed = chunk.routes.iter().map(|(filter, _)| filter).zip(chunk.since);
-        let new = timed.filter(|(filter, _)| !replica.routes.contains_key(filter.as_str()));
-        let room = LATE_ROUTES_MAX - staged.new.len();
-        staged.new.extend(new.take(room).map(|(filter, since)| (filter.clone(), since)));
-        for (filter, added) in chunk.routes {
-            check_filter(&filter)?;
-            staged.routes.insert(filter.into(), added);
-        }
-        if staged.routes.len() > ROUTES_PER_ORIGIN_MAX {
-            return Err(format!("it wants more than {ROUTES_PER_ORIGIN_MAX} filters"));
-        }
-        let ack = RouteChunkAck { head: chunk.head, index: chunk.index };
-        fx.send(origin, Lane::Control, &self.speaks.frame(Frame::RouteChunkAck(ack)));
-        if !chunk.last {
+        chunk.routes.iter().try_for_each(|(filter, _)| check_filter(filter))?;
+        let (head, index, is_last) = (chunk.head, chunk.index, chunk.last);
+        let is_same_life = replica.incarnation == head.incarnation;
+        let mut changed = staged.take(chunk, &replica.routes, is_same_life)?;
+        let ack = self.speaks.frame(Frame::RouteChunkAck(RouteChunkAck { head, index }));
+        let Some(staged) = replica.staged.take_if(|_| is_last) else {
+            apply(self.speaks, origin, head.incarnation, &mut replica.routes, changed, fx);
+            // So a snapshot comes no faster than the disk takes it.
+            fx.send_committed(origin, Lane::Control, &ack);
             return Ok(());
-        }
-        let Some(staged) = replica.staged.take() else { return Ok(()) };
-        let mut changed: BTreeMap<Arc<str>, Option<u64>> = BTreeMap::new();
-        for filter in replica.routes.keys().filter(|filter| !staged.routes.contains_key(*filter)) {
-            changed.insert(filter.clone(), None);
-        }
-        for (filter, added) in staged.routes {
-            if replica.incarnation != staged.head.incarnation
-                || replica.routes.get(&filter) != Some(&added)
-            {
-                changed.insert(filter, Some(added));
-            }
-        }
-        replica.incarnation = staged.head.incarnation;
+        };
+        fx.send(origin, Lane::Control, &ack);
+        replica.incarnation = head.incarnation;
         self.heads.dots.remove(&origin);
-        self.heads.apply(Dot::new(origin, staged.head.seq));
-        let late = |(filter, since)| Some((filter, self.clocks.late_since(origin, since)?));
-        report_late(origin, known, staged.new.into_iter().filter_map(late).collect(), fx);
-        apply(self.speaks, origin, staged.head, &mut replica.routes, changed, fx);
+        self.heads.apply(Dot::new(origin, head.seq));
+        let late = staged.timed().filter_map(|(filter, since)| {
+            Some((filter.to_owned(), self.clocks.late_since(origin, since)?))
+        });
+        report_late(origin, known, late.collect(), fx);
+        changed.extend(staged.into_rest());
+        apply(self.speaks, origin, head.incarnation, &mut replica.routes, changed, fx);
+        acknowledge(self.speaks, origin, head, fx);
         Ok(())
     }
 
@@ -241,10 +222,10 @@ impl Replicas {
     }
 
     /// Every known route, by origin and filter.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeKey, &str)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeKey, &Arc<str>)> {
         self.origins
             .iter()
-            .flat_map(|(origin, replica)| replica.routes.keys().map(|filter| (*origin, &**filter)))
+            .flat_map(|(origin, replica)| replica.routes.keys().map(|filter| (*origin, filter)))
     }
 
     /// Whether an origin wants this very filter.
@@ -265,13 +246,13 @@ fn check_filter(filter: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Makes changes real: in memory, on disk, for the router, and acknowledged when durable.
+/// Makes changes real: in memory, on disk, and for the router.
 fn apply(
     speaks: Speaks,
     origin: NodeKey,
-    head: RouteHead,
-    routes: &mut BTreeMap<Arc<str>, u64>,
-    changed: BTreeMap<Arc<str>, Option<u64>>,
+    incarnation: Incarnation,
+    routes: &mut Routes,
+    changed: impl IntoIterator<Item = Change>,
     fx: &mut Effects,
 ) {
     let (mut added, mut removed) = (Vec::new(), Vec::new());
@@ -279,8 +260,7 @@ fn apply(
     for (filter, now) in changed {
         match now {
             Some(seq) => {
-                let record = RouteRecord { incarnation: head.incarnation, seq };
-                fx.batch.put_route(stored, &filter, record);
+                fx.batch.put_route(stored, &filter, RouteRecord { incarnation, seq });
                 if routes.insert(filter.clone(), seq).is_none() {
                     added.push(filter);
                 }
@@ -293,11 +273,15 @@ fn apply(
             }
         }
     }
+    report(speaks, origin, added, removed, fx);
+}
+
+/// Stores how far an origin's routes are known, and tells it when that is durable.
+fn acknowledge(speaks: Speaks, origin: NodeKey, head: RouteHead, fx: &mut Effects) {
     let record = RouteHeadRecord { incarnation: head.incarnation, seq: head.seq };
-    fx.batch.put_route_head(stored, record);
+    fx.batch.put_route_head(speaks.stored_as(origin), record);
     let ack = speaks.frame(Frame::RouteAck(RouteAck { head }));
     fx.send_committed(origin, Lane::Control, &ack);
-    report(speaks, origin, added, removed, fx);
     report_head(speaks, origin, head, fx);
 }
 
@@ -330,8 +314,11 @@ fn report(
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
     use crate::effects::LinkState;
+    use crate::limits::LATE_ROUTES_MAX;
     use crate::output::LinkKind;
 
     const ORIGIN: NodeKey = NodeKey(5);
@@ -436,7 +423,7 @@ mod tests {
         }
         assert_eq!(transcript(&mut fx), ["resync Some(2)"]);
         replicas.handle_chunk(ORIGIN, chunk(head(2, 9), 0, false, &[("b", 3)]), &mut fx).unwrap();
-        assert_eq!(transcript(&mut fx), ["chunk ack 0"], "nothing is applied before the last part");
+        assert_eq!(transcript(&mut fx), ["chunk ack 0"], "few new routes wait for the last part");
         replicas.handle_chunk(ORIGIN, chunk(head(2, 9), 1, true, &[("c", 11)]), &mut fx).unwrap();
         assert_eq!(
             transcript(&mut fx),
@@ -447,6 +434,38 @@ mod tests {
         replicas.handle_ops(ORIGIN, ops(2, 10, changes), &mut fx).unwrap();
         assert_eq!(transcript(&mut fx), ["2.11", "persist 2", "ack 2.11"]);
         assert_eq!(replicas.count(ORIGIN), 2);
+    }
+
+    /// Gives a chunk of a snapshot of life 2, of filters that are numbers; how many routes there are then.
+    fn give(to: &mut (Replicas, Effects), index: u64, last: bool, numbers: Range<usize>) -> usize {
+        let routes = numbers.map(|number| (format!("{number:07}"), 1)).collect();
+        let part = RouteChunk { routes, ..chunk(head(2, 9), index, last, &[]) };
+        to.0.handle_chunk(ORIGIN, part, &mut to.1).unwrap();
+        to.0.count(ORIGIN)
+    }
+
+    #[test]
+    fn a_large_snapshot_is_applied_as_it_comes_and_takes_nothing_away_before_its_end() {
+        const HELD: usize = LATE_ROUTES_MAX;
+        let mut node = linked();
+        let known = ["0", "0000001", "z"].map(|filter| (filter.into(), 1));
+        node.0.restore(ORIGIN, head(1, 3), known.into(), &mut node.1);
+        assert_eq!(give(&mut node, 0, false, 0..HELD + 1), 3);
+        transcript(&mut node.1);
+        assert_eq!(give(&mut node, 1, false, HELD + 1..HELD + 2), 4);
+        assert_eq!(transcript(&mut node.1), [r#"+["0065537"] -[]"#, "persist 1", "chunk ack 1"]);
+        assert_eq!(node.0.head(ORIGIN), Some(head(1, 3)), "so its origin would begin again");
+        assert_eq!(give(&mut node, 2, true, 0..0), HELD + 2);
+        assert!(!node.0.wants(ORIGIN, "0") && !node.0.wants(ORIGIN, "z"));
+        assert_eq!(node.0.head(ORIGIN), Some(head(2, 9)));
+    }
+
+    #[test]
+    fn what_a_broken_snapshot_left_goes_with_the_next() {
+        let mut node = linked();
+        assert_eq!(give(&mut node, 0, false, 0..LATE_ROUTES_MAX + 5), 5);
+        node.0.peer_up(ORIGIN);
+        assert_eq!(give(&mut node, 0, true, LATE_ROUTES_MAX - 1..LATE_ROUTES_MAX + 1), 2);
     }
 
     #[test]
@@ -461,6 +480,8 @@ mod tests {
         assert!(replicas.handle_chunk(ORIGIN, stray, &mut fx).is_err());
         let absurd = chunk(head(1, u64::MAX), 0, true, &[]);
         assert!(replicas.handle_chunk(ORIGIN, absurd, &mut fx).is_err());
+        let unsorted = chunk(head(1, 1), 0, true, &[("b", 1), ("a", 1)]);
+        assert!(replicas.handle_chunk(ORIGIN, unsorted, &mut fx).is_err());
         let last = ops(1, u64::MAX, vec![add("a"), add("b")]);
         assert!(replicas.handle_ops(ORIGIN, last, &mut fx).is_ok());
         assert_eq!(transcript(&mut fx), ["resync Some(0)"]);

@@ -212,6 +212,27 @@ mod tests {
     }
 
     #[test]
+    fn what_a_home_puts_while_too_much_waits_reaches_other_regions_later() {
+        let abroad = NodeKey(9);
+        let (mut registry, mut fx) = holding(0, &[HOMES[0], abroad]);
+        let homes = [OWN, HOMES[0]].map(|node| Candidate { node, regional: true });
+        registry.set_candidates(homes.to_vec(), &mut fx);
+        registry.place_abroad(abroad, NodeKey(100), true);
+        for number in 0..DIRTY_ENTRIES_MAX + 100 {
+            registry.put(&client(number), RegistryEntry::new(CLAIM, false), &mut fx).unwrap();
+        }
+        let mut moved = RegistryEntry::new(Claim { epoch: 0, node: abroad }, false);
+        moved.claim(CLAIM, false);
+        registry.put(&client(usize::MAX), moved, &mut fx).unwrap();
+        let sent = puts(&mut fx);
+        assert!(sent.iter().all(|(home, _)| *home != abroad));
+        acknowledge(&mut registry, sent, &mut fx);
+        registry.tick(&mut fx);
+        let told = puts(&mut fx).into_iter().filter(|(home, _)| *home == abroad);
+        assert_eq!(told.map(|(_, put)| put.item.client).collect::<Vec<_>>(), [client(usize::MAX)]);
+    }
+
+    #[test]
     fn a_home_that_stays_away_does_not_keep_the_others_from_being_told() {
         let (mut registry, mut fx) = holding(0, &HOMES[..2]);
         for number in 0..DIRTY_ENTRIES_MAX + 100 {

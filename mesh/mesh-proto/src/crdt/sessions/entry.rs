@@ -295,29 +295,30 @@ impl RegistryEntry {
     /// # Errors
     /// The bytes are no such thing.
     pub fn decode(bytes: &[u8]) -> Result<Self, EntryError> {
-        if bytes.len() > ENTRY_BYTES_MAX {
-            return Err(EntryError::Bytes(bytes.len()));
-        }
-        let Some((&VERSION, body)) = bytes.split_first() else {
-            return Err(EntryError::Malformed("unknown version"));
-        };
-        let (read, rest) = postcard::take_from_bytes::<Read>(body)
-            .map_err(|_| EntryError::Malformed("it does not follow its layout"))?;
-        if !rest.is_empty() {
-            return Err(EntryError::Malformed("it goes on after its end"));
-        }
-        let entry = Self {
-            owner: LWWReg { val: read.owner.1, marker: read.owner.0 },
-            generation: read.generation,
-            subscriptions: read.subscriptions,
-            fragments: read.fragments,
-        };
+        let entry = Self::read(bytes)?;
         entry.check_claims()?;
         entry.check_dots()?;
         if entry.encode()?[..] != *bytes {
             return Err(EntryError::Malformed("it is not in order"));
         }
         Ok(entry)
+    }
+
+    /// As [`decode`](Self::decode), of bytes that this node has encoded itself: only their layout is checked.
+    pub(super) fn read(bytes: &[u8]) -> Result<Self, EntryError> {
+        let read: Read = parse(bytes)?;
+        Ok(Self {
+            owner: LWWReg { val: read.owner.1, marker: read.owner.0 },
+            generation: read.generation,
+            subscriptions: read.subscriptions,
+            fragments: read.fragments,
+        })
+    }
+
+    /// Whether [`read`](Self::read) would give an entry that [is ended](Self::is_ended), in a fifth of the time.
+    pub(super) fn has_ended(bytes: &[u8]) -> Result<bool, EntryError> {
+        let (.., fragments): Skimmed<'_> = parse(bytes)?;
+        Ok(fragments.values().all(|state| *state == FragmentState::Drained))
     }
 
     fn check_claims(&self) -> Result<(), EntryError> {
@@ -395,6 +396,37 @@ struct Read {
     generation: Claim,
     subscriptions: Orswot<SubscriptionEntry, Claim>,
     fragments: BTreeMap<Claim, FragmentState>,
+}
+
+/// And without the texts and maps that a start has no use for.
+type Skimmed<'a> = (
+    (Claim, Owner),
+    Claim,
+    (Dots, Vec<((&'a str, u8, bool, bool, u8, Option<u32>), Dots)>, Deferred),
+    BTreeMap<Claim, FragmentState>,
+);
+
+type Dots = Vec<(Claim, u64)>;
+
+/// Written as the length 0.
+#[derive(Deserialize)]
+enum Deferred {
+    None,
+}
+
+fn parse<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, EntryError> {
+    if bytes.len() > ENTRY_BYTES_MAX {
+        return Err(EntryError::Bytes(bytes.len()));
+    }
+    let Some((&VERSION, body)) = bytes.split_first() else {
+        return Err(EntryError::Malformed("unknown version"));
+    };
+    let (read, rest) = postcard::take_from_bytes(body)
+        .map_err(|_| EntryError::Malformed("it does not follow its layout"))?;
+    if !rest.is_empty() {
+        return Err(EntryError::Malformed("it goes on after its end"));
+    }
+    Ok(read)
 }
 
 #[cfg(test)]

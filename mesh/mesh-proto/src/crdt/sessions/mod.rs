@@ -12,6 +12,7 @@
 //! | `homes` | which nodes keep it |
 //! | `table` | entries in order of their hash, with digests by bucket and group |
 //! | `rows` | what a table holds, packed |
+//! | `stored` | what a node begins with |
 //! | `registry` | putting, acknowledging, superseding |
 //! | `backlog` | what a home lacks, in portions |
 //! | `lag` | how far homes are behind |
@@ -30,8 +31,10 @@ mod registry;
 mod remind;
 mod repair;
 mod rows;
+mod stored;
 mod table;
 
 pub use entry::{EntryError, FragmentState, Owner, RegistryEntry, SubscriptionEntry};
 pub(crate) use homes::{Candidate, buddies};
 pub(crate) use registry::Registry;
+pub use stored::StoredEntries;

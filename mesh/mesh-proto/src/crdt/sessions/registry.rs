@@ -27,7 +27,8 @@ use super::entry::{EntryError, RegistryEntry};
 use super::homes::{Candidate, Homes};
 use super::lookup::Lookups;
 use super::remind::Reminders;
-use super::table::{Table, group_of};
+use super::stored::StoredEntries;
+use super::table::{Table, bucket_of, group_of, hashes_of};
 use crate::effects::Effects;
 use crate::limits::{DIRTY_ENTRIES_MAX, HOMES, STRAYS_AT_ONCE};
 use crate::output::{Lane, LinkKind, Output};
@@ -47,6 +48,8 @@ pub(crate) struct Registry {
     pub(super) backlogs: Backlogs,
     /// Whether there are more entries that this node is no home of than it has offered.
     pub(super) has_strays: bool,
+    /// Buckets with entries that homes in other regions have yet to be told, since too many waited.
+    put_off: BTreeSet<(u8, u8)>,
     candidates: Vec<Candidate>,
     /// Entries here that some home may lack.
     dirty: BTreeMap<ClientKey, Dirty>,
@@ -86,6 +89,7 @@ impl Registry {
             reminders: Reminders::default(),
             backlogs: Backlogs::default(),
             has_strays: false,
+            put_off: BTreeSet::new(),
             candidates: Vec::new(),
             dirty: BTreeMap::new(),
             ended: BTreeSet::new(),
@@ -95,17 +99,8 @@ impl Registry {
     }
 
     /// Begins with the entries that were on disk.
-    pub(crate) fn restore(&mut self, mut entries: Vec<(ClientKey, Bytes)>) {
-        entries.retain(|(client, entry)| {
-            let known = RegistryEntry::decode(entry);
-            match &known {
-                Ok(known) if known.is_ended() => _ = self.ended.insert(client.clone()),
-                Ok(_) => {}
-                Err(_) => self.refused += 1,
-            }
-            known.is_ok()
-        });
-        self.table = Table::of(entries);
+    pub(crate) fn restore(&mut self, stored: StoredEntries) {
+        StoredEntries { table: self.table, ended: self.ended, refused: self.refused } = stored;
     }
 
     /// These nodes may be homes. If they changed, every linked peer is told what it may lack, and
@@ -158,8 +153,12 @@ impl Registry {
         if self.dirty.len() < DIRTY_ENTRIES_MAX || self.dirty.contains_key(client) {
             self.mark_dirty(client.clone(), fx);
         } else {
-            // It follows as a stray, or by repair if this node is a home.
+            // It follows as a stray, or by repair if this node is a home. No repair crosses a border.
             self.has_strays = true;
+            if self.is_home(client) && self.was_abroad(client) {
+                let hash = client.stable_hash();
+                self.put_off.insert((group_of(hash), bucket_of(hash)));
+            }
         }
         Ok(())
     }
@@ -241,7 +240,7 @@ impl Registry {
     /// What is known here of a session.
     pub(crate) fn entry(&self, client: &ClientKey) -> Option<RegistryEntry> {
         let row = self.table.get(client)?;
-        Some(RegistryEntry::decode(row.entry).expect("the table holds encoded entries only"))
+        Some(RegistryEntry::read(row.entry).expect("the table holds encoded entries only"))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -450,10 +449,33 @@ impl Registry {
         let room = (DIRTY_ENTRIES_MAX / 4 * 3).saturating_sub(self.dirty.len()).min(STRAYS_AT_ONCE);
         let groups = (0..=u8::MAX).filter(|group| !self.homes.holds(*group, self.own));
         let found = groups.flat_map(|group| self.table.group(group)).map(|row| row.client());
-        let strays: Vec<ClientKey> =
+        let mut strays: Vec<ClientKey> =
             found.filter(|client| !self.dirty.contains_key(client)).take(room).collect();
-        self.has_strays = strays.len() == room;
+        self.take_put_off(room, &mut strays);
+        self.has_strays = strays.len() >= room || !self.put_off.is_empty();
         strays.iter().flat_map(|client| self.mark(client)).collect()
+    }
+
+    /// Adds entries that other regions have yet to be told, a bucket at a time while there are fewer than `room`.
+    fn take_put_off(&mut self, room: usize, clients: &mut Vec<ClientKey>) {
+        let mut looked = 0;
+        while clients.len() < room && looked < STRAYS_AT_ONCE {
+            let Some((group, bucket)) = self.put_off.pop_first() else { break };
+            let (first, last) = hashes_of(group, bucket);
+            for client in self.table.range(first, last).map(|row| row.client()) {
+                looked += 1;
+                if !self.dirty.contains_key(&client) && self.was_abroad(&client) {
+                    clients.push(client);
+                }
+            }
+        }
+    }
+
+    /// Whether an entry has homes in other regions.
+    fn was_abroad(&self, client: &ClientKey) -> bool {
+        let entry = self.entry(client).filter(|_| !self.abroad.is_empty());
+        entry
+            .is_some_and(|entry| !self.abroad.of(group_of(client.stable_hash()), &entry).is_empty())
     }
 
     /// Drops ended sessions' entries at all homes, while all are there and nothing is on its way.

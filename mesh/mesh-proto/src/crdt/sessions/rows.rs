@@ -109,6 +109,10 @@ fn row_bytes(rows: &[u8]) -> Option<usize> {
     Some(rows.len() - rest.len() + entry)
 }
 
+fn hash_of(row: &[u8]) -> u64 {
+    u64::from_be_bytes(*row.first_chunk().expect("rows are put together here"))
+}
+
 /// Takes a row apart.
 fn view(row: &[u8]) -> TableRow<'_> {
     let view = || -> Option<TableRow<'_>> {
@@ -126,19 +130,28 @@ fn view(row: &[u8]) -> TableRow<'_> {
 
 impl Rows {
     /// Rows of different clients, in any order: a start reads a million, and no piece is copied for each.
-    pub(super) fn of(mut rows: Vec<(u64, ClientKey, Bytes)>) -> Self {
-        let head = |(hash, client, _): &(u64, ClientKey, Bytes)| Head::of(*hash, client).0;
-        rows.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| head(a).cmp(&head(b))));
-        let (len, mut pieces, mut piece) = (rows.len(), Vec::new(), Vec::new());
-        for (hash, client, entry) in rows {
-            let mut row = Head::of(hash, &client).0;
-            put_length(&mut row, entry.len());
-            if piece.len() + row.len() + entry.len() > PIECE_BYTES && !piece.is_empty() {
-                pieces.push(Piece(piece.as_slice().into()));
-                piece.clear();
+    pub(super) fn of(rows: impl Iterator<Item = (Head, Bytes)>) -> Self {
+        // By their first byte: so few are sorted at a time that they stay in the processor's cache.
+        let mut heaps = vec![Vec::new(); 256];
+        for (Head(mut head), entry) in rows {
+            put_length(&mut head, entry.len());
+            let heap = &mut heaps[usize::from(head[0])];
+            heap.extend_from_slice(&head);
+            heap.extend_from_slice(&entry);
+        }
+        let (mut len, mut pieces, mut piece) = (0, Vec::new(), Vec::new());
+        for heap in heaps {
+            let mut rows: Vec<(u64, &[u8])> =
+                places(&heap).map(|at| (hash_of(&heap[at.clone()]), &heap[at])).collect();
+            rows.sort_unstable();
+            len += rows.len();
+            for (_, row) in rows {
+                if piece.len() + row.len() > PIECE_BYTES && !piece.is_empty() {
+                    pieces.push(Piece(piece.as_slice().into()));
+                    piece.clear();
+                }
+                piece.extend_from_slice(row);
             }
-            piece.extend_from_slice(&row);
-            piece.extend_from_slice(&entry);
         }
         pieces.extend((!piece.is_empty()).then(|| Piece(piece.into())));
         Self { pieces: pieces.into_iter().collect(), len }
@@ -272,9 +285,9 @@ mod tests {
             if step % 2_500 == 0 {
                 // As after a start.
                 let row = |((hash, _, key), entry): (&(u64, usize, ClientKey), &Vec<u8>)| {
-                    (*hash, key.clone(), entry.clone().into())
+                    (Head::of(*hash, key), entry.clone().into())
                 };
-                rows = Rows::of(model.iter().rev().map(row).collect());
+                rows = Rows::of(model.iter().rev().map(row));
             }
             if step % 500 == 0 {
                 let (first, last) =

@@ -42,7 +42,7 @@ pub(crate) fn group_of(hash: u64) -> u8 {
     hash.to_be_bytes()[0]
 }
 
-fn bucket_of(hash: u64) -> u8 {
+pub(crate) fn bucket_of(hash: u64) -> u8 {
     hash.to_be_bytes()[1]
 }
 
@@ -69,14 +69,13 @@ impl Default for Table {
 
 impl Table {
     /// The entries of different clients.
-    pub(crate) fn of(entries: Vec<(ClientKey, Bytes)>) -> Self {
+    pub(crate) fn of(entries: impl Iterator<Item = (ClientKey, Bytes)>) -> Self {
         let mut this = Self::default();
-        let row = |(client, entry): (ClientKey, Bytes)| {
+        let rows = Rows::of(entries.map(|(client, entry)| {
             let hash = client.stable_hash();
             this.toggle(hash, &entry);
-            (hash, client, entry)
-        };
-        let rows = Rows::of(entries.into_iter().map(row).collect());
+            (Head::of(hash, &client), entry)
+        }));
         Self { rows, ..this }
     }
 
