@@ -206,6 +206,12 @@ pub(crate) const GRIDLOCKS: u64 = 15_000_000_000;
 /// The first seed of wide meshes of several regions.
 pub(crate) const COUNTRY: u64 = 16_000_000_000;
 
+/// From here on lanes are busy while there is trouble, and leave out what they may.
+pub(crate) const BUSY: u64 = 17_000_000_000;
+
+/// The same in further families.
+pub(crate) const BUSIER: u64 = 18_000_000_000;
+
 impl Family {
     /// Every family of nodes that keep their sessions alone.
     pub(crate) const ALL: [Self; 17] = [
@@ -313,6 +319,31 @@ impl Family {
         Self::RushAbroadCopies,
     ];
 
+    /// Those that are run with busy lanes, too. An owner whose word is left out is as one out of reach.
+    const BUSY: [Self; 8] = [
+        Self::Mixed,
+        Self::Severed,
+        Self::SignsCut,
+        Self::RushHard,
+        Self::RushCopies,
+        Self::RushAbroadHard,
+        Self::RushSentHard,
+        Self::RushLost,
+    ];
+
+    const BUSIER: [Self; 10] = [
+        Self::RushStrict,
+        Self::RushSentCopies,
+        Self::RushAbroadCopies,
+        Self::RushMachines,
+        Self::Lost,
+        Self::WillsCut,
+        Self::Forgotten,
+        Self::NewsRoaming,
+        Self::Paused,
+        Self::SlowForgotten,
+    ];
+
     /// Whether there are a hundred nodes and more.
     pub(crate) fn is_wide(self) -> bool {
         self == Self::Wide || self == Self::WideAbroad
@@ -326,6 +357,8 @@ impl Family {
     /// The family of a seed.
     pub(crate) fn of(seed: u64) -> Self {
         let families = match seed {
+            BUSIER.. => &Self::BUSIER[..],
+            BUSY.. => &Self::BUSY[..],
             COUNTRY.. => &[Self::WideAbroad],
             GRIDLOCKS.. => &Self::GRIDLOCKS[..],
             JAMS.. => &Self::JAMS[..],

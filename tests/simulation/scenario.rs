@@ -1,6 +1,6 @@
 //! A run from its beginning to its end: a mesh forms, has its trouble, and settles.
 
-use crate::family::Family;
+use crate::family::{BUSY, Family};
 use crate::invariants;
 use crate::plan::Plan;
 use crate::world::{Act, MS, SECOND, World};
@@ -60,6 +60,9 @@ pub(crate) fn run(plan: &Plan) -> World {
     }
     if family == Family::Fetched {
         world.network.move_together();
+    }
+    if *seed >= BUSY {
+        world.network.left_out = [0.1, 0.5, 0.9][(seed % 3) as usize];
     }
     let start = world.now;
     for (at, act) in acts {

@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::ops::Range;
 
 use crate::family::{
-    BORDERS, COPIES, COUNTRY, FETCHED, Family, GRIDLOCKS, HASTY, JAMS, NEWS, ORDER, REACH, RUSH,
-    SENT, SIGNS, SLOW, STORMS, WIDE,
+    BORDERS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family, GRIDLOCKS, HASTY, JAMS, NEWS, ORDER,
+    REACH, RUSH, SENT, SIGNS, SLOW, STORMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -50,6 +50,9 @@ const SEEDS_OF_HASTY: u64 = 100;
 
 /// Rush hours run by default.
 const SEEDS_OF_RUSH: u64 = 100;
+
+/// Seeds of each kind with busy lanes run by default.
+const SEEDS_OF_BUSY: u64 = 30;
 
 /// Wide meshes run by default.
 const SEEDS_OF_WIDE: u64 = 1;
@@ -164,6 +167,22 @@ fn every_invariant_holds_in_gridlocks() {
         3_403,
     ];
     found.into_iter().for_each(|seed| holds_unasked(GRIDLOCKS + seed..GRIDLOCKS + seed + 1));
+}
+
+#[test]
+fn what_a_busy_lane_leaves_out_is_made_good() {
+    holds_unasked(seeds(BUSY, SEEDS_OF_BUSY));
+    // What was gathered got the name of a session that was parked there.
+    holds_unasked(BUSY + 44..BUSY + 45);
+    // A session was claimed anew under the name of what was gathered there.
+    holds_unasked(BUSY + 468..BUSY + 469);
+    // Who asked for what was gathered got an older session under that name.
+    holds_unasked(BUSY + 108..BUSY + 109);
+}
+
+#[test]
+fn busy_lanes_lose_nothing_of_nodes_that_are_slow_lost_or_forgotten() {
+    holds_unasked(seeds(BUSIER, SEEDS_OF_BUSY));
 }
 
 #[test]

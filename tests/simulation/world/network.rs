@@ -27,6 +27,8 @@ pub(crate) struct Network {
     pub(crate) datagram_loss: f64,
     /// Share of frames that have to be sent again.
     pub(crate) frame_loss: f64,
+    /// Share of the frames that a busy lane may leave out which never arrive.
+    pub(crate) left_out: f64,
     /// How long a frame takes.
     pub(crate) latency: Range<u64>,
 }
@@ -74,6 +76,7 @@ impl Network {
     /// Everybody hears everybody.
     pub(crate) fn end_faults(&mut self) {
         self.deaf_until.clear();
+        self.left_out = 0.0;
     }
 
     /// The link between two nodes, if it stands.

@@ -5,6 +5,7 @@ use rand::RngExt as _;
 use verge_broker_core::hub::HubOutput;
 use verge_broker_core::shard::api::{ConnId, ConnectionInfo, HubMail, Mail, Output, Ticket};
 use verge_mesh_proto::handover::{Body, HandoverFrame};
+use verge_mesh_proto::wire::may_be_left_out;
 use verge_model::{NodeKey, Now};
 use verge_storage::{LogKey, Promise, Store as _};
 
@@ -393,6 +394,10 @@ impl World {
                 if let Some(lie) = lie {
                     let text = format!("{id}: {lie}");
                     self.oracle.fail("custody", text);
+                }
+                let is_spare = self.network.left_out > 0.0 && may_be_left_out(&frame);
+                if is_spare && self.rng.random_bool(self.network.left_out) {
+                    return;
                 }
                 let to = self.index(peer);
                 if let Some(link) = self.network.link(node, to, lane.link()) {

@@ -215,19 +215,17 @@ impl Shard {
             }
             let claim = self.sessions.get(&no).map(|session| session.claim);
             self.end_session(no, crate::ledger::Settled::Discarded, now);
-            let claim = claim.unwrap_or_default().superseded_by(self.config.node);
+            let claim = self.claim_after(&client, claim.unwrap_or_default());
             return self.begin(claim, pending, now);
         }
-        let given_away = self.sealed_of(&client).or_else(|| self.pointer_of(&client));
-        let first = Claim { epoch: 1, node: self.config.node };
         if !self.config.mesh {
-            return self.begin(first, pending, now);
+            return self.begin(Claim { epoch: 1, node: self.config.node }, pending, now);
         }
         if pending.clean_start {
             if self.has_clean_lookups_max() {
                 return self.refuse_connect(pending.conn, ReasonCode::ConnectionRateExceeded, now);
             }
-            let claim = given_away.map_or(first, |to| to.superseded_by(self.config.node));
+            let claim = self.claim_after(&client, Claim::default());
             self.begin(claim, pending, now);
             let ticket = self.number();
             self.ask_homes(ticket, Lookup::Clean(client), now);
@@ -249,12 +247,12 @@ impl Shard {
             (Some(entry), _) => entry,
             (None, Some(to)) => Box::new(RegistryEntry::new(to, false)),
             (None, None) => {
-                let first = Claim { epoch: 1, node: self.config.node };
+                let first = self.claim_after(&pending.client, Claim::default());
                 return self.begin(first, pending, now);
             }
         };
         let owner = entry.owner.marker.max(given_away.unwrap_or_default());
-        let claim = owner.superseded_by(self.config.node);
+        let claim = self.claim_after(&pending.client, owner);
         let was_clean_elsewhere = entry.owner.val.clean && entry.subscriptions().is_empty();
         let open = |(fragment, state): (&Claim, &FragmentState)| {
             (*state == FragmentState::Open).then_some(*fragment)

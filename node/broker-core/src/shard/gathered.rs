@@ -49,7 +49,7 @@ const WAITING_AT_ONCE: usize = 4_096;
 const WAITING_BYTES_AT_ONCE: usize = 4 * 1024 * 1024;
 
 /// Sessions of silent nodes of which it is known how far the logs for those were looked through; beyond,
-/// a message may be given twice, which the new owner notices.
+/// a message may be given twice, which the new owner notices. As many questions are put off.
 const PLACES_MAX: usize = 65_536;
 
 /// For how long a log of messages only, without the session's copy, is kept for the new owner.
@@ -79,7 +79,7 @@ pub(super) type Later = (NodeKey, HandoverFrame, Question);
 pub(super) struct Gathering {
     /// Logs that are being stored.
     storing: BTreeSet<(ClientKey, Claim)>,
-    /// The last question that came while a log was stored or given, by that log: it is answered when the
+    /// The last question that came while a log of the same name was here, by that log: it is answered when the
     /// log is over, since more may have been accepted for the silent node after the log was gathered.
     later: BTreeMap<(ClientKey, Claim), Later>,
     /// By the silent node's log of a session.
@@ -90,6 +90,23 @@ impl Gathering {
     /// What was asked for while a log was given; it is over.
     pub(super) fn take_later(&mut self, log: &(ClientKey, Claim)) -> Option<Later> {
         self.later.remove(log)
+    }
+
+    pub(super) fn is_storing(&self, log: &(ClientKey, Claim)) -> bool {
+        self.storing.contains(log)
+    }
+
+    /// The last of a client's logs that are being stored.
+    pub(super) fn last_of(&self, client: &ClientKey) -> Option<Claim> {
+        let logs = self.storing.range((client.clone(), Claim::default())..);
+        logs.take_while(|(of, _)| of == client).map(|(_, log)| *log).last()
+    }
+
+    fn put_off(&mut self, log: (ClientKey, Claim), question: Later) {
+        if self.later.len() == PLACES_MAX {
+            self.later.pop_first();
+        }
+        self.later.insert(log, question);
     }
 
     fn note(&mut self, log: (ClientKey, Claim), places: Places) {
@@ -147,9 +164,11 @@ impl Shard {
         now: Now,
     ) {
         let log = (frame.client.clone(), self.log_of(frame.fragment));
-        let storing = self.gathering.storing.contains(&log);
-        if storing || self.sealed.contains_key(&log) {
-            self.gathering.later.insert(log, (from, frame.clone(), question.clone()));
+        let storing = self.gathering.is_storing(&log);
+        // What cannot be read may be there.
+        let is_own = self.is_open_here(&log).unwrap_or(true) && frame.claim != log.1;
+        if storing || is_own || self.sealed.contains_key(&log) {
+            self.gathering.put_off(log, (from, frame.clone(), question.clone()));
         } else {
             self.gathering.later.remove(&log);
         }
@@ -159,7 +178,7 @@ impl Shard {
         let HandoverFrame { client, fragment: of, claim, .. } = frame;
         let (wants, taken) = question;
         let asked = Asked { from, client, of, claim, wants };
-        if let Err(error) = self.look_for(asked, taken, now) {
+        if let Err(error) = self.look_for(asked, taken, is_own, now) {
             // It is asked again.
             self.shared.parked.add(Counted::Unread, 1);
             tracing::error!(%error, "copies of a session could not be read");
@@ -171,10 +190,29 @@ impl Shard {
         Claim { epoch: of.epoch, node: self.config.node }
     }
 
+    /// Whether a session of this node has that name, in memory or parked: two nodes had claimed it at once.
+    fn is_open_here(&self, (client, log): &(ClientKey, Claim)) -> Result<bool, StoreError> {
+        if let Some(session) = self.open_of(client).and_then(|no| self.sessions.get(&no)) {
+            return Ok(session.claim == *log);
+        }
+        if !self.parking.may_know(client) {
+            return Ok(false);
+        }
+        let store = self.shared.store();
+        // Rows may name still what was sealed, or has ended.
+        let is_parked = |no: &u64| {
+            !self.sessions.contains_key(&SessionNo(*no)) && !self.parking.is_gone(SessionNo(*no))
+        };
+        let Some(no) = store.open_session(client)?.filter(is_parked) else { return Ok(false) };
+        Ok(store.session(no)?.is_some_and(|header| header.claim == *log))
+    }
+
+    /// `is_own`: the name for what is gathered is that of a session of this node, so nothing is yet.
     fn look_for(
         &mut self,
         asked: Asked,
         taken: Option<Vec<TakenLog>>,
+        is_own: bool,
         now: Now,
     ) -> Result<(), StoreError> {
         let shared = std::sync::Arc::clone(&self.shared);
@@ -200,8 +238,7 @@ impl Shard {
             self.give_again(no, asked.from, asked.claim, now);
             return Ok(());
         }
-        let mine = self.open_of(&log.0).and_then(|no| self.sessions.get(&no));
-        if mine.is_some_and(|mine| mine.claim == log.1 && asked.claim != log.1) {
+        if is_own {
             return Ok(());
         }
         let mut waiting = Vec::new();

@@ -65,7 +65,11 @@ impl Shard {
         now: Now,
     ) {
         let open = self.found(client, now);
+        let log = (client.clone(), fragment);
+        // What was gathered here may be named later than the session that is open here.
+        let is_unknown = !self.sealed.contains_key(&log) && !self.gathering.is_storing(&log);
         if fragment.node == self.config.node
+            && is_unknown
             && let Some(session) = open.and_then(|no| self.sessions.get_mut(&no))
             && session.claim < fragment
             && !session.is_sealed()
@@ -79,7 +83,7 @@ impl Shard {
             // A claim is later than every log that it is for.
             return self.seal(no, from, claim, now);
         }
-        let Some(no) = self.sealed.get(&(client.clone(), fragment)).copied() else {
+        let Some(no) = self.sealed.get(&log).copied() else {
             // A log that another has taken over whole is over, though whoever asks has not heard so.
             let given = self.pointers.get(client).is_some_and(|to| to > fragment);
             let refusal = match self.pointer_beyond(client, fragment, claim) {

@@ -205,6 +205,8 @@ impl Shard {
             }
         }
         self.importing.remove(&no);
+        let log = (session.client.clone(), session.claim);
+        self.gathering.take_later(&log);
         match session.ownership {
             Ownership::Open => {
                 self.open.remove(&session.client, no);
@@ -216,11 +218,7 @@ impl Shard {
                     self.register(session.client.clone(), entry);
                 }
             }
-            Ownership::Sealed(_) => {
-                let log = (session.client.clone(), session.claim);
-                self.gathering.take_later(&log);
-                self.sealed.remove(&log);
-            }
+            Ownership::Sealed(_) => _ = self.sealed.remove(&log),
         }
         if let Some(token) = session.moving.routes_token {
             self.settling.remove(&token);

@@ -74,12 +74,21 @@ impl Shard {
         }
     }
 
+    /// The claim of this node that follows another. It also follows all that logs were given for here: what was
+    /// gathered is named as a claim of this node, of an epoch that this node may not have heard of otherwise.
+    pub(super) fn claim_after(&self, client: &ClientKey, other: Claim) -> Claim {
+        let known =
+            [self.sealed_of(client), self.pointer_of(client), self.gathering.last_of(client)];
+        known.into_iter().flatten().fold(other, Claim::max).superseded_by(self.config.node)
+    }
+
     /// Claims a session anew, and asks for the log of `by` too.
     pub(super) fn claim_beyond(&mut self, no: SessionNo, by: Claim, now: Now) {
         let wait = now.mono + self.config.handover_unreachable_wait;
         self.recall(no, now);
+        let Some(session) = self.sessions.get(&no) else { return };
+        let claim = self.claim_after(&session.client, by.max(session.claim));
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let claim = by.max(session.claim).superseded_by(self.config.node);
         let older = std::mem::replace(&mut session.claim, claim);
         session.outbound.set_ids(claim.epoch, 0);
         let moves = session.moving.change();

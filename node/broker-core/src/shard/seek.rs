@@ -368,12 +368,13 @@ impl Shard {
     /// A client started clean here: whoever owned its session must hear of a greater claim.
     fn claim_clean(&mut self, client: &ClientKey, entry: Option<Box<RegistryEntry>>, now: Now) {
         let Some(no) = self.found(client, now) else { return };
-        let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(mut entry) = entry else {
             return self.put_registry(no);
         };
+        let beyond = self.claim_after(client, entry.owner.marker);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
         if entry.owner.marker >= session.claim {
-            session.claim = entry.owner.marker.superseded_by(self.config.node);
+            session.claim = beyond;
         }
         entry.claim(session.claim, true);
         // What older logs hold is not wanted, wherever they are.

@@ -4,7 +4,7 @@ use verge_model::{Class, Extent, NodeKey};
 use verge_mqtt_proto::AckKind;
 use verge_storage::key::{CopiedLog, Key as _, KeyRange, LinkInKey};
 use verge_storage::record::{LinkInRecord, SessionRecord};
-use verge_storage::{Batch, Family, LogKey, Record as _, Store as _};
+use verge_storage::{Batch, Family, LogKey, Record as _, Store as _, StoreRows as _};
 
 use super::bed::{Bed, far_message};
 use super::client::{Client, post, v5, want};
@@ -315,4 +315,31 @@ fn what_a_buddy_gathers_does_not_close_the_log_that_the_session_had_left_there()
     mesh.wait(10_000);
     let entry = mesh.registry.values().next().unwrap();
     assert!(entry.open_fragments().any(|log| log.epoch == 1), "what is late comes by it");
+}
+
+#[test]
+fn what_a_buddy_gathers_does_not_take_the_name_of_a_session_that_is_parked_there() {
+    let mut mesh = mesh();
+    let who = v5("v").persistent();
+    let first = mesh.at(BUDDY, |buddy| buddy.connect(&who));
+    mesh.at(BUDDY, |buddy| {
+        buddy.send(first, first.subscribe(1, want("t", 1)));
+        buddy.lose(first);
+    });
+    mesh.wait(60_000);
+    // Neither has heard of the other's claim.
+    mesh.forget_registry();
+    let second = subscribed(&mut mesh);
+    mesh.at(OLD, |old| {
+        old.lose(second);
+        old.forward(1, "t", "copied");
+    });
+    mirror(&mesh);
+    die(&mut mesh);
+    mesh.cut(NEW, BUDDY);
+    mesh.at(NEW, |new| new.connect(&who));
+    mesh.wait(400);
+    mesh.heal(NEW, BUDDY);
+    let claims = mesh.nodes[BUDDY].store.sessions().map(|row| row.unwrap().1.claim.epoch);
+    assert_eq!(claims.collect::<Vec<_>>(), [1]);
 }
