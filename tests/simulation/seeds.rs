@@ -183,6 +183,8 @@ fn what_a_busy_lane_leaves_out_is_made_good() {
 #[test]
 fn busy_lanes_lose_nothing_of_nodes_that_are_slow_lost_or_forgotten() {
     holds_unasked(seeds(BUSIER, SEEDS_OF_BUSY));
+    // A question that a buddy had put off gave way to one for another log of the same epoch.
+    holds_unasked(BUSIER + 164..BUSIER + 165);
 }
 
 #[test]

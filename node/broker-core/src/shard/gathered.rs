@@ -79,17 +79,21 @@ pub(super) type Later = (NodeKey, HandoverFrame, Question);
 pub(super) struct Gathering {
     /// Logs that are being stored.
     storing: BTreeSet<(ClientKey, Claim)>,
-    /// The last question that came while a log of the same name was here, by that log: it is answered when the
-    /// log is over, since more may have been accepted for the silent node after the log was gathered.
+    /// The last question for a silent node's log that came while the name for its answer was taken. It is answered
+    /// when that is free, since more may have been accepted for the silent node after the last was gathered.
     later: BTreeMap<(ClientKey, Claim), Later>,
     /// By the silent node's log of a session.
     places: BTreeMap<(ClientKey, Claim), Places>,
 }
 
 impl Gathering {
-    /// What was asked for while a log was given; it is over.
-    pub(super) fn take_later(&mut self, log: &(ClientKey, Claim)) -> Option<Later> {
-        self.later.remove(log)
+    /// What was asked for while a log was here; it is over. Logs of several nodes may be of its epoch.
+    pub(super) fn take_later(&mut self, client: &ClientKey, log: Claim) -> Vec<Later> {
+        if self.later.is_empty() {
+            return Vec::new();
+        }
+        let of = |node| (client.clone(), Claim { node: NodeKey(node), ..log });
+        self.later.extract_if(of(0)..=of(u64::MAX), |_, _| true).map(|(_, later)| later).collect()
     }
 
     pub(super) fn is_storing(&self, log: &(ClientKey, Claim)) -> bool {
@@ -102,11 +106,12 @@ impl Gathering {
         logs.take_while(|(of, _)| of == client).map(|(_, log)| *log).last()
     }
 
-    fn put_off(&mut self, log: (ClientKey, Claim), question: Later) {
+    fn put_off(&mut self, question: Later) {
         if self.later.len() == PLACES_MAX {
             self.later.pop_first();
         }
-        self.later.insert(log, question);
+        let (_, HandoverFrame { client, fragment, .. }, _) = &question;
+        self.later.insert((client.clone(), *fragment), question);
     }
 
     fn note(&mut self, log: (ClientKey, Claim), places: Places) {
@@ -168,9 +173,9 @@ impl Shard {
         // What cannot be read may be there.
         let is_own = self.is_open_here(&log).unwrap_or(true) && frame.claim != log.1;
         if storing || is_own || self.sealed.contains_key(&log) {
-            self.gathering.put_off(log, (from, frame.clone(), question.clone()));
+            self.gathering.put_off((from, frame.clone(), question.clone()));
         } else {
-            self.gathering.later.remove(&log);
+            self.gathering.later.remove(&(frame.client.clone(), frame.fragment));
         }
         if storing {
             return;

@@ -381,9 +381,9 @@ impl Shard {
         let to = sealed.to;
         self.pointers.insert(client.clone(), to);
         self.journal.ends(client, fragment, Side::Giving, "given", now);
-        let later = self.gathering.take_later(&(client.clone(), fragment));
+        let later = self.gathering.take_later(client, fragment);
         self.end_session(no, Settled::Discarded, now);
-        if let Some((from, frame, question)) = later {
+        for (from, frame, question) in later {
             self.handle_copy_asked(from, frame, question, now);
         }
     }

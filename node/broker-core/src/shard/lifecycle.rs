@@ -205,8 +205,7 @@ impl Shard {
             }
         }
         self.importing.remove(&no);
-        let log = (session.client.clone(), session.claim);
-        self.gathering.take_later(&log);
+        self.gathering.take_later(&session.client, session.claim);
         match session.ownership {
             Ownership::Open => {
                 self.open.remove(&session.client, no);
@@ -218,7 +217,9 @@ impl Shard {
                     self.register(session.client.clone(), entry);
                 }
             }
-            Ownership::Sealed(_) => _ = self.sealed.remove(&log),
+            Ownership::Sealed(_) => {
+                _ = self.sealed.remove(&(session.client.clone(), session.claim))
+            }
         }
         if let Some(token) = session.moving.routes_token {
             self.settling.remove(&token);
