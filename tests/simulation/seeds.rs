@@ -185,6 +185,10 @@ fn busy_lanes_lose_nothing_of_nodes_that_are_slow_lost_or_forgotten() {
     holds_unasked(seeds(BUSIER, SEEDS_OF_BUSY));
     // A question that a buddy had put off gave way to one for another log of the same epoch.
     holds_unasked(BUSIER + 164..BUSIER + 165);
+    // The log of the owner that had served last ended while later ones were waited for.
+    holds_unasked(BUSIER + 403..BUSIER + 404);
+    // A question that was put off was answered for an owner that had long given the session on.
+    holds_unasked(BUSIER + 1_211..BUSIER + 1_212);
 }
 
 #[test]

@@ -80,8 +80,12 @@ impl Shard {
             Body::Refused(refusal) => self.handle_refused(&client, (fragment, claim), refusal, now),
             Body::Entries { after, entries, more, closed, closing } => {
                 let session = self.open_of(&client).and_then(|no| self.sessions.get_mut(&no));
+                let is_unserved = session.as_ref().is_some_and(|it| it.moving.claiming.is_some());
+                let mut closed = closed;
                 if let Some(state) = session.and_then(|it| it.moving.fragment_mut(fragment)) {
                     state.closing = closing;
+                    // Its packet ids may yet decide, here or at the next owner: so it does not end.
+                    closed &= !(is_unserved && state.received.is_some());
                 }
                 self.import(&client, fragment, claim, now, |import| {
                     import.handle_entries(after, entries, more, closed, now.mono)

@@ -384,7 +384,9 @@ impl Shard {
         let later = self.gathering.take_later(client, fragment);
         self.end_session(no, Settled::Discarded, now);
         for (from, frame, question) in later {
-            self.handle_copy_asked(from, frame, question, now);
+            // An earlier owner may have asked.
+            let (from, claim) = if frame.claim < to { (to.node, to) } else { (from, frame.claim) };
+            self.handle_copy_asked(from, HandoverFrame { claim, ..frame }, question, now);
         }
     }
 
