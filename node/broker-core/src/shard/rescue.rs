@@ -93,7 +93,9 @@ impl Shard {
         let Some(session) = self.sessions.get(&no) else { return };
         let Some(state) = session.moving.fragments.get(&fragment) else { return };
         let Some(search) = &state.search else { return };
-        let wants = session.entry.as_ref().map(|entry| entry.subscriptions().into_values());
+        // No route leads to what was gathered: messages that wait for its node are for others.
+        let entry = session.entry.as_ref().filter(|_| !state.gathered);
+        let wants = entry.map(|entry| entry.subscriptions().into_values());
         let wants: Vec<SubscriptionEntry> = wants.into_iter().flatten().collect();
         let known = search.buddy.is_some() || search.rounds >= ROUND_WITHOUT_BUDDY;
         let taken_of = |node: NodeKey| {
