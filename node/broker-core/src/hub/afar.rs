@@ -101,26 +101,22 @@ impl Hub {
         }
         plan.deliveries.retain_mut(|(_, delivery)| {
             let (no, message) = (delivery.session, &delivery.message);
-            let crossed_after = || {
+            let crossed_after = |no| {
                 shared.arrivals.crossed_at(no).is_some_and(|at| {
                     message.stamp.wall() < at && shared.places.is_abroad(message.id.node)
                 })
             };
+            let was_elsewhere = |no| {
+                (known.is_some_and(|known| shared.arrivals.came_after(no, known))
+                    || crossed_after(no))
+                    && shared.arrivals.came_wanting(no, message.topic.as_str())
+            };
             // A group's message went to no other node; at QoS 0 no log has it.
-            let elsewhere = delivery.share.is_none()
-                && delivery.qos != QoS::AtMostOnce
-                && (known.is_some_and(|known| shared.arrivals.came_after(no, known))
-                    || crossed_after())
-                && shared.arrivals.came_wanting(no, message.topic.as_str());
-            if !elsewhere {
+            if delivery.share.is_some() || delivery.qos == QoS::AtMostOnce || !was_elsewhere(no) {
                 return true;
             }
             // That log may have begun after it too: what is made up for would stand behind later ones there.
-            let was_owed = |log: &_| {
-                !(known.is_some_and(|known| shared.arrivals.came_after(*log, known))
-                    && shared.arrivals.came_wanting(*log, message.topic.as_str())
-                    && shared.arrivals.log_of(*log).is_none())
-            };
+            let was_owed = |log: &_| !was_elsewhere(*log) || shared.arrivals.log_of(*log).is_some();
             if let Some(log) = shared.arrivals.log_of(no).filter(was_owed) {
                 debts::pass_delivery(delivery, log, now, batch);
                 return true;

@@ -10,7 +10,7 @@ use verge_storage::Promise;
 use super::api::{ConnId, SessionNo};
 use super::connection::Phase;
 use super::due::Due;
-use super::session::{Ownership, Sealed};
+use super::session::{Ownership, Sealed, Session};
 use super::{Shard, Timer};
 use crate::debts;
 use crate::ledger::Settled;
@@ -327,7 +327,10 @@ impl Shard {
             self.shared.arrivals.forget(last);
         }
         // One whose routes have gone lacks what came since: what it got now would overtake that.
-        let sealed = self.sessions.get_mut(&last).and_then(|log| log.sealed_mut());
+        // One whose client left before its header came was never owed anything.
+        let was_owed =
+            |log: &&mut Session| !due.is_empty() || log.subscriptions.keys().next().is_some();
+        let sealed = self.sessions.get_mut(&last).filter(was_owed).and_then(|log| log.sealed_mut());
         if sealed.is_some_and(|sealed| sealed.closes_at.is_none()) {
             self.shared.arrivals.leave_to(no, last);
         }
