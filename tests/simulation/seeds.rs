@@ -193,6 +193,8 @@ fn busy_lanes_lose_nothing_of_nodes_that_are_slow_lost_or_forgotten() {
     holds_unasked(BUSIER + 1_211..BUSIER + 1_212);
     // What waited for a buddy's own clients was given to one whose copy it was slow to give.
     holds_unasked(BUSIER + 1_590..BUSIER + 1_591);
+    // A session was claimed anew below the owner that its own entry named.
+    holds_unasked(BUSIER + 2_753..BUSIER + 2_754);
 }
 
 #[test]

@@ -82,11 +82,14 @@ impl Shard {
         known.into_iter().flatten().fold(other, Claim::max).superseded_by(self.config.node)
     }
 
-    /// Claims a session anew, and asks for the log of `by` too.
-    pub(super) fn claim_beyond(&mut self, no: SessionNo, by: Claim, now: Now) {
+    /// Claims a session anew, and asks for the log of `told` too.
+    pub(super) fn claim_beyond(&mut self, no: SessionNo, told: Claim, now: Now) {
         let wait = now.mono + self.config.handover_unreachable_wait;
         self.recall(no, now);
         let Some(session) = self.sessions.get(&no) else { return };
+        // Its entry may name a later owner, of whom no home would tell it then.
+        let named = session.entry.as_ref().map(|entry| entry.owner_claim());
+        let by = named.filter(|by| by.node != self.config.node).map_or(told, |by| by.max(told));
         let claim = self.claim_after(&session.client, by.max(session.claim));
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let older = std::mem::replace(&mut session.claim, claim);
@@ -102,6 +105,7 @@ impl Shard {
         }
         let claiming = moves.claiming.is_some();
         moves.fragments.entry(by).or_insert_with(|| Fragment::to_pull(claiming, now));
+        moves.fragments.entry(told).or_insert_with(|| Fragment::to_pull(false, now));
         // Who was asked under the old claim is asked under the new one.
         for (fragment, state) in &mut moves.fragments {
             state.import = Import::new(ImportConfig::default(), now.mono);
