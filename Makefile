@@ -41,7 +41,9 @@ dist: deps ## The node's program as it goes to roadside units: optimised as a wh
 run: build ## The main job: a mesh on loopback, vehicles driving through it, a report.
 	$(BIN)/verge demo $(DEMO_ARGS)
 
-test: build test-deps ## Every test.
+# Programs and tests in one build: the programs' crates follow one another, and would leave a core idle.
+test: test-deps ## Every test.
+	$(CARGO) build --release --workspace --bins --tests --examples
 	$(CARGO) test --release --workspace
 	VERGE_MESH_NODES=4 $(CARGO) test --release --workspace --test processes mesh::storms::
 	VERGE_REGION_NODES=40 $(CARGO) test --release --workspace --test processes mesh::region::
