@@ -125,10 +125,12 @@ fn session(number: u64, epoch: u64) -> (ClientKey, Bytes) {
 
 const SESSIONS: u64 = 1_000_000;
 
-fn sessions(changed: u64) -> Restored {
-    let epoch = |number: u64| {
-        if changed > 0 && number.is_multiple_of(SESSIONS / changed) { 2 } else { 1 }
-    };
+/// Every hundredth has moved.
+const CHANGED_EVERY: u64 = 100;
+
+/// What one of two holders has, if sessions have moved on so many `sides`.
+fn sessions(side: u64, sides: u64) -> Restored {
+    let epoch = |number: u64| 1 + u64::from(side < sides && number % CHANGED_EVERY == side);
     let registry = (0..SESSIONS).map(|number| session(number, epoch(number))).collect();
     Restored { registry, ..Restored::default() }
 }
@@ -142,7 +144,7 @@ fn allocated() -> u64 {
 fn registry_memory() {
     let size: usize = (0..1_000).map(|number| session(number, 1).1.len()).sum();
     let before = allocated();
-    let world = World::new(1, 1, |_| sessions(0));
+    let world = World::new(1, 1, |_| sessions(0, 0));
     let after = allocated();
     assert_eq!(world.nodes[0].core.counters().entries, SESSIONS);
     println!(
@@ -152,23 +154,20 @@ fn registry_memory() {
     );
 }
 
-/// Two holders of a million sessions meet: equal, then with 10,000 that changed.
+/// Two holders of a million sessions meet: equal, then with 10,000 that changed on one side, and on each.
 fn registry_repair() {
-    for changed in [0, 10_000] {
-        let mut world = World::new(2, 1, |node| sessions(if node == 0 { changed } else { 0 }));
+    for sides in 0..=2 {
+        let mut world = World::new(2, 1, |node| sessions(node as u64, sides));
         let start = world.now;
         let linked = |world: &World| world.nodes.iter().all(|node| node.core.peers().len() == 1);
         assert!(world.run(start + 60 * SECOND, linked), "two nodes meet");
         let (start, before) = (world.now, world.sent);
-        let clients: Vec<ClientKey> = (0..SESSIONS)
-            .step_by(usize::try_from(SESSIONS / 10_000).expect("small"))
-            .map(|number| session(number, 1).0)
-            .collect();
-        let epoch = if changed > 0 { 2 } else { 1 };
+        let changed = (0..SESSIONS).filter(|number| number % CHANGED_EVERY < sides);
+        let clients: Vec<ClientKey> = changed.map(|number| session(number, 1).0).collect();
         let equal = |world: &World| {
-            let core = &world.nodes[1].core;
-            clients.iter().rev().all(|client| {
-                core.registry_entry(client).is_some_and(|known| known.owner_claim().epoch == epoch)
+            clients.iter().all(|client| {
+                let known = world.nodes.iter().map(|node| node.core.registry_entry(client));
+                known.flatten().all(|known| known.owner_claim().epoch == 2)
             })
         };
         let mut checked = 0;
@@ -183,7 +182,8 @@ fn registry_repair() {
         world.run(start + 20 * SECOND, |_| false);
         let bytes = world.sent.frame_bytes - before.frame_bytes;
         println!(
-            "repair of two holders of {SESSIONS} with {changed} changed: {:.2} MB, {}",
+            "repair of two holders of {SESSIONS} with {} changed on {sides} sides: {:.2} MB, {}",
+            SESSIONS / CHANGED_EVERY,
             bytes as f64 / 1e6,
             millis(took)
         );

@@ -101,6 +101,7 @@ impl MeshCore {
             | Frame::GroupDigests(_)
             | Frame::BucketDigests(_)
             | Frame::BucketKeys(_)
+            | Frame::BucketTags(_)
             | Frame::RepairWants(_)
             | Frame::RepairEntries(_)
             | Frame::Clock(_)
@@ -165,6 +166,7 @@ impl MeshCore {
             Frame::GroupDigests(digests) => self.registry.handle_groups(peer, digests, fx),
             Frame::BucketDigests(digests) => self.registry.handle_buckets(peer, digests, fx),
             Frame::BucketKeys(keys) => self.registry.handle_keys(peer, keys, fx),
+            Frame::BucketTags(tags) => self.registry.handle_tags(peer, tags, fx),
             Frame::RepairWants(wants) => self.registry.handle_wants(peer, &wants, fx),
             Frame::RepairEntries(entries) => self.registry.handle_entries(entries, fx),
             Frame::Sweep(frame) => self.sweeps.handle_frame(peer, frame),

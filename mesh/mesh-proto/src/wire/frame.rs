@@ -10,8 +10,8 @@ use verge_model::{Class, Incarnation, NodeKey};
 use super::departure::Departure;
 use super::hello::{Hello, RouteHead};
 use super::registry::{
-    Beginning, BucketDigests, BucketKeys, GroupDigests, LookupAsk, LookupReply, RegistryAck,
-    RegistryForget, RegistryPut, RepairEntries, RepairWants, SessionName, Superseded,
+    Beginning, BucketDigests, BucketKeys, BucketTags, GroupDigests, LookupAsk, LookupReply,
+    RegistryAck, RegistryForget, RegistryPut, RepairEntries, RepairWants, SessionName, Superseded,
 };
 use super::relayed::Relayed;
 use super::service::Service;
@@ -53,6 +53,8 @@ pub enum Frame {
     BucketDigests(BucketDigests),
     /// 14: keys and digests of a differing bucket's entries.
     BucketKeys(BucketKeys),
+    /// 35: the same and the next in fewer bytes, for many buckets.
+    BucketTags(BucketTags),
     /// 15: which entries the sender of the keys is to send.
     RepairWants(RepairWants),
     /// 16: entries to merge.
@@ -258,6 +260,7 @@ const BEGINNINGS: u8 = 31;
 const CLOCK: u8 = 32;
 const TRAIL: u8 = 33;
 const SWEEP: u8 = 34;
+const BUCKET_TAGS: u8 = 35;
 const RETAINED: u8 = 40;
 const WILLS: u8 = 30;
 const TWIN: u8 = 60;
@@ -277,7 +280,7 @@ const FORWARD_HEADER: usize = 1 + 1 + 8;
 #[must_use]
 pub fn may_be_left_out(frame: &[u8]) -> bool {
     match frame {
-        [BUCKET_KEYS | REPAIR_WANTS | REPAIR_ENTRIES, ..] => true,
+        [BUCKET_KEYS | BUCKET_TAGS | REPAIR_WANTS | REPAIR_ENTRIES, ..] => true,
         [HANDOVER, step @ ..] => HandoverFrame::is_said_again(step),
         [RETAINED, step @ ..] => RetainedFrame::may_be_left_out(step),
         _ => false,
@@ -301,7 +304,8 @@ impl Frame {
             Self::LookupAsk(body) => encode(LOOKUP_ASK, body),
             Self::LookupReply(body) => encode(LOOKUP_REPLY, body),
             Self::GroupDigests(body) => encode(GROUP_DIGESTS, body),
-            Self::BucketDigests(body) => encode(BUCKET_DIGESTS, body),
+            Self::BucketDigests(body) => encode(BUCKET_DIGESTS, &(body, body.takes_tags)),
+            Self::BucketTags(body) => encode(BUCKET_TAGS, body),
             Self::BucketKeys(body) => encode(BUCKET_KEYS, body),
             Self::RepairWants(body) => encode(REPAIR_WANTS, body),
             Self::RepairEntries(body) => encode(REPAIR_ENTRIES, body),
@@ -358,11 +362,11 @@ impl Frame {
                 Self::Hello(hello.map_err(|detail| WireError::Malformed { kind, detail })?)
             }
             ROUTE_OPS => {
-                let (ops, since) = decode_timed(kind, &bytes)?;
+                let (ops, since) = decode_with_later(kind, &bytes)?;
                 Self::RouteOps(RouteOps { since, ..ops })
             }
             ROUTE_CHUNK => {
-                let (chunk, since) = decode_timed(kind, &bytes)?;
+                let (chunk, since) = decode_with_later(kind, &bytes)?;
                 Self::RouteChunk(RouteChunk { since, ..chunk })
             }
             ROUTE_ACK => Self::RouteAck(decode(kind, &bytes)?),
@@ -374,7 +378,11 @@ impl Frame {
             LOOKUP_ASK => Self::LookupAsk(decode(kind, &bytes)?),
             LOOKUP_REPLY => Self::LookupReply(decode(kind, &bytes)?),
             GROUP_DIGESTS => Self::GroupDigests(decode(kind, &bytes)?),
-            BUCKET_DIGESTS => Self::BucketDigests(decode(kind, &bytes)?),
+            BUCKET_DIGESTS => {
+                let (digests, takes_tags) = decode_with_later(kind, &bytes)?;
+                Self::BucketDigests(BucketDigests { takes_tags, ..digests })
+            }
+            BUCKET_TAGS => Self::BucketTags(decode(kind, &bytes)?),
             BUCKET_KEYS => Self::BucketKeys(decode(kind, &bytes)?),
             REPAIR_WANTS => Self::RepairWants(decode(kind, &bytes)?),
             REPAIR_ENTRIES => Self::RepairEntries(decode(kind, &bytes)?),
@@ -443,11 +451,15 @@ fn raw(kind: u8, body: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// A body of routes, and the times behind it if there are any.
-fn decode_timed<T: DeserializeOwned>(kind: u8, bytes: &[u8]) -> Result<(T, Vec<u64>), WireError> {
+/// A body, and what a later version has put behind it if that is there.
+fn decode_with_later<T, L>(kind: u8, bytes: &[u8]) -> Result<(T, L), WireError>
+where
+    T: DeserializeOwned,
+    L: DeserializeOwned + Default,
+{
     let (body, rest) = postcard::take_from_bytes(bytes)
         .map_err(|error| WireError::Malformed { kind, detail: error.to_string() })?;
-    Ok((body, if rest.is_empty() { Vec::new() } else { decode(kind, rest)? }))
+    Ok((body, if rest.is_empty() { L::default() } else { decode(kind, rest)? }))
 }
 
 fn decode<T: DeserializeOwned>(kind: u8, bytes: &[u8]) -> Result<T, WireError> {
@@ -510,9 +522,16 @@ mod tests {
             Frame::BucketDigests(BucketDigests {
                 group: 255,
                 buckets: vec![(3, [4; 8])],
+                takes_tags: true,
                 next: None,
             }),
             Frame::BucketKeys(BucketKeys { from: 0, to: u64::MAX, keys: vec![([0; 8], [2; 8])] }),
+            Frame::BucketTags(BucketTags {
+                group: 1,
+                salt: 2,
+                are_wanted: true,
+                buckets: [(3, vec![[4; 4]])].into(),
+            }),
             Frame::RepairWants(RepairWants { keys: vec![[7; 8]] }),
             Frame::RepairEntries(RepairEntries { items: vec![item] }),
             Frame::Forward(Forward {

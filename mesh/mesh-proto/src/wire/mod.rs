@@ -21,8 +21,9 @@ pub use frame::{
 };
 pub use hello::{Hello, Received, RouteHead};
 pub use registry::{
-    Beginning, BucketDigests, BucketKeys, GroupDigests, LookupAsk, LookupReply, RegistryAck,
-    RegistryForget, RegistryItem, RegistryPut, RepairEntries, RepairWants, SessionName, Superseded,
+    Beginning, BucketDigests, BucketKeys, BucketTags, GroupDigests, LookupAsk, LookupReply,
+    RegistryAck, RegistryForget, RegistryItem, RegistryPut, RepairEntries, RepairWants,
+    SessionName, Superseded,
 };
 pub use relayed::{Relayed, Word};
 pub use service::Service;

@@ -1,6 +1,8 @@
 //! Frames about the entries of sessions: what their homes are told and asked, and how two homes find
 //! where they differ.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use verge_model::{Claim, ClientKey, NodeKey};
@@ -110,6 +112,22 @@ pub struct BucketDigests {
     pub buckets: Vec<(u8, [u8; 8])>,
     /// Where the next round starts, in the last frame of a round that left differing groups out.
     pub next: Option<u8>,
+    /// Whether the sender knows [`BucketTags`]. It stands last, where an earlier Verge does not look.
+    #[serde(skip)]
+    pub takes_tags: bool,
+}
+
+/// In place of the third and fourth, for many differing buckets of a group: a quarter of their bytes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketTags {
+    /// The group.
+    pub group: u8,
+    /// What tags are made with. It is another each time, so that two entries do not have one tag for ever.
+    pub salt: u64,
+    /// Whether these are entries that the sender asks for; otherwise all that it has in these buckets.
+    pub are_wanted: bool,
+    /// Tags of entries, by bucket.
+    pub buckets: BTreeMap<u8, Vec<[u8; 4]>>,
 }
 
 /// The third: what one differing bucket holds at the sender. A bucket may take several frames: each

@@ -19,6 +19,7 @@
 //! | `lookup` | asking all homes |
 //! | `remind` | telling a node with another disk which sessions it had |
 //! | `repair` | comparing two homes' tables and exchanging what differs |
+//! | `tags` | the same in fewer bytes, where much differs |
 
 mod abroad;
 mod backlog;
@@ -33,6 +34,7 @@ mod repair;
 mod rows;
 mod stored;
 mod table;
+mod tags;
 
 pub use entry::{EntryError, FragmentState, Owner, RegistryEntry, SubscriptionEntry};
 pub(crate) use homes::{Candidate, buddies};

@@ -56,6 +56,8 @@ pub(crate) struct Registry {
     /// Entries of ended sessions; their first homes see to them.
     ended: BTreeSet<ClientKey>,
     next_put: u64,
+    /// The last that tags were made with.
+    pub(super) salt: u64,
     pub(super) refused: u64,
 }
 
@@ -94,6 +96,7 @@ impl Registry {
             dirty: BTreeMap::new(),
             ended: BTreeSet::new(),
             next_put: 0,
+            salt: 0,
             refused: 0,
         }
     }

@@ -10,6 +10,8 @@
 //!   |--GroupDigests (from the next group)------>|   until the end
 //! ```
 //!
+//! Where many buckets of a group differ, [`tags`](super::tags) stand for keys and wants.
+//!
 //! Equal registries exchange one frame of some 4 kB. Begun on each link-up and once a period; it
 //! carries no state from frame to frame, so that a link may end anywhere in between, and a full lane may leave
 //! out keys and entries ([`may_be_left_out`](crate::wire::may_be_left_out)).
@@ -60,7 +62,7 @@ impl Registry {
             let buckets = self.table.bucket_digests(*group).into_iter();
             let buckets = buckets.map(|(bucket, digest)| (bucket, digest.to_be_bytes())).collect();
             let next = next.filter(|_| at + 1 == round.len());
-            let frame = BucketDigests { group: *group, buckets, next };
+            let frame = BucketDigests { group: *group, buckets, next, takes_tags: true };
             fx.send(peer, lane(peer, fx), &Frame::BucketDigests(frame));
         }
     }
@@ -71,7 +73,7 @@ impl Registry {
         theirs: BucketDigests,
         fx: &mut Effects,
     ) {
-        let BucketDigests { group, buckets, next } = theirs;
+        let BucketDigests { group, buckets, next, takes_tags } = theirs;
         if self.shared(group, peer) {
             let mut differing = self.table.bucket_digests(group);
             for (bucket, digest) in buckets {
@@ -80,7 +82,11 @@ impl Registry {
                     differing.remove(&bucket);
                 }
             }
-            for bucket in differing.into_keys() {
+            let mut differing: Vec<u8> = differing.into_keys().collect();
+            if takes_tags {
+                self.send_tags(peer, group, &mut differing, fx);
+            }
+            for bucket in differing {
                 let (first, last) = hashes_of(group, bucket);
                 self.send_keys(peer, first, last, fx);
             }
@@ -170,21 +176,21 @@ impl Registry {
     }
 
     /// Both are homes of the group, as far as this node knows.
-    fn shared(&self, group: u8, peer: NodeKey) -> bool {
+    pub(super) fn shared(&self, group: u8, peer: NodeKey) -> bool {
         self.homes.holds(group, self.own) && self.homes.holds(group, peer)
     }
 }
 
 /// The bulk link if there is one: repair is patient.
-fn lane(peer: NodeKey, fx: &Effects) -> Lane {
+pub(super) fn lane(peer: NodeKey, fx: &Effects) -> Lane {
     if fx.established(peer, LinkKind::Bulk) { Lane::Bulk } else { Lane::Control }
 }
 
-fn item(row: TableRow<'_>) -> RegistryItem {
+pub(super) fn item(row: TableRow<'_>) -> RegistryItem {
     RegistryItem { client: row.client(), entry: Bytes::copy_from_slice(row.entry) }
 }
 
-fn send_items(peer: NodeKey, items: Vec<RegistryItem>, fx: &mut Effects) {
+pub(super) fn send_items(peer: NodeKey, items: Vec<RegistryItem>, fx: &mut Effects) {
     let mut frame = RepairEntries { items: Vec::new() };
     let mut bytes = 0;
     for item in items {
