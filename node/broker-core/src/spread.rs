@@ -39,6 +39,11 @@ impl<T> Spread<T> {
         self.tables[table_of(hash)].find(hash, is)
     }
 
+    /// The values of one of its tables, in no order; `None` beyond the last.
+    pub(crate) fn part(&self, part: usize) -> Option<impl Iterator<Item = &T>> {
+        self.tables.get(part).map(HashTable::iter)
+    }
+
     /// As [`get`](Self::get), to change it; its hash stays.
     pub(crate) fn get_mut(&mut self, hash: u64, is: impl FnMut(&T) -> bool) -> Option<&mut T> {
         self.tables[table_of(hash)].find_mut(hash, is)

@@ -68,9 +68,11 @@ impl ExactFilters {
         self.len() == 0
     }
 
-    /// Visits every filter, in no order.
-    pub fn for_each(&self, mut visit: impl FnMut(&Arc<str>, &Entry)) {
-        self.0.iter().for_each(|exact| visit(&exact.text, &exact.entry));
+    /// Visits one part of the filters, in no order; `false`: there is no such part, nor a later one.
+    pub fn for_each_of(&self, part: usize, mut visit: impl FnMut(&Arc<str>, &Entry)) -> bool {
+        let Some(filters) = self.0.part(part) else { return false };
+        filters.for_each(|exact| visit(&exact.text, &exact.entry));
+        true
     }
 }
 

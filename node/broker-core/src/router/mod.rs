@@ -45,7 +45,7 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::{RwLock, RwLockWriteGuard};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use smallvec::SmallVec;
 use verge_mesh_proto::RouteHead;
 use verge_model::{ClientId, NodeKey};
@@ -416,14 +416,16 @@ impl Router {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// The routes of this node: what other nodes are to know, sorted.
+    /// The routes of this node: what other nodes are to know, sorted. Of what changes meanwhile some may be missed.
     #[must_use]
     pub fn routes(&self) -> Vec<TopicFilter> {
         let mut texts = Vec::new();
-        let table = self.table.read();
-        table.exact.for_each(|filter, entry| entry.routes(filter, &mut texts));
-        table.wild.for_each(|filter, entry| entry.routes(&filter.into(), &mut texts));
-        drop(table);
+        self.in_parts(|table, part| {
+            table.exact.for_each_of(part, |filter, entry| entry.routes(filter, &mut texts))
+                | table
+                    .wild
+                    .for_each_of(part, |filter, entry| entry.routes(&filter.into(), &mut texts))
+        });
         texts.sort_unstable();
         let filter =
             |text: Arc<str>| TopicFilter::try_from(text).expect("it was given as a valid filter");
@@ -441,11 +443,24 @@ impl Router {
         table.entry(parts.filter).is_some_and(|entry| entry.has_route(&parts))
     }
 
-    /// Visits the routes of other nodes, in no order. No subscription changes meanwhile.
+    /// Visits the routes of other nodes, in no order. Of what changes meanwhile some may be missed.
     pub fn remote_routes(&self, mut visit: impl FnMut(NodeKey, &str)) {
-        let table = self.table.read();
-        table.exact.for_each(|filter, entry| entry.remote_routes(filter, &mut visit));
-        table.wild.for_each(|filter, entry| entry.remote_routes(filter, &mut visit));
+        self.in_parts(|table, part| {
+            table.exact.for_each_of(part, |filter, entry| entry.remote_routes(filter, &mut visit))
+                | table
+                    .wild
+                    .for_each_of(part, |filter, entry| entry.remote_routes(filter, &mut visit))
+        });
+    }
+
+    /// Looks at part after part while there are any. Who waits to subscribe does so in between: all who plan a
+    /// message wait behind that one, and a million filters take half a second.
+    fn in_parts(&self, mut look: impl FnMut(&Table, usize) -> bool) {
+        let (mut table, mut part) = (self.table.read(), 0);
+        while look(&table, part) {
+            RwLockReadGuard::bump(&mut table);
+            part += 1;
+        }
     }
 
     /// Subscriptions of sessions of this node.

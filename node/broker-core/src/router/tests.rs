@@ -510,3 +510,24 @@ fn remotes(found: &Matches) -> Vec<String> {
     };
     found.remotes.iter().map(show).collect()
 }
+
+#[test]
+fn routes_change_while_they_are_listed() {
+    let (router, node) = (Router::new(), NodeKey(7));
+    let many: Vec<String> = (0..20_000).map(|number| format!("cmd/{number}/#")).collect();
+    router.set_remote(node, &many, &[]);
+    let (before, mut listed) = (router.generation(), 0);
+    std::thread::scope(|scope| {
+        let mut writer = None;
+        router.remote_routes(|_, filter| {
+            listed += usize::from(filter != "news");
+            writer.get_or_insert_with(|| scope.spawn(|| router.set_remote(node, &["news"], &[])));
+            // Until the writer waits for the lock, or has had it.
+            while router.generation() == before && router.table.try_read().is_some() {
+                std::thread::yield_now();
+            }
+            assert!(listed < many.len() || router.generation() > before, "it waited for all");
+        });
+    });
+    assert_eq!(listed, many.len());
+}

@@ -31,7 +31,6 @@ mod nodes;
 pub mod walk;
 
 use std::hash::BuildHasher;
-use std::iter;
 
 use rustc_hash::FxBuildHasher;
 use smallvec::{SmallVec, smallvec};
@@ -186,27 +185,36 @@ impl<V> LevelTrie<V> {
 
     /// Visits every value with its path, in no order.
     pub fn for_each(&self, mut visit: impl FnMut(&str, &V)) {
-        // With each node its level, and how much of `path` is its parent's, with the slash.
-        let (mut open, mut path) = (vec![(ROOT, "", 0)], String::new());
-        while let Some((at, level, above)) = open.pop() {
-            let node = &self.nodes[at];
-            path.truncate(above);
-            if at != ROOT {
-                path.push_str(level);
-                node.here.iter().for_each(|value| visit(&path, value));
-                path.push('/');
-            }
-            let above = path.len();
-            if let Some(value) = &node.multi {
-                path.push('#');
-                visit(&path, value);
-            }
-            if node.single != NONE {
-                open.push((node.single, "+", above));
-            }
-            let below = |child: u32| (child, text_of(self.nodes[child].level.as_bytes()), above);
-            open.extend(self.children(node).map(below));
+        let mut part = 0;
+        while self.for_each_of(part, &mut visit) {
+            part += 1;
         }
+    }
+
+    /// The same for one part of them, some thousands; `false`: there is no such part, nor a later one.
+    pub fn for_each_of(&self, part: usize, mut visit: impl FnMut(&str, &V)) -> bool {
+        let Some(block) = self.nodes.block(part) else { return false };
+        let mut path = String::new();
+        for (at, node) in block.filter(|(_, node)| node.here.is_some() || node.multi.is_some()) {
+            self.write_path(at, &mut path);
+            node.here.iter().for_each(|value| visit(&path, value));
+            path.push_str(if at == ROOT { "#" } else { "/#" });
+            node.multi.iter().for_each(|value| visit(&path, value));
+        }
+        true
+    }
+
+    /// Makes `path` that of a node, with all that it keeps.
+    fn write_path(&self, mut at: u32, path: &mut String) {
+        let mut levels = SmallVec::<[&str; WALK_INLINE]>::new();
+        while at != ROOT {
+            let node = &self.nodes[at];
+            let is_single = self.nodes[node.parent].single == at;
+            levels.push(if is_single { "+" } else { text_of(node.level.as_bytes()) });
+            at = node.parent;
+        }
+        path.clear();
+        path.extend(levels.into_iter().rev().flat_map(|level| ["/", level]).skip(1));
     }
 
     /// How many values there are.
@@ -256,12 +264,6 @@ impl<V> LevelTrie<V> {
             let child = &self.nodes[way.child];
             child.parent == from && child.level.name() == level.as_bytes()
         }
-    }
-
-    /// The children of a node but for that for `+`, in no order.
-    fn children<'n>(&'n self, node: &Node<V>) -> impl Iterator<Item = u32> + use<'n, V> {
-        let some = |at: u32| (at != NONE).then_some(at);
-        iter::successors(some(node.first), move |at| some(self.nodes[*at].next))
     }
 
     /// A new child, for the level that `text` begins with; it keeps what follows.

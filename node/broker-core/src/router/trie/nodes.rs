@@ -73,6 +73,12 @@ impl<V> Nodes<V> {
         self.blocks.iter().map(Vec::len).sum::<usize>() - free.count()
     }
 
+    /// The nodes of a block with their numbers, those that are free too.
+    pub(super) fn block(&self, block: usize) -> Option<impl Iterator<Item = (u32, &Node<V>)>> {
+        let first = u32::try_from(block * BLOCK).ok()?;
+        Some((first..).zip(self.blocks.get(block)?))
+    }
+
     /// A new child for the level that `text` begins with; it keeps what follows.
     pub(super) fn insert_child(&mut self, parent: u32, text: &str) -> u32 {
         let at = self.insert(Node::new(Level::of(text), parent));

@@ -73,22 +73,12 @@ impl<V> LevelTrie<V> {
             }
             // What is below a path lies behind it too: a walk ends where it opens nothing there.
             if steps >= steps_max && open.len() == before && !open.is_empty() {
-                return Walked { steps, upto: Some(self.path_of(at)) };
+                let mut path = String::new();
+                self.write_path(at, &mut path);
+                return Walked { steps, upto: Some(path) };
             }
         }
         Walked { steps, upto: None }
-    }
-
-    /// The path of a node, with all that it keeps.
-    fn path_of(&self, mut at: u32) -> String {
-        let mut levels = Vec::new();
-        while at != ROOT {
-            let node = &self.nodes[at];
-            levels.push(text_of(node.level.as_bytes()));
-            at = node.parent;
-        }
-        levels.reverse();
-        levels.join("/")
     }
 
     /// Opens what a pattern wants below a node; whether it wants the node itself.
