@@ -315,7 +315,7 @@ impl RegistryEntry {
         })
     }
 
-    /// Whether [`read`](Self::read) would give an entry that [is ended](Self::is_ended), in a fifth of the time.
+    /// Whether [`read`](Self::read) would give an entry that [is ended](Self::is_ended), without making it.
     pub(super) fn has_ended(bytes: &[u8]) -> Result<bool, EntryError> {
         let (.., fragments): Skimmed<'_> = parse(bytes)?;
         Ok(fragments.values().all(|state| *state == FragmentState::Drained))
