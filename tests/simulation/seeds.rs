@@ -195,6 +195,8 @@ fn busy_lanes_lose_nothing_of_nodes_that_are_slow_lost_or_forgotten() {
     holds_unasked(BUSIER + 1_590..BUSIER + 1_591);
     // A session was claimed anew below the owner that its own entry named.
     holds_unasked(BUSIER + 2_753..BUSIER + 2_754);
+    // Each of two logs was not waited for since the other's node had its copy.
+    holds_unasked(BUSIER + 4_180..BUSIER + 4_181);
 }
 
 #[test]

@@ -273,7 +273,7 @@ impl Fragment {
 
     /// Whether its second copy is a log of its own, since its node does not answer.
     pub(crate) fn is_silent(&self) -> bool {
-        self.search.as_ref().is_some_and(|search| search.is_found())
+        self.search.as_ref().is_some_and(|search| search.is_found(!self.import.is_asking()))
     }
 
     /// Whether what is published now comes to it as well: no route leads to what was gathered, and who is

@@ -50,6 +50,8 @@ pub(crate) struct Search {
     rounds: u8,
     /// Who has the second copy.
     buddy: Option<NodeKey>,
+    /// Whether that has come to be a log of its own.
+    is_given: bool,
     /// How far the log's node had taken others' logs, as its buddy knows.
     taken: Vec<TakenLog>,
     /// When the log is given up: its node was forgotten.
@@ -57,9 +59,10 @@ pub(crate) struct Search {
 }
 
 impl Search {
-    /// Whether the second copy is, or will be, a log of its own: nothing waits for the node's.
-    pub(crate) fn is_found(&self) -> bool {
-        self.buddy.is_some()
+    /// Whether the second copy stands for the node's log, so that nothing waits for that. A header from the node
+    /// itself leaves out of what is over all that is in flight there: then only a copy that has come will do.
+    pub(crate) fn is_found(&self, has_answered: bool) -> bool {
+        self.is_given || self.buddy.is_some() && !has_answered
     }
 }
 
@@ -177,6 +180,9 @@ impl Shard {
         // The Takeover that this answers was the question for copies.
         found.import.handle_timeout(now.mono);
         moves.fragments.insert(gathered, found);
+        if let Some(search) = moves.fragments.get_mut(&silent).and_then(|it| it.search.as_mut()) {
+            search.is_given |= is_copy;
+        }
         if decides {
             moves.claiming = Some(gathered);
             if let Some(state) = moves.fragments.get_mut(&silent) {

@@ -343,3 +343,33 @@ fn what_a_buddy_gathers_does_not_take_the_name_of_a_session_that_is_parked_there
     let claims = mesh.nodes[BUDDY].store.sessions().map(|row| row.unwrap().1.claim.epoch);
     assert_eq!(claims.collect::<Vec<_>>(), [1]);
 }
+
+#[test]
+fn who_has_answered_is_waited_for_until_its_copy_has_come() {
+    let mut mesh = Mesh::copying(&["a", "b", "k", "n"]);
+    mesh.nodes[OLD].shared.copies.set_buddy(Some(mesh.nodes[BUDDY].id.key()));
+    mesh.unflushed = true;
+    let who = v5("v").persistent();
+    let first = mesh.at(OTHER, |other| other.connect(&who));
+    mesh.at(OTHER, |other| other.send(first, first.subscribe(1, want("t", 2))));
+    let second = mesh.at(OLD, |old| old.connect(&who));
+    mesh.at(OLD, |old| old.forward(1, "t", "sent"));
+    mesh.wait(5_000);
+    mesh.at(OLD, |old| old.lose(second));
+    mirror(&mesh);
+    // The header comes, the log does not; the buddy says that it has a copy, and is slow to store it.
+    mesh.lost = vec!["Entries"];
+    mesh.nodes[BUDDY].commits = false;
+    mesh.cut(NEW, OTHER);
+    let client = mesh.at(NEW, |new| new.connect(&who));
+    mesh.wait(300);
+    assert!(mesh.frames.contains(&"k→b Copied".to_owned()), "{:?}", mesh.frames);
+    // What is in flight comes by the oldest log too.
+    mesh.at(OTHER, |other| other.forward(1, "t", "sent"));
+    mesh.cut(NEW, OLD);
+    mesh.lost.clear();
+    mesh.heal(NEW, OTHER);
+    mesh.at(NEW, |new| new.expect(client, &["connack present=1"]));
+    mesh.heal(NEW, OLD);
+    mesh.at(NEW, |new| new.expect(client, &["publish t q2 id=32769 dup \"sent\""]));
+}
