@@ -15,6 +15,7 @@ use verge_mqtt_proto::session::Stored;
 use super::Shard;
 use super::api::{HubMail, Output, SessionNo, Side};
 use super::moving::{Fragment, Homes, Pace};
+use super::pulls::Answer;
 use super::replica::merge_entry;
 use super::seek::LogThatWaits;
 use super::session::{Ownership, Session};
@@ -42,8 +43,7 @@ impl Shard {
         };
         tracing::trace!(peer = %from, ?frame, "handover");
         let HandoverFrame { client, fragment, claim, body } = frame;
-        let answered = matches!(body, Body::Entries { .. } | Body::Refused(_));
-        let answered = answered.then(|| client.clone());
+        let answered = Answer::of(&body).map(|answer| (answer, client.clone()));
         match body {
             Body::Takeover => self.handle_takeover(from, &client, fragment, claim, now),
             Body::Pull { after } => {
@@ -93,8 +93,8 @@ impl Shard {
             }
             Body::Nudge => self.handle_nudge(from, &client, fragment, claim, now),
         }
-        if let Some(client) = answered {
-            self.pulled(client, fragment, now);
+        if let Some((answer, client)) = answered {
+            self.answered(answer, client, fragment, now);
         }
     }
 
@@ -207,12 +207,10 @@ impl Shard {
         for action in actions {
             match action {
                 Action::Send(Body::Routed { patient: true, .. }) if self.keeps_logs_open(no) => {}
+                Action::Send(body) if !self.may_ask(no, fragment, &body, now) => {}
                 Action::Send(body) => {
                     let Some(session) = self.sessions.get(&no) else { return };
                     let (client, claim) = (session.client.clone(), session.claim);
-                    if matches!(body, Body::Pull { .. }) && !self.may_pull(&client, fragment, now) {
-                        continue;
-                    }
                     let frame = HandoverFrame { client, fragment, claim, body }.encode();
                     self.send_handover(fragment.node, frame);
                 }
@@ -544,6 +542,7 @@ impl Shard {
     /// A link leads to a node that may hold logs of our sessions.
     pub(super) fn peer_up(&mut self, peer: NodeKey, now: Now) {
         self.peers.insert(peer);
+        self.ask_anew(peer);
         let importing: Vec<SessionNo> = self.importing.iter().copied().collect();
         for no in importing {
             let Some(session) = self.sessions.get_mut(&no) else { continue };

@@ -1,20 +1,26 @@
-//! How many older logs are pulled from one node at once.
+//! How much one node is asked about older logs at once.
 //!
-//! When a node goes down, or a road is closed, thousands of sessions move in the same second. Each pulls its log
-//! a part at a time, and all parts together would fill the link: it would end, and everything that waits on
-//! it would begin again. So a few are asked for, and with each that comes, the next.
+//! When a node goes down, comes back, or a road is closed, thousands of sessions want their logs in the same
+//! second. All answers together would fill the link: it would end, and everything that waits on it would begin
+//! again. So a few are asked for, and with each that comes, the next. A header that a client waits for is never
+//! held back.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use rustc_hash::{FxHashMap, FxHashSet};
+use verge_mesh_proto::handover::Body;
 use verge_model::{Claim, ClientKey, Millis, NodeKey, Now};
 
 use super::Shard;
+use super::api::SessionNo;
 
 /// Parts of logs that a node is asked for at once, by all shards together: half of what a lane of a link
 /// takes, if each is as [long](super::giver) as it may be.
-const PULLS_MAX: usize = 64;
+const PARTS_MAX: usize = 64;
+
+/// The same for each of the other kinds of question, whose answers are mostly some tens of bytes.
+const SHORT_MAX: usize = 256;
 
 /// How long one may take. After that it is not waited for; its session asks again by itself.
 const PULL_MAX: Duration = Duration::from_secs(2);
@@ -22,50 +28,110 @@ const PULL_MAX: Duration = Duration::from_secs(2);
 /// A client, and the log that its session pulls.
 type Pull = (ClientKey, Claim);
 
-/// What is pulled, by the node it comes from.
+/// What is asked for. Each kind has room of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// A part of a log as it was sealed.
+    Part,
+    /// What came to it afterwards, and whether it is closed.
+    Rest,
+    /// The header of a log that its session has gone on without.
+    Header,
+}
+
+impl Kind {
+    const ALL: [Self; 3] = [Self::Part, Self::Rest, Self::Header];
+
+    /// How many one of so many shards asks a node for at once.
+    fn max(self, shards: usize) -> usize {
+        (if self == Self::Part { PARTS_MAX } else { SHORT_MAX } / shards).max(1)
+    }
+}
+
+/// What is asked for, by the node it comes from.
 #[derive(Debug, Default)]
 pub(super) struct Pulls(BTreeMap<NodeKey, OfNode>);
 
+/// By [`Kind`].
 #[derive(Debug, Default)]
-struct OfNode {
+struct OfNode([Window; Kind::ALL.len()]);
+
+#[derive(Debug, Default)]
+struct Window {
     /// Since when.
     under_way: FxHashMap<Pull, Millis>,
-    /// Those that wait, each once.
-    next: VecDeque<Pull>,
+    /// Those that wait and whose clients are here; then the others. Each once, in one of them.
+    next: [VecDeque<Pull>; 2],
     waiting: FxHashSet<Pull>,
 }
 
+impl OfNode {
+    /// No more logs are begun than are pulled soon: the giver keeps each in memory from its header on.
+    fn has_room(&self, kind: Kind, shards: usize) -> bool {
+        let (window, max) = (&self.0[kind as usize], kind.max(shards));
+        let parts = &self.0[Kind::Part as usize];
+        window.under_way.len() < max
+            && (kind != Kind::Header || parts.waiting.len() < max || parts.under_way.is_empty())
+    }
+}
+
 impl Pulls {
-    /// Whether a log may be pulled now; if not, it is noted.
-    fn begin(&mut self, pull: Pull, pulls_max: usize, now: Millis) -> bool {
+    /// Whether it may be asked for now; if not, it is noted.
+    fn begin(&mut self, kind: Kind, pull: Pull, is_here: bool, shards: usize, now: Millis) -> bool {
         let of_node = self.0.entry(pull.1.node).or_default();
-        let under_way = &mut of_node.under_way;
-        if under_way.len() >= pulls_max && !under_way.contains_key(&pull) {
-            under_way.retain(|_, since| now < *since + PULL_MAX);
-            if under_way.len() >= pulls_max {
-                if of_node.waiting.insert(pull.clone()) {
-                    of_node.next.push_back(pull);
-                }
-                return false;
+        let is_again = of_node.0[kind as usize].under_way.contains_key(&pull);
+        if !is_again && !of_node.has_room(kind, shards) {
+            for window in [kind, Kind::Part] {
+                of_node.0[window as usize].under_way.retain(|_, since| now < *since + PULL_MAX);
             }
         }
-        under_way.insert(pull, now);
-        true
+        let may = is_again || of_node.has_room(kind, shards);
+        let window = &mut of_node.0[kind as usize];
+        if may {
+            window.under_way.insert(pull, now);
+        } else if window.waiting.insert(pull.clone()) {
+            window.next[usize::from(!is_here)].push_back(pull);
+        }
+        may
     }
 
     /// An answer came.
-    fn end(&mut self, pull: &Pull) {
-        if let Some(of_node) = self.0.get_mut(&pull.1.node) {
-            of_node.under_way.remove(pull);
+    fn end(&mut self, kinds: &[Kind], pull: &Pull) {
+        let Some(of_node) = self.0.get_mut(&pull.1.node) else { return };
+        for kind in kinds {
+            of_node.0[*kind as usize].under_way.remove(pull);
         }
     }
 
-    /// The one that waits the longest, if a node may be asked for more.
-    fn next(&mut self, node: NodeKey, pulls_max: usize) -> Option<Pull> {
-        let of_node = self.0.get_mut(&node).filter(|it| it.under_way.len() < pulls_max)?;
-        let pull = of_node.next.pop_front()?;
-        of_node.waiting.remove(&pull);
-        Some(pull)
+    /// The one that is next, if a node may be asked for more.
+    fn next(&mut self, node: NodeKey, shards: usize) -> Option<(Kind, Pull)> {
+        let of_node = self.0.get_mut(&node)?;
+        let kind = Kind::ALL.into_iter().find(|kind| {
+            !of_node.0[*kind as usize].waiting.is_empty() && of_node.has_room(*kind, shards)
+        })?;
+        let window = &mut of_node.0[kind as usize];
+        let pull = window.next.iter_mut().find_map(VecDeque::pop_front)?;
+        window.waiting.remove(&pull);
+        if window.waiting.is_empty() {
+            (window.next, window.waiting) = Default::default();
+        }
+        Some((kind, pull))
+    }
+}
+
+/// What a frame is the answer to.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Answer(&'static [Kind]);
+
+impl Answer {
+    /// `None`: it is none.
+    pub(super) fn of(body: &Body) -> Option<Self> {
+        match body {
+            Body::Sealed(_) => Some(Self(&[Kind::Header])),
+            Body::Entries { .. } => Some(Self(&[Kind::Part, Kind::Rest])),
+            Body::Refused(_) => Some(Self(&Kind::ALL)),
+            _ => None,
+        }
     }
 }
 
@@ -77,28 +143,42 @@ impl Shard {
         self.trails_lose(peer, now);
     }
 
-    fn pulls_max(&self) -> usize {
-        (PULLS_MAX / usize::from(self.config.count)).max(1)
+    /// A link leads to a node: what it was asked before will not be answered, and who is here may have changed.
+    pub(super) fn ask_anew(&mut self, peer: NodeKey) {
+        self.pulls.0.remove(&peer);
     }
 
-    /// Whether a part of a log may be asked for now. If not, it is when others have come.
-    pub(super) fn may_pull(&mut self, client: &ClientKey, fragment: Claim, now: Now) -> bool {
-        let pulls_max = self.pulls_max();
-        self.pulls.begin((client.clone(), fragment), pulls_max, now.mono)
+    /// Whether this may be said to the node of a log now. If not, it is when others were answered.
+    pub(super) fn may_ask(&mut self, no: SessionNo, log: Claim, body: &Body, now: Now) -> bool {
+        let Some(session) = self.sessions.get(&no) else { return false };
+        let moves = &session.moving;
+        let is_caught_up = || moves.fragments.get(&log).is_some_and(|it| it.import.is_caught_up());
+        let kind = match body {
+            Body::Pull { .. } if is_caught_up() => Kind::Rest,
+            Body::Pull { .. } => Kind::Part,
+            Body::Takeover if moves.claiming.is_none() && moves.hold_until.is_none() => {
+                Kind::Header
+            }
+            _ => return true,
+        };
+        let (pull, shards) = ((session.client.clone(), log), usize::from(self.config.count));
+        self.pulls.begin(kind, pull, session.conn.is_some(), shards, now.mono)
     }
 
-    /// A part of a log came, or will not: others are asked for.
-    pub(super) fn pulled(&mut self, client: ClientKey, fragment: Claim, now: Now) {
-        self.pulls.end(&(client, fragment));
-        let pulls_max = self.pulls_max();
-        while let Some((client, fragment)) = self.pulls.next(fragment.node, pulls_max) {
-            // It may have gone elsewhere meanwhile.
+    /// An answer came: others are asked for.
+    pub(super) fn answered(&mut self, answer: Answer, client: ClientKey, log: Claim, now: Now) {
+        self.pulls.end(answer.0, &(client, log));
+        let shards = usize::from(self.config.count);
+        while let Some((kind, (client, log))) = self.pulls.next(log.node, shards) {
+            // It may have gone elsewhere meanwhile, or have asked by itself.
             let Some(no) = self.open_of(&client) else { continue };
             let Some(session) = self.sessions.get_mut(&no) else { continue };
-            let Some(state) = session.moving.fragment_mut(fragment) else { continue };
-            let actions = state.import.handle_peer_up(now.mono);
-            self.act(no, fragment, actions, now);
-            self.arm(no);
+            let Some(state) = session.moving.fragment_mut(log) else { continue };
+            if state.import.is_asking() == (kind == Kind::Header) {
+                let actions = state.import.handle_peer_up(now.mono);
+                self.act(no, log, actions, now);
+                self.arm(no);
+            }
         }
     }
 }
@@ -107,21 +187,45 @@ impl Shard {
 mod tests {
     use super::*;
 
+    const HERE: NodeKey = NodeKey(1);
+    const AT: Millis = Millis(5);
+
+    /// So many that each asks for two parts, and eight of what is short.
+    const SHARDS: usize = PARTS_MAX / 2;
+
+    fn pull(no: u8) -> Pull {
+        (ClientKey::anonymous(&no.to_string()), Claim { epoch: 1, node: HERE })
+    }
+
     #[test]
     fn a_node_is_asked_for_a_few_and_for_the_next_when_one_came() {
-        let [here, there] = [1, 2].map(NodeKey);
-        let pull = |no: u8, node| (ClientKey::anonymous(&no.to_string()), Claim { epoch: 1, node });
-        let (mut pulls, at) = (Pulls::default(), Millis(5));
-        let begun = [1, 2, 3, 4, 3, 1].map(|no| pulls.begin(pull(no, here), 2, at));
+        let mut pulls = Pulls::default();
+        let part = |pulls: &mut Pulls, pull, at| pulls.begin(Kind::Part, pull, true, SHARDS, at);
+        let begun = [1, 2, 3, 4, 3, 1].map(|no| part(&mut pulls, pull(no), AT));
         assert_eq!(begun, [true, true, false, false, false, true]);
-        assert!(pulls.begin(pull(9, there), 2, at), "another node has room");
-        assert_eq!(pulls.next(here, 2), None);
-        pulls.end(&pull(2, here));
-        assert_eq!(pulls.next(here, 2), Some(pull(3, here)));
-        assert!(pulls.begin(pull(3, here), 2, at));
+        let there = (pull(9).0, Claim { epoch: 1, node: NodeKey(2) });
+        assert!(part(&mut pulls, there, AT), "another node has room");
+        assert!(pulls.begin(Kind::Rest, pull(8), true, SHARDS, AT), "and so has another kind");
+        assert_eq!(pulls.next(HERE, SHARDS), None);
+        pulls.end(&[Kind::Part], &pull(2));
+        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Part, pull(3))));
+        assert!(part(&mut pulls, pull(3), AT));
         // Nobody answers: they are not waited for.
-        assert!(!pulls.begin(pull(5, here), 2, at + PULL_MAX - Duration::from_millis(1)));
-        assert!(pulls.begin(pull(5, here), 2, at + PULL_MAX));
-        assert_eq!(pulls.next(here, 2), Some(pull(4, here)));
+        assert!(!part(&mut pulls, pull(5), AT + PULL_MAX - Duration::from_millis(1)));
+        assert!(part(&mut pulls, pull(5), AT + PULL_MAX));
+        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Part, pull(4))));
+    }
+
+    #[test]
+    fn headers_wait_for_parts_and_those_of_clients_that_are_here_come_first() {
+        let mut pulls = Pulls::default();
+        (0..10).for_each(|no| _ = pulls.begin(Kind::Part, pull(no), true, SHARDS, AT));
+        assert!(!pulls.begin(Kind::Header, pull(20), false, SHARDS, AT));
+        assert!(!pulls.begin(Kind::Header, pull(21), true, SHARDS, AT));
+        pulls.end(&[Kind::Part], &pull(0));
+        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Part, pull(2))));
+        assert!(pulls.begin(Kind::Part, pull(2), true, SHARDS, AT));
+        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Header, pull(21))));
+        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Header, pull(20))));
     }
 }
