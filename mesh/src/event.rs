@@ -10,9 +10,9 @@ use crate::{FRAME_BYTES_MAX, Lane, LinkKind};
 
 /// Something that happened on the links.
 ///
-/// The events of one peer and kind come as `Up`, `Hello`, then frames in the order of their lane and
-/// datagrams, then `Down`; nothing comes between `Down` and the next `Up`. `Down` may come at any
-/// place after `Up`. There is no order between kinds.
+/// The events of one peer and kind come as `Up`, `Hello`, then frames in the order of their lane, then `Down`;
+/// no frame comes between `Down` and the next `Up`. `Down` may come at any place after `Up`. Datagrams come at
+/// any time after `Hello`. There is no order between kinds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LinkEvent {
     /// A link may be used. Both sides know each other's certificate.

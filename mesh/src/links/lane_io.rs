@@ -120,7 +120,7 @@ pub(super) async fn read_lane(shared: Arc<Shared>, link: Arc<Link>, mut stream: 
 
 /// Reads the peer's hello and tells it. False if it will never be read: the peer ended the stream
 /// without one, as it does when it stops, or the connection is at its end.
-pub(super) async fn read_hello(shared: &Shared, link: &Link, mut stream: RecvStream) -> bool {
+pub(super) async fn read_hello(shared: &Shared, link: &Arc<Link>, mut stream: RecvStream) -> bool {
     let bytes = match read_one_frame(&mut stream).await {
         Ok(Some(bytes)) => bytes,
         Ok(None) => return false,
@@ -130,7 +130,7 @@ pub(super) async fn read_hello(shared: &Shared, link: &Link, mut stream: RecvStr
         }
     };
     let event = LinkEvent::Hello { peer: link.node.clone(), kind: link.kind, bytes };
-    shared.events.send(Signal::Event(event)).await.is_ok()
+    shared.events.send(Signal::Hello(event, Arc::clone(link))).await.is_ok()
 }
 
 async fn read_one_frame(stream: &mut RecvStream) -> Result<Option<Bytes>, ReadLaneError> {

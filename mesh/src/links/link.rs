@@ -57,6 +57,8 @@ pub(super) struct Link {
     silence: Mutex<Silence>,
     /// The node took `Up`.
     open: AtomicBool,
+    /// It took `Hello`, which no datagram may pass.
+    heard: AtomicBool,
     /// Takes the hello to its writer, once.
     hello: Mutex<Option<oneshot::Sender<Bytes>>>,
     /// The other end of it, until the link's task takes it.
@@ -106,6 +108,7 @@ impl Link {
             since: Instant::now(),
             silence: Mutex::default(),
             open: AtomicBool::new(false),
+            heard: AtomicBool::new(false),
             hello: Mutex::new(Some(hello)),
             to_say: Mutex::new(Some(to_say)),
             lanes_read: [AtomicBool::new(false), AtomicBool::new(false)],
@@ -117,6 +120,11 @@ impl Link {
     /// The node took `Up`: it may send.
     pub(super) fn open(&self) {
         self.open.store(true, Ordering::Release);
+    }
+
+    /// The node took `Hello`.
+    pub(super) fn hear(&self) {
+        self.heard.store(true, Ordering::Release);
     }
 
     /// Says hello; a second one is refused.
@@ -421,7 +429,11 @@ async fn read_all(
                 Ok(bytes) => {
                     shared.counters.datagrams_received.add(1);
                     let event = LinkEvent::Datagram { peer: link.key, bytes };
-                    if shared.events.try_send(Signal::Event(event)).is_err() {
+                    let is_taken = match link.heard.load(Ordering::Acquire) {
+                        true => shared.datagrams.try_send(event).is_ok(),
+                        false => shared.events.try_send(Signal::Event(event)).is_ok(),
+                    };
+                    if !is_taken {
                         shared.counters.datagrams_dropped.add(1);
                     }
                 }

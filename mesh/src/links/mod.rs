@@ -38,6 +38,9 @@ const CLOSE_WAIT: Duration = Duration::from_secs(1);
 /// How often a peer is told that its connection is unknown here. After a cut hundreds have such a one.
 const RESET_INTERVAL: Duration = Duration::from_millis(1);
 
+/// Datagrams that wait for the node; more are dropped. Some for each member of a large region.
+const DATAGRAMS_MAX: usize = 1_024;
+
 /// The links of a node. Clones are handles to the same links; commands never wait, except
 /// [`shutdown`](Self::shutdown).
 #[derive(Clone)]
@@ -51,6 +54,8 @@ pub struct Links {
 /// that was meant for the old one can slip onto the new one.
 pub struct LinkEvents {
     receiver: mpsc::Receiver<Signal>,
+    /// They pass all else: who is slow to take frames is not dead.
+    datagrams: mpsc::Receiver<LinkEvent>,
     /// The last one taken was a [`LinkEvent::Down`].
     after_down: bool,
 }
@@ -103,6 +108,7 @@ pub struct LaneInfo {
 enum Signal {
     Event(LinkEvent),
     Up(LinkEvent, Arc<Link>),
+    Hello(LinkEvent, Arc<Link>),
 }
 
 /// What all tasks of the link layer share.
@@ -114,6 +120,7 @@ struct Shared {
     /// Tells this process from others of the same node id.
     instance: u64,
     events: mpsc::Sender<Signal>,
+    datagrams: mpsc::Sender<LinkEvent>,
     counters: Counters,
     runtime: Handle,
     /// True from the start of the shutdown.
@@ -151,6 +158,7 @@ impl Links {
         )
         .map_err(listen)?;
         let (events, receiver) = mpsc::channel(config.queues.events.max(1));
+        let (datagrams, passing) = mpsc::channel(DATAGRAMS_MAX);
         let shared = Arc::new(Shared {
             current: RwLock::new(Arc::new(Current::new(&config, config.identity.clone())?)),
             dials: Turns::new(config.dials_at_once),
@@ -158,6 +166,7 @@ impl Links {
             endpoint,
             instance: rand::random(),
             events,
+            datagrams,
             counters: Counters::default(),
             runtime,
             stop: watch::Sender::new(false),
@@ -167,7 +176,7 @@ impl Links {
         });
         shared.runtime.spawn(greeting::accept_all(Arc::clone(&shared)));
         shared.runtime.spawn(keep_alive::watch(Arc::downgrade(&shared), shared.config.timing));
-        Ok((Self { shared }, LinkEvents { receiver, after_down: false }))
+        Ok((Self { shared }, LinkEvents { receiver, datagrams: passing, after_down: false }))
     }
 
     /// Dials a fast link, and its bulk link once it is up; a lost bulk link is dialled again for as
@@ -323,8 +332,16 @@ impl Links {
 impl LinkEvents {
     /// The next event. Cancelling it loses none.
     pub async fn recv(&mut self) -> Option<LinkEvent> {
-        let signal = self.receiver.recv().await?;
+        let signal = tokio::select! {
+            signal = self.receiver.recv() => signal?,
+            Some(datagram) = self.datagrams.recv() => Signal::Event(datagram),
+        };
         Some(self.take(signal))
+    }
+
+    /// The next [`LinkEvent::Datagram`], for a node that can take nothing else now. Cancelling it loses none.
+    pub async fn recv_datagram(&mut self) -> Option<LinkEvent> {
+        self.datagrams.recv().await
     }
 
     /// The next event, if one is there that may be handled together with those before it. Once after a
@@ -333,7 +350,8 @@ impl LinkEvents {
         if std::mem::take(&mut self.after_down) {
             return None;
         }
-        let signal = self.receiver.try_recv().ok()?;
+        let datagram = self.datagrams.try_recv().map(Signal::Event);
+        let signal = datagram.or_else(|_| self.receiver.try_recv()).ok()?;
         Some(self.take(signal))
     }
 
@@ -343,6 +361,10 @@ impl LinkEvents {
             Signal::Event(event) => event,
             Signal::Up(event, link) => {
                 link.open();
+                event
+            }
+            Signal::Hello(event, link) => {
+                link.hear();
                 event
             }
         }

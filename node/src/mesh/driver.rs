@@ -48,8 +48,12 @@ const RETAINED_TIDIED_MAX: usize = 1_024;
 /// How soon what was refused (a full mailbox, a full writer) is tried again.
 const RETRY: Duration = Duration::from_millis(1);
 
-/// Mail for shards that found no room, above which no link events are taken: peers wait.
+/// Mail for shards that found no room, above which only datagrams are taken from links: peers wait, and
+/// know that this node lives.
 const MAIL_WAITING_MAX: usize = 4_096;
+
+/// For how long mail is taken without a pause. Links are tasks of this thread, and stand still meanwhile.
+const MAIL_RUN_MAX: Duration = Duration::from_millis(1);
 
 /// What the loop is made of.
 pub(super) struct Parts {
@@ -83,6 +87,8 @@ pub(super) struct Driver {
     view_rests_until: Millis,
     mail: VecDeque<HubItem>,
     done: VecDeque<HubDone>,
+    /// Since when there was mail whenever it was looked for.
+    mail_since: Option<Millis>,
     mail_out: Vec<VecDeque<ShardMail>>,
     /// Commits the writer refused, and what comes after them.
     commits: VecDeque<Commit>,
@@ -135,6 +141,7 @@ impl Driver {
             view_rests_until: Millis(0),
             mail: VecDeque::new(),
             done: VecDeque::new(),
+            mail_since: None,
             commits: VecDeque::new(),
             finding: BTreeMap::new(),
             next_find: 0,
@@ -163,18 +170,29 @@ impl Driver {
     /// Waits for anything to do, and takes all mail that is there.
     async fn wait(&mut self) -> Woken {
         let due = self.clock.instant_of(self.next_due());
-        let blocked = self.waiting_mail() > MAIL_WAITING_MAX;
+        let (now, blocked) = (self.clock.now().mono, self.is_blocked());
+        let mut gives_way = self.mail_since.take_if(|since| now > *since + MAIL_RUN_MAX).is_some();
+        if gives_way {
+            tokio::task::yield_now().await;
+        }
         let mailbox = self.mailboxes.hub.clone();
-        let (mail, done) = (&mut self.mail, &mut self.done);
+        let (mail, done, since) = (&mut self.mail, &mut self.done, &mut self.mail_since);
         let mail = std::future::poll_fn(move |cx| {
+            if std::mem::take(&mut gives_way) {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             mailbox.take(cx, mail, done);
-            if mail.is_empty() && done.is_empty() { Poll::Pending } else { Poll::Ready(()) }
+            let is_empty = mail.is_empty() && done.is_empty();
+            *since = (!is_empty).then(|| since.unwrap_or(now));
+            if is_empty { Poll::Pending } else { Poll::Ready(()) }
         });
         let events = &mut self.events;
         let event = async {
             match events {
-                Some(events) if !blocked => events.recv().await,
-                Some(_) | None => pending().await,
+                Some(events) if blocked => events.recv_datagram().await,
+                Some(events) => events.recv().await,
+                None => pending().await,
             }
         };
         tokio::select! {
@@ -207,6 +225,7 @@ impl Driver {
                 }
             }
             Woken::Link(None) => self.events = None,
+            Woken::Link(Some(event)) if self.is_blocked() => self.handle_event(event, now),
             Woken::Link(Some(event)) => {
                 self.handle_event(event, now);
                 for _ in 1..EVENTS_MAX {
@@ -551,6 +570,10 @@ impl Driver {
 
     fn waiting_mail(&self) -> usize {
         self.mail_out.iter().map(VecDeque::len).sum()
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.waiting_mail() > MAIL_WAITING_MAX
     }
 
     fn next_due(&self) -> Millis {

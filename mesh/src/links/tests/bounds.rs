@@ -33,6 +33,10 @@ async fn a_sender_faster_than_its_receiver_is_stopped_and_nothing_is_lost() {
         assert!(a.links.queued_bytes(key("b"), Lane::Control) <= LANE_BYTES);
     }
     assert!(sent > 0 && a.links.stats().frames_full == 100);
+    // Membership goes on all the same.
+    a.links.datagram(key("b"), numbered(7)).unwrap();
+    let passed = timeout(HANG, b.events.recv_datagram()).await.unwrap();
+    assert_eq!(passed, Some(LinkEvent::Datagram { peer: key("a"), bytes: numbered(7) }));
     for n in 0..sent {
         assert_eq!(b.frame().await.2, frame(n));
     }
