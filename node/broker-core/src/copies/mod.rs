@@ -14,10 +14,12 @@
 
 pub mod record;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use verge_model::{Class, NodeKey};
-use verge_storage::key::{CopiedLog, Key as _, MetaKey};
+use verge_storage::key::{CopiedLog, Key as _, KeyRange, MetaKey};
 use verge_storage::{Batch, Family, LogKey, Op, Store, StoreError};
 
 use self::record::CopyWriter;
@@ -40,12 +42,23 @@ pub struct Copies {
     copying: Copying,
     /// The key of the buddy; 0: there is none.
     buddy: AtomicU64,
+    /// Not held while the store is read.
+    disks: Mutex<Disks>,
+}
+
+/// Disks of other nodes of which this one has copies, or had in this life: one a node, but for those that lost
+/// theirs. The store is slow to say so, since it passes over the row of every session that has ended.
+#[derive(Debug, Default)]
+struct Disks {
+    known: BTreeSet<CopiedLog>,
+    /// Nodes whose disks of earlier lives are among them.
+    read: BTreeSet<NodeKey>,
 }
 
 impl Copies {
     /// As configured, going on with the buddy that had all in the last life.
     pub(crate) fn restore(copying: Copying, store: &dyn Store) -> Self {
-        let this = Self { copying, buddy: AtomicU64::new(0) };
+        let this = Self { copying, ..Self::default() };
         match stored_buddy(store) {
             Ok(Some((buddy, true))) if copying != Copying::Alone => {
                 this.set_buddy(Some(buddy.origin));
@@ -83,6 +96,31 @@ impl Copies {
 
     pub(crate) fn set_buddy(&self, buddy: Option<NodeKey>) {
         self.buddy.store(buddy.map_or(0, |buddy| buddy.0), Ordering::Release);
+    }
+
+    /// Copies of a disk are about to be stored.
+    pub(crate) fn note_disk(&self, disk: CopiedLog) {
+        self.disks.lock().known.insert(disk);
+    }
+
+    /// The disks of a node of which there may be copies here.
+    pub(crate) fn disks_of(
+        &self,
+        store: &dyn Store,
+        node: NodeKey,
+    ) -> Result<Vec<CopiedLog>, StoreError> {
+        if !self.disks.lock().read.contains(&node) {
+            let mut rest = KeyRange::prefix(&node.0.to_be_bytes());
+            while let Some((first, _)) = store.scan(Family::Copied, &rest, 1)?.rows.first() {
+                let Some(disk) = CopiedLog::of_key(first) else { break };
+                self.note_disk(disk);
+                let Some(next) = KeyRange::prefix(&disk.prefix()).end else { break };
+                rest = rest.from(&next);
+            }
+            self.disks.lock().read.insert(node);
+        }
+        let disk = |log_id| CopiedLog { origin: node, log_id };
+        Ok(self.disks.lock().known.range(disk(0)..=disk(u64::MAX)).copied().collect())
     }
 
     /// Adds to a batch, which is complete, what the buddy must know of it.

@@ -375,6 +375,7 @@ impl Hub {
 
     /// Changes the copies of another node's sessions.
     pub(super) fn accept_copy(&mut self, log: CopiedLog, record: &bytes::Bytes) {
+        self.shared.copies.note_disk(log);
         let mut changes = Batch::new();
         match record::apply(log, record.clone(), &mut changes) {
             Ok(()) => self.batch.extend(changes),

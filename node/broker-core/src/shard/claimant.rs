@@ -543,7 +543,9 @@ impl Shard {
     pub(super) fn peer_up(&mut self, peer: NodeKey, now: Now) {
         self.peers.insert(peer);
         self.ask_anew(peer);
+        self.waiting.forget(peer);
         let importing: Vec<SessionNo> = self.importing.iter().copied().collect();
+        let mut asked = 0;
         for no in importing {
             let Some(session) = self.sessions.get_mut(&no) else { continue };
             let mut all = Vec::new();
@@ -556,7 +558,7 @@ impl Shard {
             for (fragment, actions) in all {
                 self.act(no, fragment, actions, now);
             }
-            self.ask_new_peer(no, peer);
+            self.ask_new_peer(no, peer, &mut asked);
             self.arm(no);
         }
         self.remind_peer(peer, now);

@@ -16,16 +16,14 @@ use rustc_hash::FxBuildHasher;
 use verge_mesh_proto::SubscriptionEntry;
 use verge_mesh_proto::handover::{Body, HandoverFrame, Refusal, TakenLog};
 use verge_model::{Claim, Class, ClientKey, NodeKey, Now};
-use verge_mqtt_proto::QoS;
 use verge_storage::key::{
     CopiedKey, CopiedLog, CopyKey, Key as _, KeyBuf, LANE_IMPORTED, LinkInKey, QueueKey, TimerKey,
 };
 use verge_storage::record::{
-    Held, LinkInRecord, MessageRecord, QueueRecord, Record as _, SeenRecord, SessionRecord,
-    SessionState,
+    LinkInRecord, QueueRecord, Record as _, SeenRecord, SessionRecord, SessionState,
 };
 use verge_storage::store::SCAN_ROWS_MAX;
-use verge_storage::{Batch, Family, KeyRange, LogKey, Op, Store, StoreError, StoreRows as _};
+use verge_storage::{Batch, Family, Op, Store, StoreError, StoreRows as _};
 
 use super::Shard;
 use super::ahead::Ahead;
@@ -33,20 +31,9 @@ use super::api::SessionNo;
 use super::load::{self, readable};
 use super::slot::Noted;
 use super::turn::Effect;
+use super::waiting::Wanted;
 use crate::parked::Counted;
-use crate::record::ForwardRecord;
-use crate::router::narrow::Narrow;
-use crate::router::parts::FilterParts;
-
-/// Rows of a log for a silent node that are looked through for one question, at most: some tens of
-/// milliseconds' work. The next question goes on there.
-const LOOKED_MAX: usize = 65_536;
-
-/// Rows of it read at once.
-const WAITING_AT_ONCE: usize = 4_096;
-
-/// The same in bytes.
-const WAITING_BYTES_AT_ONCE: usize = 4 * 1024 * 1024;
+use crate::shared::NodeShared;
 
 /// Sessions of silent nodes of which it is known how far the logs for those were looked through; beyond,
 /// a message may be given twice, which the new owner notices. As many questions are put off.
@@ -225,7 +212,7 @@ impl Shard {
         let own = self.config.node;
         let of = (asked.client.clone(), asked.of);
         let known_places = self.gathering.places.get(&of).copied().unwrap_or_default();
-        let found = find_copy(store, &asked.client, asked.of)?;
+        let found = find_copy(&shared, &asked.client, asked.of)?;
         let mut taken = taken;
         let mut copy = None;
         if let Some((disk, found)) = found {
@@ -259,7 +246,8 @@ impl Shard {
                     *place = taken.last.max(*place);
                 }
             }
-            waiting = waiting_for(store, &asked, &mut places)?;
+            let wanted = Wanted { client: &asked.client, wants: &asked.wants, node: asked.of.node };
+            waiting = self.waiting_for(wanted, &mut places.last, now)?;
         }
         if copy.is_none() && waiting.is_empty() {
             self.gathering.note(of, places);
@@ -361,28 +349,17 @@ impl Shard {
 
 /// The copy of a log, and the disk it is of.
 fn find_copy(
-    store: &dyn Store,
+    shared: &NodeShared,
     client: &ClientKey,
     of: Claim,
 ) -> Result<Option<(CopiedLog, Copy)>, StoreError> {
-    for disk in disks_of(store, of.node)? {
+    let store = shared.store();
+    for disk in shared.copies.disks_of(store, of.node)? {
         if let Some(copy) = read_copy(store, disk, client, of)? {
             return Ok(Some((disk, copy)));
         }
     }
     Ok(None)
-}
-
-/// The disks of a node of which this one has copies: one, but for nodes that lost theirs.
-fn disks_of(store: &dyn Store, node: NodeKey) -> Result<Vec<CopiedLog>, StoreError> {
-    let (mut disks, mut rest) = (Vec::new(), KeyRange::prefix(&node.0.to_be_bytes()));
-    while let Some((first, _)) = store.scan(Family::Copied, &rest, 1)?.rows.first() {
-        let Some(disk) = CopiedLog::of_key(first) else { break };
-        disks.push(disk);
-        let Some(next) = KeyRange::prefix(&disk.prefix()).end else { break };
-        rest = rest.from(&next);
-    }
-    Ok(disks)
 }
 
 fn read_copy(
@@ -450,62 +427,4 @@ fn take_copy(copy: &Copy, no: SessionNo, order: &mut impl FnMut() -> QueueKey, b
             batch.push(Op::Delete { family: Family::Copy, key: key.encode() });
         }
     }
-}
-
-/// Messages in this node's logs for a silent one that a session wants which that one had; `places` is
-/// how far they were looked through.
-fn waiting_for(
-    store: &dyn Store,
-    asked: &Asked,
-    places: &mut Places,
-) -> Result<Vec<QueueRecord>, StoreError> {
-    let mut found = Vec::new();
-    for (class, place) in Class::ALL.into_iter().zip(&mut places.last) {
-        let (log, mut looked) = (LogKey::Forward { peer: asked.of.node, class }, 0);
-        let bounds = store.log_bounds(log)?;
-        while looked < LOOKED_MAX {
-            let from = (*place + 1).max(bounds.first);
-            if from >= bounds.next {
-                break;
-            }
-            let rows = store.read_log(log, from, WAITING_AT_ONCE, WAITING_BYTES_AT_ONCE)?;
-            let Some((last, _)) = rows.last() else { break };
-            (*place, looked) = (*last, looked + rows.len());
-            for (_, row) in rows {
-                let Ok(record) = ForwardRecord::decode(&row) else { continue };
-                if record.targets.plain && !record.crosses {
-                    found.extend(wanted(&asked.client, record.message, &asked.wants));
-                }
-            }
-        }
-    }
-    Ok(found)
-}
-
-/// The queue row of a message for a session with these subscriptions, if it is owed it. What is wanted
-/// from near only, and what a group shares, is left to the node's return.
-fn wanted(
-    client: &ClientKey,
-    message: MessageRecord,
-    wants: &[SubscriptionEntry],
-) -> Option<QueueRecord> {
-    let matching = |want: &&SubscriptionEntry| {
-        let parts = FilterParts::of(&want.filter);
-        let own = want.no_local && message.publisher == client.author();
-        !parts.shared
-            && parts.narrow == Narrow::Anywhere
-            && !own
-            && verge_mqtt_proto::matches(parts.filter, &message.topic)
-    };
-    let matching: Vec<&SubscriptionEntry> = wants.iter().filter(matching).collect();
-    let qos = matching.iter().map(|want| want.qos).max()?.min(message.qos);
-    (qos > QoS::AtMostOnce.bits()).then(|| QueueRecord {
-        qos,
-        retain: message.retain && matching.iter().any(|want| want.retain_as_published),
-        class: message.class,
-        subscription_ids: matching.iter().filter_map(|want| want.id).collect(),
-        enqueued_at: message.stamp.wall(),
-        share: None,
-        held: Held::Here(message),
-    })
 }

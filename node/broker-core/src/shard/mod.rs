@@ -131,6 +131,7 @@ mod trail;
 mod turn;
 mod unreachable;
 mod view;
+mod waiting;
 mod wide;
 mod words;
 
@@ -262,6 +263,8 @@ pub struct Shard {
     filling: Option<Filling>,
     /// What this shard has gathered, or is gathering, of sessions of nodes that are dead.
     gathering: Gathering,
+    /// What waits for them, by topic.
+    waiting: waiting::Waiting,
     /// Handovers, for the operator.
     journal: Journal,
     /// Who is behind.
@@ -325,6 +328,7 @@ impl Shard {
             late: BTreeMap::new(),
             filling: None,
             gathering: Gathering::default(),
+            waiting: waiting::Waiting::default(),
             journal: Journal::default(),
             pace: Pace::default(),
             repeats: Repeats::default(),

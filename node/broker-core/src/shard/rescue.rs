@@ -19,6 +19,7 @@
 //! asked several times, and again when it was out of reach. Should the old owner answer one day, its log
 //! is pulled as well; what came before is known by its `MessageId`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use verge_mesh_proto::SubscriptionEntry;
@@ -40,6 +41,10 @@ const ROUNDS_MAX: u8 = 6;
 /// served without its log by then.
 const ROUND_WITHOUT_BUDDY: u8 = 4;
 
+/// Logs that a shard asks a node for as soon as it is linked. Any others ask with their next round, within ten
+/// seconds, and so not all at once.
+const ASKED_AT_ONCE_MAX: usize = 1_024;
+
 /// How long others are asked for the log of a node that was forgotten.
 const FORGOTTEN_WAIT: Duration = Duration::from_secs(2);
 
@@ -48,6 +53,8 @@ const FORGOTTEN_WAIT: Duration = Duration::from_secs(2);
 pub(crate) struct Search {
     /// How often all were asked.
     rounds: u8,
+    /// If there are any, only these are asked: they were linked when all others had been asked often enough.
+    only: BTreeSet<NodeKey>,
     /// Who has the second copy.
     buddy: Option<NodeKey>,
     /// Whether that has come to be a log of its own.
@@ -81,7 +88,10 @@ impl Shard {
         let search = state.search.get_or_insert_default();
         if search.rounds < ROUNDS_MAX {
             search.rounds += 1;
-            self.ask_all(no, fragment);
+            match Vec::from_iter(search.only.iter().copied()) {
+                only if only.is_empty() => self.ask_all(no, fragment),
+                only => self.ask_for_copies(no, fragment, &only),
+            }
         }
     }
 
@@ -116,8 +126,9 @@ impl Shard {
         }
     }
 
-    /// A node is linked that may have something of logs whose nodes do not answer.
-    pub(super) fn ask_new_peer(&mut self, no: SessionNo, peer: NodeKey) {
+    /// A node is linked that may have something of logs whose nodes do not answer. `asked`: for how many it was
+    /// asked already.
+    pub(super) fn ask_new_peer(&mut self, no: SessionNo, peer: NodeKey, asked: &mut usize) {
         let Some(session) = self.sessions.get_mut(&no).filter(|session| !session.is_sealed())
         else {
             return;
@@ -126,11 +137,17 @@ impl Shard {
         let mut silent = Vec::new();
         for (fragment, state) in moves.fragments.iter_mut().filter(|(log, _)| log.node != peer) {
             if let Some(search) = &mut state.search {
+                if search.rounds == ROUNDS_MAX {
+                    search.only = BTreeSet::from([peer]);
+                } else if !search.only.is_empty() {
+                    search.only.insert(peer);
+                }
                 search.rounds = 1;
                 silent.push(*fragment);
             }
         }
-        for fragment in silent {
+        for fragment in silent.into_iter().take(ASKED_AT_ONCE_MAX - *asked) {
+            *asked += 1;
             self.ask_for_copies(no, fragment, &[peer]);
         }
     }
@@ -149,7 +166,7 @@ impl Shard {
         let Some(search) = &mut state.search else { return };
         search.taken = taken;
         if search.buddy.replace(from).is_none() {
-            search.rounds = 1;
+            (search.rounds, search.only) = (1, BTreeSet::new());
             self.ask_all(no, fragment);
         }
     }
@@ -224,7 +241,7 @@ impl Shard {
             None if search.rounds >= ROUND_WITHOUT_BUDDY => false,
             None => {
                 search.ends = Some(now.mono + FORGOTTEN_WAIT);
-                search.rounds = 1;
+                (search.rounds, search.only) = (1, BTreeSet::new());
                 self.ask_all(no, fragment);
                 self.arm(no);
                 true

@@ -42,6 +42,8 @@ pub(super) enum Timer {
     Fill,
     /// Sessions are written again.
     Restate,
+    /// Nobody may ask any more what waits for a silent node.
+    Waiting,
 }
 
 impl Shard {
@@ -72,6 +74,7 @@ impl Shard {
                 Timer::Drain => self.drain_timeout(now),
                 Timer::Fill => self.fill_timeout(now),
                 Timer::Restate => self.restate_timeout(now),
+                Timer::Waiting => self.waiting_timeout(now),
             }
         }
         self.mark_late(now);

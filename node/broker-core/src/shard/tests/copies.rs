@@ -31,6 +31,7 @@ fn mirror(mesh: &Mesh) {
     let (old, buddy) = (&mesh.nodes[OLD], &mesh.nodes[BUDDY]);
     let log = LogKey::Forward { peer: buddy.id.key(), class: Class::Copies };
     let of = CopiedLog { origin: old.id.key(), log_id: old.store.identity().log_id };
+    buddy.shared.copies.note_disk(of);
     let mut batch = Batch::new();
     for (_, row) in old.store.read_log(log, 1, usize::MAX, usize::MAX).unwrap() {
         record::apply(of, row, &mut batch).unwrap();
@@ -372,4 +373,25 @@ fn who_has_answered_is_waited_for_until_its_copy_has_come() {
     mesh.at(NEW, |new| new.expect(client, &["connack present=1"]));
     mesh.heal(NEW, OLD);
     mesh.at(NEW, |new| new.expect(client, &["publish t q2 id=32769 dup \"sent\""]));
+}
+
+#[test]
+fn a_node_that_is_linked_late_is_asked_alone() {
+    let mut mesh = Mesh::copying(&["a", "b", "k", "n"]);
+    mesh.nodes[OLD].shared.copies.set_buddy(Some(mesh.nodes[BUDDY].id.key()));
+    let client = subscribed(&mut mesh);
+    mesh.at(OLD, |old| old.lose(client));
+    mirror(&mesh);
+    die(&mut mesh);
+    mesh.cut(NEW, OTHER);
+    keep(&mesh.nodes[OTHER], mesh.nodes[OLD].id.key(), &[("t", "waits")]);
+    let client = mesh.at(NEW, |new| new.connect(&v5("v").persistent()));
+    mesh.wait(60_000);
+    mesh.frames.clear();
+    mesh.heal(NEW, OTHER);
+    let all = ["connack present=1", "publish t q2 id=32769 \"waits\""];
+    mesh.at(NEW, |new| new.expect(client, &all));
+    mesh.wait(120_000);
+    let asked = mesh.frames.iter().filter(|frame| frame.ends_with(" Copy"));
+    assert_eq!(asked.collect::<Vec<_>>(), ["b→n Copy"; 6]);
 }

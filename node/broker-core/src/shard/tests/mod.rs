@@ -65,3 +65,5 @@ mod unreachable;
 mod wide;
 mod will;
 mod words;
+
+pub(super) use self::bed::far_message;
