@@ -39,8 +39,9 @@ pub(crate) struct Moves {
     pub(crate) reminder: Option<(Millis, Duration)>,
     /// Whether the session's homes are still to say who had it last.
     pub(crate) homes: Homes,
-    /// Older logs being pulled, by the claim they were written under.
-    pub(crate) fragments: BTreeMap<Claim, Fragment>,
+    /// Older logs being pulled, by the claim they were written under. Boxed: mostly there is one, and a map has room
+    /// for eleven.
+    pub(crate) fragments: BTreeMap<Claim, Box<Fragment>>,
     /// Batches under way with parts of older logs. What is in flight is not told again before them:
     /// the next life must know which ids the client was told of.
     pub(crate) storing: u32,
@@ -77,7 +78,7 @@ impl Moving {
 
     /// The pull of an older log.
     pub(crate) fn fragment_mut(&mut self, claim: Claim) -> Option<&mut Fragment> {
-        self.kept()?.fragments.get_mut(&claim)
+        self.kept()?.fragments.get_mut(&claim).map(Box::as_mut)
     }
 
     /// Whether the message was taken before.
@@ -253,8 +254,8 @@ pub(crate) struct Fragment {
 
 impl Fragment {
     /// A log to be pulled.
-    pub(crate) fn new(import: Import, headed: bool) -> Self {
-        Self {
+    pub(crate) fn new(import: Import, headed: bool) -> Box<Self> {
+        Box::new(Self {
             import,
             headed,
             received: None,
@@ -263,11 +264,11 @@ impl Fragment {
             closing: false,
             sealed_at: Cursor::default(),
             storing: Vec::new(),
-        }
+        })
     }
 
     /// An older log to be pulled; `decides`: its header says what the session is.
-    pub(super) fn to_pull(decides: bool, now: Now) -> Self {
+    pub(super) fn to_pull(decides: bool, now: Now) -> Box<Self> {
         Self::new(Import::new(ImportConfig::default(), now.mono), !decides)
     }
 

@@ -214,7 +214,7 @@ impl Shard {
         let hold = now.mono + self.config.handover_hold;
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let comes = |log: &Fragment| !log.import.is_asking() && !log.import.is_caught_up();
-        if session.moving.fragments.values().any(comes) {
+        if session.moving.fragments.values().any(|log| comes(log)) {
             let moves = session.moving.change();
             (moves.hold_until, moves.pace) = (Some(hold), Pace::default());
             session.hold();

@@ -130,7 +130,14 @@ impl Answer {
             Body::Sealed(_) => Some(Self(&[Kind::Header])),
             Body::Entries { .. } => Some(Self(&[Kind::Part, Kind::Rest])),
             Body::Refused(_) => Some(Self(&Kind::ALL)),
-            _ => None,
+            Body::Takeover
+            | Body::Pull { .. }
+            | Body::Nudge
+            | Body::Routed { .. }
+            | Body::Drained
+            | Body::Offer(_)
+            | Body::Copy { .. }
+            | Body::Copied { .. } => None,
         }
     }
 }
@@ -153,13 +160,13 @@ impl Shard {
         let Some(session) = self.sessions.get(&no) else { return false };
         let moves = &session.moving;
         let is_caught_up = || moves.fragments.get(&log).is_some_and(|it| it.import.is_caught_up());
-        let kind = match body {
-            Body::Pull { .. } if is_caught_up() => Kind::Rest,
-            Body::Pull { .. } => Kind::Part,
-            Body::Takeover if moves.claiming.is_none() && moves.hold_until.is_none() => {
-                Kind::Header
-            }
-            _ => return true,
+        let is_awaited = moves.claiming.is_some() || moves.hold_until.is_some();
+        let kind = if matches!(body, Body::Pull { .. }) {
+            if is_caught_up() { Kind::Rest } else { Kind::Part }
+        } else if matches!(body, Body::Takeover) && !is_awaited {
+            Kind::Header
+        } else {
+            return true;
         };
         let (pull, shards) = ((session.client.clone(), log), usize::from(self.config.count));
         self.pulls.begin(kind, pull, session.conn.is_some(), shards, now.mono)

@@ -209,7 +209,7 @@ impl Session {
                 SessionState::Sealed { to: sealed.to, sealed_at: sealed.at }
             }
         };
-        let fragment = |(claim, fragment): (&Claim, &Fragment)| FragmentRecord {
+        let fragment = |claim: &Claim, fragment: &Fragment| FragmentRecord {
             claim: *claim,
             headed: fragment.headed,
         };
@@ -222,7 +222,7 @@ impl Session {
             will: self.will.as_deref().map(will_to_record),
             disconnected_at: self.disconnected_at.at(),
             state,
-            open_fragments: logs.map(fragment).collect(),
+            open_fragments: logs.map(|(claim, log)| fragment(claim, log)).collect(),
             subscription_clock: self.encoded_entry(),
             confirmed_in: 0,
             written_in: (0, 0),
@@ -350,7 +350,7 @@ impl Session {
 
     /// Whether an older log, as it was sealed, is not complete here.
     pub(crate) fn is_behind(&self) -> bool {
-        self.moving.fragments.values().any(Fragment::is_awaited)
+        self.moving.fragments.values().any(|fragment| fragment.is_awaited())
     }
 
     /// Whether the owner of an older log that newer messages wait for has not answered at all.

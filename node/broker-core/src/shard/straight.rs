@@ -289,7 +289,7 @@ impl Straight {
     fn pass(
         &mut self,
         here: NodeKey,
-        logs: &BTreeMap<Claim, Fragment>,
+        logs: &BTreeMap<Claim, Box<Fragment>>,
         close_soon: bool,
         is_quiet: impl Fn(Claim, &Fragment) -> bool,
     ) -> bool {
@@ -308,14 +308,14 @@ impl Straight {
             };
             let so_far = || line.logs.iter().filter(is_so_far);
             let straight = line.last >= Some(ahead.id);
-            let has_come = |(log, state): (&Claim, &Fragment)| {
+            let has_come = |log: &Claim, state: &Fragment| {
                 let goes_on = straight && log.node == here
                     || so_far().any(|reach| reach.log.node == log.node && reach.log > *log);
                 !state.takes_more()
                     || so_far().any(|reach| reach.log == *log)
                     || (goes_on || state.closing) && is_quiet(*log, state)
             };
-            !logs.iter().all(has_come) || one_closes && !straight
+            !logs.iter().all(|(log, state)| has_come(log, state)) || one_closes && !straight
         });
         self.ahead = all;
         self.ahead.len() < before
