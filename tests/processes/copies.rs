@@ -1,5 +1,7 @@
 //! Sessions at two nodes: one is killed and never starts again, and its clients miss nothing.
 
+use std::thread;
+
 use verge_mqtt_proto::QoS;
 
 use crate::book::{Received, Sent};
@@ -63,4 +65,70 @@ fn a_vehicle_gets_its_whole_queue_elsewhere_when_its_node_is_lost_for_good() {
     for node in [&b, &region] {
         node.balances();
     }
+}
+
+/// Clock ticks for which a node has run.
+fn ticks(node: &Node) -> u64 {
+    let stat = std::fs::read_to_string(format!("/proc/{}/stat", node.pid())).expect("it runs");
+    let fields = stat.rsplit(") ").next().expect("its name ends").split(' ');
+    fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("utime and stime")).sum()
+}
+
+#[test]
+fn a_session_of_a_lost_node_costs_its_buddy_the_same_however_much_waits_for_others() {
+    const VEHICLES: usize = 150;
+    const WAITING: usize = 50_000;
+    let site = Site::new();
+    let kept = |node: Node| node.with(["session.copies=2", "storage.promise=buffered"]).started();
+    let region = kept(site.mesh_node("region", "regional", &[]));
+    let mut a = kept(site.mesh_node("a", "rsu", &[&region]));
+    let b = kept(site.mesh_node("b", "rsu", &[&region]));
+    linked(&[&a, &b, &region]);
+    let vehicle = |number: usize| Client::v5(&format!("obu-{number}"));
+    // The last one stays away.
+    for number in 0..=2 * VEHICLES {
+        let mut vehicle = vehicle(number);
+        vehicle.connect(a.mqtt);
+        vehicle.subscribe(&format!("cmd/{number}/#"), QoS::AtLeastOnce);
+        vehicle.disconnect();
+    }
+    until("the buddy has all", || {
+        let behind = ["verge_mesh_copies_behind", "verge_mesh_route_lag_operations"];
+        a.metric("verge_mesh_copies_whole", "") == 1
+            && behind.iter().all(|it| a.metric(it, "") == 0)
+    });
+    routed(&region, &format!("cmd/{}/#", 2 * VEHICLES), &a);
+    a.kill();
+
+    let mut operator = Client::v5("operator").with_clean_start();
+    operator.connect(region.mqtt);
+    let cost_of = |numbers: std::ops::Range<usize>, operator: &mut Client| {
+        for number in numbers.clone() {
+            operator.publish(&format!("cmd/{number}/go"), &number.to_string(), QoS::AtLeastOnce);
+        }
+        operator.settle();
+        let before = ticks(&region);
+        thread::scope(|scope| {
+            for number in numbers {
+                let b = b.mqtt;
+                scope.spawn(move || {
+                    let mut vehicle = vehicle(number);
+                    assert!(vehicle.connect(b), "its session goes on");
+                    assert_eq!(vehicle.next().text(), number.to_string());
+                });
+            }
+        });
+        ticks(&region) - before
+    };
+    let alone = cost_of(0..VEHICLES, &mut operator);
+    for number in 0..WAITING {
+        operator.publish(&format!("cmd/{}/{number}", 2 * VEHICLES), "", QoS::AtLeastOnce);
+        if number % 500 == 0 {
+            operator.settle();
+        }
+    }
+    let beside = cost_of(VEHICLES..2 * VEHICLES, &mut operator);
+    println!("{VEHICLES} sessions took {alone} ticks, and {beside} beside {WAITING} messages");
+    // The log is read once, which is as much as some hundred sessions.
+    assert!(beside < 4 * alone + 50, "{alone} ticks, then {beside}");
 }

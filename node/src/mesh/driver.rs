@@ -52,6 +52,10 @@ const RETRY: Duration = Duration::from_millis(1);
 /// know that this node lives.
 const MAIL_WAITING_MAX: usize = 4_096;
 
+/// For how long a shard may take none of that mail. Then it is not slow but stuck, on a disk that does not answer:
+/// the node falls silent, so that others find it dead and do without it.
+const STUCK_AFTER: Duration = Duration::from_secs(30);
+
 /// For how long mail is taken without a pause. Links are tasks of this thread, and stand still meanwhile.
 const MAIL_RUN_MAX: Duration = Duration::from_millis(1);
 
@@ -90,6 +94,8 @@ pub(super) struct Driver {
     /// Since when there was mail whenever it was looked for.
     mail_since: Option<Millis>,
     mail_out: Vec<VecDeque<ShardMail>>,
+    /// When each shard last took mail, or had none waiting.
+    mail_taken: Vec<Millis>,
     /// Commits the writer refused, and what comes after them.
     commits: VecDeque<Commit>,
     /// Who asked for the owner of a session, by the hub's number.
@@ -133,6 +139,7 @@ impl Driver {
             writer,
             store,
             mail_out: mailboxes.shards.iter().map(|_| VecDeque::new()).collect(),
+            mail_taken: vec![clock.now().mono; mailboxes.shards.len()],
             mailboxes,
             uplink,
             rows,
@@ -187,7 +194,8 @@ impl Driver {
             *since = (!is_empty).then(|| since.unwrap_or(now));
             if is_empty { Poll::Pending } else { Poll::Ready(()) }
         });
-        let events = &mut self.events;
+        let is_stuck = blocked && self.mail_taken.iter().any(|at| now > *at + STUCK_AFTER);
+        let events = self.events.as_mut().filter(|_| !is_stuck);
         let event = async {
             match events {
                 Some(events) if blocked => events.recv_datagram().await,
@@ -359,8 +367,12 @@ impl Driver {
             }
         }
         self.submit();
-        for (mailbox, mail) in self.mailboxes.shards.iter().zip(&mut self.mail_out) {
-            mailbox.put_all(mail);
+        for (shard, mail) in self.mail_out.iter_mut().enumerate() {
+            let before = mail.len();
+            self.mailboxes.shards[shard].put_all(mail);
+            if mail.len() < before.max(1) {
+                self.mail_taken[shard] = now.mono;
+            }
         }
     }
 
