@@ -1,9 +1,12 @@
 //! Sessions at two nodes: one is killed and never starts again, and its clients miss nothing.
 
+use std::ops::Range;
 use std::thread;
 
-use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::{ProtocolVersion, QoS};
 
+use crate::abuse::read_until;
+use crate::bad_input::{Raw, packet, text};
 use crate::book::{Received, Sent};
 use crate::client::Client;
 use crate::node::{Node, linked, routed};
@@ -67,6 +70,22 @@ fn a_vehicle_gets_its_whole_queue_elsewhere_when_its_node_is_lost_for_good() {
     }
 }
 
+/// Publishes each topic to itself at QoS 1, and waits until all are acknowledged.
+fn command(node: &Node, topics: impl Iterator<Item = String>) {
+    let mut operator = Raw::connected_as(node, ProtocolVersion::V5, 0, "operator");
+    for page in Vec::from_iter(topics).chunks(200) {
+        let publish = |(id, topic): (u16, &String)| {
+            packet(0x32, &[&text(topic)[..], &id.to_be_bytes(), &[0], topic.as_bytes()].concat())
+        };
+        operator.send(&Vec::from_iter((1..).zip(page).flat_map(publish)));
+        let mut acknowledged = 0;
+        read_until(&mut operator, |_| {
+            acknowledged += 1;
+            acknowledged == page.len()
+        });
+    }
+}
+
 /// Clock ticks for which a node has run.
 fn ticks(node: &Node) -> u64 {
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", node.pid())).expect("it runs");
@@ -100,13 +119,8 @@ fn a_session_of_a_lost_node_costs_its_buddy_the_same_however_much_waits_for_othe
     routed(&region, &format!("cmd/{}/#", 2 * VEHICLES), &a);
     a.kill();
 
-    let mut operator = Client::v5("operator").with_clean_start();
-    operator.connect(region.mqtt);
-    let cost_of = |numbers: std::ops::Range<usize>, operator: &mut Client| {
-        for number in numbers.clone() {
-            operator.publish(&format!("cmd/{number}/go"), &number.to_string(), QoS::AtLeastOnce);
-        }
-        operator.settle();
+    let cost_of = |numbers: Range<usize>| {
+        command(&region, numbers.clone().map(|number| format!("cmd/{number}/go")));
         let before = ticks(&region);
         thread::scope(|scope| {
             for number in numbers {
@@ -114,21 +128,16 @@ fn a_session_of_a_lost_node_costs_its_buddy_the_same_however_much_waits_for_othe
                 scope.spawn(move || {
                     let mut vehicle = vehicle(number);
                     assert!(vehicle.connect(b), "its session goes on");
-                    assert_eq!(vehicle.next().text(), number.to_string());
+                    assert_eq!(vehicle.next().text(), format!("cmd/{number}/go"));
                 });
             }
         });
         ticks(&region) - before
     };
-    let alone = cost_of(0..VEHICLES, &mut operator);
-    for number in 0..WAITING {
-        operator.publish(&format!("cmd/{}/{number}", 2 * VEHICLES), "", QoS::AtLeastOnce);
-        if number % 500 == 0 {
-            operator.settle();
-        }
-    }
-    let beside = cost_of(VEHICLES..2 * VEHICLES, &mut operator);
+    let alone = cost_of(0..VEHICLES);
+    command(&region, (0..WAITING).map(|number| format!("cmd/{}/{number}", 2 * VEHICLES)));
+    let beside = cost_of(VEHICLES..2 * VEHICLES);
     println!("{VEHICLES} sessions took {alone} ticks, and {beside} beside {WAITING} messages");
     // The log is read once, which is as much as some hundred sessions.
-    assert!(beside < 4 * alone + 50, "{alone} ticks, then {beside}");
+    assert!(beside < 3 * alone + 40, "{alone} ticks, then {beside}");
 }
