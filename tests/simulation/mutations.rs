@@ -19,7 +19,12 @@ fn seeds() -> u64 {
 
 /// The first seed that can notice it.
 fn first_seed(mutation: Mutation) -> u64 {
-    let reach = [Mutation::ReachNotTold, Mutation::BegunGivenAgain, Mutation::WaysOutliveLinks];
+    let reach = [
+        Mutation::ReachNotTold,
+        Mutation::BegunGivenAgain,
+        Mutation::WaysOutliveLinks,
+        Mutation::CarriersTurnAtOnce,
+    ];
     let ways = [Mutation::StraightAtOnce, Mutation::LateCopiesTaken];
     let news =
         [Mutation::LateRoutesNotMadeUp, Mutation::MadeUpThoughSent, Mutation::AllLeftToOlderLogs];
@@ -44,18 +49,12 @@ fn first_seed(mutation: Mutation) -> u64 {
         FETCHED
     } else if reach.contains(&mutation) {
         REACH
-    } else if mutation == Mutation::CarriersTurnAtOnce {
-        IN_BETWEEN
     } else if mutation.is_of_copies() {
         COPIES
     } else {
         0
     }
 }
-
-/// Before the first seeds in which a link between two regions ends just when a message is on its way, and
-/// the next message comes soon.
-const IN_BETWEEN: u64 = REACH + 12_500;
 
 /// Before the first seed in which a publisher moves twice while one way stands still.
 const TWICE_AT_ONCE: u64 = ORDER + 1_300;

@@ -138,7 +138,7 @@ impl Maker {
                 self.put(at, Act::Crash { node, down: 2 * self.plan.family.trouble() });
                 self.last_jobs(at);
             }
-            Family::GroupsCut => self.cuts(2..=8, SHORT),
+            Family::GroupsCut => self.cuts_amid_commands(),
             Family::PingPong => self.roam(20..900),
             Family::Crash | Family::RegionsCrash | Family::RelayedCrash => {
                 self.roam(1_000..5_000);
@@ -441,6 +441,22 @@ impl Maker {
             let kinds = if both { LinkKind::ALL.to_vec() } else { vec![kind] };
             let down = self.rng.random_range(lengths.clone()) * MS;
             self.put(at, Act::Cut { a, b, kinds, down });
+        }
+    }
+
+    /// Cuts, with commands on their way at each, and more right behind.
+    fn cuts_amid_commands(&mut self) {
+        let before = self.plan.acts.len();
+        self.cuts(2..=8, SHORT);
+        for cut in Vec::from_iter(self.plan.acts[before..].iter().map(|(at, _)| *at)) {
+            for vehicle in self.vehicles.clone() {
+                let topic = format!("cmd/{}", self.plan.clients[vehicle].name);
+                for _ in 0..4 {
+                    let at = (cut + self.rng.random_range(0..60 * MS)).saturating_sub(40 * MS);
+                    let (topic, qos) = (topic.clone(), QoS::ExactlyOnce);
+                    self.put(at, Act::Publish { client: OPERATOR, topic, qos });
+                }
+            }
         }
     }
 
