@@ -36,6 +36,10 @@ const QUEUE_FILES: i32 = 8;
 /// The part of the memory for writing that a family has of which little is written.
 const SMALL_PART: usize = 8;
 
+/// Range tombstones with which a memtable is written out: each new one has the next read sort them all, and so
+/// many take half a millisecond.
+const RANGE_TOMBSTONES_MAX: u32 = 512;
+
 /// The family that RocksDB cannot do without; it holds nothing.
 pub(crate) const DEFAULT: &str = "default";
 
@@ -121,7 +125,9 @@ fn table(cache: &Cache) -> BlockBasedOptions {
 }
 
 fn options(table: &BlockBasedOptions, config: &Config, memtable_part: usize) -> Options {
-    let mut options = Options::default();
+    // It has no setter.
+    let ranges = format!("memtable_max_range_deletions={RANGE_TOMBSTONES_MAX}");
+    let mut options = Options::default().get_options_from_string(ranges).expect("RocksDB knows it");
     options.set_block_based_table_factory(table);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_level_compaction_dynamic_level_bytes(true);

@@ -13,6 +13,7 @@ mod courtesy;
 mod damage;
 mod details;
 mod error;
+mod group;
 mod medium;
 mod open;
 mod priority;

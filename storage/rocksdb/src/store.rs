@@ -6,14 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::{MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 use rocksdb::properties::{CUR_SIZE_ALL_MEM_TABLES, ESTIMATE_NUM_KEYS, LIVE_SST_FILES_SIZE};
-use rocksdb::{ColumnFamily, DB, DBRawIterator, ErrorKind, ReadOptions, WriteBatch, WriteOptions};
-use verge_storage::log::{LogTable, WriteSink};
+use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions, WriteOptions};
+use verge_storage::log::LogTable;
 use verge_storage::store::{SCAN_BYTES_MAX, SCAN_ROWS_MAX};
 use verge_storage::{
     Batch, Committed, Family, FamilySize, Health, Identity, KeyRange, LogBounds, LogKey, ScanPage,
     Store, StoreError, Trouble,
 };
 
+use crate::group::Group;
 use crate::open::{Opening, family};
 use crate::reads::Reads;
 use crate::recover::Failed;
@@ -22,9 +23,6 @@ use crate::{damage, error, references};
 
 /// Rows that a scan reads without a break.
 const ROWS_A_PIECE: usize = 16;
-
-/// Bytes a write takes in RocksDB's batch beside its key and value, about.
-const WRITE_BYTES: usize = 16;
 
 /// A store in a directory. Open it with [`RocksStore::open`]; dropping it closes the directory, and
 /// what was committed is safe without.
@@ -295,47 +293,5 @@ impl Found {
             row
         };
         self.ends.into_iter().map(row).collect()
-    }
-}
-
-/// A group on its way into one write batch.
-struct Group<'db> {
-    families: [&'db ColumnFamily; Family::ALL.len()],
-    batch: WriteBatch,
-    deleted: u64,
-}
-
-impl<'db> Group<'db> {
-    fn new(db: &'db DB, batches: &[Batch]) -> Self {
-        let bytes =
-            batches.iter().map(|batch| batch.bytes() + WRITE_BYTES * batch.len()).sum::<usize>();
-        Self {
-            families: Family::ALL.map(|of| family(db, of)),
-            batch: WriteBatch::with_capacity_bytes(bytes),
-            deleted: 0,
-        }
-    }
-
-    fn handle(&self, family: Family) -> &'db ColumnFamily {
-        self.families[usize::from(family.number())]
-    }
-}
-
-impl WriteSink for Group<'_> {
-    fn put(&mut self, family: Family, key: &[u8], value: &Bytes) {
-        self.batch.put_cf(self.handle(family), key, value);
-    }
-
-    fn delete(&mut self, family: Family, key: &[u8]) {
-        self.deleted += 1;
-        self.batch.delete_cf(self.handle(family), key);
-    }
-
-    fn release(&mut self, key: &[u8], count: u32) {
-        self.batch.merge_cf(self.handle(Family::Message), key, references::operand(count));
-    }
-
-    fn delete_range(&mut self, family: Family, range: &KeyRange) {
-        self.batch.delete_range_cf(self.handle(family), &range.start, &range.end_or_last());
     }
 }
