@@ -238,27 +238,12 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
-    use verge_model::Extent;
-    use verge_storage::{Batch, MemoryStore};
+    use verge_storage::MemoryStore;
 
     use super::*;
-    use crate::record::message_to_record;
-    use crate::router::ForwardTargets;
-    use crate::shard::tests::far_message;
+    use crate::shard::tests::keep;
 
     const DEAD: NodeKey = NodeKey(9);
-
-    fn keep(store: &MemoryStore, topics: &[&str]) {
-        let mut batch = Batch::new();
-        for topic in topics {
-            let message = message_to_record(&far_message(1, topic, "", 1_000));
-            let targets = ForwardTargets { plain: true, ..ForwardTargets::default() };
-            let extent = Extent::default();
-            let record = ForwardRecord { targets, message, extent, crosses: false, routes: None };
-            batch.append_forward(DEAD, Class::Control, record.encode());
-        }
-        store.commit(&[batch], true).unwrap();
-    }
 
     /// The topics of what is found behind a place, and the next place.
     fn find(
@@ -295,10 +280,14 @@ mod tests {
                 let found = find(&mut waiting, &store, (filters, place), bytes_max);
                 assert_eq!((found.0.join(" "), found.1), (topics.join(" "), next), "{bytes_max}");
             };
-            keep(&store, &["c/2/x", "c/1/x", "$x/1/x", "c/1", "c/1/x"]);
+            keep(
+                &store,
+                DEAD,
+                &["c/2/x", "c/1/x", "$x/1/x", "c/1", "c/1/x"].map(|topic| (topic, "")),
+            );
             check(&["c/1/#", "+/+/x"], 0, &["c/2/x", "c/1/x", "c/1", "c/1/x"], 5);
             check(&["c/1/x", "$share/g/c/1", "$local/#"], 2, &["c/1/x"], 5);
-            keep(&store, &["c/3", "c/1/y", "c/3"]);
+            keep(&store, DEAD, &["c/3", "c/1/y", "c/3"].map(|topic| (topic, "")));
             check(&["c/1/+"], 4, &["c/1/x", "c/1/y"], 8);
             check(&["c/3"], 6, &["c/3"], 8);
             check(&["#"], 8, &[], 8);

@@ -560,12 +560,7 @@ impl Bed {
 }
 
 /// A message that another node accepted.
-pub(in crate::shard) fn far_message(
-    seq: u64,
-    topic: &str,
-    payload: &'static str,
-    now: u64,
-) -> Message {
+pub(super) fn far_message(seq: u64, topic: &str, payload: &'static str, now: u64) -> Message {
     Message {
         id: MessageId { node: NodeKey(99), incarnation: 1, seq },
         publisher: "far".into(),

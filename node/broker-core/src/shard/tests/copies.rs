@@ -1,16 +1,16 @@
 //! Second copies of sessions: what the buddy has, who asks for it, and what waits for it.
 
-use verge_model::{Class, Extent, NodeKey};
+use verge_model::Class;
 use verge_mqtt_proto::AckKind;
 use verge_storage::key::{CopiedLog, Key as _, KeyRange, LinkInKey};
 use verge_storage::record::{LinkInRecord, SessionRecord};
 use verge_storage::{Batch, Family, LogKey, Record as _, Store as _, StoreRows as _};
 
-use super::bed::{Bed, far_message};
+use super::bed::Bed;
 use super::client::{Client, post, v5, want};
 use super::mesh::Mesh;
+use super::waits::keep;
 use crate::copies::{Copying, Elsewhere, record};
-use crate::record::{ForwardRecord, message_to_record};
 use crate::router::ForwardTargets;
 use crate::shard::api::{Answered, CopyMail, CopySaid, HubMail, Mail};
 
@@ -45,20 +45,6 @@ fn mirror(mesh: &Mesh) {
 
 fn copied(bed: &Bed) -> usize {
     bed.store.scan(Family::Copy, &KeyRange::all(), 1_000).unwrap().rows.len()
-}
-
-/// A node has accepted messages for another, which has not taken them.
-fn keep(node: &Bed, peer: NodeKey, messages: &[(&str, &'static str)]) {
-    let mut batch = Batch::new();
-    let next = node.store.log_bounds(LogKey::Forward { peer, class: Class::Control }).unwrap().next;
-    for (seq, (topic, payload)) in (6 + next..).zip(messages) {
-        let message = message_to_record(&far_message(seq, topic, payload, 1_000));
-        let targets = ForwardTargets { plain: true, ..ForwardTargets::default() };
-        let extent = Extent::default();
-        let record = ForwardRecord { targets, message, extent, crosses: false, routes: None };
-        batch.append_forward(peer, Class::Control, record.encode());
-    }
-    node.store.commit(&[batch], true).unwrap();
 }
 
 /// A persistent client `v` at the old node, subscribed to `t`.
@@ -157,7 +143,7 @@ fn what_others_accepted_for_a_dead_node_goes_to_the_new_owner() {
     mirror(&mesh);
     die(&mut mesh);
     let old = mesh.nodes[OLD].id.key();
-    keep(&mesh.nodes[BUDDY], old, &[("t", "waits"), ("other", "not wanted")]);
+    keep(&*mesh.nodes[BUDDY].store, old, &[("t", "waits"), ("other", "not wanted")]);
     let client = mesh.at(NEW, |new| new.connect(&v5("v").persistent()));
     mesh.wait(400);
     let all = ["connack present=1", "publish t q2 id=32769 \"waits\""];
@@ -174,11 +160,11 @@ fn what_is_accepted_for_a_dead_node_while_its_buddy_is_slow_to_give_comes_too() 
     mirror(&mesh);
     die(&mut mesh);
     let old = mesh.nodes[OLD].id.key();
-    keep(&mesh.nodes[BUDDY], old, &[("t", "first")]);
+    keep(&*mesh.nodes[BUDDY].store, old, &[("t", "first")]);
     mesh.nodes[BUDDY].commits = false;
     let client = mesh.at(NEW, |new| new.connect(&v5("v").persistent()));
     mesh.wait(30_000);
-    keep(&mesh.nodes[BUDDY], old, &[("t", "second")]);
+    keep(&*mesh.nodes[BUDDY].store, old, &[("t", "second")]);
     mesh.at(BUDDY, |buddy| {
         buddy.commits = true;
         buddy.commit_all();
@@ -200,7 +186,7 @@ fn what_the_dead_node_had_taken_from_others_is_known_to_its_buddy() {
     mesh.at(OLD, |old| old.lose(client));
     mirror(&mesh);
     let other = &mesh.nodes[OTHER];
-    keep(other, old, &[("t", "taken"), ("t", "waits")]);
+    keep(&*other.store, old, &[("t", "taken"), ("t", "waits")]);
     let (origin, log_id) = (other.id.key(), other.store.identity().log_id);
     let key = LinkInKey { origin, log_id, class: Class::Control };
     let mut writer = record::CopyWriter::default();
@@ -384,7 +370,7 @@ fn a_node_that_is_linked_late_is_asked_alone() {
     mirror(&mesh);
     die(&mut mesh);
     mesh.cut(NEW, OTHER);
-    keep(&mesh.nodes[OTHER], mesh.nodes[OLD].id.key(), &[("t", "waits")]);
+    keep(&*mesh.nodes[OTHER].store, mesh.nodes[OLD].id.key(), &[("t", "waits")]);
     let client = mesh.at(NEW, |new| new.connect(&v5("v").persistent()));
     mesh.wait(60_000);
     mesh.frames.clear();

@@ -11,6 +11,7 @@ mod mesh;
 mod reads;
 mod replica;
 mod streams;
+mod waits;
 
 mod ahead;
 mod alias;
@@ -66,4 +67,4 @@ mod wide;
 mod will;
 mod words;
 
-pub(super) use self::bed::far_message;
+pub(super) use self::waits::keep;
