@@ -24,6 +24,10 @@ use verge_storage::{Batch, Family, LogKey, Op, Store, StoreError};
 
 use self::record::CopyWriter;
 
+/// Disks, and nodes that were asked about, that are remembered: some for each node of the largest region. With more,
+/// all are forgotten, and the store is asked again.
+const DISKS_MAX: usize = 4_096;
+
 /// How well this node's sessions are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Copying {
@@ -53,6 +57,19 @@ struct Disks {
     known: BTreeSet<CopiedLog>,
     /// Nodes whose disks of earlier lives are among them.
     read: BTreeSet<NodeKey>,
+}
+
+impl Disks {
+    fn make_room(&mut self) {
+        if self.known.len() + self.read.len() >= DISKS_MAX {
+            *self = Self::default();
+        }
+    }
+
+    fn of(&self, node: NodeKey) -> Vec<CopiedLog> {
+        let disk = |log_id| CopiedLog { origin: node, log_id };
+        self.known.range(disk(0)..=disk(u64::MAX)).copied().collect()
+    }
 }
 
 impl Copies {
@@ -100,7 +117,9 @@ impl Copies {
 
     /// Copies of a disk are about to be stored.
     pub(crate) fn note_disk(&self, disk: CopiedLog) {
-        self.disks.lock().known.insert(disk);
+        let mut disks = self.disks.lock();
+        disks.make_room();
+        disks.known.insert(disk);
     }
 
     /// The disks of a node of which there may be copies here.
@@ -109,18 +128,23 @@ impl Copies {
         store: &dyn Store,
         node: NodeKey,
     ) -> Result<Vec<CopiedLog>, StoreError> {
-        if !self.disks.lock().read.contains(&node) {
-            let mut rest = KeyRange::prefix(&node.0.to_be_bytes());
-            while let Some((first, _)) = store.scan(Family::Copied, &rest, 1)?.rows.first() {
-                let Some(disk) = CopiedLog::of_key(first) else { break };
-                self.note_disk(disk);
-                let Some(next) = KeyRange::prefix(&disk.prefix()).end else { break };
-                rest = rest.from(&next);
-            }
-            self.disks.lock().read.insert(node);
+        let disks = self.disks.lock();
+        if disks.read.contains(&node) {
+            return Ok(disks.of(node));
         }
-        let disk = |log_id| CopiedLog { origin: node, log_id };
-        Ok(self.disks.lock().known.range(disk(0)..=disk(u64::MAX)).copied().collect())
+        drop(disks);
+        let (mut stored, mut rest) = (Vec::new(), KeyRange::prefix(&node.0.to_be_bytes()));
+        while let Some((first, _)) = store.scan(Family::Copied, &rest, 1)?.rows.first() {
+            let Some(disk) = CopiedLog::of_key(first) else { break };
+            stored.push(disk);
+            let Some(next) = KeyRange::prefix(&disk.prefix()).end else { break };
+            rest = rest.from(&next);
+        }
+        let mut disks = self.disks.lock();
+        disks.make_room();
+        disks.known.extend(stored);
+        disks.read.insert(node);
+        Ok(disks.of(node))
     }
 
     /// Adds to a batch, which is complete, what the buddy must know of it.
@@ -195,4 +219,29 @@ pub(crate) fn store_buddy(buddy: Option<(CopiedLog, bool)>, batch: &mut Batch) {
             Op::Put { family, key, value: value.into() }
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_model::ClientKey;
+    use verge_storage::MemoryStore;
+    use verge_storage::key::CopiedKey;
+    use verge_storage::record::OpenRecord;
+
+    use super::*;
+
+    #[test]
+    fn disks_that_are_not_remembered_any_more_are_found_in_the_store() {
+        let (copies, store) = (Copies::default(), MemoryStore::new(&"k".parse().unwrap(), 1));
+        let log = CopiedLog { origin: NodeKey(1), log_id: 7 };
+        let mut batch = Batch::new();
+        let key = CopiedKey { log, epoch: 1, client: ClientKey::anonymous("v") };
+        batch.put(&key, &OpenRecord { session_no: 3 });
+        store.commit(&[batch], true).unwrap();
+        for other in 2..3 * DISKS_MAX as u64 {
+            assert_eq!(copies.disks_of(&store, log.origin).unwrap(), [log]);
+            copies.note_disk(CopiedLog { origin: NodeKey(other), log_id: 1 });
+        }
+        assert!(copies.disks.lock().known.len() <= DISKS_MAX);
+    }
 }
