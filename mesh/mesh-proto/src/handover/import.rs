@@ -208,6 +208,11 @@ impl Import {
         }
     }
 
+    /// The question was not sent, and waits for its turn: it is not made again for as long as any may wait.
+    pub fn put_off(&mut self, now: Millis) {
+        self.deadline = self.deadline.map(|_| now + self.config.retry_max);
+    }
+
     /// Sealed arrived.
     pub fn handle_sealed(&mut self, header: Box<SealedHeader>) -> Vec<Action> {
         if self.state != State::Asking {

@@ -18,7 +18,7 @@ use super::moving::{Fragment, Homes, Pace};
 use super::pulls::Answer;
 use super::replica::merge_entry;
 use super::seek::LogThatWaits;
-use super::session::{Ownership, Session};
+use super::session::Session;
 use super::turn::Effect;
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::router::parts::FilterParts;
@@ -539,29 +539,16 @@ impl Shard {
         }
     }
 
-    /// A link leads to a node that may hold logs of our sessions.
-    pub(super) fn peer_up(&mut self, peer: NodeKey, now: Now) {
-        self.peers.insert(peer);
-        self.ask_anew(peer);
-        self.waiting.forget(peer);
-        let importing: Vec<SessionNo> = self.importing.iter().copied().collect();
-        let mut asked = 0;
-        for no in importing {
-            let Some(session) = self.sessions.get_mut(&no) else { continue };
-            let mut all = Vec::new();
-            let Some(moves) = session.moving.kept() else { continue };
-            for (fragment, state) in &mut moves.fragments {
-                if fragment.node == peer && matches!(session.ownership, Ownership::Open) {
-                    all.push((*fragment, state.import.handle_peer_up(now.mono)));
-                }
-            }
-            for (fragment, actions) in all {
-                self.act(no, fragment, actions, now);
-            }
-            self.ask_new_peer(no, peer, &mut asked);
-            self.arm(no);
+    /// A link leads to a node that may hold logs of a session.
+    pub(super) fn ask_linked(&mut self, no: SessionNo, peer: NodeKey, now: Now) {
+        let session = self.sessions.get_mut(&no).filter(|session| !session.is_sealed());
+        let Some(moves) = session.and_then(|session| session.moving.kept()) else { return };
+        let logs = moves.fragments.iter_mut().filter(|(log, _)| log.node == peer);
+        let all: Vec<_> =
+            logs.map(|(log, state)| (*log, state.import.handle_peer_up(now.mono))).collect();
+        for (log, actions) in all {
+            self.act(no, log, actions, now);
+            self.wait_for_turn(no, log, now);
         }
-        self.remind_peer(peer, now);
-        self.ask_all_again(now);
     }
 }

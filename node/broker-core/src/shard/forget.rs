@@ -12,15 +12,12 @@ use super::Shard;
 use super::api::SessionNo;
 
 impl Shard {
-    /// A node is forgotten: sessions that pull logs from it go on without.
-    pub(super) fn forget_logs(&mut self, node: NodeKey, now: Now) {
-        let importing: Vec<SessionNo> = self.importing.iter().copied().collect();
-        for no in importing {
-            let Some(session) = self.sessions.get(&no) else { continue };
-            let of_node = session.moving.fragments.keys().filter(|log| log.node == node);
-            for log in of_node.copied().collect::<Vec<Claim>>() {
-                self.forget_log(no, log, now);
-            }
+    /// A node is forgotten: a session that pulls logs from it goes on without.
+    pub(super) fn forget_logs(&mut self, no: SessionNo, node: NodeKey, now: Now) {
+        let Some(session) = self.sessions.get(&no) else { return };
+        let of_node = session.moving.fragments.keys().filter(|log| log.node == node);
+        for log in of_node.copied().collect::<Vec<Claim>>() {
+            self.forget_log(no, log, now);
         }
     }
 

@@ -177,6 +177,7 @@ impl Shard {
         self.open.remove(&client, no);
         self.importing.remove(&no);
         self.sealed.insert((client, own), no);
+        self.tidy_journal(now);
         self.shared.counters.handover_given(1);
         self.await_vouching(no);
         self.give_again(no, from, claim, now);
@@ -431,8 +432,8 @@ impl Shard {
         self.arm(no);
     }
 
-    /// A link leads to a node that may have forgotten, or never heard, of logs that wait for it.
-    pub(super) fn remind_peer(&mut self, peer: NodeKey, now: Now) {
+    /// Sessions whose logs wait for a node, which may have forgotten, or never heard, of them.
+    pub(super) fn logs_waiting_for(&self, peer: NodeKey) -> Vec<SessionNo> {
         let waits = |session: &Session| match &session.ownership {
             Ownership::Sealed(sealed) => sealed.to.node == peer,
             Ownership::Open => session.moving.superseded.is_some_and(|by| by.node == peer),
@@ -440,9 +441,7 @@ impl Shard {
         let mut due: Vec<SessionNo> =
             self.sessions.values().filter(|session| waits(session)).map(|s| s.no).collect();
         due.sort_unstable();
-        for no in due {
-            self.remind(no, now);
-        }
+        due
     }
 
     /// Who was to come for a log says that its session has ended.

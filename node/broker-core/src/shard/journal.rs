@@ -1,9 +1,10 @@
 //! Handovers that run, and the last ones that ended: for the operator.
 //!
 //! Nothing here decides anything. What a shard's two sides of a handover do is noted as it happens;
-//! that a session or its log ended meanwhile is found out when somebody looks.
+//! that a session or its log ended meanwhile is found out when somebody looks, and by and by as others begin.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 use std::time::Duration;
 
 use verge_model::{Claim, ClientKey, Millis, NodeKey, Now, UnixMillis};
@@ -16,6 +17,12 @@ use crate::shared::NodeShared;
 /// Handovers that are noted while they run. A shard may have more: a log waits for its linger, half
 /// a minute, and a thousand sessions a second come; those beyond it are counted but not listed.
 const RUNNING_MAX: usize = 32_768;
+
+/// From so many on, those whose times are taken make room for those that begin.
+const RUNNING_CROWDED: usize = RUNNING_MAX - RUNNING_MAX / 8;
+
+/// Notes that are looked at for each that begins: more than one, so that those of handovers that are over stay few.
+const TIDIED: usize = 4;
 
 /// Handovers that are listed after they ended, for each shard: about what an operator scrolls
 /// through.
@@ -75,9 +82,13 @@ pub struct HandoverView {
 /// The journal of a shard.
 #[derive(Debug, Default)]
 pub(super) struct Journal {
-    running: BTreeMap<(ClientKey, Claim, Side), Note>,
+    running: BTreeMap<Key, Note>,
+    /// The last of them that was looked at.
+    tidied: Option<Key>,
     ended: VecDeque<HandoverView>,
 }
+
+type Key = (ClientKey, Claim, Side);
 
 #[derive(Debug)]
 struct Note {
@@ -182,6 +193,11 @@ impl Journal {
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn running(&self) -> usize {
+        self.running.len()
+    }
+
     fn note(&mut self, session: &Session, fragment: Claim, side: Side) -> Option<&mut Note> {
         if self.running.is_empty() {
             return None;
@@ -193,7 +209,7 @@ impl Journal {
 impl Note {
     fn view(
         &self,
-        (client, fragment, side): &(ClientKey, Claim, Side),
+        (client, fragment, side): &Key,
         state: &'static str,
         ended: bool,
         now: Now,
@@ -235,6 +251,26 @@ impl Shard {
             let claims = (*fragment, session.claim);
             self.journal.begins(session, claims, Side::Taking, now.mono, now);
         }
+        if !session.moving.fragments.is_empty() {
+            self.tidy_journal(now);
+        }
+    }
+
+    /// Looks whether the next few handovers still run. A vehicle that passes is gone before its old log closes.
+    pub(super) fn tidy_journal(&mut self, now: Now) {
+        for _ in 0..TIDIED {
+            let after = self.journal.tidied.take().map_or(Bound::Unbounded, Bound::Excluded);
+            let next = self.journal.running.range((after, Bound::Unbounded)).next();
+            let Some((key, note)) = next else { return };
+            let is_timed = key.2 == Side::Giving || note.imported.is_some();
+            let (is_over, key) = (self.state_of(key, note).is_none(), key.clone());
+            if is_over {
+                self.journal.ends(&key.0, key.1, key.2, "given up", now);
+            } else if is_timed && self.journal.running.len() >= RUNNING_CROWDED {
+                self.journal.running.remove(&key);
+            }
+            self.journal.tidied = Some(key);
+        }
     }
 
     /// So many entries of a log were taken.
@@ -270,11 +306,7 @@ impl Shard {
     }
 
     /// How far a handover is; `None`: the session went on, or ended.
-    fn state_of(
-        &self,
-        (client, fragment, side): &(ClientKey, Claim, Side),
-        note: &Note,
-    ) -> Option<&'static str> {
+    fn state_of(&self, (client, fragment, side): &Key, note: &Note) -> Option<&'static str> {
         match side {
             Side::Taking => {
                 let session = self.sessions.get(&self.open_of(client)?)?;

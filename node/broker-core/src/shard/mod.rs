@@ -42,6 +42,7 @@
 //! | `replica` | what a session's homes are told, and when |
 //! | [`copying`], `gathered`, `rescue` | second copies: of this node's sessions, of other nodes' sessions that are asked for, and asking |
 //! | `claimant`, `giver`, `received`, `rivals`, `moving` | the two sides of a handover, nodes that claim one session at once, and what a session keeps of it |
+//! | `pulls`, `walks` | many sessions that wait for one node: how much it is asked, and how they hear of it |
 //! | `straight` | the order of what comes to a new owner by two ways |
 //! | `offer`, `drain`, `steer` | sessions that move before their clients, a node that is emptied, vehicles that leave |
 //! | [`terms`] | what clients are granted |
@@ -132,6 +133,7 @@ mod turn;
 mod unreachable;
 mod view;
 mod waiting;
+mod walks;
 mod wide;
 mod words;
 
@@ -182,6 +184,7 @@ use self::tally::Tally;
 use self::timers::Timer;
 use self::trail::Trails;
 use self::turn::Turn;
+use self::walks::Walks;
 use self::wide::Wide;
 use crate::extension::events::EventBudget;
 use crate::planner::Planner;
@@ -218,6 +221,8 @@ pub struct Shard {
     importing: BTreeSet<SessionNo>,
     /// What is pulled for them.
     pulls: Pulls,
+    /// How far they have heard of nodes that came and went.
+    walks: Walks,
     /// Clients whose earlier messages are on their way from other nodes.
     trails: Trails,
     /// Sessions that leave memory, and those that are not in it.
@@ -307,6 +312,7 @@ impl Shard {
             restate: Restate::default(),
             importing: BTreeSet::new(),
             pulls: Pulls::default(),
+            walks: Walks::default(),
             trails: Trails::default(),
             parking: Parking::default(),
             attend: Attend::default(),
@@ -435,7 +441,7 @@ impl Shard {
             }
             Mail::Kick(client) => self.kick(&client, now),
             Mail::Drain(plan) => self.set_drain(plan, now),
-            Mail::Forgotten(node) => self.forget_logs(node, now),
+            Mail::Forgotten(node) => self.peer_forgotten(node, now),
             Mail::Shutdown => self.shut_down(now),
         }
     }

@@ -129,6 +129,7 @@ impl Shard {
             || !self.ahead.is_empty()
             || !self.discards.is_empty()
             || !self.wide.is_empty()
+            || !self.walks.is_empty()
             || !self.pace.filters.is_empty()
     }
 
@@ -184,6 +185,7 @@ impl Shard {
         self.read_in_turn(rows_max, now);
         self.filters_in_turn(rows_max, now);
         self.discard_in_turn(rows_max);
+        self.walk_in_turn(rows_max, now);
     }
 
     /// Sends what is due and allowed to a session's client: at once, or in its turn.

@@ -95,6 +95,12 @@ impl Pulls {
         may
     }
 
+    fn is_waiting(&self, pull: &Pull) -> bool {
+        let windows = self.0.get(&pull.1.node).into_iter().flat_map(|of_node| &of_node.0);
+        windows.clone().any(|window| window.waiting.contains(pull))
+            && !windows.clone().any(|window| window.under_way.contains_key(pull))
+    }
+
     /// An answer came.
     fn end(&mut self, kinds: &[Kind], pull: &Pull) {
         let Some(of_node) = self.0.get_mut(&pull.1.node) else { return };
@@ -170,6 +176,16 @@ impl Shard {
         };
         let (pull, shards) = ((session.client.clone(), log), usize::from(self.config.count));
         self.pulls.begin(kind, pull, session.conn.is_some(), shards, now.mono)
+    }
+
+    /// If a log's question waits for its turn, that comes with the answers to others: it needs no timer soon.
+    pub(super) fn wait_for_turn(&mut self, no: SessionNo, log: Claim, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        if self.pulls.is_waiting(&(session.client.clone(), log))
+            && let Some(state) = session.moving.fragment_mut(log)
+        {
+            state.import.put_off(now.mono);
+        }
     }
 
     /// An answer came: others are asked for.

@@ -5,6 +5,10 @@ use verge_model::{Millis, Now};
 use super::Shard;
 use super::api::{ConnId, SessionNo};
 
+/// Timers that run at once. The sessions of a node that died have theirs in the same moment, by the ten thousand:
+/// other clients are served in between.
+const AT_ONCE_MAX: usize = 256;
+
 /// What a timer stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
@@ -47,12 +51,11 @@ pub(super) enum Timer {
 }
 
 impl Shard {
-    /// Does what is due.
+    /// Does what is due, or the oldest of it: then [`Shard::poll_timeout`] stays in the past.
     pub fn handle_timeout(&mut self, now: Now) {
-        while let Some(&(due, timer)) = self.timers.first() {
-            if due > now.mono {
-                break;
-            }
+        for _ in 0..AT_ONCE_MAX {
+            let first = self.timers.first().filter(|(due, _)| *due <= now.mono);
+            let Some(&(_, timer)) = first else { break };
             self.timers.pop_first();
             match timer {
                 Timer::Connection(conn) => self.connection_timeout(conn, now),

@@ -79,3 +79,18 @@ fn one_whose_old_owner_does_not_answer_says_so() {
         ["v taking: imported, ended, entries=1 served=yes imported=yes"]
     );
 }
+
+#[test]
+fn those_of_vehicles_that_passed_end_though_nobody_looks() {
+    let mut mesh = Mesh::new(&["a", "b", "c"]);
+    for vehicle in 0..100 {
+        let who = v5(format!("v{vehicle}").leak()).persistent();
+        for node in 0..3 {
+            mesh.at(node, |bed| bed.connect(&who));
+        }
+        mesh.wait(5_000);
+    }
+    // Two for each of the last half minute's.
+    let running = mesh.nodes[1].shards[0].journal.running();
+    assert!(running <= 20, "{running}");
+}

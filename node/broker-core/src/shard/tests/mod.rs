@@ -63,6 +63,7 @@ mod subscribe;
 mod token;
 mod trail;
 mod unreachable;
+mod walks;
 mod wide;
 mod will;
 mod words;
