@@ -11,6 +11,7 @@
 mod afar;
 pub mod api;
 mod copies;
+mod drain;
 mod live;
 mod lookup;
 mod members;
@@ -23,12 +24,10 @@ mod trail;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use verge_mesh_proto::Ticket as CoreTicket;
-use verge_mesh_proto::handover::HandoverFrame;
-use verge_mesh_proto::{Lane, LinkKind, MeshCore, Output as CoreOutput};
+use verge_mesh_proto::{Lane, LinkKind, MeshCore};
 use verge_model::{Class, ClientKey, MessageId, Millis, Mutation, NodeId, NodeKey, Now};
 use verge_storage::{Batch, LogKey, Promise, StoreError};
 
@@ -43,7 +42,7 @@ use self::trail::Trails;
 use crate::copies::Elsewhere;
 use crate::ledger::Qos0Drop;
 use crate::planner::{Deliveries, Planner};
-use crate::shard::api::{Delivery, HubMail, Mail, ShardIndex, Ticket, WillMail, WillSaid};
+use crate::shard::api::{Delivery, HubMail, Mail, ShardIndex, Ticket, WillSaid};
 use crate::shared::NodeShared;
 
 /// Bounds of a hub.
@@ -456,153 +455,5 @@ impl Hub {
 
     fn shard_of(&self, client: &ClientKey) -> ShardIndex {
         ShardIndex::of(client, self.config.shards)
-    }
-
-    /// Lets the shards tell homes of more stored sessions, if those keep up.
-    fn pace_stored_sessions(&self) {
-        let may = &self.shared.may_tell_homes;
-        if !may.load(Ordering::Relaxed) && self.core.homes_keep_up() {
-            may.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// Takes what the core has to say.
-    fn drain(&mut self, now: Now) {
-        self.release_awaited();
-        self.watch_trails(now);
-        self.pace_stored_sessions();
-        while let Some(output) = self.core.poll_output() {
-            match output {
-                CoreOutput::Hello { peer, kind, frame } => {
-                    self.outputs.push_back(HubOutput::Hello { peer, kind, frame });
-                }
-                CoreOutput::Send { peer, lane, frame } => {
-                    self.outputs.push_back(HubOutput::Send { peer, lane, frame });
-                }
-                CoreOutput::Datagram { peer, bytes } => {
-                    self.outputs.push_back(HubOutput::Datagram { peer, bytes });
-                }
-                CoreOutput::Dial { addr, node, kind } => {
-                    self.outputs.push_back(HubOutput::Dial { addr, node, kind });
-                }
-                CoreOutput::Close { peer, reason } => {
-                    self.outputs.push_back(HubOutput::Close { peer, reason });
-                }
-                CoreOutput::Refused { peer, kind, reason } => {
-                    self.outputs.push_back(HubOutput::Refused { peer, kind, reason });
-                }
-                CoreOutput::JoinUnanswered { addr, attempts } => {
-                    self.outputs.push_back(HubOutput::JoinUnanswered { addr, attempts });
-                }
-                CoreOutput::DiskBehind { peer, incarnation } => {
-                    self.outputs.push_back(HubOutput::DiskBehind { peer, incarnation });
-                }
-                CoreOutput::Persist { batch, ticket } => {
-                    self.batch.extend(batch);
-                    self.durable.persisted = Some(ticket);
-                }
-                CoreOutput::MemberUp(info) => self.member_up(info),
-                CoreOutput::Service { .. } => self.refresh_peers(),
-                CoreOutput::Forgotten { node, messages } => self.forgotten(node, messages),
-                CoreOutput::MemberDown(node) => {
-                    self.refresh_peers();
-                    // Its links may take seconds longer to end.
-                    self.set_reachable(node.key(), false);
-                    self.begin_taking_back(node.key(), now);
-                    self.outputs.push_back(HubOutput::MemberDown(node));
-                }
-                CoreOutput::LateRoutes(late) => {
-                    if !Mutation::LateRoutesNotMadeUp.is_on() && self.shared.add_late_routes(&late)
-                    {
-                        self.mail_all(|| Mail::LateRoutes);
-                    }
-                }
-                CoreOutput::RemoteRoutes { origin, added, removed } => {
-                    self.shared.router.set_remote(origin, &added, &removed);
-                }
-                CoreOutput::RemoteHead { origin, head } => {
-                    self.shared.router.set_head(origin, head);
-                }
-                CoreOutput::Relayed { peer, kind: LinkKind::Fast, up } => match up {
-                    true => self.linked(peer, now),
-                    false => self.unlinked(peer),
-                },
-                CoreOutput::Relayed { kind: LinkKind::Bulk, .. } => {}
-                CoreOutput::RegionRoutes { region, added, removed } => {
-                    self.shared.router.set_region(region, &added, &removed);
-                }
-                CoreOutput::RegionReach { region, reachable } => {
-                    self.shared.router.set_reachable(region, reachable);
-                }
-                CoreOutput::Carry { region, class, via, upto, records } => {
-                    for record in records {
-                        self.batch.append_forward(via, class, record);
-                    }
-                    self.batch.trim(LogKey::Forward { peer: region, class }, upto);
-                    self.durable.carried.push((region, class, upto));
-                }
-                CoreOutput::Barrier => {
-                    // This hub too plans messages for other nodes.
-                    let open = !self.batch.is_empty() || !self.durable.is_empty();
-                    let last = self.waiting.back().map(|(ticket, _)| *ticket);
-                    self.own_barrier = if open { Some(Ticket(self.next_ticket)) } else { last };
-                    self.barrier = self.config.shards + u16::from(self.own_barrier.is_some());
-                    self.mail_all(|| Mail::Barrier);
-                }
-                CoreOutput::Flushed { owner, head } => {
-                    tracing::debug!(peer = %owner, ?head, "what was planned without its routes is here");
-                    self.mail_all(|| Mail::Flushed { owner, head });
-                }
-                CoreOutput::Forwarded { origin, log_id, class, seq, record, again } => {
-                    let log = (origin, log_id, class, seq);
-                    self.accept(log, &record, again, now);
-                }
-                CoreOutput::Transient { from, record } => self.accept_transient(from, &record, now),
-                CoreOutput::ReadForward { peer, class, from_seq, bytes_max } => {
-                    let read = HubOutput::ReadForward { peer, class, from_seq, bytes_max };
-                    self.outputs.extend(self.taken_back.hold(peer, class, read));
-                }
-                CoreOutput::Handover { from, bytes } => self.route_handover(from, bytes),
-                CoreOutput::Trail { from, frame } => self.hear_of_trail(from, frame, now),
-                CoreOutput::Retained { from, bytes } => self.handle_retained(from, &bytes, now),
-                CoreOutput::Uplink { from, bytes } => {
-                    self.outputs.push_back(HubOutput::Uplink { from, bytes });
-                }
-                CoreOutput::Lookup(answer) => self.looked_up(answer),
-                CoreOutput::WillAsked { from, client } => {
-                    let to = self.shard_of(&client);
-                    let mail = Mail::Will(WillMail::Asked { from, client });
-                    self.outputs.push_back(HubOutput::Mail { to, mail });
-                }
-                CoreOutput::PublishWill { client, will } => {
-                    let to = self.shard_of(&client);
-                    let mail = Mail::Will(WillMail::Publish { client, will });
-                    self.outputs.push_back(HubOutput::Mail { to, mail });
-                }
-                CoreOutput::WillsPublished(names) => {
-                    names.into_iter().for_each(|name| self.shared.wills.tell(name));
-                }
-                CoreOutput::Superseded { client, winner, clean } => {
-                    let to = self.shard_of(&client);
-                    let mail = Mail::Superseded { client, winner, clean };
-                    self.outputs.push_back(HubOutput::Mail { to, mail });
-                }
-                CoreOutput::TakenOver(ended) => {
-                    let (to, mail) = (self.shard_of(&ended.client), Mail::TakenOver(ended));
-                    self.outputs.push_back(HubOutput::Mail { to, mail });
-                }
-            }
-        }
-    }
-
-    fn route_handover(&mut self, from: NodeKey, frame: Bytes) {
-        match HandoverFrame::decode(&frame) {
-            Ok(HandoverFrame { client, .. }) => {
-                let to = self.shard_of(&client);
-                let mail = Mail::Handover { from, frame };
-                self.outputs.push_back(HubOutput::Mail { to, mail });
-            }
-            Err(error) => tracing::warn!(peer = %from, %error, "a handover frame was left out"),
-        }
     }
 }

@@ -15,7 +15,7 @@
 
 pub(crate) mod recent;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -34,6 +34,9 @@ use crate::shared::NodeShared;
 
 /// Most notices that wait for a shard, and that it works on: some for each node of a large region.
 const NOTICES_MAX: usize = 4_096;
+
+/// A node that is back tells its routes in many parts: one warning stands for those of so long.
+const WARNED_FOR: Duration = Duration::from_secs(60);
 
 /// How much of what a node accepts it keeps for routes that come late. If one is zero, nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,11 +64,13 @@ pub(crate) struct Notice {
     filters: LevelTrie<SmallVec<[(Narrow, Millis); 1]>>,
     /// Whether it was counted that not all is made up for.
     missed: AtomicBool,
+    /// Whether that was said, of this one or of others of its node that came about then.
+    warned: Arc<AtomicBool>,
 }
 
 impl Notice {
     /// `None` if nothing is made up for any of them. A group's message went to another member, or to none.
-    fn of(late: &LateRoutes) -> Option<Self> {
+    fn of(late: &LateRoutes, warned: Arc<AtomicBool>) -> Option<Self> {
         let mut filters = LevelTrie::default();
         let mut oldest: Option<Millis> = None;
         for (text, since) in &late.routes {
@@ -79,7 +84,7 @@ impl Notice {
             }
         }
         let missed = AtomicBool::new(false);
-        Some(Self { node: late.origin, known: late.known, since: oldest?, filters, missed })
+        Some(Self { node: late.origin, known: late.known, since: oldest?, filters, missed, warned })
     }
 
     /// Whether a message that this node accepted then and there was wanted.
@@ -94,8 +99,11 @@ impl Notice {
     /// Counts, once for all shards, that messages are gone which may have been wanted. A node that was
     /// not known before was owed nothing.
     fn miss(&self, counters: &Counters) {
-        if self.known.is_some() && !self.missed.swap(true, Ordering::Relaxed) {
-            counters.late_routes_missed(1);
+        if self.known.is_none() || self.missed.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        counters.late_routes_missed(1);
+        if !self.warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 peer = %self.node,
                 "subscriptions there are older than what is kept for them, and may lack messages \
@@ -113,12 +121,23 @@ pub struct Notices {
     /// For each shard that keeps messages. A lock and not mail, and held while the router gets the routes:
     /// a shard that has planned by them finds the notice, and one that has the notice finds the routes.
     waiting: Mutex<Vec<VecDeque<Arc<Notice>>>>,
+    /// For each node of which one came lately: until when its notices share a warning. Only the hub comes here.
+    warned: Mutex<BTreeMap<NodeKey, (Millis, Arc<AtomicBool>)>>,
+}
+
+impl Notices {
+    fn warned_of(&self, node: NodeKey, now: Millis) -> Arc<AtomicBool> {
+        let mut warned = self.warned.lock();
+        warned.retain(|_, (until, _)| now < *until);
+        Arc::clone(&warned.entry(node).or_insert_with(|| (now + WARNED_FOR, Arc::default())).1)
+    }
 }
 
 impl NodeShared {
     /// Gives late routes to the router and to the shards; whether those have something to do.
-    pub(crate) fn add_late_routes(&self, late: &LateRoutes) -> bool {
-        let Some(notice) = Notice::of(late).map(Arc::new) else { return false };
+    pub(crate) fn add_late_routes(&self, late: &LateRoutes, now: Millis) -> bool {
+        let warned = self.late.warned_of(late.origin, now);
+        let Some(notice) = Notice::of(late, warned).map(Arc::new) else { return false };
         let filters: Vec<&str> = late.routes.iter().map(|(filter, _)| filter.as_str()).collect();
         let mut waiting = self.late.waiting.lock();
         self.late.count.fetch_add(1, Ordering::Release);
@@ -132,5 +151,20 @@ impl NodeShared {
         }
         self.router.set_remote(late.origin, &filters, &[]);
         !waiting.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_warned_of_once_a_minute() {
+        let notices = Notices::default();
+        let is_said = |node, secs: u64| {
+            !notices.warned_of(NodeKey(node), Millis(secs * 1_000)).swap(true, Ordering::Relaxed)
+        };
+        let said = [(1, 0), (1, 0), (2, 1), (1, 59), (1, 60)].map(|(node, at)| is_said(node, at));
+        assert_eq!(said, [true, false, true, false, true]);
     }
 }

@@ -115,7 +115,7 @@ fn publish(bed: &mut Bed, client: Client, post: Post) {
 /// What the hub does before it writes to the shards.
 fn comes(bed: &Bed, filter: &str, since: u64) {
     let (known, routes) = (Some(RouteHead::default()), vec![(filter.into(), Millis(since))]);
-    bed.shared.add_late_routes(&LateRoutes { origin: PEER, known, routes });
+    bed.shared.add_late_routes(&LateRoutes { origin: PEER, known, routes }, Millis(bed.now));
 }
 
 /// Payloads in the peer's log.
