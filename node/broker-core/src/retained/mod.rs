@@ -43,6 +43,10 @@ const STEPS_MAX: usize = 4_096;
 /// Messages of a page where all are wanted.
 const PAGE: usize = 1_024;
 
+/// Tombstones beyond [`RetainedLimits::tombstones_max`] that wait to be forgotten. With so many, the removal of a
+/// topic of which nothing is known is not remembered; with twice as many, no such topic gets a message.
+const TOMBSTONES_BEYOND_MAX: usize = 65_536;
+
 /// Bounds of what is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetainedLimits {
@@ -105,6 +109,9 @@ pub enum RetainedFull {
         /// What is kept.
         limit: usize,
     },
+    /// Messages are removed faster than that can be forgotten.
+    #[error("too many retained messages were removed just now")]
+    Removals,
     /// The retained messages are too large together.
     #[error("retained messages fill their {limit} bytes")]
     Bytes {
@@ -181,9 +188,8 @@ impl Retained {
         topic: &TopicName,
         value: RetainedValue,
     ) -> Result<(), RetainedFull> {
-        let fits = value.message.as_deref().map(|it| check(&self.limits, store, topic, it));
-        if let Some(Err(full)) = fits {
-            store.refused += 1;
+        if let Err(full) = check(&self.limits, store, topic, value.message.as_deref()) {
+            store.refused += u64::from(value.message.is_some());
             return Err(full);
         }
         store.set(topic.as_str(), value, self.limits.tombstone_ttl);
@@ -409,12 +415,18 @@ fn check(
     limits: &RetainedLimits,
     store: &Store,
     topic: &TopicName,
-    message: &Message,
+    message: Option<&Message>,
 ) -> Result<(), RetainedFull> {
     if is_own(topic.as_str()) {
         return Ok(());
     }
-    let replaced = store.get(topic.as_str()).and_then(|known| known.message.as_ref());
+    let known = store.get(topic.as_str());
+    let beyond = store.tombstone_count().saturating_sub(limits.tombstones_max);
+    if known.is_none() && beyond >= TOMBSTONES_BEYOND_MAX * if message.is_some() { 2 } else { 1 } {
+        return Err(RetainedFull::Removals);
+    }
+    let Some(message) = message else { return Ok(()) };
+    let replaced = known.and_then(|known| known.message.as_ref());
     if replaced.is_none() && store.message_count() >= limits.messages_max {
         return Err(RetainedFull::Messages { limit: limits.messages_max });
     }

@@ -202,6 +202,22 @@ fn too_many_tombstones_are_forgotten_oldest_first() {
     assert!(retained.poll_timeout() > Some(UnixMillis(0)));
 }
 
+#[test]
+fn removals_that_come_faster_than_they_are_forgotten_are_bounded() {
+    let retained = Retained::new(RetainedLimits { tombstones_max: 2, ..RetainedLimits::default() });
+    let set =
+        |name: &str, stamp, payload| retained.apply(&topic(name), value(stamp, HERE, payload));
+    assert!(set("kept", 1, Some("x")));
+    let taken = (0..70_000).filter(|number| set(&format!("a/{number}"), 1, None)).count();
+    assert_eq!((taken, retained.refused_count()), (2 + TOMBSTONES_BEYOND_MAX, 0));
+    let names = (0..70_000).map(|number| format!("b/{number}"));
+    let taken = names.filter(|name| set(name, 1, Some("x")) && set(name, 2, None)).count();
+    assert_eq!(taken, TOMBSTONES_BEYOND_MAX);
+    assert!(set("kept", 2, Some("y")) && set("kept", 3, None), "what is kept can be changed");
+    retained.handle_timeout(now(0), usize::MAX);
+    assert!(set("new", 4, Some("x")));
+}
+
 fn at(millis: u64) -> Hlc {
     Hlc::from_wall(UnixMillis(millis))
 }
