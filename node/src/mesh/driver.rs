@@ -23,10 +23,11 @@ use verge_storage::{Batch, LogKey, Promise, Store, StoreError};
 use verge_storage_rocksdb::{Refused, RefusedReason, WriterHandle};
 
 use super::links::{core_kind, core_lane, kind_of, lane_of};
+use super::to_shards::ToShards;
 use super::view::{MeshView, Seen};
 use super::{Found, HubDone, HubItem, HubMailbox};
 use crate::clock::Clock;
-use crate::shard::{Mailboxes, ShardMail};
+use crate::shard::Mailboxes;
 use crate::uplink::{RowsRead, Uplink, UplinkOutput};
 
 /// Link events taken in one turn: what shares one commit.
@@ -42,22 +43,21 @@ const VIEW_PERIOD: Duration = Duration::from_secs(1);
 /// microseconds, and when one of hundreds comes back there is a change for each.
 const VIEW_REST_A_MEMBER: Duration = Duration::from_millis(5);
 
-/// Retained messages that expire or are forgotten in one period; the rest follows in the next.
-const RETAINED_TIDIED_MAX: usize = 1_024;
+/// Retained messages that expire or are forgotten at once: half a millisecond, in which nobody sets or gets one.
+const RETAINED_TIDIED_MAX: usize = 256;
+
+/// How soon more of them are looked for if those were all; if none was due, with the next view.
+const RETAINED_TIDIED_AGAIN: Duration = Duration::from_millis(100);
 
 /// How soon what was refused (a full mailbox, a full writer) is tried again.
 const RETRY: Duration = Duration::from_millis(1);
 
-/// Mail for shards that found no room, above which only datagrams are taken from links: peers wait, and
-/// know that this node lives.
-const MAIL_WAITING_MAX: usize = 4_096;
-
-/// For how long a shard may take none of that mail. Then it is not slow but stuck, on a disk that does not answer:
-/// the node falls silent, so that others find it dead and do without it.
-const STUCK_AFTER: Duration = Duration::from_secs(30);
-
-/// For how long mail is taken without a pause. Links are tasks of this thread, and stand still meanwhile.
+/// For how long mail is taken without a pause. Links are tasks of this thread, and stand still meanwhile; in a
+/// pause each sends some packets, however much waits.
 const MAIL_RUN_MAX: Duration = Duration::from_millis(1);
+
+/// Pieces of mail from one look at the clock to the next.
+const MAIL_A_LOOK: usize = 32;
 
 /// What the loop is made of.
 pub(super) struct Parts {
@@ -89,13 +89,13 @@ pub(super) struct Driver {
     view_due: Millis,
     /// The soonest that it is made anew.
     view_rests_until: Millis,
+    /// When retained messages are looked after.
+    tidy_due: Millis,
     mail: VecDeque<HubItem>,
     done: VecDeque<HubDone>,
     /// Since when there was mail whenever it was looked for.
     mail_since: Option<Millis>,
-    mail_out: Vec<VecDeque<ShardMail>>,
-    /// When each shard last took mail, or had none waiting.
-    mail_taken: Vec<Millis>,
+    to_shards: ToShards,
     /// Commits the writer refused, and what comes after them.
     commits: VecDeque<Commit>,
     /// Who asked for the owner of a session, by the hub's number.
@@ -138,14 +138,14 @@ impl Driver {
             clock,
             writer,
             store,
-            mail_out: mailboxes.shards.iter().map(|_| VecDeque::new()).collect(),
-            mail_taken: vec![clock.now().mono; mailboxes.shards.len()],
+            to_shards: ToShards::new(Arc::clone(&mailboxes.shards), clock.now().mono),
             mailboxes,
             uplink,
             rows,
             view,
             view_due: Millis(0),
             view_rests_until: Millis(0),
+            tidy_due: Millis(0),
             mail: VecDeque::new(),
             done: VecDeque::new(),
             mail_since: None,
@@ -174,10 +174,10 @@ impl Driver {
         }
     }
 
-    /// Waits for anything to do, and takes all mail that is there.
+    /// Waits for anything to do. When the last mail is dealt with, it takes all that is there.
     async fn wait(&mut self) -> Woken {
         let due = self.clock.instant_of(self.next_due());
-        let (now, blocked) = (self.clock.now().mono, self.is_blocked());
+        let (now, blocked) = (self.clock.now().mono, self.to_shards.is_full());
         let mut gives_way = self.mail_since.take_if(|since| now > *since + MAIL_RUN_MAX).is_some();
         if gives_way {
             tokio::task::yield_now().await;
@@ -189,13 +189,14 @@ impl Driver {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            mailbox.take(cx, mail, done);
+            if mail.is_empty() {
+                mailbox.take(cx, mail, done);
+            }
             let is_empty = mail.is_empty() && done.is_empty();
             *since = (!is_empty).then(|| since.unwrap_or(now));
             if is_empty { Poll::Pending } else { Poll::Ready(()) }
         });
-        let is_stuck = blocked && self.mail_taken.iter().any(|at| now > *at + STUCK_AFTER);
-        let events = self.events.as_mut().filter(|_| !is_stuck);
+        let events = self.events.as_mut().filter(|_| !self.to_shards.is_stuck());
         let event = async {
             match events {
                 Some(events) if blocked => events.recv_datagram().await,
@@ -214,26 +215,9 @@ impl Driver {
 
     fn take(&mut self, woken: Woken, now: Now) {
         match woken {
-            Woken::Mail => {
-                for done in std::mem::take(&mut self.done) {
-                    self.handle_done(done, now);
-                }
-                for item in std::mem::take(&mut self.mail) {
-                    match item {
-                        HubItem::Mail(mail) => self.hub.handle_mail(mail, now),
-                        HubItem::Find(client, answer) => self.find(client, answer, now),
-                        HubItem::Serve(service) => self.hub.set_service(service, now),
-                        HubItem::Forget(node, done) => {
-                            // Who asked may have gone.
-                            let _ = done.send(self.hub.forget_node(node, now));
-                            self.view_due = now.mono;
-                        }
-                        HubItem::Stop => self.stopping = true,
-                    }
-                }
-            }
+            Woken::Mail => self.take_mail(now),
             Woken::Link(None) => self.events = None,
-            Woken::Link(Some(event)) if self.is_blocked() => self.handle_event(event, now),
+            Woken::Link(Some(event)) if self.to_shards.is_full() => self.handle_event(event, now),
             Woken::Link(Some(event)) => {
                 self.handle_event(event, now);
                 for _ in 1..EVENTS_MAX {
@@ -251,14 +235,45 @@ impl Driver {
         self.uplink.handle_timeout(now);
         if self.view_due <= now.mono {
             self.publish(now);
+        }
+        if self.tidy_due <= now.mono {
             self.tidy_retained(now);
+        }
+    }
+
+    fn take_mail(&mut self, now: Now) {
+        for done in std::mem::take(&mut self.done) {
+            self.handle_done(done, now);
+        }
+        for count in 1.. {
+            match self.mail.pop_front() {
+                Some(HubItem::Mail(mail)) => self.hub.handle_mail(mail, now),
+                Some(HubItem::Find(client, answer)) => self.find(client, answer, now),
+                Some(HubItem::Serve(service)) => self.hub.set_service(service, now),
+                Some(HubItem::Forget(node, done)) => {
+                    // Who asked may have gone.
+                    let _ = done.send(self.hub.forget_node(node, now));
+                    self.view_due = now.mono;
+                }
+                Some(HubItem::Stop) => self.stopping = true,
+                // What a burst needed is not kept.
+                None => return self.mail = VecDeque::new(),
+            }
+            let looks = count % MAIL_A_LOOK == 0 && !self.stopping;
+            if looks && self.clock.now().mono > now.mono + MAIL_RUN_MAX {
+                return;
+            }
         }
     }
 
     /// Lets retained messages expire, and deletes the rows of those whose removal everyone knows.
     fn tidy_retained(&mut self, now: Now) {
         let retained = &self.shared.retained;
-        if retained.poll_timeout().is_none_or(|due| due > now.wall) {
+        let is_due = || retained.poll_timeout().is_some_and(|due| due <= now.wall);
+        let soon = now.mono + RETAINED_TIDIED_AGAIN;
+        // While the writer takes nothing, no more is made for it.
+        if !is_due() || !self.commits.is_empty() {
+            self.tidy_due = if is_due() { soon } else { self.view_due };
             return;
         }
         let mut batch = Batch::new();
@@ -268,6 +283,7 @@ impl Driver {
                 batch.delete_retained(topic.as_str());
             }
         }
+        self.tidy_due = if is_due() { now.mono + RETRY } else { soon };
         if !batch.is_empty() {
             self.commits.push_back(Commit { ticket: None, batch, promise: Promise::Buffered });
             self.submit();
@@ -367,13 +383,7 @@ impl Driver {
             }
         }
         self.submit();
-        for (shard, mail) in self.mail_out.iter_mut().enumerate() {
-            let before = mail.len();
-            self.mailboxes.shards[shard].put_all(mail);
-            if mail.len() < before.max(1) {
-                self.mail_taken[shard] = now.mono;
-            }
-        }
+        self.to_shards.flush(now.mono);
     }
 
     /// Does one thing the hub asks for. True if the hub was told something by it.
@@ -382,9 +392,7 @@ impl Driver {
             HubOutput::Commit { ticket, batch, promise } => {
                 self.commits.push_back(Commit { ticket: Some(ticket), batch, promise });
             }
-            HubOutput::Mail { to, mail } => {
-                self.mail_out[usize::from(to.0)].push_back(ShardMail(mail));
-            }
+            HubOutput::Mail { to, mail } => self.to_shards.push(to, mail),
             HubOutput::Hello { peer, kind, frame } => {
                 let sent = self.links.as_ref().map(|l| l.hello(peer, kind_of(kind), frame));
                 self.check_sent(peer, sent);
@@ -580,18 +588,10 @@ impl Driver {
         self.view.store(Arc::new(view));
     }
 
-    fn waiting_mail(&self) -> usize {
-        self.mail_out.iter().map(VecDeque::len).sum()
-    }
-
-    fn is_blocked(&self) -> bool {
-        self.waiting_mail() > MAIL_WAITING_MAX
-    }
-
     fn next_due(&self) -> Millis {
-        let blocked = !self.commits.is_empty() || self.waiting_mail() > 0;
+        let blocked = !self.commits.is_empty() || self.to_shards.waiting() > 0;
         let retry = blocked.then(|| self.clock.now().mono + RETRY);
         let due = [Some(self.hub.poll_timeout()), self.uplink.poll_timeout(), retry];
-        due.into_iter().flatten().fold(self.view_due, Millis::min)
+        due.into_iter().flatten().fold(self.view_due.min(self.tidy_due), Millis::min)
     }
 }

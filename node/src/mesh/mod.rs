@@ -7,12 +7,14 @@
 //! |---|---|
 //! | [`links`] | from configuration to links |
 //! | `driver` | the loop |
+//! | `to_shards` | mail that waits for shards, and shards that are stuck |
 //! | [`peers`] | links, lag and custody as the admin API shows them |
 //! | [`view`] | what the loop publishes for the admin API |
 
 mod driver;
 pub mod links;
 pub mod peers;
+mod to_shards;
 pub mod view;
 
 use std::collections::VecDeque;
