@@ -127,6 +127,9 @@ pub const ROUTE_FRAME_BYTES: usize = 32 * 1024;
 /// Route operations a peer may have before it acknowledged the first of them.
 pub const ROUTE_OPS_IN_FLIGHT: u64 = 16_384;
 
+/// The same in bytes, for long filters: an eighth of a lane.
+pub const ROUTE_BYTES_IN_FLIGHT: usize = 1024 * 1024;
+
 /// Snapshot chunks a peer may have before it acknowledged the first of them.
 pub const SNAPSHOT_CHUNKS_IN_FLIGHT: u64 = 8;
 
@@ -160,6 +163,9 @@ pub const REGISTRY_PORTION_BYTES: usize = 64 * 1024;
 
 /// Puts that a home has not acknowledged from which on those wait that can.
 pub const PUTS_UNANSWERED_MAX: usize = 512;
+
+/// Bytes of them from which on all wait: some thousand puts a second go at once over a path of 300 ms.
+pub const PUTS_UNANSWERED_BYTES_MAX: usize = 256 * 1024;
 
 /// Entries that a node is no home of any more, and takes up at once to give them to their homes.
 pub const STRAYS_AT_ONCE: usize = 4_096;

@@ -232,7 +232,7 @@ impl MeshCore {
         self.watch_wills(now.mono);
         if self.repair_due <= now.mono {
             self.repair_due = now.mono + REPAIR_PERIOD;
-            self.registry.tick(&mut self.fx);
+            self.registry.tick(now.mono, &mut self.fx);
             self.tell_clock(now);
             self.collect_garbage(now.mono);
         }

@@ -7,3 +7,4 @@
 pub mod retained;
 pub mod routes;
 pub mod sessions;
+mod window;

@@ -1,9 +1,10 @@
-//! What is let go of with time: members that stay away, and route operations that all have.
+//! What is let go of with time: members that stay away, route operations that all have, sessions that ended.
 
-use verge_model::{Class, NodeKey, Role};
+use verge_model::{Claim, Class, ClientKey, NodeKey, Role};
 
 use super::scenarios::settled;
 use super::world::World;
+use crate::{REPAIR_PERIOD, RegistryEntry};
 
 /// In milliseconds: longer than other scenarios last.
 pub(super) const FORGET_AFTER: u64 = 3_600_000;
@@ -87,4 +88,25 @@ fn those_who_said_good_bye_are_forgotten_though_they_were_most_and_the_cloud_is_
     world.run(FORGET_AFTER + A_WHILE);
     assert_eq!(forgotten(&world, 0).len(), 3);
     assert!(!forgotten(&world, 0).contains(&world.key(cloud)));
+}
+
+#[test]
+fn entries_of_many_ended_sessions_go_a_portion_at_a_time_and_all_within_a_period() {
+    const ENDED: u64 = 2_000;
+    let mut world = settled(2, 6);
+    let mut entry = RegistryEntry::new(Claim { epoch: 1, node: world.key(1) }, false);
+    entry.end();
+    for number in 0..ENDED {
+        world.put(1, &ClientKey::anonymous(&format!("obu-{number}")), entry.clone());
+    }
+    let entries = |world: &World| world.core(0).counters().entries;
+    world.run_until(1_000, |world| entries(world) == ENDED);
+    let mut most = 0;
+    for _ in 0..REPAIR_PERIOD.as_millis() + 1_000 {
+        let before = entries(&world);
+        world.run(1);
+        most = most.max(before.saturating_sub(entries(&world)));
+    }
+    assert!(most <= 256, "{most} in a millisecond");
+    assert_eq!([0, 1].map(|node| world.core(node).counters().entries), [0; 2]);
 }

@@ -275,12 +275,13 @@ const RELAYED_HEADER: usize = 32;
 /// Kind, class and sequence.
 const FORWARD_HEADER: usize = 1 + 1 + 8;
 
-/// Whether these bytes are a frame that need not be sent: keys, wants or values of a repair, which the next repair
-/// finds missing again, or a step of a handover that is repeated. Every other frame of a lane must arrive, or its link end.
+/// Whether these bytes are a frame that need not be sent: keys, wants or values of a repair, or that an entry is
+/// forgotten, which the next repair finds missing again; or a step of a handover that is repeated.
+/// Every other frame of a lane must arrive, or its link end.
 #[must_use]
 pub fn may_be_left_out(frame: &[u8]) -> bool {
     match frame {
-        [BUCKET_KEYS | BUCKET_TAGS | REPAIR_WANTS | REPAIR_ENTRIES, ..] => true,
+        [BUCKET_KEYS | BUCKET_TAGS | REPAIR_WANTS | REPAIR_ENTRIES | REGISTRY_FORGET, ..] => true,
         [HANDOVER, step @ ..] => HandoverFrame::is_said_again(step),
         [RETAINED, step @ ..] => RetainedFrame::may_be_left_out(step),
         _ => false,

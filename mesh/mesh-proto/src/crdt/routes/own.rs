@@ -8,9 +8,11 @@ use verge_model::{Incarnation, Millis, Mutation, NodeKey};
 
 use super::Speaks;
 use super::overflow::{Overflow, Place};
+use crate::crdt::window::Window;
 use crate::effects::Effects;
 use crate::limits::{
-    ROUTE_FRAME_BYTES, ROUTE_OPS_IN_FLIGHT, ROUTE_OPS_KEPT, SNAPSHOT_CHUNKS_IN_FLIGHT,
+    ROUTE_BYTES_IN_FLIGHT, ROUTE_FRAME_BYTES, ROUTE_OPS_IN_FLIGHT, ROUTE_OPS_KEPT,
+    SNAPSHOT_CHUNKS_IN_FLIGHT,
 };
 use crate::output::Lane;
 use crate::wire::{Frame, RouteChange, RouteChunk, RouteHead, RouteOps};
@@ -60,6 +62,8 @@ struct Progress {
     acked: u64,
     /// The head of the last snapshot: what it covers is not in flight as operations.
     base: u64,
+    /// Frames of operations, by their last.
+    in_flight: Window,
     snapshot: Option<Snapshot>,
 }
 
@@ -174,6 +178,7 @@ impl OwnRoutes {
             return;
         }
         progress.acked = progress.acked.max(head.seq);
+        progress.in_flight.acknowledged(head.seq);
         self.touched = true;
     }
 
@@ -214,9 +219,12 @@ impl OwnRoutes {
                     continue;
                 } else if progress.sent < self.head
                     && progress.sent - progress.acked.max(progress.base) < ROUTE_OPS_IN_FLIGHT
+                    && progress.in_flight.bytes() < ROUTE_BYTES_IN_FLIGHT
                 {
-                    let ops = next_ops(progress.sent + 1, oldest, &self.log, self.incarnation);
+                    let (ops, bytes) =
+                        next_ops(progress.sent + 1, oldest, &self.log, self.incarnation);
                     progress.sent += ops.changes.len() as u64;
+                    progress.in_flight.sent(progress.sent, bytes);
                     Frame::RouteOps(ops)
                 } else {
                     break;
@@ -273,7 +281,13 @@ impl OwnRoutes {
     }
 
     fn resume(&self, known: Option<RouteHead>) -> Progress {
-        let start = |sent, snapshot| Progress { sent, acked: sent, base: 0, snapshot };
+        let start = |sent, snapshot| Progress {
+            sent,
+            acked: sent,
+            base: 0,
+            in_flight: Window::default(),
+            snapshot,
+        };
         match known {
             Some(_) if Mutation::RoutesNotResumed.is_on() => start(self.head, None),
             Some(known)
@@ -319,12 +333,13 @@ fn next_chunk(
     RouteChunk { head, index, last: rest.peek().is_none(), routes, since }
 }
 
+/// With their bytes.
 fn next_ops(
     first: u64,
     oldest: u64,
     log: &VecDeque<Operation>,
     incarnation: Incarnation,
-) -> RouteOps {
+) -> (RouteOps, usize) {
     let at = usize::try_from(first - oldest).expect("the log is in memory");
     let (mut changes, mut times) = (Vec::new(), Vec::new());
     let mut bytes = 0;
@@ -344,7 +359,7 @@ fn next_ops(
         bytes += filter.len() + CHANGE_OVERHEAD;
         changes.push(change);
     }
-    RouteOps { incarnation, first, changes, since: times }
+    (RouteOps { incarnation, first, changes, since: times }, bytes)
 }
 
 #[cfg(test)]
@@ -441,6 +456,18 @@ mod tests {
             transcript(&mut routes, &mut fx),
             ["chunk 0 of 3: 4 routes, last", "ops 4 to 4"]
         );
+    }
+
+    #[test]
+    fn long_filters_wait_for_acknowledgements() {
+        let (mut routes, mut fx) = linked();
+        routes.peer_up(PEER, Some(head(0)));
+        for number in 0..200 {
+            routes.add(format!("{number:03}/{}", "x".repeat(60_000)), Millis(0));
+        }
+        assert_eq!(transcript(&mut routes, &mut fx).last().unwrap(), "ops 18 to 18");
+        routes.handle_ack(PEER, head(2));
+        assert_eq!(transcript(&mut routes, &mut fx), ["ops 19 to 19", "ops 20 to 20"]);
     }
 
     #[test]

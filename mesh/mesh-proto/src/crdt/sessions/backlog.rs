@@ -3,23 +3,27 @@
 //! When a link comes up or homes change, a peer may lack tens of thousands. Sent at once they would be more than
 //! its lane holds, which ends the link, and the next link would begin with the same. So a portion follows when the
 //! last put of the one before is acknowledged, and handovers pass between portions. What is put meanwhile goes
-//! at once.
+//! at once, unless the home has yet to acknowledge much of that kind: then it follows in a portion, as it is by then.
+//! So a client that changes its session faster than a link carries it costs the link no more than that.
 
 use std::collections::BTreeMap;
 
 use verge_model::{ClientKey, NodeKey};
 
 use super::registry::Registry;
+use crate::crdt::window::Window;
 use crate::effects::Effects;
-use crate::limits::{DIRTY_ENTRIES_MAX, PUTS_UNANSWERED_MAX, REGISTRY_PORTION_BYTES};
+use crate::limits::{
+    DIRTY_ENTRIES_MAX, PUTS_UNANSWERED_BYTES_MAX, PUTS_UNANSWERED_MAX, REGISTRY_PORTION_BYTES,
+};
 use crate::output::LinkKind;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlogs {
     /// Linked peers that are being sent what they lack.
     portions: BTreeMap<NodeKey, Backlog>,
-    /// About how many puts that went at once each has not acknowledged.
-    unanswered: BTreeMap<NodeKey, usize>,
+    /// Puts that went at once, and that each has not acknowledged.
+    unanswered: BTreeMap<NodeKey, Window>,
 }
 
 #[derive(Debug)]
@@ -28,6 +32,8 @@ struct Backlog {
     awaited: u64,
     /// Its client; none if the next portion is to begin at the first again.
     after: Option<ClientKey>,
+    /// Whether a put was held back meanwhile: then the first follows the last.
+    again: bool,
 }
 
 impl Backlogs {
@@ -36,37 +42,43 @@ impl Backlogs {
         self.portions.remove(&peer);
         self.unanswered.remove(&peer);
     }
-
-    pub(super) fn sent_at_once(&mut self, home: NodeKey) {
-        *self.unanswered.entry(home).or_default() += 1;
-    }
-
-    fn answered(&mut self, home: NodeKey) {
-        match self.unanswered.get_mut(&home) {
-            Some(count) if *count > 1 => *count -= 1,
-            Some(_) | None => _ = self.unanswered.remove(&home),
-        }
-    }
 }
 
 impl Registry {
     /// Whether the linked homes keep up, so that puts which could wait need not.
     pub(crate) fn keeps_up(&self) -> bool {
         self.dirty_len() < DIRTY_ENTRIES_MAX / 4 * 3
-            && self.backlogs.unanswered.values().all(|count| *count < PUTS_UNANSWERED_MAX)
+            && self.backlogs.unanswered.values().all(|puts| puts.len() < PUTS_UNANSWERED_MAX)
+    }
+
+    /// Sends a home the put with this id, now or in a portion.
+    pub(super) fn tell(&mut self, home: NodeKey, client: &ClientKey, id: u64, fx: &mut Effects) {
+        let Backlogs { portions, unanswered } = &mut self.backlogs;
+        let full = unanswered.get(&home).filter(|puts| puts.bytes() >= PUTS_UNANSWERED_BYTES_MAX);
+        if let Some(awaited) = full.and_then(Window::last) {
+            let first = Backlog { awaited, after: None, again: false };
+            portions.entry(home).and_modify(|backlog| backlog.again = true).or_insert(first);
+            return;
+        }
+        let bytes = self.send_put(home, client, fx);
+        if bytes > 0 {
+            self.backlogs.unanswered.entry(home).or_default().sent(id, bytes);
+        }
     }
 
     /// Sends a peer the entries it may lack.
     pub(crate) fn send_dirty(&mut self, peer: NodeKey, fx: &mut Effects) {
         match self.backlogs.portions.get_mut(&peer) {
             Some(backlog) => backlog.after = None,
-            None => self.send_portion(peer, None, fx),
+            None => self.send_portion(peer, None, false, fx),
         }
     }
 
     /// A peer has acknowledged a put.
     pub(super) fn go_on_after(&mut self, peer: NodeKey, id: u64, fx: &mut Effects) {
-        self.backlogs.answered(peer);
+        if let Some(puts) = self.backlogs.unanswered.get_mut(&peer) {
+            puts.acknowledged(id);
+        }
         if self.backlogs.portions.get(&peer).is_some_and(|backlog| backlog.awaited == id) {
             self.go_on(peer, fx);
             if self.has_strays && !self.backlogs.portions.contains_key(&peer) {
@@ -84,12 +96,18 @@ impl Registry {
     }
 
     fn go_on(&mut self, peer: NodeKey, fx: &mut Effects) {
-        if let Some(Backlog { after, .. }) = self.backlogs.portions.remove(&peer) {
-            self.send_portion(peer, after.as_ref(), fx);
+        if let Some(Backlog { after, again, .. }) = self.backlogs.portions.remove(&peer) {
+            self.send_portion(peer, after.as_ref(), again && after.is_some(), fx);
         }
     }
 
-    fn send_portion(&mut self, peer: NodeKey, after: Option<&ClientKey>, fx: &mut Effects) {
+    fn send_portion(
+        &mut self,
+        peer: NodeKey,
+        after: Option<&ClientKey>,
+        again: bool,
+        fx: &mut Effects,
+    ) {
         if !fx.established(peer, LinkKind::Fast) {
             return;
         }
@@ -103,16 +121,18 @@ impl Registry {
         }
         if let Some((client, awaited)) = last {
             let after = Some(client.clone());
-            self.backlogs.portions.insert(peer, Backlog { awaited, after });
+            self.backlogs.portions.insert(peer, Backlog { awaited, after, again });
+        } else if again {
+            self.send_portion(peer, None, false, fx);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use verge_model::Claim;
+    use verge_model::{Claim, Millis};
 
-    use super::super::{Candidate, RegistryEntry};
+    use super::super::{Candidate, RegistryEntry, SubscriptionEntry};
     use super::*;
     use crate::effects::LinkState;
     use crate::limits::STRAYS_AT_ONCE;
@@ -156,6 +176,46 @@ mod tests {
         }
     }
 
+    /// Acknowledges until no more is sent, and gives all that was.
+    fn acknowledge_all(registry: &mut Registry, fx: &mut Effects) -> Vec<(NodeKey, RegistryPut)> {
+        let mut all = Vec::new();
+        while let sent @ [_, ..] = &puts(fx)[..] {
+            acknowledge(registry, sent.to_vec(), fx);
+            all.extend_from_slice(sent);
+        }
+        all
+    }
+
+    #[test]
+    fn sessions_that_change_faster_than_a_home_answers_reach_it_as_they_are_in_the_end() {
+        let (mut registry, mut fx) = holding(0, &HOMES);
+        let change = |registry: &mut Registry, number, epoch, fx: &mut Effects| {
+            let claim = Claim { epoch, ..CLAIM };
+            let mut entry = RegistryEntry::new(claim, false);
+            let wanted = SubscriptionEntry {
+                filter: "x".repeat(10_000),
+                qos: 1,
+                no_local: false,
+                retain_as_published: false,
+                retain_handling: 0,
+                id: None,
+            };
+            entry.subscribe(claim, wanted);
+            registry.put(&client(number), entry, fx).unwrap();
+        };
+        for round in 1..=4 {
+            (0..100).for_each(|number| change(&mut registry, number, round, &mut fx));
+            let under_way = puts(&mut fx);
+            let first = under_way.iter().filter(|(home, _)| *home == HOMES[0]);
+            let bytes: usize = first.map(|(_, put)| put.item.bytes()).sum();
+            assert!(bytes < 2 * PUTS_UNANSWERED_BYTES_MAX, "{bytes}");
+            // The next round comes in the middle of the portions.
+            acknowledge(&mut registry, under_way, &mut fx);
+        }
+        acknowledge_all(&mut registry, &mut fx);
+        assert_eq!((registry.len(), registry.dirty_len()), (0, 0));
+    }
+
     #[test]
     fn many_entries_go_to_new_homes_a_portion_at_a_time() {
         let (mut registry, mut fx) = holding(5 * STRAYS_AT_ONCE, &HOMES);
@@ -178,7 +238,7 @@ mod tests {
         registry.peer_down(HOMES[0], &mut fx);
         registry.peer_up(HOMES[0], &mut fx);
         assert_eq!(puts(&mut fx), first);
-        registry.tick(&mut fx);
+        registry.tick(Millis(0), &mut fx);
         assert!(puts(&mut fx)[0].1.item.client > first[first.len() - 1].1.item.client);
     }
 
@@ -203,12 +263,8 @@ mod tests {
             registry.put(&client(number), RegistryEntry::new(CLAIM, false), &mut fx).unwrap();
         }
         assert_eq!(registry.dirty_len(), DIRTY_ENTRIES_MAX);
-        for left in [100, 0] {
-            let sent = puts(&mut fx);
-            acknowledge(&mut registry, sent, &mut fx);
-            assert_eq!(registry.len(), left);
-            registry.tick(&mut fx);
-        }
+        acknowledge_all(&mut registry, &mut fx);
+        assert_eq!(registry.len(), 0);
     }
 
     #[test]
@@ -227,8 +283,8 @@ mod tests {
         let sent = puts(&mut fx);
         assert!(sent.iter().all(|(home, _)| *home != abroad));
         acknowledge(&mut registry, sent, &mut fx);
-        registry.tick(&mut fx);
-        let told = puts(&mut fx).into_iter().filter(|(home, _)| *home == abroad);
+        let later = acknowledge_all(&mut registry, &mut fx);
+        let told = later.into_iter().filter(|(home, _)| *home == abroad);
         assert_eq!(told.map(|(_, put)| put.item.client).collect::<Vec<_>>(), [client(usize::MAX)]);
     }
 

@@ -197,13 +197,15 @@ impl Registry {
             answer(Pending { complete: false, ..lookup }, fx);
         }
         self.remind_all(now, fx);
+        self.forget_ended(now, fx);
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Millis> {
         let Lookups { pending, patient, .. } = &self.lookups;
         let oldest = [pending, patient].map(|lookups| lookups.first_key_value());
         let lookups = oldest.into_iter().flatten().map(|(_, pending)| pending.deadline);
-        lookups.chain(self.next_reminder()).min()
+        let forgetting = self.forgetting.as_ref().map(|pass| pass.due);
+        lookups.chain(self.next_reminder()).chain(forgetting).min()
     }
 
     /// Whether the owner of a session is in this region.

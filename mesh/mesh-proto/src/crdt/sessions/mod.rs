@@ -15,6 +15,7 @@
 //! | `stored` | what a node begins with |
 //! | `registry` | putting, acknowledging, superseding |
 //! | `backlog` | what a home lacks, in portions |
+//! | `ended` | dropping the entries of sessions that have ended |
 //! | `lag` | how far homes are behind |
 //! | `lookup` | asking all homes |
 //! | `remind` | telling a node with another disk which sessions it had |
@@ -24,6 +25,7 @@
 mod abroad;
 mod backlog;
 mod begun;
+mod ended;
 mod entry;
 mod homes;
 mod lag;

@@ -17,12 +17,13 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use verge_model::{Claim, ClientKey, Mutation, NodeKey};
+use verge_model::{Claim, ClientKey, Millis, Mutation, NodeKey};
 use verge_storage::record::RegistryRecord;
 
 use super::abroad::{ANYWHERE, Abroad};
 use super::backlog::Backlogs;
 use super::begun::Begun;
+use super::ended::Pass;
 use super::entry::{EntryError, RegistryEntry};
 use super::homes::{Candidate, Homes};
 use super::lookup::Lookups;
@@ -32,7 +33,7 @@ use super::table::{Table, bucket_of, group_of, hashes_of};
 use crate::effects::Effects;
 use crate::limits::{DIRTY_ENTRIES_MAX, HOMES, STRAYS_AT_ONCE};
 use crate::output::{Lane, LinkKind, Output};
-use crate::wire::{Frame, RegistryAck, RegistryForget, RegistryItem, RegistryPut, Superseded};
+use crate::wire::{Frame, RegistryAck, RegistryItem, RegistryPut, Superseded};
 
 #[derive(Debug)]
 pub(crate) struct Registry {
@@ -54,7 +55,8 @@ pub(crate) struct Registry {
     /// Entries here that some home may lack.
     dirty: BTreeMap<ClientKey, Dirty>,
     /// Entries of ended sessions; their first homes see to them.
-    ended: BTreeSet<ClientKey>,
+    pub(super) ended: BTreeSet<ClientKey>,
+    pub(super) forgetting: Option<Pass>,
     next_put: u64,
     /// The last that tags were made with.
     pub(super) salt: u64,
@@ -95,6 +97,7 @@ impl Registry {
             candidates: Vec::new(),
             dirty: BTreeMap::new(),
             ended: BTreeSet::new(),
+            forgetting: None,
             next_put: 0,
             salt: 0,
             refused: 0,
@@ -176,10 +179,10 @@ impl Registry {
     }
 
     /// Once per [`REPAIR_PERIOD`](crate::REPAIR_PERIOD).
-    pub(crate) fn tick(&mut self, fx: &mut Effects) {
+    pub(crate) fn tick(&mut self, now: Millis, fx: &mut Effects) {
         self.go_on_anyway(fx);
         self.offer_strays(fx);
-        self.forget_ended(fx);
+        self.begin_forgetting(now, fx);
         let linked = |peer: &NodeKey| fx.established(*peer, LinkKind::Fast);
         let peers: Vec<NodeKey> = self.sharers().into_iter().filter(linked).collect();
         for peer in peers.into_iter().filter(|_| !Mutation::HomesNotRepaired.is_on()) {
@@ -232,14 +235,6 @@ impl Registry {
         }
     }
 
-    pub(crate) fn handle_forget(&mut self, forget: &RegistryForget, fx: &mut Effects) {
-        let Some(row) = self.table.get(&forget.client) else { return };
-        let same = row.digest().to_be_bytes() == forget.digest;
-        if same && self.entry(&forget.client).is_some_and(|entry| entry.is_ended()) {
-            self.drop_entry(&forget.client, fx);
-        }
-    }
-
     /// What is known here of a session.
     pub(crate) fn entry(&self, client: &ClientKey) -> Option<RegistryEntry> {
         let row = self.table.get(client)?;
@@ -253,6 +248,10 @@ impl Registry {
     /// Entries that some home may lack, and the homes that have them.
     pub(super) fn dirty(&self) -> impl Iterator<Item = (&ClientKey, &[NodeKey])> {
         self.dirty.iter().map(|(client, dirty)| (client, &*dirty.acked))
+    }
+
+    pub(super) fn is_dirty(&self, client: &ClientKey) -> bool {
+        self.dirty.contains_key(client)
     }
 
     pub(crate) fn dirty_len(&self) -> usize {
@@ -337,9 +336,7 @@ impl Registry {
 
     fn mark_dirty(&mut self, client: ClientKey, fx: &mut Effects) {
         for home in self.mark(&client) {
-            if self.send_put(home, &client, fx) > 0 {
-                self.backlogs.sent_at_once(home);
-            }
+            self.tell(home, &client, self.next_put, fx);
         }
         self.finish_if_acked(&client, fx);
     }
@@ -386,7 +383,7 @@ impl Registry {
         let dirty = Dirty { id: self.next_put, acked: told, abroad: SmallVec::new() };
         self.dirty.insert(client.clone(), dirty);
         for home in untold {
-            self.send_put(home, client, fx);
+            self.tell(home, client, self.next_put, fx);
         }
     }
 
@@ -481,30 +478,7 @@ impl Registry {
             .is_some_and(|entry| !self.abroad.of(group_of(client.stable_hash()), &entry).is_empty())
     }
 
-    /// Drops ended sessions' entries at all homes, while all are there and nothing is on its way.
-    fn forget_ended(&mut self, fx: &mut Effects) {
-        for client in std::mem::take(&mut self.ended) {
-            let homes: SmallVec<[NodeKey; HOMES]> = self.homes_of(&client).into();
-            let linked =
-                |home: &NodeKey| *home == self.own || fx.established(*home, LinkKind::Fast);
-            let Some(row) = self.table.get(&client) else { continue };
-            let digest = row.digest().to_be_bytes();
-            if homes.first() != Some(&self.own)
-                || !homes.iter().all(linked)
-                || self.dirty.contains_key(&client)
-            {
-                self.ended.insert(client);
-                continue;
-            }
-            let forget = Frame::RegistryForget(RegistryForget { client: client.clone(), digest });
-            for home in homes.into_iter().filter(|home| *home != self.own) {
-                fx.send(home, Lane::Control, &forget);
-            }
-            self.drop_entry(&client, fx);
-        }
-    }
-
-    fn drop_entry(&mut self, client: &ClientKey, fx: &mut Effects) {
+    pub(super) fn drop_entry(&mut self, client: &ClientKey, fx: &mut Effects) {
         self.ended.remove(client);
         self.dirty.remove(client);
         if self.table.remove(client) {
