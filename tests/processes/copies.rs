@@ -86,13 +86,6 @@ fn command(node: &Node, topics: impl Iterator<Item = String>) {
     }
 }
 
-/// Clock ticks for which a node has run.
-fn ticks(node: &Node) -> u64 {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", node.pid())).expect("it runs");
-    let fields = stat.rsplit(") ").next().expect("its name ends").split(' ');
-    fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("utime and stime")).sum()
-}
-
 #[test]
 fn a_session_of_a_lost_node_costs_its_buddy_the_same_however_much_waits_for_others() {
     const VEHICLES: usize = 150;
@@ -121,7 +114,7 @@ fn a_session_of_a_lost_node_costs_its_buddy_the_same_however_much_waits_for_othe
 
     let cost_of = |numbers: Range<usize>| {
         command(&region, numbers.clone().map(|number| format!("cmd/{number}/go")));
-        let before = ticks(&region);
+        let before = region.ticks();
         thread::scope(|scope| {
             for number in numbers {
                 let b = b.mqtt;
@@ -132,7 +125,7 @@ fn a_session_of_a_lost_node_costs_its_buddy_the_same_however_much_waits_for_othe
                 });
             }
         });
-        ticks(&region) - before
+        region.ticks() - before
     };
     let alone = cost_of(0..VEHICLES);
     command(&region, (0..WAITING).map(|number| format!("cmd/{}/{number}", 2 * VEHICLES)));

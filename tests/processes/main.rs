@@ -12,6 +12,7 @@ mod book;
 mod bridge;
 mod buckets;
 mod certificates;
+mod churn;
 mod client;
 mod cloud;
 mod command_line;

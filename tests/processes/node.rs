@@ -180,6 +180,13 @@ impl Node {
         size.parse::<u64>().expect("a number") * 1024
     }
 
+    /// Clock ticks for which it has run.
+    pub(crate) fn ticks(&self) -> u64 {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).expect("it runs");
+        let fields = stat.rsplit(") ").next().expect("its name ends").split(' ');
+        fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("utime and stime")).sum()
+    }
+
     pub(crate) fn mesh_addr(&self) -> SocketAddr {
         self.mesh.expect("a node of a mesh")
     }

@@ -359,6 +359,11 @@ async fn metrics(State(admin): Shared) -> Result<Response, ApiError> {
         ),
         gauge("retained_messages", "Topics with a retained message", admin.shared.retained.count()),
         gauge("retained_bytes", "Bytes of retained messages", admin.shared.retained.bytes()),
+        gauge(
+            "retained_removals",
+            "Topics of which it is remembered that their retained message was removed",
+            admin.shared.retained.tombstone_count(),
+        ),
     ];
     gauges.extend(gauges_of_disk);
     let memory = &admin.shared.memory;
