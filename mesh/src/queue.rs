@@ -1,16 +1,27 @@
 //! What waits to be written on one lane: bounded in bytes, filled by the node, emptied by one writer.
+//!
+//! A frame is written or its link ends, but for those that are *perishable*: of more than a path carries, the
+//! latest get across, and leave room for the others.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::SendError;
 use crate::stats::LaneCount;
 
 /// What a queued frame costs beside its bytes, so that empty frames have a bound too.
 pub(crate) const FRAME_COST: usize = 48;
+
+/// How long a perishable frame may wait: longer than a path stands still for lost packets.
+const PERISHES_AFTER: Duration = Duration::from_secs(2);
+
+/// The part of a lane up to which perishable frames are taken.
+const PERISHABLE_PART: usize = 2;
 
 /// The queue of one lane.
 #[derive(Debug)]
@@ -23,10 +34,13 @@ pub(crate) struct LaneQueue {
 
 #[derive(Debug, Default)]
 struct State {
-    frames: VecDeque<Bytes>,
+    /// Each with when it perishes, if it does.
+    frames: VecDeque<(Bytes, Option<Instant>)>,
     /// Cost of what is queued and of what the writer took and has not yet written.
     bytes: usize,
     sent: LaneCount,
+    /// Frames that perished since that was last asked.
+    perished: u64,
     closed: bool,
 }
 
@@ -37,16 +51,31 @@ impl LaneQueue {
 
     /// Queues a frame. An empty lane takes one of any size.
     pub(crate) fn push(&self, frame: Bytes) -> Result<(), SendError> {
+        self.push_until(frame, None, self.bytes_max)
+    }
+
+    /// The same for a frame that is not written if it has waited long.
+    pub(crate) fn push_perishable(&self, frame: Bytes) -> Result<(), SendError> {
+        let perishes = Instant::now() + PERISHES_AFTER;
+        self.push_until(frame, Some(perishes), self.bytes_max / PERISHABLE_PART)
+    }
+
+    fn push_until(
+        &self,
+        frame: Bytes,
+        perishes: Option<Instant>,
+        bytes_max: usize,
+    ) -> Result<(), SendError> {
         let mut state = self.state.lock();
         if state.closed {
             return Err(SendError::NoLink);
         }
         let cost = cost(&frame);
-        if state.bytes > 0 && state.bytes.saturating_add(cost) > self.bytes_max {
+        if state.bytes > 0 && state.bytes.saturating_add(cost) > bytes_max {
             return Err(SendError::Full);
         }
         state.bytes += cost;
-        state.frames.push_back(frame);
+        state.frames.push_back((frame, perishes));
         drop(state);
         self.changed.notify_one();
         Ok(())
@@ -66,13 +95,18 @@ impl LaneQueue {
 
     fn try_take(&self, bytes_max: usize, out: &mut Vec<Bytes>) -> Option<bool> {
         let mut state = self.state.lock();
-        let mut taken = 0;
-        while let Some(frame) = state.frames.front() {
-            if taken > 0 && taken + frame.len() > bytes_max {
+        let (mut taken, now) = (0, Instant::now());
+        while let Some((frame, perishes)) = state.frames.pop_front() {
+            if perishes.is_some_and(|at| at <= now) {
+                state.bytes -= cost(&frame);
+                state.perished += 1;
+            } else if taken > 0 && taken + frame.len() > bytes_max {
+                state.frames.push_front((frame, perishes));
                 break;
+            } else {
+                taken += cost(&frame);
+                out.push(frame);
             }
-            taken += cost(frame);
-            out.extend(state.frames.pop_front());
         }
         match (taken, state.closed) {
             (0, false) => None,
@@ -93,6 +127,11 @@ impl LaneQueue {
     /// What was written so far.
     pub(crate) fn sent(&self) -> LaneCount {
         self.state.lock().sent
+    }
+
+    /// How many frames perished since this was last asked.
+    pub(crate) fn take_perished(&self) -> u64 {
+        std::mem::take(&mut self.state.lock().perished)
     }
 
     /// Takes no more frames; those queued are still written.
@@ -144,6 +183,19 @@ mod tests {
         assert_eq!(queue.push(frame(0)), Ok(()));
         assert_eq!(take(&queue, 1 << 20).await, [100, 0]);
         assert_eq!(queue.bytes(), 0);
+    }
+
+    #[tokio::test]
+    async fn perishable_frames_leave_room_for_others_and_are_not_written_late() {
+        let queue = LaneQueue::new(4 * (100 + FRAME_COST));
+        let pushed = [1, 2, 3].map(|less| queue.push_perishable(frame(100 - less)));
+        assert_eq!(pushed, [Ok(()), Ok(()), Err(SendError::Full)]);
+        assert_eq!(queue.push(frame(100)), Ok(()));
+        assert_eq!(take(&queue, 1 << 20).await, [99, 98, 100]);
+        queue.push_until(frame(97), Some(Instant::now()), usize::MAX).unwrap();
+        queue.push_perishable(frame(96)).unwrap();
+        assert_eq!(take(&queue, 1).await, [96]);
+        assert_eq!((queue.take_perished(), queue.take_perished(), queue.bytes()), (1, 0, 0));
     }
 
     #[tokio::test]

@@ -52,6 +52,17 @@ impl Lane {
         }
     }
 
+    /// The class of the clients' messages that it carries.
+    #[must_use]
+    pub fn class(self) -> Class {
+        match self {
+            Self::Safety => Class::Safety,
+            Self::Control => Class::Control,
+            Self::Telemetry => Class::Telemetry,
+            Self::Bulk => Class::Bulk,
+        }
+    }
+
     /// The lane of messages of `class`.
     #[must_use]
     pub fn of(class: Class) -> Self {

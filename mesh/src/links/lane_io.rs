@@ -1,5 +1,7 @@
 //! The writers and readers of a link's lanes and of its hello.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,10 +14,19 @@ use crate::Lane;
 use crate::close::CloseCode;
 use crate::event::LinkEvent;
 use crate::frame::{self, Decoder};
-use crate::lanes::{kind_name, lane_of_wire, lanes_of, place_of, priority, wire_number};
+use crate::lanes::{
+    LANES_PER_LINK, kind_name, lane_of_wire, lanes_of, place_of, priority, wire_number,
+};
 
-/// Bytes that one write takes from the queue.
+/// Bytes that one write takes from the queue, at most.
 const WRITE_BYTES: usize = 256 << 10;
+
+/// Congestion windows that QUIC is given of a lane: enough for the window to double twice. It would take megabytes,
+/// which are minutes on a narrow path; in the lane's queue what waits is seen, and can perish.
+const WINDOWS_AHEAD: u64 = 4;
+
+/// The least that it is given: a quarter of a second at 1 Mbit/s.
+const AHEAD_BYTES_MIN: u64 = 32 << 10;
 
 /// Bytes that one read takes from the stream.
 const READ_BYTES: usize = 256 << 10;
@@ -50,7 +61,8 @@ async fn write_queue(
     let queue = link.queue(place);
     let mut frames: Vec<Bytes> = Vec::new();
     let mut stream: Option<SendStream> = None;
-    while queue.take(WRITE_BYTES, &mut frames).await {
+    let mut ahead = AHEAD_BYTES_MIN;
+    while queue.take(WRITE_BYTES.min(ahead as usize), &mut frames).await {
         let mut chunks;
         let stream = match &mut stream {
             Some(stream) => {
@@ -64,7 +76,14 @@ async fn write_queue(
                 stream.insert(opened)
             }
         };
-        stream.write_all_chunks(&mut chunks).await?;
+        let mut write = pin!(stream.write_all_chunks(&mut chunks));
+        poll_fn(|cx| {
+            ahead = AHEAD_BYTES_MIN.max(WINDOWS_AHEAD * link.conn().stats().path.cwnd);
+            // The bound is the connection's. The more urgent lane has room beyond the other's.
+            link.conn().set_send_window(ahead * (LANES_PER_LINK - place) as u64);
+            write.as_mut().poll(cx)
+        })
+        .await?;
         queue.written(&frames);
         shared.counters.frames_sent.add(frames.len() as u64);
         let bytes: usize = frames.iter().map(Bytes::len).sum();

@@ -239,6 +239,32 @@ impl Links {
         sent
     }
 
+    /// Queues a frame that need not arrive. It is left out if it has waited for two seconds
+    /// ([`Links::take_perished`]), and refused when the lane is half full.
+    ///
+    /// # Errors
+    /// See [`SendError`].
+    pub fn send_perishable(
+        &self,
+        peer: NodeKey,
+        lane: Lane,
+        bytes: Bytes,
+    ) -> Result<(), SendError> {
+        if bytes.len() > FRAME_BYTES_MAX {
+            return Err(SendError::TooLarge(bytes.len()));
+        }
+        let (kind, place) = place_of(lane);
+        let link = self.shared.open_link(peer, kind).ok_or(SendError::NoLink)?;
+        link.queue(place).push_perishable(bytes)
+    }
+
+    /// How many frames perished on a lane to a peer since this was last asked.
+    #[must_use]
+    pub fn take_perished(&self, peer: NodeKey, lane: Lane) -> u64 {
+        let (kind, place) = place_of(lane);
+        self.shared.open_link(peer, kind).map_or(0, |link| link.queue(place).take_perished())
+    }
+
     /// Bytes queued on a lane and not yet handed to QUIC, with a small cost per frame; 0 without a
     /// link.
     #[must_use]

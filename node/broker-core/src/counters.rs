@@ -29,11 +29,14 @@ pub enum Qos0Drop {
     Away,
     /// It was for another node, and no link leads there now.
     Unlinked,
+    /// It was for another node, and the link carries less than there is.
+    LinkFull,
 }
 
 impl Qos0Drop {
     /// Every reason.
-    pub const ALL: [Self; 4] = [Self::OutputFull, Self::TooLarge, Self::Away, Self::Unlinked];
+    pub const ALL: [Self; 5] =
+        [Self::OutputFull, Self::TooLarge, Self::Away, Self::Unlinked, Self::LinkFull];
 
     /// Its name in metrics.
     #[must_use]
@@ -43,6 +46,7 @@ impl Qos0Drop {
             Self::TooLarge => "too_large",
             Self::Away => "away",
             Self::Unlinked => "unlinked",
+            Self::LinkFull => "link_full",
         }
     }
 }

@@ -1,9 +1,10 @@
 //! The loop of the mesh thread: link events, mail, completions and time go into the hub; what it
 //! asks for is done.
 
+mod send;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -14,10 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 use verge_broker_core::hub::{Hub, HubOutput};
 use verge_broker_core::shard::api::Ticket;
 use verge_broker_core::shared::NodeShared;
-use verge_mesh::{LinkEvent, LinkEvents, LinkKind, LinkStats, Links, SendError};
-use verge_mesh_proto::LANE_BUSY_BYTES;
+use verge_mesh::{LinkEvent, LinkEvents, LinkKind, LinkStats, Links};
 use verge_mesh_proto::membership::TWINS;
-use verge_mesh_proto::wire::may_be_left_out;
 use verge_model::{Class, ClientKey, Millis, NodeId, NodeKey, Now, Role};
 use verge_storage::{Batch, LogKey, Promise, Store, StoreError};
 use verge_storage_rocksdb::{Refused, RefusedReason, WriterHandle};
@@ -480,51 +479,6 @@ impl Driver {
         self.hub.find(self.next_find, client, now);
     }
 
-    /// Links dial the bulk link of a pair themselves, for as long as its fast link stands.
-    fn dial(&self, addr: SocketAddr, node: Option<NodeId>, kind: verge_mesh_proto::LinkKind) {
-        match (kind, &self.links) {
-            (verge_mesh_proto::LinkKind::Fast, Some(links)) => {
-                // Those that a node cannot do without are few, and wait for nobody.
-                let role = |node: &NodeId| self.hub.core().info(node.key()).map(|info| info.role);
-                match node.as_ref().map(role) {
-                    None | Some(Some(Role::Regional | Role::Cloud)) => links.dial(addr, node),
-                    Some(None | Some(Role::Rsu)) => links.dial_in_turn(addr, node),
-                };
-            }
-            (verge_mesh_proto::LinkKind::Fast, None) | (verge_mesh_proto::LinkKind::Bulk, _) => {}
-        }
-    }
-
-    /// Repair may find more missing than a lane holds, and more sessions may wait for a node that is back: both do
-    /// without what comes while much waits.
-    fn send(&self, peer: NodeKey, lane: verge_mesh::Lane, frame: Bytes) {
-        let Some(links) = &self.links else { return };
-        if may_be_left_out(&frame) && links.queued_bytes(peer, lane) > LANE_BUSY_BYTES {
-            return tracing::debug!(%peer, "the lane is busy: a frame is left to be said again");
-        }
-        self.check_sent(peer, Some(links.send(peer, lane, frame)));
-    }
-
-    /// Other frames of a lane are never skipped: a lane that takes no more ends its links, and both sides
-    /// begin again where they know they stand.
-    fn check_sent(&self, peer: NodeKey, sent: Option<Result<(), SendError>>) {
-        match sent {
-            // Its `Down` is on the way.
-            None | Some(Ok(()) | Err(SendError::NoLink)) => {}
-            Some(Err(error @ (SendError::Full | SendError::TooLarge(_)))) => {
-                let name = self.name_of(peer);
-                tracing::warn!(peer = name, %error, "links closed to begin again");
-                self.close(peer, &error.to_string());
-            }
-        }
-    }
-
-    fn close(&self, peer: NodeKey, reason: &str) {
-        if let Some(links) = &self.links {
-            links.close(peer, reason);
-        }
-    }
-
     fn name_of(&self, node: NodeKey) -> String {
         self.hub.core().info(node).map_or_else(|| node.to_string(), |info| info.node_id.to_string())
     }
@@ -573,6 +527,7 @@ impl Driver {
     fn publish(&mut self, now: Now) {
         self.view_due = now.mono + VIEW_PERIOD;
         let links = self.links.as_ref().map_or_else(Vec::new, Links::links);
+        self.count_perished(&links);
         let longest = links.iter().map(|link| link.rtt).max();
         self.hub.note_round_trip(longest.unwrap_or_default());
         let core = self.hub.core();

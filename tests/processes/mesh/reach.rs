@@ -254,6 +254,36 @@ fn a_warning_passes_ten_thousand_queued_messages_on_a_narrow_path() {
 }
 
 #[test]
+fn more_qos_0_than_a_path_carries_is_dropped_and_counted_and_holds_nothing_up() {
+    /// Of a kilobyte: three minutes of the path, and more than a lane holds.
+    const COUNT: u64 = 30_000;
+    let site = Site::new();
+    let country = Country::new(&site, 2, []).started();
+    let [near, far] = &country.nodes[..] else { panic!("two nodes") };
+    let mut all = Client::v5("all");
+    all.connect(far.mqtt);
+    all.subscribe("log/#", QoS::AtLeastOnce);
+    routed(near, "log/#", far);
+
+    country.relay.between(0, 1, Way { bits_per_second: 1_000_000, ..Way::CLEAR });
+    let mut reporter = Client::v5("reporter");
+    reporter.connect(near.mqtt);
+    (0..COUNT).for_each(|no| reporter.publish("log/1", &format!("{no:1000}"), QoS::AtMostOnce));
+    reporter.publish("log/1", "kept", QoS::AtLeastOnce);
+    reporter.settle();
+    let (began, mut came) = (now(), Vec::new());
+    while let Ok(number) = all.next().text().trim().parse::<u64>() {
+        came.push(number);
+        assert!(began.elapsed() < SOON, "{} have come", came.len());
+    }
+    println!("{} came, and what followed them after {:?}", came.len(), began.elapsed());
+    assert!(came.is_sorted());
+    let dropped = || near.metric("verge_messages_dropped_qos0_total", "link_full");
+    until("the others are counted", || came.len() as u64 + dropped() == COUNT);
+    assert!(!near.log().contains("link down"), "{}", near.log());
+}
+
+#[test]
 fn what_waited_on_both_sides_of_a_narrow_path_gets_across() {
     const COUNT: usize = 3_000;
     let site = Site::new();

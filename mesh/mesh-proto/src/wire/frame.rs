@@ -18,8 +18,6 @@ use super::service::Service;
 use super::sweep::SweepFrame;
 use super::trail::TrailFrame;
 use super::wills::WillsFrame;
-use crate::crdt::retained::RetainedFrame;
-use crate::handover::HandoverFrame;
 use crate::limits::FRAME_BYTES_MAX;
 
 /// What travels on a link. The numbers are on the wire: never re-use one.
@@ -240,16 +238,16 @@ const LOOKUP_ASK: u8 = 10;
 const LOOKUP_REPLY: u8 = 11;
 const GROUP_DIGESTS: u8 = 12;
 const BUCKET_DIGESTS: u8 = 13;
-const BUCKET_KEYS: u8 = 14;
-const REPAIR_WANTS: u8 = 15;
-const REPAIR_ENTRIES: u8 = 16;
+pub(super) const BUCKET_KEYS: u8 = 14;
+pub(super) const REPAIR_WANTS: u8 = 15;
+pub(super) const REPAIR_ENTRIES: u8 = 16;
 const FORWARD: u8 = 17;
 const FORWARD_ACK: u8 = 18;
-const HANDOVER: u8 = 19;
+pub(super) const HANDOVER: u8 = 19;
 const UPLINK: u8 = 20;
 const LEAVING: u8 = 21;
-const REGISTRY_FORGET: u8 = 22;
-const TRANSIENT: u8 = 23;
+pub(super) const REGISTRY_FORGET: u8 = 22;
+pub(super) const TRANSIENT: u8 = 23;
 const SUSPECTED: u8 = 24;
 const SWIM: u8 = 25;
 const FLUSH_ASK: u8 = 26;
@@ -260,33 +258,20 @@ const BEGINNINGS: u8 = 31;
 const CLOCK: u8 = 32;
 const TRAIL: u8 = 33;
 const SWEEP: u8 = 34;
-const BUCKET_TAGS: u8 = 35;
-const RETAINED: u8 = 40;
+pub(super) const BUCKET_TAGS: u8 = 35;
+pub(super) const RETAINED: u8 = 40;
 const WILLS: u8 = 30;
 const TWIN: u8 = 60;
 const REGION: u8 = 75;
 const SERVICE: u8 = 70;
 const DEPARTURES: u8 = 71;
-const RELAYED: u8 = 76;
+pub(super) const RELAYED: u8 = 76;
 
 /// What stands before a frame that is passed on, with room to spare.
 const RELAYED_HEADER: usize = 32;
 
 /// Kind, class and sequence.
 const FORWARD_HEADER: usize = 1 + 1 + 8;
-
-/// Whether these bytes are a frame that need not be sent: keys, wants or values of a repair, or that an entry is
-/// forgotten, which the next repair finds missing again; or a step of a handover that is repeated.
-/// Every other frame of a lane must arrive, or its link end.
-#[must_use]
-pub fn may_be_left_out(frame: &[u8]) -> bool {
-    match frame {
-        [BUCKET_KEYS | BUCKET_TAGS | REPAIR_WANTS | REPAIR_ENTRIES | REGISTRY_FORGET, ..] => true,
-        [HANDOVER, step @ ..] => HandoverFrame::is_said_again(step),
-        [RETAINED, step @ ..] => RetainedFrame::may_be_left_out(step),
-        _ => false,
-    }
-}
 
 impl Frame {
     /// The bytes of the frame.

@@ -10,6 +10,7 @@ mod hello;
 mod registry;
 mod relayed;
 mod service;
+mod spare;
 mod sweep;
 mod trail;
 mod wills;
@@ -17,7 +18,7 @@ mod wills;
 pub use departure::Departure;
 pub use frame::{
     FlushDone, Forward, ForwardAck, Frame, RouteAck, RouteChange, RouteChunk, RouteChunkAck,
-    RouteOps, RouteResync, WireError, may_be_left_out,
+    RouteOps, RouteResync, WireError,
 };
 pub use hello::{Hello, Received, RouteHead};
 pub use registry::{
@@ -27,6 +28,7 @@ pub use registry::{
 };
 pub use relayed::{Relayed, Word};
 pub use service::Service;
+pub use spare::{is_transient, may_be_left_out};
 pub use sweep::{Sweep, SweepFrame, SweepStep};
 pub use trail::{TrailFrame, TrailWord};
 pub use wills::{KeptWill, WillsFrame};

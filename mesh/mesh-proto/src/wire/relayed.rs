@@ -92,6 +92,12 @@ impl Relayed {
         out.freeze()
     }
 
+    /// The frame within these bytes, if they pass one on.
+    pub(super) fn frame_in(bytes: &[u8]) -> Option<&[u8]> {
+        let ([.., word], frame) = bytes.split_first_chunk::<HEADER>()?;
+        matches!(Word::from_u8(*word)?, Word::Frame(_)).then_some(frame)
+    }
+
     pub(super) fn decode(mut bytes: Bytes) -> Result<Self, &'static str> {
         if bytes.len() < HEADER {
             return Err("it ends within its header");

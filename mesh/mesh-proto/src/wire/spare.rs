@@ -1,0 +1,63 @@
+//! Frames that need not arrive. Every other frame of a lane must, or its link end.
+//!
+//! Whoever passes frames on for two nodes without a link decides the same way.
+
+use super::frame::{
+    BUCKET_KEYS, BUCKET_TAGS, HANDOVER, REGISTRY_FORGET, RELAYED, REPAIR_ENTRIES, REPAIR_WANTS,
+    RETAINED, TRANSIENT,
+};
+use super::relayed::Relayed;
+use crate::crdt::retained::RetainedFrame;
+use crate::handover::HandoverFrame;
+
+/// Whether these bytes are a frame that is said again if it is not sent: keys, wants or values of a repair, or that
+/// an entry is forgotten, which the next repair finds missing again; or a step of a handover that is repeated.
+#[must_use]
+pub fn may_be_left_out(frame: &[u8]) -> bool {
+    match within(frame) {
+        [BUCKET_KEYS | BUCKET_TAGS | REPAIR_WANTS | REPAIR_ENTRIES | REGISTRY_FORGET, ..] => true,
+        [HANDOVER, step @ ..] => HandoverFrame::is_said_again(step),
+        [RETAINED, step @ ..] => RetainedFrame::may_be_left_out(step),
+        _ => false,
+    }
+}
+
+/// Whether they are a message that nobody keeps: one of QoS 0.
+#[must_use]
+pub fn is_transient(frame: &[u8]) -> bool {
+    matches!(within(frame), [TRANSIENT, ..])
+}
+
+fn within(frame: &[u8]) -> &[u8] {
+    match frame {
+        [RELAYED, relayed @ ..] => Relayed::frame_in(relayed).unwrap_or(frame),
+        _ => frame,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use verge_model::NodeKey;
+
+    use super::super::{Frame, RepairWants, Word};
+    use super::*;
+    use crate::output::{Lane, LinkKind};
+
+    #[test]
+    fn a_frame_that_is_passed_on_is_what_it_would_be_by_itself_and_a_greeting_is_neither() {
+        let frames = [
+            (Frame::Transient(Bytes::from_static(b"cam")), (true, false)),
+            (Frame::RepairWants(RepairWants { keys: vec![[1; 8]] }), (false, true)),
+            (Frame::Leaving, (false, false)),
+        ];
+        let what = |frame: Frame| (is_transient(&frame.encode()), may_be_left_out(&frame.encode()));
+        for (frame, it_is) in frames {
+            let (from, to, bytes) = (NodeKey(1), NodeKey(2), frame.encode());
+            let passed = |word| Relayed { from, to, link: 3, word, bytes: bytes.clone() };
+            assert_eq!(what(frame), it_is);
+            assert_eq!(what(Frame::Relayed(passed(Word::Frame(Lane::Bulk)))), it_is);
+            assert_eq!(what(Frame::Relayed(passed(Word::Open(LinkKind::Fast)))), (false, false));
+        }
+    }
+}
