@@ -1,10 +1,13 @@
 //! The log: lines for people or for collectors, on standard error.
 
+mod repeats;
+
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{fmt, registry};
 
+use self::repeats::Repeats;
 use crate::config::sections::{LogFormat, LogSection};
 
 /// Overrides the level of the configuration.
@@ -26,12 +29,11 @@ pub fn init(section: &LogSection) -> Result<(), String> {
         )
     })?;
     let lines = fmt::layer().with_writer(std::io::stderr);
+    let log = registry().with(filter).with(Repeats::default());
     // A second start in one process keeps the first log.
     let _ = match section.format {
-        LogFormat::Text => registry().with(filter).with(lines.with_ansi(false)).try_init(),
-        LogFormat::Json => {
-            registry().with(filter).with(lines.json().flatten_event(true)).try_init()
-        }
+        LogFormat::Text => log.with(lines.with_ansi(false)).try_init(),
+        LogFormat::Json => log.with(lines.json().flatten_event(true)).try_init(),
     };
     Ok(())
 }

@@ -68,6 +68,21 @@ fn security_removals_of_retained_messages_are_forgotten_as_fast_as_they_come() {
     until("no more are remembered than may be", || removals() == REMEMBERED);
 }
 
+#[test]
+fn security_a_client_cannot_fill_the_log() {
+    let site = Site::new();
+    let node = site.mesh_node("a", "rsu", &[]).started();
+    let mut raw = kept(&node, "wordy");
+    // More than its homes take of a session, which is a warning with each change.
+    raw.send(&subscribe(1, (0..3).map(|no| format!("{no}/{}", "x".repeat(30_000))), 1));
+    flood(&mut raw, 2_500, |number| {
+        subscribe(1, std::iter::once("s".to_owned()), number as u8 % 2)
+    });
+    until("it says so", || node.log().contains("a line repeats, and is left out"));
+    let lines = node.log().matches("the replicated part of a session is left out").count();
+    assert!((1_000..1_020).contains(&lines), "{lines}");
+}
+
 /// A client with Clean Start, whose session outlives its connection by an hour.
 fn kept(node: &Node, id: &str) -> Raw {
     let mut raw = Raw::open(node);

@@ -236,7 +236,8 @@ impl Hub {
             }
             HubMail::PutRegistry { client, entry } => {
                 if let Err(error) = self.core.put_registry(&client, *entry) {
-                    tracing::warn!(%error, "the homes of a session were not told of it");
+                    let client_id = format!("{:.64}", client.client_id);
+                    tracing::warn!(client_id, %error, "the homes of a session were not told of it");
                 }
             }
             HubMail::Begun(begun) => self.core.session_begun(begun),
