@@ -199,6 +199,10 @@ pub const REPAIR_GROUPS_PER_ROUND: usize = 8;
 /// Forwarded bytes a peer may have in one class before it took custody of the first of them.
 pub const FORWARD_IN_FLIGHT_BYTES: usize = 1024 * 1024;
 
+/// The same of all nodes together that reach it by way of a common peer. They meet in one lane of that peer, which
+/// cannot hold them back, and know nothing of each other: so each has its share, as if all others were among them.
+pub const RELAYED_IN_FLIGHT_BYTES: usize = 2 * 1024 * 1024;
+
 /// How long a peer waits to hear of custody, so that one frame tells of many messages: nobody but its log
 /// waits for it.
 pub const CUSTODY_SAID_AFTER: Duration = Duration::from_millis(5);

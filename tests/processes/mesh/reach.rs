@@ -8,6 +8,7 @@ use super::country::Country;
 use super::relay::Way;
 use crate::client::Client;
 use crate::node::{Node, linked, routed};
+use crate::ports;
 use crate::site::Site;
 use crate::time::{Duration, SOON, millis, now, pause, until};
 
@@ -175,13 +176,7 @@ fn a_group_passes_over_a_node_that_is_gone_and_takes_back_what_it_had_not_got() 
 fn nodes_that_only_dial_speak_by_way_of_a_common_peer() {
     let site = Site::new();
     let region = site.mesh_node("region", "regional", &[]).started();
-    let dials = |name: &str| {
-        let node = site.mesh_node(name, "rsu", &[&region]);
-        node.with(["mesh.dials_only=true", "handover.linger=1s"]).started()
-    };
-    let (a, b) = (dials("a"), dials("b"));
-    linked(&[&region, &a]);
-    linked(&[&region, &b]);
+    let [a, b] = ["a", "b"].map(|name| behind_nat(&site, name, &region));
 
     let mut sub = Client::v5("sub");
     sub.connect(b.mqtt);
@@ -204,9 +199,47 @@ fn nodes_that_only_dial_speak_by_way_of_a_common_peer() {
     }
     sub.work(millis(300));
     assert_eq!(sub.take(), None, "each message once");
+    assert_eq!(a.metric("verge_link_up", "peer=\"b\""), 0, "no link leads straight there");
     for node in [&region, &a, &b] {
         node.balances();
     }
+}
+
+#[test]
+fn many_who_send_much_by_way_of_one_peer_do_not_fill_its_lane() {
+    /// Each has a megabyte, and a lane holds eight.
+    const SENDERS: usize = 10;
+    const EACH: usize = 300;
+    let site = Site::new();
+    let region = site.mesh_node("region", "regional", &[]).started();
+    let far = behind_nat(&site, "far", &region);
+    let senders =
+        Vec::from_iter((0..SENDERS).map(|no| behind_nat(&site, &format!("n{no}"), &region)));
+    let mut sub = Client::v5("sub");
+    sub.connect(far.mqtt);
+    sub.subscribe("a/command/#", QoS::AtLeastOnce);
+    senders.iter().for_each(|node| routed(node, "a/command/#", &far));
+    // It takes nothing meanwhile, as behind a narrow path.
+    far.signal("STOP");
+    for node in &senders {
+        let mut office = Client::v5(&node.name);
+        office.connect(node.mqtt);
+        (0..EACH)
+            .for_each(|no| office.publish("a/command/1", &format!("{no:4000}"), QoS::AtLeastOnce));
+        office.settle();
+    }
+    far.signal("CONT");
+    (0..SENDERS * EACH).for_each(|_| _ = sub.next());
+    assert!(!region.log().contains("the lane is full"), "{}", region.log());
+}
+
+/// A node whose address leads nowhere, linked with a regional one.
+fn behind_nat(site: &Site, name: &str, region: &Node) -> Node {
+    let nowhere = format!("mesh.advertise={}", ports::free());
+    let node = site.mesh_node(name, "rsu", &[region]);
+    let node = node.with(["mesh.dials_only=true", &nowhere, "handover.linger=1s"]).started();
+    linked(&[region, &node]);
+    node
 }
 
 #[test]

@@ -289,7 +289,7 @@ impl MeshCore {
     fn settle(&mut self) {
         self.own_routes.push(&mut self.fx);
         self.regions.push(&mut self.fx);
-        self.senders.push(&mut self.fx);
+        self.senders.push(self.membership.others(), &mut self.fx);
         self.receivers.push_due(&mut self.fx);
         let Self { regions, senders, .. } = self;
         let waits = |node, class| senders.pending_of(node, class);

@@ -20,7 +20,9 @@ use verge_storage::{LogBounds, LogKey};
 use super::{CustodySnapshot, ForwardBounds};
 use crate::core::LogPlace;
 use crate::effects::Effects;
-use crate::limits::{FORWARD_BACKLOG_BYTES, FORWARD_IN_FLIGHT_BYTES, FORWARD_PAGE_BYTES};
+use crate::limits::{
+    FORWARD_BACKLOG_BYTES, FORWARD_IN_FLIGHT_BYTES, FORWARD_PAGE_BYTES, RELAYED_IN_FLIGHT_BYTES,
+};
 use crate::output::{Lane, Output};
 use crate::wire::{Forward, Frame, Received};
 
@@ -164,11 +166,17 @@ impl Senders {
     }
 
     /// Sends what the windows allow, and asks for rows that are not in memory.
-    pub(crate) fn push(&mut self, fx: &mut Effects) {
+    ///
+    /// `others`: how many other nodes there are.
+    pub(crate) fn push(&mut self, others: usize, fx: &mut Effects) {
         for (peer, class) in std::mem::take(&mut self.touched) {
             let Some(window) = self.windows.get_mut(&(peer, class)) else { continue };
             let Some(flow) = &mut window.flow else { continue };
-            while flow.may_send() {
+            let bytes_max = match fx.is_relayed(peer, Lane::of(class).link()) {
+                true => FORWARD_IN_FLIGHT_BYTES.min(RELAYED_IN_FLIGHT_BYTES / others.max(1)),
+                false => FORWARD_IN_FLIGHT_BYTES,
+            };
+            while flow.may_send(bytes_max) {
                 let Some((seq, record)) = flow.backlog.pop_front() else { break };
                 let len = record.len();
                 flow.backlog_bytes -= len;
@@ -289,9 +297,9 @@ impl Flow {
     }
 
     /// One record may go whatever its size, so that none waits for ever.
-    fn may_send(&self) -> bool {
+    fn may_send(&self, bytes_max: usize) -> bool {
         let Some((_, next)) = self.backlog.front() else { return false };
-        self.in_flight.is_empty() || self.in_flight_bytes + next.len() <= FORWARD_IN_FLIGHT_BYTES
+        self.in_flight.is_empty() || self.in_flight_bytes + next.len() <= bytes_max
     }
 }
 
@@ -325,7 +333,7 @@ mod tests {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "a transcript shows whatever comes")]
     fn transcript(senders: &mut Senders, fx: &mut Effects) -> Vec<String> {
-        senders.push(fx);
+        senders.push(1, fx);
         let writes = fx.batch.ops().len();
         fx.batch = verge_storage::Batch::new();
         std::iter::from_fn(|| fx.poll())

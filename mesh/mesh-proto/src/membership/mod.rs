@@ -349,6 +349,11 @@ impl Membership {
         self.quarantined.get(&peer).is_some_and(|until| *until > now)
     }
 
+    /// How many other nodes are known.
+    pub(crate) fn others(&self) -> usize {
+        self.members.len()
+    }
+
     /// The nodes of this region that hold sessions, this one included.
     pub(crate) fn candidates(&self) -> Vec<Candidate> {
         self.infos()
