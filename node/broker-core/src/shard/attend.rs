@@ -26,6 +26,14 @@ use crate::parked::Counted;
 /// Rows read at once: a page of a store's reader.
 const ROWS_AT_ONCE: usize = 256;
 
+/// Sessions that are taken into memory at once, and as many while messages go through the node. To read one and to
+/// end it takes some 60 µs, and a fleet's may all expire in one second.
+const WOKEN_AT_ONCE: usize = 32;
+const WOKEN_BESIDE_OTHERS: usize = 8;
+
+/// How soon the next of them are.
+const NEXT_WOKEN: Duration = Duration::from_millis(1);
+
 /// Names read at once, to be counted.
 const NAMES_AT_ONCE: usize = 1_024;
 
@@ -56,6 +64,8 @@ pub(super) struct Attend {
     untold: Option<u64>,
     /// The first client that is not counted.
     uncounted: Option<KeyRange>,
+    /// Before this no more is told or counted.
+    next_page: Millis,
     /// The clocks when they were last compared.
     seen: Option<Now>,
     /// When the wall clock leapt in this life, and how far.
@@ -96,15 +106,21 @@ impl Shard {
 
     /// Reads a page of each kind; returns how soon there is more to do.
     fn attend_all(&mut self, now: Now) -> Result<Option<Duration>, StoreError> {
-        let mut more = self.attend_connected(now)?;
-        more |= self.tell_homes(now)?;
-        more |= self.count()?;
-        let next = self.attend_due(now)?;
-        if more {
-            return Ok(Some(NEXT_PAGE));
+        let connected = self.attend_connected(now)?.then_some(NEXT_WOKEN);
+        let is_time = self.attend.next_page <= now.mono;
+        if is_time && (self.tell_homes(now)? | self.count()?) {
+            self.attend.next_page = now.mono + NEXT_PAGE;
+        }
+        let next = self.attend_due(now)?.into_iter().chain(connected).min();
+        if connected.is_some() || now.mono < self.attend.next_page {
+            let page = Some(self.attend.next_page.since(now.mono)).filter(|wait| !wait.is_zero());
+            return Ok(next.into_iter().chain(page).min());
         }
         // Last of all: whoever was taken into memory meanwhile is counted there.
         let recount = self.recount(now)?;
+        if recount == Some(NEXT_PAGE) {
+            self.attend.next_page = now.mono + NEXT_PAGE;
+        }
         let untold = self.attend.untold.map(|_| HOMES_BEHIND);
         Ok(next.into_iter().chain(recount).chain(untold).min())
     }
@@ -126,7 +142,7 @@ impl Shard {
         let rest = self.attend_page(from, to.due, now)?;
         self.attend.next = Some(rest.unwrap_or(to));
         if rest.is_some() {
-            return Ok(Some(NEXT_PAGE));
+            return Ok(Some(NEXT_WOKEN));
         }
         let range = TimerKey::between(to, UnixMillis(u64::MAX));
         let next = self.shared.store().scan(Family::Timer, &range, 1)?.rows;
@@ -148,12 +164,15 @@ impl Shard {
             page.extend(readable(row, &mut bad)?);
         }
         shared.parked.add(Counted::Damaged, bad);
+        let is_live = shared.liveness.is_live(now.mono);
+        let mut left = if is_live { WOKEN_BESIDE_OTHERS } else { WOKEN_AT_ONCE };
         for (key, record) in &page {
             let no = SessionNo(key.session_no);
             let shard = ShardIndex::of_hash(record.client_hash, self.config.count);
-            if self.ahead.is_full() {
+            if left == 0 || self.ahead.is_full() {
                 return Ok(Some(*key));
             }
+            left -= usize::from(shard == self.config.index);
             if shard == self.config.index && !self.wake_in_turn(no, now)? {
                 self.turn.batch.delete_timer(key.session_no, key.due);
             }

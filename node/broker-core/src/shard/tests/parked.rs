@@ -197,6 +197,21 @@ fn one_that_ended_is_not_found_before_its_rows_are_gone() {
 }
 
 #[test]
+fn many_that_expire_together_do_so_a_few_at_a_time() {
+    let mut bed = Bed::new(1);
+    for number in 0..100 {
+        let sub = bed.connect(&v5(format!("v{number}").leak()).persistent().expiry(60));
+        bed.lose(sub);
+    }
+    let due = bed.now + 60_000;
+    let left = [due - 1, due, due + 1, due + 3].map(|at| {
+        bed.wait_until(at);
+        sessions(&mut bed)
+    });
+    assert_eq!(left, [100, 68, 36, 0]);
+}
+
+#[test]
 fn it_expires_while_nobody_looks_and_across_a_restart() {
     for restart in [false, true] {
         let mut bed = Bed::new(2);
