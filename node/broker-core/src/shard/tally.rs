@@ -1,6 +1,8 @@
 //! What a turn counts often, counted here first: one step of a shared counter a turn, not one a
 //! message.
 
+use std::mem::take;
+
 use verge_model::{Class, ClientKey};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -68,16 +70,16 @@ impl Tally {
 
     /// Adds what was counted to what is shown.
     pub(super) fn flush(&mut self, shared: &NodeShared) {
-        let Self { received, sent, dropped_qos0, any_dropped_qos0, accepted, delivered } =
-            std::mem::take(self);
+        let (received, sent) = (take(&mut self.received), take(&mut self.sent));
+        let (accepted, delivered) = (take(&mut self.accepted), take(&mut self.delivered));
         for (qos, count) in QoS::ALL.into_iter().zip(received).filter(|(_, count)| *count > 0) {
             shared.counters.received(qos, count);
         }
         for (qos, count) in QoS::ALL.into_iter().zip(sent).filter(|(_, count)| *count > 0) {
             shared.counters.sent(qos, count);
         }
-        if any_dropped_qos0 {
-            for (reason, counts) in Qos0Drop::ALL.into_iter().zip(dropped_qos0) {
+        if take(&mut self.any_dropped_qos0) {
+            for (reason, counts) in Qos0Drop::ALL.into_iter().zip(take(&mut self.dropped_qos0)) {
                 for (class, count) in Class::ALL.into_iter().zip(counts) {
                     shared.counters.dropped_qos0_for(reason, class, count);
                 }
