@@ -29,12 +29,13 @@ pub(super) fn unsettled(world: &mut World) -> Option<String> {
         let others = routes.iter().filter(|(origin, ..)| *origin != node.id);
         for (origin, _, own) in others.filter(|(_, region, _)| *region == node.region) {
             let of = core.remote_routes().filter(|(key, _)| *key == origin.key());
-            let known: BTreeSet<String> = of.map(|(_, filter)| filter.to_owned()).collect();
+            let known: BTreeSet<String> = of.map(|(_, filter)| filter.to_string()).collect();
             if known != *own {
                 return Some(format!("{} knows {known:?} of {origin}, not {own:?}", node.id));
             }
         }
-        let told: BTreeSet<&str> = core.region_routes().map(|(_, filter)| filter).collect();
+        let told: Vec<_> = core.region_routes().collect();
+        let told: BTreeSet<&str> = told.iter().map(|(_, filter)| &**filter).collect();
         let beyond = routes.iter().filter(|(_, region, _)| *region != node.region);
         let wanted: BTreeSet<&str> =
             beyond.flat_map(|(.., own)| own.iter().map(String::as_str)).collect();

@@ -74,13 +74,13 @@ impl MeshCore {
     }
 
     /// What other nodes want, by node and filter.
-    pub fn remote_routes(&self) -> impl Iterator<Item = (NodeKey, &str)> {
-        self.replicas.iter().map(|(origin, filter)| (origin, &**filter))
+    pub fn remote_routes(&self) -> impl Iterator<Item = (NodeKey, Arc<str>)> {
+        self.replicas.iter()
     }
 
     /// What is wanted beyond this region, by region and filter, as each node says that speaks of it.
-    pub fn region_routes(&self) -> impl Iterator<Item = (NodeKey, &str)> {
-        self.regions.wanted().map(|(region, filter)| (region, &**filter))
+    pub fn region_routes(&self) -> impl Iterator<Item = (NodeKey, Arc<str>)> {
+        self.regions.wanted()
     }
 
     /// Marks a moment among this node's route operations: who has them up to here has heard of all that

@@ -58,7 +58,7 @@ impl MeshCore {
                 let Self { regions, own_routes, replicas, .. } = self;
                 let wanted = || {
                     let others = replicas.iter().map(|(_, filter)| filter);
-                    own_routes.filters().chain(others).cloned().collect()
+                    own_routes.filters().cloned().chain(others).collect()
                 };
                 return regions.handle_frame(info, *routes, wanted, fx);
             }

@@ -323,7 +323,7 @@ impl World {
                 let held: BTreeSet<String> = node.core.as_ref().map_or(BTreeSet::new(), |core| {
                     let all = core.remote_routes();
                     let of = all.filter(|(node, _)| *node == self.key(origin));
-                    of.map(|(_, filter)| filter.to_owned()).collect()
+                    of.map(|(_, filter)| filter.to_string()).collect()
                 });
                 *known == self.nodes[origin].wanted && held == *known
             })

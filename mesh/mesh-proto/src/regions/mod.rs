@@ -273,7 +273,7 @@ impl Regions {
     }
 
     /// What is known to be wanted, by region and filter; once for each who said so.
-    pub(crate) fn wanted(&self) -> impl Iterator<Item = (NodeKey, &Arc<str>)> {
+    pub(crate) fn wanted(&self) -> impl Iterator<Item = (NodeKey, Arc<str>)> {
         let region = |(peer, filter)| Some((*self.speakers.get(&peer)?, filter));
         self.replicas.iter().filter_map(region)
     }
@@ -401,10 +401,10 @@ impl Regions {
 
     /// What other regions want, once for each region that does.
     fn wanted_once(&self) -> Vec<Arc<str>> {
-        let mut all: Vec<(NodeKey, &Arc<str>)> = self.wanted().collect();
+        let mut all: Vec<(NodeKey, Arc<str>)> = self.wanted().collect();
         // A stable sort merges what is in order already, as each speaker's filters are.
         all.sort();
         all.dedup();
-        all.into_iter().map(|(_, filter)| Arc::clone(filter)).collect()
+        all.into_iter().map(|(_, filter)| filter).collect()
     }
 }

@@ -392,9 +392,7 @@ impl Router {
         let awake = false;
         let ask = Ask { topic, publisher, whence, nodes, settings, pressure, whom, awake };
         let mut collect = |entry: &Entry| sources += entry.collect(origin, &ask, out);
-        if let Some(entry) = table.exact.get(topic) {
-            collect(entry);
-        }
+        table.exact.matching(topic, &mut collect);
         out.steps = table.wild.filters_matching(topic, |entry| collect(entry));
         drop(table);
         out.finish(origin, sources);
@@ -405,7 +403,8 @@ impl Router {
     #[must_use]
     pub(crate) fn is_wanted_by(&self, node: NodeKey, topic: &str) -> bool {
         let table = self.table.read();
-        let mut wanted = table.exact.get(topic).is_some_and(|entry| entry.has_remote(node));
+        let mut wanted = false;
+        table.exact.matching(topic, |entry| wanted = entry.has_remote(node));
         table.wild.filters_matching(topic, |entry| wanted |= entry.has_remote(node));
         wanted
     }
@@ -446,7 +445,7 @@ impl Router {
     /// Visits the routes of other nodes, in no order. Of what changes meanwhile some may be missed.
     pub fn remote_routes(&self, mut visit: impl FnMut(NodeKey, &str)) {
         self.in_parts(|table, part| {
-            table.exact.for_each_of(part, |filter, entry| entry.remote_routes(filter, &mut visit))
+            table.exact.remote_routes_of(part, &mut visit)
                 | table
                     .wild
                     .for_each_of(part, |filter, entry| entry.remote_routes(filter, &mut visit))
@@ -540,7 +539,11 @@ impl Table {
         if parts.is_local() {
             return false;
         }
-        self.entry_or_insert(&parts, || filter.shared_text()).add_remote(&parts, node, settings);
+        let is_exact = parts.is_bare() && !parts::has_wildcard(parts.filter);
+        if !(is_exact && self.exact.add_sole(parts.filter, node)) {
+            self.entry_or_insert(&parts, || filter.shared_text())
+                .add_remote(&parts, node, settings);
+        }
         true
     }
 

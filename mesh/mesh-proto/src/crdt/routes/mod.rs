@@ -20,6 +20,7 @@
 mod clocks;
 mod overflow;
 mod own;
+mod packed;
 mod replica;
 mod staged;
 

@@ -9,6 +9,7 @@ use verge_storage::record::{RouteHeadRecord, RouteRecord};
 
 use super::Speaks;
 use super::clocks::Clocks;
+use super::packed::Routes;
 use super::staged::Staged;
 use crate::effects::{Effects, RoutesChanged};
 use crate::limits::ROUTES_PER_ORIGIN_MAX;
@@ -22,9 +23,6 @@ const FILTER_BYTES_MAX: usize = verge_model::limits::MQTT_STRING_BYTES_MAX;
 
 /// Beyond it a sequence is not believed: no node does so much in a life.
 const SEQ_MAX: u64 = 1 << 48;
-
-/// Filters, whose texts the router shares, and the sequences of their additions.
-pub(super) type Routes = BTreeMap<Arc<str>, u64>;
 
 /// A filter with the sequence of its addition, or without one if it is removed.
 pub(super) type Change = (Arc<str>, Option<u64>);
@@ -139,7 +137,7 @@ impl Replicas {
                 RouteChange::Add(filter) => (filter, Some(seq)),
                 RouteChange::Remove { filter, added } => {
                     let held = changed.get(filter.as_str()).copied().flatten();
-                    let held = held.or_else(|| replica.routes.get(filter.as_str()).copied());
+                    let held = held.or_else(|| replica.routes.get(&filter));
                     if held.is_some_and(|held| held > added) || Mutation::RouteRemovalLost.is_on() {
                         // It takes back an addition that a later one has replaced.
                         self.heads.apply(Dot::new(origin, seq));
@@ -154,7 +152,7 @@ impl Replicas {
         let head = RouteHead { incarnation: ops.incarnation, seq: self.heads.get(&origin) };
         late.retain(|filter, _| {
             let is_wanted = changed.get(filter.as_str()).is_some_and(Option::is_some);
-            is_wanted && !replica.routes.contains_key(filter.as_str())
+            is_wanted && !replica.routes.contains(filter)
         });
         report_late(origin, known, late.into_iter().collect(), fx);
         apply(self.speaks, origin, head.incarnation, &mut replica.routes, changed, fx);
@@ -217,20 +215,20 @@ impl Replicas {
         let stored = self.speaks.stored_as(origin);
         fx.batch.delete_routes_of(stored);
         fx.batch.delete_route_head(stored);
-        let removed = replica.routes.into_keys().collect();
+        let removed = replica.routes.filters().collect();
         report(self.speaks, origin, Vec::new(), removed, fx);
     }
 
     /// Every known route, by origin and filter.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeKey, &Arc<str>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeKey, Arc<str>)> {
         self.origins
             .iter()
-            .flat_map(|(origin, replica)| replica.routes.keys().map(|filter| (*origin, filter)))
+            .flat_map(|(origin, replica)| replica.routes.filters().map(|filter| (*origin, filter)))
     }
 
     /// Whether an origin wants this very filter.
     pub(crate) fn wants(&self, origin: NodeKey, filter: &str) -> bool {
-        self.origins.get(&origin).is_some_and(|replica| replica.routes.contains_key(filter))
+        self.origins.get(&origin).is_some_and(|replica| replica.routes.contains(filter))
     }
 
     /// How many routes an origin has.
@@ -261,12 +259,12 @@ fn apply(
         match now {
             Some(seq) => {
                 fx.batch.put_route(stored, &filter, RouteRecord { incarnation, seq });
-                if routes.insert(filter.clone(), seq).is_none() {
+                if routes.insert(&filter, seq) {
                     added.push(filter);
                 }
             }
             None => {
-                if routes.remove(&filter).is_some() {
+                if routes.remove(&filter) {
                     fx.batch.delete_route(stored, &filter);
                     removed.push(filter);
                 }

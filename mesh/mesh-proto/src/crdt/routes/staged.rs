@@ -8,10 +8,10 @@
 //!
 //! One that breaks off leaves routes that were wanted a moment ago under the old head, and is made anew.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
-use super::replica::{Change, Routes};
+use super::packed::Routes;
+use super::replica::Change;
 use crate::limits::{LATE_ROUTES_MAX, ROUTES_PER_ORIGIN_MAX};
 use crate::wire::{RouteChunk, RouteHead};
 
@@ -52,21 +52,21 @@ impl Staged {
         is_same_life: bool,
     ) -> Result<Vec<Change>, String> {
         self.check(&chunk)?;
-        let from = self.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut rest = known.range::<str, _>((from, Bound::Unbounded)).peekable();
+        let after = self.after.clone();
+        let mut rest = known.after(after.as_deref()).peekable();
         // Or snapshots that break off could leave any number of routes.
         let has_room = known.len() < 2 * ROUTES_PER_ORIGIN_MAX;
         let (mut changed, mut times) = (Vec::new(), chunk.since.into_iter());
         self.next += 1;
         self.count += chunk.routes.len();
         for (filter, added) in chunk.routes {
-            while let Some((gone, _)) = rest.next_if(|(text, _)| ***text < *filter) {
-                self.gone.push(Arc::clone(gone));
+            while let Some((gone, _)) = rest.next_if(|(text, _)| **text < *filter) {
+                self.gone.push(gone);
             }
             let since = times.next();
-            match rest.next_if(|(text, _)| ***text == *filter) {
-                Some((_, seq)) if is_same_life && *seq == added => {}
-                Some((text, _)) => changed.push((Arc::clone(text), Some(added))),
+            match rest.next_if(|(text, _)| **text == *filter) {
+                Some((_, seq)) if is_same_life && seq == added => {}
+                Some((text, _)) => changed.push((text, Some(added))),
                 None if has_room && self.new.len() >= LATE_ROUTES_MAX => {
                     changed.push((filter.as_str().into(), Some(added)));
                 }
@@ -75,7 +75,7 @@ impl Staged {
             self.after = Some(filter);
         }
         if chunk.last {
-            self.gone.extend(rest.map(|(gone, _)| Arc::clone(gone)));
+            self.gone.extend(rest.map(|(gone, _)| gone));
         }
         Ok(changed)
     }
