@@ -130,6 +130,7 @@ impl Matches {
     }
 
     /// Lets the next member of each group have the next message.
+    #[inline]
     pub(crate) fn take_turns(&mut self, pressure: &Pressure) {
         if self.turns.is_empty() {
             return;

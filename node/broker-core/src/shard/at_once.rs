@@ -34,14 +34,15 @@ impl Shard {
             // Without further streams every tag's packets go to the control stream.
             let dup = inflight.note_publishing();
             let entry = &inflight.entry;
-            let publish = parts_of(&entry.message, entry, Some(packet_id), dup, now).to_publish();
+            let mut publish =
+                parts_of(&entry.message, entry, Some(packet_id), dup, now).to_publish();
             tally.sent(entry.qos);
             shared.note_sent(&entry.message, entry.qos);
             write_publish(
                 conn,
                 StreamNo::CONTROL,
                 entry.message.class,
-                publish,
+                &mut publish,
                 Some(&entry.message.payload),
             )
         };

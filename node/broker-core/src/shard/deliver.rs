@@ -159,7 +159,13 @@ impl Shard {
             properties: &delivery.message.properties,
             payload: &delivery.message.payload,
         };
-        if write_publish(conn, stream, message.class, parts.to_publish(), Some(&message.payload)) {
+        if write_publish(
+            conn,
+            stream,
+            message.class,
+            &mut parts.to_publish(),
+            Some(&message.payload),
+        ) {
             self.tally.sent(QoS::AtMostOnce);
             self.shared.note_sent(&delivery.message, QoS::AtMostOnce);
             self.mark_grown(Via { conn: id, stream });

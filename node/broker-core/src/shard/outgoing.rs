@@ -118,7 +118,7 @@ pub(super) fn send_inflight(
     let stream = conn.stream_of(session, entry.tag)?;
     let parts = parts_of(&entry.message, entry, Some(packet_id), dup, now);
     let Message { class, payload, .. } = &*entry.message;
-    write_publish(conn, stream, *class, parts.to_publish(), Some(payload)).then_some(stream)
+    write_publish(conn, stream, *class, &mut parts.to_publish(), Some(payload)).then_some(stream)
 }
 
 /// Writes a PUBREL once more, on the control stream.
@@ -132,7 +132,7 @@ pub(super) fn write_publish(
     conn: &mut Conn,
     stream: StreamNo,
     class: Class,
-    mut publish: Publish<'_>,
+    publish: &mut Publish<'_>,
     kept: Option<&Bytes>,
 ) -> bool {
     let shared = kept.filter(|payload| conn.shares(payload) && stream.is_control());
@@ -141,7 +141,7 @@ pub(super) fn write_publish(
     // On other streams than the control stream none are used: aliases are a stream's own.
     let Some(aliases) = conn.aliases.as_mut().filter(|_| stream.is_control()) else {
         if let Some(payload) = shared {
-            return conn.write_shared(&publish, payload);
+            return conn.write_shared(publish, payload);
         }
         let Some(out) = conn.output_for(stream, class) else { return false };
         return publish.encode_within(version, limit, out).is_ok();
@@ -161,7 +161,7 @@ pub(super) fn write_publish(
         }
     }
     let written = match shared {
-        Some(payload) => conn.write_shared(&publish, payload),
+        Some(payload) => conn.write_shared(publish, payload),
         None => publish.encode(version, &mut conn.out).is_ok(),
     };
     if !written && let Some(aliases) = &mut conn.aliases {

@@ -2,7 +2,7 @@
 //! output. Nobody keeps such a message, so it has no name, no stamp and no copy of its own.
 
 use bytes::{Bytes, BytesMut};
-use verge_mqtt_proto::{Encode, InboundPublish, Publish, QoS};
+use verge_mqtt_proto::{Encode, InboundPublish, PacketId, Publish, QoS};
 
 use super::Shard;
 use super::connection::Conn;
@@ -12,6 +12,7 @@ use super::streams::api::Via;
 use super::tally::Tally;
 use crate::drops::Dropped;
 use crate::ledger::Qos0Drop;
+use crate::router::Match;
 use crate::shared::NodeShared;
 use crate::topics::Topic;
 
@@ -63,16 +64,9 @@ impl Frames {
 impl Shard {
     /// Sends a QoS 0 message to the sessions of this shard that want it; true if nobody else does.
     pub(super) fn pass_on(&mut self, topic: &Topic, inbound: &InboundPublish<'_>) -> bool {
-        let publish = Publish {
-            dup: false,
-            qos: QoS::AtMostOnce,
-            retain: false,
-            topic: topic.name.as_str(),
-            packet_id: None,
-            properties: inbound.properties.as_deref().cloned().unwrap_or_default(),
-            payload: inbound.payload,
-        };
+        let publish = || publish_of(topic, inbound, QoS::AtMostOnce, None);
         let locals = &topic.matches.locals;
+        let alike = (locals.len() > 1).then(publish);
         let index = self.config.index;
         let mut here = 0;
         self.frames.clear();
@@ -93,21 +87,24 @@ impl Shard {
             let full = conn.output_len(stream) >= self.config.output_bytes_high;
             let written = if full {
                 false
-            } else if locals.len() > 1
+            } else if let Some(publish) = &alike
                 && found.subscription_ids.is_empty()
                 && conn.aliases.is_none()
                 && stream.is_control()
             {
-                self.frames.write(conn, &publish)
+                self.frames.write(conn, publish)
             } else {
-                let mut own = publish.clone();
-                own.properties.subscription_ids.extend_from_slice(&found.subscription_ids);
+                let mut own = publish();
+                identify(&mut own, found);
                 let shared = self.frames.shared(conn, inbound.payload);
-                write_publish(conn, stream, topic.rules.class, own, shared)
+                write_publish(conn, stream, topic.rules.class, &mut own, shared)
             };
             if written {
                 self.tally.sent(QoS::AtMostOnce);
-                self.mark_grown(Via { conn: id, stream });
+                match stream.is_control() {
+                    true => self.turn.mark_dirty(conn),
+                    false => self.mark_grown(Via { conn: id, stream }),
+                }
             } else {
                 self.spare.take_back(&mut conn.out);
                 let reason = if full { Qos0Drop::OutputFull } else { Qos0Drop::TooLarge };
@@ -115,6 +112,27 @@ impl Shard {
             }
         }
         here == locals.len() && topic.matches.remotes.is_empty() && topic.rules.uplinks.is_empty()
+    }
+}
+
+/// A client's PUBLISH as a subscriber gets it.
+#[inline]
+pub(super) fn publish_of<'a>(
+    topic: &'a Topic,
+    inbound: &InboundPublish<'a>,
+    qos: QoS,
+    packet_id: Option<PacketId>,
+) -> Publish<'a> {
+    let properties = inbound.properties.as_deref().cloned().unwrap_or_default();
+    let (topic, payload) = (topic.name.as_str(), inbound.payload);
+    Publish { dup: false, qos, retain: false, topic, packet_id, properties, payload }
+}
+
+/// Adds the identifiers of the subscriptions that matched; most have none.
+#[inline]
+pub(super) fn identify(publish: &mut Publish<'_>, found: &Match) {
+    if !found.subscription_ids.is_empty() {
+        publish.properties.subscription_ids.extend_from_slice(&found.subscription_ids);
     }
 }
 

@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use verge_model::Now;
-use verge_mqtt_proto::{AckKind, InboundPublish, Publish, QoS, ReasonCode};
+use verge_mqtt_proto::{AckKind, InboundPublish, QoS, ReasonCode};
 
 use super::Shard;
 use super::api::{SessionNo, StreamNo};
 use super::outgoing::write_publish;
+use super::pass::{identify, publish_of};
 use super::streams::api::Via;
 use crate::extension::events::EventKind;
 use crate::router::Match;
@@ -111,23 +112,15 @@ impl Shard {
                 return false;
             }
         }
-        let mut publish = Publish {
-            dup: false,
-            qos,
-            retain: false,
-            topic: topic.name.as_str(),
-            packet_id,
-            properties: inbound.properties.as_deref().cloned().unwrap_or_default(),
-            payload: inbound.payload,
-        };
+        let mut publish = publish_of(topic, inbound, qos, packet_id);
         spare.lend(&mut conn.out);
         let is_alike = found.subscription_ids.is_empty() && conn.aliases.is_none();
         let written = if is_alike && topic.matches.locals.len() > 1 {
             frames.write(conn, &publish)
         } else {
-            publish.properties.subscription_ids.extend_from_slice(&found.subscription_ids);
+            identify(&mut publish, found);
             let shared = frames.shared(conn, inbound.payload);
-            write_publish(conn, StreamNo::CONTROL, class, publish, shared)
+            write_publish(conn, StreamNo::CONTROL, class, &mut publish, shared)
         };
         if !written {
             // It is larger than the client takes.

@@ -273,6 +273,7 @@ enum Pairs<'a> {
 }
 
 impl Default for Pairs<'_> {
+    #[inline]
     fn default() -> Self {
         Self::Section(&[])
     }
@@ -296,8 +297,9 @@ impl<'a> UserProperties<'a> {
 
     /// Whether there is no pair.
     #[must_use]
+    #[inline]
     pub fn is_empty(&self) -> bool {
-        self.iter().next().is_none()
+        matches!(self.0, Pairs::Section([])) || self.iter().next().is_none()
     }
 
     /// The pairs, in order.

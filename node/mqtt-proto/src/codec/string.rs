@@ -105,6 +105,7 @@ impl<'a> Reader<'a> {
     }
 
     /// As [`string`](Self::string), with whether it holds no wildcard.
+    #[inline]
     pub(crate) fn topic(&mut self, field: &'static str) -> Result<(&'a str, bool), DecodeError> {
         let bytes = self.binary(field)?;
         let text = str::from_utf8(bytes).map_err(|_| DecodeError::StringNotUtf8)?;

@@ -127,6 +127,7 @@ impl ResolvedTopic<'_> {
 impl Deref for ResolvedTopic<'_> {
     type Target = str;
 
+    #[inline]
     fn deref(&self) -> &str {
         self.as_str()
     }

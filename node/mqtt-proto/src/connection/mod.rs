@@ -26,6 +26,7 @@
 //! version, the limits both sides stated, topic aliases, the Receive Maximum and silence. It reads
 //! packets and says why to close; answers are written by whoever owns the session.
 
+mod bare;
 pub mod close;
 pub mod event;
 mod handshake;
@@ -429,13 +430,17 @@ impl Connection {
         &mut self,
         input: &'a [u8],
     ) -> Result<Option<(Event<'a>, usize)>, CloseCause> {
-        if let Some(event) = bare_ack(input) {
-            return Ok(Some((event, BARE_ACK_BYTES)));
+        if let Some(event) = bare::ack(input) {
+            return Ok(Some((event, bare::ACK_BYTES)));
         }
         let version = self.version().unwrap_or(ProtocolVersion::V4);
+        let limits = self.limits(self.config.packet_bytes_max);
+        if let Some((publish, size)) = bare::publish(input, version, &limits) {
+            self.count_in(publish.packet_id)?;
+            return Ok(Some((Event::Publish(publish), size)));
+        }
         let Some(header) = FixedHeader::decode(input)? else { return Ok(None) };
         refuse_by_type(header.packet_type)?;
-        let limits = self.limits(self.config.packet_bytes_max);
         let size = header.packet_size();
         if header.packet_type == PacketType::Publish {
             let Some(publish) = decode_publish(&header, input, version, &limits)? else {
@@ -476,12 +481,17 @@ impl Connection {
     #[inline]
     fn on_publish<'a>(&mut self, publish: Publish<'a>) -> Result<InboundPublish<'a>, CloseCause> {
         let publish = inbound_publish(publish, &mut self.aliases)?;
-        if let Some(packet_id) = publish.packet_id
-            && !self.receiving.on_publish(packet_id)
-        {
-            return Err(CloseCause::ReceiveMaximumExceeded);
-        }
+        self.count_in(publish.packet_id)?;
         Ok(publish)
+    }
+
+    /// Counts a PUBLISH against the Receive Maximum.
+    #[inline]
+    fn count_in(&mut self, packet_id: Option<PacketId>) -> Result<(), CloseCause> {
+        match packet_id.is_none_or(|packet_id| self.receiving.on_publish(packet_id)) {
+            true => Ok(()),
+            false => Err(CloseCause::ReceiveMaximumExceeded),
+        }
     }
 
     /// "If the Session Expiry Interval in the CONNECT packet was zero, then it is a Protocol Error
@@ -523,24 +533,6 @@ impl Connection {
             }
             (_, _, _) => Farewell::None,
         }
-    }
-}
-
-/// Bytes of an acknowledgement that is its identifier alone.
-const BARE_ACK_BYTES: usize = 4;
-
-/// An acknowledgement that is its identifier alone, as nearly all are. Whatever is not exactly that
-/// is read by the decoder, which says what is wrong with it.
-fn bare_ack<'a>(input: &[u8]) -> Option<Event<'a>> {
-    let [first, 2, high, low, ..] = *input else { return None };
-    let packet_id = PacketId::new(u16::from_be_bytes([high, low]))?;
-    let reason = ReasonCode::Success;
-    match first {
-        0x40 => Some(Event::Puback { packet_id, reason }),
-        0x50 => Some(Event::Pubrec { packet_id, reason }),
-        0x62 => Some(Event::Pubrel { packet_id, reason }),
-        0x70 => Some(Event::Pubcomp { packet_id, reason }),
-        _ => None,
     }
 }
 

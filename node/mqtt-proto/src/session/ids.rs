@@ -48,6 +48,7 @@ impl IdList {
     }
 
     /// Where an id stands.
+    #[inline]
     pub(super) fn place(&self, id: PacketId) -> Option<usize> {
         let id = id.get();
         if *self.ids.front()? == id {

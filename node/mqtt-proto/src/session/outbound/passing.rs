@@ -107,7 +107,10 @@ impl Outbound {
             self.window.heard(id, self.outstanding);
         }
         self.passing.ids.remove(place);
-        self.passing.messages.remove(place);
+        match place {
+            0 => self.passing.messages.pop_front(),
+            _ => self.passing.messages.remove(place),
+        };
         self.outstanding = self.outstanding.saturating_sub(1);
     }
 
