@@ -137,6 +137,11 @@ impl Effects {
         self.ways.get_mut(&(peer, kind))
     }
 
+    /// The node by way of which an established link leads.
+    pub(crate) fn via(&self, peer: NodeKey, kind: LinkKind) -> Option<NodeKey> {
+        self.ways.get(&(peer, kind)).filter(|_| self.established(peer, kind)).map(|way| way.via)
+    }
+
     /// Whether a link leads by way of another node.
     pub(crate) fn is_relayed(&self, peer: NodeKey, kind: LinkKind) -> bool {
         self.ways.contains_key(&(peer, kind))

@@ -65,7 +65,7 @@ fn node(member: &Value) -> Value {
         let text = match link.and_then(|link| link["rtt_ms"].as_f64()) {
             Some(rtt) => format!("{rtt:.1}ms"),
             None if is_self => "-".to_owned(),
-            None => "down".to_owned(),
+            None => member["via"][kind].as_str().map_or("down".into(), |via| format!("via {via}")),
         };
         row.insert(kind.to_owned(), text.into());
     }

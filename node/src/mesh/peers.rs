@@ -53,6 +53,15 @@ pub struct LaneView {
     pub received_bytes: u64,
 }
 
+/// The common peers by way of which links lead to a node that this one does not reach itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct ViaView {
+    /// That of the fast link.
+    pub fast: Option<String>,
+    /// That of the bulk link.
+    pub bulk: Option<String>,
+}
+
 /// How far a peer is behind this node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct LagView {
@@ -93,6 +102,15 @@ impl LaneView {
             received_frames: info.received.frames,
             received_bytes: info.received.bytes,
         }
+    }
+}
+
+impl ViaView {
+    /// Of a peer with a link.
+    #[must_use]
+    pub fn of(peer: &PeerSnapshot) -> Self {
+        let [fast, bulk] = peer.via.each_ref().map(|via| via.as_ref().map(ToString::to_string));
+        Self { fast, bulk }
     }
 }
 

@@ -13,7 +13,7 @@ use verge_mesh_proto::{
 };
 use verge_model::{LatLon, Millis, NodeKey, Now, Role, UnixMillis};
 
-use super::peers::{LagView, LinkView};
+use super::peers::{LagView, LinkView, ViaView};
 use crate::admin::views::rfc3339;
 
 /// A node of the mesh.
@@ -51,6 +51,8 @@ pub struct MemberView {
     pub linked: bool,
     /// The links to it that are up.
     pub links: Vec<LinkView>,
+    /// By way of whom the others lead.
+    pub via: ViaView,
     /// How far it is behind this node.
     pub lag: LagView,
     /// Messages waiting for it.
@@ -82,6 +84,7 @@ impl MemberView {
             since: member.since.map(|since| seen.stamp(since)),
             linked: peer.is_some_and(|peer| peer.fast && peer.bulk),
             links: links.iter().map(|link| LinkView::of(link, seen.now)).collect(),
+            via: peer.map(ViaView::of).unwrap_or_default(),
             lag: peer.map(LagView::of).unwrap_or_default(),
             ..match member.service {
                 Some(service) => base.serving(service),

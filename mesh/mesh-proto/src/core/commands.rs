@@ -23,6 +23,8 @@ pub struct PeerSnapshot {
     pub fast: bool,
     /// Whether the bulk link is established.
     pub bulk: bool,
+    /// The peers by way of which the fast and the bulk link lead, where there is none of its own.
+    pub via: [Option<NodeId>; 2],
     /// Own route operations it has not acknowledged; `None`: it gets none.
     pub route_lag: Option<u64>,
     /// Registry entries it has not acknowledged.
@@ -391,10 +393,12 @@ impl MeshCore {
     #[must_use]
     pub fn peers(&self) -> Vec<PeerSnapshot> {
         let lacking = self.registry.lacking();
+        let via = |peer, kind| Some(self.greeted.get(&self.fx.via(peer, kind)?)?.node_id.clone());
         let of = |(key, info): (&NodeKey, &NodeInfo)| PeerSnapshot {
             node_id: info.node_id.clone(),
             fast: self.fx.established(*key, LinkKind::Fast),
             bulk: self.fx.established(*key, LinkKind::Bulk),
+            via: [LinkKind::Fast, LinkKind::Bulk].map(|kind| via(*key, kind)),
             route_lag: self.own_routes.lag(*key),
             registry_lag: *lacking.get(key).unwrap_or(&0),
             routes: self.replicas.count(*key),
