@@ -25,6 +25,9 @@ pub(crate) const TOPIC_ALIAS_MAXIMUM: u16 = 32;
 /// Keep alive that the strict node grants, in seconds.
 pub(crate) const STRICT_KEEP_ALIVE_SECS: u16 = 20;
 
+/// Longest ClientId that the strict node takes.
+pub(crate) const STRICT_CLIENT_ID_BYTES: usize = 200;
+
 /// The nodes under test, each one process; they end with their last user.
 pub(crate) struct Nodes {
     /// Takes everyone, and grants what the constants above say.
@@ -63,6 +66,7 @@ impl Nodes {
         let mut issue = site.verge(["pki", "issue", "server", "localhost", "127.0.0.1"]);
         output_of(issue.args(["--ca", &ca, "--out", &certs]));
         let keep_alive = format!("session.keep_alive_max={STRICT_KEEP_ALIVE_SECS}s");
+        let client_id = format!("session.client_id_bytes_max={STRICT_CLIENT_ID_BYTES}");
         let open = [
             &*format!("session.receive_maximum={RECEIVE_MAXIMUM}"),
             &format!("session.packet_bytes_max={PACKET_BYTES_MAX}"),
@@ -71,7 +75,12 @@ impl Nodes {
         Self {
             open: Served::start(&site, "open", &certs, &open),
             closed: Served::start(&site, "closed", &certs, &["auth.allow_anonymous=never"]),
-            strict: Served::start(&site, "strict", &certs, &["session.qos_max=1", &keep_alive]),
+            strict: Served::start(
+                &site,
+                "strict",
+                &certs,
+                &["session.qos_max=1", &keep_alive, &client_id],
+            ),
             _site: site,
         }
     }

@@ -193,6 +193,10 @@ pub const REPAIR_FRAME_BYTES: usize = 64 * 1024;
 /// a part of what any lane holds.
 pub const LANE_BUSY_BYTES: usize = 4 * 1024 * 1024;
 
+/// Those beyond which it is given nothing [of a CONNECT](crate::wire::is_of_a_connect): more than repair can make
+/// wait, and the rest of a lane is for what must arrive.
+pub const LANE_CROWDED_BYTES: usize = 5 * 1024 * 1024;
+
 /// Groups repaired in one round, so that a round is some thousand entries of a full registry.
 pub const REPAIR_GROUPS_PER_ROUND: usize = 8;
 

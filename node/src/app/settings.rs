@@ -82,6 +82,7 @@ pub(super) fn shard(
         terms: Terms {
             topic_alias_maximum_out: session.topic_alias_maximum_out,
             authn,
+            client_id_bytes_max: session.client_id_bytes_max,
             subscriptions_max: session.subscriptions_max,
             retain_available: session.retain_available,
             wildcard_subscription_available: session.wildcard_subscription_available,

@@ -30,6 +30,9 @@ const GATHER_MOST: Duration = Duration::from_millis(100);
 /// Smallest memory for writing: a page for each of the families.
 const WRITE_BUFFER_BYTES_LEAST: usize = 64 * 1_024;
 
+/// "The Server MUST allow ClientIDs which are between 1 and 23 UTF-8 encoded bytes in length" [MQTT-3.1.3-5].
+const CLIENT_ID_BYTES_LEAST: usize = 23;
+
 /// Checks what no single value shows.
 ///
 /// # Errors
@@ -59,6 +62,12 @@ fn numbers(config: &Config) -> Result<(), ConfigError> {
     }
     if session.copies > 1 && !config.mesh.is_on() {
         return wrong("session.copies = 2: there is no other node; set mesh.listen");
+    }
+    if session.client_id_bytes_max < CLIENT_ID_BYTES_LEAST {
+        return wrong(format!(
+            "session.client_id_bytes_max = {}: at least {CLIENT_ID_BYTES_LEAST}",
+            session.client_id_bytes_max
+        ));
     }
     if session.qos_max > 2 {
         return wrong(format!("session.qos_max = {}: QoS is 0, 1 or 2", session.qos_max));
@@ -318,6 +327,7 @@ mod tests {
             (&["storage.gather=100ms"], ""),
             (&["storage.gather=2s"], "storage.gather = \"2s\": at most 100 ms"),
             (&["storage.write_buffer_bytes=1"], "storage.write_buffer_bytes = 1: at least"),
+            (&["session.client_id_bytes_max=22"], "session.client_id_bytes_max = 22: at least 23"),
             (&["session.subscriptions_max=0"], "session.subscriptions_max = 0: at least 1"),
             (&["retained.messages_max=0"], "retained.messages_max = 0: at least 1"),
             (&["retained.bytes_max=0"], "retained.bytes_max = 0: at least 1"),

@@ -50,6 +50,7 @@ const MEANINGS: &[(&str, &str)] = &[
     ("session.keep_alive_max", "longest keep alive granted"),
     ("session.packet_bytes_max", "largest packet taken from a client"),
     ("session.connect_timeout", "time from a connection's start to its CONNECT"),
+    ("session.client_id_bytes_max", "longest ClientId; a longer one is refused with 0x85"),
     ("session.subscriptions_max", "subscriptions of a session; one more is refused with 0x97"),
     ("session.qos_max", "highest QoS granted"),
     ("session.retain_available", "whether messages may be retained"),

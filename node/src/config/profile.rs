@@ -6,6 +6,7 @@ use std::time::Duration;
 use verge_broker_core::extension::QueuePolicy;
 use verge_broker_core::router::{Redeliver, ShareStrategy};
 use verge_broker_core::shard::api::Unreachable;
+use verge_model::limits::MQTT_STRING_BYTES_MAX;
 use verge_model::{NodeId, Role};
 use verge_storage::Promise;
 use verge_storage_rocksdb::Profile;
@@ -66,6 +67,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             keep_alive_max: secs(1_200),
             packet_bytes_max: MIB,
             connect_timeout: secs(10),
+            client_id_bytes_max: MQTT_STRING_BYTES_MAX,
             subscriptions_max: pick(10_000, 100_000),
             qos_max: 2,
             retain_available: true,

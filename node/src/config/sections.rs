@@ -164,6 +164,8 @@ pub struct SessionSection {
     pub packet_bytes_max: usize,
     /// How long a connection may take for its CONNECT.
     pub connect_timeout: Text<Span>,
+    /// Longest ClientId taken.
+    pub client_id_bytes_max: usize,
     /// Most subscriptions of a session.
     pub subscriptions_max: usize,
     /// Highest QoS granted.

@@ -1,6 +1,6 @@
 //! ClientIds: which are taken, which are assigned, and two clients with the same one (3.1.3.1).
 
-use crate::bench::{Bench, connack};
+use crate::bench::{Bench, STRICT_CLIENT_ID_BYTES, connack, refusal};
 use crate::table::behaviours;
 use crate::wire::Version;
 use crate::wire::bytes::{Connect, id};
@@ -13,6 +13,7 @@ behaviours! {
     a_client_without_an_id_keeps_no_session_before_5_0 {
         5: [], 4: ["3.1.3-7", "3.1.3-8", "3.1.3-9"]
     }
+    a_client_id_that_is_too_long_is_refused { 5: ["3.1.3-8"], 4: ["3.1.3-9"] }
     sessions_are_told_apart_by_client_id { 5: ["3.1.3-2"], 4: ["3.1.3-2"] }
     a_new_connection_takes_the_session_over { 5: ["3.1.4-3"], 4: ["3.1.4-2"] }
 }
@@ -56,6 +57,12 @@ fn a_client_without_an_id_is_given_one(bench: &Bench) {
 fn a_client_without_an_id_keeps_no_session_before_5_0(bench: &Bench) {
     let connect = Connect::new(bench.version, "").unclean();
     assert_eq!(bench.refusal(&connect.bytes()), Some(2), "identifier rejected");
+}
+
+fn a_client_id_that_is_too_long_is_refused(bench: &Bench) {
+    let mut wire = bench.open_to(&bench.nodes.strict);
+    wire.send(&Connect::new(bench.version, "x".repeat(STRICT_CLIENT_ID_BYTES + 1)).bytes());
+    assert_eq!(refusal(&mut wire), Some(if bench.version == Version::V5 { 0x85 } else { 2 }));
 }
 
 fn sessions_are_told_apart_by_client_id(bench: &Bench) {

@@ -1,11 +1,12 @@
 //! How far messages reach: over regions, where no link leads, and past all that waits before them.
 
 use serde_json::json;
-use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::{ProtocolVersion, QoS};
 
 use super::EVERY_QOS;
 use super::country::Country;
 use super::relay::Way;
+use crate::bad_input::Raw;
 use crate::client::Client;
 use crate::node::{Node, linked, routed};
 use crate::ports;
@@ -234,6 +235,31 @@ fn many_who_send_much_by_way_of_one_peer_do_not_fill_its_lane() {
     far.signal("CONT");
     (0..SENDERS * EACH).for_each(|_| _ = sub.next());
     assert!(!region.log().contains("the lane is full"), "{}", region.log());
+}
+
+#[test]
+fn security_clients_with_long_names_do_not_end_a_slow_link() {
+    let site = Site::new();
+    let region = site.mesh_node("region", "regional", &[]).started();
+    let rsu = site.mesh_node("rsu", "rsu", &[&region]).started();
+    linked(&[&region, &rsu]);
+    let mut far = Client::v5("far");
+    far.connect(region.mqtt);
+    far.subscribe("a/command/#", QoS::AtLeastOnce);
+    routed(&rsu, "a/command/#", &region);
+    let mut office = Client::v5("office");
+    office.connect(rsu.mqtt);
+    // It takes nothing meanwhile, as behind a narrow path. A lane holds 8 MB, and these are 18.
+    region.signal("STOP");
+    for no in 0..300 {
+        Raw::connected_as(&rsu, ProtocolVersion::V5, 0, &format!("{no:060000}"));
+    }
+    office.publish("a/command/1", "stop", QoS::AtLeastOnce);
+    office.settle();
+    region.signal("CONT");
+    assert_eq!(far.next().text(), "stop");
+    let log = rsu.log();
+    assert!(log.contains("clients connect faster") && !log.contains("the lane is full"), "{log}");
 }
 
 /// A node whose address leads nowhere, linked with a regional one.

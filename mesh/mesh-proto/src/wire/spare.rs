@@ -3,8 +3,8 @@
 //! Whoever passes frames on for two nodes without a link decides the same way.
 
 use super::frame::{
-    BUCKET_KEYS, BUCKET_TAGS, HANDOVER, REGISTRY_FORGET, RELAYED, REPAIR_ENTRIES, REPAIR_WANTS,
-    RETAINED, TRANSIENT,
+    BEGUN, BUCKET_KEYS, BUCKET_TAGS, HANDOVER, LOOKUP_ASK, LOOKUP_REPLY, REGISTRY_FORGET, RELAYED,
+    REPAIR_ENTRIES, REPAIR_WANTS, RETAINED, TAKEN_OVER, TRANSIENT,
 };
 use super::relayed::Relayed;
 use crate::crdt::retained::RetainedFrame;
@@ -20,6 +20,13 @@ pub fn may_be_left_out(frame: &[u8]) -> bool {
         [RETAINED, step @ ..] => RetainedFrame::may_be_left_out(step),
         _ => false,
     }
+}
+
+/// Whether they are what any CONNECT makes nodes say, once: that a session begins, or who has it. Clients decide how
+/// many there are, and the end of a link would lose them as well.
+#[must_use]
+pub fn is_of_a_connect(frame: &[u8]) -> bool {
+    matches!(within(frame), [BEGUN | TAKEN_OVER | LOOKUP_ASK | LOOKUP_REPLY, ..])
 }
 
 /// Whether they are a message that nobody keeps: one of QoS 0.

@@ -69,6 +69,9 @@ impl Shard {
         if self.shared.memory.is_full() {
             return self.refuse_connect(id, ReasonCode::ServerBusy, now);
         }
+        if connect.client_id.len() > self.config.terms.client_id_bytes_max {
+            return self.refuse_connect(id, ReasonCode::ClientIdentifierNotValid, now);
+        }
         if let Some(reason) = self.config.terms.refuses_will(connect) {
             return self.refuse_connect(id, reason, now);
         }

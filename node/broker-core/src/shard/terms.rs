@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_model::limits::MQTT_STRING_BYTES_MAX;
 use verge_mqtt_proto::{ConnackProperties, Connect, ReasonCode, TopicFilter};
 
 use super::steer::SteeringTerms;
@@ -18,6 +19,8 @@ pub struct Terms {
     pub topic_alias_maximum_out: u16,
     /// Who may connect with a password; none if there are no users.
     pub authn: Option<Arc<Authn>>,
+    /// Longest ClientId. What nodes tell each other of a session names its client.
+    pub client_id_bytes_max: usize,
     /// Most subscriptions of a session, those of all its streams together.
     pub subscriptions_max: usize,
     /// Whether messages may be retained.
@@ -54,6 +57,7 @@ impl Default for Terms {
         Self {
             topic_alias_maximum_out: 32,
             authn: None,
+            client_id_bytes_max: MQTT_STRING_BYTES_MAX,
             subscriptions_max: 100_000,
             retain_available: true,
             wildcard_subscription_available: true,

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use verge_broker_core::ledger::Qos0Drop;
 use verge_mesh::{LinkInfo, SendError};
-use verge_mesh_proto::LANE_BUSY_BYTES;
-use verge_mesh_proto::wire::{is_transient, may_be_left_out};
+use verge_mesh_proto::wire::{is_of_a_connect, is_transient, may_be_left_out};
+use verge_mesh_proto::{LANE_BUSY_BYTES, LANE_CROWDED_BYTES};
 use verge_model::{NodeId, NodeKey, Role};
 
 use super::Driver;
@@ -33,7 +33,7 @@ impl Driver {
         }
     }
 
-    /// Clients may publish more at QoS 0 than a link carries, repair may find more missing than a lane holds, and
+    /// Clients may publish more at QoS 0 or connect faster than a link carries, repair may find more missing than a lane holds, and
     /// more sessions may wait for a node that is back: all do without what comes while much waits.
     pub(super) fn send(&self, peer: NodeKey, lane: verge_mesh::Lane, frame: Bytes) {
         let Some(links) = &self.links else { return };
@@ -47,6 +47,10 @@ impl Driver {
         }
         if may_be_left_out(&frame) && links.queued_bytes(peer, lane) > LANE_BUSY_BYTES {
             return tracing::debug!(%peer, "the lane is busy: a frame is left to be said again");
+        }
+        if is_of_a_connect(&frame) && links.queued_bytes(peer, lane) > LANE_CROWDED_BYTES {
+            let peer = self.name_of(peer);
+            return tracing::warn!(peer, "clients connect faster than a link tells of them");
         }
         self.check_sent(peer, Some(links.send(peer, lane, frame)));
     }

@@ -23,6 +23,18 @@ fn retained_messages_may_be_unavailable_mqtt_3_2_2_13_mqtt_3_2_2_14() {
 }
 
 #[test]
+fn security_a_client_id_may_be_too_long() {
+    let mut bed = Bed::with(Terms { client_id_bytes_max: 23, ..Terms::default() });
+    let (longest, longer) = ("12345678901234567890123", "123456789012345678901234");
+    let client = bed.connect(&v5(longest));
+    bed.expect(client, &["connack present=0"]);
+    for who in [v5(longer), v4(longer)] {
+        let client = bed.connect(&who);
+        bed.expect(client, &["connack Client Identifier not valid", "closed"]);
+    }
+}
+
+#[test]
 fn subscriptions_may_be_less_than_the_standard_has() {
     let plain = Terms::default;
     let rows = [
