@@ -183,6 +183,18 @@ pub const LOOKUPS_MAX: usize = 65_536;
 /// several round trips of 300 ms, with losses on the way.
 pub const LOOKUP_PATIENCE: Duration = Duration::from_secs(2);
 
+/// How long after its start a node waits for homes of which it has not heard: they may start at the same time.
+pub const MEMBERS_HEARD_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long the first entry of a session may take to its homes, over a link that holds.
+pub const FIRST_ENTRY_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long a home waits for the node that may have that entry: less than [`LOOKUP_PATIENCE`].
+pub const FIRST_ENTRY_WAIT: Duration = Duration::from_millis(1_500);
+
+/// Most such nodes that a home remembers, and most questions that wait for them: a second of a crowd.
+pub const FIRST_ASKERS_MAX: usize = 16_384;
+
 /// How often homes compare digests.
 pub const REPAIR_PERIOD: Duration = Duration::from_secs(30);
 

@@ -88,10 +88,10 @@ pub struct LookupAnswer {
     pub client: ClientKey,
     /// What the homes know, merged; `None`: nothing.
     pub entry: Option<RegistryEntry>,
-    /// Whether every home answered. If not, an owner may exist that nobody reached knows.
+    /// Whether every home answered that is worth waiting for: not those that are found dead, if another answered.
     pub complete: bool,
-    /// False if another region could not be asked. One that is found dead leaves the answer complete.
-    pub all_regions: bool,
+    /// False if a home or a region that is found dead was left out: it may know an owner that nobody else does.
+    pub all: bool,
     /// Whether any home answered, this node included if it is one.
     pub heard: bool,
 }

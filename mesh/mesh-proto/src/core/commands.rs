@@ -140,7 +140,7 @@ impl MeshCore {
             ticket,
             client,
             deadline,
-            |node| self.membership.is_up(node),
+            (|node| self.membership.is_up(node), now.mono >= self.settled_at),
             &mut self.fx,
         );
         self.settle();

@@ -161,7 +161,7 @@ impl MeshCore {
             Frame::Begun(begun) => self.registry.handle_begun(peer, begun, fx),
             Frame::TakenOver(ended) => fx.push(Output::TakenOver(ended)),
             Frame::Beginnings(known) => self.registry.handle_beginnings(known),
-            Frame::LookupAsk(ask) => self.registry.handle_ask(peer, ask, fx),
+            Frame::LookupAsk(ask) => self.registry.handle_ask(peer, ask, now.mono, fx),
             Frame::LookupReply(reply) => self.registry.handle_reply(peer, reply, fx),
             Frame::GroupDigests(digests) => self.registry.handle_groups(peer, digests, fx),
             Frame::BucketDigests(digests) => self.registry.handle_buckets(peer, digests, fx),

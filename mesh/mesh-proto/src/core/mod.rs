@@ -39,8 +39,8 @@ use crate::crdt::sessions::Registry;
 use crate::effects::Effects;
 use crate::forward::{Carries, Flushes, Receivers, Senders, Sweeps};
 use crate::limits::{
-    CLOCK_PERIOD, LOOKUP_PATIENCE, RELAY_PERIOD, REPAIR_PERIOD, WILL_KEEPERS, WIRE_VERSION,
-    WIRE_VERSION_MIN,
+    CLOCK_PERIOD, LOOKUP_PATIENCE, MEMBERS_HEARD_WITHIN, RELAY_PERIOD, REPAIR_PERIOD, WILL_KEEPERS,
+    WIRE_VERSION, WIRE_VERSION_MIN,
 };
 use crate::membership::Membership;
 use crate::output::{LinkKind, Output, Ticket};
@@ -71,6 +71,8 @@ pub struct MeshCore {
     /// What the sweep of this node waits for.
     unswept: Vec<sweep::Awaited>,
     wills: Wills,
+    /// From when a member that was not heard of since the start is taken to be away.
+    settled_at: Millis,
     repair_due: Millis,
     /// When peers are told this node's clock; it is looked at with each repair.
     clock_due: Millis,
@@ -164,6 +166,7 @@ impl MeshCore {
             lookup_wait: config.lookup_timeout,
             fx: Effects::of(key),
             greeted: BTreeMap::new(),
+            settled_at: now.mono + MEMBERS_HEARD_WITHIN,
             repair_due: now.mono + REPAIR_PERIOD,
             clock_due: now.mono + CLOCK_PERIOD,
             counters: Counters::default(),

@@ -38,12 +38,12 @@ impl Hub {
 
     /// Who asked for the owner of a session is told.
     pub(super) fn looked_up(&mut self, answer: LookupAnswer) {
-        let LookupAnswer { ticket, client, entry, complete, all_regions, heard } = answer;
+        let LookupAnswer { ticket, client, entry, complete, all, heard } = answer;
         let entry = entry.map(Box::new);
         let output = match self.asked.remove(&ticket) {
             Some(Asker::Shard(to, ticket)) => {
                 let answered = match (complete, heard) {
-                    (true, _) if all_regions => Answered::All,
+                    (true, _) if all => Answered::All,
                     (true, _) => Answered::Living,
                     (false, true) => Answered::Some,
                     (false, false) => Answered::Nobody,
@@ -52,7 +52,7 @@ impl Hub {
             }
             Some(Asker::Operator(ticket)) => {
                 let homes = self.core.homes_of(&client).to_vec();
-                HubOutput::Found { ticket, entry, complete: complete && all_regions, homes }
+                HubOutput::Found { ticket, entry, complete: complete && all, homes }
             }
             None => return,
         };

@@ -133,7 +133,7 @@ pub enum Answered {
     Nobody,
     /// Not all: somebody out of reach may know more.
     Some,
-    /// All but those of regions that are found dead, for which no client waits.
+    /// All but those that are found dead, for which no client waits.
     Living,
     /// All.
     All,

@@ -50,6 +50,8 @@ struct Pending {
     /// The session is known to be in this region: no other need be waited for.
     is_near: bool,
     complete: bool,
+    /// Whether a home in this region is found dead.
+    has_dead_home: bool,
     /// Set if some other region was not heard: whether it may be in a moment.
     unheard: Option<bool>,
     /// Whether any home in this region answered.
@@ -75,13 +77,14 @@ impl Registry {
     /// Asks every linked home, those before the last change and this node included, and answers when
     /// all did or at `deadline`. If no home that answered by then knows the session, those that are
     /// linked have [`LOOKUP_PATIENCE`] more: a client is not told that its session is gone because
-    /// the way to who knows it is long. `is_up` says whether a member is thought to be alive.
+    /// the way to who knows it is long. `is_up` says whether a member is thought to be alive; until
+    /// this node `has_settled` it may just not have heard of it.
     pub(crate) fn lookup(
         &mut self,
         ticket: u64,
         client: ClientKey,
         deadline: Millis,
-        is_up: impl Fn(NodeKey) -> bool,
+        (is_up, has_settled): (impl Fn(NodeKey) -> bool, bool),
         fx: &mut Effects,
     ) {
         self.lookups.next += 1;
@@ -93,6 +96,7 @@ impl Registry {
             abroad: SmallVec::new(),
             is_near: false,
             complete: true,
+            has_dead_home: false,
             unheard: None,
             is_heard: self.homes_of(&client).contains(&self.own),
             deadline,
@@ -103,6 +107,8 @@ impl Registry {
         for home in self.homes_of(&client).iter().filter(|home| **home != self.own) {
             if !full && fx.send(*home, Lane::Control, &ask) {
                 pending.waiting.push(*home);
+            } else if !full && has_settled && !is_up(*home) {
+                pending.has_dead_home = true;
             } else {
                 pending.complete = false;
             }
@@ -126,12 +132,7 @@ impl Registry {
         self.answer_if_done(id, fx);
     }
 
-    pub(crate) fn handle_ask(&mut self, peer: NodeKey, ask: LookupAsk, fx: &mut Effects) {
-        let entry = self.table.get(&ask.client).map(|row| bytes::Bytes::copy_from_slice(row.entry));
-        fx.send(peer, Lane::Control, &Frame::LookupReply(LookupReply { id: ask.id, entry }));
-    }
-
-    pub(crate) fn handle_reply(&mut self, peer: NodeKey, reply: LookupReply, fx: &mut Effects) {
+    pub(super) fn home_replied(&mut self, peer: NodeKey, reply: LookupReply, fx: &mut Effects) {
         let LookupReply { id, entry } = reply;
         let Some(pending) = self.lookups.get_mut(id) else { return };
         pending.is_heard |= pending.waiting.contains(&peer);
@@ -159,6 +160,7 @@ impl Registry {
     /// A home that is gone does not answer.
     pub(crate) fn peer_down(&mut self, peer: NodeKey, fx: &mut Effects) {
         self.backlogs.peer_down(peer);
+        self.first_asker_down(peer, fx);
         let mut touched = Vec::new();
         let Lookups { pending, patient, .. } = &mut self.lookups;
         for (id, pending) in pending.iter_mut().chain(patient) {
@@ -196,6 +198,7 @@ impl Registry {
         for lookup in over {
             answer(Pending { complete: false, ..lookup }, fx);
         }
+        self.give_up_first_askers(now, fx);
         self.remind_all(now, fx);
         self.forget_ended(now, fx);
     }
@@ -205,7 +208,7 @@ impl Registry {
         let oldest = [pending, patient].map(|lookups| lookups.first_key_value());
         let lookups = oldest.into_iter().flatten().map(|(_, pending)| pending.deadline);
         let forgetting = self.forgetting.as_ref().map(|pass| pass.due);
-        lookups.chain(self.next_reminder()).chain(forgetting).min()
+        lookups.chain(self.first.poll_timeout()).chain(self.next_reminder()).chain(forgetting).min()
     }
 
     /// Whether the owner of a session is in this region.
@@ -222,9 +225,11 @@ impl Registry {
 
 fn answer(pending: Pending, fx: &mut Effects) {
     let unheard = pending.unheard.filter(|_| !pending.is_near);
-    let Pending { ticket, client, found: entry, complete, is_heard: heard, .. } = pending;
-    let (complete, all_regions) = (complete && unheard != Some(true), unheard.is_none());
-    fx.push(Output::Lookup(LookupAnswer { ticket, client, entry, complete, all_regions, heard }));
+    let Pending { ticket, client, found: entry, complete, is_heard: heard, has_dead_home, .. } =
+        pending;
+    let complete = complete && unheard != Some(true) && (heard || !has_dead_home);
+    let all = unheard.is_none() && !has_dead_home;
+    fx.push(Output::Lookup(LookupAnswer { ticket, client, entry, complete, all, heard }));
 }
 
 #[cfg(test)]
@@ -271,20 +276,39 @@ mod tests {
         for is_up in [true, false] {
             let (mut registry, mut fx, client) = registry();
             registry.place_abroad(NodeKey(9), NodeKey(100), true);
-            registry.lookup(1, client, Millis(300), |_| is_up, &mut fx);
+            registry.lookup(1, client, Millis(300), (|_| is_up, true), &mut fx);
             assert_eq!(answers(&mut fx), []);
             for home in HOMES {
                 registry.handle_reply(home, LookupReply { id: 1, entry: None }, &mut fx);
             }
             let Some(Output::Lookup(answer)) = fx.poll() else { panic!("no answer") };
-            assert_eq!((answer.complete, answer.all_regions), (!is_up, false));
+            assert_eq!((answer.complete, answer.all), (!is_up, false));
         }
+    }
+
+    #[test]
+    fn a_dead_home_is_missed_and_not_waited_for_if_another_answers() {
+        // Whether it is thought to be alive, and this node has run long enough to know.
+        for (is_up, has_settled) in [(false, true), (false, false), (true, true)] {
+            let (mut registry, mut fx, client) = registry();
+            fx.set_link(HOMES[0], LinkKind::Fast, LinkState::Down);
+            registry.lookup(1, client, Millis(300), (|_| is_up, has_settled), &mut fx);
+            assert_eq!(answers(&mut fx), []);
+            registry.handle_reply(HOMES[1], LookupReply { id: 1, entry: None }, &mut fx);
+            let Some(Output::Lookup(answer)) = fx.poll() else { panic!("no answer") };
+            assert_eq!(answer.complete, !is_up && has_settled);
+            assert!(!(answer.complete && answer.all));
+        }
+        let (mut registry, mut fx) = (Registry::new(OWN), Effects::default());
+        registry.set_candidates(vec![Candidate { node: HOMES[0], regional: true }], &mut fx);
+        registry.lookup(1, ClientKey::anonymous("obu"), Millis(300), (|_| false, true), &mut fx);
+        assert_eq!(answers(&mut fx), [(None, false)], "nobody answered");
     }
 
     #[test]
     fn the_greatest_claim_of_all_homes_is_the_answer() {
         let (mut registry, mut fx, client) = registry();
-        registry.lookup(1, client, Millis(300), |_| true, &mut fx);
+        registry.lookup(1, client, Millis(300), (|_| true, true), &mut fx);
         assert_eq!(answers(&mut fx), []);
         registry.handle_reply(HOMES[0], LookupReply { id: 1, entry: entry(4, OWN) }, &mut fx);
         registry.handle_reply(HOMES[0], LookupReply { id: 1, entry: entry(9, OWN) }, &mut fx);
@@ -296,7 +320,7 @@ mod tests {
     #[test]
     fn homes_that_do_not_answer_make_the_answer_incomplete() {
         let (mut registry, mut fx, client) = registry();
-        registry.lookup(1, client.clone(), Millis(300), |_| true, &mut fx);
+        registry.lookup(1, client.clone(), Millis(300), (|_| true, true), &mut fx);
         registry.handle_reply(HOMES[0], LookupReply { id: 1, entry: None }, &mut fx);
         assert_eq!(registry.poll_timeout(), Some(Millis(300)));
         registry.handle_timeout(Millis(300), &mut fx);
@@ -308,24 +332,24 @@ mod tests {
         registry.handle_timeout(late, &mut fx);
         assert_eq!(answers(&mut fx), [(None, false)], "late");
 
-        registry.lookup(4, client.clone(), Millis(300), |_| true, &mut fx);
+        registry.lookup(4, client.clone(), Millis(300), (|_| true, true), &mut fx);
         registry.handle_reply(HOMES[0], LookupReply { id: 2, entry: entry(1, OWN) }, &mut fx);
         registry.handle_timeout(Millis(300), &mut fx);
         assert_eq!(answers(&mut fx), [(Some(1), false)], "what one home knows is served");
 
-        registry.lookup(5, client.clone(), Millis(300), |_| true, &mut fx);
+        registry.lookup(5, client.clone(), Millis(300), (|_| true, true), &mut fx);
         registry.handle_timeout(Millis(300), &mut fx);
         registry.handle_reply(HOMES[0], LookupReply { id: 3, entry: None }, &mut fx);
         registry.handle_reply(HOMES[1], LookupReply { id: 3, entry: entry(2, OWN) }, &mut fx);
         assert_eq!(answers(&mut fx), [(Some(2), true)], "from far away");
 
-        registry.lookup(2, client.clone(), Millis(900), |_| true, &mut fx);
+        registry.lookup(2, client.clone(), Millis(900), (|_| true, true), &mut fx);
         registry.handle_reply(HOMES[1], LookupReply { id: 4, entry: entry(1, OWN) }, &mut fx);
         registry.peer_down(HOMES[0], &mut fx);
         assert_eq!(answers(&mut fx), [(Some(1), false)], "gone");
 
         let junk = Some(Bytes::from_static(b"junk"));
-        registry.lookup(3, client, Millis(900), |_| true, &mut fx);
+        registry.lookup(3, client, Millis(900), (|_| true, true), &mut fx);
         registry.handle_reply(HOMES[0], LookupReply { id: 5, entry: junk }, &mut fx);
         registry.handle_reply(HOMES[1], LookupReply { id: 5, entry: None }, &mut fx);
         assert_eq!(answers(&mut fx), [(None, false)], "makes no sense");

@@ -18,6 +18,7 @@
 //! | `ended` | dropping the entries of sessions that have ended |
 //! | `lag` | how far homes are behind |
 //! | `lookup` | asking all homes |
+//! | `first` | what a home answers while the first entry is on its way |
 //! | `remind` | telling a node with another disk which sessions it had |
 //! | `repair` | comparing two homes' tables and exchanging what differs |
 //! | `tags` | the same in fewer bytes, where much differs |
@@ -27,6 +28,7 @@ mod backlog;
 mod begun;
 mod ended;
 mod entry;
+mod first;
 mod homes;
 mod lag;
 mod lookup;

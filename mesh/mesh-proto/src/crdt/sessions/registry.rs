@@ -25,6 +25,7 @@ use super::backlog::Backlogs;
 use super::begun::Begun;
 use super::ended::Pass;
 use super::entry::{EntryError, RegistryEntry};
+use super::first::FirstAskers;
 use super::homes::{Candidate, Homes};
 use super::lookup::Lookups;
 use super::remind::Reminders;
@@ -43,6 +44,7 @@ pub(crate) struct Registry {
     pub(super) earlier: Homes,
     pub(super) table: Table,
     pub(super) lookups: Lookups,
+    pub(super) first: FirstAskers,
     pub(super) abroad: Abroad,
     pub(super) begun: Begun,
     pub(super) reminders: Reminders,
@@ -88,6 +90,7 @@ impl Registry {
             earlier: Homes::default(),
             table: Table::default(),
             lookups: Lookups::default(),
+            first: FirstAskers::default(),
             abroad: Abroad::default(),
             begun: Begun::default(),
             reminders: Reminders::default(),

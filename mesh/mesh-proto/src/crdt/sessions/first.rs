@@ -1,0 +1,267 @@
+//! What a home answers of a session whose first entry may be on its way.
+//!
+//! A client is served before the homes of its new session have its entry, and may be at the next node sooner than
+//! that. But its first node has asked those homes for it. So a home asks the node that did so last, unless
+//! it has that node's claim:
+//!
+//! ```text
+//! first node              home               next node
+//!   |--LookupAsk---------->|                    |
+//!   |<-LookupReply: none---|                    |
+//!   | CONNACK              |<----------LookupAsk|
+//!   |<-----------LookupAsk-|                    |
+//!   |--LookupReply: entry->|--LookupReply------>|
+//! ```
+//!
+//! The first node keeps the entry until this home has it, and a lane keeps order: one of the two knows it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rustc_hash::FxHashMap;
+use verge_model::{ClientKey, Millis, NodeKey};
+
+use super::entry::RegistryEntry;
+use super::registry::Registry;
+use crate::effects::Effects;
+use crate::limits::{FIRST_ASKERS_MAX, FIRST_ENTRY_WAIT, FIRST_ENTRY_WITHIN};
+use crate::output::Lane;
+use crate::wire::{Frame, LookupAsk, LookupReply};
+
+/// Marks the number of a question that a home asks for another node. It is answered at once.
+const FOR_ANOTHER: u64 = 1 << 63;
+
+/// Who asked last, and who waits for what those say.
+#[derive(Debug, Default)]
+pub(super) struct FirstAskers {
+    /// By a hash of the client, with when. The older half goes when the newer is full.
+    recent: FxHashMap<u64, (NodeKey, Millis)>,
+    older: FxHashMap<u64, (NodeKey, Millis)>,
+    next: u64,
+    /// By the number of the question, and so by deadline.
+    waiting: BTreeMap<u64, Waiting>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    asker: NodeKey,
+    ask: LookupAsk,
+    first: NodeKey,
+    since: Millis,
+}
+
+impl FirstAskers {
+    fn of(&self, client: &ClientKey, now: Millis) -> Option<NodeKey> {
+        let hash = client.stable_hash();
+        let (node, at) = self.recent.get(&hash).or_else(|| self.older.get(&hash))?;
+        (now < *at + FIRST_ENTRY_WITHIN).then_some(*node)
+    }
+
+    fn note(&mut self, client: &ClientKey, node: NodeKey, now: Millis) {
+        if self.recent.len() >= FIRST_ASKERS_MAX / 2 {
+            self.older = std::mem::take(&mut self.recent);
+        }
+        self.recent.insert(client.stable_hash(), (node, now));
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Millis> {
+        self.waiting.first_key_value().map(|(_, waiting)| waiting.since + FIRST_ENTRY_WAIT)
+    }
+}
+
+impl Registry {
+    pub(crate) fn handle_ask(
+        &mut self,
+        peer: NodeKey,
+        ask: LookupAsk,
+        now: Millis,
+        fx: &mut Effects,
+    ) {
+        if ask.id & FOR_ANOTHER != 0 {
+            return self.reply(peer, &ask, None, fx);
+        }
+        // A node of this region asks all homes itself.
+        let is_asked = |node: NodeKey| {
+            node == peer || !self.is_abroad(peer) && self.homes_of(&ask.client).contains(&node)
+        };
+        let has_claimed = |node| {
+            self.entry(&ask.client)
+                .is_some_and(|entry| entry.owner_node() == node && !entry.is_ended())
+        };
+        let first =
+            self.first.of(&ask.client, now).filter(|node| !is_asked(*node) && !has_claimed(*node));
+        if let Some(first) = first.filter(|_| self.first.waiting.len() < FIRST_ASKERS_MAX) {
+            self.first.next += 1;
+            let (id, client) = (self.first.next | FOR_ANOTHER, ask.client.clone());
+            if fx.send(first, Lane::Control, &Frame::LookupAsk(LookupAsk { id, client })) {
+                self.first.waiting.insert(id, Waiting { asker: peer, ask, first, since: now });
+                return;
+            }
+        }
+        self.first.note(&ask.client, peer, now);
+        self.reply(peer, &ask, None, fx);
+    }
+
+    pub(crate) fn handle_reply(&mut self, peer: NodeKey, reply: LookupReply, fx: &mut Effects) {
+        if reply.id & FOR_ANOTHER == 0 {
+            return self.home_replied(peer, reply, fx);
+        }
+        if self.first.waiting.get(&reply.id).is_some_and(|waiting| waiting.first == peer) {
+            self.pass_back(reply.id, reply.entry, fx);
+        }
+    }
+
+    /// A node that is gone does not answer.
+    pub(super) fn first_asker_down(&mut self, peer: NodeKey, fx: &mut Effects) {
+        let of_peer = self.first.waiting.iter().filter(|(_, waiting)| waiting.first == peer);
+        for id in of_peer.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.pass_back(id, None, fx);
+        }
+    }
+
+    /// Nor is one waited for longer than the next node waits for this home.
+    pub(super) fn give_up_first_askers(&mut self, now: Millis, fx: &mut Effects) {
+        while self.first.poll_timeout().is_some_and(|due| due <= now)
+            && let Some(id) = self.first.waiting.keys().next().copied()
+        {
+            self.pass_back(id, None, fx);
+        }
+    }
+
+    fn pass_back(&mut self, id: u64, entry: Option<Bytes>, fx: &mut Effects) {
+        let Some(Waiting { asker, ask, since, .. }) = self.first.waiting.remove(&id) else {
+            return;
+        };
+        self.first.note(&ask.client, asker, since);
+        self.reply(asker, &ask, entry, fx);
+    }
+
+    /// Says what is known here, with what another node said.
+    fn reply(&self, to: NodeKey, ask: &LookupAsk, said: Option<Bytes>, fx: &mut Effects) {
+        let known = self.table.get(&ask.client).map(|row| Bytes::copy_from_slice(row.entry));
+        let merged = said.as_ref().and_then(|said| {
+            let mut entry = self.entry(&ask.client)?;
+            entry.merge(RegistryEntry::decode(said).ok()?).ok()?;
+            entry.encode().ok()
+        });
+        let entry = merged.or(known).or(said);
+        fx.send(to, Lane::Control, &Frame::LookupReply(LookupReply { id: ask.id, entry }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_model::Claim;
+
+    use super::super::homes::Candidate;
+    use super::*;
+    use crate::effects::LinkState;
+    use crate::output::{LinkKind, Output};
+
+    const HOME: NodeKey = NodeKey(1);
+    const FIRST: NodeKey = NodeKey(2);
+    const NEXT: NodeKey = NodeKey(3);
+    const THIRD: NodeKey = NodeKey(4);
+    const PASSED: u64 = FOR_ANOTHER | 1;
+
+    struct Home(Registry, Effects);
+
+    impl Home {
+        /// One that the first node has asked at the time 0.
+        fn asked_once() -> Self {
+            let mut this = Self(Registry::new(HOME), Effects::default());
+            this.0.set_candidates(vec![Candidate { node: HOME, regional: true }], &mut this.1);
+            for peer in [FIRST, NEXT, THIRD] {
+                this.1.set_link(peer, LinkKind::Fast, LinkState::Established);
+            }
+            assert_eq!(this.ask(FIRST, 7, Millis(0)), [reply(FIRST, 7, None)]);
+            this
+        }
+
+        fn ask(&mut self, peer: NodeKey, id: u64, now: Millis) -> Vec<(NodeKey, Frame)> {
+            self.0.handle_ask(peer, LookupAsk { id, client: client() }, now, &mut self.1);
+            self.said()
+        }
+
+        fn hear(&mut self, peer: NodeKey, entry: Option<Bytes>) -> Vec<(NodeKey, Frame)> {
+            self.0.handle_reply(peer, LookupReply { id: PASSED, entry }, &mut self.1);
+            self.said()
+        }
+
+        fn said(&mut self) -> Vec<(NodeKey, Frame)> {
+            let sent = |output| {
+                let Output::Send { peer: to, frame, .. } = output else { return None };
+                Some((to, Frame::decode(frame).unwrap()?))
+            };
+            std::iter::from_fn(|| self.1.poll()).filter_map(sent).collect()
+        }
+    }
+
+    fn client() -> ClientKey {
+        ClientKey::anonymous("obu")
+    }
+
+    fn entry() -> RegistryEntry {
+        RegistryEntry::new(Claim { epoch: 1, node: FIRST }, false)
+    }
+
+    fn ask(to: NodeKey, id: u64) -> (NodeKey, Frame) {
+        (to, Frame::LookupAsk(LookupAsk { id, client: client() }))
+    }
+
+    fn reply(to: NodeKey, id: u64, entry: Option<Bytes>) -> (NodeKey, Frame) {
+        (to, Frame::LookupReply(LookupReply { id, entry }))
+    }
+
+    #[test]
+    fn the_node_that_asked_first_is_asked_for_the_next() {
+        let (mut home, entry) = (Home::asked_once(), entry().encode().ok());
+        assert_eq!(home.ask(FIRST, 8, Millis(1)), [reply(FIRST, 8, None)], "not for itself");
+        assert_eq!(home.ask(NEXT, 9, Millis(2)), [ask(FIRST, PASSED)]);
+        assert_eq!(home.hear(THIRD, None), [], "it was not asked");
+        assert_eq!(home.hear(FIRST, entry.clone()), [reply(NEXT, 9, entry)]);
+        assert_eq!(home.ask(THIRD, 1, Millis(3)), [ask(NEXT, PASSED + 1)]);
+    }
+
+    #[test]
+    fn an_entry_that_came_meanwhile_is_the_answer() {
+        let mut home = Home::asked_once();
+        home.ask(NEXT, 9, Millis(2));
+        home.0.merge(&client(), entry(), &mut home.1).unwrap();
+        assert_eq!(home.hear(FIRST, None), [reply(NEXT, 9, entry().encode().ok())]);
+    }
+
+    #[test]
+    fn an_owner_is_not_asked_but_who_may_have_replaced_it_is() {
+        let mut home = Home::asked_once();
+        home.0.merge(&client(), entry(), &mut home.1).unwrap();
+        assert_eq!(home.ask(NEXT, 9, Millis(2)), [reply(NEXT, 9, entry().encode().ok())]);
+        assert_eq!(home.ask(THIRD, 1, Millis(3)), [ask(NEXT, PASSED)]);
+        let (later, mut both) = (RegistryEntry::new(Claim { epoch: 2, node: NEXT }, true), entry());
+        both.merge(later.clone()).unwrap();
+        assert_eq!(home.hear(NEXT, later.encode().ok()), [reply(THIRD, 1, both.encode().ok())]);
+    }
+
+    #[test]
+    fn who_knows_nothing_is_silent_or_is_gone_makes_way_for_the_next() {
+        let ends: [fn(&mut Home); 3] = [
+            |home| home.0.handle_reply(FIRST, LookupReply { id: PASSED, entry: None }, &mut home.1),
+            |home| home.0.handle_timeout(home.0.poll_timeout().unwrap(), &mut home.1),
+            |home| home.0.peer_down(FIRST, &mut home.1),
+        ];
+        for end in ends {
+            let mut home = Home::asked_once();
+            home.ask(NEXT, 9, Millis(2));
+            end(&mut home);
+            assert_eq!(home.said(), [reply(NEXT, 9, None)]);
+            assert_eq!(home.ask(THIRD, 1, Millis(2_000)), [ask(NEXT, PASSED + 1)]);
+        }
+    }
+
+    #[test]
+    fn nobody_is_asked_for_another_home_or_long_after() {
+        let mut home = Home::asked_once();
+        assert_eq!(home.ask(NEXT, PASSED, Millis(1)), [reply(NEXT, PASSED, None)]);
+        assert_eq!(home.ask(NEXT, 9, Millis(0) + FIRST_ENTRY_WITHIN), [reply(NEXT, 9, None)]);
+    }
+}
