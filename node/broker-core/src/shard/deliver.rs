@@ -280,7 +280,9 @@ impl Shard {
             Received::Release => {
                 let found = session.outbound.inflight(packet_id);
                 let stored = |found: &&Inflight| {
-                    found.entry.stored.is_stored() && !Mutation::ReleaseNotStored.is_on()
+                    found.entry.stored.is_stored()
+                        && session.is_durable()
+                        && !Mutation::ReleaseNotStored.is_on()
                 };
                 if let Some(inflight) = found.filter(stored) {
                     let batch = &mut self.turn.batch;

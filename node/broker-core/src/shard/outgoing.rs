@@ -81,7 +81,8 @@ pub(super) fn first_publish(
 ) -> Option<StreamNo> {
     let inflight = session.outbound.inflight(packet_id)?;
     let qos = inflight.entry.qos;
-    if inflight.entry.stored.is_stored() {
+    // One that ends with its connection has no next life, and newer messages would pass what waited for the disk.
+    if inflight.entry.stored.is_stored() && session.is_durable() {
         if qos == QoS::ExactlyOnce {
             debts::put_inflight(session.no, &inflight.entry, packet_id, false, &mut turn.batch);
             session.outbound.mark(packet_id);

@@ -30,6 +30,23 @@ fn what_nobody_keeps_is_acknowledged_in_both_directions() {
 }
 
 #[test]
+fn what_was_stored_waits_for_no_disk_once_nobody_keeps_its_session_mqtt_4_6_0_6() {
+    let mut bed = Bed::new(1);
+    let sub = bed.connect(&v5("sub").persistent());
+    bed.send(sub, sub.subscribe(1, want("t", 2)));
+    bed.lose(sub);
+    let publisher = bed.connect(&v5("pub"));
+    bed.send(publisher, publisher.publish(post("t", "one").q2(1)));
+    bed.commits = false;
+    let sub = bed.connect(&v5("sub").persistent().expiry(0));
+    bed.commit();
+    // Or a newer one, which has no row, would be there first.
+    bed.expect(sub, &["connack present=1", "publish t q2 id=16385 \"one\""]);
+    bed.send(sub, sub.ack(AckKind::Pubrec, 16_385));
+    bed.expect(sub, &["pubrel 16385"]);
+}
+
+#[test]
 fn each_subscriber_gets_its_own_packet_id_and_level() {
     let mut bed = Bed::new(1);
     let wanted = [("a", 1), ("b", 2), ("c", 0), ("d", 2)];
