@@ -115,8 +115,12 @@ impl Shard {
     /// Why a log is refused. The session that came back to its node took in the log it had left there: if
     /// that later log is asked for too, there is nothing else.
     fn refusal_of(&self, client: &ClientKey, fragment: Claim, refusal: Refusal) -> Refusal {
-        let Refusal::Superseded { by } = refusal else { return refusal };
         let session = self.open_of(client).and_then(|no| self.sessions.get(&no));
+        if refusal == Refusal::Lost && session.is_some_and(|session| session.moving.has_ended) {
+            // Its node has forgotten that it ended.
+            return Refusal::Unknown;
+        }
+        let Refusal::Superseded { by } = refusal else { return refusal };
         let asked = |session: &Session| session.moving.fragments.contains_key(&by);
         if by.node == fragment.node && session.is_some_and(asked) {
             return Refusal::Unknown;
@@ -186,6 +190,10 @@ impl Shard {
             || session.entry.is_none()
         {
             return;
+        }
+        if let Some(entry) = session.entry.as_mut().filter(|entry| entry.has_outlived(fragment)) {
+            // The next owner is to know that, too.
+            entry.mark_drained(fragment);
         }
         session.moving.change().fragments.insert(fragment, Fragment::to_pull(false, now));
         self.recall(no, now);
@@ -389,11 +397,11 @@ impl Shard {
             let class = transfer.message.class;
             self.shared.ledger.open(Opened::Imported, class, 1);
             let settled = match self.take_entry(no, fragment, transfer, now) {
-                Ok(true) => {
+                Ok(None) => {
                     storing.push(id);
                     continue;
                 }
-                Ok(false) => Settled::HadAlready,
+                Ok(Some(settled)) => settled,
                 Err(error) => {
                     self.shared.counters.bad_frame(1);
                     tracing::error!(%error, "an entry of an older log cannot be read: left out");
@@ -501,7 +509,8 @@ impl Shard {
         self.watch_ahead(no, now);
         self.pump(no, now);
         let ended = self.sessions.get(&no).is_some_and(|session| {
-            session.moving.fragments.is_empty() && !session.is_durable() && session.conn.is_none()
+            let has_client = session.conn.is_some() || session.pending.is_some();
+            session.moving.fragments.is_empty() && !session.is_durable() && !has_client
         });
         if ended {
             self.park(no, now);

@@ -207,6 +207,10 @@ impl Shard {
             Ok(open) => open,
             Err(error) => return self.refuse_unread(pending.conn, &error, now),
         };
+        let asks = self.config.mesh && pending.clean_start;
+        if asks && self.has_clean_lookups_max() {
+            return self.refuse_connect(pending.conn, ReasonCode::ConnectionRateExceeded, now);
+        }
         if let Some(no) = open.filter(|no| !self.ended_with_its_node(*no, now)) {
             self.take_over_here(no, now);
             let session = self.sessions.get(&no);
@@ -216,23 +220,18 @@ impl Shard {
             if !pending.clean_start && session.is_some() {
                 return self.resume(no, pending, now);
             }
-            let claim = self.sessions.get(&no).map(|session| session.claim);
-            self.end_session(no, crate::ledger::Settled::Discarded, now);
-            let claim = self.claim_after(&client, claim.unwrap_or_default());
-            return self.begin(claim, pending, now);
+            let last = session.map(|session| session.claim).unwrap_or_default();
+            self.end_with_logs(no, crate::ledger::Settled::Discarded, now);
+            return match asks {
+                true => self.start_clean(pending, last, now),
+                false => self.begin(self.claim_after(&client, last), pending, now),
+            };
         }
         if !self.config.mesh {
             return self.begin(Claim { epoch: 1, node: self.config.node }, pending, now);
         }
         if pending.clean_start {
-            if self.has_clean_lookups_max() {
-                return self.refuse_connect(pending.conn, ReasonCode::ConnectionRateExceeded, now);
-            }
-            let claim = self.claim_after(&client, Claim::default());
-            self.begin(claim, pending, now);
-            let ticket = self.number();
-            self.ask_homes(ticket, Lookup::Clean(client), now);
-            return;
+            return self.start_clean(pending, Claim::default(), now);
         }
         self.seek(pending, now);
     }
@@ -255,13 +254,17 @@ impl Shard {
             }
         };
         let owner = entry.owner.marker.max(given_away.unwrap_or_default());
+        // Its last owner is asked all the same if that is quick: it may have begun another under the same claim.
+        let has_ended = entry.is_ended() && owner == entry.owner.marker;
+        if has_ended && owner.node != self.config.node && !self.peers.contains(&owner.node) {
+            return self.begin_after(*entry, pending, now);
+        }
         let claim = self.claim_after(&pending.client, owner);
-        let was_clean_elsewhere = entry.owner.val.clean && entry.subscriptions().is_empty();
         let open = |(fragment, state): (&Claim, &FragmentState)| {
             (*state == FragmentState::Open).then_some(*fragment)
         };
         let mut fragments: Vec<Claim> = entry.fragments.iter().filter_map(open).collect();
-        if !fragments.contains(&owner) && !was_clean_elsewhere {
+        if !fragments.contains(&owner) {
             fragments.push(owner);
         }
         entry.claim(claim, false);
@@ -283,6 +286,7 @@ impl Shard {
                 .insert(fragment, Fragment::to_pull(fragment == owner, now));
         }
         session.moving.change().claiming = Some(owner);
+        session.moving.change().has_ended = has_ended;
         session.outbound.keep_near();
         session.remember_from(now);
         session.entry = Some(Replica::new(*entry));
@@ -307,15 +311,17 @@ impl Shard {
     pub(super) fn admit_pending(&mut self, no: SessionNo, session_present: bool, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(pending) = session.pending.take() else { return };
+        let has_ended = session.moving.kept().is_some_and(|it| std::mem::take(&mut it.has_ended));
         if !session_present {
             // The client forgets what it had; so do we, but for what comes with open fragments.
+            session.doubt_entry();
             let filters: Vec<_> = session.subscriptions.keys().cloned().collect();
             session.subscriptions.clear();
             if let Some(streams) = &mut session.streams {
                 streams.detached.clear();
             }
-            if let Some(replica) = &mut session.entry {
-                filters.iter().for_each(|filter| replica.note(filter.clone()));
+            if let Some(replica) = session.entry.as_mut().filter(|_| has_ended) {
+                replica.begin_anew();
             }
             for filter in filters {
                 self.turn.batch.delete_subscription(no.0, filter.as_str());
@@ -326,7 +332,20 @@ impl Shard {
     }
 
     /// Makes a new session for a CONNECT.
-    fn begin(&mut self, claim: Claim, pending: PendingConnect, now: Now) {
+    pub(super) fn begin(&mut self, claim: Claim, pending: PendingConnect, now: Now) {
+        let is_kept = self.config.mesh && pending.expiry_secs != Some(0);
+        let entry = is_kept.then(|| RegistryEntry::new(claim, pending.clean_start));
+        self.begin_with(claim, entry, pending, now);
+    }
+
+    /// The same, with what its homes are to be told if it outlives its connection.
+    pub(super) fn begin_with(
+        &mut self,
+        claim: Claim,
+        entry: Option<RegistryEntry>,
+        pending: PendingConnect,
+        now: Now,
+    ) {
         let no = self.shared.next_session_no();
         let mut session = Session::new(
             no,
@@ -337,9 +356,7 @@ impl Shard {
             &self.config,
         );
         session.leave.failures = self.parking.failures();
-        if self.config.mesh && session.is_durable() {
-            session.entry = Some(Replica::new(RegistryEntry::new(claim, pending.clean_start)));
-        }
+        session.entry = entry.filter(|_| session.is_durable()).map(Replica::new);
         if self.config.mesh {
             let begun = SessionName { client: session.client.clone(), session: no.0 };
             self.turn.outputs.push_back(Output::Hub(HubMail::Begun(begun)));
@@ -502,7 +519,7 @@ impl Shard {
     }
 
     /// Ends the connection that serves, or waits for, a session of this node [MQTT-3.1.4-3].
-    fn take_over_here(&mut self, no: SessionNo, now: Now) {
+    pub(super) fn take_over_here(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
         let waiting = session.pending.as_ref().map(|pending| pending.conn);
         for conn in session.conn.into_iter().chain(waiting) {

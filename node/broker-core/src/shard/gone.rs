@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashMap;
 use verge_model::{Claim, ClientKey};
 
 /// Most clients remembered as handed over, to point later claimants to the node that has them.
@@ -33,20 +33,29 @@ impl Pointers {
     pub(super) fn get(&self, client: &ClientKey) -> Option<Claim> {
         self.to.get(client).copied()
     }
+
+    /// The homes know no later owner than this. If the session went to one from here, it has ended and was
+    /// forgotten: theirs is another, whose claims began again.
+    pub(super) fn forget_beyond(&mut self, client: &ClientKey, owner: Claim) {
+        if self.get(client) > Some(owner) {
+            self.to.remove(client);
+        }
+    }
 }
 
 /// Sessions that ended here a short time ago, of which their homes may not have heard yet: by a hash of
 /// the client, the oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Ended {
-    clients: FxHashSet<u64>,
+    /// The claims that they ended under, which the next must not have again.
+    clients: FxHashMap<u64, Claim>,
     order: VecDeque<u64>,
 }
 
 impl Ended {
-    pub(super) fn note(&mut self, client: &ClientKey) {
+    pub(super) fn note(&mut self, client: &ClientKey, claim: Claim) {
         let hash = client.stable_hash();
-        if self.clients.insert(hash) {
+        if self.clients.insert(hash, claim).is_none() {
             self.order.push_back(hash);
         }
         if self.order.len() > ENDED_MAX
@@ -57,6 +66,10 @@ impl Ended {
     }
 
     pub(super) fn has(&self, client: &ClientKey) -> bool {
-        self.clients.contains(&client.stable_hash())
+        self.claim_of(client).is_some()
+    }
+
+    pub(super) fn claim_of(&self, client: &ClientKey) -> Option<Claim> {
+        self.clients.get(&client.stable_hash()).copied()
     }
 }

@@ -6,7 +6,7 @@ use verge_mesh_proto::handover::{EntryState, TransferEntry};
 use verge_model::{Claim, Class, MessageId, Mutation, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Entry, InflightState, OrderKey, Stored, StreamTag};
-use verge_mqtt_proto::{PacketId, QoS};
+use verge_mqtt_proto::{PacketId, QoS, TopicFilter, matches};
 use verge_storage::Batch;
 use verge_storage::key::LANE_OWN;
 
@@ -20,18 +20,24 @@ use super::turn::Effect;
 use crate::debts;
 use crate::ledger::Settled;
 use crate::record::{BadRecord, message_from_afar};
+use crate::router::parts::FilterParts;
 use crate::shared::NodeShared;
 
 impl Shard {
-    /// Takes an entry of an older log; `false`: it came by another way too.
+    /// Takes an entry of an older log, or says why it is settled at once.
     pub(super) fn take_entry(
         &mut self,
         no: SessionNo,
         log: Claim,
         mut transfer: TransferEntry,
         now: Now,
-    ) -> Result<bool, BadRecord> {
-        let Some(session) = self.sessions.get_mut(&no) else { return Ok(false) };
+    ) -> Result<Option<Settled>, BadRecord> {
+        let Some(session) = self.sessions.get_mut(&no) else {
+            return Ok(Some(Settled::HadAlready));
+        };
+        if session.entry.as_ref().is_some_and(|entry| entry.has_outlived(log)) {
+            return Ok(Some(Settled::Discarded));
+        }
         let mut inflight = match transfer.state {
             EntryState::Queued => None,
             EntryState::Sent { packet_id } => {
@@ -73,7 +79,7 @@ impl Shard {
                 if let Some((id, state)) = sent {
                     debts::put_inflight(no, entry, id, state == InflightState::Released, batch);
                 }
-                return Ok(false);
+                return Ok(Some(Settled::HadAlready));
             }
             if let Some((id, InflightState::Released)) = inflight
                 && let Some(entry) = session.outbound.release_unsent(id, name)
@@ -82,10 +88,10 @@ impl Shard {
                 if entry.marked {
                     debts::put_inflight(no, entry, id, true, &mut self.turn.batch);
                 }
-                return Ok(false);
+                return Ok(Some(Settled::HadAlready));
             }
             let free = |(id, _): &(PacketId, _)| session.outbound.inflight(*id).is_none();
-            let Some((id, _)) = inflight.filter(free) else { return Ok(false) };
+            let Some((id, _)) = inflight.filter(free) else { return Ok(Some(Settled::HadAlready)) };
             if let Some(copy) = session.outbound.take_queued(name) {
                 // What the client may have seen under the giver's packet id goes on under that
                 // id; the copy that was not sent yet gives way to it.
@@ -100,14 +106,17 @@ impl Shard {
                 // that it has.
                 transfer.message.id = self.shared.next_will_id();
             } else {
-                return Ok(false);
+                return Ok(Some(Settled::HadAlready));
             }
+        }
+        if inflight.is_none() && is_unsubscribed(session, log, &transfer) {
+            return Ok(Some(Settled::Discarded));
         }
         // After four claims bands repeat; an id that is taken cannot be taken over.
         let taken = inflight.take_if(|(id, _)| session.outbound.inflight(*id).is_some());
         if let Some((_, InflightState::Released)) = taken {
             self.take_settled(no, &[name]);
-            return Ok(false);
+            return Ok(Some(Settled::HadAlready));
         }
         let message = message_from_afar(transfer.message, self.shared.next_message_id())?;
         let order = match place {
@@ -150,7 +159,7 @@ impl Shard {
             Some((id, state)) => session.outbound.push_inflight(id, entry, state),
             None => session.outbound.push(entry),
         }
-        Ok(true)
+        Ok(None)
     }
 
     /// An earlier owner says that the client has had these messages. Copies may have come by other ways.
@@ -232,6 +241,22 @@ pub(super) fn put_behind(
         }
         session.outbound.push(entry);
     }
+}
+
+/// Whether an entry came to a sealed log for a filter that the client has given up since: "it MUST stop adding any new
+/// messages which match the Topic Filters" [MQTT-3.10.4-2], and the log's node does not hear of that.
+fn is_unsubscribed(session: &Session, log: Claim, entry: &TransferEntry) -> bool {
+    let moves = &session.moving;
+    let is_late =
+        moves.fragments.get(&log).is_some_and(|it| !it.gathered && it.sealed_at < entry.cursor);
+    let topic = &*entry.message.topic;
+    let wants = |filter: &TopicFilter| matches(FilterParts::of(filter.as_str()).filter, topic);
+    // A group's message would be lost to the group. Until its last owner has spoken, not all filters are known.
+    is_late
+        && entry.share.is_none()
+        && moves.claiming.is_none()
+        && !session.subscriptions.contains_key(topic)
+        && !session.wanted().any(wants)
 }
 
 /// Whether an entry is in a line of a publisher.

@@ -105,11 +105,8 @@ impl Shard {
                 }
                 None => {}
             }
-            return self.end_session(
-                no,
-                Settled::Dropped(crate::ledger::DropReason::SessionEnded),
-                now,
-            );
+            let settled = Settled::Dropped(crate::ledger::DropReason::SessionEnded);
+            return self.end_with_logs(no, settled, now);
         }
         self.member_away(no, now);
         self.park(no, now);
@@ -211,7 +208,7 @@ impl Shard {
                 self.open.remove(&session.client, no);
                 // Its homes may forget it, unless somebody claimed it beyond us.
                 if let Some(replica) = session.entry.take() {
-                    self.ended.note(&session.client);
+                    self.ended.note(&session.client, session.claim);
                     let mut entry = replica.entry();
                     entry.end();
                     self.register(session.client.clone(), entry);

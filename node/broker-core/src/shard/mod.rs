@@ -52,6 +52,7 @@
 mod admit;
 mod aged;
 mod ahead;
+mod anew;
 pub mod api;
 mod asked;
 mod at_once;
@@ -247,6 +248,8 @@ pub struct Shard {
     lookups: BTreeMap<u64, Lookup>,
     /// Those of clients that are not served before the answer: one a client.
     seeking: FxHashMap<ClientKey, u64>,
+    /// Clean starts that wait for theirs.
+    starts: FxHashMap<ClientKey, anew::Start>,
     /// Sessions that other nodes were asked to claim.
     offers: Offers,
     /// Whether the shard is being emptied.
@@ -325,6 +328,7 @@ impl Shard {
             timers: BTreeSet::new(),
             lookups: BTreeMap::new(),
             seeking: FxHashMap::default(),
+            starts: FxHashMap::default(),
             offers: Offers::default(),
             drain: Drain::default(),
             settling: BTreeMap::new(),

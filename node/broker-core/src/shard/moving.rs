@@ -30,6 +30,8 @@ pub(crate) struct Moves {
     pub(crate) claiming: Option<Claim>,
     /// Whether a later owner than that had the session, and left the word to it.
     pub(crate) passed_on: bool,
+    /// Whether the session's homes say that it has ended: it is not served without the word of its last owner.
+    pub(crate) has_ended: bool,
     /// A greater claim than ours, whose owner has not come for our log yet.
     pub(crate) superseded: Option<Claim>,
     /// Whether the node was away since it last served the session: its client may have been served
@@ -135,6 +137,7 @@ impl Moves {
         Self {
             claiming: None,
             passed_on: false,
+            has_ended: false,
             superseded: None,
             unconfirmed: false,
             reminder: None,
@@ -196,6 +199,7 @@ impl Moves {
             offered,
             // These are set only beside others.
             passed_on: _,
+            has_ended: _,
             unproven: _,
             without_owner: _,
         } = self;

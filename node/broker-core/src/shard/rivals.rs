@@ -5,7 +5,6 @@ use std::time::Duration;
 use verge_mesh_proto::SessionName;
 use verge_mesh_proto::handover::{Import, ImportConfig};
 use verge_model::{Claim, ClientKey, Millis, Mutation, Now};
-use verge_mqtt_proto::ReasonCode;
 
 use super::ahead::Said;
 use super::api::{ConnId, SessionNo};
@@ -77,8 +76,8 @@ impl Shard {
     /// The claim of this node that follows another. It also follows all that logs were given for here: what was
     /// gathered is named as a claim of this node, of an epoch that this node may not have heard of otherwise.
     pub(super) fn claim_after(&self, client: &ClientKey, other: Claim) -> Claim {
-        let known =
-            [self.sealed_of(client), self.pointer_of(client), self.gathering.last_of(client)];
+        let (sealed, ended) = (self.sealed_of(client), self.ended.claim_of(client));
+        let known = [sealed, ended, self.pointer_of(client), self.gathering.last_of(client)];
         known.into_iter().flatten().fold(other, Claim::max).superseded_by(self.config.node)
     }
 
@@ -96,6 +95,7 @@ impl Shard {
         session.outbound.set_ids(claim.epoch, 0);
         let moves = session.moving.change();
         (moves.superseded, moves.reminder, moves.passed_on) = (None, None, false);
+        moves.has_ended = false;
         if moves.homes != Homes::Heard {
             moves.homes = Homes::Asked;
         }
@@ -141,6 +141,9 @@ impl Shard {
 
     /// Lets the session go to the greater claim, if it is one.
     pub(super) fn give_way(&mut self, client: &ClientKey, winner: Claim, clean: bool, now: Now) {
+        if self.may_be_replaced(client, winner, clean) {
+            return;
+        }
         if clean {
             return self.discard(client, winner, now);
         }
@@ -180,9 +183,7 @@ impl Shard {
     pub(super) fn end_connection_here(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.will = None;
-        if let Some(conn) = session.conn {
-            self.disconnect(conn, ReasonCode::SessionTakenOver, now);
-        }
+        self.take_over_here(no, now);
     }
 
     /// The client started clean elsewhere: nothing of its older sessions is wanted.
@@ -190,15 +191,20 @@ impl Shard {
         let open = self
             .found(client, now)
             .filter(|no| self.sessions.get(no).is_some_and(|session| session.claim < winner));
+        // A client that is yet to be told anything is after the session that started clean.
+        let waiting = open.and_then(|no| self.sessions.get_mut(&no)?.pending.take());
         if let Some(no) = open {
             self.end_connection_here(no, now);
-            self.end_session(no, Settled::Discarded, now);
+            self.end_with_logs(no, Settled::Discarded, now);
         }
         let from = (client.clone(), Claim::default());
         let to = (client.clone(), winner);
         let sealed: Vec<SessionNo> = self.sealed.range(from..to).map(|(_, no)| *no).collect();
         for no in sealed {
             self.end_session(no, Settled::Discarded, now);
+        }
+        if let Some(pending) = waiting.filter(|it| self.conns.contains_key(&it.conn)) {
+            self.place_now(PendingConnect { token: None, ..*pending }, now);
         }
     }
 }

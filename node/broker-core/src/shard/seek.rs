@@ -11,7 +11,7 @@ use super::api::{Answered, HubMail, Output, SessionNo, Unreachable};
 use super::connect::PendingConnect;
 use super::moving::Homes;
 use super::offer::Offered;
-use super::replica::Replica;
+use super::token::Unproven;
 use super::{Shard, Timer};
 use crate::ledger::Settled;
 
@@ -68,6 +68,10 @@ impl Shard {
             self.take_lookup(earlier);
         }
         let ticket = self.number();
+        if self.starts.contains_key(&pending.client) {
+            // They would name the session that its client has just replaced here.
+            return self.put_lookup(ticket, Lookup::Again(Box::new(pending)));
+        }
         let named = pending.token;
         self.ask_homes(ticket, Lookup::Resume(Box::new(pending)), now);
         if let Some(owner) = named {
@@ -107,12 +111,7 @@ impl Shard {
     }
 
     pub(super) fn ask_homes(&mut self, ticket: u64, lookup: Lookup, now: Now) {
-        let client = match &lookup {
-            Lookup::Resume(pending) | Lookup::Again(pending) => pending.client.clone(),
-            Lookup::Clean(client) | Lookup::Confirm(client) => client.clone(),
-            Lookup::Waits(log) => log.client.clone(),
-            Lookup::Offered(offered) => offered.client.clone(),
-        };
+        let client = lookup.client().clone();
         self.put_lookup(ticket, lookup);
         let limit = self.config.handover_lookup + LOOKUP_LIMIT;
         self.timers.insert((now.mono + limit, Timer::Lookup(ticket)));
@@ -130,8 +129,12 @@ impl Shard {
     ) {
         let Some(lookup) = self.take_lookup(ticket) else { return };
         let complete = answered == Answered::All;
+        let are_heard = complete || answered == Answered::Living;
+        if let Some(entry) = entry.as_ref().filter(|_| are_heard) {
+            self.pointers.forget_beyond(lookup.client(), entry.owner_claim());
+        }
         match lookup {
-            Lookup::Clean(client) => self.claim_clean(&client, entry, now),
+            Lookup::Clean(client) => self.claim_clean(&client, ticket, entry, now),
             Lookup::Confirm(client) => {
                 if let Some(no) = self.open_of(&client) {
                     self.homes_heard(no, entry, now);
@@ -150,8 +153,7 @@ impl Shard {
                 let known = entry.is_some() && !unconfirmed;
                 if (open.is_none() || unconfirmed)
                     && !known
-                    && !complete
-                    && answered != Answered::Living
+                    && !are_heard
                     && now.mono < pending.deadline
                 {
                     // Who knows the session may be in reach in a moment, after a start say.
@@ -169,12 +171,26 @@ impl Shard {
                 if refuses && entry.is_none() && answered == Answered::Nobody {
                     return self.refuse_unreachable(pending.conn, now);
                 }
-                let unasked = (entry.is_none() && !complete).then(|| pending.client.clone());
+                let (client, is_unknown) = (pending.client.clone(), entry.is_none());
                 self.resume_from(*pending, entry, now);
-                if let Some(client) = unasked {
+                if is_unknown && are_heard {
+                    self.doubt_pointer(&client);
+                }
+                if is_unknown && !complete {
                     self.tell_all_regions(&client);
                 }
             }
+        }
+    }
+
+    /// A session that no home knows is asked for where it once went from here. It has most likely ended since, so
+    /// that it is present only if that node says so.
+    fn doubt_pointer(&mut self, client: &ClientKey) {
+        let session = self.open_of(client).and_then(|no| self.sessions.get_mut(&no));
+        if let Some(moves) =
+            session.and_then(|it| it.moving.kept()).filter(|it| it.claiming.is_some())
+        {
+            moves.unproven = Some(Unproven::default());
         }
     }
 
@@ -244,6 +260,8 @@ impl Shard {
         let heard = std::mem::replace(&mut moves.homes, Homes::Heard);
         let (client, claim, claiming) = (session.client.clone(), session.claim, moves.claiming);
         let owner = entry.as_ref().map(|entry| entry.owner_claim());
+        let has_ended = owner >= claiming && entry.as_ref().is_some_and(|entry| entry.is_ended());
+        moves.has_ended |= has_ended;
         if let (Some(theirs), Some(ours)) = (entry, &mut session.entry)
             && let Err(error) = ours.merge(*theirs)
         {
@@ -254,6 +272,9 @@ impl Shard {
             // Its client was there since.
             let is_untold = session.moving.change().unproven.take().is_some();
             self.claim_again(no, by, now);
+            if let Some(moves) = self.sessions.get_mut(&no).and_then(|it| it.moving.kept()) {
+                moves.has_ended = has_ended;
+            }
             if is_untold {
                 self.put_registry(no);
                 // If its client has gone again, that owner is to come for what is here.
@@ -321,8 +342,10 @@ impl Shard {
         }
     }
 
-    fn ask_again(&mut self, ticket: u64, now: Now) {
-        if let Some(Lookup::Again(pending)) = self.take_lookup(ticket) {
+    pub(super) fn ask_again(&mut self, ticket: u64, now: Now) {
+        if matches!(self.lookups.get(&ticket), Some(Lookup::Again(_)))
+            && let Some(Lookup::Again(pending)) = self.take_lookup(ticket)
+        {
             let ticket = self.number();
             self.ask_homes(ticket, Lookup::Resume(pending), now);
         }
@@ -364,34 +387,18 @@ impl Shard {
         let frame = HandoverFrame { client, fragment, claim, body }.encode();
         self.send_handover(to, frame);
     }
-
-    /// A client started clean here: whoever owned its session must hear of a greater claim.
-    fn claim_clean(&mut self, client: &ClientKey, entry: Option<Box<RegistryEntry>>, now: Now) {
-        let Some(no) = self.found(client, now) else { return };
-        let Some(mut entry) = entry else {
-            return self.put_registry(no);
-        };
-        let beyond = self.claim_after(client, entry.owner.marker);
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        if entry.owner.marker >= session.claim {
-            session.claim = beyond;
-        }
-        entry.claim(session.claim, true);
-        // What older logs hold is not wanted, wherever they are.
-        let older: Vec<Claim> = entry.open_fragments().filter(|f| *f != session.claim).collect();
-        for fragment in older {
-            entry.mark_drained(fragment);
-        }
-        session.note_subscriptions(&mut entry);
-        session.entry = Some(Replica::new(*entry));
-        if session.is_durable() {
-            self.turn.put_session(session);
-        }
-        self.put_registry(no);
-    }
 }
 
 impl Lookup {
+    fn client(&self) -> &ClientKey {
+        match self {
+            Self::Resume(pending) | Self::Again(pending) => &pending.client,
+            Self::Clean(client) | Self::Confirm(client) => client,
+            Self::Waits(log) => &log.client,
+            Self::Offered(offered) => &offered.client,
+        }
+    }
+
     /// The client that is not served before the answer.
     fn waiting(&self) -> Option<&ClientKey> {
         match self {

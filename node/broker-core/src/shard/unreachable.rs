@@ -52,6 +52,7 @@ impl Shard {
         let moves = session.moving.change();
         (moves.homes, moves.without_owner) = (Homes::Heard, true);
         let is_known = moves.unproven.take().is_none_or(|unproven| unproven.instead.is_some());
+        let is_known = is_known && !moves.has_ended;
         // What its client has let go of there since it left here is not known.
         session.forget_all_received();
         self.turn.batch.delete_received_of(no.0);

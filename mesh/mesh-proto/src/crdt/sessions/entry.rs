@@ -177,6 +177,19 @@ impl RegistryEntry {
         }
     }
 
+    /// Records that the owner's session is a new one in the place of one that has ended.
+    pub fn begin_anew(&mut self) {
+        self.generation = self.owner.marker;
+        self.subscriptions = Orswot::new();
+    }
+
+    /// Whether a log is of a session that was over when this one began.
+    #[must_use]
+    pub fn has_outlived(&self, log: Claim) -> bool {
+        let is_over = self.fragments.get(&log) == Some(&FragmentState::Drained);
+        log < self.generation && (is_over || self.owner.val.clean)
+    }
+
     /// Whether every log of the session is drained, the owner's too.
     #[must_use]
     pub fn is_ended(&self) -> bool {

@@ -174,7 +174,7 @@ fn an_owner_that_knows_nothing_makes_a_new_session() {
     mesh.at(0, |a| a.send(client, client.subscribe(1, want("t", 2))));
     mesh.at(0, |a| a.lose(client));
     mesh.cut(0, 1);
-    mesh.wait(6_000);
+    mesh.wait_unheard(6_000);
     let gone = mesh.at(1, |b| b.connect(&v5("v").persistent()));
     mesh.at(1, |b| b.lose(gone));
     mesh.heal(0, 1);

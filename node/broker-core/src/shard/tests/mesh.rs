@@ -109,6 +109,13 @@ impl Mesh {
         }
     }
 
+    /// Time passes, and the homes hear nothing of what happens in it.
+    pub(super) fn wait_unheard(&mut self, millis: u64) {
+        let known = self.registry.clone();
+        self.wait(millis);
+        self.registry = known;
+    }
+
     /// The homes forget everything.
     pub(super) fn forget_registry(&mut self) {
         self.registry.clear();

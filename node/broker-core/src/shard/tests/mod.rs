@@ -15,6 +15,7 @@ mod waits;
 
 mod ahead;
 mod alias;
+mod anew;
 mod authenticate;
 mod away;
 mod bridge;

@@ -53,6 +53,18 @@ fn a_token_of_a_session_that_nobody_has_gives_a_new_one() {
 }
 
 #[test]
+fn a_token_does_not_bring_back_a_session_that_has_ended() {
+    let mut mesh = linked();
+    let client = mesh.at(0, |a| a.connect(&v5("v").expiry(5)));
+    mesh.at(0, |a| a.lose(client));
+    mesh.wait(6_000);
+    mesh.crash(0);
+    let client = comes(&mut mesh, 1, 0);
+    mesh.answer_lookups();
+    mesh.at(1, |b| b.expect(client, &["connack present=0"]));
+}
+
+#[test]
 fn a_token_of_a_node_that_lost_its_disk_leads_to_what_the_homes_know() {
     let mut mesh = linked();
     subscribed(&mut mesh, 0);
