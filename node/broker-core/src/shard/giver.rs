@@ -258,6 +258,10 @@ impl Shard {
         };
         self.recall_after(no, order_of(after), |queue| has_chunk(queue, after), now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
+        // Its session goes on, however soon it would have expired here.
+        if let Some(due) = session.expires_due.at() {
+            session.expires_due = due.max(now.mono + REMINDER_LAST).into();
+        }
         let (entries, more) = chunk_after(session, after);
         let sent = entries.last().filter(|_| Mutation::EntriesForgottenWhenSent.is_on());
         let known = sent.map_or(after, |last| last.cursor);

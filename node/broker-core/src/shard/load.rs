@@ -533,7 +533,7 @@ impl Shard {
             }
             let imports = !session.moving.fragments.is_empty() && !session.is_sealed();
             if lane == LANE_OWN && imports && is_in_line(message.id, false) {
-                session.moving.change().straight.note(&message, 0, || false);
+                session.moving.change().straight.note_unawaited(&message);
             }
         }
     }

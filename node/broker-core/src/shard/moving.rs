@@ -7,11 +7,13 @@ use std::time::Duration;
 use rustc_hash::{FxBuildHasher, FxHashSet};
 use verge_mesh_proto::handover::{Cursor, Import, ImportConfig};
 use verge_model::{Claim, MessageId, Millis, Mutation, Now};
+use verge_mqtt_proto::matches;
 
 use super::received::Received;
 use super::rescue::Search;
 use super::straight::Straight;
 use super::token::Unproven;
+use crate::router::parts::FilterParts;
 
 /// Most messages a session remembers as seen while fragments of it are being merged. Beyond it a
 /// message that comes by two ways is delivered twice, and counted.
@@ -250,6 +252,8 @@ pub(crate) struct Fragment {
     pub(crate) gathered: bool,
     /// Where it ended when its header was said.
     pub(crate) sealed_at: Cursor,
+    /// What it is subscribed to, if that is known and there are other logs, which may be to more.
+    pub(crate) filters: Option<Box<[String]>>,
     /// Whether no route leads to it any more.
     pub(crate) closing: bool,
     /// Messages whose rows are being stored.
@@ -265,6 +269,7 @@ impl Fragment {
             received: None,
             search: None,
             gathered: false,
+            filters: None,
             closing: false,
             sealed_at: Cursor::default(),
             storing: Vec::new(),
@@ -285,6 +290,12 @@ impl Fragment {
     /// silent may be so for long.
     pub(crate) fn takes_more(&self) -> bool {
         !self.gathered && !self.is_silent()
+    }
+
+    /// Whether what is published to a topic is sure not to come to it.
+    pub(crate) fn lacks(&self, topic: &str) -> bool {
+        let wants = |filter: &String| matches(FilterParts::of(filter).filter, topic);
+        self.filters.as_ref().is_some_and(|filters| !filters.iter().any(wants))
     }
 
     /// Whether newer messages wait for it.

@@ -368,6 +368,15 @@ impl Shard {
         let Some(session) = self.sessions.get(&no) else { return };
         let qos = message.qos.min(by.qos);
         let stored = session.is_durable() && qos != QoS::AtMostOnce;
+        // A session that moves takes a message once, by its name; a retained one is due for each SUBSCRIBE.
+        let message = match session.entry.is_some() && qos != QoS::AtMostOnce {
+            true => Arc::new(Message {
+                id: self.shared.next_will_id(),
+                row: None,
+                ..(*message).clone()
+            }),
+            false => message,
+        };
         let delivery = Delivery {
             session: no,
             seq: self.shared.next_queue_seq(),

@@ -193,6 +193,10 @@ pub(super) fn merge_entry(session: &mut Session, header: &SealedHeader) {
         Ok(entry) => entry,
         Err(error) => return tracing::warn!(%error, "a session's subscriptions were not read"),
     };
+    let is_one_of_many = session.moving.merges() || !header.open_fragments.is_empty();
+    if let Some(log) = session.moving.fragment_mut(header.fragment).filter(|_| is_one_of_many) {
+        log.filters = Some(theirs.subscriptions().into_keys().collect());
+    }
     session.say_all();
     let Some(entry) = &mut session.entry else { return };
     if let Err(error) = entry.merge(theirs) {

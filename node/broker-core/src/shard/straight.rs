@@ -18,6 +18,9 @@
 //! - any way brings it and does not say so: what is before it has come by that way; or
 //! - every way has come as far, or has ended: nothing that is before it can come any more.
 //!
+//! A log that is not subscribed to the message's topic is no way for it. The first message that it is one for is ahead
+//! again.
+//!
 //! A log that its session came back to gets nothing new (ADR 0044): the next way by the same node goes on with it.
 
 use std::collections::BTreeMap;
@@ -47,7 +50,7 @@ type Source = (Option<u64>, Class);
 #[derive(Debug)]
 pub(crate) struct Straight {
     publishers: FxHashMap<Source, Publisher>,
-    /// At most one for each line and owner that the session had within `handover.hold`.
+    /// At most one for each line and log, and each owner that the session had within `handover.hold`.
     ahead: Vec<Ahead>,
     /// Until when what comes to a sealed log may be ahead.
     sealed_until: Option<Millis>,
@@ -72,6 +75,8 @@ struct Line {
     last: Option<MessageId>,
     /// Whether one came straight that an older log holds too.
     met: bool,
+    /// Older logs that are subscribed to nothing that came straight since.
+    spared: Vec<Claim>,
     /// How far each older log has come.
     logs: Vec<Reach>,
     /// What is added to its stamps, since the clock of its publisher's node before was ahead.
@@ -94,6 +99,8 @@ struct Ahead {
     id: MessageId,
     /// Its place in the queue, if it came straight.
     seq: Option<u64>,
+    /// Older logs that will not bring it.
+    spared: Vec<Claim>,
 }
 
 /// Where a message of an older log belongs.
@@ -120,6 +127,7 @@ impl Publisher {
                 first: None,
                 last: None,
                 met: false,
+                spared: Vec::new(),
                 logs: Vec::new(),
                 shift: 0,
             });
@@ -171,23 +179,34 @@ impl Straight {
         &mut self,
         message: &Message,
         seq: u64,
+        logs: &BTreeMap<Claim, Box<Fragment>>,
         waits: impl FnOnce() -> bool,
     ) -> bool {
         let (source, id) = (self.source(&message.publisher, message.class), message.id);
         let line = self.publishers.entry(source).or_default().line(id.node);
         line.first.get_or_insert(id);
         line.last = line.last.max(Some(id));
-        let is_ahead = !line.met && waits();
+        let lacks = |log: &Claim| logs.get(log).is_none_or(|log| log.lacks(message.topic.as_str()));
+        let is_ahead = !(line.met && line.spared.iter().all(lacks)) && waits();
         if is_ahead {
-            line.met = true;
-            self.ahead.push(Ahead { source, id, seq: Some(seq) });
+            let spared: Vec<Claim> = logs.keys().copied().filter(lacks).collect();
+            match std::mem::replace(&mut line.met, true) {
+                true => line.spared.retain(lacks),
+                false => line.spared.clone_from(&spared),
+            }
+            self.ahead.push(Ahead { source, id, seq: Some(seq), spared });
         }
         is_ahead
     }
 
+    /// The same for one that waits for nothing.
+    pub(crate) fn note_unawaited(&mut self, message: &Message) {
+        self.note(message, 0, &BTreeMap::new(), || false);
+    }
+
     /// Notes a message that came straight after a log had brought it. True if it waits no longer.
     fn note_again(&mut self, message: &Message) -> bool {
-        self.note(message, 0, || false);
+        self.note_unawaited(message);
         let source = self.source(&message.publisher, message.class);
         let line = self.publishers.entry(source).or_default().line(message.id.node);
         let follows = std::mem::replace(&mut line.met, true);
@@ -220,7 +239,7 @@ impl Straight {
         if !entry.ahead {
             self.vouch(id);
         } else if may_wait {
-            self.ahead.push(Ahead { source, id, seq: None });
+            self.ahead.push(Ahead { source, id, seq: None, spared: Vec::new() });
         }
         let publisher = self.publishers.entry(source).or_default();
         let line = publisher.line(id.node);
@@ -313,7 +332,8 @@ impl Straight {
                     || so_far().any(|reach| reach.log.node == log.node && reach.log > *log);
                 !state.takes_more()
                     || so_far().any(|reach| reach.log == *log)
-                    || (goes_on || state.closing) && is_quiet(*log, state)
+                    || (goes_on || state.closing || ahead.spared.contains(log))
+                        && is_quiet(*log, state)
             };
             !logs.iter().all(|(log, state)| has_come(log, state)) || one_closes && !straight
         });
@@ -356,8 +376,8 @@ pub(super) fn place_of(message: &Message) -> u64 {
     message.stamp.0.wrapping_mul(PLACES_A_STAMP)
 }
 
-/// Whether a message is part of a line. A group's went to one of its members only, and Wills are
-/// named before they are published.
+/// Whether a message is part of a line. A group's went to one of its members only, Wills are
+/// named before they are published, and what was retained is named like them for each SUBSCRIBE.
 pub(super) fn is_in_line(id: MessageId, is_shared: bool) -> bool {
     !(is_shared || id.is_will())
 }
@@ -368,14 +388,9 @@ impl Shard {
         let Self { sessions, shared, config, .. } = self;
         let Some(session) = sessions.get_mut(&delivery.session) else { return };
         let (message, is_sealed) = (&delivery.message, session.is_sealed());
-        // What was retained is no news. Under Retain As Published only its age tells it from news.
-        let is_replay = delivery.retain
-            && (now.wall.since(message.stamp.wall()) > config.handover_hold
-                || !session.subscriptions.iter().any(|(_, it)| it.retain_as_published));
         let moves = session.moving.change();
         let may_wait = moves.hold_until.is_some() || moves.straight.sealed_until > Some(now.mono);
-        if is_sealed && !may_wait || !is_in_line(message.id, delivery.share.is_some()) || is_replay
-        {
+        if is_sealed && !may_wait || !is_in_line(message.id, delivery.share.is_some()) {
             return;
         }
         if had {
@@ -386,11 +401,15 @@ impl Shard {
             return self.watch_ahead(delivery.session, now);
         }
         let logs = &moves.fragments;
-        let is_ahead = moves.straight.note(message, delivery.seq, || {
+        let is_ahead = moves.straight.note(message, delivery.seq, logs, || {
             if !may_wait || Mutation::StraightAtOnce.is_on() {
                 return false;
             }
             let topic = message.topic.as_str();
+            // What it has subscribed to here is in no older log, whoever else wants it at that node.
+            if !shared.arrivals.came_wanting(delivery.session, topic) {
+                return false;
+            }
             let scope = shared.rules.for_topic(topic).scope;
             let mut logs = logs.iter().filter(|(_, state)| state.takes_more());
             let all_here = logs.clone().all(|(log, _)| log.node == config.node);

@@ -19,6 +19,7 @@ mod anew;
 mod authenticate;
 mod away;
 mod bridge;
+mod changed;
 mod connack;
 mod connect;
 mod copies;
