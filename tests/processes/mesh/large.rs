@@ -56,13 +56,13 @@ fn who_subscribes_after_a_million_others_gets_messages_of_other_nodes() {
     );
 
     let each = || used().saturating_sub(idle) / 950_000;
-    until("a route takes little", || each() < 350);
+    until("a route takes little", || each() < 150);
     println!("a route of another node takes {} B", each());
     // Who comes later gets a snapshot, and never holds it twice.
     let late = site.mesh_node("late", "rsu", &[&region]).started();
     linked(&[&region, &rsu, &late]);
     until("it has all", || late.get("/api/v1/routes?limit=1")["total"] == 950_002);
-    assert!(late.resident_bytes_peak() < 350 * MIB, "{} MiB", late.resident_bytes_peak() / MIB);
+    assert!(late.resident_bytes_peak() < 250 * MIB, "{} MiB", late.resident_bytes_peak() / MIB);
     println!("a node that joins takes {} MiB at most", late.resident_bytes_peak() / MIB);
     // Nothing more happens at that node, and its memory goes back all the same.
     drop(others);

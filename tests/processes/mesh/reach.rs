@@ -228,9 +228,13 @@ fn many_who_send_much_by_way_of_one_peer_do_not_fill_its_lane() {
     for node in &senders {
         let mut office = Client::v5(&node.name);
         office.connect(node.mqtt);
-        (0..EACH)
-            .for_each(|no| office.publish("a/command/1", &format!("{no:4000}"), QoS::AtLeastOnce));
-        office.settle();
+        for no in 1..=EACH {
+            office.publish("a/command/1", &format!("{no:4000}"), QoS::AtLeastOnce);
+            // Within the node's Receive Maximum.
+            if no % 100 == 0 {
+                office.settle();
+            }
+        }
     }
     far.signal("CONT");
     (0..SENDERS * EACH).for_each(|_| _ = sub.next());
