@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use verge_mqtt_proto::packet::subscribe::SubscribeFilters;
+use verge_mqtt_proto::packet::unsubscribe::UnsubscribeFilters;
 use verge_mqtt_proto::{
     Ack, AckKind, Connect, ConnectProperties, DecodeLimits, Disconnect, Encode, Packet, PacketId,
     ProtocolVersion, Publish, PublishProperties, QoS, ReasonCode, Subscribe, SubscriptionOptions,
-    SubscriptionRequest, UserProperties, Will, WillProperties, decode,
+    SubscriptionRequest, Unsubscribe, UserProperties, Will, WillProperties, decode,
 };
 
 use crate::time::{SOON, millis, now};
@@ -107,7 +108,7 @@ struct Link {
 pub(crate) struct Client {
     id: String,
     version: ProtocolVersion,
-    clean_start: bool,
+    pub(crate) clean_start: bool,
     link: Option<Link>,
     last_id: u16,
     outgoing: VecDeque<Outgoing>,
@@ -179,7 +180,7 @@ impl Client {
 
     /// A client that leaves no session behind.
     pub(crate) fn with_clean_start(self) -> Self {
-        Self { clean_start: true, ..self }
+        Self { clean_start: true, session_expiry_secs: 0, ..self }
     }
 
     pub(crate) fn id(&self) -> &str {
@@ -200,9 +201,8 @@ impl Client {
         self.link = Some(Link { stream, input: BytesMut::new() });
         let (id, testament) = (self.id.clone(), self.testament.clone());
         let mut packet = connect(&id, self.version, self.clean_start);
-        if let Some(expiry) = &mut packet.properties.session_expiry_interval {
-            *expiry = self.session_expiry_secs;
-        }
+        let is_kept = self.version.is_v5() && self.session_expiry_secs > 0;
+        packet.properties.session_expiry_interval = is_kept.then_some(self.session_expiry_secs);
         let told = self.told.clone();
         let told = told.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let token = told.filter(|(name, _)| self.returns_token && *name == "verge-token");
@@ -293,6 +293,23 @@ impl Client {
             assert!(now() < deadline, "{}: no SUBACK", self.id);
             self.link.as_ref()?;
             self.work(millis(2));
+        }
+    }
+
+    /// Gives up filters; the connection must hold.
+    pub(crate) fn unsubscribe(&mut self, filters: &[&str]) {
+        let (packet_id, user_properties) = (self.next_id(), UserProperties::NONE);
+        let filters = UnsubscribeFilters::from_slice(filters);
+        self.send(&Packet::Unsubscribe(Unsubscribe { packet_id, user_properties, filters }));
+        self.work_until("UNSUBACK", |this| this.granted.take().is_some());
+    }
+
+    /// Works until something is so, and not a moment longer.
+    pub(crate) fn work_until(&mut self, what: &str, is_so: impl Fn(&mut Self) -> bool) {
+        let deadline = now() + SOON;
+        while !is_so(self) {
+            assert!(self.link.is_some() && now() < deadline, "{}: no {what}", self.id);
+            self.step(millis(20));
         }
     }
 
@@ -447,7 +464,8 @@ impl Client {
                 self.sent_to = disconnect.server_reference.and_then(|to| to.parse().ok());
                 self.link = None;
             }
-            Packet::Pingresp | Packet::Unsuback(_) => {}
+            Packet::Unsuback(_) => self.granted = Some(Vec::new()),
+            Packet::Pingresp => {}
             Packet::Connect(_)
             | Packet::Connack(_)
             | Packet::Subscribe(_)

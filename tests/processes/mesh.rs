@@ -8,6 +8,7 @@ mod certificates;
 mod country;
 mod cut_off;
 mod far;
+mod fickle;
 mod heavy;
 mod land;
 mod large;
