@@ -210,7 +210,7 @@ impl Shard {
                 if let Some(replica) = session.entry.take() {
                     self.ended.note(&session.client, session.claim);
                     let mut entry = replica.entry();
-                    entry.end();
+                    entry.end_under(session.claim);
                     self.register(session.client.clone(), entry);
                 }
             }

@@ -177,6 +177,11 @@ impl RegistryEntry {
         }
     }
 
+    /// Records that it ended at the owner of this claim, who cannot speak for later ones.
+    pub fn end_under(&mut self, claim: Claim) {
+        self.fragments.range_mut(..=claim).for_each(|(_, state)| *state = FragmentState::Drained);
+    }
+
     /// Records that the owner's session is a new one in the place of one that has ended.
     pub fn begin_anew(&mut self) {
         self.generation = self.owner.marker;

@@ -125,6 +125,27 @@ fn a_connect_that_waits_is_answered_whatever_becomes_of_the_session_that_it_is_a
     assert_eq!(mesh.registered("v"), ["new"]);
 }
 
+#[test]
+fn a_session_that_expires_where_it_was_does_not_end_where_it_is() {
+    let mut mesh = linked();
+    let client = comes(&mut mesh, 0, &kept().expiry(30), NEW);
+    leaves(&mut mesh, 0, client);
+    mesh.cut(0, 1);
+    mesh.at(1, |b| b.connect(&kept()));
+    mesh.wait(3_000);
+    // The first node learns of the second claim, but the two do not reach each other.
+    let known = mesh.registry[&key()].clone();
+    let now = mesh.nodes[0].clock();
+    let shard = &mut mesh.nodes[0].shards[0];
+    let no = shard.found(&key(), now).unwrap();
+    shard.sessions.get_mut(&no).unwrap().entry.as_mut().unwrap().merge(known).unwrap();
+    shard.put_registry(no);
+    mesh.at(0, |a| a.settle());
+    mesh.wait(60_000);
+    assert_eq!(mesh.nodes[0].store.sessions().count(), 0);
+    assert!(!mesh.registry[&key()].is_ended());
+}
+
 /// A session goes from `a` to `b`, ends there, and is forgotten by its homes.
 fn went_and_ended() -> Mesh {
     let mut mesh = linked();
