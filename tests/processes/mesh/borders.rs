@@ -83,11 +83,15 @@ fn a_copy_that_was_on_its_way_to_the_new_region_does_not_come_again() {
 #[test]
 fn a_session_begun_while_the_old_region_could_not_be_asked_gets_the_old_queue() {
     let site = Site::new();
-    let [mut north, road_n, _south, road_s] = two_regions(&site);
+    let [mut north, road_n, mut south, road_s] = two_regions(&site);
     let mut vehicle = subscribed("vehicle", &road_n);
     vehicle.disconnect();
     command(&road_n, "left behind");
     north.kill();
+    // It would remember who asked for the session a moment ago, and find it there.
+    south.kill();
+    south.start();
+    linked(&[&road_n, &south, &road_s]);
     assert!(!vehicle.connect(road_s.mqtt), "nobody in reach knows it");
     vehicle.subscribe(FILTER, QoS::ExactlyOnce);
     north.start();
