@@ -290,6 +290,12 @@ impl Crowd {
                 net.turn(self, end);
             }
             net.leave_all();
+            if self.arrived < wanted {
+                // Each further wave would be waited for as long.
+                let (missing, secs) = (wanted - self.arrived, GIVE_UP / SEC);
+                let what = format!("{missing} of {} sessions got nothing in {secs} s", wave.len());
+                return Err(io::Error::other(what));
+            }
         }
         Ok(())
     }

@@ -56,6 +56,7 @@ use verge_mqtt_proto::{ProtocolVersion, QoS};
 
 use self::flow::{Exchange, Shape};
 use self::net::Target;
+use self::page::Page;
 use self::peers::{Peer, ServerFiles};
 use self::run::{Outcome, Timing};
 use self::suite::Suite;
@@ -105,7 +106,7 @@ struct SuiteArgs {
     /// Draw latency against offered rate into this file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
-    /// Write the page for readers to this file
+    /// Write the page for readers to this file; its tables of other work stay
     #[arg(long, value_name = "FILE")]
     page: Option<PathBuf>,
     /// List the work and do nothing
@@ -226,28 +227,27 @@ fn suite(args: &SuiteArgs) -> Result<(), Failure> {
         sweep: args.svg.is_some(),
         peers,
     };
-    let results = suite.run();
-    print_ignoring_closed_pipe(&results.tables());
-    let write = |file: &Option<PathBuf>, text: &dyn Fn() -> String| match file {
-        None => Ok(()),
-        Some(file) => std::fs::write(file, text())
-            .map_err(|error| Failure::setup(format!("{}: {error}", file.display()))),
-    };
-    write(&args.json, &|| {
-        let machine: Vec<_> = page::machine(&suite.peers);
-        let all = serde_json::json!({ "machine": machine, "results": results });
-        format!("{all:#}\n")
-    })?;
-    let title = "Latency against offered rate: 50 pairs, QoS 1, 64 bytes";
-    write(&args.svg, &|| svg::draw(title, &results.curves))?;
     let mut words: Vec<String> = std::env::args().skip(1).collect();
     if let Some(at) = words.iter().position(|word| word == "--json") {
         // Where that was written is nothing to readers.
         words.drain(at..words.len().min(at + 2));
     }
-    write(&args.page, &|| {
-        page::page(&results, &suite.peers, &format!("verge {}", words.join(" ")))
+    let before = args.page.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
+    let command = format!("verge {}", words.join(" "));
+    let page = Page::new(&before.unwrap_or_default(), &suite.peers, command);
+    let write = |file: &Option<PathBuf>, text: &dyn Fn() -> String| match file {
+        None => Ok(()),
+        Some(file) => std::fs::write(file, text())
+            .map_err(|error| Failure::setup(format!("{}: {error}", file.display()))),
+    };
+    let results = suite.run(|results| {
+        let all = || serde_json::json!({ "machine": page.machine, "results": results });
+        write(&args.json, &|| format!("{:#}\n", all()))?;
+        write(&args.page, &|| page.text(results))
     })?;
+    print_ignoring_closed_pipe(&results.tables());
+    let title = "Latency against offered rate: 50 pairs, QoS 1, 64 bytes";
+    write(&args.svg, &|| svg::draw(title, &results.curves))?;
     if results.verge_is_at_fault() {
         return Err(Failure::failed("Verge lost, doubled or changed something; see the faults"));
     }

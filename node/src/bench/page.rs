@@ -36,12 +36,46 @@ Generator and broker share the machine: where a note says that the generator's t
 threads waited for a core, a rate is a lower bound, and CPU per message is the figure to read.
 ";
 
-/// The whole page.
-pub(super) fn page(results: &Results, peers: &[Peer], command: &str) -> String {
+const PLOT: &str = "![latency against offered rate](benchmarks.svg)\n";
+
+/// What a run writes beside its results.
+pub(super) struct Page {
+    command: String,
+    pub(super) machine: Vec<(String, String)>,
+    /// What the page had before, if that was measured on such a machine.
+    earlier: Results,
+    had_plot: bool,
+}
+
+impl Page {
+    /// For a run that begins now, and a page that has this text so far.
+    pub(super) fn new(before: &str, peers: &[Peer], command: String) -> Self {
+        let machine = machine(peers);
+        let said = |name: &str| {
+            before
+                .lines()
+                .find_map(|line| line.strip_prefix("- ")?.strip_prefix(name)?.strip_prefix(": "))
+        };
+        let is_alike = machine.first().is_some_and(|(name, cpu)| said(name) == Some(cpu));
+        let when = [said("date"), said("commit")].into_iter().flatten().collect::<Vec<_>>();
+        let kept = if is_alike { before } else { "" };
+        let earlier = Results::of_page(kept, &when.join(", commit "));
+        Self { command, machine, earlier, had_plot: kept.contains(PLOT) }
+    }
+
+    /// The whole page.
+    pub(super) fn text(&self, results: &Results) -> String {
+        let has_plot = self.had_plot || !results.curves.is_empty();
+        page(&self.earlier.clone().updated(results), self, has_plot)
+    }
+}
+
+fn page(results: &Results, Page { command, machine, .. }: &Page, has_plot: bool) -> String {
     let mut text = String::from("# Benchmarks\n\n");
-    let _ = writeln!(text, "Written by `{command}`; run it again to replace this page.\n");
+    let _ =
+        writeln!(text, "Written by `{command}`. A run replaces the tables of what it measures.\n");
     text += "## Machine\n\n";
-    for (name, value) in machine(peers) {
+    for (name, value) in machine {
         let _ = writeln!(text, "- {name}: {value}");
     }
     let _ = writeln!(text, "\n## How\n\n{METHOD}");
@@ -55,9 +89,9 @@ pub(super) fn page(results: &Results, peers: &[Peer], command: &str) -> String {
     for loss in losses {
         let _ = writeln!(text, "- {loss}");
     }
-    if !results.curves.is_empty() {
+    if has_plot {
         text += "\n## Latency against offered rate\n\n";
-        text += "![latency against offered rate](benchmarks.svg)\n";
+        text += PLOT;
     }
     let _ = write!(text, "\n## Tables\n\n{}", results.tables());
     text.truncate(text.trim_end().len());
@@ -66,7 +100,7 @@ pub(super) fn page(results: &Results, peers: &[Peer], command: &str) -> String {
 }
 
 /// The machine, by what it says of itself.
-pub(super) fn machine(peers: &[Peer]) -> Vec<(String, String)> {
+fn machine(peers: &[Peer]) -> Vec<(String, String)> {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let after = |text: &str, name: &str| {
         let line = text.lines().find(|line| line.starts_with(name)).unwrap_or_default();

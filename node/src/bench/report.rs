@@ -1,6 +1,8 @@
 //! What came out: medians over the rounds, ratios to the null broker and to the best of the others,
 //! as a table, as JSON and as a page.
 
+mod earlier;
+
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -31,26 +33,34 @@ pub(super) struct Point {
 }
 
 /// What several rounds of one piece of work showed of one broker.
-#[derive(Debug, Default, serde::Serialize)]
+#[derive(Debug, Clone, Default, serde::Serialize)]
 struct Cell {
     rounds: Vec<Figures>,
     failures: Vec<String>,
 }
 
 /// Everything.
-#[derive(Debug, serde::Serialize)]
+#[derive(Debug, Clone, serde::Serialize)]
 pub(super) struct Results {
     peers: Vec<Peer>,
     /// By piece of work, in order; then by broker.
     works: Vec<(String, BTreeMap<Peer, Cell>)>,
     /// Latency against offered rate.
     pub(super) curves: Vec<(Peer, Vec<Point>)>,
+    /// When each piece of work was measured that is of an earlier run.
+    #[serde(skip)]
+    earlier: BTreeMap<String, String>,
 }
 
 impl Results {
     /// Nothing yet, of these.
     pub(super) fn new(peers: &[Peer]) -> Self {
-        Self { peers: peers.to_vec(), works: Vec::new(), curves: Vec::new() }
+        Self {
+            peers: peers.to_vec(),
+            works: Vec::new(),
+            curves: Vec::new(),
+            earlier: BTreeMap::new(),
+        }
     }
 
     /// One round more.
@@ -82,6 +92,9 @@ impl Results {
         let mut text = String::new();
         for (work, cells) in &self.works {
             let _ = writeln!(text, "### {work}\n");
+            if let Some(when) = self.earlier.get(work) {
+                let _ = writeln!(text, "{}{when}\n", earlier::EARLIER);
+            }
             text += &self.table(cells);
             for (peer, cell) in cells {
                 for note in cell.remarks() {

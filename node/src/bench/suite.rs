@@ -46,8 +46,8 @@ pub(super) struct Suite {
 const SWEEP: [f64; 7] = [0.1, 0.25, 0.4, 0.55, 0.7, 0.85, 0.95];
 
 impl Suite {
-    /// Does all of it.
-    pub(super) fn run(&self) -> Results {
+    /// Does all of it; `so_far` is told after each piece of work.
+    pub(super) fn run<E>(&self, so_far: impl Fn(&Results) -> Result<(), E>) -> Result<Results, E> {
         let mut results = Results::new(&self.peers);
         for (at, work) in self.works.iter().enumerate() {
             for round in 0..self.rounds {
@@ -67,11 +67,13 @@ impl Suite {
                     }
                 }
             }
+            so_far(&results)?;
         }
         if self.sweep {
             self.sweep(&mut results);
+            so_far(&results)?;
         }
-        results
+        Ok(results)
     }
 
     fn one(&self, work: &Work, peer: Peer) -> Result<Option<Figures>, String> {
