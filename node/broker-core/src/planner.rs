@@ -60,6 +60,8 @@ pub(crate) struct MovedMessage<'a> {
     pub(crate) group: &'a TopicFilter,
     /// How often nodes have passed it on.
     pub(crate) hops: u8,
+    /// Nodes that are not to have it.
+    pub(crate) not: &'a [NodeKey],
 }
 
 /// Where it went.
@@ -309,7 +311,7 @@ impl Planner {
             let group = TopicFilter::try_from(Arc::clone(name)).ok();
             let moved = group.filter(|_| targets.hops < HOPS_MAX).and_then(|group| {
                 let hops = targets.hops + 1;
-                let of = MovedMessage { message, group: &group, hops };
+                let of = MovedMessage { message, group: &group, hops, not: &[] };
                 self.give_other(of, false, now, batch)
             });
             match moved {
@@ -323,13 +325,13 @@ impl Planner {
     /// no other member, or, with `awake`, none that is connected or of a node in reach.
     pub(crate) fn give_other(
         &self,
-        MovedMessage { message, group, hops }: MovedMessage<'_>,
+        MovedMessage { message, group, hops, not }: MovedMessage<'_>,
         awake: bool,
         now: Now,
         batch: &mut Batch,
     ) -> Option<Moved> {
         let topic = message.topic.as_str();
-        match self.shared.router.choose(group, topic, &message.publisher, awake)? {
+        match self.shared.router.choose(group, topic, &message.publisher, awake, not)? {
             GroupMember::Here(found) => {
                 let qos = message.qos.min(found.qos);
                 let stored = found.durable && qos != QoS::AtMostOnce;

@@ -98,11 +98,19 @@ pub enum Mutation {
     AllLeftToOlderLogs,
     /// An owner that never served its client says which packet ids that may repeat.
     UnservedOwnerDecides,
+    /// A session that begins anew does away with subscriptions of owners that it has not heard of.
+    UnseenSubscriptionsLost,
+    /// A greater claim that starts clean ends a session of which it has not heard.
+    UnseenSessionDiscarded,
+    /// A member that has left a group gets what comes for that to its older logs.
+    GroupNotLeft,
+    /// A session is resumed under a claim that a node which cannot be heard may have ended.
+    ResumedUnderOldClaim,
 }
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 49] = [
         Self::ForgottenWhenSent,
         Self::CustodyBeforeCommit,
         Self::AckBeforeCommit,
@@ -148,6 +156,10 @@ impl Mutation {
         Self::MadeUpThoughSent,
         Self::AllLeftToOlderLogs,
         Self::UnservedOwnerDecides,
+        Self::UnseenSubscriptionsLost,
+        Self::UnseenSessionDiscarded,
+        Self::GroupNotLeft,
+        Self::ResumedUnderOldClaim,
     ];
 
     /// Whether it shows only where sessions have second copies.

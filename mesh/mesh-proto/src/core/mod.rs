@@ -154,7 +154,7 @@ impl MeshCore {
             membership,
             own_routes: OwnRoutes::new(config.incarnation, Speaks::Node),
             replicas: Replicas::default(),
-            registry: Registry::new(key),
+            registry: Registry::new(key).in_life(config.incarnation),
             senders: Senders::new(config.log_id),
             receivers: Receivers::default(),
             carries: Carries::default(),

@@ -3,6 +3,7 @@
 mod backhaul;
 mod garbage;
 mod greetings;
+mod replaced;
 mod scenarios;
 mod wiped;
 mod world;

@@ -28,7 +28,9 @@ impl Hub {
 
     /// A node that is a home of the session itself need not wait for the others to ask its owner.
     pub(super) fn hint(&mut self, to: ShardIndex, ticket: u64, client: &ClientKey) {
-        let entry = self.core.registry_entry(client).filter(|entry| !entry.is_ended());
+        // A node that was a home once has what it knew then.
+        let is_home = self.core.homes_of(client).contains(&self.shared.node);
+        let entry = self.core.registry_entry(client).filter(|entry| is_home && !entry.is_ended());
         let owner = entry.as_ref().map(RegistryEntry::owner_node);
         if owner.is_some_and(|owner| self.core.is_linked(owner, LinkKind::Fast)) {
             let mail = entry.map(|entry| Mail::LookupHint { ticket, entry: Box::new(entry) });

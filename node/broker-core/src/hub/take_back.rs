@@ -223,7 +223,7 @@ impl Hub {
         for name in std::mem::take(&mut record.targets.groups) {
             let group = TopicFilter::try_from(Arc::clone(&name)).ok();
             let moved = group.and_then(|group| {
-                let of = MovedMessage { message: &message, group: &group, hops };
+                let of = MovedMessage { message: &message, group: &group, hops, not: &[] };
                 self.planner.give_other(of, true, now, &mut self.batch)
             });
             match moved {

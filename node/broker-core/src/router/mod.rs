@@ -271,7 +271,7 @@ impl Router {
     }
 
     /// Another member for a message of a group: one that is `awake`, connected here or of a node in
-    /// reach, or else any.
+    /// reach, or else any; and `not` of some nodes.
     #[must_use]
     pub fn choose(
         &self,
@@ -279,6 +279,7 @@ impl Router {
         topic: &str,
         publisher: &ClientId,
         awake: bool,
+        not: &[NodeKey],
     ) -> Option<GroupMember> {
         let parts = FilterParts::of(group.as_str());
         let table = self.table.read();
@@ -288,7 +289,7 @@ impl Router {
         let pressure = &self.pressure;
         // It is the group's already, wherever it was published.
         let whence = &Whence::new(&|| true, &|| None);
-        let ask = Ask { topic, publisher, whence, nodes, settings, pressure, whom, awake };
+        let ask = Ask { topic, publisher, whence, nodes, settings, pressure, whom, awake, not };
         match found.choose(&ask)? {
             Chosen::Member(member) => {
                 let share = Some(Arc::clone(&found.tag));
@@ -390,7 +391,8 @@ impl Router {
         };
         let pressure = &self.pressure;
         let awake = false;
-        let ask = Ask { topic, publisher, whence, nodes, settings, pressure, whom, awake };
+        let ask =
+            Ask { topic, publisher, whence, nodes, settings, pressure, whom, awake, not: &[] };
         let mut collect = |entry: &Entry| sources += entry.collect(origin, &ask, out);
         table.exact.matching(topic, &mut collect);
         out.steps = table.wild.filters_matching(topic, |entry| collect(entry));

@@ -71,6 +71,8 @@ pub struct Ask<'a> {
     pub whom: Whom,
     /// Whether only who is connected, or in reach, may have it.
     pub awake: bool,
+    /// Nodes that may not.
+    pub not: &'a [NodeKey],
 }
 
 /// Who may have a message of a group.
@@ -372,7 +374,7 @@ impl Group {
     ) -> impl Iterator<Item = NodeKey> + use<'a> {
         let wanted = move |node: &NodeKey| {
             let kind = if ask.nodes.is_region(*node) { tier.regions } else { tier.nodes };
-            kind == Some(ask.nodes.is_reachable(*node))
+            kind == Some(ask.nodes.is_reachable(*node)) && !ask.not.contains(node)
         };
         self.remotes.iter().copied().filter(wanted)
     }

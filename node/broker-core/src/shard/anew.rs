@@ -10,17 +10,21 @@
 //!                and a CONNECT without Clean Start, wait
 //! ```
 //!
-//! An older log that was not told in time is pulled like any other, and what it holds is discarded.
+//! Only logs that the homes named are done away with: those were there before. Of any other nobody can tell whether
+//! it is the earlier or the later, so the two become one session and nothing of either is lost. No node discards a log
+//! but on the word of an owner, or of the homes, that names it.
 
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::Refusal;
-use verge_model::{Claim, ClientKey, Now};
+use verge_model::{Claim, ClientKey, NodeKey, Now};
 
 use super::Shard;
-use super::api::{HubMail, Output, SessionNo};
+use super::ahead::Said;
+use super::api::{Answered, HubMail, Output, SessionNo};
 use super::connect::PendingConnect;
 use super::replica::Replica;
 use super::seek::Lookup;
+use super::session::Ownership;
 use crate::ledger::Settled;
 
 /// A clean start of which the homes have not said what was before it.
@@ -62,14 +66,19 @@ impl Shard {
         client: &ClientKey,
         ticket: u64,
         entry: Option<Box<RegistryEntry>>,
+        answered: Answered,
         now: Now,
     ) {
         let Some(start) = self.starts.get(client).copied() else { return };
         let went_on = self.sealed_of(client).max(self.pointer_of(client)) > Some(start.claim);
-        match (self.found(client, now), entry.filter(|_| !went_on)) {
+        let kept = self.found(client, now).filter(|no| self.has_entry(*no));
+        match (kept, entry.filter(|_| !went_on)) {
             (Some(no), Some(entry)) => self.replace(no, *entry),
             (None, Some(entry)) if !entry.is_ended() => self.replace_with_nothing(client, entry),
             (Some(_) | None, _) => {}
+        }
+        if answered != Answered::All {
+            self.tell_all_regions(client);
         }
         if start.ticket != ticket {
             return;
@@ -83,37 +92,44 @@ impl Shard {
         }
     }
 
+    /// Whether the homes of a session are told of it.
+    pub(super) fn has_entry(&self, no: SessionNo) -> bool {
+        self.sessions.get(&no).is_some_and(|session| session.entry.is_some())
+    }
+
     /// Makes the entry of a session one that replaces `older`.
     fn replace(&mut self, no: SessionNo, mut older: RegistryEntry) {
         let Some(session) = self.sessions.get(&no) else { return };
-        if session.entry.is_none() && older.is_ended() {
+        let (client, first) = (session.client.clone(), session.claim);
+        if older.fragments.keys().eq([&first]) {
+            // They have heard of this one already, and of no other.
             return;
         }
-        let (client, first) = (session.client.clone(), session.claim);
         let beyond = self.claim_after(&client, older.owner_claim().max(first));
+        older.mark_drained(first);
+        self.end_logs(&client, &mut older, beyond);
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let stands = |own: &Replica| own.owner.val.clean && older.owner_claim() < first;
-        // What it has told under its claim stands for good: a dot is never given twice.
-        match session.entry.as_deref_mut() {
-            Some(own) if stands(own) => {
-                older.fragments.keys().for_each(|log| own.mark_drained(*log))
-            }
-            Some(_) | None => {
-                older.mark_drained(first);
-                older.end();
-                older.claim(beyond, true);
-                session.claim = beyond;
-                session.note_subscriptions(&mut older);
-                session.entry = Some(Replica::new(older));
-                self.forget_copied(&client, first);
-            }
-        }
+        older.claim(beyond, true);
+        session.claim = beyond;
+        session.note_subscriptions(&mut older);
+        session.entry = Some(Replica::new(older));
+        self.forget_copied(&client, first);
         self.put_registry(no);
     }
 
-    /// The session that replaces `older` has ended already, as that of a client which only connects to be rid of one.
+    /// Ends the logs of an older session in its entry, and tells their nodes.
+    fn end_logs(&mut self, client: &ClientKey, older: &mut RegistryEntry, by: Claim) {
+        let here = self.open_of(client).and_then(|no| Some(self.sessions.get(&no)?.claim));
+        for log in older.open_fragments().filter(|log| Some(*log) != here) {
+            self.refuse_handover(log.node, client, log, by, Refusal::Unknown);
+        }
+        older.end();
+    }
+
+    /// The session that replaces `older` ends with its connection, or has done so.
     fn replace_with_nothing(&mut self, client: &ClientKey, mut older: Box<RegistryEntry>) {
         let claim = self.claim_after(client, older.owner_claim());
+        self.end_logs(client, &mut older, claim);
         older.claim(claim, true);
         older.end();
         self.ended.note(client, claim);
@@ -131,6 +147,72 @@ impl Shard {
             }
         }
         self.end_session(no, settled, now);
+    }
+
+    /// A later owner refuses a log that it was reminded of, or tells its node unasked. False if this node has no such
+    /// log, so that it is the answer to a question of this node.
+    pub(super) fn log_refused(
+        &mut self,
+        client: &ClientKey,
+        (log, by): (Claim, Claim),
+        refusal: Refusal,
+        now: Now,
+    ) -> bool {
+        let is_over = refusal == Refusal::Unknown;
+        if log.node != self.config.node || log >= by || !is_over && refusal != Refusal::Lost {
+            return false;
+        }
+        if self.hears_later(client, Said::Superseded { winner: by, clean: true }) {
+            // It reminds that owner when its queue is read, and is told again.
+            return true;
+        }
+        let open = self.found(client, now).and_then(|no| self.sessions.get(&no));
+        let is_asked = open.is_some_and(|session| session.claim == by);
+        if let Some(session) = open.filter(|session| session.claim == log) {
+            let (no, waits) = (session.no, session.moving.superseded == Some(by));
+            if is_over {
+                self.discard(no, now);
+                self.ended.note(client, by);
+            } else if waits {
+                // That owner's session has ended, and never knew of this one.
+                self.claim_beyond(no, by, now);
+            }
+            return true;
+        }
+        let is_unwanted = |no: &SessionNo| match self.sessions.get(no).map(|it| &it.ownership) {
+            Some(Ownership::Sealed(sealed)) if is_asked => is_over && sealed.to == by,
+            Some(Ownership::Sealed(sealed)) => sealed.to == by || is_over && sealed.to < by,
+            Some(Ownership::Open) | None => false,
+        };
+        let sealed = self.sealed.get(&(client.clone(), log)).copied().filter(is_unwanted);
+        let Some(no) = sealed else { return false };
+        self.ended.note(client, by);
+        self.end_session(no, Settled::Discarded, now);
+        true
+    }
+
+    /// Whether a log that reminds an open session of itself was replaced by it. Its node is told so.
+    pub(super) fn is_replaced(&mut self, no: SessionNo, from: NodeKey, log: Claim) -> bool {
+        let Some(session) = self.sessions.get(&no) else { return false };
+        let (client, claim) = (session.client.clone(), session.claim);
+        let is_over = |entry: &Replica| entry.owner.val.clean && entry.has_outlived(log);
+        let is_pulled = session.moving.fragments.contains_key(&log);
+        if from == log.node && !is_pulled && session.entry.as_deref().is_some_and(is_over) {
+            self.refuse_handover(from, &client, log, claim, Refusal::Unknown);
+            return true;
+        }
+        false
+    }
+
+    /// The session has ended at another node, or its client started clean there.
+    pub(super) fn discard(&mut self, no: SessionNo, now: Now) {
+        // A client that is yet to be told anything is after the session that follows.
+        let waiting = self.sessions.get_mut(&no).and_then(|session| session.pending.take());
+        self.end_connection_here(no, now);
+        self.end_with_logs(no, Settled::Discarded, now);
+        if let Some(pending) = waiting.filter(|it| self.conns.contains_key(&it.conn)) {
+            self.place_now(PendingConnect { token: None, ..*pending }, now);
+        }
     }
 
     /// Begins a session in the place of one that has ended.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::handover::{
-    Action, Body, HandoverFrame, Import, Refusal, SealedHeader, TransferEntry,
+    Action, Body, HandoverFrame, Import, ImportConfig, Refusal, SealedHeader, TransferEntry,
 };
 use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
 use verge_mqtt_proto::session::Stored;
@@ -67,11 +67,8 @@ impl Shard {
                     import.handle_sealed(header)
                 });
             }
-            Body::Refused(Refusal::Unknown)
-                if self.sealed_for(&client, fragment, claim).is_some() =>
-            {
-                self.unwanted(&client, fragment, claim, now);
-            }
+            Body::Refused(refusal)
+                if self.log_refused(&client, (fragment, claim), refusal, now) => {}
             // Who refuses to claim has no claim to name.
             Body::Refused(_) if claim == Claim::default() => {
                 self.offer_refused(from, &client, now);
@@ -106,9 +103,32 @@ impl Shard {
         refusal: Refusal,
         now: Now,
     ) {
-        let refusal = self.refusal_of(client, log, refusal);
+        let (said, refusal) = (refusal, self.refusal_of(client, log, refusal));
+        if let (Refusal::Superseded { by }, Refusal::Unknown) = (said, refusal) {
+            self.leave_word_to(client, (log, claim), by, now);
+        }
         if let Some(refusal) = self.refusal_of_unproven(client, (log, claim), refusal, now) {
             self.import(client, log, claim, now, |import| import.handle_refused(refusal, now.mono));
+        }
+    }
+
+    /// If a log was to say what the session is, the one that has taken it in does; its header is asked for again.
+    fn leave_word_to(
+        &mut self,
+        client: &ClientKey,
+        (log, claim): (Claim, Claim),
+        by: Claim,
+        now: Now,
+    ) {
+        let Some(no) = self.open_of(client) else { return };
+        let session = self.sessions.get_mut(&no).filter(|session| session.claim == claim);
+        let Some(moves) = session.and_then(|session| session.moving.kept()) else { return };
+        if moves.claiming == Some(log)
+            && let Some(later) = moves.fragments.get_mut(&by)
+        {
+            (later.import, later.headed) = (Import::new(ImportConfig::default(), now.mono), false);
+            moves.claiming = Some(by);
+            self.store_claim(no);
         }
     }
 
@@ -119,6 +139,11 @@ impl Shard {
         if refusal == Refusal::Lost && session.is_some_and(|session| session.moving.has_ended) {
             // Its node has forgotten that it ended.
             return Refusal::Unknown;
+        }
+        let waits = |it: &Session| it.moving.homes == Homes::Asked && it.moving.unproven.is_none();
+        if refusal == Refusal::Lost && session.is_some_and(waits) {
+            // The homes may know that it was long ago.
+            return Refusal::Busy;
         }
         let Refusal::Superseded { by } = refusal else { return refusal };
         let asked = |session: &Session| session.moving.fragments.contains_key(&by);
@@ -156,21 +181,21 @@ impl Shard {
         claim: Claim,
         now: Now,
     ) {
-        if self.found(client, now).is_some() {
-            self.learn_fragment(client, fragment, claim, now);
-            return self
-                .import(client, fragment, claim, now, |import| import.handle_nudge(now.mono));
-        }
-        if let Some(next) = self.sealed_of(client).max(self.pointers.get(client)) {
-            // The session went on: so does the word, even to whoever said it, if it went there.
-            if next > claim {
-                let (client, body) = (client.clone(), Body::Nudge);
-                let frame = HandoverFrame { client, fragment, claim: next, body }.encode();
-                self.send_handover(next.node, frame);
+        if let Some(no) = self.found(client, now).filter(|no| self.has_entry(*no)) {
+            if !self.is_replaced(no, from, fragment) {
+                self.learn_fragment(client, fragment, claim, now);
+                self.import(client, fragment, claim, now, |import| import.handle_nudge(now.mono));
             }
             return;
         }
-        self.ask_after(LogThatWaits { from, client: client.clone(), fragment, claim }, now);
+        let next = self.sealed_of(client).max(self.pointers.get(client));
+        if let Some(next) = next.filter(|next| *next > claim) {
+            // The session went on: so does the word, even to whoever said it, if it went there.
+            let (client, body) = (client.clone(), Body::Nudge);
+            let frame = HandoverFrame { client, fragment, claim: next, body }.encode();
+            return self.send_handover(next.node, frame);
+        }
+        self.ask_after(LogThatWaits { client: client.clone(), fragment, claim }, now);
     }
 
     /// Another owner says that it holds a log of a session that is ours, which we did not know of.
@@ -188,12 +213,10 @@ impl Shard {
             || !ours
             || session.moving.fragments.contains_key(&fragment)
             || session.entry.is_none()
+            // The homes are about to say whether it is of the session before.
+            || self.starts.contains_key(client)
         {
             return;
-        }
-        if let Some(entry) = session.entry.as_mut().filter(|entry| entry.has_outlived(fragment)) {
-            // The next owner is to know that, too.
-            entry.mark_drained(fragment);
         }
         session.moving.change().fragments.insert(fragment, Fragment::to_pull(false, now));
         self.recall(no, now);

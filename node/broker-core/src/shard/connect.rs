@@ -214,7 +214,9 @@ impl Shard {
         if let Some(no) = open.filter(|no| !self.ended_with_its_node(*no, now)) {
             self.take_over_here(no, now);
             let session = self.sessions.get(&no);
-            if !pending.clean_start && session.is_some_and(|session| session.moving.unconfirmed) {
+            // One that has ended with its connection does not say what its homes know.
+            let asks_first = session.map_or(self.config.mesh, |it| it.moving.unconfirmed);
+            if !pending.clean_start && asks_first {
                 return self.seek(pending, now);
             }
             if !pending.clean_start && session.is_some() {
@@ -273,7 +275,8 @@ impl Shard {
             no,
             pending.client.clone(),
             claim,
-            pending.expiry_secs,
+            // What it imports is stored until this client is served: it may go, and come back for a session that lasts.
+            pending.expiry_secs.map(|secs| secs.max(1)),
             pending.version,
             &self.config,
         );
@@ -370,7 +373,7 @@ impl Shard {
     fn resume(&mut self, no: SessionNo, pending: PendingConnect, now: Now) {
         let deadline = now.mono + self.config.handover_unreachable_wait;
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        if session.moving.claiming.is_some() {
+        if session.moving.claiming.is_some() && session.moving.superseded.is_none() {
             // It is being claimed for an earlier connection of the client, which is gone now.
             session.pending = Some(Box::new(PendingConnect { deadline, ..pending }));
             return self.arm(no);
@@ -381,6 +384,7 @@ impl Shard {
             session.pending = Some(Box::new(PendingConnect { deadline, ..pending }));
             return self.claim_again(no, winner, now);
         }
+        self.claim_apart(no, now);
         self.hold_again(no, now);
         self.attach(no, pending, true, now);
     }

@@ -122,11 +122,11 @@ impl Shard {
     /// Stops serving a session and makes its log ready to be read.
     fn seal(&mut self, no: SessionNo, from: NodeKey, claim: Claim, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
-        if !session.is_durable() && session.moving.fragments.is_empty() {
+        if !session.is_durable() {
             // It would have ended with its connection, and that has ended: nothing to give.
             let (client, fragment) = (session.client.clone(), session.claim);
             self.end_connection_here(no, now);
-            self.end_session(no, Settled::Discarded, now);
+            self.end_with_logs(no, Settled::Discarded, now);
             return self.refuse_handover(from, &client, fragment, claim, Refusal::Unknown);
         }
         let waiting = session.pending.as_ref().map(|pending| pending.conn);
@@ -143,6 +143,7 @@ impl Shard {
         self.mark_all(no);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.outbound.disconnected();
+        self.shared.router.set_online(no, session.groups(), false);
         self.detach_streams(no);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if let Some(moves) = session.moving.kept() {
@@ -426,10 +427,9 @@ impl Shard {
         session.moving.change().reminder = Some((now.mono + wait, (wait * 2).min(REMINDER_LAST)));
         let (client, fragment) = (session.client.clone(), session.claim);
         let claim = self.owned_beyond(no, &client, claim).unwrap_or(claim);
-        let from = self.config.node;
-        if claim.node != from && !self.peers.contains(&claim.node) {
+        if claim.node != self.config.node && !self.peers.contains(&claim.node) {
             // It may have died before it told anybody of this log, and the session gone on without it.
-            self.ask_after(LogThatWaits { from, client: client.clone(), fragment, claim }, now);
+            self.ask_after(LogThatWaits { client: client.clone(), fragment, claim }, now);
         }
         let frame = HandoverFrame { client, fragment, claim, body: Body::Nudge }.encode();
         self.send_handover(claim.node, frame);
@@ -446,13 +446,6 @@ impl Shard {
             self.sessions.values().filter(|session| waits(session)).map(|s| s.no).collect();
         due.sort_unstable();
         due
-    }
-
-    /// Who was to come for a log says that its session has ended.
-    pub(super) fn unwanted(&mut self, client: &ClientKey, fragment: Claim, claim: Claim, now: Now) {
-        if let Some(no) = self.sealed_for(client, fragment, claim) {
-            self.end_session(no, Settled::Discarded, now);
-        }
     }
 
     pub(super) fn sealed_for(

@@ -55,6 +55,7 @@ pub(super) struct Ended {
 impl Ended {
     pub(super) fn note(&mut self, client: &ClientKey, claim: Claim) {
         let hash = client.stable_hash();
+        let claim = self.clients.get(&hash).map_or(claim, |known| claim.max(*known));
         if self.clients.insert(hash, claim).is_none() {
             self.order.push_back(hash);
         }

@@ -112,6 +112,22 @@ impl Shard {
         if inflight.is_none() && is_unsubscribed(session, log, &transfer) {
             return Ok(Some(Settled::Discarded));
         }
+        let share = share_of(transfer.share.take());
+        if let Some(group) =
+            share.as_deref().filter(|it| inflight.is_none() && has_left(session, it))
+        {
+            // Under its own name it would be taken for a copy, should it come back by another log.
+            let mut record = transfer.message.clone();
+            record.id = self.shared.next_will_id();
+            let message = message_from_afar(record, self.shared.next_message_id())?;
+            if self.leave_to_group(no, (log, group), &message, now) {
+                self.take_settled(no, &[name]);
+                return Ok(Some(Settled::Redelivered));
+            }
+        }
+        let Some(session) = self.sessions.get_mut(&no) else {
+            return Ok(Some(Settled::HadAlready));
+        };
         // After four claims bands repeat; an id that is taken cannot be taken over.
         let taken = inflight.take_if(|(id, _)| session.outbound.inflight(*id).is_some());
         if let Some((_, InflightState::Released)) = taken {
@@ -137,7 +153,7 @@ impl Shard {
             tag: StreamTag::CONTROL,
             stored: if session.is_durable() { Stored::Whole } else { Stored::Nowhere },
             marked: inflight.is_some() && session.is_durable(),
-            share: share_of(transfer.share),
+            share,
             message,
         };
         let seen = session.moving.note_seen(name) && entry.stored.is_stored();
@@ -257,6 +273,13 @@ fn is_unsubscribed(session: &Session, log: Claim, entry: &TransferEntry) -> bool
         && moves.claiming.is_none()
         && !session.subscriptions.contains_key(topic)
         && !session.wanted().any(wants)
+}
+
+/// Whether a session is known to be no member of a group any more.
+fn has_left(session: &Session, group: &TopicFilter) -> bool {
+    session.moving.claiming.is_none()
+        && !session.wanted().any(|filter| filter == group)
+        && !Mutation::GroupNotLeft.is_on()
 }
 
 /// Whether an entry is in a line of a publisher.

@@ -234,7 +234,10 @@ impl Shard {
         let due = |at: Option<verge_model::Millis>| at.is_some_and(|at| at <= now.mono);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if due(session.expires_due.at()) && session.conn.is_none() && session.pending.is_none() {
-            return self.end_session(no, Settled::Expired, now);
+            return match session.is_sealed() {
+                true => self.end_session(no, Settled::Expired, now),
+                false => self.end_with_logs(no, Settled::Expired, now),
+            };
         }
         if due(session.will_due.at()) {
             self.publish_due_will(no, now);

@@ -53,6 +53,7 @@ mod admit;
 mod aged;
 mod ahead;
 mod anew;
+mod apart;
 pub mod api;
 mod asked;
 mod at_once;
@@ -284,6 +285,7 @@ pub struct Shard {
     next_number: u64,
     /// Nodes a link leads to.
     peers: BTreeSet<NodeKey>,
+    apart: apart::Apart,
     shutting_down: bool,
     seed: u64,
 }
@@ -329,6 +331,7 @@ impl Shard {
             lookups: BTreeMap::new(),
             seeking: FxHashMap::default(),
             starts: FxHashMap::default(),
+            apart: apart::Apart::default(),
             offers: Offers::default(),
             drain: Drain::default(),
             settling: BTreeMap::new(),

@@ -151,7 +151,9 @@ impl Answer {
 impl Shard {
     /// No link leads to a node any more. What is wanted of it is asked for again when one does.
     pub(super) fn peer_down(&mut self, peer: NodeKey, now: Now) {
-        self.peers.remove(&peer);
+        if self.peers.remove(&peer) {
+            self.apart.lose(peer);
+        }
         self.pulls.0.remove(&peer);
         self.trails_lose(peer, now);
     }

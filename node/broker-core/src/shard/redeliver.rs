@@ -3,6 +3,7 @@
 //! | the member | what goes to another | if there is no other |
 //! |---|---|---|
 //! | unsubscribes | what was not sent | it stays with the member |
+//! | has unsubscribed after a move | what still comes to its older logs | it stays with the member |
 //! | ends its session | what was not sent, and QoS 1 not acknowledged | it is gone with the session |
 //! | loses its connection, if so configured | the same, if another is connected | it waits for the member |
 //!
@@ -11,8 +12,10 @@
 //! batch.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use verge_model::Now;
+use verge_model::{Claim, NodeKey, Now};
+use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Entry, InflightState, StreamTag};
 use verge_mqtt_proto::{PacketId, QoS, TopicFilter};
 
@@ -23,6 +26,10 @@ use crate::debts;
 use crate::ledger::Settled;
 use crate::planner::{Deliveries, Moved, MovedMessage};
 use crate::router::Redeliver;
+
+/// How old a message may be that is passed on from an older log. Where all members have left, it would go from log
+/// to log until these close.
+const PASSED_ON_WITHIN: Duration = Duration::from_secs(1);
 
 /// Entries, with packet id and state of those in flight.
 type Entries = Vec<(Entry, Option<(PacketId, InflightState)>)>;
@@ -50,28 +57,64 @@ impl Shard {
                 stay.push((entry, inflight));
                 continue;
             };
-            let message = MovedMessage { message: &entry.message, group, hops: 0 };
-            let batch = &mut self.turn.batch;
-            match self.planner.give_other(message, awake, now, batch) {
-                None => {
-                    stay.push((entry, inflight));
-                    continue;
-                }
-                Some(Moved::Here(shard, delivery)) => deliveries.push((shard, delivery)),
-                Some(Moved::Forwarded) => {}
-                Some(Moved::Transient(to, class, record)) => {
-                    let mail = HubMail::Transient { to, class, record };
-                    self.turn.outputs.push_back(Output::Hub(mail));
-                }
+            let message = MovedMessage { message: &entry.message, group, hops: 0, not: &[] };
+            if !self.give_other(message, awake, &mut deliveries, now) {
+                stay.push((entry, inflight));
+                continue;
             }
             debts::delete(no, &entry, &mut self.turn.batch);
             self.shared.ledger.settle(Settled::Redelivered, entry.message.class, 1);
         }
+        self.deliver_again(deliveries);
+        stay
+    }
+
+    /// Gives another member what an older log brings for a group that the session has left; false if there is none.
+    /// A node with such a log seems to have a member, so that those are the last to be tried.
+    pub(super) fn leave_to_group(
+        &mut self,
+        no: SessionNo,
+        (log, group): (Claim, &TopicFilter),
+        message: &Arc<Message>,
+        now: Now,
+    ) -> bool {
+        if now.wall.since(message.stamp.wall()) > PASSED_ON_WITHIN {
+            return false;
+        }
+        let logs = self.sessions.get(&no).into_iter().flat_map(|it| it.moving.fragments.keys());
+        let all: Vec<NodeKey> = logs.map(|log| log.node).collect();
+        let mut deliveries = Deliveries::new();
+        let given = [&all[..], &[log.node]].into_iter().any(|not| {
+            let message = MovedMessage { message, group, hops: 0, not };
+            self.give_other(message, true, &mut deliveries, now)
+        });
+        self.deliver_again(deliveries);
+        given
+    }
+
+    fn give_other(
+        &mut self,
+        message: MovedMessage<'_>,
+        awake: bool,
+        deliveries: &mut Deliveries,
+        now: Now,
+    ) -> bool {
+        match self.planner.give_other(message, awake, now, &mut self.turn.batch) {
+            None => return false,
+            Some(Moved::Here(shard, delivery)) => deliveries.push((shard, delivery)),
+            Some(Moved::Forwarded) => {}
+            Some(Moved::Transient(to, class, record)) => {
+                self.turn.outputs.push_back(Output::Hub(HubMail::Transient { to, class, record }));
+            }
+        }
+        true
+    }
+
+    fn deliver_again(&mut self, deliveries: Deliveries) {
         if !deliveries.is_empty() {
             self.turn.promise(self.storage_promise());
             self.turn.when_durable(Effect::Redeliver(deliveries));
         }
-        stay
     }
 
     /// A stream of a session has unsubscribed from a group.

@@ -41,6 +41,10 @@ pub(crate) struct Replica {
     /// Filters whose subscriptions may differ from the entry's. Bounded by the session's
     /// subscriptions, and by those that were changed since the last put, one of [`PART`].
     unsaid: BTreeSet<TopicFilter>,
+    /// Those of them that are to be recorded even if they do not.
+    anew: BTreeSet<TopicFilter>,
+    /// Whether the session was served without its last owner, who may have given up what the entry still has.
+    pub(super) may_be_stale: bool,
     /// When the homes are told of them at the latest.
     due: Option<Millis>,
 }
@@ -48,7 +52,13 @@ pub(crate) struct Replica {
 impl Replica {
     /// An entry that says what the session is.
     pub(crate) fn new(entry: RegistryEntry) -> Box<Self> {
-        Box::new(Self { entry, unsaid: BTreeSet::new(), due: None })
+        Box::new(Self {
+            entry,
+            unsaid: BTreeSet::new(),
+            anew: BTreeSet::new(),
+            may_be_stale: false,
+            due: None,
+        })
     }
 
     /// The entry, to be told to others.
@@ -59,6 +69,12 @@ impl Replica {
     /// Notes that the session's subscription to a filter may have changed.
     pub(crate) fn note(&mut self, filter: TopicFilter) {
         self.unsaid.insert(filter);
+    }
+
+    /// Notes that it was made again.
+    pub(crate) fn note_anew(&mut self, filter: TopicFilter) {
+        self.anew.insert(filter.clone());
+        self.note(filter);
     }
 
     /// Whether the homes were told of all, and the header holds it.
@@ -102,6 +118,11 @@ impl Session {
         let changes: BTreeMap<_, _> =
             unsaid.iter().map(|filter| (filter.as_str().to_owned(), change(filter))).collect();
         if let Some(replica) = &mut self.entry {
+            let anew = std::mem::take(&mut replica.anew).into_iter();
+            let gone: BTreeMap<_, _> = anew.map(|it| (it.as_str().to_owned(), None)).collect();
+            if !gone.is_empty() {
+                replica.entry.change(self.claim, gone);
+            }
             replica.entry.change(self.claim, changes);
         }
     }

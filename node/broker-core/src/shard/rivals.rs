@@ -144,17 +144,26 @@ impl Shard {
         if self.may_be_replaced(client, winner, clean) {
             return;
         }
-        if clean {
-            return self.discard(client, winner, now);
-        }
         let Some(no) = self.found(client, now) else { return };
         let Some(session) = self.sessions.get(&no) else { return };
         let ours = session.claim;
         if winner <= ours || winner.node == self.config.node {
             return;
         }
-        let alive = session.conn.is_some() || session.pending.is_some();
-        if alive && winner.epoch == ours.epoch {
+        if clean && Mutation::UnseenSessionDiscarded.is_on() {
+            return self.discard(no, now);
+        }
+        // Who starts clean has seen no claim, so that an equal epoch says nothing. Nor does a lesser one, of a
+        // session that began where nobody could be asked.
+        let is_unasked = session.entry.as_ref().is_some_and(|entry| entry.is_unasked());
+        let is_equal = winner.epoch == ours.epoch;
+        let stays = match clean {
+            true => session.pending.is_some() || session.conn.is_some() && is_unasked && !is_equal,
+            false => {
+                (session.conn.is_some() || session.pending.is_some()) && (is_equal || is_unasked)
+            }
+        };
+        if stays {
             return self.claim_again(no, winner, now);
         }
         if Mutation::LogOfLoserDropped.is_on() {
@@ -184,27 +193,5 @@ impl Shard {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.will = None;
         self.take_over_here(no, now);
-    }
-
-    /// The client started clean elsewhere: nothing of its older sessions is wanted.
-    fn discard(&mut self, client: &ClientKey, winner: Claim, now: Now) {
-        let open = self
-            .found(client, now)
-            .filter(|no| self.sessions.get(no).is_some_and(|session| session.claim < winner));
-        // A client that is yet to be told anything is after the session that started clean.
-        let waiting = open.and_then(|no| self.sessions.get_mut(&no)?.pending.take());
-        if let Some(no) = open {
-            self.end_connection_here(no, now);
-            self.end_with_logs(no, Settled::Discarded, now);
-        }
-        let from = (client.clone(), Claim::default());
-        let to = (client.clone(), winner);
-        let sealed: Vec<SessionNo> = self.sealed.range(from..to).map(|(_, no)| *no).collect();
-        for no in sealed {
-            self.end_session(no, Settled::Discarded, now);
-        }
-        if let Some(pending) = waiting.filter(|it| self.conns.contains_key(&it.conn)) {
-            self.place_now(PendingConnect { token: None, ..*pending }, now);
-        }
     }
 }

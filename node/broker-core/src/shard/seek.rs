@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::{Body, HandoverFrame, Refusal};
-use verge_model::{Claim, ClientKey, NodeKey, Now};
+use verge_model::{Claim, ClientKey, Now};
 use verge_mqtt_proto::ReasonCode;
 
 use super::api::{Answered, HubMail, Output, SessionNo, Unreachable};
@@ -47,8 +47,6 @@ pub(super) enum Lookup {
 /// A log that another node keeps for this one to pull, or this one for a node that is out of reach.
 #[derive(Debug)]
 pub(super) struct LogThatWaits {
-    /// The node that has it.
-    pub(super) from: NodeKey,
     pub(super) client: ClientKey,
     /// The claim it was written under.
     pub(super) fragment: Claim,
@@ -134,7 +132,7 @@ impl Shard {
             self.pointers.forget_beyond(lookup.client(), entry.owner_claim());
         }
         match lookup {
-            Lookup::Clean(client) => self.claim_clean(&client, ticket, entry, now),
+            Lookup::Clean(client) => self.claim_clean(&client, ticket, entry, answered, now),
             Lookup::Confirm(client) => {
                 if let Some(no) = self.open_of(&client) {
                     self.homes_heard(no, entry, now);
@@ -150,7 +148,8 @@ impl Shard {
                 let unconfirmed = open
                     .and_then(|no| self.sessions.get(&no))
                     .is_some_and(|session| session.moving.unconfirmed);
-                let known = entry.is_some() && !unconfirmed;
+                let is_living = entry.as_ref().is_some_and(|entry| !entry.is_ended());
+                let known = is_living && !unconfirmed;
                 if (open.is_none() || unconfirmed)
                     && !known
                     && !are_heard
@@ -176,7 +175,7 @@ impl Shard {
                 if is_unknown && are_heard {
                     self.doubt_pointer(&client);
                 }
-                if is_unknown && !complete {
+                if !is_living && !complete {
                     self.tell_all_regions(&client);
                 }
             }
@@ -195,7 +194,7 @@ impl Shard {
     }
 
     /// A session was begun whose client may have one in a region that could not be asked.
-    fn tell_all_regions(&mut self, client: &ClientKey) {
+    pub(super) fn tell_all_regions(&mut self, client: &ClientKey) {
         let Some(no) = self.open_of(client) else { return };
         if let Some(entry) = self.sessions.get_mut(&no).and_then(|session| session.entry.as_mut()) {
             entry.begun_unasked();
@@ -370,19 +369,24 @@ impl Shard {
         complete: bool,
         now: Now,
     ) {
-        let LogThatWaits { from, client, fragment, claim } = log;
-        if self.found(&client, now).is_some() {
+        let LogThatWaits { client, fragment, claim } = log;
+        if self.found(&client, now).is_some_and(|no| self.has_entry(no)) {
             return;
         }
-        let (to, claim, body) = match entry.map(|entry| (entry.is_ended(), entry.owner_claim())) {
-            None if !complete => return,
-            // Only the node that it waits for knows that nobody will come.
-            None | Some((true, _)) if claim.node != self.config.node => return,
-            None | Some((true, _)) => (from, claim, Body::Refused(Refusal::Unknown)),
-            Some((false, owner)) if owner > claim && owner.node != self.config.node => {
+        let owner = entry.map(RegistryEntry::owner_claim);
+        let living = owner.filter(|owner| entry.is_some_and(|entry| entry.is_open(*owner)));
+        let (to, claim, body) = match living {
+            Some(owner) if owner > claim && owner.node != self.config.node => {
                 (owner.node, owner, Body::Nudge)
             }
-            Some((false, _)) => return,
+            Some(_) => return,
+            // Only the node that it waits for knows that nobody will come.
+            None if claim.node != self.config.node || entry.is_none() && !complete => return,
+            None => {
+                let is_over = entry.is_some_and(|entry| !entry.is_open(fragment));
+                let refusal = if is_over { Refusal::Unknown } else { Refusal::Lost };
+                (fragment.node, claim, Body::Refused(refusal))
+            }
         };
         let frame = HandoverFrame { client, fragment, claim, body }.encode();
         self.send_handover(to, frame);

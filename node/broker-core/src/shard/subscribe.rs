@@ -221,6 +221,9 @@ impl Shard {
         } else {
             self.subscribe_on_stream(no, tag, filter, subscription)
         };
+        if existed {
+            self.subscribe_apart(no, filter);
+        }
         self.event_subscription(no, filter, Some(subscription.qos), now);
         Ok(existed)
     }

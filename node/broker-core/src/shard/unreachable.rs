@@ -49,6 +49,9 @@ impl Shard {
         self.shared.counters.handover_unreachable(1);
         // Another node may serve it under the same epoch, or have done so a moment ago.
         session.outbound.set_ids(session.claim.epoch, self.config.node.0 as u16);
+        if let Some(entry) = &mut session.entry {
+            entry.may_be_stale = true;
+        }
         let moves = session.moving.change();
         (moves.homes, moves.without_owner) = (Homes::Heard, true);
         let is_known = moves.unproven.take().is_none_or(|unproven| unproven.instead.is_some());

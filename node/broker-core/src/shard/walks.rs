@@ -54,6 +54,7 @@ impl Shard {
             self.walk(peer, usize::MAX, now);
         }
         self.peers.insert(peer);
+        self.apart.miss_no_more(peer);
         self.ask_anew(peer);
         self.waiting.forget(peer);
         let to_remind = self.logs_waiting_for(peer).into();
@@ -63,6 +64,7 @@ impl Shard {
 
     /// A node is forgotten: sessions that pull logs from it go on without.
     pub(super) fn peer_forgotten(&mut self, node: NodeKey, now: Now) {
+        self.apart.miss_no_more(node);
         self.begin_walk(node, News::Forgotten, VecDeque::new(), now);
     }
 

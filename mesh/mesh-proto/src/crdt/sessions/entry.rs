@@ -4,15 +4,16 @@ mod encoding;
 
 use std::collections::BTreeMap;
 
-use crdts::{CmRDT, CvRDT, LWWReg, Orswot};
+use crdts::{CmRDT, CvRDT, LWWReg, Orswot, ResetRemove};
 use serde::{Deserialize, Serialize};
-use verge_model::{Claim, NodeKey};
+use verge_model::{Claim, Mutation, NodeKey};
 
+use super::abroad::ANYWHERE;
 use crate::limits::{
     ENTRY_BYTES_MAX, ENTRY_DRAINED_KEPT, ENTRY_FRAGMENTS_MAX, ENTRY_SUBSCRIPTIONS_MAX,
 };
 
-/// Claims in a set's clock after which its owner starts a new generation.
+/// Claims of logs that are over in a set's clock, after which its owner starts a new generation.
 const CLOCK_CLAIMS_MAX: usize = 32;
 
 /// What a session's homes know of it.
@@ -20,9 +21,8 @@ const CLOCK_CLAIMS_MAX: usize = 32;
 pub struct RegistryEntry {
     /// How the owner owns; its marker is the owner's claim.
     pub owner: LWWReg<Owner, Claim>,
-    /// The claim under which [`RegistryEntry::subscriptions`] was begun. A later generation replaces
-    /// an earlier one whole: a clean start forgets what it has not seen, too, and a clock that
-    /// has grown long is left behind.
+    /// The claim under which [`RegistryEntry::subscriptions`] was begun: by a clean start, or since its clock had
+    /// grown long. Of an earlier generation only that is kept which was subscribed to unknown to this one.
     pub generation: Claim,
     /// The session's subscriptions. Its dots are (claim, count).
     pub subscriptions: Orswot<SubscriptionEntry, Claim>,
@@ -33,7 +33,7 @@ pub struct RegistryEntry {
 /// What is said of an owner beside its claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Owner {
-    /// The claim came from a clean start: earlier fragments are to be discarded, not imported.
+    /// The claim came from a clean start: the logs that it knew of are discarded, not imported.
     pub clean: bool,
 }
 
@@ -85,14 +85,13 @@ pub enum EntryError {
 }
 
 impl RegistryEntry {
-    /// The entry of a session whose first owner claims it. Only with `clean` does it make an end of
-    /// subscriptions that others know: an owner that merely found nobody to ask has seen none, and
-    /// takes none away.
+    /// The entry of a session whose first owner claims it. It has seen no subscriptions and takes none away, even
+    /// if it starts `clean`.
     #[must_use]
     pub fn new(claim: Claim, clean: bool) -> Self {
         Self {
             owner: LWWReg { val: Owner { clean }, marker: claim },
-            generation: if clean { claim } else { Claim::default() },
+            generation: Claim::default(),
             subscriptions: Orswot::new(),
             fragments: BTreeMap::from([(claim, FragmentState::Open)]),
         }
@@ -138,14 +137,22 @@ impl RegistryEntry {
                 self.add(claim, subscription);
             }
         }
-        if self.subscriptions.clock().dots.len() > CLOCK_CLAIMS_MAX && claim > self.generation {
-            let kept: Vec<_> = self.subscriptions().into_values().collect();
+        let clock = self.subscriptions.clock();
+        let closed = clock.dots.keys().filter(|log| !self.is_open(**log)).count();
+        if closed > CLOCK_CLAIMS_MAX && claim > self.generation {
             self.generation = claim;
-            self.subscriptions = Orswot::new();
-            for subscription in kept {
-                self.add(claim, subscription);
-            }
+            self.restate(claim);
+            self.subscriptions =
+                only(self.subscriptions.clone(), |log| log == claim || self.is_open(log));
         }
+    }
+
+    /// Records all subscriptions anew, as made under `claim`.
+    fn restate(&mut self, claim: Claim) {
+        let kept = self.subscriptions().into_values();
+        let all: Vec<_> = self.subscriptions.iter().map(|held| held.val.clone()).collect();
+        all.into_iter().for_each(|subscription| self.remove(subscription));
+        kept.for_each(|subscription| self.add(claim, subscription));
     }
 
     /// Records that a filter is not subscribed to any more.
@@ -162,7 +169,14 @@ impl RegistryEntry {
     /// Records that the session was begun while not all could be asked for an older one. Homes of all regions
     /// are told of it then, as if it had had a log in each, and who has the older one hears of it.
     pub fn begun_unasked(&mut self) {
-        self.mark_drained(super::abroad::ANYWHERE);
+        self.mark_drained(ANYWHERE);
+    }
+
+    /// Whether it was [begun so](Self::begun_unasked), and knows of no session before it or beside it.
+    #[must_use]
+    pub fn is_unasked(&self) -> bool {
+        let mut logs = self.fragments.keys();
+        logs.next() == Some(&ANYWHERE) && logs.all(|log| log.node == self.owner.marker.node)
     }
 
     /// Records that the session ended: nobody owes it anything, and its entry may be forgotten.
@@ -183,11 +197,16 @@ impl RegistryEntry {
         self.subscriptions = Orswot::new();
     }
 
-    /// Whether a log is of a session that was over when this one began.
+    /// Whether a log is of a session that was known to be over when this one began.
     #[must_use]
     pub fn has_outlived(&self, log: Claim) -> bool {
-        let is_over = self.fragments.get(&log) == Some(&FragmentState::Drained);
-        log < self.generation && (is_over || self.owner.val.clean)
+        log < self.generation && self.fragments.get(&log) == Some(&FragmentState::Drained)
+    }
+
+    /// Whether a log may hold what no later owner has.
+    #[must_use]
+    pub fn is_open(&self, log: Claim) -> bool {
+        self.fragments.get(&log) == Some(&FragmentState::Open)
     }
 
     /// Whether every log of the session is drained, the owner's too.
@@ -200,7 +219,7 @@ impl RegistryEntry {
     ///
     /// # Errors
     /// The two contradict each other; `self` is unchanged.
-    pub fn merge(&mut self, other: Self) -> Result<(), EntryError> {
+    pub fn merge(&mut self, mut other: Self) -> Result<(), EntryError> {
         self.owner
             .validate_merge(&other.owner)
             .map_err(|_| EntryError::Contradiction("one claim, two owners"))?;
@@ -209,9 +228,15 @@ impl RegistryEntry {
                 .validate_merge(&other.subscriptions)
                 .map_err(|_| EntryError::Contradiction("one dot, two subscriptions"))?;
             self.subscriptions.merge(other.subscriptions);
-        } else if self.generation < other.generation {
-            self.generation = other.generation;
-            self.subscriptions = other.subscriptions;
+        } else {
+            if self.generation < other.generation {
+                std::mem::swap(self, &mut other);
+            }
+            let unseen = only(other.subscriptions.clone(), |log| self.carries(&other, log));
+            // An earlier Verge gave dots again in each generation.
+            if self.subscriptions.validate_merge(&unseen).is_ok() {
+                self.subscriptions.merge(unseen);
+            }
         }
         self.owner.merge(other.owner);
         for (claim, state) in other.fragments {
@@ -221,6 +246,17 @@ impl RegistryEntry {
         self.forget_drained();
         self.keep_bounded();
         Ok(())
+    }
+
+    /// Whether what was subscribed to under a log, in an earlier generation, still counts: the log is not known
+    /// to be over, and so may be of an owner that could not be heard when this generation began.
+    fn carries(&self, earlier: &Self, log: Claim) -> bool {
+        let mut drained = self.fragments.keys().filter(|known| !self.is_open(**known));
+        let may_be_forgotten = drained.clone().count() >= ENTRY_DRAINED_KEPT
+            && drained.next().is_some_and(|oldest| log < *oldest);
+        self.fragments.get(&log) != Some(&FragmentState::Drained)
+            && (!may_be_forgotten || earlier.fragments.contains_key(&ANYWHERE))
+            && !Mutation::UnseenSubscriptionsLost.is_on()
     }
 
     /// An entry beyond the bound would be refused, and every later word of its session with it. The oldest logs
@@ -303,6 +339,17 @@ impl RegistryEntry {
     }
 }
 
+/// Of a set, what was done under some logs, as if nothing had been under any other.
+fn only(
+    mut set: Orswot<SubscriptionEntry, Claim>,
+    counts: impl Fn(Claim) -> bool,
+) -> Orswot<SubscriptionEntry, Claim> {
+    let mut others = set.clock();
+    others.dots.retain(|log, _| !counts(*log));
+    set.reset_remove(&others);
+    set
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -380,12 +427,58 @@ mod tests {
         let mut split = RegistryEntry::new(claim(1, 1), false);
         let mut clean = split.clone();
         split.subscribe(claim(1, 1), subscription("unseen", 1));
+        clean.end();
         clean.claim(claim(2, 2), true);
         clean.subscribe(claim(2, 2), subscription("mine", 1));
         let both = merged(&split, &clean);
         assert_eq!(filters(&both), [("mine".to_owned(), 1)]);
         assert!(both.owner.val.clean);
         assert_eq!(both.encode(), merged(&clean, &split).encode());
+    }
+
+    /// A session that has moved so often, with a filter of its own at each node. The last three logs are open.
+    fn travelled(moves: u64) -> RegistryEntry {
+        let mut entry = RegistryEntry::new(claim(1, 1), false);
+        (1..=moves).for_each(|epoch| travel(&mut entry, epoch));
+        entry
+    }
+
+    fn travel(entry: &mut RegistryEntry, epoch: u64) {
+        entry.claim(claim(epoch, 1), false);
+        entry.unsubscribe(&format!("tile/{}", epoch - 1));
+        entry.subscribe(claim(epoch, 1), subscription(&format!("tile/{epoch}"), 1));
+        entry.end_under(claim(epoch.saturating_sub(3), 1));
+    }
+
+    #[test]
+    fn what_was_subscribed_to_behind_a_cut_stands_beside_a_later_generation() {
+        let mut replaced = RegistryEntry::new(claim(1, 1), false);
+        replaced.end();
+        replaced.claim(claim(2, 1), true);
+        replaced.subscribe(claim(2, 1), subscription("tile/100", 1));
+        for known in [replaced, travelled(100)] {
+            let mut unasked = RegistryEntry::new(claim(1, 2), false);
+            unasked.begun_unasked();
+            unasked.subscribe(claim(1, 2), subscription("cmd", 2));
+            let both = merged(&known, &unasked);
+            assert_eq!(filters(&both), [("cmd".to_owned(), 2), ("tile/100".to_owned(), 1)]);
+            assert_eq!(both.encode(), merged(&unasked, &known).encode());
+            unasked.unsubscribe("cmd");
+            assert_eq!(filters(&merged(&both, &unasked)), filters(&known));
+        }
+    }
+
+    #[test]
+    fn what_was_given_up_does_not_come_back_from_an_older_log_or_a_home_that_was_away() {
+        let last = travelled(70);
+        assert!(last.generation > Claim::default());
+        let mut older = travelled(1);
+        for epoch in 2..70 {
+            let before = older.clone();
+            travel(&mut older, epoch);
+            assert_eq!(filters(&merged(&before, &older)), filters(&older), "{epoch}");
+            assert_eq!(filters(&merged(&last, &older)), filters(&last), "{epoch}");
+        }
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub(super) struct FirstAskers {
     /// By a hash of the client, with when. The older half goes when the newer is full.
     recent: FxHashMap<u64, (NodeKey, Millis)>,
     older: FxHashMap<u64, (NodeKey, Millis)>,
-    next: u64,
+    pub(super) next: u64,
     /// By the number of the question, and so by deadline.
     waiting: BTreeMap<u64, Waiting>,
 }

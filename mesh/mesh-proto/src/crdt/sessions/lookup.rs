@@ -17,7 +17,7 @@ use crate::wire::{Frame, LookupAsk, LookupReply};
 /// to time out; where links became faster, it holds up later ones for no longer than it waits itself.
 #[derive(Debug, Default)]
 pub(super) struct Lookups {
-    next: u64,
+    pub(super) next: u64,
     pending: BTreeMap<u64, Pending>,
     /// Those whose time is over while no home that answered knows the session, and another is linked
     /// and may be far away.
@@ -269,6 +269,18 @@ mod tests {
             )
             .map(|answer| (answer.entry.map(|entry| entry.owner_claim().epoch), answer.complete))
             .collect()
+    }
+
+    #[test]
+    fn security_an_answer_to_an_earlier_life_is_not_taken_for_that_of_another_client() {
+        let [(first, ..), (second, mut fx, client)] = [registry(), registry()];
+        let id = first.in_life(1).lookups.next + 1;
+        let mut registry = second.in_life(2);
+        registry.lookup(1, client, Millis(300), (|_| true, true), &mut fx);
+        for home in HOMES {
+            registry.handle_reply(home, LookupReply { id, entry: entry(7, home) }, &mut fx);
+        }
+        assert_eq!(answers(&mut fx), []);
     }
 
     #[test]

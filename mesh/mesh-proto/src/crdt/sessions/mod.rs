@@ -39,6 +39,7 @@ mod rows;
 mod stored;
 mod table;
 mod tags;
+mod untold;
 
 pub use entry::{EntryError, FragmentState, Owner, RegistryEntry, SubscriptionEntry};
 pub(crate) use homes::{Candidate, buddies};

@@ -17,7 +17,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use verge_model::{Claim, ClientKey, Millis, Mutation, NodeKey};
+use verge_model::{Claim, ClientKey, Incarnation, Millis, Mutation, NodeKey};
 use verge_storage::record::RegistryRecord;
 
 use super::abroad::{ANYWHERE, Abroad};
@@ -31,6 +31,7 @@ use super::lookup::Lookups;
 use super::remind::Reminders;
 use super::stored::StoredEntries;
 use super::table::{Table, bucket_of, group_of, hashes_of};
+use super::untold::Untold;
 use crate::effects::Effects;
 use crate::limits::{DIRTY_ENTRIES_MAX, HOMES, STRAYS_AT_ONCE};
 use crate::output::{Lane, LinkKind, Output};
@@ -49,6 +50,7 @@ pub(crate) struct Registry {
     pub(super) begun: Begun,
     pub(super) reminders: Reminders,
     pub(super) backlogs: Backlogs,
+    pub(super) untold: Untold,
     /// Whether there are more entries that this node is no home of than it has offered.
     pub(super) has_strays: bool,
     /// Buckets with entries that homes in other regions have yet to be told, since too many waited.
@@ -80,6 +82,8 @@ pub(super) struct Merged {
     before: Option<Claim>,
     winner: Claim,
     clean: bool,
+    /// Nodes with logs that were open, and that a later session does without.
+    replaced: Vec<NodeKey>,
 }
 
 impl Registry {
@@ -95,6 +99,7 @@ impl Registry {
             begun: Begun::default(),
             reminders: Reminders::default(),
             backlogs: Backlogs::default(),
+            untold: Untold::default(),
             has_strays: false,
             put_off: BTreeSet::new(),
             candidates: Vec::new(),
@@ -105,6 +110,14 @@ impl Registry {
             salt: 0,
             refused: 0,
         }
+    }
+
+    /// Numbers its questions apart from those of earlier lives. A peer that stood still answers these over the next
+    /// link, and an answer names its question by number only.
+    pub(crate) fn in_life(mut self, life: Incarnation) -> Self {
+        let first = u64::from(life as u16) << 40;
+        (self.lookups.next, self.first.next, self.next_put) = (first, first, first);
+        self
     }
 
     /// Begins with the entries that were on disk.
@@ -158,7 +171,7 @@ impl Registry {
         if merged.winner > claim {
             report(client, &merged, fx);
         }
-        self.notify_loser(client, &merged, fx);
+        self.notify_losers(client, &merged, None, fx);
         if self.dirty.len() < DIRTY_ENTRIES_MAX || self.dirty.contains_key(client) {
             self.mark_dirty(client.clone(), fx);
         } else {
@@ -177,6 +190,7 @@ impl Registry {
         if Mutation::HomesNotRepaired.is_on() {
             return;
         }
+        self.untold.peer_up(peer, fx);
         self.send_dirty(peer, fx);
         self.begin_repair(peer, fx);
     }
@@ -201,9 +215,7 @@ impl Registry {
             self.refused += 1;
             return;
         };
-        if merged.before.is_some_and(|before| before.node != peer) {
-            self.notify_loser(&client, &merged, fx);
-        }
+        self.notify_losers(&client, &merged, Some(peer), fx);
         let Merged { winner, clean, .. } = merged;
         let ack = RegistryAck { id, client: client.clone(), winner, clean };
         fx.send_committed(peer, Lane::Control, &Frame::RegistryAck(ack));
@@ -301,6 +313,8 @@ impl Registry {
     ) -> Result<Merged, EntryError> {
         let known = self.entry(client);
         let before = known.as_ref().map(RegistryEntry::owner_claim);
+        let open: SmallVec<[Claim; 4]> =
+            known.iter().flat_map(RegistryEntry::open_fragments).collect();
         let now = match known {
             Some(mut known) => {
                 known.merge(entry)?;
@@ -319,21 +333,35 @@ impl Registry {
         } else {
             self.ended.remove(client);
         }
-        Ok(Merged { before, winner: now.owner_claim(), clean: now.owner.val.clean })
+        let (winner, is_ended) = (now.owner_claim(), now.is_ended());
+        let is_replaced = |log: &Claim| {
+            *log < winner && (is_ended || now.owner.val.clean && now.has_outlived(*log))
+        };
+        let replaced = open.into_iter().filter(is_replaced).map(|log| log.node).collect();
+        Ok(Merged { before, winner, clean: now.owner.val.clean, replaced })
     }
 
-    /// Tells the node that lost a session, if this merge is how its loss came to be known here.
-    pub(super) fn notify_loser(&self, client: &ClientKey, merged: &Merged, fx: &mut Effects) {
-        let Some(before) = merged.before else { return };
-        if merged.winner <= before || merged.winner.node == before.node {
-            return;
-        }
-        if before.node == self.own {
-            report(client, merged, fx);
-        } else if self.is_home(client) {
-            let Merged { winner, clean, .. } = *merged;
-            let superseded = Superseded { client: client.clone(), winner, clean };
-            fx.send(before.node, Lane::Control, &Frame::Superseded(superseded));
+    /// Tells the nodes that lost a session, if this merge is how that came to be known here. The node that says so
+    /// knows it.
+    pub(super) fn notify_losers(
+        &mut self,
+        client: &ClientKey,
+        merged: &Merged,
+        from: Option<NodeKey>,
+        fx: &mut Effects,
+    ) {
+        let Merged { before, winner, clean, ref replaced } = *merged;
+        let lost = before.filter(|before| winner > *before && !replaced.contains(&before.node));
+        let lost = lost.map(|before| (before.node, clean));
+        for (node, clean) in lost.into_iter().chain(replaced.iter().map(|node| (*node, true))) {
+            if node == winner.node || Some(node) == from {
+                continue;
+            }
+            if node == self.own {
+                fx.push(Output::Superseded { client: client.clone(), winner, clean });
+            } else if self.is_home(client) {
+                self.untold.tell(node, Superseded { client: client.clone(), winner, clean }, fx);
+            }
         }
     }
 

@@ -60,6 +60,7 @@ impl Registry {
     /// Nobody waits for a node any more.
     pub(crate) fn forget_reminders(&mut self, node: NodeKey) {
         self.begun.forget(node);
+        self.untold.forget(node);
         self.reminders.0.remove(&node);
     }
 

@@ -138,7 +138,7 @@ impl Registry {
             let merged =
                 RegistryEntry::decode(&entry).and_then(|entry| self.merge(&client, entry, fx));
             match merged {
-                Ok(merged) => self.notify_loser(&client, &merged, fx),
+                Ok(merged) => self.notify_losers(&client, &merged, None, fx),
                 Err(_) => self.refused += 1,
             }
         }

@@ -17,7 +17,7 @@ pub(super) fn linked() -> Mesh {
     mesh
 }
 
-fn key() -> ClientKey {
+pub(super) fn key() -> ClientKey {
     ClientKey::anonymous("v")
 }
 
@@ -31,12 +31,12 @@ pub(super) fn comes(mesh: &mut Mesh, node: usize, who: &Who, told: &str) -> Clie
     client
 }
 
-fn leaves(mesh: &mut Mesh, node: usize, client: Client) {
+pub(super) fn leaves(mesh: &mut Mesh, node: usize, client: Client) {
     mesh.at(node, |bed| bed.send(client, client.disconnect(ReasonCode::Success)));
 }
 
 /// A node hears what the homes know.
-fn hears(mesh: &mut Mesh, node: usize) {
+pub(super) fn hears(mesh: &mut Mesh, node: usize) {
     let owner = mesh.registry[&key()].owner.clone();
     let now = mesh.nodes[node].clock();
     mesh.nodes[node].shards[0].superseded(&key(), owner.marker, owner.val.clean, now);
@@ -118,7 +118,9 @@ fn a_connect_that_waits_is_answered_whatever_becomes_of_the_session_that_it_is_a
     subscribed(&mut mesh, 0);
     mesh.cut(0, 1);
     let client = mesh.at(1, |b| b.connect(&kept()));
+    mesh.lost = vec!["Refused"];
     let other = comes(&mut mesh, 2, &kept().clean(), NEW);
+    mesh.lost.clear();
     mesh.at(2, |c| c.send(other, other.subscribe(1, want("new", 1))));
     hears(&mut mesh, 1);
     mesh.at(1, |b| b.expect(client, &[RESUMED]));

@@ -21,6 +21,22 @@ fn a_log_that_is_being_pulled_does_not_expire_as_its_session_would_have() {
 }
 
 #[test]
+fn what_comes_to_an_older_log_for_a_group_that_was_left_goes_to_another_member() {
+    let mut mesh = linked();
+    let group = "$share/g/t";
+    let client = comes(&mut mesh, 0, &kept(), NEW);
+    mesh.at(0, |a| a.send(client, client.subscribe(1, want(group, 1))));
+    let client = comes(&mut mesh, 1, &kept(), RESUMED);
+    let worker = comes(&mut mesh, 1, &v5("worker"), NEW);
+    mesh.at(1, |b| b.send(worker, worker.subscribe(1, want(group, 1))));
+    mesh.at(1, |b| b.send(client, client.unsubscribe(2, group)));
+    let office = comes(&mut mesh, 0, &v5("office"), NEW);
+    mesh.at(0, |a| a.send(office, office.publish(post("t", "job").q1(1))));
+    let [left, other] = [client, worker].map(|who| mesh.at(1, |b| b.got(who)));
+    assert!(left.len() == 1 && other[1].starts_with("publish t"), "{left:?} {other:?}");
+}
+
+#[test]
 fn a_new_subscription_does_not_wait_for_an_old_log_whose_node_wants_the_same_for_another() {
     let mut mesh = linked();
     subscribed(&mut mesh, 0);

@@ -301,10 +301,11 @@ fn a_barrier_is_passed_when_all_that_was_planned_before_is_stored() {
 fn a_log_of_a_session_that_ended_elsewhere_is_given_up() {
     let mut mesh = Mesh::new(&["a", "b"]);
     subscribed(&mut mesh, 0);
-    mesh.lost = vec!["Routed"];
+    mesh.lost = vec!["Routed", "Refused"];
     let client = mesh.at(1, |b| b.connect(&v5("v").persistent().expiry(1)));
     mesh.at(1, |b| b.lose(client));
     mesh.wait(2_000);
+    mesh.lost.pop();
     mesh.at(0, |a| a.forward(1, "t", "for nobody"));
     mesh.wait(70_000);
     assert_eq!(sealed(&mut mesh, 0), 0);
@@ -517,6 +518,7 @@ fn copies_of_one_message_for_two_sessions_do_not_share_their_row() {
         b.send(client, client.ack(AckKind::Pubcomp, 32_769));
     });
     mesh.crash(1);
+    mesh.heal(0, 1);
     let other = mesh.at(1, |b| b.connect(&v5("other").persistent()));
     mesh.at(1, |b| b.expect(other, &["connack present=1", "publish t q2 id=16385 \"m\""]));
 }

@@ -16,6 +16,7 @@ mod waits;
 mod ahead;
 mod alias;
 mod anew;
+mod apart;
 mod authenticate;
 mod away;
 mod bridge;

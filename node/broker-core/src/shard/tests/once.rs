@@ -71,6 +71,7 @@ fn a_second_copy_that_was_stored_when_its_node_ended_is_not_delivered() {
         b.plan_forward(2_u32, "t", "new", &plain);
     });
     mesh.crash(1);
+    mesh.heal(0, 1);
     let again = comes(&mut mesh, 1);
     mesh.wait(5_000);
     mesh.at(1, |b| b.expect(again, &["connack present=1", "publish t q2 id=32769 \"new\""]));

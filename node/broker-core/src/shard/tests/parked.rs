@@ -509,7 +509,10 @@ fn one_that_was_discarded_elsewhere_goes() {
     mesh.wait(5_000);
     assert_eq!(in_memory(&mesh.nodes[0]), 0);
     let client = ClientKey::anonymous("v");
-    let winner = verge_model::Claim { epoch: 9, node: mesh.nodes[1].id.key() };
+    mesh.lost = vec!["Refused"];
+    mesh.at(1, |b| b.connect(&v5("v").persistent().clean()));
+    mesh.lost.clear();
+    let winner = mesh.registry[&client].owner_claim();
     mesh.at(0, |a| a.mail(0, Mail::Superseded { client, winner, clean: true }));
     assert_eq!(rows(&mesh.nodes[0]), [0; 4]);
 }
