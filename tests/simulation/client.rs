@@ -3,6 +3,8 @@
 //! It publishes what it is given, in order, and receives at QoS 1 and 2. What it knows is told to
 //! the [`Oracle`], which is outside of everything that is simulated.
 
+mod fickle;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::BytesMut;
@@ -14,6 +16,8 @@ use verge_mqtt_proto::{
     SubscriptionOptions, SubscriptionRequest, UserProperties, Will, WillProperties, decode,
 };
 
+pub(crate) use self::fickle::Terms;
+use crate::diary::Diary;
 use crate::oracle::{MessageNo, Oracle};
 use crate::plan::SIGN;
 
@@ -56,6 +60,11 @@ pub(crate) struct Client {
     pub(crate) sent_on: Option<String>,
     /// Of so many roaming tokens it keeps one, to return it; 0: none.
     pub(crate) keeps_token_of: u64,
+    /// What it asks for until a node has accepted it, and what it asked for last.
+    pub(crate) next_terms: Terms,
+    pub(crate) terms: Terms,
+    /// A filter whose UNSUBACK it waits for.
+    unwanted: Option<String>,
     token: Option<String>,
     unread: Vec<u8>,
     /// Messages it was given and has not sent.
@@ -101,6 +110,9 @@ impl Client {
             steered: false,
             sent_on: None,
             keeps_token_of: 0,
+            next_terms: Terms::LASTING,
+            terms: Terms::LASTING,
+            unwanted: None,
             token: None,
             unread: Vec::new(),
             to_send: VecDeque::new(),
@@ -116,12 +128,13 @@ impl Client {
         self.connecting_since = now;
         self.up = false;
         self.unread.clear();
+        self.terms = self.next_terms;
         let token = self.token.as_deref().map(|token| (TOKEN, token));
         let asks: Vec<_> =
             self.steered.then_some((STEERED, "1")).into_iter().chain(token).collect();
         let properties = ConnectProperties {
             user_properties: UserProperties::from_pairs(&asks),
-            session_expiry_interval: self.version.is_v5().then_some(u32::MAX),
+            session_expiry_interval: self.version.is_v5().then_some(self.terms.expiry_secs),
             ..ConnectProperties::default()
         };
         let (topic, payload) = (self.will_topic(), self.will.map(MessageNo::payload));
@@ -138,7 +151,7 @@ impl Client {
         let connect = Connect {
             version: self.version,
             is_bridge: false,
-            clean_start: false,
+            clean_start: self.terms.clean,
             keep_alive_secs: 0,
             client_id: &self.name,
             will,
@@ -192,7 +205,10 @@ impl Client {
 
     /// DISCONNECT.
     pub(crate) fn farewell(&self) -> BytesMut {
-        self.encode(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)))
+        let session_expiry_interval = self.terms.quits.then_some(0);
+        let farewell =
+            Disconnect { session_expiry_interval, ..Disconnect::new(ReasonCode::Success) };
+        self.encode(&Packet::Disconnect(farewell))
     }
 
     /// Whether everything it was given is acknowledged to the end.
@@ -245,11 +261,16 @@ impl Client {
                     self.token = ack.properties.user_properties.get(TOKEN).map(str::to_owned);
                 }
                 oracle.accepted(&self.name, now);
+                self.note_session(ack.session_present, now, oracle);
                 self.accepted(ack.session_present, now, oracle, out);
             }
             Packet::Suback(ack) => {
                 assert!(ack.reasons.iter().all(|reason| !reason.is_error()));
                 self.subscribed = true;
+                oracle.subscribed(&self.name, now);
+            }
+            Packet::Unsuback(_) => {
+                (self.subscribed, self.unwanted) = (true, None);
                 oracle.subscribed(&self.name, now);
             }
             Packet::Publish(publish) => self.deliver(publish, now, oracle, out),
@@ -258,9 +279,10 @@ impl Client {
                 self.sent_on = Some(ack.properties.server_reference.unwrap_or_default().into());
             }
             Packet::Disconnect(farewell) => {
+                oracle.in_diary(&self.name, Diary::sent_away);
                 self.sent_on = farewell.server_reference.map(str::to_owned);
             }
-            Packet::Unsuback(_) | Packet::Pingresp => {}
+            Packet::Pingresp => {}
             Packet::Connect(_)
             | Packet::Subscribe(_)
             | Packet::Unsubscribe(_)
@@ -272,7 +294,8 @@ impl Client {
 
     fn accepted(&mut self, present: bool, now: u64, oracle: &mut Oracle, out: &mut BytesMut) {
         if !present {
-            if self.subscribed && !self.wants.is_empty() {
+            if self.subscribed && !self.wants.is_empty() && !oracle.diaries.contains_key(&self.name)
+            {
                 oracle.session_lost(&self.name);
             }
             self.received.clear();
@@ -306,6 +329,9 @@ impl Client {
     }
 
     fn subscribe(&self, out: &mut BytesMut) {
+        if let Some(filter) = &self.unwanted {
+            return self.unsubscribe(filter, out);
+        }
         let request =
             |(filter, qos): &'_ (String, QoS)| (filter.clone(), SubscriptionOptions::at(*qos));
         let wants: Vec<_> = self.wants.iter().map(request).collect();

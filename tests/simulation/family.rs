@@ -155,6 +155,24 @@ pub(crate) enum Family {
     RushAbroadCopies,
     /// A hundred nodes and more in three regions, of which some crash, and vehicles that cross between all.
     WideAbroad,
+    /// Vehicles start clean, let their sessions end and change their subscriptions as they move; nothing fails.
+    Fickle,
+    /// The same, in two regions.
+    FickleAbroad,
+    /// The same in one, while nodes crash.
+    FickleCrash,
+    /// While links are cut.
+    FickleCut,
+    /// While a roadside unit is cut off from all others.
+    FickleAlone,
+    /// With second copies, while nodes crash and links are cut.
+    FickleCopies,
+    /// While disks take long, clocks leap, processes stand still, and several start again at once.
+    FickleMachines,
+    /// While nodes are emptied.
+    FickleDrained,
+    /// In two regions, while nodes crash and links are cut.
+    FickleAbroadHard,
 }
 
 /// The first seed of families of more than one region. They came later, and no plan of an earlier
@@ -211,6 +229,12 @@ pub(crate) const BUSY: u64 = 17_000_000_000;
 
 /// The same in further families.
 pub(crate) const BUSIER: u64 = 18_000_000_000;
+
+/// The first seed of families with fickle vehicles.
+pub(crate) const WHIMS: u64 = 19_000_000_000;
+
+/// The first of more seeds in which they come to a node that is cut off.
+pub(crate) const STRANDED: u64 = 20_000_000_000;
 
 impl Family {
     /// Every family of nodes that keep their sessions alone.
@@ -270,6 +294,8 @@ impl Family {
                 Self::RushAbroadGroups,
                 Self::RushAbroadCopies,
                 Self::WideAbroad,
+                Self::FickleAbroad,
+                Self::FickleAbroadHard,
             ]
             .contains(&self)
     }
@@ -344,6 +370,19 @@ impl Family {
         Self::SlowForgotten,
     ];
 
+    /// Families with fickle vehicles.
+    pub(crate) const FICKLE: [Self; 9] = [
+        Self::Fickle,
+        Self::FickleAbroad,
+        Self::FickleCrash,
+        Self::FickleCut,
+        Self::FickleAlone,
+        Self::FickleCopies,
+        Self::FickleMachines,
+        Self::FickleDrained,
+        Self::FickleAbroadHard,
+    ];
+
     /// Whether there are a hundred nodes and more.
     pub(crate) fn is_wide(self) -> bool {
         self == Self::Wide || self == Self::WideAbroad
@@ -357,6 +396,8 @@ impl Family {
     /// The family of a seed.
     pub(crate) fn of(seed: u64) -> Self {
         let families = match seed {
+            STRANDED.. => &[Self::FickleAlone],
+            WHIMS.. => &Self::FICKLE[..],
             BUSIER.. => &Self::BUSIER[..],
             BUSY.. => &Self::BUSY[..],
             COUNTRY.. => &[Self::WideAbroad],
@@ -407,6 +448,7 @@ impl Family {
     pub(crate) fn copying(self) -> Copying {
         if [Self::Copies, Self::RushCopies, Self::RushSentCopies, Self::RushAbroadCopies]
             .contains(&self)
+            || self == Self::FickleCopies
         {
             Copying::Available
         } else if self.loses_a_node() || self == Self::RushStrict {
@@ -432,79 +474,23 @@ impl Family {
 
     /// Whether only clients cause trouble.
     pub(crate) fn is_fault_free(self) -> bool {
-        match self {
+        matches!(
+            self,
             Self::Alive
-            | Self::PingPong
-            | Self::Hasty
-            | Self::Publisher
-            | Self::Clocks
-            | Self::Regions
-            | Self::Drained
-            | Self::Steered
-            | Self::Groups
-            | Self::Migrants
-            | Self::Relayed
-            | Self::Signs => true,
-            Self::Crash
-            | Self::Cut
-            | Self::Forward
-            | Self::Severed
-            | Self::Disk
-            | Self::Flapping
-            | Self::OneWay
-            | Self::Far
-            | Self::Restarts
-            | Self::Paused
-            | Self::Mixed
-            | Self::Wills
-            | Self::WillsCut
-            | Self::RegionsCrash
-            | Self::RegionsCut
-            | Self::Storm
-            | Self::DrainedHard
-            | Self::SteeredHard
-            | Self::Forgotten
-            | Self::Fetched
-            | Self::Straight
-            | Self::Late
-            | Self::GroupsCrash
-            | Self::GroupsDead
-            | Self::GroupsCut
-            | Self::RelayedCrash
-            | Self::Copies
-            | Self::Lost
-            | Self::Slow
-            | Self::SlowForgotten
-            | Self::SignsCrash
-            | Self::SignsCut
-            | Self::News
-            | Self::NewsRoaming
-            | Self::Talkers
-            | Self::Listeners
-            | Self::Convoy
-            | Self::TalkersAbroad
-            | Self::Rush
-            | Self::RushCrash
-            | Self::RushCut
-            | Self::RushHard
-            | Self::RushCopies
-            | Self::RushAbroad
-            | Self::RushAbroadHard
-            | Self::RushSent
-            | Self::RushSentHard
-            | Self::RushGroups
-            | Self::RushGroupsHard
-            | Self::RushStrict
-            | Self::RushLost
-            | Self::RushMachines
-            | Self::RushRelayed
-            | Self::RushAbroadSent
-            | Self::RushAbroadGroups
-            | Self::RushSentCopies
-            | Self::RushAbroadCopies
-            | Self::WideAbroad
-            | Self::Wide => false,
-        }
+                | Self::PingPong
+                | Self::Hasty
+                | Self::Publisher
+                | Self::Clocks
+                | Self::Regions
+                | Self::Drained
+                | Self::Steered
+                | Self::Groups
+                | Self::Migrants
+                | Self::Relayed
+                | Self::Signs
+                | Self::Fickle
+                | Self::FickleAbroad
+        )
     }
 
     /// Whether messages come in order however close to a handover they are sent.
@@ -519,78 +505,33 @@ impl Family {
     /// Whether a node may be out of reach of all who know of a session for longer than the
     /// session's client waits.
     pub(crate) fn is_long_out_of_reach(self) -> bool {
-        match self {
+        matches!(
+            self,
             Self::Severed
-            | Self::OneWay
-            | Self::Paused
-            | Self::Mixed
-            | Self::Wills
-            | Self::WillsCut
-            | Self::Forgotten
-            | Self::Lost
-            | Self::Slow
-            | Self::News
-            | Self::NewsRoaming
-            | Self::RushHard
-            | Self::RushCopies
-            | Self::RushAbroadHard
-            | Self::RushSentHard
-            | Self::RushStrict
-            | Self::RushLost
-            | Self::RushMachines
-            | Self::RushSentCopies
-            | Self::RushAbroadCopies
-            | Self::SlowForgotten => true,
-            Self::Alive
-            | Self::Crash
-            | Self::Cut
-            | Self::PingPong
-            | Self::Hasty
-            | Self::Forward
-            | Self::Publisher
-            | Self::Disk
-            | Self::Clocks
-            | Self::Flapping
-            | Self::Far
-            | Self::Restarts
-            | Self::Regions
-            | Self::RegionsCrash
-            | Self::RegionsCut
-            | Self::Storm
-            | Self::Drained
-            | Self::DrainedHard
-            | Self::Steered
-            | Self::SteeredHard
-            | Self::Fetched
-            | Self::Straight
-            | Self::Late
-            | Self::Groups
-            | Self::GroupsCrash
-            | Self::GroupsDead
-            | Self::GroupsCut
-            | Self::Migrants
-            | Self::Relayed
-            | Self::RelayedCrash
-            | Self::Signs
-            | Self::SignsCrash
-            | Self::SignsCut
-            | Self::Talkers
-            | Self::Listeners
-            | Self::Convoy
-            | Self::TalkersAbroad
-            | Self::Rush
-            | Self::RushCrash
-            | Self::RushCut
-            | Self::RushAbroad
-            | Self::Wide
-            | Self::RushSent
-            | Self::RushGroups
-            | Self::RushGroupsHard
-            | Self::RushRelayed
-            | Self::RushAbroadSent
-            | Self::RushAbroadGroups
-            | Self::WideAbroad
-            | Self::Copies => false,
-        }
+                | Self::OneWay
+                | Self::Paused
+                | Self::Mixed
+                | Self::Wills
+                | Self::WillsCut
+                | Self::Forgotten
+                | Self::Lost
+                | Self::Slow
+                | Self::News
+                | Self::NewsRoaming
+                | Self::RushHard
+                | Self::RushCopies
+                | Self::RushAbroadHard
+                | Self::RushSentHard
+                | Self::RushStrict
+                | Self::RushLost
+                | Self::RushMachines
+                | Self::RushSentCopies
+                | Self::RushAbroadCopies
+                | Self::SlowForgotten
+                | Self::FickleAlone
+                | Self::FickleCopies
+                | Self::FickleMachines
+                | Self::FickleAbroadHard
+        )
     }
 }

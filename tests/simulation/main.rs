@@ -6,7 +6,9 @@
 //! fails in the same way, and its log.
 
 mod client;
+mod diary;
 mod family;
+mod fickle;
 mod invariants;
 #[cfg(mutation)]
 mod mutations;
@@ -18,4 +20,5 @@ mod seeds;
 mod sent;
 mod shrink;
 mod troubles;
+mod two_ways;
 mod world;

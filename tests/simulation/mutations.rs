@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use verge_model::Mutation;
 use verge_model::mutation::choose;
 
-use crate::family::{COPIES, FETCHED, Family, JAMS, NEWS, ORDER, REACH, RUSH};
+use crate::family::{COPIES, FETCHED, Family, JAMS, NEWS, ORDER, REACH, RUSH, STRANDED, WHIMS};
 use crate::plan::Plan;
 use crate::shrink::judge;
 
@@ -34,7 +34,16 @@ fn first_seed(mutation: Mutation) -> u64 {
         Mutation::AheadUntold,
         Mutation::PublishersNotToldApart,
     ];
-    if order.contains(&mutation) {
+    let stranded = [
+        Mutation::UnseenSubscriptionsLost,
+        Mutation::UnseenSessionDiscarded,
+        Mutation::ResumedUnderOldClaim,
+    ];
+    if stranded.contains(&mutation) {
+        STRANDED
+    } else if mutation == Mutation::GroupNotLeft {
+        WHIMS
+    } else if order.contains(&mutation) {
         ORDER
     } else if mutation == Mutation::EarlierTrailsUntold {
         TWICE_AT_ONCE

@@ -6,6 +6,8 @@ use std::ops::Range;
 
 use verge_mqtt_proto::{Publish, QoS};
 
+use crate::diary::Diary;
+
 /// Lines of the log that are kept to be shown of one seed among many.
 const TAIL: usize = 400;
 
@@ -103,6 +105,8 @@ pub(crate) struct Oracle {
     pub(crate) messages: Vec<Message>,
     /// Every client.
     pub(crate) receivers: BTreeMap<String, Receiver>,
+    /// Those of them that are fickle: these are judged by their diaries.
+    pub(crate) diaries: BTreeMap<String, Diary>,
     /// Clients whose nodes were killed.
     pub(crate) deaths: Vec<Death>,
     /// What is known to be wrong already.
@@ -120,6 +124,13 @@ impl Oracle {
     pub(crate) fn add(&mut self, name: &str, wants: &[(String, QoS)]) {
         let receiver = Receiver { wants: wants.to_vec(), ..Receiver::default() };
         self.receivers.insert(name.into(), receiver);
+    }
+
+    /// Notes something of a client, if it is a fickle one.
+    pub(crate) fn in_diary(&mut self, client: &str, note: impl FnOnce(&mut Diary)) {
+        if let Some(diary) = self.diaries.get_mut(client) {
+            note(diary);
+        }
     }
 
     /// Makes a message.
@@ -211,9 +222,10 @@ impl Oracle {
         }
     }
 
-    /// A client has its SUBACK.
+    /// A client has its SUBACK or UNSUBACK.
     pub(crate) fn subscribed(&mut self, client: &str, now: u64) {
         self.note(now, format_args!("{client} subscribed"));
+        self.in_diary(client, |diary| diary.answered(now));
         for asked in self.receivers.get_mut(client).into_iter().flat_map(|it| it.later.values_mut())
         {
             asked.end = asked.end.min(now);
@@ -257,6 +269,9 @@ impl Oracle {
         if known.is_none() {
             self.fail("nothing invented", format!("{client} got {} on {topic}", message.0));
             return;
+        }
+        if let Some(diary) = self.diaries.get_mut(client) {
+            return diary.got(message);
         }
         let Some(receiver) = self.receivers.get_mut(client) else { return };
         let bare = |filter: &str| filter.strip_prefix(GROUP).unwrap_or(filter).to_owned();

@@ -85,7 +85,8 @@ impl Plan {
     /// The plan of a seed.
     pub(crate) fn of(family: Family, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x706c_616e);
-        let own_cast = Family::BY_TWO_WAYS.contains(&family) || family.is_rush();
+        let is_fickle = Family::FICKLE.contains(&family);
+        let own_cast = Family::BY_TWO_WAYS.contains(&family) || family.is_rush() || is_fickle;
         let sites = if family == Family::WideAbroad {
             Site::country(FEWEST + 10 * ((seed - COUNTRY) % 11) as usize)
         } else if family.has_borders() {
@@ -93,6 +94,8 @@ impl Plan {
             Site::regions(count, &mut rng)
         } else if family.is_rush() {
             Site::one_region(rng.random_range(4..=10))
+        } else if is_fickle {
+            Site::one_region(rng.random_range(3..=6))
         } else if own_cast {
             Site::one_region(3)
         } else if family == Family::Wide {

@@ -68,11 +68,15 @@ impl Maker {
             self.a_node_is_lost();
         }
         if family == Family::RushMachines {
-            self.slow_disks();
-            self.clocks();
-            self.pauses(1..=3);
-            self.restarts();
+            self.bad_machines();
         }
+    }
+
+    pub(crate) fn bad_machines(&mut self) {
+        self.slow_disks();
+        self.clocks();
+        self.pauses(1..=3);
+        self.restarts();
     }
 
     fn hurry(&mut self, client: usize) {

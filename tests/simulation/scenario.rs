@@ -1,6 +1,10 @@
 //! A run from its beginning to its end: a mesh forms, has its trouble, and settles.
 
-use crate::family::{BUSY, Family};
+use verge_mqtt_proto::QoS;
+
+use crate::diary::Diary;
+use crate::family::{BUSY, Family, WHIMS};
+use crate::fickle::{FICKLE, TOPICS};
 use crate::invariants;
 use crate::plan::Plan;
 use crate::world::{Act, MS, SECOND, World};
@@ -23,6 +27,10 @@ pub(crate) fn run(plan: &Plan) -> World {
     let mut world = World::new(*seed ^ 0x5bd1_e995, sites, family);
     for part in clients {
         world.add_client(&part.name, part.version, &part.wants, part.node);
+        if part.name.starts_with(FICKLE) {
+            let diary = Diary { has_faults: !family.is_fault_free(), ..Diary::default() };
+            world.oracle.diaries.insert(part.name.clone(), diary);
+        }
         if let Some(client) = world.clients.last_mut() {
             let vehicle = part.name.starts_with('v');
             client.has_wills = family.has_wills() && vehicle;
@@ -61,7 +69,7 @@ pub(crate) fn run(plan: &Plan) -> World {
     if family == Family::Fetched {
         world.network.move_together();
     }
-    if *seed >= BUSY {
+    if (BUSY..WHIMS).contains(seed) {
         world.network.left_out = [0.1, 0.5, 0.9][(seed % 3) as usize];
     }
     let start = world.now;
@@ -77,12 +85,28 @@ pub(crate) fn run(plan: &Plan) -> World {
         let to = (node + 1) % nodes;
         world.plan(world.now, Act::Forget { node, to });
     }
-    let end = world.now + SETTLING_MAX;
-    let settled = world.run_while(end, |world| invariants::unsettled(world).is_some());
-    if settled {
+    if settles(&mut world) && probe(&mut world) {
         invariants::judge(&mut world, family);
     } else if let Some(why) = invariants::unsettled(&mut world) {
         world.oracle.fail("a mesh settles", why);
     }
     world
+}
+
+fn settles(world: &mut World) -> bool {
+    world.run_while(world.now + SETTLING_MAX, |world| invariants::unsettled(world).is_some())
+}
+
+/// Publishes once more to all that fickle clients may want, so that a subscription that was lost shows.
+fn probe(world: &mut World) -> bool {
+    if world.oracle.diaries.is_empty() {
+        return true;
+    }
+    let Some(client) = world.clients.iter().position(|it| it.name == "app-0") else { return true };
+    for topic in TOPICS {
+        let act = Act::Publish { client, topic: topic.into(), qos: QoS::ExactlyOnce };
+        world.plan(world.now + SECOND, act);
+    }
+    world.run_until(world.now + 2 * SECOND);
+    settles(world)
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::family::{
     BORDERS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family, GRIDLOCKS, HASTY, JAMS, NEWS, ORDER,
-    REACH, RUSH, SENT, SIGNS, SLOW, STORMS, WIDE,
+    REACH, RUSH, SENT, SIGNS, SLOW, STORMS, STRANDED, WHIMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -53,6 +53,9 @@ const SEEDS_OF_RUSH: u64 = 100;
 
 /// Seeds of each kind with busy lanes run by default.
 const SEEDS_OF_BUSY: u64 = 30;
+
+/// Seeds with fickle vehicles run by default.
+const SEEDS_OF_WHIMS: u64 = 300;
 
 /// Wide meshes run by default.
 const SEEDS_OF_WIDE: u64 = 1;
@@ -197,6 +200,14 @@ fn busy_lanes_lose_nothing_of_nodes_that_are_slow_lost_or_forgotten() {
     holds_unasked(BUSIER + 2_753..BUSIER + 2_754);
     // Each of two logs was not waited for since the other's node had its copy.
     holds_unasked(BUSIER + 4_180..BUSIER + 4_181);
+}
+
+#[test]
+fn who_starts_clean_or_changes_its_mind_loses_nothing() {
+    holds_unasked(seeds(WHIMS, SEEDS_OF_WHIMS));
+    holds_unasked(seeds(STRANDED, SEEDS_OF_WHIMS / 3));
+    // An answer for a node's last life was taken for that about another client.
+    holds_unasked(WHIMS + 1_571..WHIMS + 1_572);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use crate::fickle::WORKER;
 use crate::plan::Plan;
 use crate::scenario;
 
@@ -74,6 +75,10 @@ pub(crate) fn shrink(plan: &Plan, verdict: &Verdict) -> (Plan, Verdict) {
         size = if size == 1 { 0 } else { size.div_ceil(2) };
     }
     for client in (0..best.0.clients.len()).rev() {
+        if best.0.clients[client].name == WORKER {
+            // A group without it has no other member, and fails for that.
+            continue;
+        }
         let less = best.0.without_client(client);
         attempt(&mut best, less);
     }

@@ -9,7 +9,7 @@ use super::relay::Way;
 use crate::client::{Client, NoConnection};
 use crate::node::routed;
 use crate::site::Site;
-use crate::time::{millis, pause};
+use crate::time::{millis, pause, until};
 
 #[test]
 fn who_subscribes_behind_a_cut_gets_what_was_published_since_when_it_heals() {
@@ -73,6 +73,69 @@ fn a_vehicle_that_comes_behind_a_cut_is_treated_as_configured_and_loses_nothing(
         expect(&mut vehicle, 0..100);
         country.balances();
     }
+}
+
+#[test]
+fn who_starts_clean_behind_a_cut_is_rid_of_the_session_that_was_known_there() {
+    let site = Site::new();
+    let country = Country::new(&site, 2, []).started();
+    let (region, rsu) = (&country.nodes[0], &country.nodes[1]);
+    let (mut operator, mut before) = (Client::v5("operator"), Client::v5("vehicle"));
+    operator.connect(region.mqtt);
+    before.connect(region.mqtt);
+    before.subscribe("old", QoS::ExactlyOnce);
+    before.disconnect();
+    routed(rsu, "old", region);
+    pause(millis(500));
+
+    country.relay.around(1, Way::CUT);
+    send(&mut operator, "old", 100..110);
+    let mut vehicle = starts_clean();
+    assert!(!vehicle.connect(rsu.mqtt));
+    vehicle.subscribe("new", QoS::ExactlyOnce);
+    pause(millis(3_000));
+    country.relay.around(1, Way::CLEAR);
+    routed(region, "new", rsu);
+    send(&mut operator, "old", 110..120);
+    send(&mut operator, "new", 0..10);
+    expect(&mut vehicle, 0..10);
+    country.balances();
+}
+
+#[test]
+fn a_session_begun_behind_a_cut_outlasts_a_clean_start_that_could_not_know_of_it() {
+    let site = Site::new();
+    let country = Country::new(&site, 2, []).started();
+    let (region, rsu) = (&country.nodes[0], &country.nodes[1]);
+    country.relay.around(1, Way::CUT);
+    // Each makes its claim a greater one.
+    for _ in 0..3 {
+        let mut before = starts_clean();
+        before.connect(region.mqtt);
+        before.disconnect();
+    }
+    let (mut operator, mut vehicle) = (Client::v5("operator"), Client::v5("vehicle"));
+    operator.connect(rsu.mqtt);
+    assert!(!vehicle.connect(rsu.mqtt));
+    vehicle.subscribe("commands", QoS::ExactlyOnce);
+    vehicle.disconnect();
+    send(&mut operator, "commands", 0..10);
+    country.relay.around(1, Way::CLEAR);
+    until("one node has the session", || rsu.metric("verge_handover_given_sessions_total", "") > 0);
+
+    assert!(vehicle.connect(region.mqtt));
+    expect(&mut vehicle, 0..10);
+    routed(rsu, "commands", region);
+    send(&mut operator, "commands", 10..20);
+    expect(&mut vehicle, 10..20);
+    country.balances();
+}
+
+/// A vehicle that starts clean, and whose session lasts.
+fn starts_clean() -> Client {
+    let mut vehicle = Client::v5("vehicle");
+    vehicle.clean_start = true;
+    vehicle
 }
 
 fn send(operator: &mut Client, topic: &str, numbers: Range<u32>) {

@@ -12,6 +12,7 @@ use verge_broker_core::copies::Copying;
 use verge_mqtt_proto::QoS;
 
 use crate::family::Family;
+use crate::oracle::Receiver;
 use crate::world::World;
 
 pub(super) fn judge(world: &mut World, family: Family) {
@@ -20,7 +21,9 @@ pub(super) fn judge(world: &mut World, family: Family) {
     let is_borne = (unheard || forgotten) && !family.is_fault_free();
     let oracle = &mut world.oracle;
     let mut doubled = Vec::new();
-    for (name, receiver) in oracle.receivers.iter().filter(|(_, it)| !is_borne || !it.roams) {
+    // What fickle members leave to a group has been in their logs.
+    let stays = |it: &Receiver| !it.roams && !Family::FICKLE.contains(&family);
+    for (name, receiver) in oracle.receivers.iter().filter(|(_, it)| !is_borne || stays(it)) {
         for (number, count) in &receiver.counts {
             let message = &oracle.messages[number.0];
             let qos = receiver

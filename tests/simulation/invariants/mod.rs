@@ -13,6 +13,7 @@
 //! | [`delivered`] | no acknowledged message is lost |
 //! | [`late_routes`] | nor to a subscription that other nodes heard of late |
 //! | [`exactly_once`] | QoS 2 is exactly once |
+//! | [`sessions`] | clean starts, ended sessions and changed subscriptions are as at one broker, and lose nothing |
 //! | [`groups`] | one member of a group gets each message, wherever it was published |
 //! | [`wills`] | the Will of a client whose node dies comes once, and not if the client is back |
 //! | [`order`] | what one publisher sends to one topic comes in order |
@@ -29,6 +30,7 @@ mod owner;
 mod prompt;
 mod retained;
 mod routes;
+mod sessions;
 mod settled;
 mod wills;
 
@@ -50,6 +52,11 @@ pub(crate) fn routes_differ(world: &mut World) -> Option<String> {
     routes::unsettled(world)
 }
 
+/// Notes which subscriptions of fickle clients all nodes know.
+pub(crate) fn note_known(world: &mut World) {
+    sessions::note_known(world);
+}
+
 /// Judges what must hold while there is still trouble.
 pub(crate) fn judge_before_heal(world: &mut World, family: Family) {
     groups::judge_before_heal(world, family);
@@ -69,4 +76,5 @@ pub(crate) fn judge(world: &mut World, family: Family) {
     prompt::judge(world, family);
     groups::judge(world, family);
     wills::judge(world, family);
+    sessions::judge(world, family);
 }

@@ -8,6 +8,10 @@ use crate::family::Family;
 use crate::world::World;
 
 pub(super) fn judge(world: &mut World, family: Family) {
+    if Family::FICKLE.contains(&family) {
+        // `sessions` judges its vehicles, and its worker gets late what they leave.
+        return;
+    }
     let oracle = &mut world.oracle;
     let mut swapped = Vec::new();
     for (name, receiver) in &oracle.receivers {

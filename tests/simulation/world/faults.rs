@@ -38,6 +38,8 @@ impl World {
             | Act::Park { .. }
             | Act::Publish { .. }
             | Act::Subscribe { .. }
+            | Act::Toggle { .. }
+            | Act::Resolve { .. }
             | Act::Crash { .. }
             | Act::Die { .. }
             | Act::Cut { .. }

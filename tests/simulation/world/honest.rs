@@ -26,6 +26,8 @@ type Question = (ConnId, Asked, Option<Vec<u8>>);
 #[derive(Debug, Default)]
 pub(crate) struct Honesty {
     versions: BTreeMap<ConnId, ProtocolVersion>,
+    /// Connections whose sessions end with them, and so are not stored.
+    brief: BTreeSet<ConnId>,
     /// Questions of the turn under way, by shard.
     turn: Vec<Vec<Question>>,
     /// QoS 2 messages first sent on this connection and not yet released.
@@ -57,8 +59,13 @@ impl Honesty {
             let asked = match packet {
                 Packet::Connect(connect) => {
                     self.versions.insert(conn, connect.version);
+                    let is_v3_clean = connect.clean_start && !connect.version.is_v5();
+                    if is_v3_clean || connect.properties.session_expiry_interval == Some(0) {
+                        self.brief.insert(conn);
+                    }
                     Asked::Connect
                 }
+                Packet::Unsubscribe(unsubscribe) => Asked::Subscribe(unsubscribe.packet_id.get()),
                 Packet::Subscribe(subscribe) => Asked::Subscribe(subscribe.packet_id.get()),
                 Packet::Publish(publish) => match publish.packet_id {
                     // What comes again may have been stored long before.
@@ -78,8 +85,7 @@ impl Honesty {
                     }
                     Asked::Pubrel(id)
                 }
-                Packet::Unsubscribe(_)
-                | Packet::Pingreq
+                Packet::Pingreq
                 | Packet::Disconnect(_)
                 | Packet::Auth(_)
                 | Packet::Ack(_)
@@ -128,6 +134,7 @@ impl Honesty {
             let asked = match &packet {
                 Packet::Connack(ack) if ack.reason == ReasonCode::Success => Asked::Connect,
                 Packet::Suback(ack) => Asked::Subscribe(ack.packet_id.get()),
+                Packet::Unsuback(ack) => Asked::Subscribe(ack.packet_id.get()),
                 Packet::Ack(ack) => match ack.kind {
                     AckKind::Puback | AckKind::Pubrec => Asked::Publish(ack.packet_id.get()),
                     AckKind::Pubcomp => Asked::Pubrel(ack.packet_id.get()),
@@ -144,7 +151,6 @@ impl Honesty {
                 }
                 Packet::Publish(_)
                 | Packet::Connack(_)
-                | Packet::Unsuback(_)
                 | Packet::Pingresp
                 | Packet::Disconnect(_)
                 | Packet::Auth(_)
@@ -162,6 +168,9 @@ impl Honesty {
         partial.drain(..at);
         if !partial.is_empty() {
             self.partial.insert(conn, partial);
+        }
+        if self.brief.contains(&conn) {
+            return (Vec::new(), Vec::new());
         }
         (lies, stored)
     }

@@ -6,13 +6,16 @@ use verge_model::ClientKey;
 use verge_mqtt_proto::QoS;
 
 use super::{CONNACK_WAIT, Event, MS, Wire, World};
+use crate::client::Terms;
 
 impl World {
     /// A client's connection ends from its side.
     pub(super) fn leave(&mut self, client: usize, polite: bool) {
         let Some(conn) = self.clients[client].conn else { return };
         self.oracle.moves(&self.clients[client].name, self.now);
-        if polite && self.clients[client].up {
+        let (polite, now) = (polite && self.clients[client].up, self.now);
+        self.oracle.in_diary(&self.clients[client].name, |diary| diary.leaves(polite, now));
+        if polite {
             let farewell = self.clients[client].farewell().freeze();
             self.send_up(client, farewell);
         }
@@ -66,11 +69,23 @@ impl World {
         self.make_will(client);
         let hello = self.clients[client].opened(conn, self.now).freeze();
         self.oracle.moves(&self.clients[client].name, self.now);
+        let (terms, now) = (self.clients[client].terms, self.now);
+        self.oracle.in_diary(&self.clients[client].name, |diary| diary.connects(terms, now));
         let delay = self.chance(MS..5 * MS);
         self.wires.get_mut(&conn).expect("it was made above").up_until = self.now + delay;
         self.at(delay, Event::Accept { conn });
         self.send_up(client, hello);
         self.at(CONNACK_WAIT + MS, Event::Try { client });
+    }
+
+    /// A client whose session would end with its connection comes again, for one that lasts.
+    pub(super) fn make_lasting(&mut self, client: usize) {
+        let state = &mut self.clients[client];
+        let clean = state.next_terms.clean && state.version.is_v5();
+        state.next_terms = Terms { clean, ..Terms::LASTING };
+        if state.terms.expiry_secs == 0 {
+            self.leave(client, false);
+        }
     }
 
     /// A client that has Wills has another for each connection.

@@ -1,0 +1,161 @@
+//! What a plan makes happen.
+
+use bytes::BytesMut;
+use verge_mesh_proto::LinkKind;
+use verge_mqtt_proto::QoS;
+
+use super::node::HubIn;
+use super::{Event, MS, World};
+use crate::client::{Client, Terms};
+use crate::invariants;
+
+/// What a scenario does to the world.
+#[derive(Debug, Clone)]
+pub(crate) enum Act {
+    /// A client goes to a node: politely, or as a radio link ends.
+    Roam { client: usize, to: usize, polite: bool },
+    /// A client goes away and stays away until it roams.
+    Park { client: usize, polite: bool },
+    /// A client is given a message.
+    Publish { client: usize, topic: String, qos: QoS },
+    /// A client subscribes to one more filter, if it is connected.
+    Subscribe { client: usize, filter: String },
+    /// A client gives a filter up if it has it and subscribes to it if not, if it is connected.
+    Toggle { client: usize, filter: String },
+    /// A client decides what its next CONNECT asks for.
+    Resolve { client: usize, terms: Terms },
+    /// A node's process is killed, and starts again after a while.
+    Crash { node: usize, down: u64 },
+    /// A node is lost for good, with its disk.
+    Die { node: usize },
+    /// A pair cannot talk on these links for a while.
+    Cut { a: usize, b: usize, kinds: Vec<LinkKind>, down: u64 },
+    /// A pair's links break and may come again at once.
+    Break { a: usize, b: usize, kind: LinkKind },
+    /// A pair can talk again.
+    Heal { a: usize, b: usize },
+    /// A node's disk takes as long as this for a commit, for a while.
+    Slow { node: usize, commit: u64, down: u64 },
+    /// A node's wall clock leaps by so many milliseconds.
+    Leap { node: usize, by: i64 },
+    /// What one node says does not reach another for a while.
+    Deaf { from: usize, to: usize, down: u64 },
+    /// A node's process stands still for a while.
+    Pause { node: usize, down: u64 },
+    /// A node is emptied, and takes clients again after a while.
+    Drain { node: usize, down: u64 },
+    /// A node takes clients again.
+    Undrain { node: usize },
+    /// An operator says to one node of another that it will not come back.
+    Forget { node: usize, to: usize },
+    /// A vehicle says that it is near a node.
+    Drive { client: usize, near: usize },
+}
+
+impl Act {
+    /// The client that acts.
+    pub(crate) fn client_mut(&mut self) -> Option<&mut usize> {
+        match self {
+            Self::Roam { client, .. }
+            | Self::Park { client, .. }
+            | Self::Publish { client, .. }
+            | Self::Subscribe { client, .. }
+            | Self::Toggle { client, .. }
+            | Self::Resolve { client, .. }
+            | Self::Drive { client, .. } => Some(client),
+            Self::Crash { .. }
+            | Self::Die { .. }
+            | Self::Cut { .. }
+            | Self::Break { .. }
+            | Self::Heal { .. }
+            | Self::Slow { .. }
+            | Self::Leap { .. }
+            | Self::Deaf { .. }
+            | Self::Pause { .. }
+            | Self::Drain { .. }
+            | Self::Undrain { .. }
+            | Self::Forget { .. } => None,
+        }
+    }
+}
+
+impl World {
+    pub(super) fn act(&mut self, act: Act) {
+        self.note(format_args!("{act:?}"));
+        match act {
+            Act::Roam { client, to, polite } => {
+                self.oracle.roams(&self.clients[client].name);
+                self.leave(client, polite);
+                self.clients[client].online = true;
+                self.clients[client].node = to;
+                let delay = self.chance(MS..self.gap);
+                self.at(delay, Event::Try { client });
+            }
+            Act::Park { client, polite } => {
+                self.oracle.roams(&self.clients[client].name);
+                self.leave(client, polite);
+                self.clients[client].online = false;
+            }
+            Act::Publish { client, topic, qos } => {
+                invariants::note_known(self);
+                let name = self.clients[client].name.clone();
+                let message = self.oracle.make(&name, &topic, qos);
+                self.clients[client].to_send.push_back(message);
+                let mut out = BytesMut::new();
+                self.clients[client].publish(self.now, &mut self.oracle, &mut out);
+                self.send_up(client, out.freeze());
+            }
+            Act::Subscribe { client, filter } => {
+                let out = self.clients[client].want(filter, self.now, &mut self.oracle);
+                self.send_up(client, out.freeze());
+            }
+            Act::Toggle { client, filter } => {
+                let out = self.clients[client].toggle(filter, self.now, &mut self.oracle);
+                self.send_up(client, out.freeze());
+            }
+            Act::Resolve { client, terms } => self.clients[client].next_terms = terms,
+            Act::Crash { node, down } => {
+                self.crash(node);
+                self.at(down, Event::Boot { node });
+            }
+            Act::Die { node } => {
+                self.crash(node);
+                self.nodes[node].is_lost = true;
+            }
+            Act::Cut { a, b, kinds, down } => {
+                for kind in kinds {
+                    self.network.cut(a, b, kind);
+                    self.part(a, b, kind);
+                }
+                self.at(down, Event::Act(Act::Heal { a, b }));
+            }
+            Act::Break { a, b, kind } => self.part(a, b, kind),
+            Act::Heal { a, b } => self.network.heal(a, b),
+            Act::Drain { node, down } => {
+                self.drain(node, true);
+                self.at(down, Event::Act(Act::Undrain { node }));
+            }
+            Act::Undrain { node } => self.drain(node, false),
+            Act::Forget { node, to } => {
+                let key = self.nodes[node].id.key();
+                self.given_up.entry(node).or_insert(self.now..u64::MAX);
+                let is_there = |client: &&Client| match client.up {
+                    true => client.node == node,
+                    // It may be on its way to another.
+                    false => client.served_by == Some(node),
+                };
+                for client in self.clients.iter().filter(is_there) {
+                    self.oracle.given_up(&client.name, node);
+                }
+                self.tell_hub(to, HubIn::Forget(key));
+            }
+            Act::Drive { client, near } => {
+                self.oracle.roams(&self.clients[client].name);
+                self.drive(client, near);
+            }
+            Act::Slow { .. } | Act::Leap { .. } | Act::Deaf { .. } | Act::Pause { .. } => {
+                self.fault(act);
+            }
+        }
+    }
+}
