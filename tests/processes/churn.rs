@@ -51,8 +51,11 @@ fn security_a_client_that_changes_its_subscriptions_without_pause_ends_no_link()
     b.signal("CONT");
     restless.send(&subscribe(1, std::iter::once("last".to_owned()), 1));
     routed(&b, "last", &a);
-    until("its homes know all", || a.metric("verge_mesh_registry_lag_entries", "") == 0);
-    assert!(b.get("/api/v1/sessions/restless").to_string().contains("\"last\""));
+    // The route leaves before the subscription is stored, and its homes are told after.
+    until("its homes know all", || {
+        b.get("/api/v1/sessions/restless").to_string().contains("\"last\"")
+            && a.metric("verge_mesh_registry_lag_entries", "") == 0
+    });
     assert!(!a.log().contains("the lane is full"), "{}", a.log());
 }
 

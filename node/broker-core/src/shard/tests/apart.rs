@@ -81,6 +81,22 @@ fn one_that_ends_with_its_connection_does_so_while_its_older_logs_are_open_mqtt_
     assert_eq!(mesh.nodes[0].store.sessions().count(), 0);
 }
 
+#[test]
+fn a_log_of_a_session_that_ended_elsewhere_is_given_up() {
+    let mut mesh = Mesh::new(&["a", "b"]);
+    subscribed(&mut mesh, 0);
+    mesh.lost = vec!["Routed", "Refused"];
+    let client = mesh.at(1, |b| b.connect(&v5("v").persistent().expiry(1)));
+    mesh.at(1, |b| b.lose(client));
+    mesh.wait(2_000);
+    mesh.lost.pop();
+    mesh.at(0, |a| a.forward(1, "t", "for nobody"));
+    mesh.wait(70_000);
+    assert_eq!(mesh.nodes[0].store.sessions().count(), 0);
+    assert_eq!(mesh.nodes[0].rows(), (0, 0));
+    assert_eq!(mesh.nodes[0].ledger().discarded, 1);
+}
+
 /// Does something while the second node knows nothing of the others' sessions, nor they of its.
 fn behind_a_cut(mesh: &mut Mesh, act: impl FnOnce(&mut Mesh) -> Client) -> Client {
     let known = mesh.registry.remove(&key()).unwrap();

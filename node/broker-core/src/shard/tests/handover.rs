@@ -298,22 +298,6 @@ fn a_barrier_is_passed_when_all_that_was_planned_before_is_stored() {
 }
 
 #[test]
-fn a_log_of_a_session_that_ended_elsewhere_is_given_up() {
-    let mut mesh = Mesh::new(&["a", "b"]);
-    subscribed(&mut mesh, 0);
-    mesh.lost = vec!["Routed", "Refused"];
-    let client = mesh.at(1, |b| b.connect(&v5("v").persistent().expiry(1)));
-    mesh.at(1, |b| b.lose(client));
-    mesh.wait(2_000);
-    mesh.lost.pop();
-    mesh.at(0, |a| a.forward(1, "t", "for nobody"));
-    mesh.wait(70_000);
-    assert_eq!(sealed(&mut mesh, 0), 0);
-    assert_eq!(mesh.nodes[0].rows(), (0, 0));
-    assert_eq!(mesh.nodes[0].ledger().discarded, 1);
-}
-
-#[test]
 fn a_log_is_wanted_though_who_was_to_come_for_it_forgot_where_its_session_went() {
     let mut mesh = Mesh::new(&["a", "b", "c"]);
     subscribed(&mut mesh, 0);
