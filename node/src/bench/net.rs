@@ -55,6 +55,10 @@ pub(super) struct Client {
 pub(super) trait App {
     /// Connected, and subscribed if it wants to.
     fn ready(&mut self, _net: &mut Net, _id: usize) {}
+    /// Bytes came: how many of them are packets that it has read by itself.
+    fn bytes(&mut self, _net: &mut Net, _id: usize, _bytes: &[u8]) -> usize {
+        0
+    }
     /// A packet came.
     fn packet(&mut self, net: &mut Net, id: usize, packet: &Packet<'_>, at: u64);
     /// There is room to write again.
@@ -218,6 +222,7 @@ impl Net {
     }
 
     /// What is written at the end of this turn.
+    #[inline]
     pub(super) fn out(&mut self, id: usize) -> &mut BytesMut {
         let conn = &mut self.conns[id];
         if !conn.dirty && !conn.blocked {
@@ -395,6 +400,7 @@ impl Net {
         let generation = conn.generation;
         let mut used = 0;
         while self.is_current(id, generation) {
+            used += app.bytes(self, id, &bytes[used..]);
             let version = self.conns[id].version;
             let decoded = decode(&bytes[used..], version, &DecodeLimits::default());
             let Some((packet, size)) = decoded.map_err(|error| error.to_string())? else {

@@ -1,6 +1,6 @@
-//! The null broker: it reads, acknowledges and forwards, on one thread, with this project's codec
-//! and the generator's own I/O, and does nothing else. No broker with one thread and the same codec
-//! can be cheaper, so it is the measure of what the others add.
+//! The null broker: it reads, acknowledges and forwards, on one thread, with the generator's own I/O, and does
+//! nothing else. A PUBLISH is not checked, and goes on as the bytes that came. It is the measure of what the others
+//! add.
 //!
 //! Topics match exactly or by a filter's last level `+` or `#`; `$share` takes turns. It keeps no
 //! session, no retained message and no state of QoS 2.
@@ -8,11 +8,11 @@
 use std::collections::HashMap;
 use std::net::TcpListener;
 
-use bytes::BytesMut;
+use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 use verge_mqtt_proto::packet::suback::ReasonCodes;
 use verge_mqtt_proto::{
-    Ack, AckKind, Connack, ConnackProperties, Packet, PacketId, ProtocolVersion, Publish,
-    PublishProperties, QoS, ReasonCode, Suback, Unsuback,
+    Ack, AckKind, BareAck, Connack, ConnackProperties, DecodeLimits, Packet, PacketId, Publish,
+    QoS, ReasonCode, Suback, Unsuback, decode,
 };
 
 use super::net::{App, Net};
@@ -36,13 +36,20 @@ struct Peer {
     generation: u64,
 }
 
-/// A packet as it was encoded last, for the same message.
-#[derive(Default)]
-struct Encoded {
-    bytes: BytesMut,
-    form: Option<(QoS, ProtocolVersion)>,
+/// A PUBLISH as it came.
+struct Came<'a> {
+    bytes: &'a [u8],
+    qos: QoS,
+    topic: &'a [u8],
+    /// Where its packet id stands, above QoS 0.
     packet_id_at: usize,
 }
+
+/// First bytes of the acknowledgements that it sends (2.1.2).
+const PUBACK: u8 = 0x40;
+const PUBREC: u8 = 0x50;
+const PUBREL: u8 = 0x62;
+const PUBCOMP: u8 = 0x70;
 
 /// The null broker.
 #[derive(Default)]
@@ -52,7 +59,6 @@ struct Null {
     routes: Vec<Route>,
     peers: Vec<Peer>,
     generation: u64,
-    encoded: Encoded,
 }
 
 /// Serves until the process ends.
@@ -85,6 +91,7 @@ impl Null {
     }
 
     fn subscribe(&mut self, id: usize, filter: &str, qos: QoS) {
+        self.peer(id);
         let route = self.route(filter);
         self.routes[route].members.push((id, qos));
         self.generation += 1;
@@ -97,12 +104,13 @@ impl Null {
     }
 
     /// The routes of a topic, as its publisher's last.
-    fn resolve(&mut self, id: usize, topic: &str) {
+    fn resolve(&mut self, id: usize, topic: &[u8]) {
         let generation = self.generation;
         let peer = self.peer(id);
-        if peer.generation == generation && peer.topic == topic {
+        if peer.generation == generation && peer.topic.as_bytes() == topic {
             return;
         }
+        let topic = &*String::from_utf8_lossy(topic);
         let above = topic.rfind('/').map_or("", |at| &topic[..=at]);
         let keys = [(topic, false), (topic, true), (above, false), (above, true)];
         let found =
@@ -112,60 +120,86 @@ impl Null {
         *peer = Peer { next_id: peer.next_id, topic: topic.to_owned(), routes, generation };
     }
 
-    fn forward(&mut self, net: &mut Net, id: usize, publish: &Publish<'_>) {
-        self.resolve(id, publish.topic);
-        self.encoded.form = None;
-        let routes = std::mem::take(&mut self.peers[id].routes);
-        for route in &routes {
-            let route = &mut self.routes[*route];
+    fn forward(&mut self, net: &mut Net, id: usize, came: &Came<'_>) {
+        self.resolve(id, came.topic);
+        let version = net.conns[id].version;
+        for place in 0..self.peers[id].routes.len() {
+            let route = &mut self.routes[self.peers[id].routes[place]];
             let members = if route.shared && !route.members.is_empty() {
-                route.next = (route.next + 1) % route.members.len();
+                route.next = if route.next + 1 < route.members.len() { route.next + 1 } else { 0 };
                 &route.members[route.next..=route.next]
             } else {
                 &route.members[..]
             };
             for &(member, granted) in members {
-                let qos = granted.min(publish.qos);
-                self.encoded.make(publish, qos, net.conns[member].version);
-                if qos != QoS::AtMostOnce {
-                    if self.peers.len() <= member {
-                        self.peers.resize_with(member + 1, Peer::default);
+                let qos = granted.min(came.qos);
+                let next_id = &mut self.peers[member].next_id;
+                *next_id = next_id.checked_add(1).unwrap_or(1);
+                let packet_id = PacketId::new(*next_id).filter(|_| qos != QoS::AtMostOnce);
+                if (qos, net.conns[member].version) == (came.qos, version) {
+                    let out = net.out(member);
+                    let at = out.len() + came.packet_id_at;
+                    out.extend_from_slice(came.bytes);
+                    if let Some(packet_id) = packet_id {
+                        out[at..at + 2].copy_from_slice(&packet_id.get().to_be_bytes());
                     }
-                    let next_id = &mut self.peers[member].next_id;
-                    *next_id = next_id.checked_add(1).unwrap_or(1);
-                    let at = self.encoded.packet_id_at;
-                    self.encoded.bytes[at..at + 2].copy_from_slice(&next_id.to_be_bytes());
+                } else if let Ok(Some((Packet::Publish(publish), _))) =
+                    decode(came.bytes, version, &DecodeLimits::default())
+                {
+                    net.send(member, &Packet::Publish(Publish { qos, packet_id, ..publish }));
                 }
-                net.out(member).extend_from_slice(&self.encoded.bytes);
             }
         }
-        self.peers[id].routes = routes;
     }
 }
 
-impl Encoded {
-    fn make(&mut self, publish: &Publish<'_>, qos: QoS, version: ProtocolVersion) {
-        if self.form == Some((qos, version)) {
-            return;
-        }
-        self.bytes.clear();
-        let packet = Packet::Publish(Publish {
-            dup: false,
-            qos,
-            retain: false,
-            topic: publish.topic,
-            packet_id: (qos != QoS::AtMostOnce).then_some(PacketId(std::num::NonZeroU16::MIN)),
-            properties: PublishProperties::default(),
-            payload: publish.payload,
-        });
-        packet.encode(version, &mut self.bytes).expect("it was received, so it can be sent");
-        let section = usize::from(version.is_v5());
-        self.packet_id_at = (self.bytes.len() - publish.payload.len()).saturating_sub(section + 2);
-        self.form = Some((qos, version));
+impl<'a> Came<'a> {
+    /// The whole PUBLISH at the front of `input`, if it has its fields.
+    fn at_front(input: &'a [u8]) -> Option<Self> {
+        let first = input.first().filter(|first| *first >> 4 == 3)?;
+        let qos = QoS::from_bits(first >> 1 & 0b11)?;
+        let size = match *input {
+            [_, short @ ..=0x7f, ..] => 2 + usize::from(short),
+            _ => FixedHeader::decode(input).ok()??.packet_size(),
+        };
+        let bytes = input.get(..size)?;
+        let head = 2 + bytes[1..].iter().take_while(|byte| **byte > 0x7f).count();
+        let length = usize::from(u16::from_be_bytes(*bytes[head..].first_chunk()?));
+        let packet_id_at = head + 2 + length;
+        let topic = bytes.get(head + 2..packet_id_at)?;
+        let has_id = qos == QoS::AtMostOnce || packet_id_at + 2 <= size;
+        has_id.then_some(Self { bytes, qos, topic, packet_id_at })
     }
 }
 
 impl App for Null {
+    fn bytes(&mut self, net: &mut Net, id: usize, bytes: &[u8]) -> usize {
+        let answer = |net: &mut Net, kind, packet_id: &[u8]| {
+            net.out(id).extend_from_slice(&[kind, 2, packet_id[0], packet_id[1]]);
+        };
+        let mut rest = bytes;
+        loop {
+            if let Some(ack) = BareAck::at_front(rest) {
+                match ack.kind {
+                    AckKind::Pubrec => answer(net, PUBREL, &rest[2..]),
+                    AckKind::Pubrel => answer(net, PUBCOMP, &rest[2..]),
+                    AckKind::Puback | AckKind::Pubcomp => {}
+                }
+                rest = &rest[BareAck::BYTES..];
+            } else if let Some(came) = Came::at_front(rest) {
+                match came.qos {
+                    QoS::AtMostOnce => {}
+                    QoS::AtLeastOnce => answer(net, PUBACK, &rest[came.packet_id_at..]),
+                    QoS::ExactlyOnce => answer(net, PUBREC, &rest[came.packet_id_at..]),
+                }
+                self.forward(net, id, &came);
+                rest = &rest[came.bytes.len()..];
+            } else {
+                return bytes.len() - rest.len();
+            }
+        }
+    }
+
     fn packet(&mut self, net: &mut Net, id: usize, packet: &Packet<'_>, _: u64) {
         let mut answer = |kind, packet_id| {
             net.send(id, &Packet::Ack(Ack::new(kind, packet_id, ReasonCode::Success)));
@@ -175,14 +209,6 @@ impl App for Null {
                 net.conns[id].version = connect.version;
                 let connack = Connack::accepted(false, ConnackProperties::default());
                 net.send(id, &Packet::Connack(connack));
-            }
-            Packet::Publish(publish) => {
-                match (publish.qos, publish.packet_id) {
-                    (QoS::AtLeastOnce, Some(packet_id)) => answer(AckKind::Puback, packet_id),
-                    (QoS::ExactlyOnce, Some(packet_id)) => answer(AckKind::Pubrec, packet_id),
-                    (QoS::AtMostOnce | QoS::AtLeastOnce | QoS::ExactlyOnce, _) => {}
-                }
-                self.forward(net, id, publish);
             }
             Packet::Ack(ack) => match ack.kind {
                 AckKind::Pubrec => answer(AckKind::Pubrel, ack.packet_id),
@@ -220,7 +246,9 @@ impl App for Null {
                 self.closed(net, id);
                 net.close(id);
             }
-            Packet::Connack(_)
+            // A whole one has been read as bytes.
+            Packet::Publish(_)
+            | Packet::Connack(_)
             | Packet::Suback(_)
             | Packet::Unsuback(_)
             | Packet::Pingresp

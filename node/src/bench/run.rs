@@ -151,6 +151,7 @@ impl Look {
 const GENERATOR_BUSY: f64 = 0.9;
 const WAIT_HIGH: f64 = 0.1;
 const OTHERS_HIGH: f64 = 0.2;
+const LAG_HIGH_MS: f64 = 10.0;
 
 impl Outcome {
     fn note(&mut self, exchange: &Exchange) {
@@ -173,6 +174,9 @@ impl Outcome {
             let fan = self.counts.delivered as f64 / self.counts.sent.max(1) as f64;
             if self.rate < rate * fan * 0.98 {
                 notes.push("the asked rate was not kept up".to_owned());
+            }
+            if let Some(lag) = self.lag_p99_ms.filter(|lag| *lag > LAG_HIGH_MS) {
+                notes.push(format!("messages were written {lag:.0} ms late"));
             }
         }
         if !self.counts.is_clean() {
