@@ -1,12 +1,13 @@
 //! The bytes of one client: plain, TLS or QUIC, with or without WebSocket, and movable between
 //! threads.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Buf;
+use rustix::net::{RecvFlags, SendFlags};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use verge_model::Millis;
@@ -121,6 +122,16 @@ fn lost<T>() -> Poll<io::Result<T>> {
     Poll::Ready(Err(io::ErrorKind::NotConnected.into()))
 }
 
+/// The system call itself, as in [`send`]: the C library's is a point at which threads may be cancelled, which takes
+/// two atomic operations each time.
+fn recv(stream: &std::net::TcpStream, space: &mut [u8]) -> io::Result<usize> {
+    Ok(rustix::net::recv(stream, space, RecvFlags::empty())?)
+}
+
+fn send(stream: &std::net::TcpStream, bytes: &[u8]) -> io::Result<usize> {
+    Ok(rustix::net::send(stream, bytes, SendFlags::NOSIGNAL)?)
+}
+
 impl AsyncRead for Socket {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -132,7 +143,7 @@ impl AsyncRead for Socket {
             Home::Shard { may_read: false, .. } => Poll::Pending,
             Home::Shard { stream, may_read, ended } => {
                 let space = buf.initialize_unfilled();
-                let Poll::Ready(read) = ready_or_later(|| stream.read(space)) else {
+                let Poll::Ready(read) = ready_or_later(|| recv(stream, space)) else {
                     *may_read = false;
                     return Poll::Pending;
                 };
@@ -156,7 +167,7 @@ impl AsyncWrite for Socket {
     ) -> Poll<io::Result<usize>> {
         match &mut self.0 {
             Home::Runtime(stream) => Pin::new(&mut **stream).poll_write(cx, bytes),
-            Home::Shard { stream, .. } => ready_or_later(|| stream.write(bytes)),
+            Home::Shard { stream, .. } => ready_or_later(|| send(stream, bytes)),
             Home::Lost => lost(),
         }
     }
