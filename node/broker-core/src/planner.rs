@@ -169,6 +169,11 @@ impl Planner {
         self.topics.take(name, publisher, client, &self.shared)
     }
 
+    /// A topic as it was kept, if no subscription has changed since; to be given back as well.
+    pub(crate) fn known_topic(&mut self, name: &str) -> Option<Box<Topic>> {
+        self.topics.take_known(name, &self.shared)
+    }
+
     /// Keeps a topic for its next message.
     pub(crate) fn keep(&mut self, topic: Box<Topic>) {
         self.topics.keep(topic);

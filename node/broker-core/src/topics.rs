@@ -87,6 +87,15 @@ impl Topics {
         topic
     }
 
+    /// A topic as it was kept, if it is of the router's generation: no group has taken a turn for it.
+    pub(crate) fn take_known(&mut self, name: &str, shared: &NodeShared) -> Option<Box<Topic>> {
+        let generation = Some(shared.router.generation());
+        let place = self.places.get_mut(place_of(name))?;
+        let topic = place.take_if(|it| it.generation == generation && it.name.as_str() == name)?;
+        self.kept -= topic.matches.locals.len();
+        Some(topic)
+    }
+
     /// Keeps a topic for its next message.
     pub(crate) fn keep(&mut self, topic: Box<Topic>) {
         if topic.name.as_str().len() > TOPIC_BYTES_MAX {

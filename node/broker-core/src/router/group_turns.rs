@@ -23,7 +23,7 @@ impl GroupTurns {
     /// Who gets the next message: whose turn it is, or the next one after that who keeps up.
     pub(super) fn next(&self, pressure: &Pressure) -> Option<&Match> {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let first = self.seed.map_or(turn, |seed| chance(seed, turn)) as usize;
+        let first = self.number_of(turn);
         let count = self.members.len();
         let chosen = self.members.get(first.checked_rem(count)?)?;
         if pressure.has_room(chosen.session) {
@@ -31,6 +31,22 @@ impl GroupTurns {
         }
         let others = (1..count).map(|step| &self.members[(first + step) % count]);
         others.into_iter().find(|other| pressure.has_room(other.session)).or(Some(chosen))
+    }
+
+    /// Who may get a message.
+    pub(crate) fn members(&self) -> &[Match] {
+        &self.members
+    }
+
+    /// Who gets each of the next so many messages, if all keep up.
+    pub(crate) fn take(&self, count: usize) -> impl Iterator<Item = &Match> {
+        let first = self.turn.fetch_add(count as u32, Ordering::Relaxed);
+        let numbers = (0..count as u32).map(move |step| self.number_of(first.wrapping_add(step)));
+        numbers.filter_map(|number| self.members.get(number.checked_rem(self.members.len())?))
+    }
+
+    fn number_of(&self, turn: u32) -> usize {
+        self.seed.map_or(turn, |seed| chance(seed, turn)) as usize
     }
 }
 

@@ -139,6 +139,16 @@ impl Matches {
         self.locals.extend(self.turns.iter().filter_map(|turns| turns.next(pressure)).cloned());
     }
 
+    /// The sessions here, if none of them is a member that takes turns.
+    pub(crate) fn plain(&self) -> Option<&[Match]> {
+        self.turns.is_empty().then_some(&self.locals)
+    }
+
+    /// The group whose members take turns, if nobody else here gets the message.
+    pub(crate) fn sole_group(&self) -> Option<&GroupTurns> {
+        self.turns.first().filter(|_| self.turns.len() == 1 && self.plain == 0)
+    }
+
     /// Adds the member that a group chose.
     pub(super) fn add_member(&mut self, subscriber: &Subscriber, group: &Arc<TopicFilter>) {
         let share = Some(Arc::clone(group));

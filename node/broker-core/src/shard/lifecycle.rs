@@ -179,11 +179,13 @@ impl Shard {
         for (class, count) in session.outbound.away() {
             self.shared.ledger.settle(settled, class, count as u64);
         }
-        for class in session.outbound.forget_passing() {
+        let (loans, passed) = session.outbound.forget_passing();
+        for class in passed {
             self.shared.ledger.settle(settled, class, 1);
         }
         let rows = if is_long { session.outbound.all_away() } else { Vec::new() };
         let mut left = session.outbound.drain();
+        self.call_in(loans, &mut left, now);
         // A sealed log may have been read by the next owner.
         if !session.is_sealed() {
             left = self.redeliver(no, left, false, now);

@@ -49,6 +49,7 @@
 //! | `words` | reasons in words |
 //! | `view` | answers to the administrator |
 
+mod acks;
 mod admit;
 mod aged;
 mod ahead;
@@ -63,6 +64,7 @@ mod authors;
 mod auto_subscribe;
 mod away;
 mod border;
+mod burst;
 mod claimant;
 mod connack;
 mod connect;
@@ -147,6 +149,7 @@ use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashMap;
 use verge_mesh_proto::RouteHead;
 use verge_model::{Claim, ClientKey, MessageId, Millis, NodeKey, Now};
+use verge_mqtt_proto::{BareAck, Burst};
 use verge_storage::StoreError;
 
 use self::aged::Aging;
@@ -364,7 +367,19 @@ impl Shard {
     /// offers the rest again with what follows them, or after [`Output::Feed`].
     pub fn handle_bytes(&mut self, conn: ConnId, input: &[u8], now: Now) -> usize {
         let (mut used, searched) = (0, self.turn.searched);
-        while let Some(step) = self.next_event(conn, &input[used..], now) {
+        // Until it is seen that this client's packets are to be read one by one.
+        let (mut has_acks, mut has_bursts) = (true, true);
+        loop {
+            let (rest, mut step) = (&input[used..], Some(0));
+            if has_acks && BareAck::at_front(rest).is_some() {
+                step = self.take_acks(conn, rest, now);
+                has_acks = step.is_some();
+            } else if has_bursts && Burst::is_likely(rest) {
+                step = self.take_burst(conn, rest, now);
+                has_bursts = step.is_some();
+            }
+            let step = step.filter(|step| *step > 0).or_else(|| self.next_event(conn, rest, now));
+            let Some(step) = step else { break };
             used += step;
             self.rest_after(streams::api::Via::control(conn), searched);
         }

@@ -3,23 +3,29 @@
 //!
 //! What is in flight to a session that ends with its connection is never sent again. So such a
 //! session needs the packet id of a message, and nothing else of it
-//! (`mqtt-proto/src/session/outbound/passing.rs`). Who cannot be sent to at once is owed the message
-//! as always.
+//! (`mqtt-proto/src/session/outbound/passing.rs`). A group's member holds a copy at QoS 1, which is another
+//! member's if it leaves. Who cannot be sent to at once is owed the message as always.
 
 use std::sync::Arc;
 
 use smallvec::SmallVec;
 use verge_model::Now;
-use verge_mqtt_proto::{AckKind, InboundPublish, QoS, ReasonCode};
+use verge_mqtt_proto::session::{Lent, Loan, OrderKey};
+use verge_mqtt_proto::{AckKind, InboundPublish, QoS, ReasonCode, TopicFilter};
+use verge_storage::key::LANE_OWN;
 
 use super::Shard;
 use super::api::{SessionNo, StreamNo};
 use super::outgoing::write_publish;
 use super::pass::{identify, publish_of};
+use super::publish::{expiry_of, kept_of};
 use super::streams::api::Via;
 use crate::extension::events::EventKind;
 use crate::router::Match;
 use crate::topics::Topic;
+
+/// Largest payload that is copied for a member of a group. Larger ones are shared with its output.
+const LOAN_BYTES_MAX: usize = 4 * 1024;
 
 impl Shard {
     /// Whether nothing of a message above QoS 0 is stored, and it waits for nothing that is.
@@ -58,7 +64,7 @@ impl Shard {
         self.frames.clear();
         let mut left = SmallVec::<[&Match; 4]>::new();
         for found in &topic.matches.locals {
-            if !self.pass_to(found, topic, inbound, now) {
+            if !self.pass_to(found, publisher, topic, inbound, now) {
                 left.push(found);
             }
         }
@@ -84,10 +90,23 @@ impl Shard {
     fn pass_to(
         &mut self,
         found: &Match,
+        publisher: SessionNo,
         topic: &Topic,
         inbound: &InboundPublish<'_>,
         now: Now,
     ) -> bool {
+        let (qos, class) = (inbound.qos.min(found.qos), topic.rules.class);
+        let mut loan = None;
+        // What was sent at QoS 2 goes to no other member [MQTT-4.8.2-5].
+        if let Some(group) = found.share.as_deref().filter(|_| qos == QoS::AtLeastOnce) {
+            if found.shard != self.config.index || inbound.payload.len() > LOAN_BYTES_MAX {
+                return false;
+            }
+            loan = self.loan_of(group, publisher, topic, inbound, now);
+            if loan.is_none() {
+                return false;
+            }
+        }
         let Self { sessions, conns, turn, config, frames, tally, spare, wide, .. } = self;
         let Some(session) = sessions.get_mut(&found.session) else { return false };
         let conn = session.conn.and_then(|id| conns.get_mut(&id));
@@ -97,17 +116,17 @@ impl Shard {
                 && conn.out_len() < config.output_bytes_high
         };
         let Some(conn) = conn.filter(is_ready) else { return false };
-        let (qos, class) = (inbound.qos.min(found.qos), topic.rules.class);
         let mut packet_id = None;
         if qos != QoS::AtMostOnce {
-            // Another member of a group gets it if this one leaves without acknowledging it.
-            let is_kept = session.is_durable() || found.share.is_some();
             session.outbound.tell_time(now.mono);
             let is_clear = session.outbound.is_clear() && !wide.has(session.no);
-            if is_kept || !is_clear || !session.moving.is_at_rest() {
+            if session.is_durable() || !is_clear || !session.moving.is_at_rest() {
                 return false;
             }
-            packet_id = session.outbound.pass(qos, class);
+            packet_id = match loan {
+                Some(loan) => session.outbound.lend(loan),
+                None => session.outbound.pass(qos, class),
+            };
             if packet_id.is_none() {
                 return false;
             }
@@ -136,5 +155,27 @@ impl Shard {
         tally.sent(qos);
         turn.mark_dirty(conn);
         true
+    }
+
+    /// The copy of a message that a member of this group holds; `None` if its publisher has no session any more.
+    fn loan_of(
+        &mut self,
+        group: &TopicFilter,
+        publisher: SessionNo,
+        topic: &Topic,
+        inbound: &InboundPublish<'_>,
+        now: Now,
+    ) -> Option<Loan> {
+        Some(Loan::from(Lent {
+            group,
+            publisher: self.authors.of(self.sessions.get(&publisher)?),
+            topic: &topic.name,
+            payload: inbound.payload,
+            properties: kept_of(inbound),
+            qos: inbound.qos,
+            class: topic.rules.class,
+            expires_at: expiry_of(inbound, now),
+            after: OrderKey { lane: LANE_OWN, seq: self.shared.last_queue_seq() },
+        }))
     }
 }

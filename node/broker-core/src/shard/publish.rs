@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use verge_model::{Extent, Mutation, Now, client_id_of};
+use verge_model::{Extent, Mutation, Now, UnixMillis, client_id_of};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Receipt, Will};
 use verge_mqtt_proto::{
@@ -180,18 +180,16 @@ impl Shard {
         now: Now,
     ) -> Option<Message> {
         let session = self.sessions.get(&publisher)?;
-        let properties = publish.properties.as_deref();
-        let expiry = properties.and_then(|properties| properties.message_expiry_interval);
         Some(Message {
             id: self.shared.next_message_id(),
             publisher: self.authors.of(session).clone(),
             stamp: self.shared.stamp(now.wall),
-            expires_at: expiry.map(|secs| now.wall + Duration::from_secs(u64::from(secs))),
+            expires_at: expiry_of(publish, now),
             topic: topic.name.clone(),
             qos: publish.qos,
             retain: publish.retain,
             class: topic.rules.class,
-            properties: properties.map(KeptProperties::from).unwrap_or_default(),
+            properties: kept_of(publish),
             payload: Bytes::copy_from_slice(publish.payload),
             row: None,
         })
@@ -427,4 +425,17 @@ impl Shard {
             self.acknowledge(via, kind, packet_id, reason);
         }
     }
+}
+
+/// When a PUBLISH that comes now stops being worth delivering [MQTT-3.3.2-5].
+#[inline]
+pub(super) fn expiry_of(publish: &InboundPublish<'_>, now: Now) -> Option<UnixMillis> {
+    let secs = publish.properties.as_deref()?.message_expiry_interval?;
+    Some(now.wall + Duration::from_secs(u64::from(secs)))
+}
+
+/// Its properties that are forwarded unaltered.
+#[inline]
+pub(super) fn kept_of(publish: &InboundPublish<'_>) -> KeptProperties {
+    publish.properties.as_deref().map(KeptProperties::from).unwrap_or_default()
 }

@@ -11,12 +11,13 @@
 //! a member refused [MQTT-4.8.2-6]. The rows of the old debt go and those of the new one come in one
 //! batch.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use verge_model::{Claim, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
-use verge_mqtt_proto::session::{Entry, InflightState, StreamTag};
+use verge_mqtt_proto::session::{Entry, InflightState, Loan, StreamTag};
 use verge_mqtt_proto::{PacketId, QoS, TopicFilter};
 
 use super::Shard;
@@ -67,6 +68,19 @@ impl Shard {
         }
         self.deliver_again(deliveries);
         stay
+    }
+
+    /// Puts what was lent to a member among its entries, where it was sent.
+    pub(super) fn call_in(&self, loans: VecDeque<(PacketId, Loan)>, all: &mut Entries, now: Now) {
+        if loans.is_empty() {
+            return;
+        }
+        all.extend(loans.into_iter().map(|(id, loan)| {
+            let entry = loan.into_entry(self.shared.next_message_id(), self.shared.stamp(now.wall));
+            (entry, Some((id, InflightState::Published)))
+        }));
+        // Those with one place stay in their order: the entry that was given it, then the loans.
+        all.sort_by_key(|(entry, _)| entry.order);
     }
 
     /// Gives another member what an older log brings for a group that the session has left; false if there is none.

@@ -28,6 +28,19 @@ impl Tally {
         self.received[qos as usize] += 1;
     }
 
+    /// A client published so many.
+    pub(super) fn received_many(&mut self, qos: QoS, count: usize) {
+        self.received[qos as usize] += count;
+    }
+
+    /// So many that nobody keeps were sent, and are debts above QoS 0.
+    pub(super) fn passed(&mut self, qos: QoS, class: Class, count: usize) {
+        self.sent[qos as usize] += count;
+        if qos != QoS::AtMostOnce {
+            self.accepted[class as usize] += count as u64;
+        }
+    }
+
     /// A PUBLISH was sent to a client for the first time.
     pub(super) fn sent(&mut self, qos: QoS) {
         self.sent[qos as usize] += 1;

@@ -59,6 +59,11 @@ pub(super) const SEARCHED_MAX: usize = 32_768;
 /// A message that is sent counts as so many nodes. It takes longer, but many that are written at once take less.
 const SENT: usize = 2;
 
+/// How many messages for so many subscribers each a client publishes before others have their turn.
+pub(super) fn messages_before_rest(subscribers: usize) -> usize {
+    SEARCHED_MAX.div_ceil(1 + subscribers * SENT)
+}
+
 /// What happens when a batch is durable.
 #[derive(Debug)]
 pub(super) enum Effect {
@@ -308,6 +313,11 @@ impl Turn {
     #[inline]
     pub(super) fn found(&mut self, matches: &mut Matches) {
         self.searched += 1 + std::mem::take(&mut matches.steps) + matches.locals.len() * SENT;
+    }
+
+    /// Counts messages whose subscribers were known, so many for each.
+    pub(super) fn found_again(&mut self, messages: usize, subscribers: usize) {
+        self.searched += messages * (1 + subscribers * SENT);
     }
 
     /// Counts a session that was read, with so many places of its queue.

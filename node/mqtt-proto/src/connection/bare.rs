@@ -2,24 +2,48 @@
 //!
 //! Whatever is not exactly that form is left to the decoder, which says what is wrong with it.
 
-use super::event::{Event, InboundPublish, ResolvedTopic};
+use super::event::{InboundPublish, ResolvedTopic};
 use crate::codec::string::Reader;
 use crate::codec::{DecodeLimits, ProtocolVersion};
-use crate::{PacketId, QoS, ReasonCode};
+use crate::{AckKind, PacketId, QoS};
 
-/// Bytes of an acknowledgement that is its identifier alone.
-pub(super) const ACK_BYTES: usize = 4;
+/// An acknowledgement that is its identifier alone, and so a success (3.4.2.1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BareAck {
+    /// Which one.
+    pub kind: AckKind,
+    /// Of which message.
+    pub packet_id: PacketId,
+}
 
-/// An acknowledgement that is its identifier alone.
-pub(super) fn ack<'a>(input: &[u8]) -> Option<Event<'a>> {
-    let [first, 2, high, low, ..] = *input else { return None };
-    let packet_id = PacketId::new(u16::from_be_bytes([high, low]))?;
-    let reason = ReasonCode::Success;
-    match first {
-        0x40 => Some(Event::Puback { packet_id, reason }),
-        0x50 => Some(Event::Pubrec { packet_id, reason }),
-        0x62 => Some(Event::Pubrel { packet_id, reason }),
-        0x70 => Some(Event::Pubcomp { packet_id, reason }),
+impl BareAck {
+    /// Its bytes on the wire.
+    pub const BYTES: usize = 4;
+
+    /// The one at the front of `input`.
+    #[must_use]
+    #[inline]
+    pub fn at_front(input: &[u8]) -> Option<Self> {
+        let [first, 2, high, low, ..] = *input else { return None };
+        let kind = match first {
+            0x40 => AckKind::Puback,
+            0x50 => AckKind::Pubrec,
+            0x62 => AckKind::Pubrel,
+            0x70 => AckKind::Pubcomp,
+            _ => return None,
+        };
+        Some(Self { kind, packet_id: PacketId::new(u16::from_be_bytes([high, low]))? })
+    }
+}
+
+/// The bytes of the fixed header, and of all, of a PUBLISH of less than 16 KiB without DUP.
+#[inline]
+pub(super) fn publish_sizes(input: &[u8]) -> Option<(usize, usize)> {
+    match *input {
+        [0x30..=0x35, length @ ..=0x7f, ..] => Some((2, 2 + usize::from(length))),
+        [0x30..=0x35, low, high @ 1..=0x7f, ..] => {
+            Some((3, 3 + (usize::from(low & 0x7f) | usize::from(high) << 7)))
+        }
         _ => None,
     }
 }
@@ -31,14 +55,8 @@ pub(super) fn publish<'a>(
     version: ProtocolVersion,
     limits: &DecodeLimits,
 ) -> Option<(InboundPublish<'a>, usize)> {
-    let (first, head, remaining) = match *input {
-        [first @ 0x30..=0x35, length @ ..=0x7f, ..] => (first, 2, usize::from(length)),
-        [first @ 0x30..=0x35, low, high @ 1..=0x7f, ..] => {
-            (first, 3, usize::from(low & 0x7f) | usize::from(high) << 7)
-        }
-        _ => return None,
-    };
-    let size = head + remaining;
+    let (head, size) = publish_sizes(input)?;
+    let first = input[0];
     let mut reader =
         Reader::new(input.get(head..size).filter(|_| size <= limits.packet_bytes_max)?);
     let qos = QoS::from_bits(first >> 1 & 0b11)?;

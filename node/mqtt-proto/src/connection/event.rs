@@ -65,6 +65,7 @@ pub enum Event<'a> {
 }
 
 impl Event<'_> {
+    #[inline]
     pub(super) fn of_ack(ack: &Ack<'_>) -> Self {
         let (packet_id, reason) = (ack.packet_id, ack.reason);
         match ack.kind {

@@ -27,6 +27,7 @@
 //! packets and says why to close; answers are written by whoever owns the session.
 
 mod bare;
+pub mod burst;
 pub mod close;
 pub mod event;
 mod handshake;
@@ -41,6 +42,7 @@ use std::time::Duration;
 
 use verge_model::Millis;
 
+pub use self::bare::BareAck;
 use self::close::{CloseCause, CloseReason, Farewell};
 use self::event::{Event, InboundPublish, ResolvedTopic};
 use self::handshake::ClientTerms;
@@ -52,7 +54,7 @@ use crate::codec::{
     DecodeLimits, PACKET_BYTES_MAX, ProtocolVersion, decode, decode_ack, decode_after,
     decode_publish,
 };
-use crate::packet::ack::AckKind;
+use crate::packet::ack::{Ack, AckKind};
 use crate::packet::auth::Auth;
 use crate::packet::connect::RECEIVE_MAXIMUM_DEFAULT;
 use crate::packet::disconnect::Disconnect;
@@ -181,6 +183,26 @@ impl Connection {
                 Err(CloseReason { cause, farewell })
             }
         }
+    }
+
+    /// The caller has read a [`BareAck`] or a [burst](Self::peek_burst) by itself.
+    #[inline]
+    pub fn on_packet(&mut self, now: Millis) {
+        self.keep_alive.on_packet(now);
+    }
+
+    /// The caller has read a PUBLISH that is not answered for good at once; whether that is within the Receive
+    /// Maximum. One that is repeated counts once.
+    #[inline]
+    pub fn on_publish_read(&mut self, packet_id: PacketId) -> bool {
+        self.receiving.on_publish(packet_id)
+    }
+
+    /// QoS 1 and 2 messages of the control stream that were not answered for good.
+    #[must_use]
+    #[inline]
+    pub fn open_publishes(&self) -> usize {
+        self.receiving.open_len()
     }
 
     /// The CONNECT is accepted and CONNACK written: packets that wait in the buffer may be read.
@@ -430,8 +452,9 @@ impl Connection {
         &mut self,
         input: &'a [u8],
     ) -> Result<Option<(Event<'a>, usize)>, CloseCause> {
-        if let Some(event) = bare::ack(input) {
-            return Ok(Some((event, bare::ACK_BYTES)));
+        if let Some(BareAck { kind, packet_id }) = BareAck::at_front(input) {
+            let event = Event::of_ack(&Ack::new(kind, packet_id, ReasonCode::Success));
+            return Ok(Some((event, BareAck::BYTES)));
         }
         let version = self.version().unwrap_or(ProtocolVersion::V4);
         let limits = self.limits(self.config.packet_bytes_max);

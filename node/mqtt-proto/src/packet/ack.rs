@@ -178,6 +178,7 @@ impl Encode for Ack<'_> {
     }
 
     /// Nearly all are their identifier alone, and fit into any limit.
+    #[inline]
     fn encode_within(
         &self,
         version: ProtocolVersion,

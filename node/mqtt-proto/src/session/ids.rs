@@ -24,6 +24,7 @@ impl IdList {
     }
 
     /// Puts an id behind all others.
+    #[inline]
     pub(super) fn push(&mut self, id: PacketId) {
         let id = id.get();
         self.mixed |= self.ids.back().is_some_and(|last| self.offset(id) <= self.offset(*last));
@@ -54,7 +55,20 @@ impl IdList {
         if *self.ids.front()? == id {
             return Some(0);
         }
+        // Ids are given one after the other, and seldom one in between is gone.
+        let offset = self.offset(id);
+        if self.ids.get(usize::from(offset)) == Some(&id) {
+            return Some(usize::from(offset));
+        }
         let last = *self.ids.back()?;
+        if !self.mixed && offset > self.offset(last) {
+            // An id about to be given.
+            return None;
+        }
+        self.search(id, last)
+    }
+
+    fn search(&self, id: u16, last: u16) -> Option<usize> {
         if last == id {
             return Some(self.ids.len() - 1);
         }
@@ -63,12 +77,7 @@ impl IdList {
             let found = front.iter().position(|other| *other == id);
             return found.or_else(|| Some(front.len() + back.iter().position(|o| *o == id)?));
         }
-        let offset = self.offset(id);
-        // Beyond the last: an id about to be given.
-        if offset > self.offset(last) {
-            return None;
-        }
-        self.ids.binary_search_by_key(&offset, |other| self.offset(*other)).ok()
+        self.ids.binary_search_by_key(&self.offset(id), |other| self.offset(*other)).ok()
     }
 
     /// The id at a place.
@@ -91,6 +100,7 @@ impl IdList {
     }
 
     /// How far an id is from the first, around the number of all ids.
+    #[inline]
     fn offset(&self, id: u16) -> u16 {
         id.wrapping_sub(self.ids.front().copied().unwrap_or_default())
     }

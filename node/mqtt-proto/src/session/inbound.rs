@@ -37,6 +37,7 @@ struct Received {
 
 impl Inbound {
     /// Notes a QoS 2 PUBLISH. The caller stores the id in the same batch as the message.
+    #[inline]
     pub fn handle_publish(&mut self, id: PacketId) -> Receipt {
         let received = self.received.get_or_insert_default();
         if received.ids.back().is_none_or(|last| *last < id) {
@@ -57,9 +58,13 @@ impl Inbound {
 
     /// Notes a PUBREL; false if no message with this id was pending (answered with 0x92 in
     /// MQTT 5.0). The caller deletes the stored id before it answers.
+    #[inline]
     pub fn handle_pubrel(&mut self, id: PacketId) -> bool {
         let Some(received) = &mut self.received else { return false };
         received.forget_earlier(id);
+        if received.ids.pop_front_if(|first| *first == id).is_some() {
+            return true;
+        }
         let place = received.ids.binary_search(&id);
         place.is_ok_and(|place| received.ids.remove(place).is_some())
     }
@@ -74,6 +79,7 @@ impl Inbound {
 
     /// Notes that a PUBLISH comes without DUP: if its id is pending from an earlier connection, the
     /// client has let go of what had it, where this server could not hear that.
+    #[inline]
     pub fn handle_first(&mut self, id: PacketId) {
         if let Some(received) = &mut self.received
             && received.forget_earlier(id)
@@ -122,6 +128,7 @@ impl Inbound {
 }
 
 impl Received {
+    #[inline]
     fn forget_earlier(&mut self, id: PacketId) -> bool {
         let place = self.earlier.binary_search(&id);
         place.is_ok_and(|place| self.earlier.remove(place) == id)

@@ -16,8 +16,9 @@ pub mod will;
 
 pub use inbound::{Inbound, Receipt};
 pub use outbound::{
-    Entry, Held, Hold, Inflight, InflightState, Oldest, OrderKey, Outbound, OutboundLimits, Place,
-    Received, Refusal, Step, Stored, Waiting, Wanted, is_below, name_in_session,
+    Entry, Held, Hold, Inflight, InflightState, Lent, Loan, Oldest, OrderKey, Outbound,
+    OutboundLimits, Place, Received, Refusal, Step, Stored, Waiting, Wanted, is_below,
+    name_in_session,
 };
 pub use packet_id::PacketIds;
 pub use stream_tag::StreamTag;

@@ -23,6 +23,7 @@ use smallvec::SmallVec;
 use verge_model::{Epoch, MessageId};
 
 use self::lane::Lane;
+pub use self::loan::{Lent, Loan};
 use self::passing::Passing;
 use self::window::Window;
 use super::inflight::InflightList;
@@ -515,7 +516,8 @@ impl Outbound {
         self.lanes.iter().for_each(Lane::check_invariants);
         let inflight = self.inflight.iter().map(|(_, inflight)| &inflight.entry);
         let inflight = inflight.map(|entry| entry.message.queue_bytes()).sum::<usize>();
-        assert_eq!(self.bytes, inflight + self.lanes.iter().map(Lane::bytes).sum::<usize>());
+        let lent = self.passing.lent().map(|(_, bytes)| bytes).sum::<usize>();
+        assert_eq!(self.bytes, inflight + lent + self.lanes.iter().map(Lane::bytes).sum::<usize>());
         assert_eq!(self.queued, self.lanes.iter().map(Lane::len).sum::<usize>());
         assert!(self.lanes.iter().is_sorted_by_key(|lane| (lane.class, lane.lane)));
         assert!(!self.recalled || self.lanes.iter().all(|lane| lane.away_len() == 0));
@@ -555,6 +557,7 @@ mod bounds;
 mod held;
 mod hold;
 mod lane;
+mod loan;
 mod marks;
 mod moved;
 mod parked;

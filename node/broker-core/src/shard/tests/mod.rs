@@ -20,6 +20,7 @@ mod apart;
 mod authenticate;
 mod away;
 mod bridge;
+mod burst;
 mod changed;
 mod connack;
 mod connect;

@@ -1,9 +1,11 @@
 //! Messages that nobody keeps: for sessions that end with their connections.
 
-use verge_mqtt_proto::{AckKind, ReasonCode};
+use std::time::Duration;
+
+use verge_mqtt_proto::{AckKind, ProtocolVersion, ReasonCode};
 
 use super::bed::Bed;
-use super::client::{Client, post, v4, v5, want};
+use super::client::{Client, post, read, v4, v5, want};
 use crate::ledger::DropReason;
 
 #[test]
@@ -121,4 +123,37 @@ fn pair(bed: &mut Bed, qos: u8) -> (Client, Client) {
     let publisher = bed.connect(&v5("pub"));
     bed.got(publisher);
     (sub, publisher)
+}
+
+#[test]
+fn what_a_member_did_not_acknowledge_goes_on_as_it_was_published_and_in_order() {
+    let mut bed = Bed::new(1);
+    let first = bed.connect(&v5("first"));
+    bed.send(first, first.subscribe(1, want("$share/g/t", 1)));
+    let publisher = bed.connect(&v5("pub"));
+    // One is too large to be copied, and is an entry between the loans.
+    let large = &*"x".repeat(5_000).leak();
+    let posts = [
+        post("t", "one").q2(1).expiry(60),
+        post("t", "taken").q1(2),
+        post("t", large).q1(3),
+        post("t", "stale").q1(4).expiry(5),
+        post("t", "last").q1(5).saying(&[("lane", "left")]),
+    ];
+    for post in posts {
+        bed.send(publisher, publisher.publish(post));
+    }
+    bed.send(first, first.ack(AckKind::Puback, 16_386));
+    let second = bed.connect(&v5("second"));
+    bed.send(second, second.subscribe(1, want("$share/g/t", 2)));
+    bed.got(second);
+    bed.wait(Duration::from_secs(10));
+    bed.lose(first);
+    bed.send(second, second.ack(AckKind::Puback, 16_386));
+    let mut raw = bed.raw(second);
+    assert!(raw.windows(10).any(|bytes| bytes == b"lane\0\x04left"), "[MQTT-3.3.2-17]");
+    let large = format!("publish t q1 id=16386 {large:?}");
+    let all = ["publish t q2 id=16385 expiry=50 \"one\"", &large, "publish t q1 id=16387 \"last\""];
+    assert_eq!(read(ProtocolVersion::V5, &mut raw), all);
+    assert_eq!((bed.held(), bed.ledger().redelivered, bed.ledger().delivered), (2, 3, 2));
 }

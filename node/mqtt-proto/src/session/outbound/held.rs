@@ -56,6 +56,7 @@ impl Outbound {
             held.add(entry.message.class, 1, entry.message.queue_bytes());
         }
         self.passing.classes().for_each(|class| held.add(class, 1, 0));
+        self.passing.lent().for_each(|(class, bytes)| held.add(class, 0, bytes));
         self.lanes.iter().for_each(|lane| held.add(lane.class, lane.len(), lane.bytes()));
         held
     }

@@ -2,15 +2,16 @@
 //!
 //! A session that ends with its connection is never sent a message again, so once a PUBLISH is
 //! written nobody needs what was in it. What is left until the client has acknowledged it is its
-//! packet id, for flow control, and its class, for the books.
+//! packet id, for flow control, and its class, for the books; and of a group's message a [`Loan`].
 
 use std::collections::VecDeque;
 
 use verge_model::Class;
 
-use super::{InflightState, Outbound};
+use super::{InflightState, Loan, Outbound, OutboundLimits};
+use crate::message::queue_bytes;
 use crate::session::ids::IdList;
-use crate::{AckKind, PacketId, QoS};
+use crate::{AckKind, KeptProperties, PacketId, QoS};
 
 /// What is left of such a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,6 +19,7 @@ struct Passed {
     qos: QoS,
     class: Class,
     state: InflightState,
+    is_lent: bool,
 }
 
 /// What is left of all of them, in the order in which they were sent. No more than a Receive Maximum.
@@ -25,11 +27,12 @@ struct Passed {
 pub(super) struct Passing {
     ids: IdList,
     messages: VecDeque<Passed>,
+    loans: VecDeque<(PacketId, Loan)>,
 }
 
 impl Passing {
     pub(super) const fn new() -> Self {
-        Self { ids: IdList::new(), messages: VecDeque::new() }
+        Self { ids: IdList::new(), messages: VecDeque::new(), loans: VecDeque::new() }
     }
 
     #[inline]
@@ -47,7 +50,14 @@ impl Passing {
         self.messages.iter().map(|message| message.class)
     }
 
+    /// Class and bytes of each that is lent.
+    pub(super) fn lent(&self) -> impl Iterator<Item = (Class, usize)> {
+        self.loans.iter().map(|(_, loan)| (loan.class, loan.queue_bytes))
+    }
+
     pub(super) fn check_invariants(&self) {
+        let lent = self.ids.iter().zip(&self.messages).filter(|(_, message)| message.is_lent);
+        assert!(lent.map(|(id, _)| id).eq(self.loans.iter().map(|(id, _)| *id)));
         assert_eq!(self.ids.len(), self.messages.len());
         self.ids.check_invariants();
     }
@@ -56,15 +66,48 @@ impl Passing {
 impl Outbound {
     /// Gives a message that is kept nowhere its packet id, if [nothing waits](Self::is_clear) and one
     /// is free. The caller sends it.
+    #[inline]
     pub fn pass(&mut self, qos: QoS, class: Class) -> Option<PacketId> {
+        self.push_passing(Passed { qos, class, state: InflightState::Published, is_lent: false })
+    }
+
+    /// How many packets of at most so many bytes may be passed, or lent, one after the other: [nothing
+    /// waits](Self::is_clear) before any of them.
+    #[must_use]
+    pub fn room_to_pass(&self, packet_bytes: usize) -> usize {
+        if !self.is_clear() {
+            return 0;
+        }
+        let OutboundLimits { messages_max, bytes_max } = self.limits;
+        let each = packet_bytes + queue_bytes("", &[], &KeptProperties::default());
+        let by_bytes = (bytes_max / 2).saturating_sub(self.bytes) / each;
+        let by_count = (messages_max / 2).saturating_sub(self.len());
+        usize::from(self.window.limit() - self.outstanding).min(by_count).min(by_bytes)
+    }
+
+    /// As [`pass`](Self::pass) at QoS 1, for a message of a group, if there is room for its copy.
+    pub fn lend(&mut self, loan: Loan) -> Option<PacketId> {
+        if self.bytes + loan.queue_bytes > self.limits.bytes_max {
+            return None;
+        }
+        let (qos, class, state) = (QoS::AtLeastOnce, loan.class, InflightState::Published);
+        let id = self.push_passing(Passed { qos, class, state, is_lent: true })?;
+        self.bytes += loan.queue_bytes;
+        self.passing.loans.push_back((id, loan));
+        Some(id)
+    }
+
+    #[inline]
+    fn push_passing(&mut self, message: Passed) -> Option<PacketId> {
         let id = self.allocate()?;
         self.passing.ids.push(id);
-        self.passing.messages.push_back(Passed { qos, class, state: InflightState::Published });
+        self.passing.messages.push_back(message);
         self.note_sent(id);
         Some(id)
     }
 
     /// PUBACK or PUBCOMP of a message that is kept nowhere, or a PUBREC that refuses it: its class.
+    #[inline]
     pub fn passed(&mut self, id: PacketId, kind: AckKind) -> Option<Class> {
         let place = self.passing.ids.place(id)?;
         let message = self.passing.messages[place];
@@ -79,11 +122,12 @@ impl Outbound {
         if !due {
             return None;
         }
-        self.take_passing(place);
+        self.take_passing(place, id);
         Some(message.class)
     }
 
     /// PUBREC of a message that is kept nowhere, whose PUBREL is due then; false if there is none.
+    #[inline]
     pub fn passed_half(&mut self, id: PacketId) -> bool {
         let place = self.passing.ids.place(id);
         let message = place.and_then(|place| self.passing.messages.get_mut(place));
@@ -98,20 +142,31 @@ impl Outbound {
     /// The message that was just given this packet id was not sent.
     pub fn unpass(&mut self, id: PacketId) {
         if let Some(place) = self.passing.ids.place(id) {
-            self.take_passing(place);
+            self.take_passing(place, id);
         }
     }
 
-    fn take_passing(&mut self, place: usize) {
-        if let Some(id) = self.passing.ids.get(place) {
-            self.window.heard(id, self.outstanding);
-        }
+    #[inline]
+    fn take_passing(&mut self, place: usize, id: PacketId) {
+        self.window.heard(id, self.outstanding);
         self.passing.ids.remove(place);
-        match place {
+        let message = match place {
             0 => self.passing.messages.pop_front(),
             _ => self.passing.messages.remove(place),
         };
         self.outstanding = self.outstanding.saturating_sub(1);
+        if message.is_some_and(|message| message.is_lent) {
+            self.end_loan(id);
+        }
+    }
+
+    fn end_loan(&mut self, id: PacketId) {
+        let loans = &mut self.passing.loans;
+        let loan = match loans.iter().position(|(lent, _)| *lent == id) {
+            Some(0) => loans.pop_front(),
+            place => place.and_then(|place| loans.remove(place)),
+        };
+        self.bytes -= loan.map_or(0, |(_, loan)| loan.queue_bytes);
     }
 
     /// Whether a message that is kept nowhere has this packet id.
@@ -120,18 +175,20 @@ impl Outbound {
         self.passing.contains(id)
     }
 
-    /// Forgets what was kept nowhere, and was not acknowledged: the class of each.
-    pub fn forget_passing(&mut self) -> impl Iterator<Item = Class> {
-        let passing = std::mem::take(&mut self.passing);
-        passing.messages.into_iter().map(|message| message.class)
+    /// Forgets what was kept nowhere, and was not acknowledged: the loans, and the class of each of the others.
+    pub fn forget_passing(&mut self) -> (VecDeque<(PacketId, Loan)>, impl Iterator<Item = Class>) {
+        self.bytes -= self.passing.lent().map(|(_, bytes)| bytes).sum::<usize>();
+        let Passing { messages, loans, .. } = std::mem::take(&mut self.passing);
+        (loans, messages.into_iter().filter(|it| !it.is_lent).map(|message| message.class))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{OutboundLimits, Step};
+    use super::super::{Lent, OrderKey, Step};
     use super::*;
     use crate::session::outbound::tests::entry;
+    use crate::{TopicFilter, TopicName};
 
     #[test]
     fn what_is_kept_nowhere_counts_until_it_is_acknowledged() {
@@ -160,7 +217,37 @@ mod tests {
         outbound.check_invariants();
 
         outbound.pass(QoS::ExactlyOnce, class).unwrap();
-        assert_eq!(outbound.forget_passing().collect::<Vec<_>>(), [class]);
+        assert_eq!(outbound.forget_passing().1.collect::<Vec<_>>(), [class]);
         assert_eq!(outbound.len(), 1);
+    }
+
+    #[test]
+    fn loans_count_for_the_bounds_of_their_queue() {
+        let mut outbound = Outbound::new(0, OutboundLimits { messages_max: 100, bytes_max: 500 });
+        outbound.connected(10);
+        let (group, topic) =
+            (TopicFilter::parse("$share/g/t").unwrap(), TopicName::parse("t").unwrap());
+        let loan = || {
+            Loan::from(Lent {
+                group: &group,
+                publisher: "car",
+                topic: &topic,
+                payload: &[7; 135],
+                properties: KeptProperties::default(),
+                qos: QoS::AtLeastOnce,
+                class: Class::Control,
+                expires_at: None,
+                after: OrderKey { lane: 1, seq: 0 },
+            })
+        };
+        assert_eq!(outbound.room_to_pass(136), 1, "half of it is filled one by one");
+        let ids = [(); 3].map(|()| outbound.lend(loan()));
+        assert_eq!((ids[2], outbound.bytes(), outbound.held().total_bytes()), (None, 400, 400));
+        assert_eq!(outbound.room_to_pass(136), 0);
+        outbound.passed(ids[1].unwrap(), AckKind::Puback).unwrap();
+        outbound.check_invariants();
+        let (loans, others) = outbound.forget_passing();
+        assert_eq!((Some(loans[0].0), loans.len(), others.count()), (ids[0], 1, 0));
+        assert_eq!(outbound.bytes(), 0);
     }
 }
