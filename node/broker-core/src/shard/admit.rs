@@ -101,7 +101,7 @@ impl Shard {
             QoS::AtMostOnce | QoS::AtLeastOnce => AckKind::Puback,
         };
         let is_v5 = self.conns.get(&via.conn).is_some_and(|conn| conn.version().is_v5());
-        if !is_v5 || !self.turn.is_order_held() {
+        if !is_v5 || !self.turn.is_order_held(via.conn) {
             return self.refuse(via, kind, packet_id, now);
         }
         if kind == AckKind::Pubrec {
@@ -157,7 +157,7 @@ impl Shard {
         };
         let Some(packet_id) = publish.packet_id else { return };
         let reason = ReasonCode::PayloadFormatInvalid;
-        if self.turn.is_order_held() {
+        if self.turn.is_order_held(via.conn) {
             // Acknowledgements keep the order of their PUBLISH packets. [MQTT-4.6.0-2]
             self.turn.when_durable(Effect::Acknowledge { via, kind, packet_id, reason });
         } else {

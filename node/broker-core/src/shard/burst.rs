@@ -29,7 +29,7 @@ impl Shard {
         let conn = self.conns.get(&id).filter(|conn| conn.wants_bytes())?;
         let publisher =
             conn.session().filter(|_| conn.streams.is_none() && conn.meter.is_none())?;
-        let burst = conn.machine.peek_burst(input).filter(|burst| self.is_plain(burst))?;
+        let burst = conn.machine.peek_burst(input).filter(|burst| self.is_plain(id, burst))?;
         // The first message to a topic finds out who gets it.
         let Some(topic) = self.planner.known_topic(burst.topic) else { return Some(0) };
         let room = self.room_of_all(&topic, &burst, now);
@@ -43,9 +43,10 @@ impl Shard {
     }
 
     /// Whether nothing in the node has a say in such messages just now.
-    fn is_plain(&self, burst: &Burst<'_>) -> bool {
+    fn is_plain(&self, id: ConnId, burst: &Burst<'_>) -> bool {
         let extensions = &self.shared.extensions;
-        let may_wait = || self.turn.is_order_held() || extensions.events.is_on(EventKind::Dropped);
+        let may_wait =
+            || self.turn.is_order_held(id) || extensions.events.is_on(EventKind::Dropped);
         !self.turn.is_full()
             && !self.trails.is_any()
             && !self.shared.router.pressure().is_any()

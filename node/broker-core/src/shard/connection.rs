@@ -365,6 +365,7 @@ impl Shard {
         if let Some(no) = conn.session() {
             self.trails.disconnected(no);
         }
+        self.turn.order.ended(id);
         self.positions.forget(id);
         self.steering.forget(id);
         if let Some(armed) = conn.armed.at() {

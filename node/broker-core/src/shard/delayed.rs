@@ -23,6 +23,7 @@ use verge_storage::key::DelayedKey;
 use verge_storage::record::DelayedRecord;
 
 use super::api::{DelayedView, SessionNo, ShardIndex};
+use super::publish::Source;
 use super::streams::api::Via;
 use super::turn::Effect;
 use super::{Shard, Timer};
@@ -242,7 +243,7 @@ impl Shard {
             self.turn.promise(rules.promise.unwrap_or(self.config.promise));
         }
         self.send_transients(&plan);
-        self.accept(plan, None, delayed.stored, now);
+        self.accept(plan, Source::Node, delayed.stored, now);
         if delayed.stored {
             self.turn.when_durable(Effect::Published(Box::new(delayed)));
         } else {

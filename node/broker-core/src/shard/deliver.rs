@@ -342,7 +342,7 @@ impl Shard {
     /// Does what waited for a batch that is now durable.
     pub(super) fn effect_durable(&mut self, effect: Effect, now: Now) {
         match effect {
-            Effect::Deliver(deliveries) | Effect::Redeliver(deliveries) => {
+            Effect::Deliver(_, deliveries) | Effect::Redeliver(deliveries) => {
                 self.hand_out(deliveries, now);
             }
             Effect::Waits(delayed) => self.wait_until_due(*delayed),
@@ -409,7 +409,7 @@ impl Shard {
     /// Takes back what waited for a batch that was not stored: nothing of it may be said.
     pub(super) fn effect_failed(&mut self, effect: Effect, error: &StoreError, now: Now) {
         match effect {
-            Effect::Deliver(deliveries) => self.deliver_unstored(deliveries, now),
+            Effect::Deliver(_, deliveries) => self.deliver_unstored(deliveries, now),
             // Their publishers were told long ago that they are kept.
             Effect::Redeliver(mut deliveries) => {
                 for (_, delivery) in &mut deliveries {

@@ -95,6 +95,7 @@ mod marks;
 mod moving;
 mod offer;
 mod open;
+mod order;
 mod outgoing;
 mod owed;
 mod own;

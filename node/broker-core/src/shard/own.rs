@@ -12,6 +12,7 @@ use verge_mqtt_proto::{KeptProperties, QoS, TopicFilter, TopicName};
 
 use super::Shard;
 use super::api::{ConnId, NodeMessage, SessionNo};
+use super::publish::Source;
 use crate::extension::counts::Counted;
 use crate::extension::events::{EventKind, EventPayload};
 
@@ -34,7 +35,7 @@ impl Shard {
         });
         let plan = self.planner.plan_own(&message, now, &mut self.turn.batch);
         if plan.stored {
-            return self.accept(plan, None, false, now);
+            return self.accept(plan, Source::Node, false, now);
         }
         // Events happen in the middle of what they tell of; they are delivered after it.
         for (shard, delivery) in plan.deliveries {

@@ -15,7 +15,7 @@ use verge_mqtt_proto::{AckKind, InboundPublish, QoS, ReasonCode, TopicFilter};
 use verge_storage::key::LANE_OWN;
 
 use super::Shard;
-use super::api::{SessionNo, StreamNo};
+use super::api::{ConnId, SessionNo, StreamNo};
 use super::outgoing::write_publish;
 use super::pass::{identify, publish_of};
 use super::publish::{expiry_of, kept_of};
@@ -31,12 +31,13 @@ impl Shard {
     /// Whether nothing of a message above QoS 0 is stored, and it waits for nothing that is.
     pub(super) fn is_passing(
         &self,
+        conn: ConnId,
         publisher: SessionNo,
         topic: &Topic,
         publish: &InboundPublish<'_>,
     ) -> bool {
         let expiry = publish.properties.as_deref().and_then(|sent| sent.message_expiry_interval);
-        !self.turn.is_order_held()
+        !self.turn.is_order_held(conn)
             && !self.is_stored(publisher, topic, publish)
             && expiry != Some(0)
             // What is told of a dropped message is what was kept.

@@ -15,12 +15,24 @@ use verge_storage::Promise;
 use super::Shard;
 use super::api::{ConnId, HubMail, Output, SessionNo};
 use super::asked::Named;
+use super::order::Behind;
 use super::streams::api::Via;
 use super::turn::Effect;
 use crate::planner::Plan;
 use crate::router::Origin;
 use crate::rule::Scope;
 use crate::topics::Topic;
+
+/// Whose message is accepted.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Source {
+    /// A client's, which is owed this acknowledgement.
+    Asks(Via, AckKind, PacketId, ReasonCode),
+    /// A client's at QoS 0.
+    Client(ConnId),
+    /// A Will, a message that was delayed, or one of the node itself.
+    Node,
+}
 
 impl Shard {
     /// Takes a PUBLISH, unless it must wait for a subscriber to have room: then nothing is done.
@@ -128,7 +140,7 @@ impl Shard {
         if publish.qos != QoS::AtMostOnce
             && !counted
             && named.is_none()
-            && self.is_passing(no, &topic, publish)
+            && self.is_passing(via.conn, no, &topic, publish)
         {
             self.pass_owed(via, no, &topic, publish, now);
             return self.planner.keep(topic);
@@ -222,7 +234,7 @@ impl Shard {
         match (publish.qos, publish.packet_id) {
             (QoS::AtLeastOnce, Some(packet_id)) => {
                 let kind = AckKind::Puback;
-                self.accept(plan, Some((via, kind, packet_id, reason)), false, now);
+                self.accept(plan, Source::Asks(via, kind, packet_id, reason), false, now);
             }
             (QoS::ExactlyOnce, Some(packet_id)) => {
                 let durable = self.sessions.get(&no).is_some_and(|session| session.is_durable());
@@ -231,10 +243,10 @@ impl Shard {
                     self.turn.promise(promise.unwrap_or_default());
                 }
                 let kind = AckKind::Pubrec;
-                self.accept(plan, Some((via, kind, packet_id, reason)), durable, now);
+                self.accept(plan, Source::Asks(via, kind, packet_id, reason), durable, now);
             }
             (QoS::AtMostOnce | QoS::AtLeastOnce | QoS::ExactlyOnce, _) => {
-                self.accept(plan, None, false, now);
+                self.accept(plan, Source::Client(via.conn), false, now);
             }
         }
     }
@@ -299,7 +311,7 @@ impl Shard {
         if let Some(session) = self.sessions.get_mut(&no).filter(|_| kind == AckKind::Pubrec) {
             session.forget_received(via.stream, packet_id);
         }
-        self.accept(Plan::default(), Some((via, kind, packet_id, reason)), false, now);
+        self.accept(Plan::default(), Source::Asks(via, kind, packet_id, reason), false, now);
     }
 
     /// Publishes a Will, or a message of the node itself.
@@ -342,21 +354,23 @@ impl Shard {
             self.turn.promise(rules.promise.unwrap_or_default());
         }
         self.send_transients(&plan);
-        self.accept(plan, None, false, now);
+        self.accept(plan, Source::Node, false, now);
     }
 
     /// Acknowledges the PUBLISH and hands out its plan's deliveries: at once if nothing about it is
-    /// stored and nothing before it waits, else when the batch is durable. A publication never
-    /// passes an earlier one of the same shard [MQTT-4.6.0-6], unless both are QoS 0.
-    pub(super) fn accept(
-        &mut self,
-        plan: Plan,
-        ack: Option<(Via, AckKind, PacketId, ReasonCode)>,
-        stored: bool,
-        now: Now,
-    ) {
+    /// stored and nothing before it waits, else when the batch is durable. A publication
+    /// above QoS 0 never passes an earlier one of [its publisher](super::order).
+    pub(super) fn accept(&mut self, plan: Plan, source: Source, stored: bool, now: Now) {
         let Plan { deliveries, stored: rows, .. } = plan;
-        let waits = rows || stored || (ack.is_some() && self.turn.is_order_held());
+        let (ack, behind) = match source {
+            Source::Asks(via, kind, packet_id, reason) => {
+                (Some((via, kind, packet_id, reason)), Behind::Publisher(via.conn))
+            }
+            Source::Client(conn) => (None, Behind::Publisher(conn)),
+            Source::Node => (None, Behind::All),
+        };
+        let waits =
+            rows || stored || ack.is_some_and(|(via, ..)| self.turn.is_order_held(via.conn));
         if !waits {
             if let Some((via, kind, packet_id, reason)) = ack {
                 self.acknowledge(via, kind, packet_id, reason);
@@ -372,7 +386,7 @@ impl Shard {
             self.turn.when_durable(Effect::Acknowledge { via, kind, packet_id, reason });
         }
         if !deliveries.is_empty() {
-            self.turn.when_durable(Effect::Deliver(deliveries));
+            self.turn.when_durable(Effect::Deliver(behind, deliveries));
         }
     }
 
@@ -394,7 +408,7 @@ impl Shard {
             Receipt::Again => {
                 let kind = AckKind::Pubrec;
                 let reason = ReasonCode::Success;
-                if self.turn.is_order_held() {
+                if self.turn.is_order_held(via.conn) {
                     // The first one may be among what waits.
                     let effect = Effect::Acknowledge { via, kind, packet_id, reason };
                     self.turn.when_durable(effect);

@@ -63,7 +63,7 @@ impl Shard {
     /// The next owner says PUBREC for each id of a log that was just sealed. Under `strict` it is not told
     /// them before this node would have said so itself.
     pub(super) fn await_vouching(&mut self, no: SessionNo) {
-        let waits = self.shared.copies.is_strict() && self.turn.is_order_held();
+        let waits = self.shared.copies.is_strict() && self.turn.is_any_order_held();
         let Some(session) = self.sessions.get_mut(&no).filter(|_| waits) else { return };
         if received_of(session).iter().any(|id| *id != 0)
             && let Some(sealed) = session.sealed_mut()

@@ -23,6 +23,7 @@ use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::key::LANE_OWN;
 
 use super::api::{ConnId, Delivery, Output, SessionNo};
+use super::order::Behind;
 use super::turn::Effect;
 use super::{Shard, Timer};
 use crate::debts::put_delivery;
@@ -392,7 +393,7 @@ impl Shard {
         // It follows the SUBACK, whatever that waits for.
         let deliveries = std::iter::once((self.config.index, delivery)).collect();
         if self.turn.is_waiting() {
-            self.turn.when_durable(Effect::Deliver(deliveries));
+            self.turn.when_durable(Effect::Deliver(Behind::All, deliveries));
         } else {
             self.hand_out(deliveries, now);
         }

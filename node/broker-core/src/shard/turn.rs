@@ -16,6 +16,7 @@ use super::connection::Conn;
 use super::delayed::DelayedMessage;
 use super::gathered::Gathered;
 use super::marks::Marks;
+use super::order::{Behind, Order};
 use super::rows::Life;
 use super::session::Session;
 use super::streams::api::Via;
@@ -68,7 +69,7 @@ pub(super) fn messages_before_rest(subscribers: usize) -> usize {
 #[derive(Debug)]
 pub(super) enum Effect {
     /// Hand out the deliveries of a plan.
-    Deliver(Deliveries),
+    Deliver(Behind, Deliveries),
     /// Hand out what groups took from one member for another.
     Redeliver(Deliveries),
     /// Let a message wait that is published later.
@@ -143,15 +144,12 @@ impl Effect {
         )
     }
 
-    /// Whether publications that come later are not passed on, and not acknowledged, before it
-    /// [MQTT-4.6.0-2, MQTT-4.6.0-6].
-    fn is_in_order(&self) -> bool {
+    /// Whose publications that come later are not passed on, and not acknowledged, before it.
+    fn behind(&self) -> Option<Behind> {
         match self {
-            Self::Deliver(_)
-            | Self::Redeliver(_)
-            | Self::Waits(_)
-            | Self::Published(_)
-            | Self::Acknowledge { .. } => true,
+            Self::Deliver(behind, _) => Some(*behind),
+            Self::Acknowledge { via, .. } => Some(Behind::Publisher(via.conn)),
+            Self::Redeliver(_) | Self::Waits(_) | Self::Published(_) => Some(Behind::All),
             Self::Publish { .. }
             | Self::Packet { .. }
             | Self::FinishStream(_)
@@ -175,7 +173,7 @@ impl Effect {
             | Self::Gathered(_)
             | Self::Replay(_)
             | Self::MadeUp
-            | Self::Restated { .. } => false,
+            | Self::Restated { .. } => None,
         }
     }
 }
@@ -195,7 +193,7 @@ pub(super) struct Turn {
     /// Promises of batches that are committed here and must be elsewhere too, oldest first.
     promised: VecDeque<(Ticket, Vec<Effect>)>,
     /// Effects, of this turn and of what waits, that later publications do not pass.
-    in_order: usize,
+    pub(super) order: Order,
     next_ticket: u64,
     /// Deliveries of this turn for each shard, not yet mailed.
     deliveries: Vec<Vec<Delivery>>,
@@ -236,7 +234,7 @@ impl Turn {
             effects: Vec::new(),
             waiting: VecDeque::new(),
             promised: VecDeque::new(),
-            in_order: 0,
+            order: Order::default(),
             next_ticket: 1,
             deliveries: (0..config.count).map(|_| Vec::new()).collect(),
             mailed: 0,
@@ -267,14 +265,22 @@ impl Turn {
 
     /// Lets `effect` happen when the rows of this turn, and all before, are durable.
     pub(super) fn when_durable(&mut self, effect: Effect) {
-        self.in_order += usize::from(effect.is_in_order());
+        if let Some(behind) = effect.behind() {
+            self.order.hold(behind);
+        }
         self.effects.push(effect);
     }
 
-    /// Whether a publication, or its acknowledgement, waits. Rows alone, as of queues that are being
-    /// drained, hold nobody up.
-    pub(super) fn is_order_held(&self) -> bool {
-        self.in_order > 0 || !self.promised.is_empty()
+    /// Whether what is published on this connection waits for an earlier publication, or its acknowledgement. Rows
+    /// alone, as of queues that are being drained, hold nobody up.
+    #[inline]
+    pub(super) fn is_order_held(&self, conn: ConnId) -> bool {
+        self.order.holds(conn) || !self.promised.is_empty()
+    }
+
+    /// Whether anybody's would.
+    pub(super) fn is_any_order_held(&self) -> bool {
+        self.order.holds_any() || !self.promised.is_empty()
     }
 
     /// Whether rows or effects wait, of this turn or an earlier one.
@@ -409,7 +415,7 @@ impl Turn {
     pub(super) fn committed(&mut self, ticket: Ticket) -> (Vec<Effect>, Elsewhere) {
         let first = self.waiting.pop_front_if(|(first, ..)| *first <= ticket);
         let Some((_, effects, elsewhere)) = first else { return Default::default() };
-        self.in_order -= effects.iter().filter(|effect| effect.is_in_order()).count();
+        effects.iter().filter_map(Effect::behind).for_each(|behind| self.order.release(behind));
         (effects, elsewhere)
     }
 

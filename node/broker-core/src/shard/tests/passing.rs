@@ -157,3 +157,43 @@ fn what_a_member_did_not_acknowledge_goes_on_as_it_was_published_and_in_order() 
     assert_eq!(read(ProtocolVersion::V5, &mut raw), all);
     assert_eq!((bed.held(), bed.ledger().redelivered, bed.ledger().delivered), (2, 3, 2));
 }
+
+/// A node whose disk takes long, and a message of "slow" to `kept` that waits for it; `sub` wants all.
+fn behind_the_disk() -> (Bed, [Client; 3]) {
+    let mut bed = Bed::new(1);
+    let keeper = bed.connect(&v5("keeper").persistent());
+    bed.send(keeper, keeper.subscribe(1, want("kept", 1)));
+    let [sub, slow, other] = ["sub", "slow", "other"].map(|name| bed.connect(&v5(name)));
+    bed.send(sub, sub.subscribe(1, want("+", 1)));
+    for client in [sub, slow, other] {
+        bed.got(client);
+    }
+    bed.commits = false;
+    bed.send(slow, slow.publish(post("kept", "first").q1(1)));
+    (bed, [sub, slow, other])
+}
+
+#[test]
+fn only_its_own_publisher_waits_for_a_message_that_is_stored_mqtt_4_6_0_6() {
+    let (mut bed, [sub, slow, other]) = behind_the_disk();
+    bed.send(slow, slow.publish(post("t", "second").q1(2)));
+    bed.send(other, other.publish(post("t", "warning").q1(1)));
+    bed.expect(other, &["puback 1"]);
+    bed.expect(slow, &[]);
+    bed.expect(sub, &["publish t q1 id=16385 \"warning\""]);
+    bed.commit_all();
+    bed.expect(slow, &["puback 1", "puback 2"]);
+    bed.expect(sub, &["publish kept q1 id=16386 \"first\"", "publish t q1 id=16387 \"second\""]);
+    bed.send(slow, slow.publish(post("t", "third").q1(3)));
+    bed.expect(slow, &["puback 3"]);
+}
+
+#[test]
+fn a_publisher_does_not_pass_its_message_by_another_connection() {
+    let (mut bed, [sub, ..]) = behind_the_disk();
+    let again = bed.connect(&v5("slow"));
+    bed.send(again, again.publish(post("t", "second").q1(1)));
+    bed.expect(sub, &[]);
+    bed.commit_all();
+    bed.expect(sub, &["publish kept q1 id=16385 \"first\"", "publish t q1 id=16386 \"second\""]);
+}
