@@ -16,7 +16,7 @@ use rustc_hash::FxBuildHasher;
 
 /// Tables: with a million values, each that doubles moves some four thousand of them. Without any,
 /// they are 8 KiB.
-const TABLES: usize = 256;
+pub(crate) const TABLES: usize = 256;
 
 /// Where a hash says which table; tables use the lowest and the highest bits for themselves.
 const TABLE_SHIFT: u32 = 40;
@@ -110,7 +110,7 @@ impl<T> Spread<T> {
     }
 }
 
-fn table_of(hash: u64) -> usize {
+pub(crate) fn table_of(hash: u64) -> usize {
     (hash >> TABLE_SHIFT) as usize % TABLES
 }
 

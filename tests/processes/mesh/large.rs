@@ -56,7 +56,7 @@ fn who_subscribes_after_a_million_others_gets_messages_of_other_nodes() {
     );
 
     let each = || used().saturating_sub(idle) / 950_000;
-    until("a route takes little", || each() < 150);
+    until("a route takes little", || each() < 100);
     println!("a route of another node takes {} B", each());
     // Who comes later gets a snapshot, and never holds it twice.
     let late = site.mesh_node("late", "rsu", &[&region]).started();

@@ -1,7 +1,6 @@
 //! Filters without wildcards: they match the topic that is the same text.
 //!
-//! In a mesh most of them are wanted by one other node and nobody else: a vehicle's own, at all nodes but one. Those
-//! have a table to themselves, and nothing but their text and that node.
+//! In a mesh most of them are wanted by one other node and nobody else: those are [`Soles`].
 
 use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;
@@ -10,6 +9,7 @@ use rustc_hash::FxBuildHasher;
 use verge_model::NodeKey;
 
 use super::entry::Entry;
+use super::soles::Soles;
 use crate::spread::Spread;
 
 /// Filters without wildcards.
@@ -17,7 +17,7 @@ use crate::spread::Spread;
 pub struct ExactFilters {
     entries: Spread<Box<Exact>>,
     /// Those whose entry would be [`Entry::Remote`]. No filter is in both.
-    soles: Spread<Sole>,
+    soles: Soles,
 }
 
 /// A filter, and who wants it. Boxed: tables grow by moving pointers, and their empty places cost
@@ -29,32 +29,14 @@ struct Exact {
     entry: Entry,
 }
 
-/// The key of the one node that wants a filter, then the filter.
-#[derive(Debug)]
-struct Sole(Box<[u8]>);
-
-impl Sole {
-    fn new(node: NodeKey, filter: &str) -> Self {
-        Self([&node.0.to_ne_bytes(), filter.as_bytes()].concat().into())
-    }
-
-    fn node(&self) -> NodeKey {
-        NodeKey(u64::from_ne_bytes(*self.0.first_chunk().expect("it begins with a key")))
-    }
-
-    fn filter(&self) -> &[u8] {
-        &self.0[size_of::<NodeKey>()..]
-    }
-}
-
 impl ExactFilters {
     /// Visits those who want this topic, if any do.
     pub fn matching(&self, topic: &str, visit: impl FnOnce(&Entry)) {
         let hash = hash(topic);
         if let Some(exact) = self.entries.get(hash, |exact| *exact.text == *topic) {
             visit(&exact.entry);
-        } else if let Some(sole) = self.soles.get(hash, |sole| sole.filter() == topic.as_bytes()) {
-            visit(&Entry::Remote(sole.node()));
+        } else if let Some(node) = self.soles.get(hash, topic) {
+            visit(&Entry::Remote(node));
         }
     }
 
@@ -74,8 +56,7 @@ impl ExactFilters {
     pub fn get_or_insert(&mut self, filter: &str, text: impl FnOnce() -> Arc<str>) -> &mut Entry {
         let at = hash(filter);
         let make = || {
-            let sole = self.soles.remove(at, |sole| sole.filter() == filter.as_bytes());
-            let entry = sole.map_or(Entry::Nobody, |sole| Entry::Remote(sole.node()));
+            let entry = self.soles.remove(at, filter).map_or(Entry::Nobody, Entry::Remote);
             Box::new(Exact { text: text(), entry })
         };
         let is = |exact: &Exact| *exact.text == *filter;
@@ -84,18 +65,19 @@ impl ExactFilters {
 
     /// Takes note that a node wants the bare filter, if nobody else wants any form of it; whether that is so.
     pub fn add_sole(&mut self, filter: &str, node: NodeKey) -> bool {
-        self.get(filter).is_none() && self.sole_or_insert(filter, node) == node
+        self.get(filter).is_none() && self.soles.get_or_insert(filter, node) == node
     }
 
     /// Takes from the entry of a filter, and forgets the filter if nobody wants it then.
     pub fn update<R>(&mut self, filter: &str, take: impl FnOnce(&mut Entry) -> R) -> Option<R> {
         let at = hash(filter);
         if self.entries.get(at, |exact| *exact.text == *filter).is_none() {
-            let change = |sole: &mut Sole| {
-                let mut entry = Entry::Remote(sole.node());
-                (take(&mut entry), entry.is_empty())
-            };
-            return self.soles.update(at, |sole| sole.filter() == filter.as_bytes(), change);
+            let mut entry = Entry::Remote(self.soles.get(at, filter)?);
+            let result = take(&mut entry);
+            if entry.is_empty() {
+                self.soles.remove(at, filter);
+            }
+            return Some(result);
         }
         let mut left = None;
         let change = |exact: &mut Box<Exact>| {
@@ -107,7 +89,7 @@ impl ExactFilters {
         };
         let result = self.entries.update(at, |exact| *exact.text == *filter, change);
         if let Some(node) = left {
-            self.sole_or_insert(filter, node);
+            self.soles.get_or_insert(filter, node);
         }
         result
     }
@@ -133,21 +115,12 @@ impl ExactFilters {
 
     /// The same for the routes of other nodes, all of them.
     pub fn remote_routes_of(&self, part: usize, visit: &mut impl FnMut(NodeKey, &str)) -> bool {
-        for sole in self.soles.part(part).into_iter().flatten() {
-            visit(sole.node(), str::from_utf8(sole.filter()).expect("it was given as text"));
-        }
+        self.soles.part(part).for_each(|(node, filter)| visit(node, filter));
         self.for_each_of(part, |filter, entry| entry.remote_routes(filter, visit))
-    }
-
-    /// The one node that wants a filter; this one, if none did.
-    fn sole_or_insert(&mut self, filter: &str, node: NodeKey) -> NodeKey {
-        let is = |sole: &Sole| sole.filter() == filter.as_bytes();
-        let make = || Sole::new(node, filter);
-        self.soles.get_or_insert_with(hash(filter), is, |sole| hash(sole.filter()), make).node()
     }
 }
 
-fn hash(filter: impl AsRef<[u8]>) -> u64 {
+pub(super) fn hash(filter: impl AsRef<[u8]>) -> u64 {
     let mut hasher = FxBuildHasher.build_hasher();
     hasher.write(filter.as_ref());
     hasher.finish()

@@ -31,6 +31,7 @@ pub mod narrow;
 pub mod parts;
 pub mod remote;
 pub mod shared;
+mod soles;
 pub mod strategy;
 pub mod subscribers;
 pub mod trie;
