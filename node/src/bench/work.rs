@@ -73,6 +73,9 @@ impl Kind {
 
 /// Publishers and subscribers of pairs.
 const PAIRS: usize = 50;
+/// The same where latency is to be the broker's: under load one thread takes most of a millisecond to go round a
+/// hundred sockets, the generator's as any broker's.
+const FEW: usize = 10;
 /// Publishers of fan-in and shared groups, subscribers of fan-out.
 const MANY: usize = 100;
 /// Members of a shared group.
@@ -98,6 +101,10 @@ pub(super) fn list(quick: bool) -> Vec<Work> {
                 list.push(work(format!("{name}-qos{}-{size}", qos.bits()), kind));
             }
         }
+    }
+    for qos in QoS::ALL {
+        let few = Exchange { publishers: FEW, subscribers: FEW, ..exchange(Shape::Pairs, qos, 64) };
+        list.push(work(format!("few-pairs-qos{}-64B", qos.bits()), Kind::Exchange(few)));
     }
     for qos in QoS::ALL {
         let kind = Kind::Hop(exchange(Shape::Pairs, qos, 64));
