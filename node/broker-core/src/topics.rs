@@ -22,7 +22,7 @@ const PLACES: usize = 4_096;
 const MATCHES_KEPT_MAX: usize = 65_536;
 
 /// The longest topic that is kept, in bytes.
-const TOPIC_BYTES_MAX: usize = 512;
+pub(crate) const TOPIC_BYTES_MAX: usize = 512;
 
 /// A topic.
 #[derive(Debug)]

@@ -14,10 +14,11 @@ use verge_storage::key::LANE_OWN;
 
 use super::Shard;
 use super::api::{ConnId, SessionNo, StreamNo};
+use super::passing::may_lend;
 use super::turn::messages_before_rest;
 use crate::extension::events::EventKind;
 use crate::router::Match;
-use crate::topics::Topic;
+use crate::topics::{TOPIC_BYTES_MAX, Topic};
 
 /// By how many bytes a packet may grow for a subscriber of MQTT 5.0: the Property Length, and one of its own length.
 const GROWTH_BYTES: usize = 2;
@@ -32,7 +33,7 @@ impl Shard {
         let burst = conn.machine.peek_burst(input).filter(|burst| self.is_plain(id, burst))?;
         // The first message to a topic finds out who gets it.
         let Some(topic) = self.planner.known_topic(burst.topic) else { return Some(0) };
-        let room = self.room_of_all(&topic, &burst, now);
+        let room = self.room_of_all(publisher, &topic, &burst, now);
         let taken =
             burst.first(room).and_then(|burst| self.accept_burst(id, publisher, burst, now));
         if let Some(burst) = &taken {
@@ -51,6 +52,7 @@ impl Shard {
             && !self.trails.is_any()
             && !self.shared.router.pressure().is_any()
             && burst.qos <= self.config.qos_max
+            && burst.topic.len() <= TOPIC_BYTES_MAX
             && !burst.topic.starts_with('$')
             && !extensions.rewrites.of_publish()
             && !extensions.topic_metrics.is_active()
@@ -58,7 +60,13 @@ impl Shard {
     }
 
     /// How many messages of it all who may get one can be sent now.
-    fn room_of_all(&mut self, topic: &Topic, burst: &Burst<'_>, now: Now) -> usize {
+    fn room_of_all(
+        &mut self,
+        publisher: SessionNo,
+        topic: &Topic,
+        burst: &Burst<'_>,
+        now: Now,
+    ) -> usize {
         let matches = &topic.matches;
         let goes_further = !matches.remotes.is_empty()
             || !topic.rules.uplinks.is_empty()
@@ -68,7 +76,11 @@ impl Shard {
             (None, Some(all)) if !all.is_empty() => all,
             (_, _) => return 0,
         };
-        if goes_further || matches.varies {
+        let group = all.first().and_then(|found| found.share.as_deref());
+        let Some(author) = self.sessions.get(&publisher).map(|it| self.authors.of(it)) else {
+            return 0;
+        };
+        if goes_further || matches.varies || group.is_some_and(|group| !may_lend(group, author)) {
             return 0;
         }
         let most = messages_before_rest(matches.locals.len());
@@ -140,12 +152,8 @@ impl Shard {
         self.turn.found_again(burst.count, topic.matches.locals.len());
         let Some(group) = topic.matches.sole_group() else {
             for found in &topic.matches.locals {
-                self.send_packets(
-                    found,
-                    topic.rules.class,
-                    burst,
-                    burst.packets().map(|it| (it, None)),
-                );
+                let packets = burst.packets().map(|packet| (packet, None));
+                self.send_packets(found, topic.rules.class, burst, packets);
             }
             return;
         };

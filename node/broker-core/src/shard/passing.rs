@@ -27,6 +27,14 @@ use crate::topics::Topic;
 /// Largest payload that is copied for a member of a group. Larger ones are shared with its output.
 const LOAN_BYTES_MAX: usize = 4 * 1024;
 
+/// Most bytes of a group's filter and a publisher's name that are copied with it. No queue counts them.
+const LOAN_NAMES_BYTES_MAX: usize = 256;
+
+/// Whether messages of this publisher are lent to the members of this group.
+pub(super) fn may_lend(group: &TopicFilter, publisher: &str) -> bool {
+    group.as_str().len() + publisher.len() <= LOAN_NAMES_BYTES_MAX
+}
+
 impl Shard {
     /// Whether nothing of a message above QoS 0 is stored, and it waits for nothing that is.
     pub(super) fn is_passing(
@@ -158,7 +166,7 @@ impl Shard {
         true
     }
 
-    /// The copy of a message that a member of this group holds; `None` if its publisher has no session any more.
+    /// The copy of a message that a member of this group holds; `None` if none is made.
     fn loan_of(
         &mut self,
         group: &TopicFilter,
@@ -167,9 +175,10 @@ impl Shard {
         inbound: &InboundPublish<'_>,
         now: Now,
     ) -> Option<Loan> {
+        let publisher = Some(self.authors.of(self.sessions.get(&publisher)?));
         Some(Loan::from(Lent {
             group,
-            publisher: self.authors.of(self.sessions.get(&publisher)?),
+            publisher: publisher.filter(|publisher| may_lend(group, publisher))?,
             topic: &topic.name,
             payload: inbound.payload,
             properties: kept_of(inbound),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use verge_mqtt_proto::{AckKind, ProtocolVersion, ReasonCode};
+use verge_mqtt_proto::{AckKind, PacketId, ProtocolVersion, ReasonCode};
 
 use super::bed::Bed;
 use super::client::{Client, post, read, v4, v5, want};
@@ -134,16 +134,16 @@ fn what_a_member_did_not_acknowledge_goes_on_as_it_was_published_and_in_order() 
     // One is too large to be copied, and is an entry between the loans.
     let large = &*"x".repeat(5_000).leak();
     let posts = [
-        post("t", "one").q2(1).expiry(60),
-        post("t", "taken").q1(2),
+        post("t", "taken").q1(1),
+        post("t", "one").q2(2).expiry(60),
         post("t", large).q1(3),
         post("t", "stale").q1(4).expiry(5),
         post("t", "last").q1(5).saying(&[("lane", "left")]),
     ];
     for post in posts {
         bed.send(publisher, publisher.publish(post));
+        bed.send(first, first.ack(AckKind::Puback, 16_385));
     }
-    bed.send(first, first.ack(AckKind::Puback, 16_386));
     let second = bed.connect(&v5("second"));
     bed.send(second, second.subscribe(1, want("$share/g/t", 2)));
     bed.got(second);
@@ -196,4 +196,22 @@ fn a_publisher_does_not_pass_its_message_by_another_connection() {
     bed.expect(sub, &[]);
     bed.commit_all();
     bed.expect(sub, &["publish kept q1 id=16385 \"first\"", "publish t q1 id=16386 \"second\""]);
+}
+
+#[test]
+fn security_the_name_of_a_group_is_not_copied_for_each_message_if_it_is_long() {
+    // The first message of a session is always an entry.
+    for (name, loans) in [("g", 3), (&*"g".repeat(60_000), 0)] {
+        let mut bed = Bed::new(1);
+        let member = bed.connect(&v5("member"));
+        bed.send(member, member.subscribe(1, want(format!("$share/{name}/t").leak(), 1)));
+        let publisher = bed.connect(&v5("pub"));
+        let burst = [1, 2, 3, 4].map(|id| publisher.publish(post("t", "m").q1(id))).concat();
+        bed.send(publisher, burst[..].into());
+        assert_eq!(bed.got(member).len(), 2 + 4);
+        let shard = &bed.shards[0];
+        let outbound = &shard.sessions[&shard.session_of(member.conn).unwrap()].outbound;
+        let ids = (16_385..=16_388).filter_map(PacketId::new);
+        assert_eq!(ids.filter(|id| outbound.is_passing(*id)).count(), loans);
+    }
 }
