@@ -114,6 +114,11 @@ fn a_client_that_nobody_keeps_a_session_for_is_at_one_node_only_and_its_will_is_
         while here.is_connected() {
             assert!(now() < deadline, "the client is served twice");
             here.work(millis(20));
+            there.work(millis(1));
+            if !there.is_connected() {
+                // It was quicker than what its last node told the homes (ADR 0045).
+                there.connect(node.mqtt);
+            }
         }
         there.publish("vehicles", "here", QoS::AtLeastOnce);
         there.settle();
