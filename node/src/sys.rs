@@ -50,7 +50,7 @@ struct Reporter {
 pub fn spawn(
     admin: Arc<Admin>,
     interval: Duration,
-    stop: watch::Receiver<bool>,
+    mut stop: watch::Receiver<bool>,
 ) -> io::Result<JoinHandle<()>> {
     Builder::new().name("sys".into()).spawn(move || {
         on_this_thread(async move {
@@ -65,13 +65,18 @@ pub fn spawn(
                 books: LedgerWatch::default(),
                 drops: DropTeller::default(),
             };
-            reporter.run(interval, stop).await;
+            // Also while it waits for an answer of shards, which may have ended.
+            tokio::select! {
+                () = reporter.run(interval) => {}
+                // An error says that the sender is gone, and with it the node.
+                _ = stop.wait_for(|stop| *stop) => {}
+            }
         });
     })
 }
 
 impl Reporter {
-    async fn run(mut self, interval: Duration, mut stop: watch::Receiver<bool>) {
+    async fn run(mut self, interval: Duration) {
         let mut publishes = (!interval.is_zero()).then(|| tokio::time::interval(interval));
         let mut samples = tokio::time::interval(SAMPLE);
         // They are $SYS topics too.
@@ -89,8 +94,6 @@ impl Reporter {
                     }
                     self.look_at_books().await;
                 }
-                // An error says that the sender is gone, and with it the node.
-                _ = stop.wait_for(|stop| *stop) => return,
             }
         }
     }

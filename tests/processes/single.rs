@@ -48,6 +48,17 @@ fn a_client_that_does_not_answer_does_not_keep_a_node_from_ending() {
 }
 
 #[test]
+fn a_report_that_asks_shards_which_have_ended_does_not_keep_a_node_from_ending() {
+    let site = Site::new();
+    for number in 0..8 {
+        let settings = ["shutdown.deadline=4s", "sys.interval=1ms"];
+        let mut node = site.node(&format!("alone-{number}")).with(settings).started();
+        assert_eq!(node.terminate().code(), Some(0));
+        assert!(node.log().contains("everything is written"), "{}", node.log());
+    }
+}
+
+#[test]
 fn mosquitto_publishes_and_subscribes_at_every_qos_and_version() {
     let site = Site::new();
     let node = site.node("single").started();
