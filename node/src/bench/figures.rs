@@ -131,7 +131,8 @@ pub(super) fn kept_figures(found: &Kept) -> Figures {
             ("CPU us/stored", Some(found.store_cpu_us)),
             ("stored/s", Some(found.store_rate)),
             ("CPU us/drained", Some(found.drain_cpu_us)),
-            ("drained/s", Some(found.drain_rate)),
+            // Where nothing came there is no rate.
+            ("drained/s", Some(found.drain_rate).filter(|rate| rate.is_finite())),
             ("bytes/message", Some(found.bytes_each)),
         ],
         faults: found.lost + found.wrong,

@@ -178,9 +178,9 @@ fn rumqttd_config(addr: SocketAddr, secure: SocketAddr, tls: Option<&ServerFiles
 fn rmqttd_config(wanted: &Wanted<'_>, kept: bool) -> String {
     let Wanted { dir, addr, secure, tls, modest, .. } = *wanted;
     let inflight = if modest { String::new() } else { format!("max_inflight = {INFLIGHT_MAX}\n") };
-    // Without its plugin a shared subscription is granted, and sent nothing.
+    // Without their plugins retained messages are not kept, and a shared subscription is sent nothing.
     let storage = if kept { ", \"rmqtt-session-storage\"" } else { "" };
-    let plugins = format!("\"rmqtt-shared-subscription\"{storage}");
+    let plugins = format!("\"rmqtt-retainer\", \"rmqtt-shared-subscription\"{storage}");
     let limits = format!(
         "max_connections = {CONNECTIONS_MAX}\nmax_handshaking_limit = 10000\nallow_anonymous = true\n\
          {inflight}max_mqueue_len = 1000000\nmqueue_rate_limit = \"10000000,1s\"\n\
