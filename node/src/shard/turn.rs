@@ -493,6 +493,9 @@ pub(super) async fn run(driver: Driver) {
             let mut driver = own.borrow_mut();
             driver.take_ready(cx);
             for pass in 1.. {
+                if driver.hear_backlogged(&once_more) && driver.turn(cx, &own) {
+                    return Poll::Ready(());
+                }
                 let is_part = driver.run_queue(&once_more);
                 if driver.serves_both() {
                     if driver.turn(cx, &own) {

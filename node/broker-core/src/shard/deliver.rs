@@ -94,7 +94,7 @@ impl Shard {
         let Some(mut entry) = self.send_at_once(no, entry, now) else { return };
         self.put_behind_given(no, &mut entry, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let expires = entry.message.expires_at;
+        let (expires, is_stored) = (entry.message.expires_at, entry.stored.is_stored());
         if let Err((_, entry)) = session.outbound.enqueue(entry) {
             return self.overflow(no, entry, now);
         }
@@ -104,6 +104,9 @@ impl Shard {
         }
         if !away && (session.outbound.is_behind() || !session.outbound.may_send_now()) {
             self.turn.queued();
+            if let Some(conn) = session.conn.filter(|_| !is_stored) {
+                self.turn.backlogs(conn);
+            }
         }
         if session.is_sealed() {
             self.nudge(no);

@@ -158,6 +158,13 @@ impl Shard {
         })
     }
 
+    /// Clients for whom turns have become full with queued messages since this was asked last. The driver reads what
+    /// they have acknowledged before more publications: else a hundred publishers have a hundred turns for each of
+    /// theirs, and who fell behind once stays there.
+    pub fn take_backlogged(&mut self) -> Vec<ConnId> {
+        std::mem::take(&mut self.turn.backlogged)
+    }
+
     /// Sends to those that are behind, once a turn.
     pub fn handle_more(&mut self, now: Now) {
         // Each once; who has more is last then.

@@ -38,6 +38,13 @@ pub(super) const SETTLED_MAX: usize = 256;
 /// And so many more at most, where messages come as fast.
 const CREDIT_MAX: usize = 8 * SETTLED_MAX;
 
+/// Most messages without rows that a turn queues for clients that are there. To queue one costs three times as much as
+/// to pass it on, and what is not read yet waits in its socket for nothing.
+const BACKLOG_MAX: usize = 256;
+
+/// Those for whom the last so many of them are have their acknowledgements read before more is taken.
+const BACKLOGGED_MAX: usize = 8;
+
 /// To read a session takes as long as so many debts to settle.
 pub(super) const WOKEN: usize = 32;
 
@@ -207,6 +214,10 @@ pub(super) struct Turn {
     pub(super) settled_max: usize,
     /// Debts that may be settled beyond that, since as many came for clients that are there.
     credit: usize,
+    /// Messages without rows that this turn queued for clients that are there.
+    backlog: usize,
+    /// For whom turns became full with them, each once.
+    pub(super) backlogged: Vec<ConnId>,
     /// Whether messages went through the node just before this turn.
     pub(super) is_live: bool,
     /// What publications of this turn took to find and to serve those who want them, in nodes looked at.
@@ -240,6 +251,8 @@ impl Turn {
             mailed: 0,
             settled: 0,
             credit: 0,
+            backlog: 0,
+            backlogged: Vec::new(),
             settled_max: SETTLED_MAX,
             is_live: false,
             searched: 0,
@@ -315,6 +328,17 @@ impl Turn {
         self.credit = CREDIT_MAX.min(self.credit + 2);
     }
 
+    /// Such a message has no row.
+    pub(super) fn backlogs(&mut self, conn: ConnId) {
+        self.backlog += 1;
+        if self.backlog + BACKLOGGED_MAX > BACKLOG_MAX
+            && self.backlogged.len() < BACKLOGGED_MAX
+            && !self.backlogged.contains(&conn)
+        {
+            self.backlogged.push(conn);
+        }
+    }
+
     /// Counts what a publication takes: the search for who wants it, if there was one, and sending it.
     #[inline]
     pub(super) fn found(&mut self, matches: &mut Matches) {
@@ -356,7 +380,9 @@ impl Turn {
     /// for the end of the turn.
     #[inline]
     pub(super) fn is_full(&self) -> bool {
-        self.mailed >= self.mailed_max || self.settled >= self.settled_max
+        self.mailed >= self.mailed_max
+            || self.settled >= self.settled_max
+            || self.backlog >= BACKLOG_MAX
     }
 
     /// What publications have caused in this turn, if that is nothing but outputs.
@@ -394,7 +420,7 @@ impl Turn {
             // Mail and frames of this turn stand behind the batch they came after.
             self.outputs.push_back(Output::Commit { ticket, batch, promise });
         }
-        (self.mailed, self.settled, self.searched) = (0, 0, 0);
+        (self.mailed, self.settled, self.searched, self.backlog) = (0, 0, 0, 0);
         for (index, deliveries) in self.deliveries.iter_mut().enumerate() {
             if !deliveries.is_empty() {
                 let index = u16::try_from(index).expect("shards are counted in 16 bits");

@@ -11,6 +11,7 @@ use super::apart::Apart;
 use super::rest::Rests;
 use crate::clock::instant;
 use crate::listener::steps;
+use crate::listener::transport::Transport;
 use crate::shard::once_more::OnceMore;
 
 /// Newcomers that are greeted in a turn while messages go through the node, some twenty microseconds each.
@@ -67,6 +68,23 @@ impl Driver {
         self.crowded = self.core.is_turn_full();
         self.turn_is_next = false;
         ends_early && self.connections.queued() > 0
+    }
+
+    /// Reads those whose queues fill turns, out of their order; true if there are any, and a turn is due.
+    pub(super) fn hear_backlogged(&mut self, once_more: &OnceMore) -> bool {
+        let mut backlogged = self.core.take_backlogged();
+        // A connection of QUIC is read by its own task.
+        backlogged.retain(|id| {
+            let connection = self.connections.get_mut(*id);
+            connection.is_some_and(|it| !matches!(it.transport, Transport::Quic(_)))
+        });
+        self.turn_is_next = true;
+        for &id in &backlogged {
+            self.feed(id, self.clock.now());
+            self.look_after(id, once_more);
+        }
+        self.turn_is_next = false;
+        !backlogged.is_empty()
     }
 
     /// Whether something may be done for those who are behind.

@@ -215,3 +215,26 @@ fn security_the_name_of_a_group_is_not_copied_for_each_message_if_it_is_long() {
         assert_eq!(ids.filter(|id| outbound.is_passing(*id)).count(), loans);
     }
 }
+
+#[test]
+fn a_turn_that_has_queued_much_ends_and_says_whose_acknowledgements_are_read_first() {
+    let mut bed = Bed::new(1);
+    let subs = (0..130).map(|number| {
+        let sub = bed.connect(&v5(format!("sub-{number}").leak()).receive_maximum(1));
+        bed.send(sub, sub.subscribe(1, want("t", 1)));
+        sub.conn
+    });
+    let subs: Vec<_> = subs.collect();
+    let publisher = bed.connect(&v5("pub"));
+    bed.got(publisher);
+    let packets = [1, 2, 3, 4].map(|id| publisher.publish(post("t", "m").q1(id)));
+    let now = bed.clock();
+    let used = bed.shards[0].handle_bytes(publisher.conn, &packets.concat(), now);
+    assert_eq!(used, 3 * packets[0].len(), "one is in flight to each, and two wait");
+    let first = bed.shards[0].take_backlogged();
+    assert!(first.len() == 8 && first.iter().all(|conn| subs.contains(conn)), "{first:?}");
+    assert_eq!(bed.shards[0].take_backlogged(), []);
+    bed.settle();
+    bed.send(publisher, packets[3].clone());
+    bed.expect(publisher, &["puback 1", "puback 2", "puback 3", "puback 4"]);
+}
