@@ -4,6 +4,7 @@
 //! sent on as it is, with another packet id.
 
 use bytes::BytesMut;
+use verge_model::Millis;
 
 use super::{Connection, bare};
 use crate::codec::{Encode, ProtocolVersion};
@@ -39,6 +40,26 @@ pub struct BurstPacket<'a> {
 }
 
 impl Connection {
+    /// The caller has read a [`BareAck`](super::BareAck) or a [burst](Self::peek_burst) by itself.
+    #[inline]
+    pub fn on_packet(&mut self, now: Millis) {
+        self.keep_alive.on_packet(now);
+    }
+
+    /// The caller has read a PUBLISH that is not answered for good at once; whether that is within the Receive
+    /// Maximum. One that is repeated counts once.
+    #[inline]
+    pub fn on_publish_read(&mut self, packet_id: PacketId) -> bool {
+        self.receiving.on_publish(packet_id)
+    }
+
+    /// QoS 1 and 2 messages of the control stream that were not answered for good.
+    #[must_use]
+    #[inline]
+    pub fn open_publishes(&self) -> usize {
+        self.receiving.open_len()
+    }
+
     /// The burst of two packets or more that [`handle_bytes`](Self::handle_bytes) would read next. Nothing is read.
     #[must_use]
     pub fn peek_burst<'a>(&self, input: &'a [u8]) -> Option<Burst<'a>> {
@@ -165,7 +186,6 @@ impl<'a> Burst<'a> {
 mod tests {
     use proptest::prelude::*;
     use proptest::sample::select;
-    use verge_model::Millis;
 
     use super::*;
     use crate::{ConnectionConfig, Event, Granted};

@@ -185,26 +185,6 @@ impl Connection {
         }
     }
 
-    /// The caller has read a [`BareAck`] or a [burst](Self::peek_burst) by itself.
-    #[inline]
-    pub fn on_packet(&mut self, now: Millis) {
-        self.keep_alive.on_packet(now);
-    }
-
-    /// The caller has read a PUBLISH that is not answered for good at once; whether that is within the Receive
-    /// Maximum. One that is repeated counts once.
-    #[inline]
-    pub fn on_publish_read(&mut self, packet_id: PacketId) -> bool {
-        self.receiving.on_publish(packet_id)
-    }
-
-    /// QoS 1 and 2 messages of the control stream that were not answered for good.
-    #[must_use]
-    #[inline]
-    pub fn open_publishes(&self) -> usize {
-        self.receiving.open_len()
-    }
-
     /// The CONNECT is accepted and CONNACK written: packets that wait in the buffer may be read.
     ///
     /// # Panics
