@@ -12,12 +12,17 @@ use super::net::{App, Client, Idle, Net, Target};
 use super::peers::Broker;
 use super::poll::{MS, SEC, now};
 use super::procfs::{Usage, resident_bytes};
-use super::run::run_number;
+use super::run::{Timing, run_number};
+use super::turns::Sliced;
 
 /// Connections under way at once.
 pub(super) const CONNECTING_MAX: usize = 64;
 /// Of those that come and go: a client keeps eight tickets of a server, and uses each once.
 const COMING_MAX: usize = 4;
+/// So many come and go between two looks at the clock.
+const BATCH: usize = 100;
+/// And so many in a slice at most: each leaves a port behind that waits for a minute.
+const SLICE_CLIENTS_MAX: usize = 500;
 /// What the broker gets to settle before its memory is read, in nanoseconds.
 pub(super) const SETTLE: u64 = SEC;
 
@@ -97,28 +102,63 @@ pub(super) fn idle(target: &Target, count: usize, pids: &[u32]) -> io::Result<Co
 }
 
 /// Clients that come and go, one after another on each of a few slots.
-pub(super) fn come_and_go(target: &Target, count: usize, pids: &[u32]) -> io::Result<Connected> {
-    let (mut net, run) = (Net::to(target.clone())?, run_number());
-    let mut leave = Leave::default();
-    // Leaves a ticket behind, where there are tickets.
-    net.connect_all(&mut leave, 1, clients(run, 0..1));
-    let end = now() + SEC / 2;
-    while now() < end {
-        net.turn(&mut leave, end);
+pub(super) struct Churn {
+    net: Net,
+    leave: Leave,
+    run: u32,
+    pids: Vec<u32>,
+    /// Clients so far, those that were not measured included.
+    begun: usize,
+    /// What was measured: clients, seconds, the broker's share.
+    spent: (usize, f64, Usage),
+}
+
+impl Churn {
+    /// One client has come and gone.
+    pub(super) fn new(target: &Target, pids: &[u32]) -> io::Result<Self> {
+        let (mut net, run) = (Net::to(target.clone())?, run_number());
+        let mut leave = Leave::default();
+        // Leaves a ticket behind, where there are tickets.
+        net.connect_all(&mut leave, 1, clients(run, 0..1));
+        let end = now() + SEC / 2;
+        while now() < end {
+            net.turn(&mut leave, end);
+        }
+        let (pids, spent) = (pids.to_vec(), (0, 0.0, Usage::default()));
+        Ok(Self { net, leave: Leave::default(), run, pids, begun: 1, spent })
     }
-    leave.resumed = 0;
-    let cpu = Usage::of(pids);
-    let secs = net.connect_all(&mut leave, COMING_MAX, clients(run, 1..1 + count));
-    let used = Usage::of(pids).since(cpu);
-    let made = (count as f64 - net.failed as f64).max(1.0);
-    Ok(Connected {
-        rate: made / secs,
-        cpu_per_thousand: used.cpu_secs / made * 1e3,
-        p99_ms: net.connack.quantile_ms(0.99),
-        resumed_share: leave.resumed as f64 / made,
-        failed: net.failed,
-        ..Connected::default()
-    })
+}
+
+impl Sliced for Churn {
+    type Found = Connected;
+
+    fn slice(&mut self, timing: Timing) {
+        let Self { net, leave, run, pids, begun, spent } = self;
+        let (first, start, cpu) = (*begun, now(), Usage::of(pids));
+        let end = start + (timing.seconds * SEC as f64) as u64;
+        while now() < end && *begun - first < SLICE_CLIENTS_MAX {
+            net.connect_all(leave, COMING_MAX, clients(*run, *begun..*begun + BATCH));
+            *begun += BATCH;
+        }
+        // The last ones take leave.
+        net.turn(leave, now());
+        spent.0 += *begun - first;
+        spent.1 += (now() - start) as f64 / SEC as f64;
+        spent.2 += Usage::of(pids).since(cpu);
+    }
+
+    fn finish(self) -> Connected {
+        let (count, secs, used) = self.spent;
+        let made = (count as f64 - self.net.failed as f64).max(1.0);
+        Connected {
+            rate: made / secs,
+            cpu_per_thousand: used.cpu_secs / made * 1e3,
+            p99_ms: self.net.connack.quantile_ms(0.99),
+            resumed_share: self.leave.resumed as f64 / made,
+            failed: self.net.failed,
+            ..Connected::default()
+        }
+    }
 }
 
 /// Leaves as soon as it is there.

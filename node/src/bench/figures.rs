@@ -29,7 +29,7 @@ pub(super) fn exchange_figures(fast: &Outcome, half: &Outcome, same: &Outcome) -
 }
 
 /// From one broker to another, beside the same within one; each as fast as it goes and at the rate of everyone.
-pub(super) fn hop_figures(within: &[Outcome; 2], across: &[Outcome; 2]) -> Figures {
+pub(super) fn hop_figures(within: [&Outcome; 2], across: [&Outcome; 2]) -> Figures {
     let ([near, near_same], [far, far_same]) = (within, across);
     let (faults, notes) = remarks([
         ("at one broker: ", near),

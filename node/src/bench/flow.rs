@@ -130,7 +130,10 @@ pub(super) struct Flow {
     fan: u64,
     listed: VecDeque<usize>,
     sending: bool,
+    /// When it would have begun had it never paused.
     start: u64,
+    /// When it last stopped publishing.
+    ended: u64,
     /// The window in which latency is counted.
     measured: (u64, u64),
     next_due: u64,
@@ -159,9 +162,10 @@ impl Flow {
             listed: VecDeque::new(),
             sending: false,
             start: 0,
+            ended: 0,
             measured: (0, 0),
             next_due: 0,
-            last_arrival: now(),
+            last_arrival: 0,
             counts: Counts::default(),
             latency: Histogram::default(),
             lag: Histogram::default(),
@@ -192,18 +196,21 @@ impl Flow {
         Client { id, clean: true, wants: None, tag: PUBLISHER + number as u32 }
     }
 
-    /// Begins; what is due between these times, in nanoseconds from now, is measured.
+    /// Begins, or goes on as if there had been no pause; what is due between these times, in nanoseconds from now, is
+    /// measured.
     pub(super) fn begin(&mut self, from: u64, to: u64) {
-        self.start = now();
-        self.measured = (self.start + from, self.start + to);
-        self.last_arrival = self.start;
+        let at = now();
+        let paused = at - self.ended;
+        self.start += paused;
+        self.measured = (at + from, at + to);
+        self.last_arrival = self.last_arrival.min(self.ended) + paused;
         self.sending = true;
         (0..self.publishers.len()).for_each(|publisher| self.list(publisher));
     }
 
     /// Publishes no more.
     pub(super) fn end(&mut self) {
-        self.sending = false;
+        (self.sending, self.ended) = (false, now());
     }
 
     /// Everything sent is acknowledged and has arrived everywhere.

@@ -18,6 +18,7 @@
 //! | `durable`, `live`, `crowd` | what is kept on disk: stored and drained, beside live traffic, for very many, over a restart |
 //! | `null` | the broker that does nothing else, as the limit |
 //! | `peers`, `settings`, `work`, `suite` | who is compared, told what, by what, in which order |
+//! | `together`, `turns` | work for which all brokers run at once, and take turns |
 //! | `interrupt` | what goes with a benchmark that is ended |
 //! | `figures`, `report`, `svg`, `page` | what came out |
 
@@ -46,6 +47,8 @@ mod store;
 mod subs;
 mod suite;
 mod svg;
+mod together;
+mod turns;
 mod work;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};

@@ -25,6 +25,9 @@ const BACKLOG_BYTES: usize = 1 << 20;
 const KEEP_ALIVE_SECS: u16 = 3_600;
 /// The buffer for reading.
 const READ_BYTES: usize = 256 << 10;
+/// Reads of a client in a turn, while they bring much. With one, the subscriber of a hundred publishers takes less in
+/// a turn than they write, and its backlog is counted against the broker.
+const READS_MAX: usize = 32;
 /// The token of the listener.
 const LISTENER: u64 = u64::MAX - 1;
 /// How long a connection may take.
@@ -361,20 +364,26 @@ impl Net {
     fn read<A: App>(&mut self, app: &mut A, id: usize) {
         let mut buffer = std::mem::take(&mut self.buffer);
         let generation = self.conns[id].generation;
-        if let Err(why) = self.read_into(app, id, &mut buffer)
-            && self.is_current(id, generation)
-        {
-            self.fail(app, id, &why);
+        // The null broker writes what it has read before it reads more.
+        let reads = if self.listener.is_some() { 1 } else { READS_MAX };
+        for _ in 0..reads {
+            match self.read_into(app, id, &mut buffer) {
+                Ok(count) if count >= READ_BYTES / 2 && self.is_current(id, generation) => continue,
+                Err(why) if self.is_current(id, generation) => self.fail(app, id, &why),
+                Ok(_) | Err(_) => {}
+            }
+            break;
         }
         self.buffer = buffer;
     }
 
+    /// Reads once; the bytes that came.
     fn read_into<A: App>(
         &mut self,
         app: &mut A,
         id: usize,
         buffer: &mut Vec<u8>,
-    ) -> Result<(), String> {
+    ) -> Result<usize, String> {
         let conn = &mut self.conns[id];
         let have = conn.partial.len();
         if buffer.len() < have + READ_BYTES / 2 {
@@ -390,7 +399,7 @@ impl Net {
             self.out(id);
         }
         let count = match got.map_err(|error| format!("read: {error}"))? {
-            None => return Ok(()),
+            None => return Ok(0),
             Some(0) => return Err("the broker closed".into()),
             Some(count) => count,
         };
@@ -405,12 +414,12 @@ impl Net {
             let decoded = decode(&bytes[used..], version, &DecodeLimits::default());
             let Some((packet, size)) = decoded.map_err(|error| error.to_string())? else {
                 self.conns[id].partial.extend_from_slice(&bytes[used..]);
-                return Ok(());
+                break;
             };
             used += size;
             self.dispatch(app, id, &packet, at)?;
         }
-        Ok(())
+        Ok(count)
     }
 
     fn dispatch<A: App>(

@@ -33,6 +33,13 @@ impl Usage {
     }
 }
 
+impl std::ops::AddAssign for Usage {
+    fn add_assign(&mut self, more: Self) {
+        self.cpu_secs += more.cpu_secs;
+        self.wait_secs += more.wait_secs;
+    }
+}
+
 /// Resident bytes of these processes together.
 pub(super) fn resident_bytes(pids: &[u32]) -> u64 {
     pids.iter().map(|pid| status_bytes(&read(&format!("/proc/{pid}/status")), "VmRSS:")).sum()

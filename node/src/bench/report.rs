@@ -127,7 +127,7 @@ impl Results {
             };
             let mut row = vec![peer.name().to_owned(), number(own), ratio(null), ratio(best)];
             row.extend(names.iter().skip(1).map(|name| number(cell.median(name))));
-            row.push(cell.rounds.iter().map(|figures| figures.faults).sum::<u64>().to_string());
+            row.push(cell.faults().to_string());
             rows.push(row);
         }
         aligned(&rows)
@@ -146,8 +146,12 @@ impl Results {
                 let factor = if more_is_better(name) { best / own } else { own / best };
                 // Less than this is the noise of a shared machine.
                 if factor > 1.05 {
+                    let faults = match cells[&peer].faults() {
+                        0 => String::new(),
+                        faults => format!(" (with {faults} faults)"),
+                    };
                     losses.push(format!(
-                        "{work}, {name}: {} {} against {} {}",
+                        "{work}, {name}: {} {}{faults} against {} {}",
                         peer.name(),
                         number(Some(best)),
                         number(Some(own)),
@@ -186,8 +190,12 @@ impl Cell {
         values.get(values.len() / 2).copied()
     }
 
+    fn faults(&self) -> u64 {
+        self.rounds.iter().map(|figures| figures.faults).sum()
+    }
+
     fn is_at_fault(&self) -> bool {
-        !self.failures.is_empty() || self.rounds.iter().any(|figures| figures.faults > 0)
+        !self.failures.is_empty() || self.faults() > 0
     }
 
     fn remarks(&self) -> Vec<String> {

@@ -2,12 +2,13 @@
 
 use std::io;
 
-use verge_mqtt_proto::{ProtocolVersion, QoS};
+use verge_mqtt_proto::QoS;
 
 use super::flow::{Counts, Exchange, Flow};
 use super::net::{Net, Target};
 use super::poll::{MS, SEC, now};
 use super::procfs::{Usage, machine_cpu_secs};
+use super::turns::Sliced;
 
 /// Connections begun at once when a workload is set up.
 const CONNECTING_MAX: usize = 200;
@@ -15,6 +16,8 @@ const CONNECTING_MAX: usize = 200;
 const ROUTED: u64 = 200 * MS;
 /// Silence after which what has not arrived is lost, in nanoseconds.
 const DRAIN: u64 = 2 * SEC;
+/// Silence after which it is the turn of another broker, in nanoseconds.
+const PAUSE: u64 = 200 * MS;
 
 /// How long an exchange is measured.
 #[derive(Debug, Clone, Copy)]
@@ -54,52 +57,90 @@ pub(super) struct Outcome {
     pub(super) notes: Vec<String>,
 }
 
-/// Runs an exchange.
+/// Runs an exchange in one piece.
 pub(super) fn exchange(
     exchange: &Exchange,
     timing: Timing,
     target: &Target,
     pids: &[u32],
 ) -> io::Result<Outcome> {
-    let run = run_number();
-    let version: ProtocolVersion = target.version;
-    let mut net = Net::to(target.clone())?;
-    let mut flow = Flow::new(exchange.clone(), run, version);
-    let subscribers = (0..exchange.subscribers).map(|number| flow.subscriber(number)).collect();
-    let publishers = (0..exchange.publishers).map(|number| flow.publisher(number)).collect();
-    net.connect_all(&mut flow, CONNECTING_MAX, subscribers);
-    if let (Some(addr), Some(target)) = (exchange.publish_at, &mut net.target) {
-        target.addr = addr;
-        run_until(&mut net, &mut flow, now() + ROUTED);
+    let mut running = Running::connect(exchange.clone(), target, pids)?;
+    running.slice(timing);
+    Ok(running.finish())
+}
+
+/// An exchange whose clients are connected.
+pub(super) struct Running {
+    exchange: Exchange,
+    net: Net,
+    flow: Flow,
+    pids: Vec<u32>,
+    /// In the measured windows so far.
+    spent: Spent,
+}
+
+impl Running {
+    /// Connects its clients; the CPU of `pids` is the broker's.
+    pub(super) fn connect(exchange: Exchange, target: &Target, pids: &[u32]) -> io::Result<Self> {
+        let mut net = Net::to(target.clone())?;
+        let mut flow = Flow::new(exchange.clone(), run_number(), target.version);
+        let subscribers = (0..exchange.subscribers).map(|number| flow.subscriber(number)).collect();
+        let publishers = (0..exchange.publishers).map(|number| flow.publisher(number)).collect();
+        net.connect_all(&mut flow, CONNECTING_MAX, subscribers);
+        if let (Some(addr), Some(target)) = (exchange.publish_at, &mut net.target) {
+            target.addr = addr;
+            run_until(&mut net, &mut flow, now() + ROUTED);
+        }
+        net.connect_all(&mut flow, CONNECTING_MAX, publishers);
+        if net.failed > 0 {
+            let why = net.error.clone().unwrap_or_default();
+            return Err(io::Error::other(format!("{} connections failed: {why}", net.failed)));
+        }
+        Ok(Self { exchange, net, flow, pids: pids.to_vec(), spent: Spent::default() })
     }
-    net.connect_all(&mut flow, CONNECTING_MAX, publishers);
-    if net.failed > 0 {
-        let why = net.error.clone().unwrap_or_default();
-        return Err(io::Error::other(format!("{} connections failed: {why}", net.failed)));
+
+    /// Reads until everything has arrived, or nothing for `silence` nanoseconds.
+    fn drain(&mut self, silence: u64) {
+        let (Self { net, flow, .. }, start) = (self, now());
+        while !flow.is_complete() && now() < flow.last_arrival().max(start) + silence {
+            net.turn(flow, now() + 20 * MS);
+            flow.step(net);
+        }
+        // What acknowledges the last arrivals is written too.
+        net.turn(flow, now());
     }
-    let ns = |secs: f64| (secs * SEC as f64) as u64;
-    let (from, to) = (ns(timing.warmup), ns(timing.warmup + timing.seconds));
-    let start = now();
-    flow.begin(from, to);
-    let own = [std::process::id()];
-    run_until(&mut net, &mut flow, start + from);
-    let before = Look::take(pids, &own, flow.counts.delivered);
-    run_until(&mut net, &mut flow, start + to);
-    let after = Look::take(pids, &own, flow.counts.delivered);
-    flow.end();
-    while !flow.is_complete() && now() < flow.last_arrival().max(start + to) + DRAIN {
-        net.turn(&mut flow, now() + 20 * MS);
-        flow.step(&mut net);
+}
+
+impl Sliced for Running {
+    type Found = Outcome;
+
+    fn slice(&mut self, timing: Timing) {
+        let Self { net, flow, pids, spent, .. } = self;
+        let ns = |secs: f64| (secs * SEC as f64) as u64;
+        let (from, to) = (ns(timing.warmup), ns(timing.warmup + timing.seconds));
+        let start = now();
+        flow.begin(from, to);
+        run_until(net, flow, start + from);
+        let before = Spent::until_now(pids, flow.counts.delivered);
+        run_until(net, flow, start + to);
+        flow.end();
+        spent.add(&before, &Spent::until_now(pids, flow.counts.delivered));
+        self.drain(PAUSE);
     }
-    flow.close_books();
-    let mut outcome = after.since(&before, !pids.is_empty());
-    outcome.counts = flow.counts;
-    outcome.p50_ms = flow.latency.quantile_ms(0.5);
-    outcome.p99_ms = flow.latency.quantile_ms(0.99);
-    outcome.lag_p99_ms = flow.lag.quantile_ms(0.99);
-    outcome.note(exchange);
-    net.leave_all();
-    Ok(outcome)
+
+    fn finish(mut self) -> Outcome {
+        self.drain(DRAIN);
+        let Self { exchange, mut net, mut flow, pids, spent } = self;
+        flow.close_books();
+        let mut outcome = spent.outcome(!pids.is_empty());
+        outcome.counts = flow.counts;
+        outcome.p50_ms = flow.latency.quantile_ms(0.5);
+        outcome.p99_ms = flow.latency.quantile_ms(0.99);
+        outcome.lag_p99_ms = flow.lag.quantile_ms(0.99);
+        outcome.note(&exchange);
+        net.leave_all();
+        outcome
+    }
 }
 
 fn run_until(net: &mut Net, flow: &mut Flow, until: u64) {
@@ -114,27 +155,37 @@ pub(super) fn run_number() -> u32 {
     rand::random()
 }
 
-/// What the machine has done until a moment.
-struct Look {
-    at: u64,
+/// What the machine has done in some time.
+#[derive(Default)]
+struct Spent {
+    nanos: u64,
     broker: Usage,
     own: Usage,
+    /// CPU seconds of all processes.
     machine: f64,
     delivered: u64,
 }
 
-impl Look {
-    fn take(pids: &[u32], own: &[u32], delivered: u64) -> Self {
-        let at = now();
-        let (broker, own) = (Usage::of(pids), Usage::of(own));
-        Self { at, broker, own, machine: machine_cpu_secs(), delivered }
+impl Spent {
+    fn until_now(pids: &[u32], delivered: u64) -> Self {
+        let nanos = now();
+        let (broker, own) = (Usage::of(pids), Usage::of(&[std::process::id()]));
+        Self { nanos, broker, own, machine: machine_cpu_secs(), delivered }
     }
 
-    fn since(&self, before: &Self, has_broker: bool) -> Outcome {
-        let secs = (self.at - before.at) as f64 / SEC as f64;
-        let delivered = (self.delivered - before.delivered) as f64;
-        let (broker, own) = (self.broker.since(before.broker), self.own.since(before.own));
-        let others = self.machine - before.machine - broker.cpu_secs - own.cpu_secs;
+    /// What was spent between two moments, too.
+    fn add(&mut self, before: &Self, after: &Self) {
+        self.nanos += after.nanos - before.nanos;
+        self.broker += after.broker.since(before.broker);
+        self.own += after.own.since(before.own);
+        self.machine += after.machine - before.machine;
+        self.delivered += after.delivered - before.delivered;
+    }
+
+    fn outcome(&self, has_broker: bool) -> Outcome {
+        let Self { broker, own, .. } = self;
+        let (secs, delivered) = (self.nanos as f64 / SEC as f64, self.delivered as f64);
+        let others = self.machine - broker.cpu_secs - own.cpu_secs;
         Outcome {
             rate: delivered / secs,
             cpu: (has_broker && delivered > 0.0).then(|| broker.cpu_secs / delivered * 1e6),

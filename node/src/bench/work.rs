@@ -29,7 +29,7 @@ pub(super) enum Kind {
     /// Connections that stay, over WebSocket and QUIC, and then carry a message each.
     Held(Scheme, usize),
     /// Connections that come and go.
-    Churn(Security, usize),
+    Churn(Security),
     /// Filters, exact or with wildcards.
     Subscribe { filters: usize, wildcards: bool },
     /// Retained messages.
@@ -57,7 +57,7 @@ impl Kind {
             | Self::Roam { .. }
             | Self::Idle(..)
             | Self::Held(..)
-            | Self::Churn(..)
+            | Self::Churn(_)
             | Self::Subscribe { .. }
             | Self::Retained { .. }
             | Self::Offline { .. } => None,
@@ -115,10 +115,10 @@ pub(super) fn list(quick: bool) -> Vec<Work> {
         let kind = Kind::Roam { promise, sessions, rate };
         list.push(work(format!("roam-{promise}-{rate}"), kind));
     }
-    let (connections, churn) = if quick { (1_000, 1_000) } else { (5_000, 5_000) };
+    let connections = if quick { 1_000 } else { 5_000 };
     for (security, name) in [(Security::Plain, "tcp"), (Security::Tls, "tls")] {
         list.push(work(format!("idle-{name}"), Kind::Idle(security, connections)));
-        list.push(work(format!("connect-{name}"), Kind::Churn(security, churn)));
+        list.push(work(format!("connect-{name}"), Kind::Churn(security)));
     }
     // More than one process could have sockets for.
     let (held, quic) = if quick { (1_000, 2_000) } else { (5_000, 20_000) };
@@ -127,7 +127,7 @@ pub(super) fn list(quick: bool) -> Vec<Work> {
     {
         list.push(work(format!("idle-{name}"), Kind::Held(scheme, count)));
     }
-    list.push(work("connect-tls-resumed".into(), Kind::Churn(Security::TlsResumed, churn)));
+    list.push(work("connect-tls-resumed".into(), Kind::Churn(Security::TlsResumed)));
     let sizes: &[usize] = if quick { &[10_000] } else { &[10_000, 100_000, 1_000_000] };
     for &filters in sizes {
         for (wildcards, name) in [(false, "exact"), (true, "wildcard")] {

@@ -84,7 +84,8 @@ mod tests {
         second.add("pairs", Peer::Verge, figures(1.0));
         second.add("pairs", Peer::Rmqttd, figures(9.0));
         let both = Results::of_page(&page(&read.updated(&second)), "Tuesday");
-        assert_eq!(both.losses(), ["fan-in, CPU s: Mosquitto 2.000 against 4.000 Verge"]);
+        let loss = "fan-in, CPU s: Mosquitto 2.000 (with 2 faults) against 4.000 Verge";
+        assert_eq!(both.losses(), [loss]);
         assert_eq!(both.earlier.values().collect::<Vec<_>>(), ["Monday", "Tuesday"]);
     }
 }
