@@ -95,6 +95,7 @@ impl Shard {
         self.put_behind_given(no, &mut entry, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let (expires, is_stored) = (entry.message.expires_at, entry.stored.is_stored());
+        let bytes = entry.message.payload.len();
         if let Err((_, entry)) = session.outbound.enqueue(entry) {
             return self.overflow(no, entry, now);
         }
@@ -105,7 +106,7 @@ impl Shard {
         if !away && (session.outbound.is_behind() || !session.outbound.may_send_now()) {
             self.turn.queued();
             if let Some(conn) = session.conn.filter(|_| !is_stored) {
-                self.turn.backlogs(conn);
+                self.turn.backlogs(conn, bytes);
             }
         }
         if session.is_sealed() {

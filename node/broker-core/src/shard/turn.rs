@@ -42,6 +42,10 @@ const CREDIT_MAX: usize = 8 * SETTLED_MAX;
 /// to pass it on, and what is not read yet waits in its socket for nothing.
 const BACKLOG_MAX: usize = 256;
 
+/// So many bytes of such a message count as one more. A turn then queues 64 KiB, half of what the driver writes of large
+/// outputs in one: if it queued more, a queue would grow however quick its client is.
+const BACKLOG_BYTES_EACH: usize = 256;
+
 /// Those for whom the last so many of them are have their acknowledgements read before more is taken.
 const BACKLOGGED_MAX: usize = 8;
 
@@ -328,9 +332,9 @@ impl Turn {
         self.credit = CREDIT_MAX.min(self.credit + 2);
     }
 
-    /// Such a message has no row.
-    pub(super) fn backlogs(&mut self, conn: ConnId) {
-        self.backlog += 1;
+    /// Such a message has no row, and so many bytes.
+    pub(super) fn backlogs(&mut self, conn: ConnId, bytes: usize) {
+        self.backlog += 1 + bytes / BACKLOG_BYTES_EACH;
         if self.backlog + BACKLOGGED_MAX > BACKLOG_MAX
             && self.backlogged.len() < BACKLOGGED_MAX
             && !self.backlogged.contains(&conn)

@@ -238,3 +238,17 @@ fn a_turn_that_has_queued_much_ends_and_says_whose_acknowledgements_are_read_fir
     bed.send(publisher, packets[3].clone());
     bed.expect(publisher, &["puback 1", "puback 2", "puback 3", "puback 4"]);
 }
+
+#[test]
+fn a_turn_queues_fewer_messages_the_larger_they_are() {
+    let mut bed = Bed::new(1);
+    let sub = bed.connect(&v5("sub").receive_maximum(1));
+    bed.send(sub, sub.subscribe(1, want("t", 1)));
+    let publisher = bed.connect(&v5("pub"));
+    let payload = "m".repeat(16 * 1024).leak();
+    let packets: Vec<_> = (1..=9).map(|id| publisher.publish(post("t", payload).q1(id))).collect();
+    let now = bed.clock();
+    let used = bed.shards[0].handle_bytes(publisher.conn, &packets.concat(), now);
+    assert_eq!(used, 5 * packets[0].len(), "one is in flight, and 64 KiB wait");
+    assert_eq!(bed.shards[0].take_backlogged(), [sub.conn]);
+}
