@@ -52,10 +52,9 @@ impl MeshCore {
 
     /// The same for all that restored sessions want.
     pub fn add_routes(&mut self, filters: impl IntoIterator<Item = Arc<str>>, now: Now) {
-        for filter in filters.into_iter().filter(|_| self.own.serves_clients()) {
-            if self.own_routes.add(Arc::clone(&filter), now.mono) {
-                self.regions.own_route(&filter, true);
-            }
+        if self.own.serves_clients() {
+            let regions = &mut self.regions;
+            self.own_routes.add_all(filters, now.mono, |filter| regions.own_route(filter, true));
         }
         self.settle();
     }

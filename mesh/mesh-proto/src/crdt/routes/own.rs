@@ -12,7 +12,7 @@ use crate::crdt::window::Window;
 use crate::effects::Effects;
 use crate::limits::{
     ROUTE_BYTES_IN_FLIGHT, ROUTE_FRAME_BYTES, ROUTE_OPS_IN_FLIGHT, ROUTE_OPS_KEPT,
-    SNAPSHOT_CHUNKS_IN_FLIGHT,
+    ROUTES_EXACT_MAX, SNAPSHOT_CHUNKS_IN_FLIGHT,
 };
 use crate::output::Lane;
 use crate::wire::{Frame, RouteChange, RouteChunk, RouteHead, RouteOps};
@@ -103,6 +103,33 @@ impl OwnRoutes {
             Place::Kept => {}
         }
         true
+    }
+
+    /// Wants filters, and says each that is new. Those that come in order to none, as at a start, are not looked up.
+    pub(crate) fn add_all(
+        &mut self,
+        filters: impl IntoIterator<Item = Arc<str>>,
+        since: Millis,
+        mut is_new: impl FnMut(&str),
+    ) {
+        let mut filters = filters.into_iter().peekable();
+        if self.head == 0 {
+            let mut told: Vec<(Arc<str>, Wanted)> = Vec::new();
+            while told.len() < ROUTES_EXACT_MAX
+                && let Some(filter) =
+                    filters.next_if(|next| told.last().is_none_or(|(last, _)| last < next))
+            {
+                is_new(&filter);
+                self.record(Operation::Add { filter: Arc::clone(&filter), since });
+                told.push((filter, Wanted { added: self.head, since }));
+            }
+            self.filters = told.into_iter().collect();
+        }
+        for filter in filters {
+            if self.add(Arc::clone(&filter), since) {
+                is_new(&filter);
+            }
+        }
     }
 
     /// Makes an operation that changes nothing: a filter is wanted anew. Without filters there is
@@ -401,6 +428,20 @@ mod tests {
                 other => format!("{other:?}"),
             })
             .collect()
+    }
+
+    #[test]
+    fn many_at_once_are_wanted_as_one_after_the_other_in_whatever_order() {
+        for filters in [["a", "b", "c", "d"], ["b", "d", "a", "d"], ["a", "a", "c", "b"]] {
+            let ((mut single, _), (mut all, _)) = (linked(), linked());
+            let new = filters.into_iter().filter(|filter| single.add(*filter, Millis(7)));
+            let (new, mut said) = (new.collect::<Vec<_>>(), Vec::new());
+            for _ in 0..2 {
+                all.add_all(filters.map(Arc::from), Millis(7), |it| said.push(it.to_owned()));
+            }
+            assert_eq!(said, new);
+            assert_eq!(format!("{all:?}"), format!("{single:?}"));
+        }
     }
 
     #[test]
