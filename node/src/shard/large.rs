@@ -3,6 +3,7 @@
 //!
 //! Who sent much in the turn that caused them stands in the same line behind them, and is read again when they
 //! are written. Else it would be read faster than its subscribers are written to, and they would lose QoS 0.
+//! For the same reason a turn reads about as much as it may write, and leaves other publishers to the next.
 
 use std::collections::VecDeque;
 
@@ -38,6 +39,8 @@ pub(super) struct Large {
     line: VecDeque<Waits>,
     /// Bytes written in this turn.
     written: usize,
+    /// Bytes read in this turn.
+    read: usize,
     /// Who sent much in this turn.
     senders: Vec<ConnId>,
     /// Whether an output joined the line in this turn.
@@ -49,9 +52,15 @@ pub(super) struct Large {
 impl Large {
     /// So many bytes were read from a connection.
     pub(super) fn note_read(&mut self, id: ConnId, bytes: usize) {
+        self.read += bytes;
         if bytes >= MUCH_BYTES && self.senders.last() != Some(&id) {
             self.senders.push(id);
         }
+    }
+
+    /// Whether this turn has read as much as it may write.
+    pub(super) fn has_read_enough(&self) -> bool {
+        self.read >= self.bytes_a_turn()
     }
 
     /// A connection has a small output.
@@ -100,7 +109,7 @@ impl Large {
             self.line.extend(self.senders.iter().copied().filter(|id| stops(*id)).map(Waits::Read));
         }
         self.senders.clear();
-        self.written = 0;
+        (self.written, self.read) = (0, 0);
         self.beside_others = self.beside_others.saturating_sub(1);
     }
 
@@ -137,6 +146,22 @@ mod tests {
         large.push_rest(ConnId(2));
         let next = [Waits::Write(ConnId(3)), Waits::Write(ConnId(2)), Waits::Read(ConnId(8))];
         assert_eq!(turn(&mut large), next);
+    }
+
+    #[test]
+    fn a_turn_reads_as_much_as_it_may_write() {
+        let mut large = Large::default();
+        let publishers_a_turn = |large: &mut Large| {
+            let last = (1..=100).find(|id| {
+                large.note_read(ConnId(*id), 64 * 1024);
+                large.has_read_enough()
+            });
+            turn(large);
+            last
+        };
+        assert_eq!(publishers_a_turn(&mut large), Some(8));
+        large.note_small();
+        assert_eq!(publishers_a_turn(&mut large), Some(2));
     }
 
     /// Two outputs fill it.

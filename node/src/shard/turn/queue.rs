@@ -55,7 +55,7 @@ impl Driver {
             } else {
                 served += 1;
                 self.look_after(id, once_more);
-                ends_early = apart.is_enough(self.core.turn_so_far());
+                ends_early = apart.is_enough(self.core.turn_so_far()) || self.has_read_enough();
             }
         }
         self.served_others = served > 0;

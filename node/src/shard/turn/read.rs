@@ -12,6 +12,7 @@ use verge_model::Now;
 use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
 use super::Driver;
+use crate::shard::large::LARGE_BYTES;
 
 /// What is read from one socket at once.
 pub(in crate::shard) const READ_BYTES: usize = 64 * 1024;
@@ -68,9 +69,19 @@ impl Driver {
                 self.is_busy = true;
                 break;
             }
+            // The rest of a large packet is worth reading while its beginning lies here.
+            if (*left).len() < LARGE_BYTES && self.has_read_enough() {
+                break;
+            }
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Whether more reads in this turn would only make outputs longer than it writes. What is stored or mailed has
+    /// its own bounds.
+    pub(super) fn has_read_enough(&self) -> bool {
+        self.large.has_read_enough() && self.core.turn_so_far().is_some()
     }
 
     /// Gives the core what was read to this part of the scratch buffer; returns the part that is left.
