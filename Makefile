@@ -34,7 +34,7 @@ build: deps ## Build the release binaries, verge and verge-cloud.
 	@echo "built: $(BIN)/verge $(BIN)/verge-cloud"
 
 .PHONY: dist
-dist: deps ## The node's program as it goes to roadside units: optimised as a whole, 18 MB. A build of its own.
+dist: deps ## The node's program as it goes to roadside units: optimised as a whole, 19 MB. A build of its own.
 	$(CARGO) build --profile dist -p verge --bin verge
 	@echo "built: $(TARGET)/dist/verge"
 
@@ -80,7 +80,7 @@ mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual
 	VERGE_REGION_NODES=$${VERGE_REGION_NODES:-200} $(CARGO) test --release --workspace --test processes mesh::region:: -- --nocapture
 
 .PHONY: bench bench-abuse bench-micro bench-counts bench-scale
-bench: build ## The same work against Verge, a null broker, Mosquitto and rumqttd; writes docs/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 2' for an hour, PEERS=… for others.
+bench: build ## The same work against Verge, a null broker, Mosquitto and rumqttd; writes docs/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 1.2' for an hour, PEERS=… for others.
 	$(BIN)/verge bench --peers $(PEERS) --page docs/benchmarks.md --svg docs/benchmarks.svg --json $(TARGET)/benchmarks.json $(BENCH_ARGS)
 
 bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the node's memory, and the latency of others (docs/load.md).

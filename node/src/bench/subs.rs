@@ -28,7 +28,7 @@ const GIVE_UP: u64 = 20 * SEC;
 
 /// Longest a phase may take, in nanoseconds: some brokers need time that grows with the square of the
 /// filters. What is not done by then is missing.
-const PHASE_MAX: u64 = 30 * SEC;
+const PHASE_MAX: u64 = 60 * SEC;
 
 /// What subscribing showed.
 #[derive(Debug, Clone, Default, serde::Serialize)]
