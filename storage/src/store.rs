@@ -34,6 +34,14 @@ pub trait Store: Send + Sync {
     /// syncing: then it may be.
     fn commit(&self, batches: &[Batch], sync: bool) -> Result<Vec<Committed>, StoreError>;
 
+    /// Waits until all that is committed survives a power failure. Commits need not wait meanwhile.
+    ///
+    /// # Errors
+    /// As [`commit`](Self::commit).
+    fn sync(&self) -> Result<(), StoreError> {
+        self.commit(&[], true).map(drop)
+    }
+
     /// The value of one row.
     ///
     /// # Errors

@@ -188,6 +188,9 @@ impl Uplink {
 }
 
 /// Reads and compresses rows; `None` if there are none.
+///
+/// They are synced first, whatever their promise: the sequence of a row that a power failure takes is given to
+/// another, which the cloud tier would pass over as one that it has.
 fn read_rows(
     store: &dyn Store,
     from: u64,
@@ -197,6 +200,7 @@ fn read_rows(
     let rows = store.read_log(LOG, from, rows_max, bytes_max)?;
     let Some((last, _)) = rows.last() else { return Ok(None) };
     let last = *last;
+    store.sync()?;
     let raw = encode_rows(&rows);
     let io = |detail: String| StoreError::Io { detail };
     let raw_len = u32::try_from(raw.len()).map_err(|error| io(error.to_string()))?;
@@ -211,6 +215,7 @@ mod tests {
     use verge_mesh_proto::uplink::decode_rows;
     use verge_model::{MessageId, UnixMillis};
     use verge_storage::MemoryStore;
+    use verge_storage::memory::Crash;
     use verge_storage::record::OutboxRecord;
 
     use super::*;
@@ -237,5 +242,12 @@ mod tests {
         let rows = decode_rows(&raw, 2, 4).unwrap();
         assert_eq!(rows, [2, 3, 4].map(|seq| (seq, record(seq))));
         assert_eq!(read_rows(&store, 6, 3, 1 << 20).unwrap(), None);
+
+        let disk = store.durable_copy(Crash::Power);
+        let store = MemoryStore::open(disk, &store.identity().node_id, 7).unwrap();
+        assert!(
+            store.log_bounds(LOG).unwrap().next > read.last,
+            "what has left is not numbered again"
+        );
     }
 }

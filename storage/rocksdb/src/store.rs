@@ -137,6 +137,16 @@ impl Store for RocksStore {
         }
     }
 
+    fn sync(&self) -> Result<(), StoreError> {
+        let synced = self.db()?.flush_wal(true);
+        let mut failed = self.committing.lock();
+        if let (Err(error), None) = (&synced, &*failed) {
+            *failed = Some(self.uncommitted(error, &[]));
+        }
+        // An fsync that follows one that failed says nothing of what that one was for.
+        failed.as_ref().map_or(Ok(()), |failed| Err(failed.error.clone()))
+    }
+
     fn get(&self, in_family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let db = self.db()?;
         let value = db
