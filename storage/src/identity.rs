@@ -9,9 +9,11 @@ use crate::batch::{Batch, Op};
 use crate::error::StoreError;
 use crate::family::Family;
 use crate::key::{Key, MetaKey};
+use crate::numbering;
+use crate::store::Store;
 
 /// The format this version writes, and the newest it reads.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = 3;
 
 /// Lives a node can have: its numbers have 24 bits for them.
 pub const INCARNATION_MAX: Incarnation = (1 << 24) - 1;
@@ -43,8 +45,17 @@ pub struct Boot {
     pub identity: Identity,
     /// The earlier format whose rows are to be [migrated](crate::migrate), if they are of one.
     pub migrate_from: Option<u32>,
-    /// What to commit after that, synced, before the store is used.
+    /// What to [`begin`] this life with after that, before the store is used.
     pub batch: Batch,
+}
+
+/// Makes the life that [`boot`] has counted the store's own, synced.
+///
+/// # Errors
+/// The store's.
+pub fn begin(store: &dyn Store, mut batch: Batch) -> Result<(), StoreError> {
+    numbering::end_life(store, store.identity().incarnation.saturating_sub(1), &mut batch)?;
+    store.commit(&[batch], true).map(drop)
 }
 
 /// The first life of a node whose directory is new: the minutes since 2025, so that a node with a new disk

@@ -169,6 +169,7 @@ impl LogTable {
             }
             MetaKey::Boots
             | MetaKey::Format
+            | MetaKey::Lives(_)
             | MetaKey::LogId
             | MetaKey::Migrating
             | MetaKey::Node

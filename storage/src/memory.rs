@@ -164,7 +164,7 @@ impl MemoryStore {
         if let Some(from) = boot.migrate_from {
             migrate::run(&store, from, migrate::STEPS, &mut |_| {})?;
         }
-        store.commit(&[boot.batch], true)?;
+        identity::begin(&store, boot.batch)?;
         Ok(store)
     }
 

@@ -191,6 +191,14 @@ pub enum Output {
         /// The greatest incarnation that peer knows of this node.
         incarnation: verge_model::Incarnation,
     },
+    /// A peer has rows of a log for it that this node has lost, or has lost rows that were in its custody: the
+    /// power failed before a disk had them. The log goes on with what there is.
+    Diverged {
+        /// The log's peer.
+        peer: NodeKey,
+        /// The log's class.
+        class: Class,
+    },
     /// Commit the batch, in order with all others; then `handle_committed`.
     Persist {
         /// What to commit.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use verge_model::{Class, MessageId, NodeKey};
 use verge_storage::key::{LinkInKey, RouteHeadKey, RouteKey};
 use verge_storage::record::MemberRecord;
-use verge_storage::{LogKey, StoreError, StoreRows};
+use verge_storage::{LogKey, Numbering, StoreError, StoreRows};
 
 use crate::crdt::sessions::StoredEntries;
 use crate::forward::ForwardBounds;
@@ -126,7 +126,8 @@ impl Restored {
         for log in store.logs()? {
             match log {
                 LogKey::Forward { peer, class } => {
-                    this.forward.push(ForwardBounds { peer, class, rows: store.log_bounds(log)? });
+                    let (rows, numbering) = (store.log_bounds(log)?, Numbering::load(store, log)?);
+                    this.forward.push(ForwardBounds { peer, class, rows, numbering });
                 }
                 LogKey::Outbox { .. } => {}
             }

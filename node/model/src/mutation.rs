@@ -106,11 +106,21 @@ pub enum Mutation {
     GroupNotLeft,
     /// A session is resumed under a claim that a node which cannot be heard may have ended.
     ResumedUnderOldClaim,
+    /// Rows of forward logs that a power failure took leave their numbers to others.
+    NumbersGivenAgain,
+    /// What comes from another node is stored at this one's promise, whatever its topic's is.
+    TopicPromiseStaysBehind,
+    /// A buddy is not told all again when it, or its node, has lost changes with the power.
+    CopiesDiverge,
+    /// Claims and seals are stored at the node's promise, and may go with the power.
+    OwnersNotSynced,
+    /// Packet ids of QoS 2 are stored at the listener's promise, though some topics have a stricter one.
+    PacketIdsNotSynced,
 }
 
 impl Mutation {
     /// All of them.
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 54] = [
         Self::ForgottenWhenSent,
         Self::CustodyBeforeCommit,
         Self::AckBeforeCommit,
@@ -160,6 +170,11 @@ impl Mutation {
         Self::UnseenSessionDiscarded,
         Self::GroupNotLeft,
         Self::ResumedUnderOldClaim,
+        Self::NumbersGivenAgain,
+        Self::TopicPromiseStaysBehind,
+        Self::CopiesDiverge,
+        Self::OwnersNotSynced,
+        Self::PacketIdsNotSynced,
     ];
 
     /// Whether it shows only where sessions have second copies.

@@ -245,6 +245,7 @@ impl Member {
                 | Output::WillsPublished(_)
                 | Output::Lookup(_)
                 | Output::Superseded { .. }
+                | Output::Diverged { .. }
                 | Output::TakenOver(_)) => self.told.push_back(MemberEvent::Core(Box::new(other))),
             }
         }

@@ -181,6 +181,7 @@ impl Uplinks {
             | Output::Close { .. }
             | Output::Refused { .. }
             | Output::JoinUnanswered { .. }
+            | Output::Diverged { .. }
             | Output::Persist { .. } => {}
         }
         Ok(())

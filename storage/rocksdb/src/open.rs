@@ -10,7 +10,7 @@ use verge_model::{Incarnation, NodeId};
 use verge_storage::key::MetaKey;
 use verge_storage::log::LogTable;
 use verge_storage::migrate::{self, Progress};
-use verge_storage::{Family, Key, KeyRange, LogKey, Store, StoreError, identity};
+use verge_storage::{Family, Key, KeyRange, LogKey, StoreError, identity};
 
 use crate::priority::give_way;
 use crate::profile::Profile;
@@ -87,7 +87,7 @@ impl RocksStore {
         if let Some(from) = boot.migrate_from {
             migrate_rows(&store, dir, from)?;
         }
-        store.commit(&[boot.batch], true)?;
+        identity::begin(&store, boot.batch)?;
         Ok(store)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! "format" │ "node" │ "log_id" │ "boots" │ "buddy" │ "migrating"
-//! "trimmed/" log: family u8, then the log's prefix in that family
+//! "lives/" log │ "trimmed/" log: family u8, then the log's prefix in that family
 //! ```
 
 use super::{Key, KeyBuf, KeyError};
@@ -14,6 +14,7 @@ const NODE: &[u8] = b"node";
 const LOG_ID: &[u8] = b"log_id";
 const BOOTS: &[u8] = b"boots";
 const BUDDY: &[u8] = b"buddy";
+const LIVES: &[u8] = b"lives/";
 const MIGRATING: &[u8] = b"migrating";
 const TRIMMED: &[u8] = b"trimmed/";
 
@@ -27,6 +28,8 @@ pub enum MetaKey {
     Buddy,
     /// Format of everything else, u32; this row keeps its layout in every format.
     Format,
+    /// In which lives a forward log's rows were appended: of each its last sequence, u64, and the life, u32.
+    Lives(LogKey),
     /// The directory's log id, u64.
     LogId,
     /// The format whose rows are being changed to those of [`MetaKey::Format`], u32; absent but
@@ -57,12 +60,8 @@ impl Key for MetaKey {
             Self::LogId => KeyBuf::from_slice(LOG_ID),
             Self::Migrating => KeyBuf::from_slice(MIGRATING),
             Self::Node => KeyBuf::from_slice(NODE),
-            Self::Trimmed(log) => {
-                let mut out = KeyBuf::from_slice(TRIMMED);
-                out.push(log.family().number());
-                out.extend_from_slice(&log.prefix());
-                out
-            }
+            Self::Lives(log) => of_log(LIVES, *log),
+            Self::Trimmed(log) => of_log(TRIMMED, *log),
         }
     }
 
@@ -74,14 +73,26 @@ impl Key for MetaKey {
             LOG_ID => Ok(Self::LogId),
             MIGRATING => Ok(Self::Migrating),
             NODE => Ok(Self::Node),
-            _ => {
-                let log = bytes.strip_prefix(TRIMMED).ok_or(KeyError::NoName)?;
-                let (&family, prefix) = log.split_first().ok_or(KeyError::Short)?;
-                let family = Family::from_number(family).ok_or(KeyError::NoName)?;
-                LogKey::from_prefix(family, prefix).map(Self::Trimmed)
-            }
+            _ => match bytes.strip_prefix(LIVES) {
+                Some(log) => log_of(log).map(Self::Lives),
+                None => {
+                    log_of(bytes.strip_prefix(TRIMMED).ok_or(KeyError::NoName)?).map(Self::Trimmed)
+                }
+            },
         }
     }
+}
+
+fn of_log(name: &[u8], log: LogKey) -> KeyBuf {
+    let mut out = KeyBuf::from_slice(name);
+    out.push(log.family().number());
+    out.extend_from_slice(&log.prefix());
+    out
+}
+
+fn log_of(bytes: &[u8]) -> Result<LogKey, KeyError> {
+    let (&family, prefix) = bytes.split_first().ok_or(KeyError::Short)?;
+    LogKey::from_prefix(Family::from_number(family).ok_or(KeyError::NoName)?, prefix)
 }
 
 #[cfg(test)]
@@ -98,6 +109,7 @@ mod tests {
             MetaKey::Boots,
             MetaKey::Buddy,
             MetaKey::Format,
+            MetaKey::Lives(forward(1, Class::Bulk)),
             MetaKey::LogId,
             MetaKey::Migrating,
             MetaKey::Node,

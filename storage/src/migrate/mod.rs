@@ -50,10 +50,23 @@ pub struct Part {
 }
 
 /// Every step, in order, from format 1 to [`FORMAT`].
-pub const STEPS: &[Step] = &[Step {
-    to: 2,
-    parts: &[sessions::LED_TO, sessions::WHOSE, messages::COUNTED, messages::PACKET_IDS],
-}];
+pub const STEPS: &[Step] = &[
+    Step {
+        to: 2,
+        parts: &[sessions::LED_TO, sessions::WHOSE, messages::COUNTED, messages::PACKET_IDS],
+    },
+    Step { to: 3, parts: &[NUMBERED] },
+];
+
+/// Peers know the rows of forward logs by their sequences alone: as if they were of life 0.
+const NUMBERED: Part = Part {
+    what: "forward logs note their lives",
+    run: |rewrite| {
+        let mut batch = Batch::new();
+        crate::numbering::end_life(rewrite.store(), 0, &mut batch)?;
+        rewrite.commit(batch)
+    },
+};
 
 const _: () = assert!(FORMAT as usize == 1 + STEPS.len(), "each format has the step that makes it");
 

@@ -168,6 +168,9 @@ impl MeshCore {
             }
         }
         for class in Class::LOGS.into_iter().filter(|class| Lane::of(*class).link() == kind) {
+            if self.senders.has_diverged((peer, life), class, &received) {
+                self.fx.push(Output::Diverged { peer, class });
+            }
             behind |= !self.senders.peer_up(peer, class, &received, &mut self.fx);
         }
         // What was acknowledged on a link that broke is said again here, for logs whose own link

@@ -155,7 +155,7 @@ impl MeshCore {
             own_routes: OwnRoutes::new(config.incarnation, Speaks::Node),
             replicas: Replicas::default(),
             registry: Registry::new(key).in_life(config.incarnation),
-            senders: Senders::new(config.log_id),
+            senders: Senders::new(config.log_id, config.incarnation),
             receivers: Receivers::default(),
             carries: Carries::default(),
             flushes: Flushes::default(),
@@ -189,7 +189,7 @@ impl MeshCore {
         }
         for bounds in restored.forward {
             match this.regions.is_region(bounds.peer) {
-                true => this.carries.restore(bounds),
+                true => this.carries.restore(&bounds),
                 false => this.senders.restore(bounds),
             }
         }

@@ -48,7 +48,7 @@ struct Log {
 }
 
 impl Carries {
-    pub(crate) fn restore(&mut self, bounds: ForwardBounds) {
+    pub(crate) fn restore(&mut self, bounds: &ForwardBounds) {
         let LogBounds { first, next } = bounds.rows;
         let log = self.log((bounds.peer, bounds.class));
         (log.last, log.moved, log.cursor) = (next - 1, first - 1, first);
@@ -238,7 +238,12 @@ mod tests {
     fn rows_of_an_earlier_life_and_of_a_batch_that_failed_are_read_again() {
         let mut carries = Carries::default();
         let rows = LogBounds { first: 7, next: 10 };
-        carries.restore(ForwardBounds { peer: REGION, class: CLASS, rows });
+        carries.restore(&ForwardBounds {
+            peer: REGION,
+            class: CLASS,
+            rows,
+            numbering: verge_storage::Numbering::new(0),
+        });
         assert_eq!(push(&mut carries, Some(4), 0), ["read 7"]);
         carries.appended(REGION, CLASS, 10, bytes("new"));
         carries.rows(REGION, CLASS, 7, vec![(7, bytes("a")), (9, bytes("b"))], true);

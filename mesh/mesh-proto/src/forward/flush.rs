@@ -414,7 +414,7 @@ mod tests {
     fn an_answer_waits_for_what_is_being_planned_and_for_custody_of_it() {
         let mut fx = Effects::default();
         fx.set_link(PEER, LinkKind::Fast, LinkState::Established);
-        let (mut flushes, mut senders) = (Flushes::default(), Senders::new(7));
+        let (mut flushes, mut senders) = (Flushes::default(), Senders::new(7, 0));
         let answer = |flushes: &mut Flushes, senders: &Senders, seq, fx: &mut Effects| {
             flushes.answer(senders, || vec![(OWNER, head(seq))], fx);
             transcript(fx)
@@ -443,7 +443,7 @@ mod tests {
         for (owners, said) in [(vec![OWNER, NodeKey(1)], "done 1 5"), (vec![], "done 1 2 3 4 5")] {
             let mut fx = Effects::default();
             fx.set_link(PEER, LinkKind::Fast, LinkState::Established);
-            let (mut flushes, senders) = (Flushes::default(), Senders::new(7));
+            let (mut flushes, senders) = (Flushes::default(), Senders::new(7, 0));
             let heads = || (1..=5).map(|node| (NodeKey(node), head(node))).collect();
             flushes.handle_ask(PEER, owners);
             flushes.answer(&senders, heads, &mut fx);

@@ -27,10 +27,10 @@ pub(crate) use sender::Senders;
 pub(crate) use sweep::Sweeps;
 
 use verge_model::{Class, NodeKey};
-use verge_storage::LogBounds;
+use verge_storage::{LogBounds, Numbering};
 
 /// Which rows a forward log has, after a restart.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForwardBounds {
     /// The log's peer.
     pub peer: NodeKey,
@@ -38,6 +38,8 @@ pub struct ForwardBounds {
     pub class: Class,
     /// Its rows.
     pub rows: LogBounds,
+    /// What the peer calls them.
+    pub numbering: Numbering,
 }
 
 /// Messages that this node keeps for another, which has not taken custody of them: for the operator.

@@ -10,12 +10,14 @@
 //!
 //! Invariant: `acked <= sent < cursor <= last + 1`, and the backlog holds rows in order, all of
 //! `sent < row < cursor` that still exist.
+//!
+//! All these are sequences of the store. What a peer is sent, and says, are [numbers](Numbering).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use verge_model::{Class, Mutation, NodeKey};
-use verge_storage::{LogBounds, LogKey};
+use verge_model::{Class, Incarnation, Mutation, NodeKey};
+use verge_storage::{LogBounds, LogKey, Numbering};
 
 use super::{CustodySnapshot, ForwardBounds};
 use crate::core::LogPlace;
@@ -29,6 +31,7 @@ use crate::wire::{Forward, Frame, Received};
 #[derive(Debug)]
 pub(crate) struct Senders {
     log_id: u64,
+    life: Incarnation,
     windows: BTreeMap<(NodeKey, Class), Window>,
     /// Windows that may have something to send or read.
     touched: BTreeSet<(NodeKey, Class)>,
@@ -36,8 +39,11 @@ pub(crate) struct Senders {
     oversized: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Window {
+    numbering: Numbering,
+    /// The life in which the peer greeted last.
+    greeted_in: Option<Incarnation>,
     /// The last sequence given by the store.
     last: u64,
     /// The last sequence durable at the peer.
@@ -69,14 +75,38 @@ struct Reading {
 }
 
 impl Senders {
-    pub(crate) fn new(log_id: u64) -> Self {
-        Self { log_id, windows: BTreeMap::new(), touched: BTreeSet::new(), oversized: 0 }
+    pub(crate) fn new(log_id: u64, life: Incarnation) -> Self {
+        Self { log_id, life, windows: BTreeMap::new(), touched: BTreeSet::new(), oversized: 0 }
     }
 
     pub(crate) fn restore(&mut self, bounds: ForwardBounds) {
-        let LogBounds { first, next } = bounds.rows;
-        let window = Window { last: next - 1, acked: first - 1, sent: next - 1, flow: None };
+        let window = Window::new(bounds.rows, bounds.numbering);
         self.windows.insert((bounds.peer, bounds.class), window);
+    }
+
+    fn window(&mut self, peer: NodeKey, class: Class) -> &mut Window {
+        let new = || Window::new(LogBounds::NEW, Numbering::new(self.life));
+        self.windows.entry((peer, class)).or_insert_with(new)
+    }
+
+    /// The number up to which a greeting says that a log of this node was taken.
+    fn taken(&self, class: Class, received: &[Received]) -> u64 {
+        let mine = |known: &&Received| known.class == class && known.log_id == self.log_id;
+        received.iter().find(mine).map_or(0, |known| known.last)
+    }
+
+    /// Whether a peer that greets in `life` has rows that this node has lost, or has lost rows that were in its
+    /// custody. Only a start loses any, so it is said once for each life of either.
+    pub(crate) fn has_diverged(
+        &mut self,
+        (peer, life): (NodeKey, Incarnation),
+        class: Class,
+        received: &[Received],
+    ) -> bool {
+        let taken = self.taken(class, received);
+        let Window { numbering, greeted_in, acked, .. } = self.window(peer, class);
+        let row = numbering.row(taken);
+        greeted_in.replace(life) != Some(life) && (row < *acked || numbering.number(row) != taken)
     }
 
     /// The link that carries `class` is up, and the peer greeted with what it has. `false`: it has
@@ -88,9 +118,9 @@ impl Senders {
         received: &[Received],
         fx: &mut Effects,
     ) -> bool {
-        let window = self.windows.entry((peer, class)).or_default();
-        let mine = |known: &&Received| known.class == class && known.log_id == self.log_id;
-        let taken = received.iter().find(mine).map_or(0, |known| known.last);
+        let taken = self.taken(class, received);
+        let window = self.window(peer, class);
+        let taken = window.numbering.row(taken);
         if taken > window.last {
             window.flow = None;
             return false;
@@ -109,7 +139,7 @@ impl Senders {
 
     /// A row is committed.
     pub(crate) fn appended(&mut self, peer: NodeKey, class: Class, seq: u64, record: Bytes) {
-        let window = self.windows.entry((peer, class)).or_default();
+        let window = self.window(peer, class);
         window.last = window.last.max(seq);
         if let Some(flow) = &mut window.flow {
             let fits = flow.backlog_bytes + record.len() <= FORWARD_BACKLOG_BYTES;
@@ -157,6 +187,7 @@ impl Senders {
         if log_id != self.log_id {
             return Ok(());
         }
+        let last = window.numbering.row(last);
         if last > window.last {
             return Err("it acknowledges messages that were never sent".into());
         }
@@ -185,7 +216,8 @@ impl Senders {
                     tracing::error!(peer = %peer, class = %class, seq, len, "a message is too large to forward");
                     continue;
                 }
-                fx.send(peer, Lane::of(class), &Frame::Forward(Forward { class, seq, record }));
+                let forward = Forward { class, seq: window.numbering.number(seq), record };
+                fx.send(peer, Lane::of(class), &Frame::Forward(forward));
                 flow.in_flight.push_back((seq, len));
                 window.sent = window.sent.max(seq);
                 flow.in_flight_bytes += len;
@@ -263,6 +295,11 @@ impl Senders {
 }
 
 impl Window {
+    fn new(LogBounds { first, next }: LogBounds, numbering: Numbering) -> Self {
+        let (last, acked) = (next - 1, first - 1);
+        Self { numbering, greeted_in: None, last, acked, sent: last, flow: None }
+    }
+
     fn acknowledge(&mut self, peer: NodeKey, class: Class, last: u64, fx: &mut Effects) {
         if last <= self.acked {
             return;
@@ -315,7 +352,7 @@ mod tests {
     fn linked() -> (Senders, Effects) {
         let mut fx = Effects::default();
         fx.set_link(PEER, LinkKind::Fast, LinkState::Established);
-        (Senders::new(7), fx)
+        (Senders::new(7, 0), fx)
     }
 
     fn record(len: usize) -> Bytes {
@@ -324,7 +361,7 @@ mod tests {
 
     fn holding(last: u64) -> ForwardBounds {
         let rows = LogBounds { first: 1, next: last + 1 };
-        ForwardBounds { peer: PEER, class: CLASS, rows }
+        ForwardBounds { peer: PEER, class: CLASS, rows, numbering: Numbering::new(0) }
     }
 
     fn took(last: u64) -> [Received; 1] {

@@ -89,6 +89,9 @@ impl Hub {
         if !Mutation::LateCopiesTaken.is_on() {
             self.leave_to_older_logs(&mut plan, routes, now);
         }
+        if plan.stored {
+            self.promise = self.shared.rules.custody_promise(message.topic.as_str(), self.promise);
+        }
         plan
     }
 

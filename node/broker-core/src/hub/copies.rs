@@ -10,7 +10,7 @@
 //!
 //! A buddy that is found dead is replaced, if there is another node, and that one is told all from the
 //! beginning. What waits for copies waits for the new one to have them. A buddy that is merely cut off
-//! stays, and so does one whose node starts again: its log resumes.
+//! stays, and so does one whose node starts again: its log resumes, unless either has lost some of it.
 //!
 //! Peers that are not, or not any more, are told once in each life that they have nothing of this node.
 
@@ -18,7 +18,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use verge_mesh_proto::NodeInfo;
-use verge_model::{Class, Millis, NodeKey, Now};
+use verge_model::{Class, Millis, Mutation, NodeKey, Now};
 use verge_storage::key::{CopiedLog, KeyRange};
 use verge_storage::store::SCAN_ROWS_MAX;
 use verge_storage::{Batch, Family, LogKey};
@@ -197,6 +197,20 @@ impl Hub {
         let place = self.core.log_place(node, Class::Copies);
         let whole = matches!(self.buddy.stage, Stage::Whole(..));
         Some(BuddyView { node, whole, behind: place.last - place.acked })
+    }
+
+    /// This node or a peer has lost the end of a log between them. Changes of copies make sense only after all
+    /// before them: so the buddy is told all again, and any other that it has none.
+    pub(super) fn diverged(&mut self, peer: NodeKey, class: Class) {
+        tracing::warn!(%peer, %class, "this node or its peer has lost the end of a log between them, as by a power failure");
+        if class != Class::Copies || Mutation::CopiesDiverge.is_on() {
+            return;
+        }
+        if self.buddy.node() == Some(peer) {
+            self.begin_copies(peer);
+        } else {
+            self.tell_nothing(peer);
+        }
     }
 
     fn disk_of(&self, node: NodeKey) -> u64 {

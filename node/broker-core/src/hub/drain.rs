@@ -43,6 +43,7 @@ impl Hub {
                 CoreOutput::DiskBehind { peer, incarnation } => {
                     self.outputs.push_back(HubOutput::DiskBehind { peer, incarnation });
                 }
+                CoreOutput::Diverged { peer, class } => self.diverged(peer, class),
                 CoreOutput::Persist { batch, ticket } => {
                     self.batch.extend(batch);
                     self.durable.persisted = Some(ticket);

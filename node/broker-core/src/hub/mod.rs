@@ -61,6 +61,8 @@ pub struct Hub {
     shared: Arc<NodeShared>,
     planner: Planner,
     batch: Batch,
+    /// What the rows in the batch ask for.
+    promise: Promise,
     durable: WhenDurable,
     waiting: VecDeque<(Ticket, WhenDurable)>,
     next_ticket: u64,
@@ -124,6 +126,7 @@ impl Hub {
         let mut this = Self {
             planner: Planner::new(Arc::clone(&shared)),
             deliveries: (0..config.shards).map(|_| Vec::new()).collect(),
+            promise: config.promise,
             config,
             core,
             shared,
@@ -235,6 +238,10 @@ impl Hub {
                 }
             }
             HubMail::PutRegistry { client, entry } => {
+                if entry.is_ended() && entry.owner.val.clean {
+                    // Of a clean start that keeps no session no other row says that its claim was made.
+                    self.promise = Promise::Synced;
+                }
                 if let Err(error) = self.core.put_registry(&client, *entry) {
                     let client_id = format!("{:.64}", client.client_id);
                     tracing::warn!(client_id, %error, "the homes of a session were not told of it");
@@ -411,7 +418,7 @@ impl Hub {
             self.live_waits(&durable);
             self.waiting.push_back((ticket, durable));
             let batch = std::mem::take(&mut self.batch);
-            let promise = self.config.promise;
+            let promise = std::mem::replace(&mut self.promise, self.config.promise);
             self.outputs.push_back(HubOutput::Commit { ticket, batch, promise });
         }
         for (index, deliveries) in self.deliveries.iter_mut().enumerate() {

@@ -8,6 +8,7 @@ mod scope;
 mod well_known;
 
 use verge_model::Class;
+use verge_model::Mutation;
 use verge_mqtt_proto::TopicFilter;
 use verge_storage::promise::Promise;
 
@@ -86,6 +87,8 @@ pub struct TopicRules {
     rules: Vec<TopicRule>,
     /// Places in `rules`, by filter, ascending.
     by_filter: LevelTrie<Vec<u16>>,
+    /// The most that any of them promises.
+    strictest: Option<Promise>,
 }
 
 impl TopicRules {
@@ -105,7 +108,8 @@ impl TopicRules {
             }
             by_filter.get_or_insert_with(parts.filter, Vec::new).push(place);
         }
-        Ok(Self { rules, by_filter })
+        let strictest = rules.iter().filter_map(|rule| rule.promise).max();
+        Ok(Self { rules, by_filter, strictest })
     }
 
     /// What the rules say of `topic`. Without a rule's word, the class is that of well-known V2X
@@ -138,10 +142,53 @@ impl TopicRules {
         }
     }
 
+    /// The promise at which a message is taken over from another node, which then forgets it: that of its topic,
+    /// and at `least` that of this node.
+    #[must_use]
+    pub fn custody_promise(&self, topic: &str, least: Promise) -> Promise {
+        if self.strictest <= Some(least) || Mutation::TopicPromiseStaysBehind.is_on() {
+            return least;
+        }
+        self.for_topic(topic).promise.map_or(least, |promise| promise.max(least))
+    }
+
+    /// The promise at which packet ids of QoS 2 are stored, where a listener promises `least`. They serve all topics
+    /// of a session: one that a power failure takes, or brings back, makes a later message pass for a repetition.
+    #[must_use]
+    pub fn packet_id_promise(&self, least: Promise) -> Promise {
+        let strictest = self.strictest.filter(|_| !Mutation::PacketIdsNotSynced.is_on());
+        strictest.map_or(least, |promise| promise.max(least))
+    }
+
+    /// The promise at which a subscription is stored: the strictest of the topics that it may match, and at `least`
+    /// this one. Without it no message would be owed.
+    #[must_use]
+    pub fn subscription_promise(&self, filter: &TopicFilter, least: Promise) -> Promise {
+        if self.strictest <= Some(least) {
+            return least;
+        }
+        let filter = FilterParts::of(filter.as_str()).filter;
+        let stricter = self.rules.iter().filter(|rule| rule.promise > Some(least));
+        let met = stricter.filter(|rule| overlap(rule.filter.as_str(), filter));
+        met.filter_map(|rule| rule.promise).fold(least, Promise::max)
+    }
+
     /// The rules, in order.
     #[must_use]
     pub fn rules(&self) -> &[TopicRule] {
         &self.rules
+    }
+}
+
+/// Whether there may be a topic that two filters both match.
+fn overlap(one: &str, other: &str) -> bool {
+    let (mut one, mut other) = (one.split('/'), other.split('/'));
+    loop {
+        match (one.next(), other.next()) {
+            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
+            (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
+            (Some(_) | None, _) => return false,
+        }
     }
 }
 
@@ -211,6 +258,34 @@ mod tests {
         let rules = rules(vec![TopicRule { class: Some(Class::Bulk), ..rule("test/#") }]);
         assert_eq!(rules.for_topic("test/v2x/denm/car-1").class, Class::Bulk);
         assert_eq!(rules.for_topic("live/v2x/denm/car-1").class, Class::Safety);
+    }
+
+    #[test]
+    fn what_a_synced_topic_depends_on_is_synced_and_nothing_else() {
+        let promising = |text, promise| TopicRule { promise: Some(promise), ..rule(text) };
+        let rules = rules(vec![
+            promising("+/command/#", Promise::Synced),
+            promising("cam/#", Promise::Memory),
+        ]);
+        let least = Promise::Buffered;
+        for text in [
+            "7/command",
+            "7/command/a/b",
+            "#",
+            "7/#",
+            "+/+/x",
+            "$share/g/7/command/+",
+            "$local/7/+",
+        ] {
+            assert_eq!(rules.subscription_promise(&filter(text), least), Promise::Synced, "{text}");
+        }
+        for text in ["7", "+", "7/map/#", "cam/7", "$share/g/command"] {
+            assert_eq!(rules.subscription_promise(&filter(text), least), least, "{text}");
+        }
+        assert_eq!(rules.custody_promise("7/command/stop", least), Promise::Synced);
+        assert_eq!(rules.custody_promise("cam/7", least), least);
+        assert_eq!(rules.packet_id_promise(least), Promise::Synced);
+        assert_eq!(TopicRules::default().packet_id_promise(least), least);
     }
 
     #[test]

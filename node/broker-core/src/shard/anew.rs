@@ -98,10 +98,16 @@ impl Shard {
     }
 
     /// Makes the entry of a session one that replaces `older`.
-    fn replace(&mut self, no: SessionNo, mut older: RegistryEntry) {
+    pub(super) fn replace(&mut self, no: SessionNo, mut older: RegistryEntry) {
         let Some(session) = self.sessions.get(&no) else { return };
         let (client, first) = (session.client.clone(), session.claim);
-        if older.fragments.keys().eq([&first]) {
+        // A session that a power failure took had the same claim, and says other things under it.
+        let says_no_more = |ours: &Replica| {
+            let mut both = ours.entry();
+            both.merge(older.clone()).is_ok() && *both == **ours
+        };
+        if older.fragments.keys().eq([&first]) && session.entry.as_deref().is_some_and(says_no_more)
+        {
             // They have heard of this one already, and of no other.
             return;
         }
@@ -114,6 +120,7 @@ impl Shard {
         session.note_subscriptions(&mut older);
         session.entry = Some(Replica::new(older));
         self.forget_copied(&client, first);
+        self.turn.change_owner();
         self.put_registry(no);
     }
 

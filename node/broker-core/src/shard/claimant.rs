@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::handover::{
-    Action, Body, HandoverFrame, Import, ImportConfig, Refusal, SealedHeader, TransferEntry,
+    Action, Body, EntryState, HandoverFrame, Import, ImportConfig, Refusal, SealedHeader,
+    TransferEntry,
 };
 use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
+use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::session::Stored;
 
 use super::Shard;
@@ -229,7 +231,7 @@ impl Shard {
     pub(super) fn store_claim(&mut self, no: SessionNo) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         self.turn.put_session(session);
-        self.turn.promise(self.config.promise);
+        self.turn.change_owner();
         self.turn.when_durable(Effect::Claimed { session: no });
         self.arm(no);
     }
@@ -414,7 +416,12 @@ impl Shard {
     ) {
         self.note_entries(no, fragment, entries.len());
         let mut storing = Vec::with_capacity(entries.len());
+        let mut promise = self.config.promise;
         for transfer in entries {
+            promise = self.shared.rules.custody_promise(&transfer.message.topic, promise);
+            if transfer.qos == QoS::ExactlyOnce.bits() && transfer.state != EntryState::Queued {
+                promise = self.shared.rules.packet_id_promise(promise);
+            }
             let id = transfer.name();
             // The giver takes it off its books, whatever becomes of it here.
             let class = transfer.message.class;
@@ -443,7 +450,7 @@ impl Shard {
             }
             session.hold();
         }
-        self.turn.promise(self.config.promise);
+        self.turn.promise(promise);
         self.turn.when_durable(Effect::EntriesStored { session: no, fragment });
     }
 

@@ -305,7 +305,7 @@ impl Shard {
         self.open.insert(&session.client, no);
         self.sessions.insert(Box::new(session));
         self.shared.counters.handover_started(1);
-        self.turn.promise(self.storage_promise());
+        self.turn.change_owner();
         self.turn.when_durable(Effect::Claimed { session: no });
         self.arm(no);
     }
@@ -361,6 +361,9 @@ impl Shard {
         session.leave.failures = self.parking.failures();
         session.entry = entry.filter(|_| session.is_durable()).map(Replica::new);
         if self.config.mesh {
+            if claim.epoch > 1 && session.is_durable() {
+                self.turn.change_owner();
+            }
             let begun = SessionName { client: session.client.clone(), session: no.0 };
             self.turn.outputs.push_back(Output::Hub(HubMail::Begun(begun)));
         }

@@ -293,7 +293,8 @@ impl Shard {
                     debts::put_inflight(no, &inflight.entry, packet_id, true, batch);
                     session.outbound.mark(packet_id);
                     let promise = self.conns.get(&via.conn).map(|conn| conn.listener.promise);
-                    self.turn.promise(promise.unwrap_or_default());
+                    self.turn
+                        .promise(self.shared.rules.packet_id_promise(promise.unwrap_or_default()));
                     self.turn.when_durable(Effect::Release { via, packet_id });
                 } else {
                     self.acknowledge(via, AckKind::Pubrel, packet_id, ReasonCode::Success);

@@ -23,7 +23,7 @@ use verge_storage::record::{
     LinkInRecord, QueueRecord, Record as _, SeenRecord, SessionRecord, SessionState,
 };
 use verge_storage::store::SCAN_ROWS_MAX;
-use verge_storage::{Batch, Family, Op, Store, StoreError, StoreRows as _};
+use verge_storage::{Batch, Family, LogKey, Numbering, Op, Store, StoreError, StoreRows as _};
 
 use super::Shard;
 use super::ahead::Ahead;
@@ -243,7 +243,8 @@ impl Shard {
             let log_id = store.identity().log_id;
             for taken in taken.iter().filter(|taken| taken.log_id == log_id) {
                 if let Some(place) = places.last.get_mut(taken.class as usize) {
-                    *place = taken.last.max(*place);
+                    let log = LogKey::Forward { peer: asked.of.node, class: taken.class };
+                    *place = Numbering::load(store, log)?.row(taken.last).max(*place);
                 }
             }
             let wanted = Wanted { client: &asked.client, wants: &asked.wants, node: asked.of.node };
@@ -306,7 +307,7 @@ impl Shard {
         }
         tracing::debug!(%client, log = %of, "what is here of a silent node's session is given on");
         self.gathering.storing.insert((client.clone(), fragment));
-        self.turn.promise(self.config.promise);
+        self.turn.change_owner();
         let gathered = Gathered { no, client, of, claim, from, places };
         self.turn.when_durable(Effect::Gathered(Box::new(gathered)));
     }

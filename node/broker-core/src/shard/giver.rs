@@ -230,7 +230,7 @@ impl Shard {
         session.moving.change().reminder = Some((now.mono + REMINDER_FIRST, REMINDER_FIRST));
         let header = Body::Sealed(Box::new(header_of(session, now)));
         self.turn.put_session(session);
-        self.turn.promise(self.config.promise);
+        self.turn.change_owner();
         self.tell_trail(no, &client, from);
         let frame = HandoverFrame { client, fragment, claim, body: header }.encode();
         if Mutation::SealedBeforeCommit.is_on() {

@@ -89,7 +89,7 @@ pub(super) fn first_publish(
             if !Mutation::PublishBeforeCommit.is_on() {
                 // Should the node end here, the next life must know the id the client has seen; a
                 // PUBLISH waits for it.
-                turn.promise(conn.listener.promise);
+                turn.promise(shared.rules.packet_id_promise(conn.listener.promise));
                 let (conn, session) = (conn.id, session.no);
                 turn.when_durable(Effect::Publish { conn, session, packet_id });
                 return None;

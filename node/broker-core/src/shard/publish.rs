@@ -431,7 +431,7 @@ impl Shard {
         if known && durable {
             self.store_released(via, no, packet_id);
             let promise = self.conns.get(&via.conn).map(|conn| conn.listener.promise);
-            self.turn.promise(promise.unwrap_or_default());
+            self.turn.promise(self.shared.rules.packet_id_promise(promise.unwrap_or_default()));
         }
         if durable && self.turn.is_waiting() {
             self.turn.when_durable(Effect::Acknowledge { via, kind, packet_id, reason });

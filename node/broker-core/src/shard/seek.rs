@@ -11,6 +11,7 @@ use super::api::{Answered, HubMail, Output, SessionNo, Unreachable};
 use super::connect::PendingConnect;
 use super::moving::Homes;
 use super::offer::Offered;
+use super::replica::Replica;
 use super::token::Unproven;
 use super::{Shard, Timer};
 use crate::ledger::Settled;
@@ -261,10 +262,23 @@ impl Shard {
         let owner = entry.as_ref().map(|entry| entry.owner_claim());
         let has_ended = owner >= claiming && entry.as_ref().is_some_and(|entry| entry.is_ended());
         moves.has_ended |= has_ended;
+        let mut is_unknown_here = owner > Some(claim);
         if let (Some(theirs), Some(ours)) = (entry, &mut session.entry)
-            && let Err(error) = ours.merge(*theirs)
+            && let Err(error) = ours.merge((*theirs).clone())
         {
             tracing::warn!(%error, "what the homes know of a session was not merged");
+            if owner == Some(claim) {
+                (*ours, is_unknown_here) = (Replica::new(*theirs), true);
+            }
+        }
+        if let Some(by) = owner.filter(|by| by.node == self.config.node && is_unknown_here) {
+            // An earlier life of this node made that claim, and its disk does not know.
+            session.moving.change().unproven = None;
+            self.claim_beyond(no, by, now);
+            if let Some(moves) = self.sessions.get_mut(&no).and_then(|it| it.moving.kept()) {
+                moves.has_ended = has_ended;
+            }
+            return;
         }
         let later = owner.filter(|by| *by != claim && Some(*by) > claiming);
         if let Some(by) = later.filter(|by| by.node != self.config.node) {
@@ -303,6 +317,11 @@ impl Shard {
         session.moving.tidy();
         let Some(theirs) = entry else { return };
         let owner = theirs.owner.marker;
+        let is_over = owner > session.claim || owner == session.claim && theirs.is_ended();
+        if owner.node == node && is_over && session.entry.is_some() {
+            // It ended here, and the power failed before the disk knew. Under its old claim it would be ended again.
+            return self.replace(no, *theirs);
+        }
         if owner > session.claim && owner.node != node {
             session.moving.change().superseded = session.moving.superseded.max(Some(owner));
         }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use verge_mesh_proto::TrailFrame;
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
-use verge_model::{Claim, ClientKey, Incarnation, MessageId, NodeKey};
+use verge_model::{Claim, ClientKey, Incarnation, MessageId, Mutation, NodeKey};
 use verge_mqtt_proto::{AckKind, PacketId, ReasonCode};
 use verge_storage::{Batch, Promise};
 
@@ -278,6 +278,14 @@ impl Turn {
     /// Asks that this turn's rows be kept at least so well.
     pub(super) fn promise(&mut self, promise: Promise) {
         self.promise = self.promise.max(promise);
+    }
+
+    /// This turn's rows change who owns a session. Other nodes act on that and never ask again, so it survives a
+    /// power failure whatever its messages are promised.
+    pub(super) fn change_owner(&mut self) {
+        if !Mutation::OwnersNotSynced.is_on() {
+            self.promise(Promise::Synced);
+        }
     }
 
     /// Lets `effect` happen when the rows of this turn, and all before, are durable.

@@ -105,6 +105,7 @@ impl World {
             | Output::RemoteHead { .. }
             | Output::RegionRoutes { .. }
             | Output::RegionReach { .. }
+            | Output::Diverged { .. }
             | Output::Carry { .. } => {}
             Output::Uplink { bytes, .. } => {
                 self.nodes[index].told.push(format!("uplink {bytes:?}"));

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use verge_model::Now;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
 use verge_mqtt_proto::{ReasonCode, TopicFilter};
+use verge_storage::Promise;
 
 use super::api::Via;
 use super::session::merged;
@@ -113,6 +114,7 @@ impl Shard {
             Some((kept, on_stream)) => {
                 let record = subscription_to_record(&session.client, filter, &kept, on_stream);
                 batch.put_subscription(no.0, filter.as_str(), &record);
+                self.turn.promise(self.shared.rules.subscription_promise(filter, Promise::Memory));
             }
             None => batch.delete_subscription(no.0, filter.as_str()),
         }

@@ -190,7 +190,8 @@ fn what_the_dead_node_had_taken_from_others_is_known_to_its_buddy() {
     let (origin, log_id) = (other.id.key(), other.store.identity().log_id);
     let key = LinkInKey { origin, log_id, class: Class::Control };
     let mut writer = record::CopyWriter::default();
-    writer.taken(&key.encode(), &LinkInRecord { last: 1 }.encode());
+    let last = verge_storage::Numbering::new(other.store.identity().incarnation).number(1);
+    writer.taken(&key.encode(), &LinkInRecord { last }.encode());
     let log_id = mesh.nodes[OLD].store.identity().log_id;
     let mut batch = Batch::new();
     for row in writer.finish() {
