@@ -20,7 +20,7 @@ use crate::node::linked;
 use crate::site::Site;
 use crate::time::{SOON, millis, now, until};
 
-/// Every format before this version's, and this version's as it first was.
+/// Every format before this version's.
 const FORMATS: [&str; 2] = ["format-1", "format-2"];
 
 /// What [`FORMATS`]' `alone` owes `q1` and `q2`, by topic.

@@ -134,7 +134,7 @@ impl Node {
         self.child = Some(command.spawn().expect("a shell can be started"));
     }
 
-    /// Ends the process as a power cut would.
+    /// Ends the process at once; what it has written stays.
     pub(crate) fn kill(&mut self) {
         let mut child = self.child.take().expect("a node that runs");
         assert_eq!(child.try_wait().ok(), Some(None), "{} ended:\n{}", self.name, self.log());

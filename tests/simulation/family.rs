@@ -3,6 +3,7 @@
 use verge_broker_core::copies::Copying;
 
 use crate::plan::TROUBLE;
+use crate::power;
 use crate::world::SECOND;
 use crate::world::node::Waits;
 
@@ -236,6 +237,12 @@ pub(crate) const WHIMS: u64 = 19_000_000_000;
 /// The first of more seeds in which they come to a node that is cut off.
 pub(crate) const STRANDED: u64 = 20_000_000_000;
 
+/// From here on a crash is a power failure, and the promise is `synced`.
+pub(crate) const OUTAGES: u64 = 21_000_000_000;
+
+/// The same, but most is promised `buffered`.
+pub(crate) const BROWNOUTS: u64 = 22_000_000_000;
+
 impl Family {
     /// Every family of nodes that keep their sessions alone.
     pub(crate) const ALL: [Self; 17] = [
@@ -396,6 +403,8 @@ impl Family {
     /// The family of a seed.
     pub(crate) fn of(seed: u64) -> Self {
         let families = match seed {
+            BROWNOUTS.. => &power::BUFFERED[..],
+            OUTAGES.. => &power::FAMILIES[..],
             STRANDED.. => &[Self::FickleAlone],
             WHIMS.. => &Self::FICKLE[..],
             BUSIER.. => &Self::BUSIER[..],

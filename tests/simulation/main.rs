@@ -14,6 +14,7 @@ mod invariants;
 mod mutations;
 mod oracle;
 mod plan;
+mod power;
 mod rush;
 mod scenario;
 mod seeds;

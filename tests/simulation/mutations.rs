@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use verge_model::Mutation;
 use verge_model::mutation::choose;
 
-use crate::family::{COPIES, FETCHED, Family, JAMS, NEWS, ORDER, REACH, RUSH, STRANDED, WHIMS};
+use crate::family::{
+    BROWNOUTS, COPIES, FETCHED, Family, JAMS, NEWS, ORDER, REACH, RUSH, STRANDED, WHIMS,
+};
 use crate::plan::Plan;
 use crate::shrink::judge;
 
@@ -39,7 +41,16 @@ fn first_seed(mutation: Mutation) -> u64 {
         Mutation::UnseenSessionDiscarded,
         Mutation::ResumedUnderOldClaim,
     ];
-    if stranded.contains(&mutation) {
+    let power = [
+        Mutation::NumbersGivenAgain,
+        Mutation::TopicPromiseStaysBehind,
+        Mutation::CopiesDiverge,
+        Mutation::OwnersNotSynced,
+        Mutation::PacketIdsNotSynced,
+    ];
+    if power.contains(&mutation) {
+        BROWNOUTS
+    } else if stranded.contains(&mutation) {
         STRANDED
     } else if mutation == Mutation::GroupNotLeft {
         WHIMS

@@ -7,6 +7,7 @@ use crate::family::{BUSY, Family, WHIMS};
 use crate::fickle::{FICKLE, TOPICS};
 use crate::invariants;
 use crate::plan::Plan;
+use crate::power::Power;
 use crate::world::{Act, MS, SECOND, World};
 
 /// How long a mesh may take to form.
@@ -24,7 +25,7 @@ const RESCUED: u64 = 30 * SECOND;
 pub(crate) fn run(plan: &Plan) -> World {
     let Plan { family, seed, nodes, sites, clients, acts } = plan;
     let (family, nodes) = (*family, *nodes);
-    let mut world = World::new(*seed ^ 0x5bd1_e995, sites, family);
+    let mut world = World::new(*seed ^ 0x5bd1_e995, sites, family, Power::of(*seed));
     for part in clients {
         world.add_client(&part.name, part.version, &part.wants, part.node);
         if part.name.starts_with(FICKLE) {
@@ -72,6 +73,7 @@ pub(crate) fn run(plan: &Plan) -> World {
     if (BUSY..WHIMS).contains(seed) {
         world.network.left_out = [0.1, 0.5, 0.9][(seed % 3) as usize];
     }
+    world.write_back();
     let start = world.now;
     for (at, act) in acts {
         world.plan(start + at, act.clone());

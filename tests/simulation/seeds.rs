@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use std::ops::Range;
 
 use crate::family::{
-    BORDERS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family, GRIDLOCKS, HASTY, JAMS, NEWS, ORDER,
-    REACH, RUSH, SENT, SIGNS, SLOW, STORMS, STRANDED, WHIMS, WIDE,
+    BORDERS, BROWNOUTS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family, GRIDLOCKS, HASTY, JAMS,
+    NEWS, ORDER, OUTAGES, REACH, RUSH, SENT, SIGNS, SLOW, STORMS, STRANDED, WHIMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -56,6 +56,9 @@ const SEEDS_OF_BUSY: u64 = 30;
 
 /// Seeds with fickle vehicles run by default.
 const SEEDS_OF_WHIMS: u64 = 300;
+
+/// Seeds of each kind with power failures run by default.
+const SEEDS_OF_OUTAGES: u64 = 140;
 
 /// Wide meshes run by default.
 const SEEDS_OF_WIDE: u64 = 1;
@@ -208,6 +211,23 @@ fn who_starts_clean_or_changes_its_mind_loses_nothing() {
     holds_unasked(seeds(STRANDED, SEEDS_OF_WHIMS / 3));
     // An answer for a node's last life was taken for that about another client.
     holds_unasked(WHIMS + 1_571..WHIMS + 1_572);
+}
+
+#[test]
+fn a_power_failure_is_a_kill_to_what_is_synced() {
+    holds_unasked(seeds(OUTAGES, SEEDS_OF_OUTAGES));
+}
+
+#[test]
+fn a_power_failure_takes_only_what_was_buffered() {
+    holds_unasked(seeds(BROWNOUTS, SEEDS_OF_OUTAGES));
+    let found = [
+        // A session that a clean start had replaced was resumed under its old claim.
+        775,
+        // The claim of a clean start was made again, for a session that was resumed.
+        5_119, 5_467, 5_923,
+    ];
+    found.into_iter().for_each(|seed| holds_unasked(BROWNOUTS + seed..BROWNOUTS + seed + 1));
 }
 
 #[test]

@@ -3,17 +3,21 @@
  *
  *   byte 0  errno of writes     byte 1  errno of fsync and its kin     byte 2  errno of reads
  *   byte 8  seconds (signed 64 bits, the machine's order) by which the wall clock is wrong
+ *
+ * The file VERGE_FAULTS_SYNCED gets a line for each fsync there: how long the file was, and its path.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <stdarg.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/stat.h>
 #include <sys/time.h>
 #include <sys/uio.h>
 #include <time.h>
@@ -21,6 +25,7 @@
 
 static volatile unsigned char *plan;
 static const char *dir;
+static int synced = -1;
 
 __attribute__((constructor)) static void begin(void) {
     const char *path = getenv("VERGE_FAULTS");
@@ -31,19 +36,22 @@ __attribute__((constructor)) static void begin(void) {
     void *at = mmap(NULL, 16, PROT_READ, MAP_SHARED, fd, 0);
     if (at != MAP_FAILED) plan = at;
     close(fd);
+    path = getenv("VERGE_FAULTS_SYNCED");
+    if (path) synced = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
 }
 
-static int below(int fd) {
-    char link[64], path[4096];
+static int below(int fd, char path[PATH_MAX]) {
+    char link[64];
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    ssize_t len = readlink(link, path, sizeof path - 1);
+    ssize_t len = readlink(link, path, PATH_MAX - 1);
     if (len < 0) return 0;
     path[len] = 0;
     return strncmp(path, dir, strlen(dir)) == 0;
 }
 
 static int fails(int what, int fd) {
-    if (!plan || !plan[what] || !below(fd)) return 0;
+    char path[PATH_MAX];
+    if (!plan || !plan[what] || !below(fd, path)) return 0;
     errno = plan[what];
     return 1;
 }
@@ -65,14 +73,17 @@ ssize_t pwrite64(int fd, const void *b, size_t n, off64_t o) {
     if (fails(0, fd)) return -1;
     REAL(ssize_t, pwrite64, (int, const void *, size_t, off64_t), (fd, b, n, o));
 }
-int fsync(int fd) {
+static int sync_by(const char *name, int fd) {
+    char path[PATH_MAX];
+    struct stat before;
     if (fails(1, fd)) return -1;
-    REAL(int, fsync, (int), (fd));
+    int noted = synced >= 0 && below(fd, path) && fstat(fd, &before) == 0;
+    int result = ((int (*)(int))dlsym(RTLD_NEXT, name))(fd);
+    if (noted && result == 0) dprintf(synced, "%lld %s\n", (long long)before.st_size, path);
+    return result;
 }
-int fdatasync(int fd) {
-    if (fails(1, fd)) return -1;
-    REAL(int, fdatasync, (int), (fd));
-}
+int fsync(int fd) { return sync_by("fsync", fd); }
+int fdatasync(int fd) { return sync_by("fdatasync", fd); }
 int sync_file_range(int fd, off64_t o, off64_t n, unsigned f) {
     if (fails(1, fd)) return -1;
     REAL(int, sync_file_range, (int, off64_t, off64_t, unsigned), (fd, o, n, f));

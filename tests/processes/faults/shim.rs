@@ -1,8 +1,8 @@
-//! A node whose calls to the system fail, or whose clock is wrong, when a test says so.
+//! A node whose calls to the system fail, whose clock is wrong, or whose power fails, when a test says so.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use crate::node::Node;
@@ -13,17 +13,48 @@ use crate::site::Site;
 pub(crate) const EIO: u8 = 5;
 pub(crate) const EROFS: u8 = 30;
 
-/// The file that says what fails, at the places that `shim.c` names.
-pub(crate) struct Faults(File);
+/// What goes wrong for one node.
+pub(crate) struct Faults {
+    /// Says what fails, at the places that `shim.c` names.
+    plan: File,
+    /// Says how much of each file was synced.
+    synced: PathBuf,
+    data: PathBuf,
+}
 
 impl Faults {
     /// A node under the shim, not started.
     pub(crate) fn node(site: &Site, name: &str) -> (Node, Self) {
-        let path = site.path(&format!("{name}.faults"));
+        Self::of(site, site.node(name))
+    }
+
+    /// Puts a node that is not started under the shim.
+    pub(crate) fn of(site: &Site, node: Node) -> (Node, Self) {
+        let [path, synced, data] =
+            ["faults", "synced", "data"].map(|end| site.path(&format!("{}.{end}", node.name)));
         fs::write(&path, [0; 16]).expect("a file can be written");
-        let file = OpenOptions::new().write(true).open(&path).expect("it was just made");
-        let node = site.node(name).env("LD_PRELOAD", library()).env("VERGE_FAULTS", &path);
-        (node.env("VERGE_FAULTS_DIR", site.path(&format!("{name}.data"))), Self(file))
+        let plan = OpenOptions::new().write(true).open(&path).expect("it was just made");
+        let node = node.env("LD_PRELOAD", library()).env("VERGE_FAULTS", &path);
+        let node = node.env("VERGE_FAULTS_DIR", &data).env("VERGE_FAULTS_SYNCED", &synced);
+        (node, Self { plan, synced, data })
+    }
+
+    /// Ends the node, and takes from its write-ahead logs what was not synced. Says how many bytes that were.
+    pub(crate) fn cut_power(&self, node: &mut Node) -> u64 {
+        node.kill();
+        let synced = fs::read_to_string(&self.synced).expect("a node syncs when it starts");
+        let mut lost = 0;
+        for log in files_below(&self.data)
+            .iter()
+            .filter(|path| path.extension().is_some_and(|end| end == "log"))
+        {
+            let of_log = synced.lines().filter_map(|line| line.strip_suffix(log.to_str()?));
+            let kept = of_log.filter_map(|len| len.trim().parse().ok()).max().unwrap_or(0);
+            let file = OpenOptions::new().write(true).open(log).expect("it is there");
+            lost += file.metadata().expect("it is open").len() - kept;
+            file.set_len(kept).expect("a file can be cut");
+        }
+        lost
     }
 
     pub(crate) fn writes(&self, errno: u8) {
@@ -43,8 +74,13 @@ impl Faults {
     }
 
     fn set(&self, place: u64, bytes: &[u8]) {
-        self.0.write_all_at(bytes, place).expect("a file can be written");
+        self.plan.write_all_at(bytes, place).expect("a file can be written");
     }
+}
+
+fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).expect("it is a directory").flatten().map(|entry| entry.path());
+    paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
 /// The shim, compiled once.

@@ -2,6 +2,8 @@
 //! node knew, before it was given to its publisher. What was given up with a node that an operator said
 //! would not come back is counted, and no more is lost than that; nor is what that node took from its
 //! publisher counted, which it may have told nobody (ADR 0028).
+//!
+//! Where the power fails, this holds for what was promised `synced`, and for all that is sent afterwards.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +16,7 @@ use crate::world::{ROUTES_HEARD, World};
 pub(super) fn judge(world: &mut World, family: Family) {
     // Where sessions have second copies, their clients were served before a node was given up.
     let forgotten = if family.loses_a_node() { 0 } else { world.forgotten() };
+    let (power, started_at) = (world.power(), world.started_at);
     let oracle = &mut world.oracle;
     let (mut lost, mut distinct) = (Vec::new(), BTreeSet::new());
     for (name, receiver) in &oracle.receivers {
@@ -29,6 +32,8 @@ pub(super) fn judge(world: &mut World, family: Family) {
             });
             let given_up = |node| !family.loses_a_node() && world.given_up.contains_key(&node);
             let acked = message.acked_at.is_some() && !message.acked_by.is_some_and(given_up);
+            let acked = acked
+                && (power.keeps(&message.topic) || message.sent_at > started_at + ROUTES_HEARD);
             // Nobody knew any more what the clients of a node want that was given up.
             let unknown = receiver.given_up.and_then(|node| world.given_up.get(&node));
             let unknown = unknown.zip(message.acked_at).is_some_and(|(when, at)| {

@@ -6,7 +6,8 @@
 //! in reach knows to be over. A node that was said not to come back, and does, sends again what was
 //! taken from it just before it died (ADR 0028). Who stays at its node is touched by neither. A
 //! message may also come twice whose publisher sent it again to a node that could not ask the one it
-//! sent it to at first, or to a session that was said to be new.
+//! sent it to at first, or to a session that was said to be new. And so may one that was promised
+//! less than `synced`, where the power fails.
 
 use verge_broker_core::copies::Copying;
 use verge_mqtt_proto::QoS;
@@ -19,7 +20,7 @@ pub(super) fn judge(world: &mut World, family: Family) {
     let unheard = world.served_without_owner() > 0;
     let forgotten = [Family::Forgotten, Family::SlowForgotten].contains(&family);
     let is_borne = (unheard || forgotten) && !family.is_fault_free();
-    let oracle = &mut world.oracle;
+    let (power, oracle) = (world.power(), &mut world.oracle);
     let mut doubled = Vec::new();
     // What fickle members leave to a group has been in their logs.
     let stays = |it: &Receiver| !it.roams && !Family::FICKLE.contains(&family);
@@ -36,7 +37,8 @@ pub(super) fn judge(world: &mut World, family: Family) {
                 || (message.resent_elsewhere && (is_borne || family.copying() != Copying::Alone));
             // Beyond a border that is cut it was told that its session is new.
             let unsure = unsure || family == Family::RushAbroadHard && receiver.lost_sessions > 0;
-            if *count > 1 && qos == Some(QoS::ExactlyOnce) && !unsure {
+            if *count > 1 && qos == Some(QoS::ExactlyOnce) && !unsure && power.keeps(&message.topic)
+            {
                 doubled.push(format!("{name} got {} {count} times", number.0));
             }
         }

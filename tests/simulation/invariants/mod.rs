@@ -35,6 +35,7 @@ mod settled;
 mod wills;
 
 use crate::family::Family;
+use crate::power::Power;
 use crate::world::World;
 
 /// What is not yet as it must be in the end; `None`: the run may be judged.
@@ -70,8 +71,12 @@ pub(crate) fn copies_lack(world: &World) -> bool {
 /// Judges a run.
 pub(crate) fn judge(world: &mut World, family: Family) {
     delivered::judge(world, family);
-    late_routes::judge(world);
     exactly_once::judge(world, family);
+    if world.power() == Power::FailsBuffered {
+        // A node that has lost its last moments does again what it did in them.
+        return;
+    }
+    late_routes::judge(world);
     order::judge(world, family);
     prompt::judge(world, family);
     groups::judge(world, family);

@@ -25,6 +25,7 @@ use verge_broker_core::shard::api::QueuePage;
 use verge_mesh_proto::{Lane, LinkKind};
 use verge_model::{Millis, NodeId, Now, Role, UnixMillis};
 use verge_mqtt_proto::{ProtocolVersion, QoS};
+use verge_storage::Store as _;
 use verge_storage::memory::MemoryDisk;
 
 pub(crate) use self::act::Act;
@@ -34,6 +35,7 @@ use crate::client::Client;
 use crate::family::Family;
 use crate::oracle::Oracle;
 use crate::plan::Site;
+use crate::power::Power;
 
 /// A millisecond of virtual time.
 pub(crate) const MS: u64 = 1_000;
@@ -79,6 +81,8 @@ pub(crate) struct World {
     pub(crate) given_up: BTreeMap<usize, Range<u64>>,
     /// When the first node was killed.
     pub(crate) killed_at: Option<u64>,
+    /// When the last one started.
+    pub(crate) started_at: u64,
 }
 
 /// A client's connection.
@@ -176,7 +180,7 @@ enum Event {
 impl World {
     /// A mesh of nodes at these sites. If two of them never have a link, or there is more than one
     /// region, nodes speak by way of others; else they do not, so that cuts cut.
-    pub(crate) fn new(seed: u64, sites: &[Site], family: Family) -> Self {
+    pub(crate) fn new(seed: u64, sites: &[Site], family: Family, power: Power) -> Self {
         let apart = family.apart();
         let mut rng = StdRng::seed_from_u64(seed);
         let relays = apart.is_some() || sites.iter().any(|site| site.region != sites[0].region);
@@ -198,6 +202,7 @@ impl World {
                     shards: rng.random_range(1..=2),
                     copying: family.copying(),
                     waits: family.waits(),
+                    power,
                     is_lost: false,
                     disk: MemoryDisk::default(),
                     log_id: rng.random(),
@@ -225,6 +230,7 @@ impl World {
             forgotten: 0,
             given_up: BTreeMap::new(),
             killed_at: None,
+            started_at: 0,
         };
         for node in 0..world.nodes.len() {
             world.boot(node);
@@ -284,6 +290,18 @@ impl World {
         let millis = self.now / MS;
         let wall = 1_700_000_000_000_u64.saturating_add_signed(self.nodes[node].faults.skew);
         Now { mono: Millis(millis), wall: UnixMillis(wall + millis) }
+    }
+
+    /// What there is has been so for long: disks have it.
+    pub(crate) fn write_back(&self) {
+        for process in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
+            process.store.sync().expect("memory can be written");
+        }
+    }
+
+    /// What a crash is here.
+    pub(crate) fn power(&self) -> Power {
+        self.nodes[0].power
     }
 
     /// Ends all trouble: pairs can talk, nodes run, clients want to be connected.
@@ -354,6 +372,7 @@ impl World {
         let (now, seed) = (self.clock(node), self.rng.random());
         self.nodes[node].faults.draining = false;
         self.nodes[node].boot(node, now, seed);
+        self.started_at = self.now;
         self.note(format_args!("{} starts", self.nodes[node].id.clone()));
         if let Some(when) = self.given_up.get_mut(&node) {
             when.end = when.end.min(self.now + ROUTES_HEARD);

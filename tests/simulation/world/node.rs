@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use verge_broker_core::copies::Copying;
 use verge_broker_core::hub::{Hub, HubConfig};
-use verge_broker_core::rule::TopicRules;
 use verge_broker_core::shard::api::{
     Answer, ConnId, HubMail, Mail, Query, ShardConfig, ShardIndex, SteeringTerms, Terms, Ticket,
 };
@@ -18,10 +17,11 @@ use verge_mesh_proto::{Lane, LinkKind, MeshConfig, MeshCore, Restored, Service};
 use verge_model::{NodeId, NodeKey, Now, Role};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::session::Held;
-use verge_storage::memory::{Crash, MemoryDisk};
+use verge_storage::memory::MemoryDisk;
 use verge_storage::{Batch, LogKey, MemoryStore, Promise, Store};
 
 use super::honest::Honesty;
+use crate::power::Power;
 
 /// The times of `[handover]`.
 #[derive(Debug, Clone, Copy)]
@@ -72,6 +72,8 @@ pub(crate) struct Node {
     pub(crate) copying: Copying,
     /// How long it waits for others.
     pub(crate) waits: Waits,
+    /// What its disk keeps when it ends.
+    pub(crate) power: Power,
     /// What is left of it while it does not run.
     pub(crate) disk: MemoryDisk,
     /// The name of its logs.
@@ -164,7 +166,7 @@ pub(crate) struct Process {
     /// What the hub has not yet been told.
     pub(crate) hub_in: VecDeque<HubIn>,
     /// Batches handed to the writer, in order.
-    pub(crate) writer: VecDeque<(Thread, Ticket, Batch)>,
+    pub(crate) writer: VecDeque<(Thread, Ticket, Batch, Promise)>,
     /// Whether the writer is at work.
     pub(crate) writing: bool,
     /// When each thread is to be woken, so that it is woken once.
@@ -193,7 +195,7 @@ impl Node {
         let store = MemoryStore::open(disk, &self.id, self.log_id).expect("the disk is its own");
         let store = Arc::new(store);
         let identity = store.identity().clone();
-        let rules = TopicRules::default();
+        let rules = self.power.rules();
         let shared = NodeShared::new(self.id.key(), identity.incarnation, rules);
         let shared = shared.with_store(Arc::clone(&store) as Arc<dyn Store>);
         let shared = Arc::new(shared.with_copies(self.copying));
@@ -234,7 +236,7 @@ impl Node {
         for filter in shared.router.routes() {
             core.add_route(filter.shared_text(), now);
         }
-        let config = HubConfig { shards: self.shards, promise: Promise::Buffered };
+        let config = HubConfig { shards: self.shards, promise: self.power.promise() };
         let hub = Hub::new(config, core, Arc::clone(&shared));
         self.process = Some(Process {
             shard_in: shards.iter().map(|_| VecDeque::new()).collect(),
@@ -251,11 +253,11 @@ impl Node {
         });
     }
 
-    /// Ends the process; what was committed survives.
+    /// Ends the process; what was committed survives, or what was synced.
     pub(crate) fn kill(&mut self) {
         self.life += 1;
         if let Some(process) = self.process.take() {
-            self.disk = process.store.durable_copy(Crash::Process);
+            self.disk = process.store.durable_copy(self.power.crash());
         }
     }
 
@@ -289,7 +291,7 @@ impl Node {
             queue_messages_max: 10_000,
             queue_bytes_max: 16 * 1024 * 1024,
             output_bytes_high: 4 * 1024,
-            promise: Promise::Buffered,
+            promise: self.power.promise(),
             qos_max: QoS::ExactlyOnce,
             handover_hold: self.waits.hold,
             handover_unreachable_wait: self.waits.unreachable_wait,

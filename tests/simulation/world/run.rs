@@ -11,6 +11,7 @@ use verge_storage::{LogKey, Promise, Store as _};
 
 use super::node::{HubIn, ShardIn, Thread, addr};
 use super::{Event, MS, World};
+use crate::power::Power;
 
 /// Rows of a forward log read at once.
 const FORWARD_ROWS: usize = 64;
@@ -116,6 +117,7 @@ impl World {
         let now = self.clock(node);
         let life = self.nodes[node].life;
         let id = self.nodes[node].id.clone();
+        let promise = self.nodes[node].power.promise();
         let Some(process) = &mut self.nodes[node].process else { return };
         let core = &mut process.shards[shard];
         if core.poll_timeout().is_some_and(|due| due <= now.mono) {
@@ -124,7 +126,7 @@ impl World {
         for input in std::mem::take(&mut process.shard_in[shard]) {
             let core = &mut process.shards[shard];
             match input {
-                ShardIn::Open(conn) => core.handle_open(conn, info(), now),
+                ShardIn::Open(conn) => core.handle_open(conn, info(promise), now),
                 ShardIn::Bytes(conn, bytes) => {
                     process.unread.entry(conn).or_default().extend_from_slice(&bytes);
                     process.feed(shard, conn, now);
@@ -155,9 +157,9 @@ impl World {
             let mut fed = Vec::new();
             while let Some(output) = process.shards[shard].poll_output() {
                 match output {
-                    Output::Commit { ticket, batch, .. } => {
+                    Output::Commit { ticket, batch, promise } => {
                         process.honesty.turn_ended(shard, Some((ticket, &batch)));
-                        process.writer.push_back((Thread::Shard(shard), ticket, batch));
+                        process.writer.push_back((Thread::Shard(shard), ticket, batch, promise));
                     }
                     Output::Mail { to, mail } => {
                         process.shard_in[usize::from(to.0)].push_back(ShardIn::Mail(mail));
@@ -282,13 +284,16 @@ impl World {
     /// The writer commits a group: some or all of what waits, in order.
     fn write(&mut self, node: usize) {
         let share = self.rng.random_range(1..=8);
+        // An operating system writes back now and then, unasked.
+        let written_back = self.nodes[node].power == Power::Steady || self.rng.random_bool(0.02);
         let Some(process) = &mut self.nodes[node].process else { return };
         process.writing = false;
         let count = process.writer.len().min(share);
         let group: Vec<_> = process.writer.drain(..count).collect();
-        let batches: Vec<_> = group.iter().map(|(.., batch)| batch.clone()).collect();
-        let outcome = process.store.commit(&batches, true).expect("memory can be written");
-        for ((thread, ticket, _), committed) in group.into_iter().zip(outcome) {
+        let batches: Vec<_> = group.iter().map(|(_, _, batch, _)| batch.clone()).collect();
+        let sync = written_back || group.iter().any(|(.., promise)| *promise == Promise::Synced);
+        let outcome = process.store.commit(&batches, sync).expect("memory can be written");
+        for ((thread, ticket, ..), committed) in group.into_iter().zip(outcome) {
             match thread {
                 Thread::Shard(shard) => {
                     if !committed.appended.is_empty() {
@@ -333,8 +338,8 @@ impl World {
             process.hub.end_turn(now);
             while let Some(output) = process.hub.poll_output() {
                 match output {
-                    HubOutput::Commit { ticket, batch, .. } => {
-                        process.writer.push_back((Thread::Hub, ticket, batch));
+                    HubOutput::Commit { ticket, batch, promise } => {
+                        process.writer.push_back((Thread::Hub, ticket, batch, promise));
                     }
                     HubOutput::Mail { to, mail } => {
                         process.shard_in[usize::from(to.0)].push_back(ShardIn::Mail(mail));
@@ -545,12 +550,12 @@ fn said(mail: &HubMail) -> Option<String> {
     }
 }
 
-fn info() -> ConnectionInfo {
+fn info(promise: Promise) -> ConnectionInfo {
     ConnectionInfo {
         peer: ([127, 0, 0, 1], 40_000).into(),
         listener: "tcp://127.0.0.1:1883".into(),
         certificate_subject: None,
-        promise: Promise::Buffered,
+        promise,
         keep_alive_secs_max: 0,
         is_vectored: false,
         allow_anonymous: true,
