@@ -75,9 +75,11 @@ mutations: ## Break each rule of the mesh in turn, and see that the simulation n
 	RUSTFLAGS="--cfg mutation" CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_TARGET_DIR=$(abspath $(TARGET))/mutations \
 		$(CARGO) test -p verge-simulation mutations -- --nocapture
 
-mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual time, then 200 real nodes (6 GB): the tables of docs/simulation.md.
+mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual time, then 200 real nodes (6 GB), and two with a million sessions that heal: the tables of docs/simulation.md.
 	$(CARGO) run --release -p verge-mesh-proto --example many
 	VERGE_REGION_NODES=$${VERGE_REGION_NODES:-200} $(CARGO) test --release --workspace --test processes mesh::region:: -- --nocapture
+	VERGE_HEAL_SESSIONS=$${VERGE_HEAL_SESSIONS:-1000000} \
+		$(CARGO) test --release --workspace --test processes mesh::heal:: -- --nocapture --test-threads 1
 
 .PHONY: bench bench-abuse bench-micro bench-counts bench-scale
 bench: build ## The same work against Verge, a null broker, Mosquitto and rumqttd; writes docs/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 1.2' for an hour, PEERS=… for others.

@@ -9,6 +9,7 @@ mod country;
 mod cut_off;
 mod far;
 mod fickle;
+mod heal;
 mod heavy;
 mod land;
 mod large;
