@@ -24,6 +24,9 @@ use super::run::run_number;
 const WAVE: usize = 5_000;
 /// Of which so many are being made at once.
 const CONNECTING: usize = 200;
+/// How long a wave may take, in nanoseconds. Some brokers take the longer for a subscription the more there are to
+/// its filter, and would take a quarter of an hour for all.
+const WAVE_WITHIN: u64 = 20 * SEC;
 /// Sessions that are looked at after a restart.
 const SAMPLE: usize = 1_000;
 /// The message for all, in bytes.
@@ -201,6 +204,15 @@ fn connect(net: &mut Net, crowd: &mut Crowd, clients: Vec<Client>) -> io::Result
     }
 }
 
+/// Gives up on a broker that took `nanos` to make the sessions of a `wave`, if that is too long.
+fn keeps_pace(wave: std::ops::Range<usize>, nanos: u64) -> io::Result<()> {
+    if nanos <= WAVE_WITHIN {
+        return Ok(());
+    }
+    let (before, rate) = (wave.start, wave.len() as u64 * SEC / nanos);
+    Err(io::Error::other(format!("given up: with {before} sessions it makes {rate} more a second")))
+}
+
 fn settle(net: &mut Net) {
     let end = now() + SETTLE;
     while now() < end {
@@ -267,9 +279,11 @@ impl Crowd {
     fn make(&mut self, net: &mut Net, sessions: std::ops::Range<usize>) -> io::Result<()> {
         for start in sessions.clone().step_by(WAVE) {
             let wave = start..(start + WAVE).min(sessions.end);
-            let clients = wave.map(|number| self.session(number, true)).collect();
+            let clients = wave.clone().map(|number| self.session(number, true)).collect();
+            let began = now();
             connect(net, self, clients)?;
             net.leave_all();
+            keeps_pace(wave, now() - began)?;
         }
         Ok(())
     }
@@ -393,3 +407,15 @@ impl App for Crowd {
 
 /// What a payload of this benchmark holds at least.
 const _: () = assert!(PAYLOAD_BYTES > HEADER_BYTES);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_that_has_become_too_slow_is_given_up_and_that_is_said() {
+        assert!(keeps_pace(0..WAVE, WAVE_WITHIN).is_ok());
+        let said = keeps_pace(40_000..45_000, 25 * SEC).unwrap_err().to_string();
+        assert_eq!(said, "given up: with 40000 sessions it makes 200 more a second");
+    }
+}
