@@ -182,7 +182,7 @@ fn expect(node: &Node, numbers: impl Iterator<Item = usize>, kinds: &[&str]) {
         let mut raw = vehicle(node, number);
         read_until(&mut raw, |packet| {
             if let Packet::Publish(publish) = packet {
-                assert!(owed.remove(&publish.topic.to_string()), "{publish:?}");
+                assert!(owed.remove(publish.topic), "{publish:?}");
             }
             owed.is_empty()
         });
