@@ -12,9 +12,6 @@
 //! Files of a commit that failed stay unreferenced in the directory until the table is vacuumed.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io;
-use std::path::{Path, PathBuf};
 
 use deltalake::errors::DeltaTableError;
 use deltalake::kernel::transaction::{CommitBuilder, CommitProperties, TransactionError};
@@ -109,8 +106,7 @@ impl Sink for DeltaSink {
 
     async fn commit(&mut self, name: &str, group: &[StreamRows]) -> Result<Vec<Mark>, SinkError> {
         for _ in 0..CONFLICTS_MAX {
-            let lake = self.lake.clone();
-            let attempt = self.open(name).await?.commit(&lake, name, group).await;
+            let attempt = self.open(name).await?.commit(name, group).await;
             let failure = match attempt {
                 Ok(marks) => return Ok(marks),
                 Err(failure) => failure,
@@ -141,12 +137,7 @@ impl Table {
         Ok(mark)
     }
 
-    async fn commit(
-        &mut self,
-        lake: &Lake,
-        name: &str,
-        group: &[StreamRows],
-    ) -> Result<Vec<Mark>, Attempt> {
+    async fn commit(&mut self, name: &str, group: &[StreamRows]) -> Result<Vec<Mark>, Attempt> {
         let rows: usize = group.iter().map(|stream| stream.rows.len()).sum();
         let mut builder = TableBuilder::with_capacity(rows);
         let mut moved: BTreeMap<String, u64> = BTreeMap::new();
@@ -171,7 +162,7 @@ impl Table {
             marks.push(Mark { stream: stream.stream, last });
         }
         if !moved.is_empty() {
-            self.append(lake, name, builder, &moved).await?;
+            self.append(builder, &moved).await?;
             self.marks.extend(moved);
         }
         Ok(marks)
@@ -180,17 +171,10 @@ impl Table {
     /// Writes files, then commits them with the watermarks, from our snapshot only.
     async fn append(
         &mut self,
-        lake: &Lake,
-        name: &str,
         rows: TableBuilder,
         marks: &BTreeMap<String, u64>,
     ) -> Result<(), Attempt> {
         let files = self.write_files(rows).await?;
-        let dir = lake.local_table(name);
-        if let Some(dir) = dir.clone() {
-            let paths = files.iter().map(|file| dir.join(&file.path)).collect();
-            sync(paths).await?;
-        }
         let transactions = marks
             .iter()
             .map(|(app_id, last)| {
@@ -210,10 +194,6 @@ impl Table {
             .with_actions(files.into_iter().map(Action::Add).collect())
             .build(Some(snapshot), self.table.log_store(), operation)
             .await?;
-        if let Some(dir) = dir {
-            sync(vec![dir.join("_delta_log").join(format!("{:020}.json", committed.version))])
-                .await?;
-        }
         self.table.state = Some(committed.snapshot);
         Ok(())
     }
@@ -279,32 +259,6 @@ async fn load_or_create(lake: &Lake, name: &str) -> Result<DeltaTable, DeltaTabl
         }
     }
     lake.table(name)?.load().await
-}
-
-/// Makes files and the directories that name them survive a power failure.
-async fn sync(files: Vec<PathBuf>) -> Result<(), Attempt> {
-    let synced = tokio::task::spawn_blocking(move || {
-        let mut dirs = BTreeMap::new();
-        for file in &files {
-            sync_one(file)?;
-            // A partition's directory may be new as well.
-            for dir in file.ancestors().skip(1).take(2) {
-                dirs.insert(dir.to_owned(), ());
-            }
-        }
-        dirs.keys().try_for_each(|dir| sync_one(dir))
-    });
-    match synced.await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(Attempt::Failed(error.to_string())),
-        Err(error) => Err(Attempt::Failed(error.to_string())),
-    }
-}
-
-fn sync_one(path: &Path) -> io::Result<()> {
-    File::open(path)
-        .and_then(|file| file.sync_all())
-        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }
 
 fn store(table: &str, error: &DeltaTableError) -> SinkError {

@@ -1,6 +1,7 @@
 //! The sink on real files: exactly once, whatever is repeated, and whoever else writes.
 
 use bytes::Bytes;
+use tempfile::TempDir;
 use verge_model::{MessageId, UnixMillis};
 use verge_storage::record::OutboxRecord;
 
@@ -71,7 +72,7 @@ async fn a_stale_second_writer_starts_again_from_the_new_snapshot() {
     assert_eq!(commit(&mut first, &[rows("a", 1, 0, 1..=3)]).await, [3]);
     // Holds the snapshot from before, and rows the other has partly stored.
     let stale = second.tables.get_mut("messages").unwrap();
-    let attempt = stale.commit(&lake.lake(), "messages", &[rows("a", 1, 0, 1..=5)]).await;
+    let attempt = stale.commit("messages", &[rows("a", 1, 0, 1..=5)]).await;
     assert!(matches!(attempt, Err(Attempt::Conflict)));
     assert_eq!(lake.seqs().await, ["a/1: 1 2 3"]);
     assert_eq!(commit(&mut second, &[rows("a", 1, 0, 1..=5)]).await, [5]);
@@ -214,27 +215,9 @@ struct TempLake {
     dir: TempDir,
 }
 
-/// A directory that goes when it is dropped.
-struct TempDir(PathBuf);
-
-impl TempDir {
-    fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
 impl TempLake {
     fn new() -> Self {
-        let name = format!("verge-lake-{}-{:016x}", std::process::id(), rand::random::<u64>());
-        let dir = std::env::temp_dir().join(name);
-        std::fs::create_dir(&dir).unwrap();
-        Self { dir: TempDir(dir) }
+        Self { dir: TempDir::new().unwrap() }
     }
 
     fn lake(&self) -> Lake {

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::sync::Arc;
 use std::{fmt, io};
 
 use deltalake::{DeltaResult, DeltaTableBuilder, DeltaTableError, ensure_table_uri};
@@ -10,6 +11,7 @@ use object_store::{ObjectStore, path::Path as Key};
 use url::Url;
 
 use crate::bucket;
+use crate::disk::Disk;
 
 /// What a table has beside its rows.
 const LOG: &str = "_delta_log";
@@ -59,14 +61,6 @@ impl Lake {
         Ok(names)
     }
 
-    /// The directory of a table, if it is one of this machine.
-    pub(crate) fn local_table(&self, name: &str) -> Option<PathBuf> {
-        match self {
-            Self::Dir(dir) => Some(dir.join(name)),
-            Self::Bucket(_) => None,
-        }
-    }
-
     /// What opens a table. Its directory is made if it is not there.
     pub(crate) fn table(&self, name: &str) -> DeltaResult<DeltaTableBuilder> {
         let address = match self {
@@ -78,7 +72,12 @@ impl Lake {
             }
             Self::Bucket(url) => format!("{}/{name}", url.as_str().trim_end_matches('/')),
         };
-        DeltaTableBuilder::from_url(ensure_table_uri(address)?)
+        let url = ensure_table_uri(address)?;
+        let table = DeltaTableBuilder::from_url(url.clone())?;
+        Ok(match self {
+            Self::Dir(_) => table.with_storage_backend(Arc::new(Disk::default()), url),
+            Self::Bucket(_) => table,
+        })
     }
 }
 
@@ -155,7 +154,6 @@ mod tests {
         assert_eq!("./lake".parse(), Ok(Lake::Dir("./lake".into())));
         let bucket: Lake = "s3://vehicles/lake".parse().unwrap();
         assert_eq!(bucket.to_string(), "s3://vehicles/lake");
-        assert_eq!(bucket.local_table("messages"), None);
         for text in ["ftp://x", "s3://", "s3:///lake"] {
             let error = text.parse::<Lake>().unwrap_err().to_string();
             let says = format!("lake '{text}': a lake is a directory or s3://bucket/prefix");

@@ -19,6 +19,7 @@ pub mod backup;
 mod bucket;
 pub mod cli;
 pub mod delta;
+mod disk;
 pub mod json;
 pub mod lake;
 pub mod log;

@@ -78,6 +78,36 @@ fn the_cloud_tier_gets_what_is_published_afterwards() {
 }
 
 #[test]
+fn the_cloud_tier_keeps_what_it_acknowledged_when_its_own_power_fails() {
+    let site = Site::new();
+    let a = unit(&site, "a", &[]).with(["uplink.linger=1ms"]).started();
+    let cloud = site.cloud("cloud", &[&a]).with(["lake.commit_interval=1ms"]);
+    let (cloud, faults) = Faults::below(site.lake(), &site, cloud);
+    let mut cloud = cloud.started();
+    let mut published = 0;
+    let mut commit = || {
+        publish(&a, "v2x/a", published..published + 1);
+        published += 1;
+        until("the outbox is empty", || a.get("/api/v1/ledger")["uplink"]["pending"] == 0);
+    };
+    // Soon after the table was made, and soon after its log was summed up.
+    for file in ["00000000000000000001.json", "_last_checkpoint"] {
+        while !site.lake().join("messages/_delta_log").join(file).exists() {
+            commit();
+        }
+        commit();
+        let emptied = faults.cut_power_of_files(&mut cloud);
+        assert!(emptied.is_empty(), "{emptied:?}");
+        cloud.start();
+    }
+    commit();
+    let lake = site.lake().display().to_string();
+    let sql = "SELECT count(*), count(DISTINCT payload) FROM messages";
+    let said = output_of(&mut site.verge_cloud(["query", sql, "--lake", &lake, "--format", "csv"]));
+    assert_eq!(said.lines().nth(1), Some(&*format!("{published},{published}")), "{said}");
+}
+
+#[test]
 fn what_is_promised_synced_stays_so_wherever_it_goes() {
     let site = Site::new();
     let b = unit(&site, "b", &[]).started();

@@ -4,7 +4,7 @@
  *   byte 0  errno of writes     byte 1  errno of fsync and its kin     byte 2  errno of reads
  *   byte 8  seconds (signed 64 bits, the machine's order) by which the wall clock is wrong
  *
- * The file VERGE_FAULTS_SYNCED gets a line for each fsync there: how long the file was, and its path.
+ * The file VERGE_FAULTS_SYNCED gets a line for each fsync there: how long the file was, its inode, and its path.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -79,7 +79,8 @@ static int sync_by(const char *name, int fd) {
     if (fails(1, fd)) return -1;
     int noted = synced >= 0 && below(fd, path) && fstat(fd, &before) == 0;
     int result = ((int (*)(int))dlsym(RTLD_NEXT, name))(fd);
-    if (noted && result == 0) dprintf(synced, "%lld %s\n", (long long)before.st_size, path);
+    if (noted && result == 0)
+        dprintf(synced, "%lld %llu %s\n", (long long)before.st_size, (unsigned long long)before.st_ino, path);
     return result;
 }
 int fsync(int fd) { return sync_by("fsync", fd); }

@@ -1,7 +1,7 @@
 //! A node whose calls to the system fail, whose clock is wrong, or whose power fails, when a test says so.
 
 use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -22,6 +22,13 @@ pub(crate) struct Faults {
     data: PathBuf,
 }
 
+/// One fsync.
+struct Synced {
+    len: u64,
+    inode: u64,
+    path: PathBuf,
+}
+
 impl Faults {
     /// A node under the shim, not started.
     pub(crate) fn node(site: &Site, name: &str) -> (Node, Self) {
@@ -30,8 +37,14 @@ impl Faults {
 
     /// Puts a node that is not started under the shim.
     pub(crate) fn of(site: &Site, node: Node) -> (Node, Self) {
-        let [path, synced, data] =
-            ["faults", "synced", "data"].map(|end| site.path(&format!("{}.{end}", node.name)));
+        let data = site.path(&format!("{}.data", node.name));
+        Self::below(data, site, node)
+    }
+
+    /// The same for the files of another directory than its own.
+    pub(crate) fn below(data: PathBuf, site: &Site, node: Node) -> (Node, Self) {
+        let [path, synced] =
+            ["faults", "synced"].map(|end| site.path(&format!("{}.{end}", node.name)));
         fs::write(&path, [0; 16]).expect("a file can be written");
         let plan = OpenOptions::new().write(true).open(&path).expect("it was just made");
         let node = node.env("LD_PRELOAD", library()).env("VERGE_FAULTS", &path);
@@ -42,19 +55,40 @@ impl Faults {
     /// Ends the node, and takes from its write-ahead logs what was not synced. Says how many bytes that were.
     pub(crate) fn cut_power(&self, node: &mut Node) -> u64 {
         node.kill();
-        let synced = fs::read_to_string(&self.synced).expect("a node syncs when it starts");
-        let mut lost = 0;
+        let (synced, mut lost) = (self.synced(), 0);
         for log in files_below(&self.data)
             .iter()
             .filter(|path| path.extension().is_some_and(|end| end == "log"))
         {
-            let of_log = synced.lines().filter_map(|line| line.strip_suffix(log.to_str()?));
-            let kept = of_log.filter_map(|len| len.trim().parse().ok()).max().unwrap_or(0);
+            let of_log = synced.iter().filter(|sync| sync.path == *log);
+            let kept = of_log.map(|sync| sync.len).max().unwrap_or(0);
             let file = OpenOptions::new().write(true).open(log).expect("it is there");
             lost += file.metadata().expect("it is open").len() - kept;
             file.set_len(kept).expect("a file can be cut");
         }
         lost
+    }
+
+    /// Ends the process, and empties each file that was not synced as it is now, by whatever name. Says which.
+    pub(crate) fn cut_power_of_files(&self, node: &mut Node) -> Vec<PathBuf> {
+        node.kill();
+        let (synced, mut files) = (self.synced(), files_below(&self.data));
+        files.retain(|path| {
+            let file = fs::metadata(path).expect("it is there");
+            !synced.iter().any(|sync| (sync.inode, sync.len) == (file.ino(), file.len()))
+        });
+        files.iter().for_each(|path| fs::write(path, []).expect("a file can be emptied"));
+        files
+    }
+
+    fn synced(&self) -> Vec<Synced> {
+        let parse = |line: &str| {
+            let mut words = line.splitn(3, ' ');
+            let (len, inode) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+            Some(Synced { len, inode, path: words.next()?.into() })
+        };
+        let lines = fs::read_to_string(&self.synced).expect("the shim makes it");
+        lines.lines().filter_map(parse).collect()
     }
 
     pub(crate) fn writes(&self, errno: u8) {
