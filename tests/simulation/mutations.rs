@@ -79,13 +79,18 @@ fn first_seed(mutation: Mutation) -> u64 {
 /// Before the first seed in which a publisher moves twice while one way stands still.
 const TWICE_AT_ONCE: u64 = ORDER + 1_300;
 
-/// What noticed it, and after how many seeds.
+/// What noticed it, and after how many seeds. That seed must pass without it.
 fn noticed(mutation: Mutation) -> Option<(u64, String)> {
     choose(Some(mutation));
     let first = first_seed(mutation);
     (first..first + seeds()).find_map(|seed| {
-        let verdict = judge(&Plan::of(Family::of(seed), seed));
-        let invariant = verdict.invariant()?.to_owned();
+        let plan = Plan::of(Family::of(seed), seed);
+        let invariant = judge(&plan).invariant()?.to_owned();
+        choose(None);
+        if let Some(invariant) = judge(&plan).invariant() {
+            println!("seed {seed} fails without any mutation: {invariant}");
+            panic!("a real bug");
+        }
         Some((seed - first + 1, format!("{invariant} ({:?})", Family::of(seed))))
     })
 }
