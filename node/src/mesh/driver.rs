@@ -38,6 +38,9 @@ const FORWARD_ROWS_MAX: usize = 4_096;
 /// How often the view is made anew when nothing asks for it.
 const VIEW_PERIOD: Duration = Duration::from_secs(1);
 
+/// That period for each member, where they are so many that it is longer: an idle node would do little else.
+const VIEW_PERIOD_A_MEMBER: Duration = Duration::from_millis(25);
+
 /// For each other member it is made so much later after a change, within that period. A member takes some
 /// microseconds, and when one of hundreds comes back there is a change for each.
 const VIEW_REST_A_MEMBER: Duration = Duration::from_millis(5);
@@ -45,7 +48,7 @@ const VIEW_REST_A_MEMBER: Duration = Duration::from_millis(5);
 /// Retained messages that expire or are forgotten at once: half a millisecond, in which nobody sets or gets one.
 const RETAINED_TIDIED_MAX: usize = 256;
 
-/// How soon more of them are looked for if those were all; if none was due, with the next view.
+/// How soon more of them are looked for if those were all; if none was due, within [`VIEW_PERIOD`].
 const RETAINED_TIDIED_AGAIN: Duration = Duration::from_millis(100);
 
 /// How soon what was refused (a full mailbox, a full writer) is tried again.
@@ -272,7 +275,8 @@ impl Driver {
         let soon = now.mono + RETAINED_TIDIED_AGAIN;
         // While the writer takes nothing, no more is made for it.
         if !is_due() || !self.commits.is_empty() {
-            self.tidy_due = if is_due() { soon } else { self.view_due };
+            let later = self.view_due.min(now.mono + VIEW_PERIOD);
+            self.tidy_due = if is_due() { soon } else { later };
             return;
         }
         let mut batch = Batch::new();
@@ -525,7 +529,6 @@ impl Driver {
     }
 
     fn publish(&mut self, now: Now) {
-        self.view_due = now.mono + VIEW_PERIOD;
         let links = self.links.as_ref().map_or_else(Vec::new, Links::links);
         self.count_perished(&links);
         let longest = links.iter().map(|link| link.rtt).max();
@@ -534,6 +537,7 @@ impl Driver {
         let stats = self.links.as_ref().map_or_else(LinkStats::default, Links::stats);
         let (members, peers) = (core.members(), core.peers());
         let others = u32::try_from(members.len()).unwrap_or(u32::MAX);
+        self.view_due = now.mono + VIEW_PERIOD.max(VIEW_PERIOD_A_MEMBER * others);
         self.view_rests_until = now.mono + VIEW_REST_A_MEMBER * others;
         let service = core.service();
         let seen = Seen { members: &members, peers: &peers, links: &links, service, now };
