@@ -14,6 +14,9 @@ use verge_model::{Incarnation, Millis, NodeKey};
 /// A route that is no later than this is on time: both clocks count whole milliseconds.
 const ON_TIME: Duration = Duration::from_millis(2);
 
+/// A route that is so late was behind a cut. Less is what a busy node or a lost packet costs every day.
+const CUT_OFF: Duration = Duration::from_secs(1);
+
 /// From a SUBACK to the moment that its route names, on a busy node.
 const WITHIN_NODE: Duration = Duration::from_millis(10);
 
@@ -60,16 +63,21 @@ impl Clocks {
         self.peers.remove(&peer);
     }
 
-    /// Since when a route that arrives now is wanted; `None` if it is on time. In doubt it is too early: a
-    /// message from a moment before a subscription could as well have been on its way.
+    /// Since when a route that arrives now is wanted; `None` if it is on time.
+    ///
+    /// That moment is known to within a round trip. Behind a cut the answer is rather too early, so that nothing
+    /// is lost. Otherwise it is that of a route on time, which gets nothing from before its subscription.
     pub(super) fn late_since(&mut self, peer: NodeKey, theirs: u64) -> Option<Millis> {
         let [least, before] = &mut self.peers.get_mut(&peer)?.least;
         let difference = i128::from(self.now.0) - i128::from(theirs);
         *least = difference.min(*least);
         let late = u64::try_from(difference - (*least).min(*before)).unwrap_or(u64::MAX);
         let late = Duration::from_millis(late);
+        if late < CUT_OFF {
+            return (late > ON_TIME).then(|| self.now - (late - ON_TIME));
+        }
         let doubt = late.min(self.round_trip + WITHIN_NODE + late / DRIFT_PART);
-        (late > ON_TIME).then(|| self.now - late - doubt)
+        Some(self.now - late - doubt)
     }
 }
 
@@ -106,6 +114,15 @@ mod tests {
         assert_eq!(since(&mut clocks, 60_900, 510_000), Some(9_965), "a new link began slowly");
         assert_eq!(since(&mut clocks, 60_900, 0), Some(0), "before this node began");
         assert_eq!(since(&mut clocks, 60_900, u64::MAX), None);
+    }
+
+    #[test]
+    fn a_route_of_a_busy_node_is_not_wanted_before_it_was_made() {
+        // It was made at 2,000 by this node's clock, and is on time until 2,022.
+        for arrival in [2_023, 2_030, 2_100, 3_019] {
+            assert_eq!(since(&mut linked(), arrival, 502_000), Some(2_022), "at {arrival}");
+        }
+        assert_eq!(since(&mut linked(), 3_020, 502_000), Some(1_970), "a second late");
     }
 
     #[test]
