@@ -11,7 +11,6 @@ use bytes::{Buf, Bytes, BytesMut};
 use verge_broker_core::shard::api::ConnId;
 use verge_broker_core::shard::streams::api::{StreamCode, StreamEnd, StreamNo};
 use verge_model::{Millis, Now};
-use verge_mqtt_proto::ReasonCode;
 
 use super::turn::{Driver, READ_BYTES};
 use crate::listener::quic::QuicTransport;
@@ -32,10 +31,6 @@ const STALL: Duration = Duration::from_secs(10);
 /// How long a client is listened for before its stream is given up. One that is out of reach says
 /// nothing, and keeps its streams.
 const LISTEN: Duration = Duration::from_secs(1);
-
-/// Bytes of packets whose end has not arrived, on all data streams of one client. One large packet
-/// at a time is usual; many at once would multiply what a client can hold here.
-const PARTIAL_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Streams that are not read, oldest first, and when each is given up.
 #[derive(Debug, Default)]
@@ -101,7 +96,7 @@ impl Driver {
             if owed >= self.core.output_bytes_high() || !self.core.wants_stream_bytes(id, no) {
                 return false;
             }
-            if self.stream(id, no).is_some_and(|stream| stream.left) {
+            if self.streams(id).is_some_and(|streams| streams.framing.has_unseen(no)) {
                 self.feed_stream(id, no, &[], now);
                 self.wake_turn();
                 continue;
@@ -135,36 +130,10 @@ impl Driver {
     }
 
     fn feed_stream(&mut self, id: ConnId, no: StreamNo, read: &[u8], now: Now) {
-        let Some(transport) = self.quic(id) else { return };
+        let Some(connection) = self.connections.get_mut(id) else { return };
+        let Transport::Quic(transport) = &mut connection.transport else { return };
         transport.raise_limits(no);
-        let Some(stream) = transport.streams().get_mut(no) else { return };
-        let mut partial = std::mem::take(&mut stream.partial);
-        let before = partial.len();
-        let used = if partial.is_empty() {
-            let used = self.core.handle_stream_bytes(id, no, read, now);
-            partial.extend_from_slice(&read[used..]);
-            used
-        } else {
-            partial.extend_from_slice(read);
-            self.core.handle_stream_bytes(id, no, &partial, now)
-        };
-        if before > 0 {
-            partial.drain(..used);
-        }
-        if partial.is_empty() {
-            partial = Vec::new();
-        }
-        let is_stopped = !self.core.wants_stream_bytes(id, no);
-        let Some(streams) = self.streams(id) else { return };
-        let Some(stream) = streams.get_mut(no) else { return };
-        let after = partial.len();
-        stream.left = is_stopped && after > 0;
-        stream.partial = partial;
-        streams.partial_bytes = streams.partial_bytes - before + after;
-        if streams.partial_bytes > PARTIAL_BYTES_MAX {
-            let code = ReasonCode::QuotaExceeded.into();
-            self.core.close_stream(id, no, code, "partial_bytes_max", now);
-        }
+        transport.streams().framing.feed(&mut self.core, id, no, read, now);
     }
 
     /// The client reset a stream.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
 use tokio::io::ReadBuf;
 use verge_broker_core::shard::streams::api::{StreamKind, StreamNo};
+use verge_broker_core::shard::streams::framing::{Framing, PARTIAL_BYTES_MAX};
 use verge_model::Millis;
 
 use super::endpoint::{self, STREAM_WINDOW};
@@ -27,8 +28,8 @@ const UNI_STREAMS_RAISED: u32 = 64;
 pub struct Streams {
     accept: Accept,
     table: BTreeMap<StreamNo, Stream>,
-    /// Bytes of packets whose end has not arrived, on all streams.
-    pub partial_bytes: usize,
+    /// What was read of them and not taken.
+    pub framing: Framing,
     bidi: u32,
     uni: u32,
 }
@@ -39,10 +40,6 @@ pub struct Stream {
     recv: Option<RecvStream>,
     /// There unless it is a publish stream.
     send: Option<SendStream>,
-    /// The start of a packet.
-    pub partial: Vec<u8>,
-    /// Whether the core stopped before their end: there may be whole packets in them.
-    pub left: bool,
     /// Since when the client takes nothing of what there is.
     pub blocked_since: Option<Millis>,
     /// Whether somebody looks after [`Stream::blocked_since`].
@@ -102,7 +99,7 @@ impl Streams {
         Self {
             accept: Box::pin(accept(connection.clone())),
             table: BTreeMap::new(),
-            partial_bytes: 0,
+            framing: Framing::new(PARTIAL_BYTES_MAX),
             bidi: endpoint::BIDI_STREAMS,
             uni: endpoint::UNI_STREAMS,
         }
@@ -155,9 +152,8 @@ impl Streams {
 
     /// Forgets a stream; what was written and finished still goes out.
     pub fn remove(&mut self, no: StreamNo) {
-        if let Some(stream) = self.table.remove(&no) {
-            self.partial_bytes -= stream.partial.len();
-        }
+        self.table.remove(&no);
+        self.framing.forget(no);
     }
 
     /// Resets both halves of a stream.
@@ -174,8 +170,6 @@ impl Stream {
         Self {
             recv: Some(recv),
             send,
-            partial: Vec::new(),
-            left: false,
             blocked_since: None,
             watched: false,
             heard: None,

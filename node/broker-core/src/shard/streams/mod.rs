@@ -20,6 +20,7 @@
 //! | file | holds |
 //! |---|---|
 //! | [`api`] | stream numbers, ends, codes |
+//! | [`framing`] | what was read of streams and is no whole packet yet |
 //! | `session` | what a session keeps of streams |
 //! | `subscribe` | SUBSCRIBE and UNSUBSCRIBE on streams, and detached subscriptions |
 //! | `deliver` | what is owed on several streams |
@@ -27,6 +28,7 @@
 
 pub mod api;
 mod deliver;
+pub mod framing;
 pub(in crate::shard) mod received;
 pub(in crate::shard) mod session;
 mod shares;
