@@ -7,6 +7,8 @@ mod codec;
 mod connection;
 mod frames;
 mod shard;
+mod site;
+mod streams;
 mod topics;
 
 /// An entry point.
@@ -23,6 +25,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "connection", run: connection::run },
     Target { name: "frames", run: frames::run },
     Target { name: "shard", run: shard::run },
+    Target { name: "streams", run: streams::run },
     Target { name: "topics", run: topics::run },
 ];
 
