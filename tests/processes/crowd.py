@@ -30,8 +30,12 @@ selector = selectors.DefaultSelector()
 waiting = {}
 for number in range(count):
     each = socket.socket()
-    each.setblocking(False)
+    # Who will not speak waits until it is in the listener's queue. Of SYNs that are repeated together the
+    # kernel answers some with cookies, and forgets them if that queue is full then: the node never hears of
+    # such a connection before its first byte.
+    each.setblocking(how != "connect")
     each.connect_ex(("127.0.0.1", port))
+    each.setblocking(False)
     waiting[each] = connect(number)
     events = selectors.EVENT_WRITE if how == "connect" else selectors.EVENT_READ
     selector.register(each, events)
