@@ -15,7 +15,7 @@ use crate::ports;
 use crate::programs::{installed, output_of};
 use crate::quic::Road;
 use crate::site::Site;
-use crate::time::{SOON, now, until};
+use crate::time::{Duration, SOON, now, until};
 use crate::traffic::{Traffic, shards};
 use crate::ws::{self, Web};
 
@@ -400,6 +400,31 @@ fn security_a_flood_of_retained_messages_and_who_asks_for_all_of_them_are_bounde
     });
     drop(stormers);
     traffic.end(&mut node, "retained messages");
+}
+
+#[test]
+fn security_packets_that_take_longer_than_to_read_them_wait_in_their_socket() {
+    use std::io::Write as _;
+    let retained = packet(0x31, &[&text("hoard")[..], &[0], b"some bytes"].concat());
+    let again = subscribe(1, std::iter::once("again".to_owned()), 0);
+    // What is retained may wait for a slow disk too.
+    for (what, bytes, mib_max) in [("SUBSCRIBEs", again, 16), ("retained messages", retained, 96)] {
+        let site = Site::new();
+        let mut node = site.node("patient").with(shards()).started();
+        let traffic = Traffic::at(&node);
+        let before = node.resident_bytes_peak();
+        let mut raw = Raw::connected_as(&node, V5, 0, "hasty");
+        let mut answers = raw.0.try_clone().expect("a socket can be shared");
+        answers.set_read_timeout(None).expect("it is a socket");
+        let reader = std::thread::spawn(move || std::io::copy(&mut answers, &mut std::io::sink()));
+        raw.0.set_write_timeout(Some(Duration::from_millis(50))).expect("it is a socket");
+        let (flood, mut at) = (bytes.repeat(10_000), 0);
+        traffic.beside(|| at = (at + raw.0.write(&flood[at..]).unwrap_or(0)) % flood.len());
+        let mib = node.resident_bytes_peak().saturating_sub(before) >> 20;
+        assert!(mib < mib_max, "{what}: {mib} MiB more");
+        assert!(!reader.is_finished(), "{what}: it may go on");
+        traffic.end(&mut node, &format!("{what} without pause"));
+    }
 }
 
 #[test]

@@ -79,6 +79,11 @@ impl Connection {
         self.bench.is_some()
     }
 
+    /// The bytes that the core left.
+    pub(super) fn partial(&self) -> &[u8] {
+        self.partial.as_ref().map_or(&[], |partial| &partial.0)
+    }
+
     /// Whether the core left bytes.
     pub(super) fn has_partial(&self) -> bool {
         self.partial.is_some()

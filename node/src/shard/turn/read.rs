@@ -46,6 +46,10 @@ impl Driver {
             if owed >= high || connection.behind_large || !self.core.wants_bytes(id) {
                 return Poll::Pending;
             }
+            // Nor one whose packets take longer than to read them; the core asks for those that wait.
+            if is_backlog(connection.partial()) {
+                return Poll::Pending;
+            }
             let mut buf = ReadBuf::new(&mut self.scratch[left.end..][..READ_BYTES]);
             let read = std::task::ready!(connection.transport.poll_read(cx, &mut buf));
             let count = buf.filled().len();
@@ -147,6 +151,11 @@ impl Driver {
             connection.note_spoken();
         }
     }
+}
+
+/// Whether bytes that the core left are as many as a read, and not for want of more.
+fn is_backlog(left: &[u8]) -> bool {
+    left.len() >= READ_BYTES && lacking(left).is_none()
 }
 
 /// How many bytes the packet lacks that these begin, if it is known to lack some.
