@@ -135,6 +135,10 @@ fn security_many_subscribers_that_never_read_share_what_they_may_cost() {
         node.metric("verge_messages_dropped_qos0_total", "output_full") > 10_000
     });
     traffic.end(&mut node, "many deaf subscribers");
+    // The kernel's memory is the machine's too: the total once more, and 256 KiB for each.
+    let mib = node.socket_bytes() >> 20;
+    eprintln!("their sockets hold {mib} MiB");
+    assert!((1..=32 + 200 / 4).contains(&mib), "{mib} MiB in their sockets");
 }
 
 #[test]

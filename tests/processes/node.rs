@@ -180,6 +180,18 @@ impl Node {
         size.parse::<u64>().expect("a number") * 1024
     }
 
+    /// What the kernel holds for its clients over TCP: not sent yet, or not acknowledged.
+    pub(crate) fn socket_bytes(&self) -> u64 {
+        let table = fs::read_to_string(format!("/proc/{}/net/tcp", self.pid())).expect("it runs");
+        let port = format!(":{:04X}", self.mqtt.port());
+        let held = |line: &str| {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            let (bytes, _) = fields[4].split_once(':').filter(|_| fields[1].ends_with(&port))?;
+            Some(u64::from_str_radix(bytes, 16).expect("a number"))
+        };
+        table.lines().filter_map(held).sum()
+    }
+
     /// Clock ticks for which it has run.
     pub(crate) fn ticks(&self) -> u64 {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).expect("it runs");

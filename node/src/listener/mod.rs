@@ -49,6 +49,10 @@ pub use self::room::{Place, Room};
 /// Connections the system completes before they are accepted.
 const BACKLOG: i32 = 1_024;
 
+/// Bytes that the kernel takes for a client beyond those that are on their way. Without a bound it takes megabytes
+/// for each that does not read, which no figure of the process shows. A shard lifts it for some (`shard/owed.rs`).
+const UNSENT_BYTES_MAX: u32 = 128 * 1024;
+
 /// A listener that has its port, and what its connections are told.
 pub struct Listener {
     door: Door,
@@ -333,6 +337,7 @@ fn listen(addr: SocketAddr) -> io::Result<std::net::TcpListener> {
     // Accepted sockets have it from here. Small packets must not wait for an acknowledgement of the
     // one before.
     socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
     if addr.is_ipv6() {
         // `[::]` takes IPv4 clients, too, whatever the machine's default is.
         socket.set_only_v6(false)?;

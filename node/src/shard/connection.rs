@@ -276,10 +276,8 @@ impl Connections {
     pub(super) fn remove(&mut self, id: ConnId) {
         if self.get_mut(id).is_some() {
             // A QUIC connection's task ends when it is woken, which its transport's end does.
-            let connection = self.slots.remove(slot(id));
-            if connection.write_blocked {
-                self.owed.set(id, 0);
-            }
+            self.slots.remove(slot(id));
+            self.owed.forget(id);
             if !self.spans.is_empty() {
                 self.spans.remove(&id);
             }

@@ -4,6 +4,7 @@ use std::io;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
+use socket2::SockRef;
 use tokio::io::ReadBuf;
 use verge_broker_core::shard::api::ConnId;
 use verge_model::Now;
@@ -13,7 +14,7 @@ use super::large::{LARGE_BYTES, Waits};
 use super::turn::{Driver, READ_BYTES};
 use crate::listener;
 use crate::listener::quic::transport::Moved;
-use crate::listener::transport::Ready;
+use crate::listener::transport::{Ready, Socket};
 
 /// Connections that are written to in one turn, and of those that wait as many: some microseconds each.
 const WRITES_A_TURN: usize = 128;
@@ -117,7 +118,7 @@ impl Driver {
         let blocked = written.is_pending();
         let was_blocked = std::mem::replace(&mut connection.write_blocked, blocked);
         if blocked && !was_blocked {
-            self.sockets.watch_writes(connection.transport.socket(), id);
+            self.wait_for_room(id);
         }
         if blocked || was_blocked {
             self.connections.owed.set(id, if blocked { after } else { 0 });
@@ -134,6 +135,19 @@ impl Driver {
             self.wake_reader(id);
         }
         before - after
+    }
+
+    /// A connection takes no more. Its socket is given more room if there is some to give, and tells when it has any.
+    fn wait_for_room(&mut self, id: ConnId) {
+        let has_socket =
+            self.connections.get_mut(id).is_some_and(|it| it.transport.socket().is_some());
+        let deepens = has_socket && self.connections.owed.deepens(id, self.outputs.total);
+        let socket = self.connections.get_mut(id).and_then(|it| it.transport.socket());
+        if deepens && let Some(stream) = socket.as_deref().and_then(Socket::of_shard) {
+            // 0 is the system's own bound. If it fails, the socket stays as it is.
+            let _ = SockRef::from(stream).set_tcp_notsent_lowat(0);
+        }
+        self.sockets.watch_writes(socket, id);
     }
 
     /// Reads what a client said before it broke the connection: what it acknowledged, and the DISCONNECT

@@ -6,8 +6,11 @@
 //!  half of total        OUTPUT_BYTES_LOW     so much a client that reads loses no time by
 //!  total                OUTPUT_BYTES_LEAST   a packet or two at a time
 //! ```
+//!
+//! Their sockets hold more. Some may be *deep*, and hold as much as the system lets them: a subscriber that is held
+//! up for a moment loses nothing by it. The others hold what their listener has set.
 
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use verge_broker_core::shard::api::ConnId;
 
 /// What one connection may be owed where half of the total is in use, in bytes: what a socket of the
@@ -17,12 +20,16 @@ const OUTPUT_BYTES_LOW: usize = 64 * 1024;
 /// What one connection may be owed where the total is in use, in bytes.
 const OUTPUT_BYTES_LEAST: usize = 4 * 1024;
 
+/// What a deep socket holds at most, in bytes: Linux's default (`net.ipv4.tcp_wmem`).
+const DEEP_BYTES: usize = 4 * 1024 * 1024;
+
 /// What connections that did not take all they were offered are owed.
 #[derive(Debug, Default)]
 pub(super) struct Owed {
     // Only those that are slow now.
     by_conn: FxHashMap<ConnId, usize>,
     bytes: usize,
+    deep: FxHashSet<ConnId>,
 }
 
 impl Owed {
@@ -31,6 +38,17 @@ impl Owed {
         let before =
             if bytes == 0 { self.by_conn.remove(&id) } else { self.by_conn.insert(id, bytes) };
         self.bytes = self.bytes - before.unwrap_or(0) + bytes;
+    }
+
+    /// Whether the socket of a connection becomes deep now, and for good: together they hold so many bytes.
+    pub(super) fn deepens(&mut self, id: ConnId, total: usize) -> bool {
+        self.deep.len() < total / DEEP_BYTES && self.deep.insert(id)
+    }
+
+    /// A connection has ended.
+    pub(super) fn forget(&mut self, id: ConnId) {
+        self.set(id, 0);
+        self.deep.remove(&id);
     }
 
     /// What one connection may be owed, by what is configured for one and for all together, in bytes.
@@ -48,6 +66,17 @@ impl Owed {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sockets_are_deep_as_far_as_the_total_goes() {
+        let mut owed = Owed::default();
+        let deepen =
+            |owed: &mut Owed| [1, 1, 2, 3].map(|id| owed.deepens(ConnId(id), 2 * DEEP_BYTES));
+        assert_eq!(deepen(&mut owed), [true, false, true, false]);
+        owed.forget(ConnId(2));
+        assert!(owed.deepens(ConnId(3), 2 * DEEP_BYTES));
+        assert_eq!(deepen(&mut owed), [false; 4]);
+    }
 
     #[test]
     fn many_slow_connections_hold_less_each() {
