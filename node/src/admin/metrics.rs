@@ -1,10 +1,10 @@
 //! `GET /metrics`: Prometheus's text format.
 
-use std::collections::BTreeMap;
-use std::fmt::Write;
+use std::fmt::{self, Write};
 use std::fs;
 
 use verge_broker_core::counters::Metric;
+use verge_storage_rocksdb::Courtesy;
 
 /// What every metric's name begins with.
 pub(super) const PREFIX: &str = "verge_";
@@ -14,6 +14,9 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Bytes of a page of `/proc/self/statm`.
 const PAGE_BYTES: u64 = 4_096;
+
+/// Lines between two offers of the processor: all of them take as long as some messages through the node.
+const LINES_A_PIECE: usize = 32;
 
 /// A metric that goes up and down.
 #[derive(Debug, Clone, PartialEq)]
@@ -29,24 +32,27 @@ pub struct Gauge {
 /// The text of counters, gauges and this process's use of the machine.
 #[must_use]
 pub fn text(counters: &[Metric], gauges: &[Gauge]) -> String {
-    let mut out = String::new();
+    let (mut out, mut courtesy, mut lines) = (String::new(), Courtesy::default(), 0);
+    let mut write = |line: fmt::Arguments<'_>| {
+        if lines % LINES_A_PIECE == 0 {
+            courtesy.offer();
+        }
+        lines += 1;
+        let _ = writeln!(out, "{line}");
+    };
     // All samples of one name stand together, under one header.
-    let mut by_name: BTreeMap<&str, (&str, String)> = BTreeMap::new();
-    for Metric { name, help, labels, value } in counters {
-        let (_, samples) = by_name.entry(name).or_insert_with(|| (help, String::new()));
-        let labels: Vec<String> =
-            labels.iter().map(|(label, value)| format!("{label}=\"{}\"", escaped(value))).collect();
-        let braced =
-            if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
-        let _ = writeln!(samples, "{PREFIX}{name}{braced} {value}");
-    }
-    for (name, (help, samples)) in by_name {
-        let _ =
-            write!(out, "# HELP {PREFIX}{name} {help}\n# TYPE {PREFIX}{name} counter\n{samples}");
+    let mut counters: Vec<&Metric> = counters.iter().collect();
+    counters.sort_by_key(|counter| counter.name);
+    for samples in counters.chunk_by(|one, other| one.name == other.name) {
+        let Metric { name, help, .. } = samples[0];
+        write(format_args!("# HELP {PREFIX}{name} {help}\n# TYPE {PREFIX}{name} counter"));
+        for Metric { labels, value, .. } in samples {
+            write(format_args!("{PREFIX}{name}{} {value}", Labels(labels)));
+        }
     }
     for Gauge { name, help, value } in gauges {
-        let header = format!("# HELP {PREFIX}{name} {help}\n# TYPE {PREFIX}{name} gauge");
-        let _ = writeln!(out, "{header}\n{PREFIX}{name} {value}");
+        write(format_args!("# HELP {PREFIX}{name} {help}\n# TYPE {PREFIX}{name} gauge"));
+        write(format_args!("{PREFIX}{name} {value}"));
     }
     process(&mut out);
     out
@@ -73,13 +79,33 @@ fn number_at(text: &str, place: usize) -> Option<u64> {
     text.split_whitespace().nth(place)?.parse().ok()
 }
 
-pub(super) fn escaped(label: &str) -> String {
-    label.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+/// The labels of a sample, in braces if there are any.
+pub(super) struct Labels<'a>(pub(super) &'a [(&'a str, &'a str)]);
+
+impl fmt::Display for Labels<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (place, (label, value)) in self.0.iter().enumerate() {
+            write!(f, "{}{label}=\"", if place == 0 { '{' } else { ',' })?;
+            value.chars().try_for_each(|letter| match letter {
+                '\\' | '"' => write!(f, "\\{letter}"),
+                '\n' => f.write_str("\\n"),
+                _ => f.write_char(letter),
+            })?;
+            f.write_char('"')?;
+        }
+        if self.0.is_empty() { Ok(()) } else { f.write_char('}') }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn labels_are_escaped() {
+        let labels = Labels(&[("node", "a\\b\n"), ("lane", "\"ä")]).to_string();
+        assert_eq!(labels, r#"{node="a\\b\n",lane="\"ä"}"#);
+    }
 
     #[test]
     fn samples_of_one_name_share_a_header() {

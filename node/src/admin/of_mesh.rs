@@ -42,13 +42,8 @@ struct Samples(BTreeMap<Kind, String>);
 
 impl Samples {
     fn add(&mut self, kind: Kind, labels: &[(&str, &str)], value: f64) {
-        let labels = labels
-            .iter()
-            .map(|(label, text)| format!("{label}=\"{}\"", metrics::escaped(text)))
-            .collect::<Vec<_>>()
-            .join(",");
         let samples = self.0.entry(kind).or_default();
-        let _ = writeln!(samples, "{PREFIX}{}{{{labels}}} {value}", kind.0);
+        let _ = writeln!(samples, "{PREFIX}{}{} {value}", kind.0, metrics::Labels(labels));
     }
 
     fn text(self) -> String {
