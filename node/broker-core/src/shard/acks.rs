@@ -4,7 +4,7 @@
 //! back. For a run, connection and session are looked up once, and what waits for room is sent once.
 
 use verge_model::Now;
-use verge_mqtt_proto::{Ack, AckKind, BareAck, ReasonCode};
+use verge_mqtt_proto::{AckKind, BareAck};
 
 use super::Shard;
 use super::api::{ConnId, StreamNo};
@@ -41,7 +41,7 @@ impl Shard {
             };
             if let Some(kind) = answer {
                 spare.lend(&mut conn.out);
-                conn.write(&Ack::new(kind, packet_id, ReasonCode::Success));
+                conn.write_bare(BareAck { kind, packet_id });
                 turn.mark_dirty(conn);
             }
             used += BareAck::BYTES;

@@ -8,7 +8,7 @@
 use verge_model::{Class, Now};
 use verge_mqtt_proto::session::{Lent, Loan, OrderKey, Receipt};
 use verge_mqtt_proto::{
-    Ack, AckKind, BURST_PACKETS_MAX, Burst, BurstPacket, KeptProperties, QoS, ReasonCode,
+    AckKind, BURST_PACKETS_MAX, BareAck, Burst, BurstPacket, KeptProperties, QoS,
 };
 use verge_storage::key::LANE_OWN;
 
@@ -138,7 +138,7 @@ impl Shard {
                 break;
             }
             self.spare.lend(&mut conn.out);
-            conn.write(&Ack::new(kind, packet_id, ReasonCode::Success));
+            conn.write_bare(BareAck { kind, packet_id });
             count += 1;
         }
         if count > 0 {

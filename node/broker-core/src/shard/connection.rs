@@ -9,8 +9,8 @@ use verge_model::{ClientKey, Now, UnixMillis};
 use verge_mqtt_proto::packet::ping::PINGRESP;
 use verge_mqtt_proto::topic::alias::OutboundAliases;
 use verge_mqtt_proto::{
-    Ack, AckKind, CloseCause, CloseReason, Connection, Encode, Event, FarewellWords, PacketId,
-    ProtocolVersion, ReasonCode,
+    Ack, AckKind, BareAck, CloseCause, CloseReason, Connection, Encode, Event, FarewellWords,
+    PacketId, ProtocolVersion, ReasonCode,
 };
 
 use super::admit::Meter;
@@ -155,6 +155,14 @@ impl Conn {
     pub(super) fn write<P: Encode>(&mut self, packet: &P) -> bool {
         let limit = self.machine.client_packet_bytes_max();
         packet.encode_within(self.version(), limit, &mut self.out).is_ok()
+    }
+
+    /// As [`write`](Self::write), for an acknowledgement that is a success.
+    #[inline]
+    pub(super) fn write_bare(&mut self, ack: BareAck) {
+        if self.machine.client_packet_bytes_max() >= BareAck::BYTES {
+            self.out.extend_from_slice(&ack.to_bytes());
+        }
     }
 }
 

@@ -34,6 +34,20 @@ impl BareAck {
         };
         Some(Self { kind, packet_id: PacketId::new(u16::from_be_bytes([high, low]))? })
     }
+
+    /// It on the wire, in any version.
+    #[must_use]
+    #[inline]
+    pub fn to_bytes(self) -> [u8; Self::BYTES] {
+        let first = match self.kind {
+            AckKind::Puback => 0x40,
+            AckKind::Pubrec => 0x50,
+            AckKind::Pubrel => 0x62,
+            AckKind::Pubcomp => 0x70,
+        };
+        let [high, low] = self.packet_id.get().to_be_bytes();
+        [first, 2, high, low]
+    }
 }
 
 /// The bytes of the fixed header, and of all, of a PUBLISH of less than 16 KiB without DUP.
@@ -76,13 +90,30 @@ pub(super) fn publish<'a>(
 
 #[cfg(test)]
 mod tests {
+    use bytes::BytesMut;
     use proptest::prelude::*;
     use proptest::sample::select;
 
     use super::*;
-    use crate::{Packet, Publish, decode};
+    use crate::{Ack, Encode, Packet, Publish, ReasonCode, decode};
 
     const LIMITS: DecodeLimits = DecodeLimits { packet_bytes_max: 200, topic_levels_max: 6 };
+
+    #[test]
+    fn a_bare_acknowledgement_is_written_as_the_codec_would() {
+        let packet_id = PacketId::new(0x1234).unwrap();
+        for kind in [AckKind::Puback, AckKind::Pubrec, AckKind::Pubrel, AckKind::Pubcomp] {
+            let bare = BareAck { kind, packet_id };
+            assert_eq!(BareAck::at_front(&bare.to_bytes()), Some(bare));
+            for version in [ProtocolVersion::V3, ProtocolVersion::V4, ProtocolVersion::V5] {
+                let mut encoded = BytesMut::new();
+                Ack::new(kind, packet_id, ReasonCode::Success)
+                    .encode(version, &mut encoded)
+                    .unwrap();
+                assert_eq!(encoded[..], bare.to_bytes());
+            }
+        }
+    }
 
     /// A PUBLISH, of which any part may be wrong.
     fn packet() -> impl Strategy<Value = Vec<u8>> {
