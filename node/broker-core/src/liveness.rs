@@ -14,7 +14,7 @@ const LIVE_FOR: Duration = Duration::from_millis(20);
 pub(crate) struct Liveness(AtomicU64);
 
 impl Liveness {
-    /// A message was published, or came from another node.
+    /// A message was published, or came from another node. One that is only retained does not go through.
     pub(crate) fn note(&self, now: Millis) {
         // Seldom written, since all shards read it in each turn.
         if !self.is_live(now + LIVE_FOR / 2) {

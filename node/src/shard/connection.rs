@@ -216,6 +216,16 @@ impl Connections {
         }
     }
 
+    /// Puts one there that is in no queue and has no task of its own; false if it is not such a one.
+    pub(super) fn try_put_last(&mut self, id: ConnId) -> bool {
+        let may = |it: &mut Connection| !it.queued && !matches!(it.transport, Transport::Quic(_));
+        let may = self.get_mut(id).is_some_and(may);
+        if may {
+            self.put_last(id);
+        }
+        may
+    }
+
     /// How many let the others go first.
     pub(super) fn last_queued(&self) -> usize {
         self.last.len()

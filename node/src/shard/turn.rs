@@ -435,11 +435,15 @@ impl Driver {
         }
     }
 
-    /// Gives the core what it would not take before, while others can take what comes of it.
+    /// Gives the core what it would not take before, while others can take what comes of it. What is long work
+    /// is left for [`Self::catch_up`].
     fn feed_waiting(&mut self, now: Now) {
         while !self.is_congested()
             && let Some(conn) = self.unfed.pop_front()
         {
+            if self.core.take_is_long(conn) && self.is_live && self.connections.try_put_last(conn) {
+                continue;
+            }
             self.is_busy |= self.core.is_behind(conn);
             self.feed(conn, now);
             self.wake_reader(conn);

@@ -495,7 +495,7 @@ impl Shard {
 
     /// Ends the turn: its rows are handed out as one batch.
     pub fn end_turn(&mut self, now: Now) {
-        if self.turn.searched > 0 {
+        if self.turn.searched > self.turn.unwanted {
             self.shared.liveness.note(now.mono);
         }
         self.end_rests();

@@ -158,6 +158,12 @@ impl Shard {
         })
     }
 
+    /// Whether the packets that were left of a client are likely to be long work that nobody else waits for: since this
+    /// was asked last it has changed its subscriptions, or set a retained message that nobody was sent.
+    pub fn take_is_long(&mut self, id: ConnId) -> bool {
+        self.conns.get_mut(&id).is_some_and(|conn| std::mem::take(&mut conn.replay.is_long))
+    }
+
     /// Clients for whom turns have become full with queued messages since this was asked last. The driver reads what
     /// they have acknowledged before more publications: else a hundred publishers have a hundred turns for each of
     /// theirs, and who fell behind once stays there.

@@ -117,7 +117,7 @@ impl Shard {
                 self.planner.topic(name, self.authors.of(session), client)
             }
         };
-        self.turn.found(&mut topic.matches);
+        let searched = self.turn.found(&mut topic.matches);
         if publish.qos != QoS::AtMostOnce
             && self.shared.storage.is_refusing()
             && self.is_stored(no, &topic, publish)
@@ -150,7 +150,10 @@ impl Shard {
         let message = Arc::new(message);
         let extent = self.extent_of(via.conn, publish, &topic);
         if message.retain {
-            self.turn.retained();
+            self.turn.retained(&topic.matches, searched);
+            if let Some(conn) = self.conns.get_mut(&via.conn) {
+                conn.replay.is_long = topic.matches.is_empty();
+            }
         }
         if message.retain && !self.admits_retained(via, publish.packet_id, &message, extent, now) {
             return;

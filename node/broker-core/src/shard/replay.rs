@@ -104,7 +104,7 @@ impl Share {
     }
 }
 
-/// What a connection's SUBSCRIBEs asked for.
+/// What a connection's SUBSCRIBEs asked for, and other long work of its client.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
     /// Retained messages at QoS 0 that found the client's output full, oldest first. They are there
@@ -118,6 +118,8 @@ pub(super) struct Replay {
     count: u32,
     /// Whether what the client says next waits.
     pub(super) paused: bool,
+    /// See [`Shard::take_is_long`].
+    pub(super) is_long: bool,
 }
 
 impl Replay {

@@ -121,6 +121,9 @@ impl Shard {
             answer.codes.push(code);
         }
         self.turn.subscribed(answer.codes.len() - before);
+        if let Some(conn) = self.conns.get_mut(&via.conn) {
+            conn.replay.is_long = true;
+        }
     }
 
     /// All filters of a packet were taken.

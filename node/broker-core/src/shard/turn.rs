@@ -71,6 +71,10 @@ pub(super) const SEARCHED_MAX: usize = 32_768;
 /// A message that is sent counts as so many nodes. It takes longer, but many that are written at once take less.
 const SENT: usize = 2;
 
+/// Retained messages that nobody is sent, which one client sets before others have their turn, if there are others.
+/// One for a new topic takes ten or twenty microseconds, and half as long again to store.
+pub(super) const UNWANTED_AT_ONCE: usize = 8;
+
 /// How many messages for so many subscribers each a client publishes before others have their turn.
 pub(super) fn messages_before_rest(subscribers: usize) -> usize {
     SEARCHED_MAX.div_ceil(1 + subscribers * SENT)
@@ -226,6 +230,8 @@ pub(super) struct Turn {
     pub(super) is_live: bool,
     /// What publications of this turn took to find and to serve those who want them, in nodes looked at.
     pub(super) searched: usize,
+    /// How much of that was for retained messages that nobody was sent.
+    pub(super) unwanted: usize,
     /// Bytes of a payload that count as one more message.
     message_bytes: usize,
     /// Streams with bytes that are for the next turn, since this one is full.
@@ -260,6 +266,7 @@ impl Turn {
             settled_max: SETTLED_MAX,
             is_live: false,
             searched: 0,
+            unwanted: 0,
             mailed_max: (config.queue_messages_max / MAILED_PART).clamp(1, MAILED_MAX),
             message_bytes: (config.queue_bytes_max / config.queue_messages_max.max(1)).max(1),
             next: Vec::new(),
@@ -351,10 +358,12 @@ impl Turn {
         }
     }
 
-    /// Counts what a publication takes: the search for who wants it, if there was one, and sending it.
+    /// Counts what a publication takes: the search for who wants it, if there was one, and sending it. Says how much.
     #[inline]
-    pub(super) fn found(&mut self, matches: &mut Matches) {
-        self.searched += 1 + std::mem::take(&mut matches.steps) + matches.locals.len() * SENT;
+    pub(super) fn found(&mut self, matches: &mut Matches) -> usize {
+        let searched = 1 + std::mem::take(&mut matches.steps) + matches.locals.len() * SENT;
+        self.searched += searched;
+        searched
     }
 
     /// Counts messages whose subscribers were known, so many for each.
@@ -377,9 +386,14 @@ impl Turn {
         self.settled += usize::from(self.is_live) * count * FILTER;
     }
 
-    /// Counts a message that is to be retained, if others wait meanwhile.
-    pub(super) fn retained(&mut self) {
+    /// Counts a message that is to be retained, if others wait meanwhile; so much was [counted](Self::found) for it.
+    pub(super) fn retained(&mut self, matches: &Matches, searched: usize) {
         self.settled += usize::from(self.is_live) * RETAINED;
+        if matches.is_empty() {
+            let long = usize::from(self.is_live) * SEARCHED_MAX / UNWANTED_AT_ONCE;
+            self.searched += long;
+            self.unwanted += searched + long;
+        }
     }
 
     /// Counts a connection that was lost.
@@ -433,6 +447,7 @@ impl Turn {
             self.outputs.push_back(Output::Commit { ticket, batch, promise });
         }
         (self.mailed, self.settled, self.searched, self.backlog) = (0, 0, 0, 0);
+        self.unwanted = 0;
         for (index, deliveries) in self.deliveries.iter_mut().enumerate() {
             if !deliveries.is_empty() {
                 let index = u16::try_from(index).expect("shards are counted in 16 bits");

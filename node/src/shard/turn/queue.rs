@@ -142,6 +142,9 @@ impl Driver {
                 break;
             }
             let Some(id) = self.connections.next_last() else { break };
+            if self.connections.get_mut(id).is_some_and(|it| it.has_partial()) {
+                self.feed(id, now);
+            }
             self.look_after(id, once_more);
         }
         if sends && self.core.has_more() {

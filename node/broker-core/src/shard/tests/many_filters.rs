@@ -1,4 +1,4 @@
-//! Packets of many filters, while messages go through the node.
+//! Packets of many filters, and other long work of one client, while messages go through the node.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use bytes::BytesMut;
 
 use super::bed::Bed;
 use super::client::{Client, post, v5, want};
+use crate::shard::turn::UNWANTED_AT_ONCE;
 
 /// A node through which a message has just gone, and its publisher.
 fn live() -> (Bed, Client) {
@@ -14,6 +15,8 @@ fn live() -> (Bed, Client) {
     let now = bed.clock().mono;
     assert!(!bed.shards[0].look_for_others(now));
     bed.send(other, other.publish(post("t/7", "kept").retain()));
+    assert!(!bed.shards[0].look_for_others(now), "it was only retained");
+    bed.send(other, other.publish(post("other", "goes through")));
     assert!(bed.shards[0].look_for_others(now));
     bed.got(other);
     (bed, other)
@@ -48,6 +51,22 @@ fn others_are_served_between_the_pieces() {
     bed.paused = false;
     bed.settle();
     assert!(bed.got(greedy)[0].starts_with("suback 1"));
+}
+
+#[test]
+fn retained_messages_that_nobody_is_sent_are_long_work() {
+    let (mut bed, other) = live();
+    let hoarder = connected(&mut bed, "hoarder");
+    bed.send(other, other.subscribe(1, want("wanted", 0)));
+    assert!(bed.shards[0].take_is_long(other.conn) && !bed.shards[0].take_is_long(other.conn));
+    bed.paused = true;
+    for (topic, at_once, is_long) in [("wanted", 20, false), ("unwanted", UNWANTED_AT_ONCE, true)] {
+        let (one, now) = (hoarder.publish(post(topic, "m").retain()), bed.clock());
+        let used = bed.shards[0].handle_bytes(hoarder.conn, &one.repeat(20), now);
+        assert_eq!(used / one.len(), at_once, "{topic}");
+        assert_eq!(bed.shards[0].take_is_long(hoarder.conn), is_long, "{topic}");
+        bed.turn_once();
+    }
 }
 
 #[test]
