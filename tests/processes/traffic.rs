@@ -23,6 +23,16 @@ const EVERY: Duration = Duration::from_millis(1);
 /// Their messages before anybody misbehaves, and beside what is done again and again: twenty make a p99.
 const CALM: usize = 2_000;
 
+/// A message that is so late may have met a pause of the whole machine.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+
+/// How long the host of a virtual machine has not let its processors run: `steal` of proc_stat(5).
+fn stolen() -> Duration {
+    let stat = std::fs::read_to_string("/proc/stat").expect("Linux has it");
+    let ticks = stat.split_whitespace().nth(8).and_then(|ticks| ticks.parse().ok());
+    Duration::from_millis(10) * ticks.expect("the first line has it")
+}
+
 /// With `VERGE_ABUSE_APART` the node and those who behave have one processor, and those who do not have
 /// another, as if they were on a machine of their own.
 fn is_apart() -> bool {
@@ -50,7 +60,8 @@ fn keep_to(processor: &str, process: Option<u32>) {
 
 /// A QoS 1 publisher and its subscriber, who go on while others misbehave.
 pub(crate) struct Traffic {
-    thread: Option<JoinHandle<Vec<Duration>>>,
+    /// Ends with how long each message took; none for one that the host held up.
+    thread: Option<JoinHandle<Vec<Option<Duration>>>>,
     count: Arc<AtomicU64>,
     ends: Arc<AtomicBool>,
 }
@@ -66,7 +77,7 @@ impl Traffic {
         publisher.connect(node.mqtt);
         let (counts, until_then) = (Arc::clone(&count), Arc::clone(&ends));
         let thread = std::thread::spawn(move || {
-            let (mut due, mut took) = (now(), Vec::new());
+            let (mut due, mut took, mut stolen_before) = (now(), Vec::new(), stolen());
             while !until_then.load(Ordering::Relaxed) {
                 pause(due.saturating_duration_since(now()));
                 let number = counts.load(Ordering::Relaxed).to_string();
@@ -77,8 +88,13 @@ impl Traffic {
                 publisher.settle();
                 assert_eq!(subscriber.next().text(), number, "everything, in order");
                 counts.fetch_add(1, Ordering::Relaxed);
-                took.push(due.elapsed());
-                due += EVERY;
+                let late = due.elapsed();
+                let is_hosts = late > PAUSE_MIN && stolen() - stolen_before > late * 3 / 4;
+                took.push((!is_hosts).then_some(late));
+                due = if is_hosts { now() } else { due } + EVERY;
+                if is_hosts || took.len() % 50 == 0 {
+                    stolen_before = stolen();
+                }
             }
             took
         });
@@ -108,17 +124,23 @@ impl Traffic {
         self.goes_on();
         self.ends.store(true, Ordering::Relaxed);
         let thread = self.thread.take().expect("it ends once");
-        let mut took = thread.join().expect("the well-behaved got everything");
-        let (before, beside) = took.split_at_mut(CALM);
-        let p99 = |took: &mut [Duration]| *took.select_nth_unstable(took.len() * 99 / 100).1;
+        let took = thread.join().expect("the well-behaved got everything");
+        let (before, beside) = took.split_at(CALM);
+        let p99 = |took: &[Option<Duration>]| {
+            let mut took: Vec<_> = took.iter().flatten().copied().collect();
+            took.sort_unstable();
+            took.get(took.len() * 99 / 100).copied().unwrap_or_default()
+        };
         let resident = node.resident_bytes_peak();
         eprintln!(
-            "{what}: {} MiB, p99 of others {:.2?} before, {:.2?} beside it: {:.2} times ({} messages)",
+            "{what}: {} MiB, p99 of others {:.2?} before, {:.2?} beside it: {:.2} times \
+             ({} messages, {} pauses of the host left out)",
             resident / MIB,
             p99(before),
             p99(beside),
             p99(beside).div_duration_f64(p99(before)),
-            beside.len()
+            beside.len(),
+            took.iter().filter(|took| took.is_none()).count()
         );
         assert!(resident < RESIDENT_MAX, "{what}: {} MiB", resident / MIB);
         assert!(node.is_running());

@@ -58,12 +58,20 @@ pub(super) fn written_bytes(pids: &[u32]) -> u64 {
 
 /// Processor time all processes of the machine have used, in seconds.
 pub(super) fn machine_cpu_secs() -> f64 {
-    let stat = read("/proc/stat");
-    let fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
-    let ticks: Vec<f64> = fields.filter_map(|field| field.parse().ok()).collect();
-    // user nice system idle iowait irq softirq steal. (proc_stat(5))
-    let busy = ticks.iter().enumerate().filter(|(at, _)| ![3, 4, 7].contains(at) && *at < 8);
-    busy.map(|(_, ticks)| ticks).sum::<f64>() / TICKS_PER_SEC
+    let [user, nice, system, _idle, _iowait, irq, softirq, _steal] = machine(&read("/proc/stat"));
+    user + nice + system + irq + softirq
+}
+
+/// Time in which the host of a virtual machine did not let its processors run, in seconds.
+pub(super) fn stolen_secs() -> f64 {
+    let [.., steal] = machine(&read("/proc/stat"));
+    steal
+}
+
+/// The first line of `/proc/stat`, in seconds. (proc_stat(5))
+fn machine(stat: &str) -> [f64; 8] {
+    let mut fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
+    [(); 8].map(|()| fields.next().and_then(|it| it.parse().ok()).unwrap_or(0.0) / TICKS_PER_SEC)
 }
 
 /// A line such as `VmRSS:   1234 kB` of `/proc/PID/status`.
@@ -112,5 +120,11 @@ mod tests {
         assert!(resident_bytes(&own) > 1 << 20);
         assert!(machine_cpu_secs() > 0.0 && Usage::of(&own).cpu_secs >= 0.0);
         assert_eq!(resident_bytes(&[]), 0);
+    }
+
+    #[test]
+    fn the_machines_ticks_are_seconds() {
+        let secs = machine("cpu  100 200 300 400 500 600 700 850 0 0\ncpu0 1 2 3 4 5 6 7 8 0 0\n");
+        assert_eq!(secs.map(|secs| (secs * 10.0) as u64), [10, 20, 30, 40, 50, 60, 70, 85]);
     }
 }

@@ -7,7 +7,7 @@ use verge_mqtt_proto::QoS;
 use super::flow::{Counts, Exchange, Flow};
 use super::net::{Net, Target};
 use super::poll::{MS, SEC, now};
-use super::procfs::{Usage, machine_cpu_secs};
+use super::procfs::{Usage, machine_cpu_secs, stolen_secs};
 use super::turns::Sliced;
 
 /// Connections begun at once when a workload is set up.
@@ -18,6 +18,11 @@ const ROUTED: u64 = 200 * MS;
 const DRAIN: u64 = 2 * SEC;
 /// Silence after which it is the turn of another broker, in nanoseconds.
 const PAUSE: u64 = 200 * MS;
+/// A turn of which the host of a virtual machine took more than this share is no measure of the broker. Of a short
+/// turn that is two of the ticks in which Linux counts it.
+const STOLEN_SHARE_MAX: f64 = 0.06;
+/// How often such a turn is done again at most.
+const REPEATS_MAX: usize = 3;
 
 /// How long an exchange is measured.
 #[derive(Debug, Clone, Copy)]
@@ -65,7 +70,7 @@ pub(super) fn exchange(
     pids: &[u32],
 ) -> io::Result<Outcome> {
     let mut running = Running::connect(exchange.clone(), target, pids)?;
-    running.slice(timing);
+    running.was_disturbed = !running.turn(timing);
     Ok(running.finish())
 }
 
@@ -77,6 +82,8 @@ pub(super) struct Running {
     pids: Vec<u32>,
     /// In the measured windows so far.
     spent: Spent,
+    /// Whether the host took much of one of them.
+    was_disturbed: bool,
 }
 
 impl Running {
@@ -96,7 +103,24 @@ impl Running {
             let why = net.error.clone().unwrap_or_default();
             return Err(io::Error::other(format!("{} connections failed: {why}", net.failed)));
         }
-        Ok(Self { exchange, net, flow, pids: pids.to_vec(), spent: Spent::default() })
+        let (pids, spent) = (pids.to_vec(), Spent::default());
+        Ok(Self { exchange, net, flow, pids, spent, was_disturbed: false })
+    }
+
+    /// Goes on for so long; false if the host took much of that time.
+    fn turn(&mut self, timing: Timing) -> bool {
+        let Self { net, flow, pids, spent, .. } = self;
+        let ns = |secs: f64| (secs * SEC as f64) as u64;
+        let (from, to) = (ns(timing.warmup), ns(timing.warmup + timing.seconds));
+        let (stolen, start) = (stolen_secs(), now());
+        flow.begin(from, to);
+        run_until(net, flow, start + from);
+        let before = Spent::until_now(pids, flow.counts.delivered);
+        run_until(net, flow, start + to);
+        flow.end();
+        spent.add(&before, &Spent::until_now(pids, flow.counts.delivered));
+        self.drain(PAUSE);
+        stolen_secs() - stolen <= STOLEN_SHARE_MAX * (timing.warmup + timing.seconds)
     }
 
     /// Reads until everything has arrived, or nothing for `silence` nanoseconds.
@@ -114,23 +138,21 @@ impl Running {
 impl Sliced for Running {
     type Found = Outcome;
 
+    /// What became of the messages of a turn that is done again counts all the same.
     fn slice(&mut self, timing: Timing) {
-        let Self { net, flow, pids, spent, .. } = self;
-        let ns = |secs: f64| (secs * SEC as f64) as u64;
-        let (from, to) = (ns(timing.warmup), ns(timing.warmup + timing.seconds));
-        let start = now();
-        flow.begin(from, to);
-        run_until(net, flow, start + from);
-        let before = Spent::until_now(pids, flow.counts.delivered);
-        run_until(net, flow, start + to);
-        flow.end();
-        spent.add(&before, &Spent::until_now(pids, flow.counts.delivered));
-        self.drain(PAUSE);
+        for _ in 0..REPEATS_MAX {
+            let until_now = (self.spent, self.flow.latency.clone(), self.flow.lag.clone());
+            if self.turn(timing) {
+                return;
+            }
+            (self.spent, self.flow.latency, self.flow.lag) = until_now;
+        }
+        self.was_disturbed |= !self.turn(timing);
     }
 
     fn finish(mut self) -> Outcome {
         self.drain(DRAIN);
-        let Self { exchange, mut net, mut flow, pids, spent } = self;
+        let Self { exchange, mut net, mut flow, pids, spent, was_disturbed } = self;
         flow.close_books();
         let mut outcome = spent.outcome(!pids.is_empty());
         outcome.counts = flow.counts;
@@ -138,6 +160,9 @@ impl Sliced for Running {
         outcome.p99_ms = flow.latency.quantile_ms(0.99);
         outcome.lag_p99_ms = flow.lag.quantile_ms(0.99);
         outcome.note(&exchange);
+        if was_disturbed {
+            outcome.notes.push("the machine's host took its processors".to_owned());
+        }
         net.leave_all();
         outcome
     }
@@ -156,7 +181,7 @@ pub(super) fn run_number() -> u32 {
 }
 
 /// What the machine has done in some time.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Spent {
     nanos: u64,
     broker: Usage,
