@@ -3,6 +3,8 @@
 //! their messages in order meanwhile. How long those took is printed, and is worth reading where the
 //! cases run one at a time (`make bench-abuse`).
 
+mod floods;
+
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 

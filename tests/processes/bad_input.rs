@@ -61,7 +61,7 @@ impl Raw {
     }
 
     /// The CONNACK's reason.
-    fn connack(&mut self, version: ProtocolVersion) -> (ReasonCode, bool) {
+    pub(crate) fn connack(&mut self, version: ProtocolVersion) -> (ReasonCode, bool) {
         let mut input = BytesMut::new();
         loop {
             let mut byte = [0];

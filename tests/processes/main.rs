@@ -48,6 +48,7 @@ mod scopes;
 mod single;
 mod site;
 mod slow;
+mod takeover;
 mod time;
 mod tls_names;
 mod traffic;

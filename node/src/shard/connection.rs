@@ -31,6 +31,9 @@ pub(super) const CLOSE_LINGER: Duration = Duration::from_secs(5);
 /// always out of coverage.
 const LAST_LINGER: Duration = Duration::from_secs(1);
 
+/// Connections that are dropped in one turn when their time is over: to close a socket takes ten microseconds.
+const DROPPED_AT_ONCE: usize = 4;
+
 /// Bits of a [`ConnId`] that are the slot in the table: as many connections as ports and addresses
 /// of a large site could ever bring to one thread. The rest counts, and never repeats.
 const SLOT_BITS: u32 = 24;
@@ -51,6 +54,12 @@ pub(super) struct Connection {
     pub(super) unwritten: bool,
     /// Whether it is not read from until large outputs are written.
     pub(super) behind_large: bool,
+    /// Whether it is not read from until it is its turn among those who flood.
+    pub(super) floods: bool,
+    /// Whether its transport broke: what is to be written to it is dropped.
+    pub(super) is_broken: bool,
+    /// Whether there was nothing more to take of it, at some time since it is heard out.
+    pub(super) is_heard: bool,
     /// Whether it is in a queue.
     queued: bool,
 }
@@ -145,6 +154,9 @@ impl Connections {
             write_blocked: false,
             unwritten: false,
             behind_large: false,
+            floods: false,
+            is_broken: false,
+            is_heard: false,
             queued: false,
         });
         id
@@ -313,15 +325,21 @@ impl Connections {
         self.sooner = CLOSE_LINGER - LAST_LINGER;
     }
 
-    /// Drops connections that lingered too long.
-    pub(super) fn end_lingering(&mut self, now: Millis) {
+    /// Drops some connections that lingered too long; true if there are more.
+    pub(super) fn end_lingering(&mut self, now: Millis) -> bool {
+        let mut left = DROPPED_AT_ONCE;
         while let Some((until, id)) = self.lingering.front().copied() {
-            if until > now + self.sooner && self.get_mut(id).is_some() {
-                break;
+            if self.get_mut(id).is_some() {
+                if until > now + self.sooner {
+                    break;
+                }
+                let Some(fewer) = left.checked_sub(1) else { return true };
+                left = fewer;
             }
             self.lingering.pop_front();
             self.remove(id);
         }
+        false
     }
 
     /// When [`Connections::end_lingering`] has something to do.

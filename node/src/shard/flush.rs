@@ -11,16 +11,13 @@ use verge_model::Now;
 
 use super::connection::CLOSE_LINGER;
 use super::large::{LARGE_BYTES, Waits};
-use super::turn::{Driver, READ_BYTES};
+use super::turn::{Driver, End, READ_BYTES};
 use crate::listener;
 use crate::listener::quic::transport::Moved;
-use crate::listener::transport::{Ready, Socket};
+use crate::listener::transport::Socket;
 
 /// Connections that are written to in one turn, and of those that wait as many: some microseconds each.
 const WRITES_A_TURN: usize = 128;
-
-/// Most reads of what a client said before its connection broke: several times what a socket holds.
-const LAST_READS_MAX: usize = 256;
 
 impl Driver {
     /// Writes what connections are owed: some of those to which this turn gave something, then as many of
@@ -97,6 +94,10 @@ impl Driver {
         let waker = connection.transport.waker();
         let mut cx = Context::from_waker(&waker);
         let written = loop {
+            if connection.is_broken {
+                out.advance(before);
+                break Poll::Ready(Ok(()));
+            }
             if !out.has_remaining() {
                 break connection.transport.poll_flush(&mut cx);
             }
@@ -127,8 +128,9 @@ impl Driver {
             self.core.output_written(id);
         }
         if let Poll::Ready(Err(error)) = written {
-            self.hear_out(id, now);
-            self.broken(id, &error, now);
+            // Whoever closes a socket with bytes unread resets it, so that writing may fail first.
+            self.hear_out(id, End::Broken(error), now);
+            self.write(id, now);
         } else if (before >= low || was_blocked) && after < low {
             self.core.handle_writable(id, now);
             self.again = true;
@@ -148,31 +150,6 @@ impl Driver {
             let _ = SockRef::from(stream).set_tcp_notsent_lowat(0);
         }
         self.sockets.watch_writes(socket, id);
-    }
-
-    /// Reads what a client said before it broke the connection: what it acknowledged, and the DISCONNECT
-    /// without which its Will is published. Whoever closes a socket with bytes unread resets it, so that
-    /// writing may fail first.
-    fn hear_out(&mut self, id: ConnId, now: Now) {
-        if let Some(connection) = self.connections.get_mut(id) {
-            // It may not have been told yet.
-            connection.transport.set_ready(Ready { read: true, ended: true });
-        }
-        for _ in 0..LAST_READS_MAX {
-            let Some(connection) = self.connections.get_mut(id) else { return };
-            if connection.closing.is_some() || !self.core.wants_bytes(id) {
-                return;
-            }
-            let waker = connection.transport.waker();
-            let mut buf = ReadBuf::new(&mut self.scratch[..READ_BYTES]);
-            let read = connection.transport.poll_read(&mut Context::from_waker(&waker), &mut buf);
-            let count = buf.filled().len();
-            if count == 0 || !matches!(read, Poll::Ready(Ok(()))) {
-                return;
-            }
-            let left = self.take(id, 0..count, now);
-            self.keep(id, left);
-        }
     }
 
     /// The end of a connection: its last bytes, the end of this side, and then whatever the peer

@@ -14,6 +14,8 @@
 //! the turn has theirs as well.
 
 mod apart;
+mod floods;
+mod hear;
 mod queue;
 mod read;
 mod rest;
@@ -32,10 +34,12 @@ use tokio::time::Sleep;
 use verge_broker_core::authn::{PasswordCheck, PasswordVerdict};
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{ConnId, Mail, Output, PIECES_BYTES, ShardIndex, Ticket};
-use verge_model::Now;
+use verge_model::{Millis, Now};
 use verge_storage::{Batch, Promise};
 use verge_storage_rocksdb::{Courtesy, WriterHandle};
 
+pub(super) use self::hear::End;
+use self::hear::Hearing;
 pub(super) use self::read::READ_BYTES;
 use self::read::SCRATCH_BYTES;
 use self::rest::Rests;
@@ -48,7 +52,7 @@ use super::ready::Sockets;
 use super::streams::Stalls;
 use super::{Completion, Mailboxes, Outputs, ShardMail};
 use crate::authn::PasswordThreads;
-use crate::clock::Clock;
+use crate::clock::{Clock, instant};
 use crate::listener::transport::Transport;
 use crate::listener::{self, Arrival};
 use crate::mesh::HubItem;
@@ -131,6 +135,12 @@ pub(super) struct Driver {
     pub(super) large: Large,
     /// Those whose bytes would be taken.
     unfed: VecDeque<ConnId>,
+    /// Those that have had their piece and have more, each once.
+    floods: VecDeque<ConnId>,
+    /// Whether the last turn left timers that are due.
+    is_overdue: bool,
+    /// Connections that end when they have no more to say.
+    hearings: Vec<Hearing>,
     /// Whether the node's memory was full in the last turn.
     was_full: bool,
     stopping: bool,
@@ -188,6 +198,9 @@ impl Driver {
             unwritten: VecDeque::new(),
             large: Large::default(),
             unfed: VecDeque::new(),
+            floods: VecDeque::new(),
+            is_overdue: false,
+            hearings: Vec::new(),
             was_full: false,
             stopping: false,
         }
@@ -283,10 +296,9 @@ impl Driver {
             self.again = false;
             self.take_mail(cx, now);
             self.take_arrivals(cx, own, now);
-            if self.core.poll_timeout().is_some_and(|due| due <= now.mono) {
-                self.core.handle_timeout(now);
+            if round == 0 || !self.is_overdue {
+                self.take_timeouts(now);
             }
-            self.connections.end_lingering(now.mono);
             self.end_stalls(now);
             self.core.end_turn(now);
             self.run_outputs(now);
@@ -317,6 +329,17 @@ impl Driver {
             && self.core.is_idle()
             && self.under_way.is_empty();
         is_over && self.settle()
+    }
+
+    /// Does what is due, or a piece of it.
+    fn take_timeouts(&mut self, now: Now) {
+        let is_due = |due: Option<Millis>| due.is_some_and(|due| due <= now.mono);
+        self.is_overdue = is_due(self.core.poll_timeout()) && {
+            self.core.handle_timeout(now);
+            is_due(self.core.poll_timeout())
+        };
+        self.is_overdue |= self.connections.end_lingering(now.mono);
+        self.is_busy |= self.is_overdue;
     }
 
     fn take_mail(&mut self, cx: &mut Context<'_>, now: Now) {
@@ -418,7 +441,14 @@ impl Driver {
                 }
                 Output::Hub(mail) => self.hub_out.push_back(HubItem::Mail(mail)),
                 Output::Feed(conn) => self.unfed.push_back(conn),
-                Output::FeedStream { conn, .. } => self.wake_reader(conn),
+                Output::HearOut { conn, client } => {
+                    self.hear_out(conn, End::TakenOver(client), now);
+                }
+                Output::FeedStream { conn, .. } => {
+                    // Its task may keep the runtime from asking for sockets.
+                    (self.has_unasked, self.is_busy) = (true, true);
+                    self.wake_reader(conn);
+                }
                 Output::CloseStream { conn, stream, last, code } => {
                     self.close_stream(conn, stream, last, code, now);
                 }
@@ -436,12 +466,17 @@ impl Driver {
     }
 
     /// Gives the core what it would not take before, while others can take what comes of it. What is long work
-    /// is left for [`Self::catch_up`].
+    /// is left for [`Self::catch_up`], and floods for [`Self::take_flood`].
     fn feed_waiting(&mut self, now: Now) {
         while !self.is_congested()
             && let Some(conn) = self.unfed.pop_front()
         {
+            let has_rested = self.core.take_has_rested(conn);
             if self.core.take_is_long(conn) && self.is_live && self.connections.try_put_last(conn) {
+                continue;
+            }
+            if has_rested {
+                self.put_among_floods(conn);
                 continue;
             }
             self.is_busy |= self.core.is_behind(conn);
@@ -477,6 +512,7 @@ impl Driver {
     fn next_turn(&self) -> Option<Instant> {
         let blocked = self.refused.is_some()
             || !self.settled.is_empty()
+            || !self.hearings.is_empty()
             || !self.hub_out.is_empty()
             || self.mail_out.iter().any(|mail| !mail.is_empty());
         let retry = blocked.then(|| self.clock.now().mono + RETRY);
@@ -507,12 +543,21 @@ pub(super) async fn run(driver: Driver) {
                     }
                     driver.let_others_go();
                 }
+                let floods_until = driver.turn_began.map(|began| (instant(), began));
+                let floods_until = floods_until.map(|(now, began)| now + (now - began));
                 driver.catch_up(&once_more);
                 driver.greet(&once_more);
-                if driver.turn(cx, &own) {
-                    return Poll::Ready(());
+                loop {
+                    driver.take_flood(&once_more);
+                    driver.hear(&once_more);
+                    if driver.turn(cx, &own) {
+                        return Poll::Ready(());
+                    }
+                    driver.let_others_go();
+                    if !driver.has_floods() || floods_until.is_none_or(|until| until <= instant()) {
+                        break;
+                    }
                 }
-                driver.let_others_go();
                 if pass == PASSES_MAX {
                     driver.has_unasked = true;
                     cx.waker().wake_by_ref();

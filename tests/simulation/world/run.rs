@@ -154,7 +154,7 @@ impl World {
             core.handle_more(now);
             again |= core.has_more();
             core.end_turn(now);
-            let mut fed = Vec::new();
+            let (mut fed, mut heard) = (Vec::new(), Vec::new());
             while let Some(output) = process.shards[shard].poll_output() {
                 match output {
                     Output::Commit { ticket, batch, promise } => {
@@ -170,6 +170,10 @@ impl World {
                         process.hub_in.push_back(HubIn::Mail(mail));
                     }
                     Output::Feed(conn) => fed.push(conn),
+                    Output::HearOut { conn, client } => {
+                        fed.push(conn);
+                        heard.push(client);
+                    }
                     // Clients here have one stream.
                     Output::FeedStream { .. } | Output::CloseStream { .. } => {}
                     Output::ReadQueue(read) => {
@@ -186,6 +190,9 @@ impl World {
             for conn in fed {
                 process.feed(shard, conn, now);
                 again = true;
+            }
+            for client in heard {
+                process.shards[shard].handle_heard(&client, now);
             }
             while let Some(conn) = process.shards[shard].poll_dirty() {
                 let core = &mut process.shards[shard];

@@ -149,6 +149,7 @@ impl Shard {
 
     fn pass_burst(&mut self, publisher: SessionNo, topic: &Topic, burst: &Burst<'_>) {
         self.tally.received_many(burst.qos, burst.count);
+        self.turn.intake.count_burst(burst);
         self.turn.found_again(burst.count, topic.matches.locals.len());
         let Some(group) = topic.matches.sole_group() else {
             for found in &topic.matches.locals {

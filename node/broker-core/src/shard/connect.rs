@@ -175,14 +175,7 @@ impl Shard {
         }
     }
 
-    /// Finds, makes or seeks the session of a CONNECT.
-    pub(super) fn place(&mut self, pending: PendingConnect, now: Now) {
-        if let Some(pending) = self.let_rival_be(pending, now) {
-            self.place_now(pending, now);
-        }
-    }
-
-    /// The same, whoever else may want it.
+    /// [Places](Self::place) a CONNECT, whoever else may want its session.
     pub(super) fn place_now(&mut self, pending: PendingConnect, now: Now) {
         self.give_up_earlier(&pending.client, now);
         let conn = pending.conn;

@@ -17,11 +17,11 @@ use super::admit::Meter;
 use super::api::{ConnId, ConnectionInfo, Output, PIECES_BYTES, SessionNo};
 use super::authenticate::Authentication;
 use super::due::Due;
+use super::intake::Rest;
 use super::pieces::Payloads;
 use super::replay::Replay;
 use super::streams::Streams;
 use super::streams::api::Via;
-use super::turn::SEARCHED_MAX;
 use super::{Listener, Shard, Timer, words};
 use crate::spread::Numbered;
 
@@ -64,8 +64,7 @@ pub(super) struct Conn {
     pub(super) replay: Replay,
     /// Whether its client is not read from, since a subscriber's queue has little room.
     pub(super) held: bool,
-    /// Whether what it published took so long that others have their turn before the rest.
-    pub(super) rests: bool,
+    pub(super) rest: Rest,
     /// Whether its session had no room for one more long filter, and may still have none.
     pub(super) has_long_filters: bool,
     pub(super) clean_start: bool,
@@ -106,7 +105,7 @@ impl Conn {
             meter: None,
             replay: Replay::default(),
             held: false,
-            rests: false,
+            rest: Rest::None,
             has_long_filters: false,
             clean_start: false,
             client_id_assigned: false,
@@ -132,12 +131,12 @@ impl Conn {
     }
 
     pub(super) fn wants_bytes(&self) -> bool {
-        self.phase != Phase::Waiting && !self.replay.paused && !self.held && !self.rests
+        self.phase != Phase::Waiting && !self.replay.paused && !self.held && self.rest != Rest::Now
     }
 
     /// Whether bytes of its further streams would be consumed now.
     pub(super) fn wants_stream_bytes(&self) -> bool {
-        self.session().is_some() && !self.replay.paused && !self.held && !self.rests
+        self.session().is_some() && !self.replay.paused && !self.held && self.rest != Rest::Now
     }
 
     /// The version the client speaks; before CONNECT, any.
@@ -202,32 +201,6 @@ impl Shard {
             Err(reason) => {
                 self.close_for(id, &reason, now);
                 None
-            }
-        }
-    }
-
-    /// Lets others have their turn before a client goes on whose publications took long since `before`.
-    #[inline]
-    pub(super) fn rest_after(&mut self, via: Via, before: usize) {
-        if self.turn.searched - before >= SEARCHED_MAX {
-            self.rest(via);
-        }
-    }
-
-    #[cold]
-    fn rest(&mut self, via: Via) {
-        if let Some(conn) = self.conns.get_mut(&via.conn)
-            && !std::mem::replace(&mut conn.rests, true)
-        {
-            self.turn.feed_next(via);
-        }
-    }
-
-    /// A turn ends: those who rested go on in the next.
-    pub(super) fn end_rests(&mut self) {
-        for via in &self.turn.next {
-            if let Some(conn) = self.conns.get_mut(&via.conn) {
-                conn.rests = false;
             }
         }
     }

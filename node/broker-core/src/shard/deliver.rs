@@ -244,10 +244,12 @@ impl Shard {
         };
         if let Some(class) = session.outbound.passed(packet_id, AckKind::Puback) {
             tally.settled_class(settled, class, shared);
+            turn.intake.was_due();
         } else if let Some(entry) = session.outbound.handle_puback(packet_id) {
             tally.settled(settled, &session.client, &entry.message, shared);
             settle_row(session, &entry, now, &mut turn.batch);
             turn.settled();
+            turn.intake.was_due();
         }
         let more = session.outbound.may_send();
         self.owes_less(no, more, now);
@@ -328,10 +330,12 @@ impl Shard {
         session.outbound.tell_time(now.mono);
         if let Some(class) = session.outbound.passed(packet_id, AckKind::Pubcomp) {
             tally.settled_class(Settled::Delivered, class, shared);
+            turn.intake.was_due();
         } else if let Some(entry) = session.outbound.handle_pubcomp(packet_id) {
             tally.settled(Settled::Delivered, &session.client, &entry.message, shared);
             settle_row(session, &entry, now, &mut turn.batch);
             turn.settled();
+            turn.intake.was_due();
         }
         let more = session.outbound.may_send();
         self.owes_less(no, more, now);

@@ -71,6 +71,7 @@ impl Shard {
             }
         }
         self.event_disconnected(id, "normal", now);
+        self.turn.left();
         self.drop_connection(id, true);
         self.detach(no, id, true, now);
     }

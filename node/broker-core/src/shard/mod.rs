@@ -4,7 +4,7 @@
 //! owns sockets, clocks and threads, and turns in this order:
 //!
 //! 1. inputs: `handle_open`, `handle_bytes`, `handle_closed`, `handle_writable`, `handle_mail`,
-//!    `handle_commit`, `handle_timeout`, and `handle_stream_…` for further [`streams`];
+//!    `handle_commit`, `handle_heard`, `handle_timeout`, and `handle_stream_…` for further [`streams`];
 //! 2. [`Shard::handle_more`] if it [has more](Shard::has_more), and [`Shard::end_turn`], which closes the turn's batch;
 //! 3. [`Shard::poll_output`] until it is empty;
 //! 4. [`Shard::poll_dirty`] until it is empty: write these connections' outputs; a driver whose
@@ -20,7 +20,8 @@
 //! | `turn` | the batch under way, its effects, and what waits for a commit |
 //! | `connection` | a connection, and its events |
 //! | `authenticate` | who the client is |
-//! | `connect` | CONNECT: new, resumed, taken over, or sought at other nodes |
+//! | `intake` | how many of its packets are taken at once |
+//! | `connect`, `takeover` | CONNECT: new, resumed, taken over, or sought at other nodes |
 //! | `seek` | asking a session's homes who owns it |
 //! | `admit` | whether a PUBLISH is within what was granted |
 //! | `publish` | PUBLISH and its acknowledgements, inward |
@@ -82,6 +83,7 @@ mod gone;
 mod held;
 mod hold;
 mod imported;
+mod intake;
 pub mod journal;
 mod known;
 mod last_words;
@@ -127,6 +129,7 @@ mod straight;
 pub mod streams;
 mod subscribe;
 mod subscriptions;
+mod takeover;
 mod tally;
 pub mod terms;
 #[cfg(test)]
@@ -150,7 +153,6 @@ use bytes::{Bytes, BytesMut};
 use rustc_hash::FxHashMap;
 use verge_mesh_proto::RouteHead;
 use verge_model::{Claim, ClientKey, MessageId, Millis, NodeKey, Now};
-use verge_mqtt_proto::{BareAck, Burst};
 use verge_storage::StoreError;
 
 use self::aged::Aging;
@@ -253,6 +255,7 @@ pub struct Shard {
     lookups: BTreeMap<u64, Lookup>,
     /// Those of clients that are not served before the answer: one a client.
     seeking: FxHashMap<ClientKey, u64>,
+    takeovers: takeover::Takeovers,
     /// Clean starts that wait for theirs.
     starts: FxHashMap<ClientKey, anew::Start>,
     /// Sessions that other nodes were asked to claim.
@@ -334,6 +337,7 @@ impl Shard {
             timers: BTreeSet::new(),
             lookups: BTreeMap::new(),
             seeking: FxHashMap::default(),
+            takeovers: FxHashMap::default(),
             starts: FxHashMap::default(),
             apart: apart::Apart::default(),
             offers: Offers::default(),
@@ -362,30 +366,6 @@ impl Shard {
         let listener = self.listeners.of(&info, &self.config);
         self.conns.insert(Box::new(Conn::new(conn, info, listener, now)));
         self.arm_connection(conn, now);
-    }
-
-    /// Bytes arrived that were not consumed before. Returns how many are consumed now; the driver
-    /// offers the rest again with what follows them, or after [`Output::Feed`].
-    pub fn handle_bytes(&mut self, conn: ConnId, input: &[u8], now: Now) -> usize {
-        let (mut used, searched) = (0, self.turn.searched);
-        // Until it is seen that this client's packets are to be read one by one.
-        let (mut has_acks, mut has_bursts) = (true, true);
-        loop {
-            let (rest, mut step) = (&input[used..], Some(0));
-            if has_acks && BareAck::at_front(rest).is_some() {
-                step = self.take_acks(conn, rest, now);
-                has_acks = step.is_some();
-            } else if has_bursts && Burst::is_likely(rest) {
-                step = self.take_burst(conn, rest, now);
-                has_bursts = step.is_some();
-            }
-            let step = step.filter(|step| *step > 0).or_else(|| self.next_event(conn, rest, now));
-            let Some(step) = step else { break };
-            used += step;
-            self.rest_after(streams::api::Via::control(conn), searched);
-        }
-        self.arm_connection(conn, now);
-        used
     }
 
     /// Whether bytes of this connection would be consumed now. If not, leave them in the socket.

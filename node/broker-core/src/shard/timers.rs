@@ -9,6 +9,12 @@ use super::api::{ConnId, SessionNo};
 /// other clients are served in between.
 const AT_ONCE_MAX: usize = 256;
 
+/// While messages go through the node: timers that only look, of a microsecond each.
+const BESIDE_OTHERS_MAX: usize = 32;
+
+/// And connections that they end, which with a Will and the socket's end take some twenty.
+const ENDED_BESIDE_OTHERS_MAX: usize = 2;
+
 /// What a timer stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
@@ -53,7 +59,11 @@ pub(super) enum Timer {
 impl Shard {
     /// Does what is due, or the oldest of it: then [`Shard::poll_timeout`] stays in the past.
     pub fn handle_timeout(&mut self, now: Now) {
-        for _ in 0..AT_ONCE_MAX {
+        let (is_live, conns) = (self.turn.is_live, self.conns.len());
+        for _ in 0..if is_live { BESIDE_OTHERS_MAX } else { AT_ONCE_MAX } {
+            if is_live && self.conns.len() + ENDED_BESIDE_OTHERS_MAX <= conns {
+                break;
+            }
             let first = self.timers.first().filter(|(due, _)| *due <= now.mono);
             let Some(&(_, timer)) = first else { break };
             self.timers.pop_first();

@@ -15,6 +15,7 @@ use super::api::{
 use super::connection::Conn;
 use super::delayed::DelayedMessage;
 use super::gathered::Gathered;
+use super::intake::Intake;
 use super::marks::Marks;
 use super::order::{Behind, Order};
 use super::rows::Life;
@@ -63,6 +64,9 @@ const RETAINED: usize = 8;
 
 /// What a connection that is lost costs, in settled debts.
 const LOST: usize = 8;
+
+/// What the end of a connection counts beside others: with its socket's it takes some twenty microseconds.
+const LEFT: usize = 24;
 
 /// Nodes of the tree of filters that are looked at for one client before others have their turn: a
 /// millisecond. A topic may meet as many as there are, and one read of a socket may bring hundreds of such.
@@ -232,6 +236,7 @@ pub(super) struct Turn {
     pub(super) searched: usize,
     /// How much of that was for retained messages that nobody was sent.
     pub(super) unwanted: usize,
+    pub(super) intake: Intake,
     /// Bytes of a payload that count as one more message.
     message_bytes: usize,
     /// Streams with bytes that are for the next turn, since this one is full.
@@ -267,6 +272,7 @@ impl Turn {
             is_live: false,
             searched: 0,
             unwanted: 0,
+            intake: Intake::default(),
             mailed_max: (config.queue_messages_max / MAILED_PART).clamp(1, MAILED_MAX),
             message_bytes: (config.queue_bytes_max / config.queue_messages_max.max(1)).max(1),
             next: Vec::new(),
@@ -399,6 +405,12 @@ impl Turn {
     /// Counts a connection that was lost.
     pub(super) fn lost(&mut self) {
         self.settled += LOST;
+        self.left();
+    }
+
+    /// Counts one that ends in whatever way, if others wait meanwhile.
+    pub(super) fn left(&mut self) {
+        self.settled += usize::from(self.is_live) * LEFT;
     }
 
     /// Whether what is read now would be too much: for other shards, which say whose queues are

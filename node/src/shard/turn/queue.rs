@@ -38,7 +38,7 @@ impl Driver {
         self.turn_is_next = true;
         self.is_live = self.core.look_for_others(self.clock.now().mono);
         let crowded = self.crowded || self.is_behind();
-        self.turn_began = crowded.then(instant);
+        self.turn_began = (crowded || self.has_floods()).then(instant);
         let (mut served, mut ends_early) = (0, false);
         let mut apart = Apart::from(self.core.turn_so_far().filter(|_| !crowded));
         for _ in 0..self.connections.queued() {
@@ -94,7 +94,8 @@ impl Driver {
 
     /// Whether others were served while somebody is behind: what they caused is written first.
     pub(super) fn serves_both(&self) -> bool {
-        self.served_others && (self.is_behind() || self.connections.has_newcomers())
+        let is_waiting = || self.is_behind() || self.connections.has_newcomers();
+        self.served_others && (is_waiting() || self.has_floods())
     }
 
     /// Reads the CONNECTs of some newcomers. There is no rest after that: vehicles that come back by the
@@ -172,6 +173,22 @@ impl Driver {
         }
     }
 
+    /// Offers what the core left of a connection, and reads it, out of its order.
+    pub(super) fn go_on_with(&mut self, id: ConnId, once_more: &OnceMore) {
+        let Some(connection) = self.connections.get_mut(id) else { return };
+        let has_task = matches!(connection.transport, Transport::Quic(_));
+        self.turn_is_next = true;
+        if connection.has_partial() {
+            self.feed(id, self.clock.now());
+        }
+        if has_task {
+            self.wake_reader(id);
+        } else {
+            self.look_after(id, once_more);
+        }
+        self.turn_is_next = false;
+    }
+
     fn look_after(&mut self, id: ConnId, once_more: &OnceMore) {
         let _span = self.connections.span(id).entered();
         // It is over when the connection is.
@@ -190,6 +207,6 @@ impl Driver {
     pub(super) fn has_queued(&self) -> bool {
         let behind = !self.rests.is_resting() && self.connections.last_queued() > 0;
         let waits = behind || self.connections.has_newcomers() || !self.unfed.is_empty();
-        self.connections.queued() > 0 || (waits && !self.is_congested())
+        self.connections.queued() > 0 || (waits && !self.is_congested()) || self.has_floods()
     }
 }

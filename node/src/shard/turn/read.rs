@@ -11,7 +11,7 @@ use verge_broker_core::shard::api::ConnId;
 use verge_model::Now;
 use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
-use super::Driver;
+use super::{Driver, End};
 use crate::shard::large::LARGE_BYTES;
 
 /// What is read from one socket at once.
@@ -35,7 +35,7 @@ impl Driver {
     fn read_some(&mut self, id: ConnId, left: &mut Range<usize>, cx: &mut Context<'_>) -> Poll<()> {
         for _ in 0..READS_MAX {
             let congested = self.is_congested();
-            let high = self.core.output_bytes_high();
+            let (high, most) = (self.core.output_bytes_high(), self.read_bytes());
             let Some(connection) = self.connections.get_mut(id) else { return Poll::Ready(()) };
             if congested {
                 self.paused.push(id);
@@ -43,16 +43,29 @@ impl Driver {
             }
             // A peer that does not read its answers is not read from either.
             let owed = self.core.unwritten(id).map_or(0, |out| out.remaining());
-            if owed >= high || connection.behind_large || !self.core.wants_bytes(id) {
+            connection.is_heard |= owed >= high && connection.write_blocked;
+            let waits = connection.behind_large || connection.floods;
+            if owed >= high || waits || !self.core.wants_bytes(id) {
                 return Poll::Pending;
             }
             // Nor one whose packets take longer than to read them; the core asks for those that wait.
             if is_backlog(connection.partial()) {
                 return Poll::Pending;
             }
-            let mut buf = ReadBuf::new(&mut self.scratch[left.end..][..READ_BYTES]);
-            let read = std::task::ready!(connection.transport.poll_read(cx, &mut buf));
+            let mut buf = ReadBuf::new(&mut self.scratch[left.end..][..most]);
+            let read = connection.transport.poll_read(cx, &mut buf);
             let count = buf.filled().len();
+            let is_all_taken =
+                || !is_whole(connection.partial()) && !is_whole(&self.scratch[left.clone()]);
+            let is_heard = count == 0 && is_all_taken();
+            connection.is_heard |= is_heard;
+            let begins = !connection.has_partial() && (*left).is_empty();
+            let Poll::Ready(read) = read else {
+                if !self.hearings.is_empty() {
+                    self.wake_turn();
+                }
+                return Poll::Pending;
+            };
             self.large.note_read(id, count);
             let now = self.clock.now();
             let moved = connection.transport.moved(now.mono);
@@ -60,18 +73,28 @@ impl Driver {
             if let Some(moved) = moved {
                 self.moved(id, moved, now);
             }
-            match read {
-                Ok(()) if count > 0 => *left = self.take(id, left.start..left.end + count, now),
-                Ok(()) => self.broken(id, &io::ErrorKind::UnexpectedEof.into(), now),
-                Err(error) => self.broken(id, &error, now),
+            let ended =
+                read.err().or_else(|| (count == 0).then(|| io::ErrorKind::UnexpectedEof.into()));
+            match ended {
+                None if begins && self.is_of_a_crowd(self.scratch[left.end]) => {
+                    left.end += count;
+                    self.put_among_floods(id);
+                    return Poll::Pending;
+                }
+                None => *left = self.take(id, left.start..left.end + count, now),
+                Some(error) if is_heard => self.broken(id, &error, now),
+                Some(error) => {
+                    self.hear_out(id, End::Broken(error), now);
+                    return Poll::Pending;
+                }
             }
             // A packet that is larger than the scratch buffer gains nothing by reads that follow each other.
             if self.is_live
                 && count == READ_BYTES
                 && self.connections.is_amid_more_than(id, READ_BYTES)
             {
-                self.is_busy = true;
-                break;
+                self.put_among_floods(id);
+                return Poll::Pending;
             }
             // The rest of a large packet is worth reading while its beginning lies here.
             if (*left).len() < LARGE_BYTES && self.has_read_enough() {
@@ -156,6 +179,11 @@ impl Driver {
 /// Whether bytes that the core left are as many as a read, and not for want of more.
 fn is_backlog(left: &[u8]) -> bool {
     left.len() >= READ_BYTES && lacking(left).is_none()
+}
+
+/// Whether bytes that the core left begin with a whole packet.
+fn is_whole(left: &[u8]) -> bool {
+    FixedHeader::decode(left).is_ok_and(|it| it.is_some_and(|it| it.packet_size() <= left.len()))
 }
 
 /// How many bytes the packet lacks that these begin, if it is known to lack some.

@@ -122,9 +122,17 @@ impl Shard {
     ) -> usize {
         let via = Via { conn, stream };
         let (mut used, searched) = (0, self.turn.searched);
-        while let Some(step) = self.next_stream_event(via, &input[used..], now) {
+        self.turn.intake.begin(via);
+        while !self.turn.intake.is_spent_by(via)
+            && let Some(step) = self.next_stream_event(via, &input[used..], now)
+        {
+            self.turn.intake.count_one(&input[used..]);
             used += step;
             self.rest_after(via, searched);
+        }
+        // Each has a piece of its own, so that a busy stream does not keep its client's others unread.
+        if self.turn.intake.is_spent_by(via) {
+            self.turn.feed_next(via);
         }
         if let Some(state) = self.stream_mut(via) {
             state.partial = used < input.len();
@@ -139,7 +147,8 @@ impl Shard {
         let Some(state) = self.conns.get(&conn).filter(|state| state.wants_stream_bytes()) else {
             return false;
         };
-        !self.turn.is_full() && state.stream(stream).is_some_and(|stream| !stream.finished)
+        let has_room = !self.turn.is_full() && !self.turn.intake.is_spent_by(Via { conn, stream });
+        has_room && state.stream(stream).is_some_and(|stream| !stream.finished)
     }
 
     /// The client ended a stream, and all its bytes were offered while they were

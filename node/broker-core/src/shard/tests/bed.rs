@@ -67,7 +67,7 @@ pub(super) type Setup = fn(NodeShared) -> NodeShared;
 
 pub(super) struct Wire {
     pub(super) shard: usize,
-    unread: Vec<u8>,
+    pub(super) unread: Vec<u8>,
     received: Vec<u8>,
     closed: bool,
 }
@@ -486,6 +486,10 @@ impl Bed {
                 Output::Mail { to, mail } => self.mail.push_back((to, mail)),
                 Output::Hub(mail) => self.hub.push_back((index, mail)),
                 Output::Feed(conn) => self.feed(conn),
+                Output::HearOut { conn, client } => {
+                    self.feed(conn);
+                    self.shards[index].handle_heard(&client, now);
+                }
                 Output::FeedStream { conn, stream } => self.feed_stream(conn, stream),
                 Output::CloseStream { conn, stream, last, code } => {
                     self.end_stream(conn, stream, &last, code);

@@ -1,0 +1,144 @@
+//! How many packets of one client are taken at once.
+//!
+//! One read of a socket may bring thirty thousand, and they are milliseconds of work whatever they are. So a client has
+//! a *piece* of some tens of microseconds in a turn, and then *rests* until the next. What it has left is the driver's
+//! to keep and to offer again, after the others.
+
+use verge_model::Now;
+use verge_mqtt_proto::{BareAck, Burst};
+
+use super::Shard;
+use super::api::ConnId;
+use super::streams::api::Via;
+use super::turn::SEARCHED_MAX;
+
+/// A piece, in messages of a [`Burst`].
+pub(super) const PIECE: usize = 1_024;
+
+/// A packet that is read by itself counts as so many: a window of 256 publications is less than a piece.
+pub(super) const PACKET: usize = 3;
+
+/// An acknowledgement as fewer. One that [was due](Intake::was_due) does not count, nor does a [run](super::acks) of such.
+pub(super) const ACK: usize = 2;
+
+/// Whether a client rests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rest {
+    None,
+    /// Until this turn ends.
+    Now,
+    /// It has, and the driver has not [asked](Shard::take_has_rested) since.
+    Over,
+}
+
+/// Whose packets were taken last in this turn, and how much of a piece they are.
+#[derive(Debug, Default)]
+pub(super) struct Intake {
+    via: Option<Via>,
+    taken: usize,
+    was_due: bool,
+}
+
+impl Intake {
+    /// Packets of this stream follow.
+    #[inline]
+    pub(super) fn begin(&mut self, via: Via) {
+        if self.via.replace(via) != Some(via) {
+            self.taken = 0;
+        }
+    }
+
+    /// Whether this stream has just had its piece.
+    pub(super) fn is_spent_by(&self, via: Via) -> bool {
+        self.taken >= PIECE && self.via == Some(via)
+    }
+
+    /// The packet that is being handled ends a debt. A client has only as many of these as it was sent messages, and if
+    /// they waited, so would all who publish to it.
+    #[inline]
+    pub(super) fn was_due(&mut self) {
+        self.was_due = true;
+    }
+
+    /// Counts the packet at the front of `input`, which has been handled.
+    #[inline]
+    pub(super) fn count_one(&mut self, input: &[u8]) {
+        if !std::mem::take(&mut self.was_due) {
+            self.taken += if BareAck::at_front(input).is_some() { ACK } else { PACKET };
+        }
+    }
+
+    /// Counts the messages of a burst.
+    #[inline]
+    pub(super) fn count_burst(&mut self, burst: &Burst<'_>) {
+        self.taken += burst.count;
+    }
+}
+
+impl Shard {
+    /// Bytes arrived that were not consumed before. Returns how many are consumed now; the driver
+    /// offers the rest again with what follows them, or after [`Output::Feed`](super::api::Output::Feed).
+    pub fn handle_bytes(&mut self, conn: ConnId, input: &[u8], now: Now) -> usize {
+        let (mut used, searched) = (0, self.turn.searched);
+        self.turn.intake.begin(Via::control(conn));
+        // Until it is seen that this client's packets are to be read one by one.
+        let (mut has_acks, mut has_bursts) = (true, true);
+        loop {
+            let (rest, mut step) = (&input[used..], Some(0));
+            if has_acks && BareAck::at_front(rest).is_some() {
+                step = self.take_acks(conn, rest, now);
+                has_acks = step.is_some();
+            } else if has_bursts && Burst::is_likely(rest) {
+                step = self.take_burst(conn, rest, now);
+                has_bursts = step.is_some();
+            }
+            let step = step.filter(|step| *step > 0).or_else(|| {
+                let step = self.next_event(conn, rest, now)?;
+                self.turn.intake.count_one(rest);
+                Some(step)
+            });
+            let Some(step) = step else { break };
+            used += step;
+            if self.turn.intake.taken >= PIECE {
+                self.rest(Via::control(conn));
+            }
+            self.rest_after(Via::control(conn), searched);
+        }
+        self.arm_connection(conn, now);
+        used
+    }
+
+    /// Lets others have their turn before a client goes on whose publications took long since `before`.
+    #[inline]
+    pub(super) fn rest_after(&mut self, via: Via, before: usize) {
+        if self.turn.searched - before >= SEARCHED_MAX {
+            self.rest(via);
+        }
+    }
+
+    #[cold]
+    fn rest(&mut self, via: Via) {
+        if let Some(conn) = self.conns.get_mut(&via.conn)
+            && std::mem::replace(&mut conn.rest, Rest::Now) != Rest::Now
+        {
+            self.turn.feed_next(via);
+        }
+    }
+
+    /// A turn ends: those who rested go on in the next.
+    pub(super) fn end_rests(&mut self) {
+        self.turn.intake = Intake::default();
+        for via in &self.turn.next {
+            if let Some(conn) = self.conns.get_mut(&via.conn).filter(|it| it.rest == Rest::Now) {
+                conn.rest = Rest::Over;
+            }
+        }
+    }
+
+    /// Whether a client has rested since this was asked last: then it is one that sends more than others, and they
+    /// should go first.
+    pub fn take_has_rested(&mut self, id: ConnId) -> bool {
+        let conn = self.conns.get_mut(&id).filter(|conn| conn.rest == Rest::Over);
+        conn.map(|conn| conn.rest = Rest::None).is_some()
+    }
+}

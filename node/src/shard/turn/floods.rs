@@ -1,0 +1,68 @@
+//! Work without end: clients that send more than a turn takes of one, and crowds that subscribe, ping, leave or time
+//! out together.
+//!
+//! It is done a piece at a time, and sockets are asked between the pieces, as FQ-CoDel serves sparse flows before
+//! those that have a backlog (RFC 8290, 1.3). There are no rests: a gateway may have that much to say. Where the
+//! others keep the shard busy, this work gets as much time as they took.
+
+use verge_broker_core::shard::api::ConnId;
+use verge_mqtt_proto::PacketType;
+
+use super::Driver;
+use crate::shard::once_more::OnceMore;
+
+/// While so many connections wait with what was read of them, reads are [short](SHORT_READ_BYTES).
+const FLOODS_READ_WHOLE: usize = 64;
+
+/// What each of them then keeps at most, beside a packet that is not whole, in bytes.
+const SHORT_READ_BYTES: usize = 4 * 1024;
+
+/// What thousands say at once when they have come back together, or go.
+const OF_NO_MESSAGE: [PacketType; 4] =
+    [PacketType::Subscribe, PacketType::Unsubscribe, PacketType::Pingreq, PacketType::Disconnect];
+
+/// So many connections that wait are a crowd.
+const CROWD_MIN: usize = 256;
+
+/// And so many while messages go through the node.
+const CROWD_BESIDE_OTHERS_MIN: usize = 4;
+
+impl Driver {
+    /// Lets a connection wait, unread, until the others who flood have had a piece.
+    pub(super) fn put_among_floods(&mut self, id: ConnId) {
+        let connection = self.connections.get_mut(id);
+        if connection.is_some_and(|it| !std::mem::replace(&mut it.floods, true)) {
+            self.floods.push_back(id);
+        }
+    }
+
+    /// Whether a packet with this first byte is about no message, and many others wait behind it. To read one takes a
+    /// tenth of what to answer it takes, so that a crowd is read as fast as it comes, and messages pass it.
+    pub(super) fn is_of_a_crowd(&self, first: u8) -> bool {
+        let least = if self.is_live { CROWD_BESIDE_OTHERS_MIN } else { CROWD_MIN };
+        OF_NO_MESSAGE.iter().any(|kind| first >> 4 == *kind as u8)
+            && self.connections.queued() + self.floods.len() >= least
+    }
+
+    /// How much one read may bring.
+    pub(super) fn read_bytes(&self) -> usize {
+        if self.floods.len() < FLOODS_READ_WHOLE { super::READ_BYTES } else { SHORT_READ_BYTES }
+    }
+
+    /// Whether there is such work, and it may be done.
+    pub(super) fn has_floods(&self) -> bool {
+        self.is_overdue || (!self.floods.is_empty() && !self.is_congested())
+    }
+
+    /// Gives the next connection its piece, for a turn to send. Timers have theirs in each turn.
+    pub(super) fn take_flood(&mut self, once_more: &OnceMore) {
+        if !self.is_congested()
+            && let Some(id) = self.floods.pop_front()
+            && let Some(connection) = self.connections.get_mut(id)
+        {
+            connection.floods = false;
+            self.is_busy = true;
+            self.go_on_with(id, once_more);
+        }
+    }
+}

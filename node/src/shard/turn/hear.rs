@@ -1,0 +1,79 @@
+//! Connections that are about to end are heard out: what has arrived on them is taken first. It may be what the client
+//! acknowledged and published, and the DISCONNECT without which its Will is published.
+
+use std::io;
+use std::time::Duration;
+
+use verge_broker_core::shard::api::ConnId;
+use verge_model::{ClientKey, Millis, Now};
+
+use super::Driver;
+use crate::listener::transport::Ready;
+use crate::shard::once_more::OnceMore;
+
+/// How long that may take: a client may send without end, or wait for a subscriber's queue.
+const HEARING_MAX: Duration = Duration::from_secs(1);
+
+/// Why a connection ends.
+#[derive(Debug)]
+pub(in crate::shard) enum End {
+    /// Another connection of this client waits for its session.
+    TakenOver(ClientKey),
+    /// Its transport broke, or ended.
+    Broken(io::Error),
+}
+
+/// One that is being heard out.
+#[derive(Debug)]
+pub(super) struct Hearing {
+    id: ConnId,
+    until: Millis,
+    end: End,
+}
+
+impl Driver {
+    /// Ends a connection when it is heard out. Nothing more is written to one that is broken.
+    pub(in crate::shard) fn hear_out(&mut self, id: ConnId, end: End, now: Now) {
+        if let Some(connection) = self.connections.get_mut(id) {
+            let is_broken = matches!(end, End::Broken(_));
+            if is_broken && std::mem::replace(&mut connection.is_broken, true) {
+                return;
+            }
+            connection.is_heard = false;
+            // It may not have been told yet.
+            connection.transport.set_ready(Ready { read: true, ended: is_broken });
+        }
+        self.hearings.push(Hearing { id, until: now.mono + HEARING_MAX, end });
+        self.wake_turn();
+    }
+
+    /// Reads those that are heard out, wherever they wait, and ends those that have no more to say.
+    pub(super) fn hear(&mut self, once_more: &OnceMore) {
+        if self.hearings.is_empty() {
+            return;
+        }
+        for hearing in std::mem::take(&mut self.hearings) {
+            let Hearing { id, until, .. } = hearing;
+            if !self.is_heard(id) && self.connections.get_mut(id).is_some_and(|it| !it.floods) {
+                self.go_on_with(id, once_more);
+            }
+            let now = self.clock.now();
+            if !self.is_heard(id) && now.mono < until {
+                self.hearings.push(hearing);
+                continue;
+            }
+            match hearing.end {
+                End::TakenOver(client) => self.core.handle_heard(&client, now),
+                End::Broken(error) => {
+                    if self.connections.get_mut(id).is_some_and(|it| it.closing.is_none()) {
+                        self.broken(id, &error, now);
+                    }
+                }
+            }
+        }
+    }
+
+    fn is_heard(&mut self, id: ConnId) -> bool {
+        self.connections.get_mut(id).is_none_or(|it| it.is_heard || it.closing.is_some())
+    }
+}
