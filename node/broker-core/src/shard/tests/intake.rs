@@ -37,11 +37,12 @@ fn a_subscriber_that_acknowledges_what_it_was_sent_is_no_flood() {
     let (reader, writer) = (bed.connect(&v5("reader")), bed.connect(&v5("writer")));
     bed.send(reader, reader.subscribe(1, want("t", 1)));
     bed.got(reader);
-    // As many as a new subscriber is sent before it has answered.
+    // As many as its queue holds.
     (1..=8).for_each(|id| bed.send(writer, writer.publish(post("t", "m").q1(id))));
     assert_eq!(bed.got(reader).len(), 8);
     // With its Reason Code, so that each is read by itself.
-    let due: Vec<u8> = (1..=8).flat_map(|id| [0x40, 3, 0, id, 0]).collect();
+    let ids = (16_385..16_385 + 8).map(u16::to_be_bytes);
+    let due: Vec<u8> = ids.flat_map(|[high, low]| [0x40, 3, high, low, 0]).collect();
     let input = [due.clone(), reader.pingreq().repeat(PIECE)].concat();
     let now = bed.clock();
     let used = bed.shards[0].handle_bytes(reader.conn, &input, now);
