@@ -329,6 +329,7 @@ impl Shard {
         if session.moving.claiming.is_some() {
             self.take_received(no, fragment, header);
         }
+        self.take_received_after_copy(no, fragment, header, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         self.turn.put_session(session);
         self.take_settled(no, &header.settled);

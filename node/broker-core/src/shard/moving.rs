@@ -85,6 +85,15 @@ impl Moving {
         self.kept()?.fragments.get_mut(&claim).map(Box::as_mut)
     }
 
+    /// The client has named a packet id of its own: what an older owner says of those is out of date.
+    #[inline]
+    pub(crate) fn note_id_named(&mut self) {
+        let Some(moves) = self.kept() else { return };
+        for search in moves.fragments.values_mut().filter_map(|state| state.search.as_mut()) {
+            search.ids_until = None;
+        }
+    }
+
     /// Whether the message was taken before.
     pub(crate) fn has_seen(&self, id: MessageId) -> bool {
         let known = self.0.as_deref().is_some_and(|moves| moves.seen.ids.contains(&id));

@@ -24,6 +24,10 @@ pub(crate) struct Received {
 }
 
 impl Received {
+    fn of(header: &SealedHeader) -> Self {
+        Self { ids: header.received.clone(), before: header.open_fragments.iter().max().copied() }
+    }
+
     /// Whether they are all that the client may repeat, whatever is known of earlier owners.
     fn is_all(&self) -> bool {
         self.ids.iter().filter(|id| **id == 0).count() > 1
@@ -84,14 +88,31 @@ impl Shard {
         self.give_again(no, to.node, to, now);
     }
 
+    /// A second copy has none of these ids. If the owner that it stood in for was only slow, they are still in time.
+    pub(super) fn take_received_after_copy(
+        &mut self,
+        no: SessionNo,
+        log: Claim,
+        header: &SealedHeader,
+        now: Now,
+    ) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let search = session.moving.fragment_mut(log).and_then(|state| state.search.as_ref());
+        if search.and_then(|search| search.ids_until).is_some_and(|until| now.mono < until) {
+            let received = Received::of(header);
+            if received.awaited().is_none() {
+                received.add_to(session, &mut self.turn.batch);
+            }
+        }
+    }
+
     /// The header of `log` came while the session's client is not served. If the one that decides is here now,
     /// its ids are taken, and the client waits only for this batch.
     pub(super) fn take_received(&mut self, no: SessionNo, log: Claim, header: &SealedHeader) {
         let Self { sessions, sealed, turn, config, .. } = self;
         let Some(session) = sessions.get_mut(&no) else { return };
-        let before = header.open_fragments.iter().max().copied();
         if let Some(state) = session.moving.fragment_mut(log) {
-            state.received = Some(Box::new(Received { ids: header.received.clone(), before }));
+            state.received = Some(Box::new(Received::of(header)));
         }
         while let Some(decides) = session.moving.claiming
             && let Some(state) = session.moving.fragment_mut(decides).filter(|it| !it.headed)

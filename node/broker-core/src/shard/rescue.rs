@@ -63,6 +63,9 @@ pub(crate) struct Search {
     taken: Vec<TakenLog>,
     /// When the log is given up: its node was forgotten.
     pub(crate) ends: Option<Millis>,
+    /// Until when the packet ids in the log's own header count, though its copy has decided. That is over as soon as the
+    /// client has repeated or released one.
+    pub(crate) ids_until: Option<Millis>,
 }
 
 impl Search {
@@ -185,12 +188,12 @@ impl Shard {
         }
         let silent = session.moving.fragments.iter().find_map(|(fragment, state)| {
             let search = state.search.as_ref().filter(|_| fragment.epoch == gathered.epoch)?;
-            Some((*fragment, search.buddy == Some(gathered.node)))
+            Some((*fragment, search.buddy == Some(gathered.node), state.headed))
         });
-        let Some((silent, is_copy)) = silent else { return };
+        let Some((silent, is_copy, has_answered)) = silent else { return };
         let moves = session.moving.change();
         // Only the copy says what the session is; whoever has messages that waited knows nothing of it.
-        let decides = is_copy && moves.claiming == Some(silent);
+        let decides = is_copy && moves.claiming == Some(silent) && !has_answered;
         let mut found = Fragment::to_pull(decides, now);
         found.gathered = true;
         found.import.begin(now.mono);
@@ -199,6 +202,9 @@ impl Shard {
         moves.fragments.insert(gathered, found);
         if let Some(search) = moves.fragments.get_mut(&silent).and_then(|it| it.search.as_mut()) {
             search.is_given |= is_copy;
+            if decides {
+                search.ids_until = Some(now.mono + self.config.handover_hold);
+            }
         }
         if decides {
             moves.claiming = Some(gathered);

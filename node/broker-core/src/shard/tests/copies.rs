@@ -96,6 +96,64 @@ fn a_session_comes_from_the_buddy_when_its_node_is_dead_and_what_is_left_when_it
     assert_eq!(mesh.nodes[BUDDY].rows(), (0, 0));
 }
 
+/// The client's PUBREC for packet id 7 was lost, it has come to the new node, and the old one is slow to answer.
+fn with_a_slow_owner(mesh: &mut Mesh) -> (Client, Client) {
+    let watcher = mesh.at(NEW, |new| new.connect(&v5("watcher")));
+    mesh.at(NEW, |new| new.send(watcher, watcher.subscribe(1, want("up", 0))));
+    let first = subscribed(mesh);
+    mesh.at(OLD, |old| old.send(first, first.publish(post("up", "once").q2(7))));
+    mesh.at(NEW, |new| new.got(watcher));
+    mirror(mesh);
+    mesh.lost = vec!["Takeover"];
+    (mesh.at(NEW, |new| new.connect(&v5("v").persistent())), watcher)
+}
+
+/// Sends a PUBLISH again under that id; says whether it was taken as new.
+fn is_taken(mesh: &mut Mesh, (client, watcher): (Client, Client)) -> bool {
+    for header in ["a→b Sealed", "k→b Sealed"] {
+        assert!(mesh.frames.iter().any(|frame| frame == header), "{:?}", mesh.frames);
+    }
+    mesh.at(NEW, |new| new.send(client, client.publish(post("up", "again").q2(7).dup())));
+    // It waits for its trail, of which nobody tells here.
+    mesh.wait(10_000);
+    mesh.at(NEW, |new| new.expect(client, &["pubrec 7"]));
+    !mesh.at(NEW, |new| new.got(watcher)).is_empty()
+}
+
+#[test]
+fn the_packet_ids_of_a_slow_owner_count_whether_its_copy_comes_before_or_after() {
+    for (is_copy_first, is_served_first) in [(false, false), (true, false), (true, true)] {
+        let mut mesh = mesh();
+        let (client, watcher) = with_a_slow_owner(&mut mesh);
+        (mesh.nodes[NEW].commits, mesh.nodes[BUDDY].commits) = (is_served_first, is_copy_first);
+        mesh.wait(300);
+        mesh.lost.clear();
+        mesh.wait(500);
+        for node in [BUDDY, NEW] {
+            mesh.at(node, |bed| {
+                bed.commit_all();
+                bed.commits = true;
+            });
+        }
+        mesh.at(NEW, |new| new.expect(client, &["connack present=1"]));
+        assert!(!is_taken(&mut mesh, (client, watcher)), "{is_copy_first} {is_served_first}");
+    }
+}
+
+#[test]
+fn a_packet_id_that_the_client_has_released_since_is_not_taken_from_a_slow_owner() {
+    let mut mesh = mesh();
+    let (client, watcher) = with_a_slow_owner(&mut mesh);
+    mesh.wait(300);
+    mesh.at(NEW, |new| {
+        new.send(client, client.ack(AckKind::Pubrel, 7));
+        assert_eq!(new.got(client).len(), 2, "CONNACK and PUBCOMP");
+    });
+    mesh.lost.clear();
+    mesh.wait(500);
+    assert!(is_taken(&mut mesh, (client, watcher)));
+}
+
 #[test]
 fn a_copy_that_gives_more_takes_nothing_back() {
     let mut mesh = mesh();
