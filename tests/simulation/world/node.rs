@@ -14,7 +14,7 @@ use verge_broker_core::shard::api::{
 use verge_broker_core::shard::{Shard, restore};
 use verge_broker_core::shared::NodeShared;
 use verge_mesh_proto::{Lane, LinkKind, MeshConfig, MeshCore, Restored, Service};
-use verge_model::{NodeId, NodeKey, Now, Role};
+use verge_model::{ClientKey, NodeId, NodeKey, Now, Role};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::session::Held;
 use verge_storage::memory::MemoryDisk;
@@ -119,6 +119,8 @@ pub(crate) enum ShardIn {
     Bytes(ConnId, Bytes),
     /// A transport ended.
     Closed(ConnId),
+    /// What had arrived on the connection of a client was offered, in an earlier turn.
+    Heard(ClientKey),
     /// Mail.
     Mail(Mail),
     /// A commit.

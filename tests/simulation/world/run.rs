@@ -135,6 +135,7 @@ impl World {
                     process.unread.remove(&conn);
                     core.handle_closed(conn, now);
                 }
+                ShardIn::Heard(client) => core.handle_heard(&client, now),
                 ShardIn::Mail(mail) => core.handle_mail(mail, now),
                 ShardIn::Committed(ticket) => {
                     process.honesty.committed(shard, ticket);
@@ -154,7 +155,7 @@ impl World {
             core.handle_more(now);
             again |= core.has_more();
             core.end_turn(now);
-            let (mut fed, mut heard) = (Vec::new(), Vec::new());
+            let mut fed = Vec::new();
             while let Some(output) = process.shards[shard].poll_output() {
                 match output {
                     Output::Commit { ticket, batch, promise } => {
@@ -172,7 +173,7 @@ impl World {
                     Output::Feed(conn) => fed.push(conn),
                     Output::HearOut { conn, client } => {
                         fed.push(conn);
-                        heard.push(client);
+                        process.shard_in[shard].push_back(ShardIn::Heard(client));
                     }
                     // Clients here have one stream.
                     Output::FeedStream { .. } | Output::CloseStream { .. } => {}
@@ -190,9 +191,6 @@ impl World {
             for conn in fed {
                 process.feed(shard, conn, now);
                 again = true;
-            }
-            for client in heard {
-                process.shards[shard].handle_heard(&client, now);
             }
             while let Some(conn) = process.shards[shard].poll_dirty() {
                 let core = &mut process.shards[shard];

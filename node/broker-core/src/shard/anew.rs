@@ -25,6 +25,7 @@ use super::connect::PendingConnect;
 use super::replica::Replica;
 use super::seek::Lookup;
 use super::session::Ownership;
+use super::takeover::Taker;
 use crate::ledger::Settled;
 
 /// A clean start of which the homes have not said what was before it.
@@ -169,6 +170,22 @@ impl Shard {
         if log.node != self.config.node || log >= by || !is_over && refusal != Refusal::Lost {
             return false;
         }
+        if is_over && self.is_served_under(client, log) {
+            self.take_when_heard(client, Taker::Replaced { log, by }, now);
+            return true;
+        }
+        self.end_refused(client, (log, by), refusal, now)
+    }
+
+    /// Ends a log of this node that a later owner has refused, or claims it anew. False if there is none.
+    pub(super) fn end_refused(
+        &mut self,
+        client: &ClientKey,
+        (log, by): (Claim, Claim),
+        refusal: Refusal,
+        now: Now,
+    ) -> bool {
+        let is_over = refusal == Refusal::Unknown;
         if self.hears_later(client, Said::Superseded { winner: by, clean: true }) {
             // It reminds that owner when its queue is read, and is told again.
             return true;

@@ -393,7 +393,7 @@ pub enum Output {
     Hub(HubMail),
     /// Offer the connection's unconsumed bytes again: it was waiting and now goes on.
     Feed(ConnId),
-    /// Another connection is to take this one's session. Offer what has arrived on it, and call
+    /// Another connection, here or at another node, is to take this one's session. Offer what has arrived on it, and call
     /// [`Shard::handle_heard`](super::Shard::handle_heard) when that is consumed, or after a bounded time.
     HearOut {
         /// The connection that has the session.

@@ -21,6 +21,7 @@ use super::pulls::Answer;
 use super::replica::merge_entry;
 use super::seek::LogThatWaits;
 use super::session::Session;
+use super::takeover::Taker;
 use super::turn::Effect;
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::router::parts::FilterParts;
@@ -47,6 +48,9 @@ impl Shard {
         let HandoverFrame { client, fragment, claim, body } = frame;
         let answered = Answer::of(&body).map(|answer| (answer, client.clone()));
         match body {
+            Body::Takeover if self.is_served_under(&client, fragment) => {
+                self.take_when_heard(&client, Taker::Claim { from, fragment, claim }, now);
+            }
             Body::Takeover => self.handle_takeover(from, &client, fragment, claim, now),
             Body::Pull { after } => {
                 let body = Body::Pull { after };

@@ -418,7 +418,10 @@ impl Shard {
                 self.superseded(&client, winner, clean, now);
             }
             Mail::Trail { from, frame } => self.handle_trail(from, *frame, now),
-            Mail::TakenOver(ended) => self.taken_over(&ended, now),
+            Mail::TakenOver(ended) => {
+                let taker = takeover::Taker::Followed(SessionNo(ended.session));
+                self.take_when_heard(&ended.client, taker, now);
+            }
             Mail::RouteHead { token, head } => self.routed(token, head, now),
             Mail::Flushed { owner, head } => self.flushed(owner, head, now),
             Mail::PasswordChecked { conn, verdict } => self.password_checked(conn, verdict, now),

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use verge_mesh_proto::SessionName;
 use verge_mesh_proto::handover::{Import, ImportConfig};
 use verge_model::{Claim, ClientKey, Millis, Mutation, Now};
 
@@ -178,8 +177,8 @@ impl Shard {
     /// The client of a session that nobody keeps has begun another at another node: its connection ends
     /// as if the other were here, and the session with it [MQTT-3.1.4-3]. Of a session that is kept its
     /// homes say who has it.
-    pub(super) fn taken_over(&mut self, ended: &SessionName, now: Now) {
-        let open = self.open_of(&ended.client).filter(|no| no.0 == ended.session);
+    pub(super) fn taken_over(&mut self, client: &ClientKey, ended: SessionNo, now: Now) {
+        let open = self.open_of(client).filter(|no| *no == ended);
         let nobody_keeps =
             |no: &SessionNo| self.sessions.get(no).is_some_and(|s| s.entry.is_none());
         if let Some(no) = open.filter(nobody_keeps) {

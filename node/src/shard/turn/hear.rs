@@ -17,13 +17,13 @@ const HEARING_MAX: Duration = Duration::from_secs(1);
 /// Why a connection ends.
 #[derive(Debug)]
 pub(in crate::shard) enum End {
-    /// Another connection of this client waits for its session.
+    /// Another connection of this client, here or at another node, waits for its session.
     TakenOver(ClientKey),
     /// Its transport broke, or ended.
     Broken(io::Error),
 }
 
-/// One that is being heard out.
+/// One that is being heard out. There is one at most for a client that is taken over, and one for a broken transport.
 #[derive(Debug)]
 pub(super) struct Hearing {
     id: ConnId,
