@@ -12,6 +12,7 @@ const METHOD: &str = "\
 Every broker does the same work, freshly started for each piece of it; figures are medians over the rounds.
 For exchanges and for the work named `connect` all brokers run at once and take turns of 0.15 s, since the speed of a shared \
 machine changes from second to second; a figure is that of all turns of a round together. Other work is done by one after the other.
+A turn is done again, three times at most, if the host of a virtual machine took more than 6 % of its time.
 One generator thread makes all clients, checks every byte of every delivery, and counts what is lost, doubled, \
 reordered or changed (`faults`).
 Throughput is a closed loop: a message leaves its publisher's window when it is acknowledged *and* has reached \
