@@ -17,7 +17,7 @@ const BESIDE_OTHERS: u8 = 4;
 
 thread_local! {
     static STEPS: RefCell<Steps> = const {
-        RefCell::new(Steps { shard: None, left: A_TURN, waiting: VecDeque::new() })
+        RefCell::new(Steps { shard: None, left: A_TURN, waiting: VecDeque::new(), waited: false })
     };
 }
 
@@ -28,6 +28,8 @@ struct Steps {
     left: u8,
     /// Handshakes that wait: a few entries at most for each connection that has not said CONNECT.
     waiting: VecDeque<(Waker, u8)>,
+    /// Whether any did when the shard's turn began.
+    waited: bool,
 }
 
 /// Ready when a handshake may do its next step.
@@ -53,9 +55,10 @@ fn poll_steps(cx: &Context<'_>, count: u8) -> Poll<()> {
     })
 }
 
-/// Whether steps wait for the next turn.
+/// Whether steps waited for this turn, so that the thread goes on with them after it. A listener with thousands
+/// to accept is one who waits.
 pub(crate) fn are_waiting() -> bool {
-    STEPS.with_borrow(|steps| !steps.waiting.is_empty())
+    STEPS.with_borrow(|steps| steps.waited)
 }
 
 /// The shard of this thread has a turn: a handshake may do its next step then.
@@ -66,6 +69,7 @@ pub(crate) fn shard_has_turn(cx: &Context<'_>, is_live: bool) {
             None => steps.shard = Some(cx.waker().clone()),
         }
         steps.left = if is_live { BESIDE_OTHERS } else { A_TURN };
+        steps.waited = !steps.waiting.is_empty();
         let mut woken = 0;
         while woken < steps.left
             && let Some((next, count)) = steps.waiting.pop_front()
@@ -118,6 +122,9 @@ mod tests {
         assert!(step(&one));
         turn();
         assert_eq!((count(&shard), count(&other)), (3, 1));
+        assert!(are_waiting(), "the last was woken, and has yet to do its step");
         assert!(step(&other));
+        turn();
+        assert!(!are_waiting());
     }
 }

@@ -311,12 +311,11 @@ impl Connections {
         self.get_mut(id).is_some_and(|connection| matches!(connection.transport, Transport::Tcp(_)))
     }
 
-    /// Lets a connection write its last bytes and end.
+    /// Lets a connection write its last bytes and end, when it is looked after next.
     pub(super) fn begin_close(&mut self, id: ConnId, last: Bytes, until: Millis) {
         let Some(connection) = self.get_mut(id) else { return };
         connection.closing = Some(Box::new(Closing { last, shut_down: false }));
         (connection.partial, connection.bench) = (None, None);
-        self.wake(id);
         self.lingering.push_back((until, id));
     }
 
@@ -345,6 +344,10 @@ impl Connections {
     /// When [`Connections::end_lingering`] has something to do.
     pub(super) fn next_deadline(&self) -> Option<Millis> {
         self.lingering.front().map(|(until, _)| *until - self.sooner)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.slots.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -9,7 +9,6 @@ use tokio::io::ReadBuf;
 use verge_broker_core::shard::api::ConnId;
 use verge_model::Now;
 
-use super::connection::CLOSE_LINGER;
 use super::large::{LARGE_BYTES, Waits};
 use super::turn::{Driver, End, READ_BYTES};
 use crate::listener;
@@ -214,7 +213,7 @@ impl Driver {
             // The client is told why; WebSocket has it in place.
             Some(violation) => {
                 self.core.count_closed(violation.label());
-                self.connections.begin_close(id, Bytes::new(), now.mono + CLOSE_LINGER);
+                self.close(id, Bytes::new(), now);
             }
         }
         self.core.handle_closed(id, now);

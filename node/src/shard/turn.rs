@@ -44,7 +44,7 @@ pub(super) use self::read::READ_BYTES;
 use self::read::SCRATCH_BYTES;
 use self::rest::Rests;
 use super::commit::UnderWay;
-use super::connection::{CLOSE_LINGER, Connections};
+use super::connection::Connections;
 use super::large::Large;
 use super::once_more::OnceMore;
 use super::reader::Reader;
@@ -458,7 +458,7 @@ impl Driver {
                     if is_over && last.is_empty() && self.connections.is_bare(conn) {
                         self.connections.remove(conn);
                     } else {
-                        self.connections.begin_close(conn, last, now.mono + CLOSE_LINGER);
+                        self.close(conn, last, now);
                     }
                 }
             }
@@ -543,8 +543,7 @@ pub(super) async fn run(driver: Driver) {
                     }
                     driver.let_others_go();
                 }
-                let floods_until = driver.turn_began.map(|began| (instant(), began));
-                let floods_until = floods_until.map(|(now, began)| now + (now - began));
+                let floods_until = driver.floods_until();
                 driver.catch_up(&once_more);
                 driver.greet(&once_more);
                 loop {

@@ -5,10 +5,17 @@
 //! those that have a backlog (RFC 8290, 1.3). There are no rests: a gateway may have that much to say. Where the
 //! others keep the shard busy, this work gets as much time as they took.
 
+use std::time::Instant;
+
+use bytes::Bytes;
 use verge_broker_core::shard::api::ConnId;
+use verge_model::Now;
 use verge_mqtt_proto::PacketType;
 
 use super::Driver;
+use super::queue::LONG_TURN;
+use crate::clock::instant;
+use crate::shard::connection::CLOSE_LINGER;
 use crate::shard::once_more::OnceMore;
 
 /// While so many connections wait with what was read of them, reads are [short](SHORT_READ_BYTES).
@@ -42,6 +49,23 @@ impl Driver {
         let least = if self.is_live { CROWD_BESIDE_OTHERS_MIN } else { CROWD_MIN };
         OF_NO_MESSAGE.iter().any(|kind| first >> 4 == *kind as u8)
             && self.connections.queued() + self.floods.len() >= least
+    }
+
+    /// Lets a connection say its last and end. Those of a crowd that times out wait among the floods: as others
+    /// they would make turns long, which gives the timers more time, which end more.
+    pub(in crate::shard) fn close(&mut self, id: ConnId, last: Bytes, now: Now) {
+        self.connections.begin_close(id, last, now.mono + CLOSE_LINGER);
+        if self.is_overdue && self.is_live {
+            self.put_among_floods(id);
+        } else {
+            self.connections.wake(id);
+        }
+    }
+
+    /// Until when pieces follow each other, now that the others were served; `None` for one piece.
+    pub(super) fn floods_until(&self) -> Option<Instant> {
+        let (began, now) = (self.turn_began?, instant());
+        (now - began >= LONG_TURN).then(|| now + (now - began))
     }
 
     /// How much one read may bring.

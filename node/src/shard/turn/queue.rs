@@ -24,9 +24,13 @@ const SERVED_FOR_A_NEWCOMER: usize = 8;
 /// As many otherwise.
 const NEWCOMERS_ALONE: usize = 128;
 
+/// Connections that end in one piece beside others, unless those took long: to close a socket takes ten to twenty
+/// microseconds.
+const ENDED_BESIDE_OTHERS_MAX: usize = 4;
+
 /// Where the others took this long in a turn they gain little by small pieces and rests, and those who are
 /// behind would never catch up with them.
-const LONG_TURN: Duration = Duration::from_micros(250);
+pub(super) const LONG_TURN: Duration = Duration::from_micros(250);
 
 impl Driver {
     /// Looks after the connections in the queue, once each. While somebody is behind, or there is more
@@ -138,8 +142,13 @@ impl Driver {
             beside_others && self.connections.last_queued() > 0 && self.core.has_more();
         self.sends_now = !self.sends_now;
         let (reads, sends) = (!takes_turns || !self.sends_now, !takes_turns || self.sends_now);
+        let open = self.connections.len();
+        let until = self.floods_until().filter(|_| are_long);
         for _ in 0..self.connections.last_queued() {
-            if !reads || self.is_congested() {
+            let has_ended_enough = self.is_live
+                && open - self.connections.len() >= ENDED_BESIDE_OTHERS_MAX
+                && until.is_none_or(|until| until <= instant());
+            if !reads || has_ended_enough || self.is_congested() {
                 break;
             }
             let Some(id) = self.connections.next_last() else { break };

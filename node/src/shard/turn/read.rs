@@ -23,6 +23,10 @@ const READS_MAX: usize = 4;
 /// Room for all of these reads.
 pub(super) const SCRATCH_BYTES: usize = READS_MAX * READ_BYTES;
 
+/// A large packet is given room for so many times what has come of it, so that it is seldom moved. Pages that were
+/// not written to take no memory.
+const ROOM_TIMES: usize = 16;
+
 impl Driver {
     /// Reads while there is something and it is wanted; ready when the connection is gone.
     pub(super) fn poll_read(&mut self, id: ConnId, cx: &mut Context<'_>) -> Poll<()> {
@@ -125,6 +129,9 @@ impl Driver {
         {
             let mut partial = connection.take_partial();
             let count = lacking(&partial).map_or(read.len(), |lacking| lacking.min(read.len()));
+            if partial.capacity() - partial.len() < count {
+                partial.reserve(count.max(room_after(&partial)));
+            }
             partial.extend_from_slice(&self.scratch[read.start..][..count]);
             read.start += count;
             connection.keep_partial(partial);
@@ -151,9 +158,7 @@ impl Driver {
             && connection.closing.is_none()
         {
             let left = &self.scratch[left];
-            // Room for the rest, but no more than as much again: a length is only a client's word.
-            let room = lacking(left).map_or(0, |lacking| lacking.min(left.len()));
-            let mut partial = Vec::with_capacity(left.len() + room);
+            let mut partial = Vec::with_capacity(left.len() + room_after(left));
             partial.extend_from_slice(left);
             connection.keep_partial(partial);
         }
@@ -184,6 +189,13 @@ fn is_backlog(left: &[u8]) -> bool {
 /// Whether bytes that the core left begin with a whole packet.
 fn is_whole(left: &[u8]) -> bool {
     FixedHeader::decode(left).is_ok_and(|it| it.is_some_and(|it| it.packet_size() <= left.len()))
+}
+
+/// Room for the rest of the packet that these bytes begin, as far as they warrant it: a length is only a client's
+/// word.
+fn room_after(begun: &[u8]) -> usize {
+    let times = if begun.len() < READ_BYTES / 2 { 1 } else { ROOM_TIMES };
+    lacking(begun).map_or(0, |lacking| lacking.min(begun.len().saturating_mul(times)))
 }
 
 /// How many bytes the packet lacks that these begin, if it is known to lack some.
