@@ -56,6 +56,8 @@ pub(super) struct Connection {
     pub(super) behind_large: bool,
     /// Whether it is not read from until it is its turn among those who flood.
     pub(super) floods: bool,
+    /// Whether it is not read from until the writer has caught up.
+    pub(super) behind_writer: bool,
     /// Whether its transport broke: what is to be written to it is dropped.
     pub(super) is_broken: bool,
     /// Whether there was nothing more to take of it, at some time since it is heard out.
@@ -91,6 +93,11 @@ impl Connection {
     /// The bytes that the core left.
     pub(super) fn partial(&self) -> &[u8] {
         self.partial.as_ref().map_or(&[], |partial| &partial.0)
+    }
+
+    /// Whether it floods, and it is not its turn.
+    pub(super) fn waits_as_flood(&self) -> bool {
+        self.floods || self.behind_writer
     }
 
     /// Whether the core left bytes.
@@ -155,6 +162,7 @@ impl Connections {
             unwritten: false,
             behind_large: false,
             floods: false,
+            behind_writer: false,
             is_broken: false,
             is_heard: false,
             queued: false,

@@ -36,7 +36,7 @@ use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{ConnId, Mail, Output, PIECES_BYTES, ShardIndex, Ticket};
 use verge_model::{Millis, Now};
 use verge_storage::{Batch, Promise};
-use verge_storage_rocksdb::{Courtesy, WriterHandle};
+use verge_storage_rocksdb::{Backlog, Courtesy, WriterHandle};
 
 pub(super) use self::hear::End;
 use self::hear::Hearing;
@@ -137,6 +137,8 @@ pub(super) struct Driver {
     unfed: VecDeque<ConnId>,
     /// Those that have had their piece and have more, each once.
     floods: VecDeque<ConnId>,
+    /// Those of them that make rows, each once, and what the writer is to do before they go on; oldest first.
+    storing: VecDeque<(Backlog, ConnId)>,
     /// Whether the last turn left timers that are due.
     is_overdue: bool,
     /// Connections that end when they have no more to say.
@@ -199,6 +201,7 @@ impl Driver {
             large: Large::default(),
             unfed: VecDeque::new(),
             floods: VecDeque::new(),
+            storing: VecDeque::new(),
             is_overdue: false,
             hearings: Vec::new(),
             was_full: false,
@@ -263,12 +266,13 @@ impl Driver {
         if connection.closing.is_some() {
             return self.poll_closing(id, cx);
         }
+        let behind_writer = connection.behind_writer;
         if connection.write_blocked {
             let now = self.clock.now();
             self.write(id, now);
             self.wake_turn();
         }
-        if !self.is_congested() {
+        if !self.is_congested() && !behind_writer {
             self.poll_streams(id, cx);
         }
         self.poll_read(id, cx)
@@ -321,6 +325,7 @@ impl Driver {
                 self.wake_reader(id);
             }
         }
+        self.follow_writer();
         if self.has_queued() {
             cx.waker().wake_by_ref();
         }
@@ -440,6 +445,7 @@ impl Driver {
                     self.mail_out[usize::from(to.0)].push_back(ShardMail(mail));
                 }
                 Output::Hub(mail) => self.hub_out.push_back(HubItem::Mail(mail)),
+                Output::Storing(conn) => self.put_behind_writer(conn),
                 Output::Feed(conn) => self.unfed.push_back(conn),
                 Output::HearOut { conn, client } => {
                     self.hear_out(conn, End::TakenOver(client), now);
@@ -462,27 +468,6 @@ impl Driver {
                     }
                 }
             }
-        }
-    }
-
-    /// Gives the core what it would not take before, while others can take what comes of it. What is long work
-    /// is left for [`Self::catch_up`], and floods for [`Self::take_flood`].
-    fn feed_waiting(&mut self, now: Now) {
-        while !self.is_congested()
-            && let Some(conn) = self.unfed.pop_front()
-        {
-            let has_rested = self.core.take_has_rested(conn);
-            if self.core.take_is_long(conn) && self.is_live && self.connections.try_put_last(conn) {
-                continue;
-            }
-            if has_rested {
-                self.put_among_floods(conn);
-                continue;
-            }
-            self.is_busy |= self.core.is_behind(conn);
-            self.feed(conn, now);
-            self.wake_reader(conn);
-            self.again = true;
         }
     }
 
@@ -513,6 +498,7 @@ impl Driver {
         let blocked = self.refused.is_some()
             || !self.settled.is_empty()
             || !self.hearings.is_empty()
+            || !self.storing.is_empty()
             || !self.hub_out.is_empty()
             || self.mail_out.iter().any(|mail| !mail.is_empty());
         let retry = blocked.then(|| self.clock.now().mono + RETRY);

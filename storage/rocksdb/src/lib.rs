@@ -37,4 +37,4 @@ pub use open::Config;
 pub use profile::Profile;
 pub use store::RocksStore;
 pub use watch::DiskUse;
-pub use writer::{Completion, Refused, RefusedReason, Writer, WriterCounts, WriterHandle};
+pub use writer::{Backlog, Completion, Refused, RefusedReason, Writer, WriterCounts, WriterHandle};

@@ -26,6 +26,15 @@ const GROUP_SUBMISSIONS_MAX: usize = 1_024;
 /// A group ends with the submission that reaches this size: bounds what one commit copies.
 const GROUP_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// A row takes as long to write as so many bytes of a value: about a microsecond.
+const ROW_WEIGHT: usize = 256;
+
+/// A batch counts as so many, even an empty one: its submitter keeps what waits for it.
+const BATCH_WEIGHT: usize = 4 * 1024;
+
+/// The writer is behind while more than this [`weight`] is not committed: some two milliseconds of its work.
+const BEHIND_WEIGHT: u64 = 512 * 1024;
+
 /// Called once with the outcome of a submission, on the writer's thread (or, for
 /// [`Promise::Memory`], perhaps on the submitter's). Must not block: everyone's writes wait.
 pub type Completion = Box<dyn FnOnce(Result<Committed, StoreError>) + Send>;
@@ -57,6 +66,10 @@ pub struct WriterCounts {
     /// Submissions refused.
     pub refused: u64,
 }
+
+/// What a writer that was behind had to do: see [`WriterHandle::backlog`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Backlog(u64);
 
 /// A submission that was not taken. Nothing happened; the caller has everything back.
 pub struct Refused {
@@ -90,6 +103,10 @@ struct Submission {
 struct Shared {
     /// Completions not yet called. While there are any, one under `memory` waits its turn.
     awaited: AtomicUsize,
+    /// The [`weight`] of all that was queued.
+    queued: AtomicU64,
+    /// And of what of it was committed, or failed.
+    done: AtomicU64,
     groups: AtomicU64,
     batches: AtomicU64,
     bytes: AtomicU64,
@@ -157,9 +174,11 @@ impl WriterHandle {
         if waiting.is_some() {
             self.shared.awaited.fetch_add(1, Ordering::AcqRel);
         }
+        let weight = weight(&batch);
         let submission = Submission { batch, promise, completion: waiting };
         let (reason, submission) = match self.queue.try_send(submission) {
             Ok(()) => {
+                self.shared.queued.fetch_add(weight, Ordering::Relaxed);
                 if let Some(completion) = called {
                     completion(Ok(Committed::default()));
                 }
@@ -180,6 +199,19 @@ impl WriterHandle {
     #[must_use]
     pub fn is_unawaited(&self) -> bool {
         self.shared.awaited.load(Ordering::Acquire) == 0
+    }
+
+    /// What waits now, if that is so much that whatever is submitted next waits milliseconds behind it.
+    #[must_use]
+    pub fn backlog(&self) -> Option<Backlog> {
+        let backlog = Backlog(self.shared.queued.load(Ordering::Relaxed));
+        (!self.has_caught_up(backlog)).then_some(backlog)
+    }
+
+    /// Whether little is left of it, whatever was submitted since.
+    #[must_use]
+    pub fn has_caught_up(&self, backlog: Backlog) -> bool {
+        backlog.0 <= self.shared.done.load(Ordering::Relaxed) + BEHIND_WEIGHT
     }
 
     /// What the writer did until now.
@@ -228,6 +260,7 @@ fn commit(store: &dyn Store, group: Vec<Submission>, settling: &mut Settling, sh
     let sync = group.iter().any(|submission| submission.promise == Promise::Synced);
     let (mut batches, completions): (Vec<Batch>, Vec<Option<Completion>>) =
         group.into_iter().map(|submission| (submission.batch, submission.completion)).unzip();
+    let done = batches.iter().map(weight).sum();
     // Debts that ended while nothing could be written go first.
     let settled = settling.take();
     let before = settled.len();
@@ -236,6 +269,7 @@ fn commit(store: &dyn Store, group: Vec<Submission>, settling: &mut Settling, sh
     }
     let bytes = batches.iter().map(Batch::bytes).sum::<usize>();
     let outcome = store.commit(&batches, sync);
+    shared.done.fetch_add(done, Ordering::Relaxed);
     match &outcome {
         Ok(_) => {
             shared.groups.fetch_add(1, Ordering::Relaxed);
@@ -275,6 +309,11 @@ fn commit(store: &dyn Store, group: Vec<Submission>, settling: &mut Settling, sh
             shared.awaited.fetch_sub(1, Ordering::AcqRel);
         }
     }
+}
+
+/// How much a batch is, in bytes of values.
+fn weight(batch: &Batch) -> u64 {
+    (BATCH_WEIGHT + batch.bytes() + ROW_WEIGHT * batch.len()) as u64
 }
 
 fn appends(batch: &Batch) -> bool {

@@ -164,6 +164,30 @@ fn what_waits_for_the_disk_is_one_group_and_one_fsync() {
 }
 
 #[test]
+fn a_backlog_is_over_when_it_is_written_whatever_came_after_it() {
+    let (store, gate) = gated(memory());
+    let said = Said::default();
+    let (writer, _thread) = Writer::spawn(store, 16);
+    let many = || {
+        let mut batch = Batch::new();
+        (1..=4_000).for_each(|packet_id| batch.extend(row(packet_id)));
+        batch
+    };
+    submit(&writer, &said, "a", row(1), Promise::Buffered);
+    gate.arrived();
+    assert_eq!(writer.backlog(), None, "a slow disk alone is none");
+    submit(&writer, &said, "b", many(), Promise::Memory);
+    let backlog = writer.backlog().unwrap();
+    gate.open.send(()).unwrap();
+    gate.arrived();
+    assert!(!writer.has_caught_up(backlog));
+    submit(&writer, &said, "c", many(), Promise::Buffered);
+    gate.open.send(()).unwrap();
+    gate.arrived();
+    assert!(writer.has_caught_up(backlog) && writer.backlog().is_some());
+}
+
+#[test]
 fn a_promise_of_memory_is_kept_at_once_but_never_out_of_turn() {
     let (store, gate) = gated(memory());
     let said = Said::default();

@@ -51,6 +51,28 @@ fn security_ten_who_send_without_pause_have_their_share() {
 }
 
 #[test]
+fn security_who_makes_rows_without_pause_waits_for_the_writer_so_that_others_need_not() {
+    const FLOOD_BYTES: usize = 8 << 20;
+    for size in [100, 50_000, 300_000] {
+        let site = Site::new();
+        // As if the disk took so long for each group.
+        let node = site.node("patient").with(["storage.gather=50ms"]).started();
+        let mut hasty = Raw::connected_as(&node, V5, 0, "hasty");
+        let retained = packet(0x31, &[&text("hoard")[..], &[0], &vec![b'x'; size]].concat());
+        hasty.send(&retained.repeat(FLOOD_BYTES / retained.len()));
+        hasty.send(&publish(0x33, "hoard", 1, b"last"));
+        read_until(&mut hasty, |packet| matches!(packet, Packet::Ack(_)));
+        let [bytes, groups] = ["verge_storage_written_bytes_total", "verge_storage_groups_total"]
+            .map(|name| node.metric(name, ""));
+        assert!(bytes > FLOOD_BYTES as u64 / 2, "{size}: {bytes} bytes");
+        assert!(
+            bytes / groups < 1 << 20,
+            "{size}: others would wait for {bytes} bytes in {groups} groups"
+        );
+    }
+}
+
+#[test]
 fn security_a_message_passes_a_flood_that_came_before_it() {
     const FLOOD: usize = 5_000;
     let site = Site::new();

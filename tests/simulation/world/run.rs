@@ -171,6 +171,7 @@ impl World {
                         process.hub_in.push_back(HubIn::Mail(mail));
                     }
                     Output::Feed(conn) => fed.push(conn),
+                    Output::Storing(_) => {}
                     Output::HearOut { conn, client } => {
                         fed.push(conn);
                         process.shard_in[shard].push_back(ShardIn::Heard(client));

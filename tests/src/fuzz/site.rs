@@ -307,6 +307,7 @@ impl Site {
                     Output::ReadQueue(read) => mail.push_back(Mail::QueueRead(read.perform())),
                     Output::Hub(_) => {}
                     Output::Feed(conn) => self.feed(conn),
+                    Output::Storing(_) => {}
                     Output::HearOut { client, .. } => self.shard.handle_heard(&client, now),
                     Output::FeedStream { conn, stream } => self.feed_stream(conn, stream),
                     Output::CloseStream { conn, stream, last, code } => {

@@ -393,6 +393,9 @@ pub enum Output {
     Hub(HubMail),
     /// Offer the connection's unconsumed bytes again: it was waiting and now goes on.
     Feed(ConnId),
+    /// This connection's client has much in the last commit, or waiting for it, other than by acknowledgements that were
+    /// due. While the store is behind it should not be read, so that what others store does not wait for it.
+    Storing(ConnId),
     /// Another connection, here or at another node, is to take this one's session. Offer what has arrived on it, and call
     /// [`Shard::handle_heard`](super::Shard::handle_heard) when that is consumed, or after a bounded time.
     HearOut {

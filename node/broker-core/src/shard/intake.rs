@@ -2,9 +2,11 @@
 //!
 //! One read of a socket may bring thirty thousand, and they are milliseconds of work whatever they are. So a client has
 //! a *piece* of some tens of microseconds in a turn, and then *rests* until the next. What it has left is the driver's
-//! to keep and to offer again, after the others.
+//! to keep and to offer again, after the others. If its piece waits for the store the driver is
+//! [told](super::api::Output::Storing), since that may be slower than the shard.
 
 use verge_model::Now;
+use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 use verge_mqtt_proto::{BareAck, Burst};
 
 use super::Shard;
@@ -21,6 +23,9 @@ pub(super) const PACKET: usize = 3;
 /// An acknowledgement as fewer. One that [was due](Intake::was_due) does not count, nor does a [run](super::acks) of such.
 pub(super) const ACK: usize = 2;
 
+/// So many bytes of rows in a turn are much for one client: more than a window of 256 small publications makes.
+const STORED_BYTES_MUCH: usize = 128 * 1024;
+
 /// Whether a client rests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rest {
@@ -36,7 +41,19 @@ pub(super) enum Rest {
 pub(super) struct Intake {
     via: Option<Via>,
     taken: usize,
+    stored_bytes: usize,
     was_due: bool,
+}
+
+/// What a turn had before some packets were taken.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Before {
+    /// Of their client's piece.
+    taken: usize,
+    /// Rows, and effects that wait for them.
+    waiting: usize,
+    /// Bytes of those rows.
+    bytes: usize,
 }
 
 impl Intake {
@@ -44,7 +61,7 @@ impl Intake {
     #[inline]
     pub(super) fn begin(&mut self, via: Via) {
         if self.via.replace(via) != Some(via) {
-            self.taken = 0;
+            (self.taken, self.stored_bytes) = (0, 0);
         }
     }
 
@@ -81,6 +98,7 @@ impl Shard {
     pub fn handle_bytes(&mut self, conn: ConnId, input: &[u8], now: Now) -> usize {
         let (mut used, searched) = (0, self.turn.searched);
         self.turn.intake.begin(Via::control(conn));
+        let before = self.before_intake();
         // Until it is seen that this client's packets are to be read one by one.
         let (mut has_acks, mut has_bursts) = (true, true);
         loop {
@@ -105,7 +123,35 @@ impl Shard {
             self.rest_after(Via::control(conn), searched);
         }
         self.arm_connection(conn, now);
+        self.note_storing(conn, before, &input[used..]);
         used
+    }
+
+    /// How things stand before a client's packets are taken.
+    #[inline]
+    pub(super) fn before_intake(&self) -> Before {
+        let turn = &self.turn;
+        Before {
+            taken: turn.intake.taken,
+            waiting: turn.waiting_count(),
+            bytes: turn.batch.bytes(),
+        }
+    }
+
+    /// Notes a client that gives the store much to do: it has more than was taken, or its rows are large.
+    #[inline]
+    pub(super) fn note_storing(&mut self, conn: ConnId, before: Before, left: &[u8]) {
+        let turn = &mut self.turn;
+        if turn.waiting_count() <= before.waiting || turn.intake.taken <= before.taken {
+            return;
+        }
+        turn.intake.stored_bytes += turn.batch.bytes().saturating_sub(before.bytes);
+        let header = FixedHeader::decode(left).ok().flatten();
+        let has_more = header.is_some_and(|header| header.packet_size() <= left.len());
+        let is_much = has_more || turn.intake.stored_bytes >= STORED_BYTES_MUCH;
+        if is_much && turn.storing.last() != Some(&conn) {
+            turn.storing.push(conn);
+        }
     }
 
     /// Lets others have their turn before a client goes on whose publications took long since `before`.

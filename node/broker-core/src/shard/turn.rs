@@ -237,6 +237,8 @@ pub(super) struct Turn {
     /// How much of that was for retained messages that nobody was sent.
     pub(super) unwanted: usize,
     pub(super) intake: Intake,
+    /// Clients who give the store much to do in this turn.
+    pub(super) storing: Vec<ConnId>,
     /// Bytes of a payload that count as one more message.
     message_bytes: usize,
     /// Streams with bytes that are for the next turn, since this one is full.
@@ -273,6 +275,7 @@ impl Turn {
             searched: 0,
             unwanted: 0,
             intake: Intake::default(),
+            storing: Vec::new(),
             mailed_max: (config.queue_messages_max / MAILED_PART).clamp(1, MAILED_MAX),
             message_bytes: (config.queue_bytes_max / config.queue_messages_max.max(1)).max(1),
             next: Vec::new(),
@@ -437,6 +440,12 @@ impl Turn {
         }
     }
 
+    /// How many rows this turn has, and effects that wait for them.
+    #[inline]
+    pub(super) fn waiting_count(&self) -> usize {
+        self.batch.len() + self.effects.len()
+    }
+
     /// Offers a stream's bytes again in the next turn.
     pub(super) fn feed_next(&mut self, via: Via) {
         self.next.push(via);
@@ -457,6 +466,7 @@ impl Turn {
             let promise = std::mem::replace(&mut self.promise, Promise::Memory);
             // Mail and frames of this turn stand behind the batch they came after.
             self.outputs.push_back(Output::Commit { ticket, batch, promise });
+            self.outputs.extend(self.storing.drain(..).map(Output::Storing));
         }
         (self.mailed, self.settled, self.searched, self.backlog) = (0, 0, 0, 0);
         self.unwanted = 0;

@@ -43,6 +43,52 @@ impl Driver {
         }
     }
 
+    /// Gives the core what it would not take before, while others can take what comes of it. What is long work
+    /// is left for [`Self::catch_up`], and floods for [`Self::take_flood`].
+    pub(super) fn feed_waiting(&mut self, now: Now) {
+        while !self.is_congested()
+            && let Some(conn) = self.unfed.pop_front()
+        {
+            let has_rested = self.core.take_has_rested(conn);
+            let is_long = self.core.take_is_long(conn);
+            if self.connections.get_mut(conn).is_some_and(|it| it.behind_writer) {
+                continue;
+            }
+            if is_long && self.is_live && self.connections.try_put_last(conn) {
+                continue;
+            }
+            if has_rested {
+                self.put_among_floods(conn);
+                continue;
+            }
+            self.is_busy |= self.core.is_behind(conn);
+            self.feed(conn, now);
+            self.wake_reader(conn);
+            self.again = true;
+        }
+    }
+
+    /// Lets a connection that makes rows wait, unread, if the writer is behind. It makes them faster than they are
+    /// written, and all others' acknowledgements would wait for as many as the writer's queue holds.
+    pub(super) fn put_behind_writer(&mut self, id: ConnId) {
+        if let Some(backlog) = self.writer.backlog()
+            && let Some(connection) = self.connections.get_mut(id)
+            && !std::mem::replace(&mut connection.behind_writer, true)
+        {
+            self.storing.push_back((backlog, id));
+        }
+    }
+
+    /// Lets those go on for whom the writer has caught up.
+    pub(super) fn follow_writer(&mut self) {
+        while let Some((_, id)) = self.storing.pop_front_if(|it| self.writer.has_caught_up(it.0)) {
+            if let Some(connection) = self.connections.get_mut(id) {
+                connection.behind_writer = false;
+                self.put_among_floods(id);
+            }
+        }
+    }
+
     /// Whether a packet with this first byte is about no message, and many others wait behind it. To read one takes a
     /// tenth of what to answer it takes, so that a crowd is read as fast as it comes, and messages pass it.
     pub(super) fn is_of_a_crowd(&self, first: u8) -> bool {
@@ -70,7 +116,11 @@ impl Driver {
 
     /// How much one read may bring.
     pub(super) fn read_bytes(&self) -> usize {
-        if self.floods.len() < FLOODS_READ_WHOLE { super::READ_BYTES } else { SHORT_READ_BYTES }
+        if self.floods.len() + self.storing.len() < FLOODS_READ_WHOLE {
+            super::READ_BYTES
+        } else {
+            SHORT_READ_BYTES
+        }
     }
 
     /// Whether there is such work, and it may be done.

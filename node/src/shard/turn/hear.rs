@@ -54,7 +54,9 @@ impl Driver {
         }
         for hearing in std::mem::take(&mut self.hearings) {
             let Hearing { id, until, .. } = hearing;
-            if !self.is_heard(id) && self.connections.get_mut(id).is_some_and(|it| !it.floods) {
+            if !self.is_heard(id)
+                && self.connections.get_mut(id).is_some_and(|it| !it.waits_as_flood())
+            {
                 self.go_on_with(id, once_more);
             }
             let now = self.clock.now();

@@ -48,7 +48,7 @@ impl Driver {
             // A peer that does not read its answers is not read from either.
             let owed = self.core.unwritten(id).map_or(0, |out| out.remaining());
             connection.is_heard |= owed >= high && connection.write_blocked;
-            let waits = connection.behind_large || connection.floods;
+            let waits = connection.behind_large || connection.waits_as_flood();
             if owed >= high || waits || !self.core.wants_bytes(id) {
                 return Poll::Pending;
             }

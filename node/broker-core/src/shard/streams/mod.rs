@@ -123,6 +123,7 @@ impl Shard {
         let via = Via { conn, stream };
         let (mut used, searched) = (0, self.turn.searched);
         self.turn.intake.begin(via);
+        let before = self.before_intake();
         while !self.turn.intake.is_spent_by(via)
             && let Some(step) = self.next_stream_event(via, &input[used..], now)
         {
@@ -134,6 +135,7 @@ impl Shard {
         if self.turn.intake.is_spent_by(via) {
             self.turn.feed_next(via);
         }
+        self.note_storing(conn, before, &input[used..]);
         if let Some(state) = self.stream_mut(via) {
             state.partial = used < input.len();
         }

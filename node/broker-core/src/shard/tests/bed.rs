@@ -486,6 +486,7 @@ impl Bed {
                 Output::Mail { to, mail } => self.mail.push_back((to, mail)),
                 Output::Hub(mail) => self.hub.push_back((index, mail)),
                 Output::Feed(conn) => self.feed(conn),
+                Output::Storing(_) => {}
                 Output::HearOut { conn, client } => {
                     self.feed(conn);
                     self.shards[index].handle_heard(&client, now);

@@ -7,6 +7,7 @@ use verge_mqtt_proto::AckKind;
 
 use super::bed::Bed;
 use super::client::{post, v4, v5, want};
+use crate::shard::api::Output;
 use crate::shard::intake::{ACK, PACKET, PIECE};
 
 #[test]
@@ -27,6 +28,29 @@ fn security_a_flood_of_whatever_packets_has_one_piece_in_a_turn() {
         assert_eq!(shard.handle_bytes(other.conn, &other.pingreq(), now), 2);
         shard.end_turn(now);
         assert!(shard.take_has_rested(client.conn) && !shard.take_has_rested(other.conn));
+        bed.settle();
+    }
+}
+
+#[test]
+fn security_the_driver_is_told_of_who_gives_the_store_much_to_do() {
+    let mut bed = Bed::new(1);
+    let client = bed.connect(&v5("flood"));
+    let (retained, passing) = (post("t", "m").retain(), post("t", "m"));
+    let large = post("t", "x".repeat(50_000).leak()).retain();
+    for (what, count, is_told) in [
+        (retained, PIECE, true),
+        (retained, 3, false),
+        (large, 3, true),
+        (large, 2, false),
+        (passing, PIECE, false),
+    ] {
+        let (now, shard) = (bed.clock(), &mut bed.shards[0]);
+        shard.handle_bytes(client.conn, &client.publish(what).repeat(count), now);
+        shard.end_turn(now);
+        let is_it =
+            |output: &Output| matches!(output, Output::Storing(conn) if *conn == client.conn);
+        assert_eq!(shard.turn.outputs.iter().any(is_it), is_told, "{count}");
         bed.settle();
     }
 }
