@@ -1,28 +1,73 @@
 //! Whether messages go through the node just now. If so, long work is done in small pieces, on every shard:
 //! they share its processors.
+//!
+//! The next message is expected as the last ones came. After a burst that is a moment, so that the queue it filled is
+//! drained at full speed; between the messages of one vehicle that sends ten a second the node stays live.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use verge_model::Millis;
 
-/// For how long after a message it is likely that more will come soon.
-const LIVE_FOR: Duration = Duration::from_millis(20);
+/// For how long after a message it is likely that more will come, at least; in milliseconds.
+const LIVE_MILLIS_MIN: u64 = 20;
 
-/// Until when the node counts as live.
+/// Messages that are further apart have no rhythm that is worth waiting for; in milliseconds.
+const GAP_MILLIS_MAX: u64 = 250;
+
+/// When the node counts as live. Shards that note at once may mix their two numbers, which are about the same then.
 #[derive(Debug, Default)]
-pub(crate) struct Liveness(AtomicU64);
+pub(crate) struct Liveness {
+    /// When a message was noted last.
+    noted: AtomicU64,
+    /// Until when the next is expected; 0 before the first.
+    until: AtomicU64,
+}
 
 impl Liveness {
     /// A message was published, or came from another node. One that is only retained does not go through.
     pub(crate) fn note(&self, now: Millis) {
+        let (noted, until) =
+            (self.noted.load(Ordering::Relaxed), self.until.load(Ordering::Relaxed));
+        let gap = now.0.saturating_sub(noted);
         // Seldom written, since all shards read it in each turn.
-        if !self.is_live(now + LIVE_FOR / 2) {
-            self.0.store((now + LIVE_FOR).0, Ordering::Relaxed);
+        if until > 0 && gap < LIVE_MILLIS_MIN / 2 {
+            return;
         }
+        // A longer gap before counts less each time.
+        let expected = match until > 0 && gap <= GAP_MILLIS_MAX {
+            true => (2 * gap).max(until.saturating_sub(noted) * 3 / 4),
+            false => 0,
+        };
+        self.noted.store(now.0, Ordering::Relaxed);
+        self.until.store(now.0 + expected.max(LIVE_MILLIS_MIN), Ordering::Relaxed);
     }
 
     pub(crate) fn is_live(&self, now: Millis) -> bool {
-        now.0 < self.0.load(Ordering::Relaxed)
+        now.0 < self.until.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// For how many milliseconds the node is live after messages with these gaps.
+    fn live_after(gaps: &[u64]) -> u64 {
+        let (liveness, mut now) = (Liveness::default(), 0);
+        liveness.note(Millis(now));
+        for gap in gaps {
+            now += gap;
+            liveness.note(Millis(now));
+        }
+        (0..).find(|later| !liveness.is_live(Millis(now + later))).unwrap()
+    }
+
+    #[test]
+    fn the_next_message_is_expected_as_the_last_ones_came() {
+        assert_eq!(live_after(&[]), 20, "one alone");
+        assert_eq!(live_after(&[1_000; 5]), 20, "too far apart");
+        assert_eq!(live_after(&[100; 5]), 200, "a vehicle");
+        assert!(live_after(&[80, 5, 15, 80, 5, 15]) > 80, "three vehicles");
+        assert_eq!(live_after(&[&[100; 5][..], &[1; 100]].concat()), 20, "a burst after them");
     }
 }
