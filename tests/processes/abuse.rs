@@ -17,7 +17,7 @@ use crate::ports;
 use crate::programs::{installed, output_of};
 use crate::quic::Road;
 use crate::site::Site;
-use crate::time::{Duration, SOON, now, until};
+use crate::time::{Duration, SOON, millis, now, pause, until};
 use crate::traffic::{Traffic, shards};
 use crate::ws::{self, Web};
 
@@ -284,6 +284,41 @@ fn security_who_sends_halves_of_large_packets_ends_at_the_ceiling_of_memory() {
     assert!(node.closed_for("server") > 50, "{}", node.closed_for("server"));
     until("there is room again", || Client::v5("late").try_connect(node.mqtt).is_ok());
     traffic.end(&mut node, "halves of packets");
+}
+
+#[test]
+fn security_many_queues_that_nobody_reads_end_at_the_ceiling_of_memory() {
+    const DEAF: u16 = 40;
+    let site = Site::new();
+    let mut node =
+        site.node("small").with(["node.memory_bytes_max=67108864"]).with(shards()).started();
+    let traffic = Traffic::at(&node);
+    let mut deaf = Vec::new();
+    for number in 0..DEAF {
+        let mut raw = Raw::connected_as(&node, V5, 0, &format!("deaf-{number}"));
+        raw.send(&subscribe(1, std::iter::once(format!("own/{number}")), 1));
+        read_until(&mut raw, |packet| matches!(packet, Packet::Suback(_)));
+        deaf.push(raw);
+    }
+    // Its packets wait their turn in the node, and it is not ended for them.
+    let mut flood = Raw::connected_as(&node, V5, 0, "flood");
+    let for_each = |number| publish(0x32, &format!("own/{number}"), number + 1, &[b'x'; 3_000]);
+    let round: Vec<u8> = (0..DEAF).flat_map(for_each).collect();
+    // 3.6 MB for each, which is not half of a queue, and 144 for all.
+    for _ in 0..1_200 {
+        flood.send(&round);
+        let mut answers = 0;
+        read_until(&mut flood, |packet| {
+            assert!(matches!(packet, Packet::Ack(_)), "{packet:?}");
+            answers += 1;
+            answers == DEAF
+        });
+        pause(millis(2));
+    }
+    assert!(node.log().contains("memory is full"));
+    until("they are ended and counted", || node.closed_for("server") > 0);
+    until("there is room again", || Client::v5("late").try_connect(node.mqtt).is_ok());
+    traffic.end(&mut node, "queues that nobody reads");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Whether the node has memory for more clients.
 //!
-//! Queues, outputs and caches have bounds of their own. What grows with what clients ask for, connections,
-//! subscriptions and packets that come in pieces, ends here: beyond the ceiling a node refuses those, and
-//! goes on serving who is there.
+//! Outputs and caches have bounds of their own. What grows with what clients ask for, connections,
+//! subscriptions, packets that come in pieces and queues that nobody reads, ends here: beyond the ceiling a
+//! node refuses or ends those, and goes on serving the others.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -8,10 +8,11 @@
 //!                                                                       a quarter, and a while later
 //! ```
 //!
-//! While a session is awaited, who publishes to it above QoS 0 is not read from: what is acknowledged
+//! While a session is awaited, who publishes much to it above QoS 0 is not read from: what is acknowledged
 //! then finds room, and nothing is dropped for want of it. One that is given up is waited for no
-//! longer: its queue fills to its bound, and what is beyond is dropped and counted. Groups of shared
-//! subscriptions go past both, as long as another member has room.
+//! longer: its queue fills to its bound, and what is beyond is dropped and counted. One that has been silent
+//! too long already is given up at once. Groups of shared subscriptions go past both, as long as another
+//! member has room.
 //!
 //! Beside them stand sessions whose queue is full, where that is a reason to refuse a PUBLISH
 //! ([`QueuePolicy::Reject`]): connected, parked, or not in memory.

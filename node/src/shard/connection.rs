@@ -19,6 +19,7 @@ use rustc_hash::FxHashMap;
 use slab::Slab;
 use verge_broker_core::shard::api::ConnId;
 use verge_model::Millis;
+use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
 use super::owed::Owed;
 use crate::listener::transport::{Ready, Transport};
@@ -294,9 +295,10 @@ impl Connections {
             .is_some_and(|partial| partial.0.len() > bytes)
     }
 
-    /// Connections that left more than so many bytes of a packet.
+    /// Connections that left more than so many bytes of one packet. Whole packets that wait their turn do not count.
     pub(super) fn in_pieces(&self, bytes: usize) -> Vec<ConnId> {
-        let is_long = |partial: &Partial| partial.0.len() > bytes;
+        let is_long =
+            |partial: &Partial| partial.0.len() > bytes && !FixedHeader::is_whole(&partial.0);
         let slots = self.slots.iter().map(|(_, connection)| connection);
         let long = slots.filter(|connection| connection.partial.as_deref().is_some_and(is_long));
         long.map(|connection| connection.id).collect()

@@ -290,6 +290,7 @@ impl Driver {
             for id in self.connections.in_pieces(PIECES_BYTES) {
                 self.core.end_for_memory(id, now);
             }
+            self.core.handle_memory_full(now);
         }
         self.was_full = is_full;
         for round in 0.. {

@@ -121,6 +121,9 @@ impl Shard {
             self.note_full(no, now);
             self.note_filling(no, now);
         }
+        if self.shared.memory.is_full() {
+            self.note_hoard(no, now);
+        }
     }
 
     /// Sends a QoS 0 message, or drops it if its client is away or slow.

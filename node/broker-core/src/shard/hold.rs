@@ -6,16 +6,20 @@
 //! until it is told. A client whose own queue is half full is not held, since its acknowledgements come by
 //! the same connection: so no circle of clients waits for itself. Nor does a message of class
 //! `safety` hold anybody.
+//!
+//! Nobody waits for a subscriber that has been silent for as long as they would; and who says little goes on for a
+//! while, since it is not what fills the queue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use verge_model::{Class, Millis, Now};
-use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::{InboundPublish, QoS};
 
-use super::api::{ConnId, Mail, Output, SessionNo, ShardIndex};
+use super::api::{ConnId, Mail, Output, SessionNo, ShardConfig, ShardIndex};
 use super::full::{Full, may_reject};
-use super::{Shard, Timer};
+use super::{Session, Shard, Timer};
+use crate::meter::Bucket;
 use crate::pressure::Slow;
 use crate::shared::NodeShared;
 use crate::topics::Topic;
@@ -24,23 +28,42 @@ use crate::topics::Topic;
 /// does so for a small part of the time.
 const GIVEN_UP: Duration = Duration::from_secs(60);
 
+/// Sixteenths of a queue that those who say little may fill while others wait. Of its second half five are for what
+/// was under way.
+const SPARE_SIXTEENTHS: u64 = 3;
+
 /// Who does not keep up, and who waits, of this shard.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Holds {
     /// Sessions that do not keep up; until when they are awaited, or given up at least.
     slow: BTreeMap<SessionNo, (Slow, Millis)>,
+    /// What some of them were owed when memory was full, in bytes.
+    owed: BTreeMap<SessionNo, usize>,
     /// Connections that wait, by the session they wait for. Each waits once.
     held: BTreeMap<SessionNo, Vec<ConnId>>,
     /// Sessions whose queue is full.
     pub(super) full: BTreeMap<SessionNo, Full>,
     /// Whether a full queue may be a reason to refuse a PUBLISH.
     pub(super) rejects: bool,
+    /// Messages that may still go to sessions that are awaited, whichever those are.
+    spare: Bucket,
 }
 
 impl Holds {
-    /// Nobody, on this node.
-    pub(super) fn of(shared: &NodeShared) -> Self {
-        Self { rejects: may_reject(shared), ..Self::default() }
+    /// Nobody, on this shard.
+    pub(super) fn of(config: &ShardConfig, shared: &NodeShared) -> Self {
+        let spare =
+            config.queue_messages_max as u64 * SPARE_SIXTEENTHS / 16 / u64::from(config.count);
+        // A bucket gives what it holds, which is what comes in a second, and what comes during the longest hold.
+        let longest = Millis(1_000) + config.terms.publisher_hold_max;
+        Self {
+            slow: BTreeMap::new(),
+            owed: BTreeMap::new(),
+            held: BTreeMap::new(),
+            full: BTreeMap::new(),
+            rejects: may_reject(shared),
+            spare: Bucket::new(spare.saturating_mul(1_000) / longest.0, 0, Millis(0)),
+        }
     }
 
     /// Whether everybody keeps up.
@@ -52,18 +75,24 @@ impl Holds {
 impl Shard {
     /// The session for which a PUBLISH has to wait, if there is one.
     pub(super) fn awaited_by(
-        &self,
+        &mut self,
         publisher: SessionNo,
         topic: &Topic,
-        qos: QoS,
+        publish: &InboundPublish<'_>,
+        now: Now,
     ) -> Option<SessionNo> {
         let pressure = self.shared.router.pressure();
-        let owed = qos != QoS::AtMostOnce && topic.rules.class != Class::Safety;
+        let owed = publish.qos != QoS::AtMostOnce && topic.rules.class != Class::Safety;
         if !owed || !pressure.is_any() {
             return None;
         }
         let owed = topic.matches.locals.iter().filter(|found| found.qos != QoS::AtMostOnce);
-        pressure.awaited(publisher, owed.map(|found| found.session))
+        let awaited = pressure.awaited(publisher, owed.map(|found| found.session))?;
+        let count = self.turn.places_of(publish.payload.len()) as u64;
+        let goes_on = self.turn.intake.is_sparse()
+            && !self.shared.memory.is_full()
+            && self.holds.spare.take(count, now.mono);
+        (!goes_on).then_some(awaited)
     }
 
     /// Reads no more of a client until this session has room.
@@ -86,11 +115,27 @@ impl Shard {
         };
         // What is owed to a client that is away waits for it, up to the bound.
         let Some(conn) = session.conn else { return };
-        let due = now.mono + longest;
-        self.holds.slow.insert(no, (Slow::Awaited, due));
+        let (how, due) = match self.is_silent(session, longest, now) {
+            true => (Slow::GivenUp, now.mono + GIVEN_UP),
+            false => (Slow::Awaited, now.mono + longest),
+        };
+        self.holds.slow.insert(no, (how, due));
         self.timers.insert((due, Timer::Slow(no)));
-        self.shared.router.pressure().set(no, Slow::Awaited);
+        self.shared.router.pressure().set(no, how);
         self.free(conn);
+    }
+
+    /// Whether a client has left a message unacknowledged for so long. Who is held cannot be heard.
+    pub(super) fn is_silent(&self, session: &Session, long: Duration, now: Now) -> bool {
+        let conn = session.conn.and_then(|conn| self.conns.get(&conn));
+        session.outbound.unacknowledged_since().is_some_and(|since| since + long <= now.mono)
+            && conn.is_some_and(|conn| !conn.held)
+    }
+
+    /// If a session is awaited: the bytes that it was owed when this was first asked, which are `bytes` now.
+    pub(super) fn owed_when_awaited(&mut self, no: SessionNo, bytes: usize) -> Option<usize> {
+        let is_awaited = matches!(self.holds.slow.get(&no), Some((Slow::Awaited, _)));
+        is_awaited.then(|| *self.holds.owed.entry(no).or_insert(bytes))
     }
 
     /// A session is owed less than before, or its connection is lost.
@@ -98,12 +143,16 @@ impl Shard {
         self.note_room(no);
         let Some((how, due)) = self.holds.slow.get(&no).copied() else { return };
         let session = self.sessions.get(&no).filter(|session| !session.is_sealed());
+        let hoards = |session: &Session| self.hoards(session) && !session.is_durable();
         let is_slow = session.is_some_and(|session| match how {
-            Slow::Awaited => session.conn.is_some() && !session.outbound.has_room(),
+            Slow::Awaited => {
+                session.conn.is_some() && !session.outbound.has_room() || hoards(session)
+            }
             Slow::GivenUp => due > now.mono || !session.outbound.has_room(),
         });
         if !is_slow {
             self.holds.slow.remove(&no);
+            self.holds.owed.remove(&no);
             self.timers.remove(&(due, Timer::Slow(no)));
             self.shared.router.pressure().clear(no);
             self.relieve(no);
@@ -120,6 +169,7 @@ impl Shard {
         if before.0 == Slow::Awaited {
             self.shared.router.pressure().set(no, Slow::GivenUp);
             self.relieve(no);
+            self.note_hoard(no, now);
         }
     }
 
@@ -174,6 +224,7 @@ impl Shard {
             let held = session.conn.and_then(|conn| self.conns.get(&conn));
             assert!(held.is_none_or(|conn| !conn.held), "who does not keep up is read");
         }
+        assert!(self.holds.owed.keys().all(|no| self.holds.slow.contains_key(no)));
         let held = self.holds.held.values().flatten();
         assert!(held.clone().all(|conn| self.conns.get(conn).is_some_and(|conn| conn.held)));
         assert_eq!(held.count(), self.conns.values().filter(|conn| conn.held).count());

@@ -23,6 +23,12 @@ pub(super) const PACKET: usize = 3;
 /// An acknowledgement as fewer. One that [was due](Intake::was_due) does not count, nor does a [run](super::acks) of such.
 pub(super) const ACK: usize = 2;
 
+/// So many rows of a publication count as one more message: one for a thousand parked sessions is a millisecond's work.
+pub(super) const ROWS: usize = 4;
+
+/// A client says little while it has had fewer packets than so many in a turn.
+pub(super) const SPARSE_PACKETS: usize = 4;
+
 /// So many bytes of rows in a turn are much for one client: more than a window of 256 small publications makes.
 const STORED_BYTES_MUCH: usize = 128 * 1024;
 
@@ -68,6 +74,17 @@ impl Intake {
     /// Whether this stream has just had its piece.
     pub(super) fn is_spent_by(&self, via: Via) -> bool {
         self.taken >= PIECE && self.via == Some(via)
+    }
+
+    /// Whether the client whose packet is being handled says little.
+    pub(super) fn is_sparse(&self) -> bool {
+        self.taken < SPARSE_PACKETS * PACKET
+    }
+
+    /// Counts the rows of a publication.
+    #[inline]
+    pub(super) fn count_rows(&mut self, rows: usize) {
+        self.taken += rows / ROWS;
     }
 
     /// The packet that is being handled ends a debt. A client has only as many of these as it was sent messages, and if
@@ -146,9 +163,7 @@ impl Shard {
             return;
         }
         turn.intake.stored_bytes += turn.batch.bytes().saturating_sub(before.bytes);
-        let header = FixedHeader::decode(left).ok().flatten();
-        let has_more = header.is_some_and(|header| header.packet_size() <= left.len());
-        let is_much = has_more || turn.intake.stored_bytes >= STORED_BYTES_MUCH;
+        let is_much = FixedHeader::is_whole(left) || turn.intake.stored_bytes >= STORED_BYTES_MUCH;
         if is_much && turn.storing.last() != Some(&conn) {
             turn.storing.push(conn);
         }

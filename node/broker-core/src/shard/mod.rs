@@ -81,6 +81,7 @@ pub(crate) mod gathered;
 mod giver;
 mod gone;
 mod held;
+mod hoard;
 mod hold;
 mod imported;
 mod intake;
@@ -308,7 +309,7 @@ impl Shard {
             spare: Spare::default(),
             tally: Tally::default(),
             turn: Turn::new(&config, shared.incarnation),
-            holds: Holds::of(&shared),
+            holds: Holds::of(&config, &shared),
             config,
             shared,
             conns: Numbers::default(),

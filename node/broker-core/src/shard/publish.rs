@@ -55,7 +55,7 @@ impl Shard {
         let mut known = None;
         let pressed = publish.qos != QoS::AtMostOnce && self.shared.router.pressure().is_any();
         if pressed {
-            match self.room_for(via, no, publish) {
+            match self.room_for(via, no, publish, now) {
                 Ok(topic) => known = topic,
                 Err(awaited) => {
                     self.hold(via.conn, awaited);
@@ -159,7 +159,9 @@ impl Shard {
             return;
         }
         let batch = &mut self.turn.batch;
+        let rows = batch.len();
         let plan = self.planner.plan_accepted(&topic, &message, extent, served, now, batch);
+        self.turn.intake.count_rows(batch.len() - rows);
         // Without rows there is nothing to promise.
         let mut promise = None;
         if plan.stored || publish.qos == QoS::ExactlyOnce {
@@ -179,7 +181,7 @@ impl Shard {
         self.answer_publish(via, no, publish, plan, (reason, promise), now);
         // What is published to another topic than the client named holds it afterwards.
         if named.is_some()
-            && let Some(awaited) = self.awaited_by(no, &topic, publish.qos)
+            && let Some(awaited) = self.awaited_by(no, &topic, publish, now)
         {
             self.hold(via.conn, awaited);
         }
@@ -265,6 +267,7 @@ impl Shard {
         via: Via,
         no: SessionNo,
         publish: &InboundPublish<'_>,
+        now: Now,
     ) -> Result<Option<Box<Topic>>, SessionNo> {
         let Some(session) = self.sessions.get(&no).filter(|_| !self.is_named_otherwise(publish))
         else {
@@ -273,7 +276,7 @@ impl Shard {
         // What it says itself is noted when it is taken.
         let client = || self.positions.of_publish(via.conn, publish);
         let topic = self.planner.topic(publish.topic.as_str(), self.authors.of(session), client);
-        match self.awaited_by(no, &topic, publish.qos) {
+        match self.awaited_by(no, &topic, publish, now) {
             None => Ok(Some(topic)),
             Some(awaited) => {
                 self.planner.keep(topic);

@@ -30,6 +30,8 @@ pub(super) enum Timer {
     Retained(SessionNo),
     /// A session does not keep up.
     Slow(SessionNo),
+    /// A client is owed more than there is memory for.
+    Hoard(SessionNo),
     /// Sessions may leave memory.
     Leave,
     /// Something may be due for sessions that are not in memory.
@@ -76,6 +78,7 @@ impl Shard {
                 Timer::Repeated(no) => self.repeated_timeout(no, now),
                 Timer::Retained(no) => self.replay_ready(no),
                 Timer::Slow(no) => self.slow_timeout(no, now),
+                Timer::Hoard(no) => self.hoard_timeout(no, now),
                 Timer::Leave => self.leave_timeout(now),
                 Timer::Attend => self.attend_timeout(now),
                 Timer::Late(no) => self.late_timeout(no, now),

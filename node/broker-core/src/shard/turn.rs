@@ -337,7 +337,7 @@ impl Turn {
     /// Queues a delivery for the mail of this turn.
     pub(super) fn mail(&mut self, shard: ShardIndex, delivery: Delivery) {
         let bytes = delivery.message.queue_bytes();
-        self.mailed += if bytes < self.message_bytes { 1 } else { 1 + bytes / self.message_bytes };
+        self.mailed += self.places_of(bytes);
         self.deliveries[usize::from(shard.0)].push(delivery);
     }
 
@@ -438,6 +438,12 @@ impl Turn {
         if !std::mem::replace(&mut conn.dirty, true) {
             self.dirty.push_back(conn.id);
         }
+    }
+
+    /// As how many messages of a queue one with so many bytes counts.
+    #[inline]
+    pub(super) fn places_of(&self, bytes: usize) -> usize {
+        if bytes < self.message_bytes { 1 } else { 1 + bytes / self.message_bytes }
     }
 
     /// How many rows this turn has, and effects that wait for them.

@@ -56,6 +56,12 @@ impl FixedHeader {
         self.header_size + self.remaining_length
     }
 
+    /// Whether these bytes begin with a whole packet, by the length that its header names.
+    #[must_use]
+    pub fn is_whole(input: &[u8]) -> bool {
+        Self::decode(input).is_ok_and(|it| it.is_some_and(|it| it.packet_size() <= input.len()))
+    }
+
     /// Refuses a packet that is too large, whether or not its body is there.
     pub(crate) const fn check_size(&self, limits: &DecodeLimits) -> Result<(), DecodeError> {
         let (size, limit) = (self.packet_size(), limits.packet_bytes_max);

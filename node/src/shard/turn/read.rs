@@ -59,8 +59,10 @@ impl Driver {
             let mut buf = ReadBuf::new(&mut self.scratch[left.end..][..most]);
             let read = connection.transport.poll_read(cx, &mut buf);
             let count = buf.filled().len();
-            let is_all_taken =
-                || !is_whole(connection.partial()) && !is_whole(&self.scratch[left.clone()]);
+            let is_all_taken = || {
+                !FixedHeader::is_whole(connection.partial())
+                    && !FixedHeader::is_whole(&self.scratch[left.clone()])
+            };
             let is_heard = count == 0 && is_all_taken();
             connection.is_heard |= is_heard;
             let begins = !connection.has_partial() && (*left).is_empty();
@@ -105,6 +107,7 @@ impl Driver {
                 break;
             }
         }
+        self.is_busy = true;
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -184,11 +187,6 @@ impl Driver {
 /// Whether bytes that the core left are as many as a read, and not for want of more.
 fn is_backlog(left: &[u8]) -> bool {
     left.len() >= READ_BYTES && lacking(left).is_none()
-}
-
-/// Whether bytes that the core left begin with a whole packet.
-fn is_whole(left: &[u8]) -> bool {
-    FixedHeader::decode(left).is_ok_and(|it| it.is_some_and(|it| it.packet_size() <= left.len()))
 }
 
 /// Room for the rest of the packet that these bytes begin, as far as they warrant it: a length is only a client's

@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
+use bytes::BytesMut;
 use verge_mqtt_proto::AckKind;
 
 use super::bed::{Bed, LIMIT};
 use super::client::{Client, post, v5, want};
+use crate::memory::Memory;
 use crate::shard::api::Terms;
+use crate::shard::hoard::{GROWTH_BYTES_MAX, HOARD_BYTES, SILENCE};
+use crate::shard::hold::Holds;
 
 const HOLD: Duration = Duration::from_secs(1);
 
@@ -102,6 +106,105 @@ fn a_subscriber_that_stops_reading_is_given_up_and_then_its_bound_holds() {
     bed.wait(Duration::from_secs(60));
     assert_eq!(publish(&mut bed, publisher, "t", 6), LIMIT / 2);
     assert_eq!(counts(&bed), [2, 2, 1]);
+}
+
+#[test]
+fn security_nobody_waits_for_a_subscriber_that_has_long_been_silent() {
+    let mut bed = bed(1);
+    subscriber(&mut bed, "deaf", "t");
+    let publisher = publisher(&mut bed, "p");
+    assert_eq!(publish(&mut bed, publisher, "t", 1), 1);
+    bed.wait(HOLD);
+    assert_eq!(publish(&mut bed, publisher, "t", 12), 12);
+    assert_eq!(counts(&bed), [0, 0, 1]);
+}
+
+#[test]
+fn security_who_says_little_goes_on_while_who_fills_a_queue_waits() {
+    const QUEUE: usize = 320;
+    let mut bed = bed(1);
+    let shard = &mut bed.shards[0];
+    shard.config.queue_messages_max = QUEUE;
+    shard.holds = Holds::of(&shard.config, &shard.shared);
+    let slow = subscriber(&mut bed, "slow", "#");
+    let [hasty, sparse] = ["hasty", "sparse"].map(|id| publisher(&mut bed, id));
+    let flood = (1..=400).flat_map(|id| hasty.publish(post("a", "m").q1(id)));
+    bed.send(hasty, flood.collect::<BytesMut>());
+    assert_eq!(acknowledged(&mut bed, hasty), QUEUE / 2);
+    // Half of three sixteenths at once, and as many in the second that it lasts.
+    assert_eq!(publish(&mut bed, sparse, "b", 20), 20);
+    bed.wait(HOLD / 2);
+    assert_eq!(publish(&mut bed, sparse, "b", 40), 10 + 15);
+    assert_eq!(acknowledged(&mut bed, hasty), 0);
+    let got: usize = (0..10).map(|_| drain(&mut bed, slow)).sum();
+    assert_eq!(got, 400 + 20 + 40);
+}
+
+/// A node whose memory is full from 1,000 bytes on, with a subscriber of `t` and a publisher.
+fn small(is_durable: bool) -> (Bed, Client, Client) {
+    let mut bed = Bed::configured(1, |shared| shared.with_memory(Memory::with_max(1_000)));
+    let config = &mut bed.shards[0].config;
+    config.terms.publisher_hold_max = HOLD;
+    (config.queue_messages_max, config.queue_bytes_max) = (1_000, 16 * GROWTH_BYTES_MAX);
+    let hello = v5("hoarder").receive_maximum(1);
+    let hoarder = bed.connect(&if is_durable { hello.persistent() } else { hello });
+    bed.send(hoarder, hoarder.subscribe(1, want("t", 1)));
+    bed.got(hoarder);
+    let publisher = publisher(&mut bed, "p");
+    (bed, hoarder, publisher)
+}
+
+/// Publishes messages of which two are a hoard; how many were acknowledged.
+fn publish_large(bed: &mut Bed, client: Client, count: u16) -> usize {
+    let payload = "x".repeat(HOARD_BYTES / 2).leak();
+    (1..=count).for_each(|id| bed.send(client, client.publish(post("t", payload).q1(id))));
+    acknowledged(bed, client)
+}
+
+fn is_ended_for_memory(bed: &mut Bed, client: Client) -> bool {
+    bed.wait(Duration::ZERO);
+    bed.got(client).iter().any(|line| line.starts_with("disconnect Quota exceeded"))
+}
+
+#[test]
+fn security_who_is_silent_and_owed_much_is_ended_when_memory_is_full() {
+    for (is_durable, count, ends) in [(false, 3, true), (true, 2, true), (false, 1, false)] {
+        let (mut bed, hoarder, publisher) = small(is_durable);
+        publish_large(&mut bed, publisher, count);
+        bed.wait(SILENCE);
+        assert!(!is_ended_for_memory(&mut bed, hoarder));
+        bed.shared.memory.note(1_001);
+        let now = bed.clock();
+        bed.shards[0].handle_memory_full(now);
+        assert_eq!(is_ended_for_memory(&mut bed, hoarder), ends, "{is_durable} {count}");
+        if is_durable {
+            bed.shared.memory.note(0);
+            let back = bed.connect(&v5("hoarder").persistent());
+            assert_eq!(drain(&mut bed, back), usize::from(count), "it has lost nothing");
+        }
+    }
+}
+
+#[test]
+fn while_memory_is_full_publishers_wait_sooner_and_who_makes_no_room_is_ended() {
+    let (mut bed, hoarder, publisher) = small(false);
+    bed.shared.memory.note(1_001);
+    assert_eq!(publish_large(&mut bed, publisher, 10), 2);
+    assert_eq!(drain(&mut bed, hoarder), 10, "who reads loses nothing");
+    assert_eq!(acknowledged(&mut bed, publisher), 8);
+    assert_eq!(publish_large(&mut bed, publisher, 10), 3, "one is passed on, and not kept");
+    bed.wait(HOLD);
+    assert!(is_ended_for_memory(&mut bed, hoarder));
+    assert_eq!(acknowledged(&mut bed, publisher), 7);
+}
+
+#[test]
+fn security_who_fills_its_own_queue_is_ended_while_memory_is_full() {
+    let (mut bed, hoarder, _) = small(false);
+    bed.shared.memory.note(1_001);
+    let payload = "x".repeat(GROWTH_BYTES_MAX / 40).leak();
+    (1..=50).for_each(|id| bed.send(hoarder, hoarder.publish(post("t", payload).q1(id))));
+    assert!(is_ended_for_memory(&mut bed, hoarder));
 }
 
 #[test]

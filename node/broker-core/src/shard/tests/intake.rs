@@ -8,7 +8,7 @@ use verge_mqtt_proto::AckKind;
 use super::bed::Bed;
 use super::client::{post, v4, v5, want};
 use crate::shard::api::Output;
-use crate::shard::intake::{ACK, PACKET, PIECE};
+use crate::shard::intake::{ACK, PACKET, PIECE, ROWS};
 
 #[test]
 fn security_a_flood_of_whatever_packets_has_one_piece_in_a_turn() {
@@ -53,6 +53,21 @@ fn security_the_driver_is_told_of_who_gives_the_store_much_to_do() {
         assert_eq!(shard.turn.outputs.iter().any(is_it), is_told, "{count}");
         bed.settle();
     }
+}
+
+#[test]
+fn security_the_rows_of_a_publication_count_for_its_piece() {
+    let mut bed = Bed::new(1);
+    for number in 0..400 {
+        let parked = bed.connect(&v5(format!("parked-{number}").leak()).persistent());
+        bed.send(parked, parked.subscribe(1, want("t", 1)));
+        bed.lose(parked);
+    }
+    let client = bed.connect(&v5("flood"));
+    let all: Vec<u8> = (1..=50).flat_map(|id| client.publish(post("t", "m").q1(id))).collect();
+    let now = bed.clock();
+    let used = bed.shards[0].handle_bytes(client.conn, &all, now);
+    assert_eq!(used * 50 / all.len(), PIECE.div_ceil(PACKET + 400 / ROWS));
 }
 
 #[test]

@@ -113,6 +113,12 @@ impl Outbound {
         self.window.tell_time(now);
     }
 
+    /// When a message was sent that the client has not acknowledged yet, if one is timed. Older ones may be owed too.
+    #[must_use]
+    pub fn unacknowledged_since(&self) -> Option<Millis> {
+        self.window.timed.map(|_| self.window.since)
+    }
+
     /// Counts a message that is sent.
     #[inline]
     pub(super) fn note_sent(&mut self, id: PacketId) {

@@ -1,0 +1,69 @@
+//! Subscribers that do not take what they are owed, while the node's [memory](crate::memory) is full.
+//!
+//! Each queue has a bound, but not their sum: forty clients that never read would hold forty queues. So while memory
+//! is full, a client may be owed [little](HOARD_BYTES).
+//!
+//! - One that has been [silent](SILENCE) is disconnected with 0x97. A session that outlives its connection loses
+//!   nothing by that, and leaves memory.
+//! - Any other whose queue is only in memory is [awaited](super::hold) as if that were half full. It is disconnected
+//!   when it is given up, or when its queue [grows](GROWTH_BYTES_MAX) by what nobody can be held for.
+
+use std::time::Duration;
+
+use verge_model::Now;
+
+use super::api::SessionNo;
+use super::{Session, Shard, Timer};
+
+/// What a client may be owed, in bytes: half of what its socket holds.
+pub(super) const HOARD_BYTES: usize = 64 * 1024;
+
+/// Who has not acknowledged a message for so long is silent.
+pub(super) const SILENCE: Duration = Duration::from_secs(1);
+
+/// How much a queue may grow while it is awaited, in bytes: more than is under way between shards of small messages.
+pub(super) const GROWTH_BYTES_MAX: usize = 1024 * 1024;
+
+impl Shard {
+    /// The node's memory has become full.
+    pub fn handle_memory_full(&mut self, now: Now) {
+        let hoarders = self.sessions.values().filter(|session| self.hoards(session));
+        let mut hoarders: Vec<_> = hoarders.map(|session| session.no).collect();
+        hoarders.sort_unstable();
+        for no in hoarders {
+            self.note_hoard(no, now);
+        }
+    }
+
+    /// Whether a client is owed more than there is memory for.
+    #[inline]
+    pub(super) fn hoards(&self, session: &Session) -> bool {
+        self.shared.memory.is_full()
+            && session.conn.is_some()
+            && session.outbound.bytes() >= HOARD_BYTES
+    }
+
+    /// Looks at a session that may hoard. It is ended by a timer, since a message may be on its way to many.
+    pub(super) fn note_hoard(&mut self, no: SessionNo, now: Now) {
+        let Some(session) = self.sessions.get(&no).filter(|it| self.hoards(it)) else { return };
+        let bytes = session.outbound.bytes();
+        let mut ends = self.is_silent(session, SILENCE, now);
+        if !ends && !session.is_durable() {
+            self.note_filling(no, now);
+            ends = self
+                .owed_when_awaited(no, bytes)
+                .is_none_or(|then| bytes > then + GROWTH_BYTES_MAX);
+        }
+        if ends {
+            self.timers.insert((now.mono, Timer::Hoard(no)));
+        }
+    }
+
+    /// Ends its connection.
+    pub(super) fn hoard_timeout(&mut self, no: SessionNo, now: Now) {
+        let session = self.sessions.get(&no).filter(|session| self.hoards(session));
+        if let Some(conn) = session.and_then(|session| session.conn) {
+            self.end_for_memory(conn, now);
+        }
+    }
+}
