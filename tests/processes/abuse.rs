@@ -287,6 +287,24 @@ fn security_who_sends_halves_of_large_packets_ends_at_the_ceiling_of_memory() {
 }
 
 #[test]
+fn security_crowds_with_short_halves_of_packets_end_at_the_ceiling_of_memory() {
+    for (how, reason) in [("half-connect", "memory_full"), ("half-publish", "server")] {
+        let site = Site::new();
+        // With two shards a CONNECT is read by its listener.
+        let settings =
+            ["node.memory_bytes_max=67108864", "node.shards=2", "session.connect_timeout=5m"];
+        let mut node = site.node("small").with(settings).started();
+        let traffic = Traffic::at(&node);
+        // 150 MB, if all were kept.
+        crowd(&node, 5_000, how, &traffic);
+        assert!(node.log().contains("memory is full"));
+        assert!(node.closed_for(reason) > 0, "{how}");
+        until("there is room again", || Client::v5("late").try_connect(node.mqtt).is_ok());
+        traffic.end(&mut node, &format!("a crowd with a {how}"));
+    }
+}
+
+#[test]
 fn security_many_queues_that_nobody_reads_end_at_the_ceiling_of_memory() {
     const DEAF: u16 = 40;
     let site = Site::new();

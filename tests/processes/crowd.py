@@ -1,4 +1,4 @@
-"""Many connections at once: crowd.py PORT COUNT slow|silent|connect|vanish|together
+"""Many connections at once: crowd.py PORT COUNT slow|silent|connect|vanish|together|half-connect|half-publish
 
 slow: each sends a byte of a CONNECT every second. silent: none says anything. connect: each sends
 its CONNECT and waits for the answer. Ends with status 0 when every one was answered or closed, and
@@ -6,6 +6,9 @@ prints how many were accepted, and how many not. The accepted stay until standar
 
 vanish and together connect too. vanish: then each pings, and is silent until its Keep Alive is over.
 together: then all subscribe, all ping, and all say DISCONNECT.
+
+half-connect: each sends 30,000 bytes of a longer CONNECT, and does not wait. half-publish: each connects, and then
+sends as much of a PUBLISH.
 """
 
 import contextlib
@@ -20,7 +23,7 @@ import time
 ACCEPTED, UNAVAILABLE = b"\x20\x02\0\0", b"\x20\x02\0\x03"
 
 port, count, how = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
-speaks = how not in ("slow", "silent")
+speaks = how not in ("slow", "silent", "half-connect")
 _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
@@ -52,6 +55,14 @@ def all_say(said, answer):
         assert each.recv(16) == answer
 
 
+def all_send_half(sockets, first):
+    """Of 32,768 bytes; some sixty megabytes a second."""
+    for each in sockets:
+        with contextlib.suppress(OSError):
+            each.send(bytes([first, 0x80, 0x80, 0x02]) + bytes(30_000))
+        time.sleep(0.0005)
+
+
 selector = selectors.DefaultSelector()
 waiting = {}
 for number in range(count):
@@ -68,6 +79,9 @@ for number in range(count):
 
 answered = closed = sent = 0
 held = []
+if how == "half-connect":
+    held, waiting = list(waiting), {}
+    all_send_half(held, 0x10)
 deadline = time.monotonic() + 60
 while waiting:
     assert time.monotonic() < deadline, f"{len(waiting)} hang"
@@ -105,6 +119,8 @@ if how == "together":
     all_say(packet(0x82, b"\0\x01" + text(b"all") + b"\0"), packet(0x90, b"\0\x01\0"))
     all_say(packet(0xC0), packet(0xD0))
     all_say(packet(0xE0), b"")
+if how == "half-publish":
+    all_send_half(held, 0x30)
 if how == "vanish":
     # On a busy machine the first are closed already.
     for each in held:

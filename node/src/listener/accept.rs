@@ -3,7 +3,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use verge_broker_core::shared::NodeShared;
 use verge_mqtt_proto::DecodeLimits;
 
 use super::first_packet::{Verdict, judge};
-use super::gate::{self, Bench, Refusal};
+use super::gate::{self, Bench, NoBench, Refusal};
 use super::incoming::Incoming;
 use super::proxy::{self, ProxyError, Source};
 use super::steps;
@@ -68,6 +68,22 @@ impl Doorman {
     /// its shard does.
     fn only_shard(&self) -> Option<ShardIndex> {
         (self.shards.len() == 1).then_some(ShardIndex(0))
+    }
+
+    /// Lets a client go on introducing itself. While memory is full every CONNECT is refused, and only a few may get
+    /// that far: each may bring a hundred kilobytes.
+    pub(super) async fn within_memory<T, E: From<NoBench>>(
+        &self,
+        mut coming: Pin<&mut impl Future<Output = Result<T, E>>>,
+    ) -> Result<T, E> {
+        let mut standing = None;
+        std::future::poll_fn(|cx| {
+            if standing.is_none() && self.shared.memory.is_full() {
+                standing = Some(self.room.stand().ok_or(NoBench::Memory)?);
+            }
+            coming.as_mut().poll(cx)
+        })
+        .await
     }
 
     /// Shows an arrival to its shard.
@@ -169,6 +185,8 @@ fn rests(error: &io::Error) -> bool {
 enum NoConnection {
     #[error(transparent)]
     Proxy(#[from] ProxyError),
+    #[error(transparent)]
+    NoBench(#[from] NoBench),
     #[error("no CONNECT in time")]
     ConnectTimeout,
     #[error("TLS: {0}")]
@@ -186,6 +204,7 @@ impl NoConnection {
     fn label(&self) -> &'static str {
         match self {
             Self::Proxy(error) => error.label(),
+            Self::NoBench(error) => error.label(),
             Self::ConnectTimeout => "connect_timeout",
             Self::Tls(_) => "tls_handshake",
             Self::Request(_) => "websocket_handshake",
@@ -210,7 +229,8 @@ async fn welcome(
 ) -> Result<(), NoConnection> {
     let (place, bench) = places;
     let mut coming = pin!(spoken(listener, doorman, stream, peer, None));
-    let Ok(came) = timeout(doorman.connect_timeout, &mut coming).await else {
+    let Ok(came) = timeout(doorman.connect_timeout, doorman.within_memory(coming.as_mut())).await
+    else {
         // The time of a crowd ends at once, and it takes a while to close a socket.
         steps::small_step().await;
         return Err(NoConnection::ConnectTimeout);

@@ -29,6 +29,9 @@ pub(super) enum NoBench {
     /// The address has as many as one may have.
     #[error("too many clients of one address are connecting")]
     AddressFull,
+    /// It would be refused, and too many are on their way to be told so.
+    #[error("the node's memory is full")]
+    Memory,
 }
 
 impl NoBench {
@@ -37,6 +40,7 @@ impl NoBench {
         match self {
             Self::Full => "connecting_full",
             Self::AddressFull => "connecting_address_full",
+            Self::Memory => "memory_full",
         }
     }
 }

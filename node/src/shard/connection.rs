@@ -295,13 +295,11 @@ impl Connections {
             .is_some_and(|partial| partial.0.len() > bytes)
     }
 
-    /// Connections that left more than so many bytes of one packet. Whole packets that wait their turn do not count.
-    pub(super) fn in_pieces(&self, bytes: usize) -> Vec<ConnId> {
-        let is_long =
-            |partial: &Partial| partial.0.len() > bytes && !FixedHeader::is_whole(&partial.0);
-        let slots = self.slots.iter().map(|(_, connection)| connection);
-        let long = slots.filter(|connection| connection.partial.as_deref().is_some_and(is_long));
-        long.map(|connection| connection.id).collect()
+    /// Connections that left the start of a packet, and its bytes. Whole packets that wait their turn do not count.
+    pub(super) fn halves(&self) -> Vec<(ConnId, usize)> {
+        let left = self.slots.iter().map(|(_, connection)| (connection.id, connection.partial()));
+        let halves = left.filter(|(_, left)| !left.is_empty() && !FixedHeader::is_whole(left));
+        halves.map(|(id, left)| (id, left.len())).collect()
     }
 
     /// Ends a connection.

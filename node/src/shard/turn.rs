@@ -15,6 +15,7 @@
 
 mod apart;
 mod floods;
+mod halves;
 mod hear;
 mod queue;
 mod read;
@@ -33,7 +34,7 @@ use tokio::sync::mpsc;
 use tokio::time::Sleep;
 use verge_broker_core::authn::{PasswordCheck, PasswordVerdict};
 use verge_broker_core::shard::Shard;
-use verge_broker_core::shard::api::{ConnId, Mail, Output, PIECES_BYTES, ShardIndex, Ticket};
+use verge_broker_core::shard::api::{ConnId, Mail, Output, ShardIndex, Ticket};
 use verge_model::{Millis, Now};
 use verge_storage::{Batch, Promise};
 use verge_storage_rocksdb::{Backlog, Courtesy, WriterHandle};
@@ -145,6 +146,8 @@ pub(super) struct Driver {
     hearings: Vec<Hearing>,
     /// Whether the node's memory was full in the last turn.
     was_full: bool,
+    /// Bytes that connections were given to keep since [`Self::look_at_memory`] looked at them.
+    kept_bytes: usize,
     stopping: bool,
 }
 
@@ -205,6 +208,7 @@ impl Driver {
             is_overdue: false,
             hearings: Vec::new(),
             was_full: false,
+            kept_bytes: 0,
             stopping: false,
         }
     }
@@ -285,14 +289,7 @@ impl Driver {
             None => self.turn = Some(cx.waker().clone()),
         }
         let now = self.clock.now();
-        let is_full = self.core.is_memory_full();
-        if is_full && !self.was_full {
-            for id in self.connections.in_pieces(PIECES_BYTES) {
-                self.core.end_for_memory(id, now);
-            }
-            self.core.handle_memory_full(now);
-        }
-        self.was_full = is_full;
+        self.look_at_memory(now);
         for round in 0.. {
             if round == ROUNDS_MAX {
                 cx.waker().wake_by_ref();

@@ -23,6 +23,7 @@ use super::replay::Replay;
 use super::streams::Streams;
 use super::streams::api::Via;
 use super::{Listener, Shard, Timer, words};
+use crate::memory::Memory;
 use crate::spread::Numbered;
 
 /// Who speaks through a connection.
@@ -205,11 +206,11 @@ impl Shard {
         }
     }
 
-    /// Whether the node's memory is full: then the driver [ends](Self::end_for_memory) those who have sent
-    /// more than [`PIECES_BYTES`] of a packet, and not its end.
+    /// The node's memory. While it is full the driver [ends](Self::end_for_memory) those who have sent
+    /// more than [`PIECES_BYTES`] of a packet and not its end, or less if they are many.
     #[must_use]
-    pub fn is_memory_full(&self) -> bool {
-        self.shared.memory.is_full()
+    pub fn memory(&self) -> &Memory {
+        &self.shared.memory
     }
 
     /// Ends a connection for the memory it takes.

@@ -11,6 +11,7 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -220,7 +221,7 @@ async fn welcome(
         connection.close(CloseCode::Overloaded.varint(), error.to_string().as_bytes());
         return Err(error.into());
     }
-    let said = timeout(limit, async {
+    let said = pin!(async {
         let (send, recv) = match early {
             Some(streams) => streams,
             // In order of their ids, so the first is stream 0, the control stream.
@@ -232,6 +233,7 @@ async fn welcome(
             first_packet(doorman, transport.receiver(), subject.as_ref(), BytesMut::new()).await?;
         Ok::<_, NoConnection>((transport, subject, shard, bytes))
     });
+    let said = timeout(limit, doorman.within_memory(said));
     let outcome = said.await.unwrap_or(Err(NoConnection::ConnectTimeout));
     let (transport, subject, shard, bytes) = match outcome {
         Ok(said) => said,

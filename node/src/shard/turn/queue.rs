@@ -59,7 +59,9 @@ impl Driver {
             } else {
                 served += 1;
                 self.look_after(id, once_more);
-                ends_early = apart.is_enough(self.core.turn_so_far()) || self.has_read_enough();
+                ends_early = apart.is_enough(self.core.turn_so_far())
+                    || self.has_read_enough()
+                    || self.has_kept_much();
             }
         }
         self.served_others = served > 0;

@@ -137,6 +137,7 @@ impl Driver {
             }
             partial.extend_from_slice(&self.scratch[read.start..][..count]);
             read.start += count;
+            self.kept_bytes = self.kept_bytes.saturating_add(count);
             connection.keep_partial(partial);
             self.feed(id, now);
         }
@@ -163,6 +164,7 @@ impl Driver {
             let left = &self.scratch[left];
             let mut partial = Vec::with_capacity(left.len() + room_after(left));
             partial.extend_from_slice(left);
+            self.kept_bytes = self.kept_bytes.saturating_add(left.len());
             connection.keep_partial(partial);
         }
     }
