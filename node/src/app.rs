@@ -240,13 +240,14 @@ impl Node {
         let (admin_stop, admin_stopped) = watch::channel(false);
         let (want, wanted) = watch::channel(Wanted::default());
         let shard_count = shards.len();
+        let room = Room::new(sockets_max);
         let clients = Clients {
             config: &config,
             shared: &shared,
             clock,
             writer: writer.clone(),
             mailboxes: &mailboxes,
-            room: Room::new(sockets_max),
+            room: room.clone(),
             passwords: passwords.map(|(_, threads)| threads),
             alarm: alarm.clone(),
         };
@@ -286,7 +287,13 @@ impl Node {
         let every = config.sys.interval.0.0;
         let sys_stopped = admin_stopped.clone();
         let watched = (Arc::clone(&disk), Arc::clone(&shared));
-        threads.disk = Some(crate::disk::spawn(watched, alarm, admin_stopped.clone())?);
+        let shards = Arc::clone(&mailboxes.shards);
+        // What quinn is sent takes memory without a turn of any shard.
+        let when_full = move || {
+            room.say_memory_is_full();
+            shards.iter().for_each(ShardMailbox::wake);
+        };
+        threads.disk = Some(crate::disk::spawn(watched, when_full, alarm, admin_stopped.clone())?);
         threads.sys = Some(crate::sys::spawn(Arc::clone(&admin), every, sys_stopped)?);
         threads.admin = Some(admin_server.serve(admin::routes(admin), admin_stopped)?);
 

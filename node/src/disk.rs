@@ -18,12 +18,13 @@ use crate::shard::on_this_thread;
 /// How often the disk is looked at: a disk that takes 100 MB/s loses a reserve of 64 MB in as long.
 pub const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Starts the thread. It ends when `stop` is true.
+/// Starts the thread. It calls `when_full` after each look that finds memory full, and ends when `stop` is true.
 ///
 /// # Errors
 /// The system gives no thread.
 pub fn spawn(
     (store, shared): (Arc<RocksStore>, Arc<NodeShared>),
+    when_full: impl Fn() + Send + 'static,
     alarm: Alarm,
     mut stop: watch::Receiver<bool>,
 ) -> io::Result<JoinHandle<()>> {
@@ -37,7 +38,12 @@ pub fn spawn(
             loop {
                 tokio::select! {
                     _ = looks.tick() => store.look_after(),
-                    _ = at_memory.tick() => memory::look(&shared.memory),
+                    _ = at_memory.tick() => {
+                        memory::look(&shared.memory);
+                        if shared.memory.is_full() {
+                            when_full();
+                        }
+                    }
                     // An error says that the sender is gone, and with it the node.
                     _ = stop.wait_for(|stop| *stop) => return,
                 }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use verge_broker_core::rule::TopicRules;
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{
@@ -111,7 +111,6 @@ impl Bed {
             promise: Promise::Buffered,
             allow_anonymous: true,
             keep_alive_secs_max: 0,
-            is_vectored: false,
         };
         self.shard.handle_open(conn, info, self.now);
         let connect = Packet::Connect(Connect {
@@ -152,9 +151,10 @@ impl Bed {
             }
             while let Some(conn) = self.shard.poll_dirty() {
                 quiet = false;
-                let out = self.shard.output_mut(conn).expect("it is dirty");
-                self.delivered += answer(out, &mut answers);
-                out.clear();
+                let mut out = self.shard.unwritten(conn).expect("it is dirty");
+                // Payloads this small are copied, so it is one piece.
+                self.delivered += answer(out.chunk(), &mut answers);
+                out.advance(out.remaining());
                 self.shard.output_written(conn);
                 if !answers.is_empty() {
                     self.send(conn, &answers.split());

@@ -281,7 +281,6 @@ impl Listener {
     fn info(&self, peer: SocketAddr, certificate_subject: Option<Arc<str>>) -> ConnectionInfo {
         let terms = self.terms.load();
         ConnectionInfo {
-            is_vectored: self.asked.scheme == Scheme::Tcp,
             peer,
             listener: Arc::clone(&self.url),
             certificate_subject,

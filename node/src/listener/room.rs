@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use tokio::sync::Notify;
+
 /// Clients that are being told that there is no place, at once. More are closed without a word.
 pub(crate) const STANDING_MAX: usize = 128;
 
@@ -66,13 +68,19 @@ pub struct Room {
     sockets: Seats,
     sockets_max: usize,
     standing: Seats,
+    memory: Arc<Notify>,
 }
 
 impl Room {
     /// For so many.
     #[must_use]
     pub fn new(sockets_max: usize) -> Self {
-        Self { sockets: Seats::default(), sockets_max, standing: Seats::default() }
+        Self {
+            sockets: Seats::default(),
+            sockets_max,
+            standing: Seats::default(),
+            memory: Arc::default(),
+        }
     }
 
     /// Whether there is room for no more.
@@ -85,6 +93,16 @@ impl Room {
     pub(super) fn place(&self, seat: Seat, has_socket: bool) -> Result<Place, Full> {
         let socket = has_socket.then(|| self.sockets.take(self.sockets_max).ok_or(Full::Files));
         Ok(Place { _seat: seat, _socket: socket.transpose()? })
+    }
+
+    /// Tells those who [wait](Self::memory_is_full) for it.
+    pub fn say_memory_is_full(&self) {
+        self.memory.notify_waiters();
+    }
+
+    /// Ends when the node's memory is next found to be full.
+    pub(super) async fn memory_is_full(&self) {
+        self.memory.notified().await;
     }
 
     /// Room for as long as it takes to tell a client that it has no place.

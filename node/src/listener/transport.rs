@@ -10,6 +10,7 @@ use bytes::Buf;
 use rustix::net::{RecvFlags, SendFlags};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use verge_broker_core::shard::api::Unwritten;
 use verge_model::Millis;
 
 use super::quic::QuicTransport;
@@ -17,6 +18,9 @@ use super::quic::transport::Moved;
 
 use super::tls::stream::TlsStream;
 use super::ws::Ws;
+
+/// Most pieces of one write: more bytes than a socket takes at a time.
+pub(super) const PIECES_MAX: usize = 128;
 
 /// A client's transport.
 pub enum Transport {
@@ -30,6 +34,17 @@ pub enum Transport {
     Ws(Box<Ws<Socket>>),
     /// WebSocket on TLS.
     Wss(Box<Ws<TlsStream<Socket>>>),
+}
+
+/// Bytes that a connection keeps in memory.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Held {
+    /// Of packets and records whose end has not come.
+    pub begun: usize,
+    /// That have come, and wait for the node.
+    pub unread: usize,
+    /// That were written and have not left, if it takes no more.
+    pub unsent: usize,
 }
 
 /// A socket: of the runtime that accepted it, and then of the shard that serves its client.
@@ -236,34 +251,20 @@ impl Transport {
         }
     }
 
-    /// Writes what fits.
-    pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match self {
-            Self::Tcp(socket) => Pin::new(socket).poll_write(cx, bytes),
-            Self::Tls(stream) => Pin::new(&mut **stream).poll_write(cx, bytes),
-            Self::Quic(streams) => streams.poll_write(cx, bytes),
-            Self::Ws(stream) => Pin::new(&mut **stream).poll_write(cx, bytes),
-            Self::Wss(stream) => Pin::new(&mut **stream).poll_write(cx, bytes),
-        }
-    }
-
-    /// Writes what fits of bytes that may be in pieces: a bare socket takes several at once.
-    pub fn poll_write_buf(
+    /// Writes what fits of an output, and about `room` bytes at most.
+    pub fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
-        bytes: &impl Buf,
+        out: &mut Unwritten<'_>,
+        room: usize,
     ) -> Poll<io::Result<usize>> {
-        /// Most pieces of one write: more bytes than a socket takes at a time.
-        const PIECES_MAX: usize = 128;
-        let first = bytes.chunk();
-        if first.len() < bytes.remaining()
-            && let Self::Tcp(socket) = self
-        {
-            let mut pieces = [io::IoSlice::new(&[]); PIECES_MAX];
-            let count = bytes.chunks_vectored(&mut pieces);
-            return Pin::new(socket).poll_write_vectored(cx, &pieces[..count]);
+        match self {
+            Self::Tcp(socket) => poll_write_pieces(socket, cx, &out.take(room)),
+            Self::Tls(stream) => poll_write_pieces(&mut **stream, cx, &out.take(room)),
+            Self::Quic(streams) => streams.poll_write_out(cx, out),
+            Self::Ws(stream) => poll_write_pieces(&mut **stream, cx, &out.take(room)),
+            Self::Wss(stream) => poll_write_pieces(&mut **stream, cx, &out.take(room)),
         }
-        self.poll_write(cx, first)
     }
 
     /// Hands what TLS and WebSocket still hold to the socket.
@@ -284,6 +285,27 @@ impl Transport {
             Self::Quic(streams) => streams.poll_shutdown(cx),
             Self::Ws(stream) => Pin::new(&mut **stream).poll_shutdown(cx),
             Self::Wss(stream) => Pin::new(&mut **stream).poll_shutdown(cx),
+        }
+    }
+
+    /// What it keeps.
+    #[must_use]
+    pub fn held(&self) -> Held {
+        match self {
+            Self::Tcp(_) | Self::Ws(_) => Held::default(),
+            Self::Tls(stream) => stream.held(),
+            Self::Wss(stream) => stream.get_ref().held(),
+            Self::Quic(transport) => transport.held(),
+        }
+    }
+
+    /// Bytes of a TLS record whose end has not come.
+    #[inline]
+    #[must_use]
+    pub fn begun_record_bytes(&self) -> usize {
+        match self {
+            Self::Tls(_) | Self::Wss(_) => self.held().begun,
+            Self::Tcp(_) | Self::Ws(_) | Self::Quic(_) => 0,
         }
     }
 
@@ -321,6 +343,22 @@ impl Transport {
             Self::Quic(_) => None,
         }
     }
+}
+
+/// Writes what fits of bytes that may be in pieces, several at once.
+#[inline]
+fn poll_write_pieces(
+    stream: &mut (impl AsyncWrite + Unpin),
+    cx: &mut Context<'_>,
+    bytes: &impl Buf,
+) -> Poll<io::Result<usize>> {
+    let first = bytes.chunk();
+    if first.len() == bytes.remaining() {
+        return Pin::new(stream).poll_write(cx, first);
+    }
+    let mut pieces = [io::IoSlice::new(&[]); PIECES_MAX];
+    let count = bytes.chunks_vectored(&mut pieces);
+    Pin::new(stream).poll_write_vectored(cx, &pieces[..count])
 }
 
 /// A socket that the present runtime watches until a shard does.

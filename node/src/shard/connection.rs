@@ -14,15 +14,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use slab::Slab;
-use verge_broker_core::shard::api::ConnId;
+use verge_broker_core::shard::api::{ConnId, Pieces};
 use verge_model::Millis;
 use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
 use super::owed::Owed;
-use crate::listener::transport::{Ready, Transport};
+use crate::listener::transport::{Held, Ready, Transport};
 use crate::listener::{self, Bench, Place};
 
 /// How long a closed connection may take to read its last packet and end its side.
@@ -96,6 +95,14 @@ impl Connection {
         self.partial.as_ref().map_or(&[], |partial| &partial.0)
     }
 
+    /// What it keeps, beside its output.
+    pub(super) fn held(&self) -> Held {
+        let (mut held, left) = (self.transport.held(), self.partial());
+        *(if FixedHeader::is_whole(left) { &mut held.unread } else { &mut held.begun }) +=
+            left.len();
+        held
+    }
+
     /// Whether it floods, and it is not its turn.
     pub(super) fn waits_as_flood(&self) -> bool {
         self.floods || self.behind_writer
@@ -111,7 +118,7 @@ impl Connection {
 #[derive(Debug)]
 pub(super) struct Closing {
     /// What is still to be written.
-    pub(super) last: Bytes,
+    pub(super) last: Pieces,
     /// Whether this side's half has ended.
     pub(super) shut_down: bool,
 }
@@ -295,11 +302,8 @@ impl Connections {
             .is_some_and(|partial| partial.0.len() > bytes)
     }
 
-    /// Connections that left the start of a packet, and its bytes. Whole packets that wait their turn do not count.
-    pub(super) fn halves(&self) -> Vec<(ConnId, usize)> {
-        let left = self.slots.iter().map(|(_, connection)| (connection.id, connection.partial()));
-        let halves = left.filter(|(_, left)| !left.is_empty() && !FixedHeader::is_whole(left));
-        halves.map(|(id, left)| (id, left.len())).collect()
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ConnId, &Connection)> {
+        self.slots.iter().map(|(_, connection)| (connection.id, connection))
     }
 
     /// Ends a connection.
@@ -320,7 +324,7 @@ impl Connections {
     }
 
     /// Lets a connection write its last bytes and end, when it is looked after next.
-    pub(super) fn begin_close(&mut self, id: ConnId, last: Bytes, until: Millis) {
+    pub(super) fn begin_close(&mut self, id: ConnId, last: Pieces, until: Millis) {
         let Some(connection) = self.get_mut(id) else { return };
         connection.closing = Some(Box::new(Closing { last, shut_down: false }));
         (connection.partial, connection.bench) = (None, None);

@@ -3,17 +3,17 @@
 use std::io;
 use std::task::{Context, Poll};
 
-use bytes::{Buf, Bytes};
+use bytes::Buf as _;
 use socket2::SockRef;
 use tokio::io::ReadBuf;
-use verge_broker_core::shard::api::ConnId;
+use verge_broker_core::shard::api::{ConnId, Pieces};
 use verge_model::Now;
 
 use super::large::{LARGE_BYTES, Waits};
 use super::turn::{Driver, End, READ_BYTES};
 use crate::listener;
 use crate::listener::quic::transport::Moved;
-use crate::listener::transport::Socket;
+use crate::listener::transport::{Socket, Transport};
 
 /// Connections that are written to in one turn, and of those that wait as many: some microseconds each.
 const WRITES_A_TURN: usize = 128;
@@ -83,13 +83,19 @@ impl Driver {
     /// Writes what the transport takes, and says how many bytes; the connection's task goes on when it takes
     /// more.
     pub(super) fn write(&mut self, id: ConnId, now: Now) -> usize {
-        let low = self.core.output_bytes_high() / 2;
+        let (low, is_full) = (self.core.output_bytes_high() / 2, self.core.memory().is_full());
         let (Some(connection), Some(mut out)) =
             (self.connections.get_mut(id), self.core.unwritten(id))
         else {
             return 0;
         };
         let before = out.remaining();
+        let is_quic = if let Transport::Quic(transport) = &mut connection.transport {
+            transport.set_memory_full(is_full);
+            true
+        } else {
+            false
+        };
         let waker = connection.transport.waker();
         let mut cx = Context::from_waker(&waker);
         let written = loop {
@@ -107,7 +113,7 @@ impl Driver {
                 }
                 break connection.transport.poll_flush(&mut cx);
             }
-            match connection.transport.poll_write_buf(&mut cx, &(&mut out).take(room)) {
+            match connection.transport.poll_write(&mut cx, &mut out, room) {
                 Poll::Ready(Ok(0)) => break Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(Ok(count)) => out.advance(count),
                 Poll::Ready(Err(error)) => break Poll::Ready(Err(error)),
@@ -118,10 +124,16 @@ impl Driver {
         let blocked = written.is_pending();
         let was_blocked = std::mem::replace(&mut connection.write_blocked, blocked);
         if blocked && !was_blocked {
+            // Only now is it known that the transport keeps what it took earlier.
+            let unsent = connection.transport.held().unsent;
+            self.note_kept(unsent);
             self.wait_for_room(id);
+        } else if is_quic {
+            self.note_kept(before - after);
         }
         if blocked || was_blocked {
-            self.connections.owed.set(id, if blocked { after } else { 0 });
+            let grown = self.connections.owed.set(id, if blocked { after } else { 0 });
+            self.note_kept(grown);
         }
         if after == 0 {
             self.core.output_written(id);
@@ -159,14 +171,15 @@ impl Driver {
         let transport = &mut connection.transport;
         let (scratch, sockets) = (&mut self.scratch[..READ_BYTES], &self.sockets);
         let ended = (|| -> Poll<io::Result<()>> {
-            while !closing.last.is_empty() {
-                let written = transport.poll_write(cx, &closing.last);
+            let mut last = closing.last.unwritten();
+            while last.has_remaining() {
+                let written = transport.poll_write(cx, &mut last, usize::MAX);
                 if written.is_pending() {
                     sockets.watch_writes(transport.socket(), id);
                 }
                 match std::task::ready!(written)? {
                     0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                    count => closing.last.advance(count),
+                    count => last.advance(count),
                 }
             }
             if !closing.shut_down {
@@ -213,7 +226,7 @@ impl Driver {
             // The client is told why; WebSocket has it in place.
             Some(violation) => {
                 self.core.count_closed(violation.label());
-                self.close(id, Bytes::new(), now);
+                self.close(id, Pieces::default(), now);
             }
         }
         self.core.handle_closed(id, now);

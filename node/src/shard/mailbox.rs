@@ -78,6 +78,11 @@ impl<M: Weigh, C> Mailbox<M, C> {
         wake(inner);
     }
 
+    /// Wakes the reader's task, without mail.
+    pub fn wake(&self) {
+        wake(self.inner.lock());
+    }
+
     /// Puts a completion.
     pub fn complete(&self, completion: C) {
         let mut inner = self.inner.lock();

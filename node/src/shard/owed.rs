@@ -28,16 +28,30 @@ const DEEP_BYTES: usize = 4 * 1024 * 1024;
 pub(super) struct Owed {
     // Only those that are slow now.
     by_conn: FxHashMap<ConnId, usize>,
+    /// The same of their data streams together.
+    by_streams: FxHashMap<ConnId, usize>,
     bytes: usize,
     deep: FxHashSet<ConnId>,
 }
 
 impl Owed {
-    /// A connection is owed so many bytes now.
-    pub(super) fn set(&mut self, id: ConnId, bytes: usize) {
-        let before =
-            if bytes == 0 { self.by_conn.remove(&id) } else { self.by_conn.insert(id, bytes) };
-        self.bytes = self.bytes - before.unwrap_or(0) + bytes;
+    /// A connection is owed so many bytes now; how many more than before.
+    pub(super) fn set(&mut self, id: ConnId, bytes: usize) -> usize {
+        let before = replace(&mut self.by_conn, id, bytes);
+        self.bytes = self.bytes - before + bytes;
+        bytes.saturating_sub(before)
+    }
+
+    /// Its data streams are, of which some take no more.
+    pub(super) fn set_streams(&mut self, id: ConnId, bytes: usize) -> usize {
+        let before = replace(&mut self.by_streams, id, bytes);
+        self.bytes = self.bytes - before + bytes;
+        bytes.saturating_sub(before)
+    }
+
+    /// Whether they are owed anything.
+    pub(super) fn has_slow_streams(&self, id: ConnId) -> bool {
+        self.by_streams.contains_key(&id)
     }
 
     /// Whether the socket of a connection becomes deep now, and for good: together they hold so many bytes.
@@ -48,6 +62,7 @@ impl Owed {
     /// A connection has ended.
     pub(super) fn forget(&mut self, id: ConnId) {
         self.set(id, 0);
+        self.set_streams(id, 0);
         self.deep.remove(&id);
     }
 
@@ -61,6 +76,12 @@ impl Owed {
             one.min(OUTPUT_BYTES_LEAST)
         }
     }
+}
+
+/// What a connection was owed before.
+fn replace(owed: &mut FxHashMap<ConnId, usize>, id: ConnId, bytes: usize) -> usize {
+    let before = if bytes == 0 { owed.remove(&id) } else { owed.insert(id, bytes) };
+    before.unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -79,6 +100,16 @@ mod tests {
     }
 
     #[test]
+    fn data_streams_count_until_their_connection_ends() {
+        let mut owed = Owed::default();
+        owed.set(ConnId(1), 3);
+        owed.set_streams(ConnId(1), 5);
+        assert_eq!((owed.bytes, owed.has_slow_streams(ConnId(1))), (8, true));
+        owed.forget(ConnId(1));
+        assert_eq!((owed.bytes, owed.has_slow_streams(ConnId(1))), (0, false));
+    }
+
+    #[test]
     fn many_slow_connections_hold_less_each() {
         const ONE: usize = 1 << 20;
         const TOTAL: usize = 8 << 20;
@@ -86,7 +117,7 @@ mod tests {
         let mut highs = Vec::new();
         for id in 0..10 {
             owed.set(ConnId(id), 3);
-            owed.set(ConnId(id), ONE);
+            assert_eq!(owed.set(ConnId(id), ONE), ONE - 3);
             highs.push(owed.high(ONE, TOTAL));
         }
         let low = [OUTPUT_BYTES_LOW; 4];
@@ -94,7 +125,7 @@ mod tests {
         assert_eq!(highs[3..7], low);
         assert_eq!(highs[7..], [OUTPUT_BYTES_LEAST; 3]);
         assert_eq!(owed.high(1_000, TOTAL), 1_000, "never more than is configured");
-        (0..10).for_each(|id| owed.set(ConnId(id), 0));
+        assert!((0..10).all(|id| owed.set(ConnId(id), 0) == 0), "less is no growth");
         assert_eq!((owed.bytes, owed.by_conn.len(), owed.high(ONE, TOTAL)), (0, 0, ONE));
     }
 }

@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
-use verge_broker_core::shard::api::ConnId;
+use bytes::Buf as _;
+use verge_broker_core::shard::api::{ConnId, Pieces, Unwritten};
 use verge_broker_core::shard::streams::api::{StreamCode, StreamEnd, StreamNo};
 use verge_model::{Millis, Now};
 
@@ -92,7 +92,7 @@ impl Driver {
     /// Reads a stream while there is something and it is wanted. True if there may be more.
     fn read_stream(&mut self, id: ConnId, no: StreamNo, cx: &mut Context<'_>, now: Now) -> bool {
         for _ in 0..READS_MAX {
-            let owed = self.core.stream_output_mut(id, no).map_or(0, |out| out.len());
+            let owed = self.core.stream_output(id, no).map_or(0, |out| out.len());
             if owed >= self.core.output_bytes_high() || !self.core.wants_stream_bytes(id, no) {
                 return false;
             }
@@ -102,8 +102,8 @@ impl Driver {
                 continue;
             }
             let mut scratch = std::mem::take(&mut self.scratch);
-            let read = match self.stream(id, no) {
-                Some(stream) => stream.poll_read(cx, &mut scratch[..READ_BYTES]),
+            let read = match self.streams(id) {
+                Some(streams) => streams.poll_read(no, cx, &mut scratch[..READ_BYTES]),
                 None => Poll::Pending,
             };
             if let Poll::Ready(read) = &read {
@@ -134,6 +134,7 @@ impl Driver {
         let Transport::Quic(transport) = &mut connection.transport else { return };
         transport.raise_limits(no);
         transport.streams().framing.feed(&mut self.core, id, no, read, now);
+        self.note_kept(read.len());
     }
 
     /// The client reset a stream.
@@ -141,6 +142,17 @@ impl Driver {
         self.core.handle_stream_end(id, no, StreamEnd::Reset, now);
         if let Some(streams) = self.streams(id) {
             streams.remove(no);
+        }
+        self.note_owed(id, false);
+    }
+
+    /// Counts what the streams of a connection are owed, if one `is_slow` or was.
+    fn note_owed(&mut self, id: ConnId, is_slow: bool) {
+        if is_slow || self.connections.owed.has_slow_streams(id) {
+            let Some(last) = self.streams(id).map(|streams| streams.last_bytes()) else { return };
+            let owed = self.core.stream_output_bytes(id) + last;
+            let grown = self.connections.owed.set_streams(id, owed);
+            self.note_kept(grown);
         }
     }
 
@@ -150,23 +162,29 @@ impl Driver {
         let priority = self.core.stream_priority(id, no);
         let Some(connection) = self.connections.get_mut(id) else { return };
         let Transport::Quic(transport) = &mut connection.transport else { return };
+        transport.set_memory_full(self.core.memory().is_full());
         let waker = transport.waker();
-        let Some(stream) = transport.streams().get_mut(no) else { return };
-        let mut cx = Context::from_waker(&waker);
+        let streams = transport.streams();
+        let Some(stream) = streams.get_mut(no) else { return };
         let mut last = stream.last.take();
-        let (outcome, left, crossed) = if let Some(last) = &mut last {
-            let outcome = write_all(stream, &mut cx, last);
-            (outcome, last.len(), false)
-        } else {
-            let Some(out) = self.core.stream_output_mut(id, no) else { return };
-            stream.set_priority(priority);
-            let before = out.len();
-            let outcome = write_all(stream, &mut cx, out);
-            if out.is_empty() {
-                *out = BytesMut::new();
+        let was_blocked = stream.blocked_since.is_some();
+        let out = match &mut last {
+            Some(last) => last,
+            None => {
+                let Some(out) = self.core.stream_output(id, no) else { return };
+                stream.set_priority(priority);
+                out
             }
-            (outcome, out.len(), before >= low && out.len() < low)
         };
+        let before = out.len();
+        let outcome = write_all(streams, no, &mut Context::from_waker(&waker), out.unwritten());
+        let left = out.len();
+        if left == 0 {
+            *out = Pieces::default();
+        }
+        // The mark may have been lower when it was found full.
+        let crossed = last.is_none() && (before >= low || was_blocked) && left < low.min(before);
+        let Some(stream) = streams.get_mut(no) else { return };
         match outcome {
             Outcome::Stopped => return self.end_stream(id, no, now),
             Outcome::Lost => return,
@@ -184,11 +202,13 @@ impl Driver {
         match last {
             Some(_) if left == 0 => {
                 stream.finish();
-                transport.streams().remove(no);
+                streams.remove(no);
             }
             Some(rest) => stream.last = Some(rest),
             None => {}
         }
+        self.note_kept(before - left);
+        self.note_owed(id, left > 0);
         if crossed {
             self.core.handle_stream_writable(id, no, now);
             self.again = true;
@@ -201,13 +221,16 @@ impl Driver {
         &mut self,
         id: ConnId,
         no: StreamNo,
-        last: Bytes,
+        last: Pieces,
         code: Option<StreamCode>,
         now: Now,
     ) {
         let Some(streams) = self.streams(id) else { return };
         match code {
-            Some(code) => streams.reset(no, code.0),
+            Some(code) => {
+                streams.reset(no, code.0);
+                self.note_owed(id, false);
+            }
             None => {
                 if let Some(stream) = streams.get_mut(no) {
                     stream.last = Some(last);
@@ -244,6 +267,7 @@ impl Driver {
                 if let Some(streams) = self.streams(id) {
                     streams.reset(no, StreamCode::STALLED.0);
                 }
+                self.note_owed(id, false);
                 self.core.count_stream_reset("stalled");
             } else {
                 self.core.close_stream(id, no, StreamCode::STALLED, "stalled", now);
@@ -260,12 +284,17 @@ enum Outcome {
     Lost,
 }
 
-fn write_all(stream: &mut Stream, cx: &mut Context<'_>, bytes: &mut impl Buf) -> Outcome {
+fn write_all(
+    streams: &mut Streams,
+    no: StreamNo,
+    cx: &mut Context<'_>,
+    mut out: Unwritten<'_>,
+) -> Outcome {
     let mut any = false;
-    while bytes.has_remaining() {
-        match stream.poll_write(cx, bytes.chunk()) {
+    while out.has_remaining() {
+        match streams.poll_write(no, cx, &out) {
             Poll::Ready(Written::Bytes(count)) => {
-                bytes.advance(count);
+                out.advance(count);
                 any = true;
             }
             Poll::Ready(Written::Stopped) => return Outcome::Stopped,

@@ -15,8 +15,8 @@
 
 mod apart;
 mod floods;
-mod halves;
 mod hear;
+mod held;
 mod queue;
 mod read;
 mod rest;
@@ -41,6 +41,7 @@ use verge_storage_rocksdb::{Backlog, Courtesy, WriterHandle};
 
 pub(super) use self::hear::End;
 use self::hear::Hearing;
+use self::held::Shortage;
 pub(super) use self::read::READ_BYTES;
 use self::read::SCRATCH_BYTES;
 use self::rest::Rests;
@@ -144,8 +145,8 @@ pub(super) struct Driver {
     is_overdue: bool,
     /// Connections that end when they have no more to say.
     hearings: Vec<Hearing>,
-    /// Whether the node's memory was full in the last turn.
-    was_full: bool,
+    /// There if the node's memory was full in the last turn.
+    shortage: Option<Shortage>,
     /// Bytes that connections were given to keep since [`Self::look_at_memory`] looked at them.
     kept_bytes: usize,
     stopping: bool,
@@ -207,7 +208,7 @@ impl Driver {
             storing: VecDeque::new(),
             is_overdue: false,
             hearings: Vec::new(),
-            was_full: false,
+            shortage: None,
             kept_bytes: 0,
             stopping: false,
         }

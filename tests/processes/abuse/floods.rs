@@ -12,7 +12,7 @@ use crate::time::{millis, pause, until};
 use crate::traffic::{Traffic, shards};
 
 /// A PUBLISH at QoS 0 without properties.
-fn transient(topic: &str, payload: &[u8]) -> Vec<u8> {
+pub(super) fn transient(topic: &str, payload: &[u8]) -> Vec<u8> {
     packet(0x30, &[&text(topic)[..], &[0], payload].concat())
 }
 

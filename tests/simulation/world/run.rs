@@ -183,7 +183,7 @@ impl World {
                     }
                     Output::CheckPassword { .. } => unreachable!("no client has a password"),
                     Output::Close { conn, last, .. } => {
-                        written.push((conn, last));
+                        written.push((conn, last.into_bytes()));
                         closed.push(conn);
                     }
                 }
@@ -195,11 +195,11 @@ impl World {
             }
             while let Some(conn) = process.shards[shard].poll_dirty() {
                 let core = &mut process.shards[shard];
-                let Some(out) = core.output_mut(conn) else { continue };
+                let Some(out) = core.unwritten(conn).map(|mut out| out.take_all()) else {
+                    continue;
+                };
                 let (len, low) = (out.len(), core.output_bytes_high() / 2);
-                if let Some(out) = core.output_mut(conn) {
-                    written.push((conn, out.split().freeze()));
-                }
+                written.push((conn, out));
                 if len >= low {
                     core.handle_writable(conn, now);
                     again = true;
@@ -563,7 +563,6 @@ fn info(promise: Promise) -> ConnectionInfo {
         certificate_subject: None,
         promise,
         keep_alive_secs_max: 0,
-        is_vectored: false,
         allow_anonymous: true,
     }
 }

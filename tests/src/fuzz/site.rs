@@ -175,7 +175,6 @@ impl Site {
             promise: Promise::Buffered,
             allow_anonymous: true,
             keep_alive_secs_max: 0,
-            is_vectored: false,
         };
         let now = self.clock();
         self.shard.handle_open(ConnId(conn), info, now);
@@ -311,14 +310,14 @@ impl Site {
                     Output::HearOut { client, .. } => self.shard.handle_heard(&client, now),
                     Output::FeedStream { conn, stream } => self.feed_stream(conn, stream),
                     Output::CloseStream { conn, stream, last, code } => {
-                        self.tell(conn, stream, &last).ends.push(code);
+                        self.tell(conn, stream, &last.into_bytes()).ends.push(code);
                         if let Some(wire) = self.wire(conn) {
                             wire.forget(stream);
                         }
                     }
                     // Nobody has a password here: no users are configured.
                     Output::CheckPassword { .. } => unreachable!("no user is known"),
-                    Output::Close { conn, last, .. } => self.closed(conn, &last),
+                    Output::Close { conn, last, .. } => self.closed(conn, &last.into_bytes()),
                 }
             }
             while let Some(conn) = self.shard.poll_dirty() {
@@ -348,8 +347,8 @@ impl Site {
 
     fn read(&mut self, conn: ConnId) {
         let now = self.clock();
-        let Some(out) = self.shard.output_mut(conn) else { return };
-        let bytes = out.split();
+        let Some(mut out) = self.shard.unwritten(conn) else { return };
+        let bytes = out.take_all();
         self.shard.handle_writable(conn, now);
         self.tell(conn, StreamNo::CONTROL, &bytes);
         if let Some(wire) = self.wire(conn) {
@@ -360,8 +359,8 @@ impl Site {
 
     fn read_stream(&mut self, conn: ConnId, stream: StreamNo) {
         let now = self.clock();
-        let Some(out) = self.shard.stream_output_mut(conn, stream) else { return };
-        let bytes = out.split();
+        let Some(out) = self.shard.stream_output(conn, stream) else { return };
+        let bytes = out.unwritten().take_all();
         self.shard.handle_stream_writable(conn, stream, now);
         self.tell(conn, stream, &bytes);
         let version = self.wire(conn).and_then(|wire| wire.version);

@@ -82,7 +82,6 @@ impl Rig {
                 promise: Promise::Buffered,
                 allow_anonymous: true,
                 keep_alive_secs_max: 0,
-                is_vectored: false,
             },
         }
     }
@@ -213,14 +212,18 @@ impl Rig {
             }
         }
         while let Some(conn) = shard.poll_dirty() {
-            let Some(out) = shard.output_mut(conn) else { continue };
-            self.bytes_out += out.len() as u64;
+            let Some(mut out) = shard.unwritten(conn) else { continue };
+            self.bytes_out += out.remaining() as u64;
             self.writes += 1;
             if self.reads {
                 let client = Client { conn, shard: index };
-                read(client, out, &mut self.unanswered);
+                if out.chunk().len() == out.remaining() {
+                    read(client, out.chunk(), &mut self.unanswered);
+                } else {
+                    read(client, &out.take_all(), &mut self.unanswered);
+                }
             }
-            out.clear();
+            out.advance(out.remaining());
             if self.gives_back {
                 shard.output_written(conn);
             }
@@ -230,7 +233,7 @@ impl Rig {
 }
 
 /// Notes which packets must be answered, and with what.
-fn read(client: Client, out: &mut BytesMut, unanswered: &mut Vec<(Client, AckKind, PacketId)>) {
+fn read(client: Client, mut out: &[u8], unanswered: &mut Vec<(Client, AckKind, PacketId)>) {
     let limits = DecodeLimits::default();
     while let Some((packet, size)) = decode(out, VERSION, &limits).expect("the broker is right") {
         match packet {

@@ -21,7 +21,7 @@ pub use super::copying::{CopyMail, CopySaid};
 pub use super::drain::{DrainPlan, DrainView};
 pub use super::journal::{HandoverView, Side};
 pub use super::last_words::{WillMail, WillSaid};
-pub use super::pieces::Unwritten;
+pub use super::pieces::{Pieces, Unwritten};
 pub use super::reads::{QUEUE_READS_MAX, QueuePage, QueueRead};
 pub use super::steer::{STEERED, SteeringTerms};
 pub use super::streams::api::{StreamCode, StreamEnd, StreamKind, StreamNo};
@@ -90,9 +90,6 @@ pub struct ConnectionInfo {
     pub allow_anonymous: bool,
     /// Longest keep alive the transport can hold, in seconds; 0 for any.
     pub keep_alive_secs_max: u16,
-    /// Whether this listener's transports write several pieces at once. Their output is then taken by
-    /// [`Shard::unwritten`](super::Shard::unwritten) only.
-    pub is_vectored: bool,
 }
 
 /// One message for one session of another (or this) shard. Its row, if any, was written by the
@@ -418,7 +415,7 @@ pub enum Output {
         /// The stream.
         stream: StreamNo,
         /// Its last output, to be followed by FIN; none if it is reset.
-        last: Bytes,
+        last: Pieces,
         /// RESET_STREAM and STOP_SENDING with this code; `None`: FIN.
         code: Option<StreamCode>,
     },
@@ -438,7 +435,7 @@ pub enum Output {
         /// The connection.
         conn: ConnId,
         /// Its last output.
-        last: Bytes,
+        last: Pieces,
         /// Whether the client has said DISCONNECT: it says, and waits for, nothing more.
         is_over: bool,
     },

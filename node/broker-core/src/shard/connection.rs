@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use verge_model::{ClientKey, Now, UnixMillis};
 use verge_mqtt_proto::packet::ping::PINGRESP;
 use verge_mqtt_proto::topic::alias::OutboundAliases;
@@ -207,7 +207,7 @@ impl Shard {
     }
 
     /// The node's memory. While it is full the driver [ends](Self::end_for_memory) those who have sent
-    /// more than [`PIECES_BYTES`] of a packet and not its end, or less if they are many.
+    /// more than [`PIECES_BYTES`] of a packet and not its end, and those who hold most otherwise.
     #[must_use]
     pub fn memory(&self) -> &Memory {
         &self.shared.memory
@@ -215,7 +215,10 @@ impl Shard {
 
     /// Ends a connection for the memory it takes.
     pub fn end_for_memory(&mut self, id: ConnId, now: Now) {
-        self.disconnect_saying(id, ReasonCode::QuotaExceeded, "the node's memory is full", now);
+        let Some(conn) = self.conns.get_mut(&id) else { return };
+        let cause = CloseCause::MemoryFull;
+        let reason = CloseReason { cause, ..conn.machine.close(cause.reason_code()) };
+        self.close_for(id, &reason, now);
     }
 
     /// Does what a client asks for on one of its streams. False if the packet must wait: it is to be
@@ -353,7 +356,7 @@ impl Shard {
         if let Some(armed) = conn.armed.at() {
             self.timers.remove(&(armed, Timer::Connection(id)));
         }
-        let last: Bytes = conn.take_output();
+        let last = conn.take_output();
         self.turn.outputs.push_back(Output::Close { conn: id, last, is_over });
     }
 

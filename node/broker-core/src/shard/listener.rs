@@ -18,8 +18,6 @@ pub(super) struct Listener {
     /// Whether a client without credentials may connect.
     pub(super) allow_anonymous: bool,
     keep_alive_secs_max: u16,
-    /// Whether its transports write several pieces at once.
-    pub(super) is_vectored: bool,
     /// What the node allows on its connections.
     pub(super) machine: Arc<ConnectionConfig>,
 }
@@ -46,7 +44,6 @@ impl Listeners {
             promise,
             allow_anonymous: of.allow_anonymous,
             keep_alive_secs_max: of.keep_alive_secs_max,
-            is_vectored: of.is_vectored,
             machine: Arc::clone(&of.machine),
         });
         self.0.push(Arc::clone(&listener));
@@ -78,7 +75,6 @@ impl Listeners {
             promise: info.promise,
             allow_anonymous: info.allow_anonymous,
             keep_alive_secs_max: info.keep_alive_secs_max,
-            is_vectored: info.is_vectored,
             machine: Arc::new(machine),
         });
         self.0.push(Arc::clone(&listener));
@@ -120,7 +116,6 @@ mod tests {
             promise: Promise::Buffered,
             allow_anonymous: true,
             keep_alive_secs_max,
-            is_vectored: false,
         };
         let mut listeners = Listeners::default();
         let first = listeners.of(&info("tcp://a", 0), &config);

@@ -150,7 +150,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use verge_mesh_proto::RouteHead;
 use verge_model::{Claim, ClientKey, MessageId, Millis, NodeKey, Now};
@@ -517,12 +517,6 @@ impl Shard {
                 return Some(conn);
             }
         }
-    }
-
-    /// Bytes to write to a connection that is not written in pieces; the driver removes what it wrote, and
-    /// says so when that was all ([`Shard::output_written`]).
-    pub fn output_mut(&mut self, conn: ConnId) -> Option<&mut BytesMut> {
-        self.conns.get_mut(&conn).map(|state| &mut state.out)
     }
 
     /// Everything in the connection's output was written: it needs no memory now.

@@ -9,6 +9,7 @@ use verge_mqtt_proto::{Ack, AckKind, Encode, PacketId, Publish, PublishParts, Qo
 
 use super::api::StreamNo;
 use super::connection::Conn;
+use super::pieces::is_shared;
 use super::session::Session;
 use super::tally::Tally;
 use super::turn::{Effect, Turn};
@@ -136,16 +137,18 @@ pub(super) fn write_publish(
     publish: &mut Publish<'_>,
     kept: Option<&Bytes>,
 ) -> bool {
-    let shared = kept.filter(|payload| conn.shares(payload) && stream.is_control());
+    let shared = kept.filter(|payload| is_shared(payload));
     let version = conn.version();
     let limit = conn.machine.client_packet_bytes_max();
     // On other streams than the control stream none are used: aliases are a stream's own.
     let Some(aliases) = conn.aliases.as_mut().filter(|_| stream.is_control()) else {
-        if let Some(payload) = shared {
-            return conn.write_shared(publish, payload);
-        }
-        let Some(out) = conn.output_for(stream, class) else { return false };
-        return publish.encode_within(version, limit, out).is_ok();
+        return match shared {
+            Some(payload) if stream.is_control() => conn.write_shared(publish, payload),
+            Some(payload) => conn.write_shared_on((stream, class), publish, payload),
+            None => conn
+                .output_for(stream, class)
+                .is_some_and(|out| publish.encode_within(version, limit, out).is_ok()),
+        };
     };
     let size = publish.encoded_len(version);
     if size > limit {

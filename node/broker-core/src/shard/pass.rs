@@ -7,6 +7,7 @@ use verge_mqtt_proto::{Encode, InboundPublish, PacketId, Publish, QoS};
 use super::Shard;
 use super::connection::Conn;
 use super::outgoing::write_publish;
+use super::pieces::is_shared;
 use super::session::Session;
 use super::streams::api::Via;
 use super::tally::Tally;
@@ -31,16 +32,16 @@ impl Frames {
         self.payload = None;
     }
 
-    /// The one copy of the payload, if it is shared with this connection.
+    /// The one copy of the payload, if it is shared.
     #[inline]
-    pub(super) fn shared(&mut self, conn: &Conn, payload: &[u8]) -> Option<&Bytes> {
+    pub(super) fn shared(&mut self, payload: &[u8]) -> Option<&Bytes> {
         let copy = || Bytes::copy_from_slice(payload);
-        conn.shares(payload).then(|| &*self.payload.get_or_insert_with(copy))
+        is_shared(payload).then(|| &*self.payload.get_or_insert_with(copy))
     }
 
     /// Writes the packet, if the client takes packets of its size.
     pub(super) fn write(&mut self, conn: &mut Conn, publish: &Publish<'_>) -> bool {
-        if let Some(payload) = self.shared(conn, publish.payload) {
+        if let Some(payload) = self.shared(publish.payload) {
             return conn.write_shared(publish, payload);
         }
         let version = conn.version();
@@ -96,7 +97,7 @@ impl Shard {
             } else {
                 let mut own = publish();
                 identify(&mut own, found);
-                let shared = self.frames.shared(conn, inbound.payload);
+                let shared = self.frames.shared(inbound.payload);
                 write_publish(conn, stream, topic.rules.class, &mut own, shared)
             };
             if written {

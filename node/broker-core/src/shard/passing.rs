@@ -147,7 +147,7 @@ impl Shard {
             frames.write(conn, &publish)
         } else {
             identify(&mut publish, found);
-            let shared = frames.shared(conn, inbound.payload);
+            let shared = frames.shared(inbound.payload);
             write_publish(conn, StreamNo::CONTROL, class, &mut publish, shared)
         };
         if !written {

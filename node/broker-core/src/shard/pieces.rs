@@ -10,16 +10,25 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
+use rustc_hash::FxHashMap;
+use verge_model::Class;
 use verge_mqtt_proto::Publish;
 
 use super::Shard;
 use super::api::ConnId;
 use super::connection::Conn;
+use super::streams::api::StreamNo;
 
 /// Smallest payload that is shared. Below it a copy costs less than to keep track.
 const SHARED_BYTES_MIN: usize = 4 * 1024;
 
-/// Shared payloads in a connection's output, which count for its high mark.
+/// Whether such a payload is shared between outputs, and not copied.
+#[inline]
+pub(super) fn is_shared(payload: &[u8]) -> bool {
+    payload.len() >= SHARED_BYTES_MIN
+}
+
+/// Shared payloads in the output of a connection or of a stream, which count for its high mark.
 #[derive(Debug, Default)]
 pub(super) struct Payloads {
     /// Each with the number of own bytes between the one before and itself. Never none.
@@ -37,10 +46,69 @@ pub struct Unwritten<'a> {
     payloads: &'a mut Option<Box<Payloads>>,
 }
 
+/// An output that owns its bytes: that of a data stream, or the last of a connection.
+#[derive(Debug, Default)]
+pub struct Pieces {
+    pub(super) own: BytesMut,
+    pub(super) payloads: Option<Box<Payloads>>,
+}
+
+impl Pieces {
+    /// What is left of it.
+    pub fn unwritten(&mut self) -> Unwritten<'_> {
+        Unwritten { own: &mut self.own, payloads: &mut self.payloads }
+    }
+
+    /// Its length in bytes.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.own.len() + self.payloads.as_ref().map_or(0, |payloads| payloads.bytes)
+    }
+
+    /// Whether all is written.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// [All of it](Unwritten::take_all).
+    #[must_use]
+    pub fn into_bytes(mut self) -> Bytes {
+        self.unwritten().take_all()
+    }
+}
+
 impl Shard {
     /// All of a connection's output; the driver says when it is written ([`Shard::output_written`]).
     pub fn unwritten(&mut self, conn: ConnId) -> Option<Unwritten<'_>> {
         self.conns.get_mut(&conn).map(Conn::unwritten)
+    }
+
+    /// The bytes of memory that the outputs of these connections take, those of their streams included, in the same
+    /// order. Of a payload that some of them share each has its part.
+    #[must_use]
+    pub fn output_memory(&self, conns: &[ConnId]) -> Vec<usize> {
+        let outputs = |id: &ConnId| {
+            let conn = self.conns.get(id).into_iter();
+            conn.flat_map(|conn| {
+                let streams = conn.stream_outputs().map(|out| (&out.own, &out.payloads));
+                streams.chain([(&conn.out, &conn.payloads)])
+            })
+        };
+        let payloads = |id| {
+            let all = outputs(id).filter_map(|(_, payloads)| payloads.as_deref());
+            // A payload is known by its end, however much of it was written.
+            all.flat_map(|it| &it.queue).map(|(_, it)| (it.as_ptr_range().end, it.len()))
+        };
+        let mut holders = FxHashMap::<_, usize>::default();
+        for (end, _) in conns.iter().flat_map(payloads) {
+            *holders.entry(end).or_default() += 1;
+        }
+        let memory = |id| {
+            let shared = payloads(id).map(|(end, bytes)| bytes / holders[&end]);
+            outputs(id).map(|(own, _)| own.len()).chain(shared).sum()
+        };
+        conns.iter().map(memory).collect()
     }
 }
 
@@ -55,23 +123,29 @@ impl Conn {
         fits
     }
 
-    /// All that is unwritten, in one piece.
-    pub(super) fn take_output(&mut self) -> Bytes {
-        if self.payloads.is_none() {
-            return self.out.split().freeze();
+    /// The same to a data stream.
+    pub(super) fn write_shared_on(
+        &mut self,
+        (stream, class): (StreamNo, Class),
+        publish: &Publish<'_>,
+        payload: &Bytes,
+    ) -> bool {
+        let (version, limit) = (self.version(), self.machine.client_packet_bytes_max());
+        let Some(out) = self.stream_output_for(stream, class) else { return false };
+        let fits = publish.encode_head(version, limit, &mut out.own).is_ok();
+        if fits {
+            out.unwritten().push(payload.clone());
         }
-        let all = self.out_len();
-        self.unwritten().copy_to_bytes(all)
+        fits
+    }
+
+    /// All that is unwritten.
+    pub(super) fn take_output(&mut self) -> Pieces {
+        Pieces { own: std::mem::take(&mut self.out), payloads: self.payloads.take() }
     }
 
     fn unwritten(&mut self) -> Unwritten<'_> {
         Unwritten { own: &mut self.out, payloads: &mut self.payloads }
-    }
-
-    /// Whether such a payload is shared with it, and not copied.
-    #[inline]
-    pub(super) fn shares(&self, payload: &[u8]) -> bool {
-        payload.len() >= SHARED_BYTES_MIN && self.listener.is_vectored
     }
 
     /// Bytes to be written to the control stream.
@@ -82,6 +156,21 @@ impl Conn {
 }
 
 impl Unwritten<'_> {
+    /// The [next piece](Buf::chunk), if it is a shared payload: who keeps what it writes need not copy it.
+    #[must_use]
+    pub fn shared(&self) -> Option<&Bytes> {
+        let (before, payload) = self.payloads.as_ref()?.queue.front()?;
+        (*before == 0).then_some(payload)
+    }
+
+    /// Takes all of it, in one piece; shared payloads are copied.
+    pub fn take_all(&mut self) -> Bytes {
+        match self.payloads {
+            None => self.own.split().freeze(),
+            Some(_) => self.copy_to_bytes(self.remaining()),
+        }
+    }
+
     fn push(&mut self, payload: Bytes) {
         let payloads = self.payloads.get_or_insert_default();
         let before = self.own.len() - std::mem::replace(&mut payloads.own, self.own.len());

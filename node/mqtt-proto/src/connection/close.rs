@@ -57,6 +57,9 @@ pub enum CloseCause {
     /// No packet for one and a half times the Keep Alive.
     #[error("no packet within one and a half times the keep alive [MQTT-3.1.2-22]")]
     KeepAliveTimeout,
+    /// The Server has no memory for what the client makes it keep.
+    #[error("the node's memory is full")]
+    MemoryFull,
     /// The Server closes by its own decision, for this reason.
     #[error("closed by the server: {}", .0.name())]
     Server(ReasonCode),
@@ -80,7 +83,7 @@ impl CloseCause {
             Self::ClientIdEmpty => ReasonCode::ClientIdentifierNotValid,
             Self::ReceiveMaximumExceeded => ReasonCode::ReceiveMaximumExceeded,
             Self::TopicAlias(AliasError::OutOfRange(_)) => ReasonCode::TopicAliasInvalid,
-            Self::TopicAlias(AliasError::TooLong) => ReasonCode::QuotaExceeded,
+            Self::TopicAlias(AliasError::TooLong) | Self::MemoryFull => ReasonCode::QuotaExceeded,
             Self::ConnectTimeout => ReasonCode::MaximumConnectTime,
             Self::KeepAliveTimeout => ReasonCode::KeepAliveTimeout,
             Self::Server(reason) => reason,
@@ -112,6 +115,7 @@ impl CloseCause {
             Self::TopicAlias(_) => "topic_alias",
             Self::ConnectTimeout => "connect_timeout",
             Self::KeepAliveTimeout => "keep_alive_timeout",
+            Self::MemoryFull => "memory_full",
             Self::Server(_) => "server",
         }
     }

@@ -21,6 +21,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use verge_broker_core::shard::api::PIECES_BYTES;
 
 use super::close::{CloseCode, handshake_label};
 use super::endpoint::Door;
@@ -212,7 +213,7 @@ async fn welcome(
     let Places { place, mut bench, handshake } = places;
     let limit = doorman.connect_timeout;
     poll_fn(|cx| steps::poll_step(cx)).await;
-    let (connection, early) = timeout(limit, shake_hands(incoming))
+    let (connection, early) = timeout(limit, doorman.within_memory(pin!(shake_hands(incoming))))
         .await
         .map_err(|_| NoConnection::HandshakeTimeout)??;
     drop(handshake);
@@ -221,6 +222,7 @@ async fn welcome(
         connection.close(CloseCode::Overloaded.varint(), error.to_string().as_bytes());
         return Err(error.into());
     }
+    // It outlives the wait: a transport that is dropped closes with a code of its own.
     let said = pin!(async {
         let (send, recv) = match early {
             Some(streams) => streams,
@@ -231,14 +233,24 @@ async fn welcome(
         let mut transport = Box::new(QuicTransport::new(connection.clone(), send, recv, peer));
         let (shard, bytes) =
             first_packet(doorman, transport.receiver(), subject.as_ref(), BytesMut::new()).await?;
+        transport.note_taken(bytes.len());
         Ok::<_, NoConnection>((transport, subject, shard, bytes))
+    });
+    let said = pin!(async {
+        tokio::select! {
+            biased;
+            said = said => said,
+            () = holds_too_much(doorman, &connection) => Err(NoBench::Memory.into()),
+        }
     });
     let said = timeout(limit, doorman.within_memory(said));
     let outcome = said.await.unwrap_or(Err(NoConnection::ConnectTimeout));
     let (transport, subject, shard, bytes) = match outcome {
         Ok(said) => said,
         Err(error) => {
-            connection.close(CloseCode::ControlStreamDown.varint(), error.to_string().as_bytes());
+            let is_full = matches!(error, NoConnection::NoBench(_));
+            let code = if is_full { CloseCode::Overloaded } else { CloseCode::ControlStreamDown };
+            connection.close(code.varint(), error.to_string().as_bytes());
             return Err(error);
         }
     };
@@ -262,6 +274,17 @@ async fn welcome(
         });
     }
     Ok(())
+}
+
+/// Ends when memory is full and a client has sent more than a CONNECT is. quinn keeps what comes on its other streams,
+/// of which nobody is told.
+async fn holds_too_much(doorman: &Doorman, connection: &Connection) {
+    loop {
+        doorman.room.memory_is_full().await;
+        if connection.stats().udp_rx.bytes > PIECES_BYTES as u64 {
+            return;
+        }
+    }
 }
 
 /// Answers a CONNECT beyond the rate, and ends the connection in order.

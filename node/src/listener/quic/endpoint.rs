@@ -38,7 +38,7 @@ pub(super) const STREAM_WINDOW: u32 = 64 * 1024;
 
 /// Bytes in flight, or waiting in quinn, to one client. More waits in the session's queue, where it
 /// can expire: with megabytes here a lossy link would be seconds behind.
-const SEND_WINDOW: u64 = 256 * 1024;
+pub(super) const SEND_WINDOW: u32 = 256 * 1024;
 
 /// Longest keep alive of a 5.0 client on QUIC.
 pub const KEEP_ALIVE_SECS_MAX: u16 = 1_200;
@@ -121,7 +121,7 @@ fn transport() -> TransportConfig {
         .max_concurrent_uni_streams(UNI_STREAMS.into())
         .stream_receive_window(STREAM_WINDOW.into())
         .receive_window(VarInt::from_u32(STREAM_WINDOW * (BIDI_STREAMS + UNI_STREAMS + 1)))
-        .send_window(SEND_WINDOW)
+        .send_window(SEND_WINDOW.into())
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(None)
         // Datagrams of 1,200 bytes, which every path takes (RFC 9000, section 14). Larger ones

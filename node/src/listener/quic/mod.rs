@@ -19,6 +19,7 @@
 //! | [`accept`] | from a first datagram to a CONNECT |
 //! | [`transport`] | a connection as its shard sees it |
 //! | [`streams`] | its streams beside the control stream |
+//! | `kept` | what quinn keeps of its bytes |
 //! | [`keys`] | the secrets that survive a restart |
 //! | [`connection_id`] | connection ids that name the node |
 //! | [`tickets`] | TLS tickets for resumption and 0-RTT |
@@ -28,6 +29,7 @@ pub(super) mod accept;
 pub mod close;
 pub mod connection_id;
 pub mod endpoint;
+mod kept;
 pub mod keys;
 pub mod streams;
 pub mod tickets;

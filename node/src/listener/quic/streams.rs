@@ -8,14 +8,16 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
 use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
 use tokio::io::ReadBuf;
+use verge_broker_core::shard::api::{Pieces, Unwritten};
 use verge_broker_core::shard::streams::api::{StreamKind, StreamNo};
 use verge_broker_core::shard::streams::framing::{Framing, PARTIAL_BYTES_MAX};
 use verge_model::Millis;
+use verge_mqtt_proto::ReasonCode;
 
 use super::endpoint::{self, STREAM_WINDOW};
+use super::kept::Kept;
 
 /// Bidirectional streams a client may have open once it uses them.
 const BIDI_STREAMS_RAISED: u32 = 32;
@@ -30,6 +32,8 @@ pub struct Streams {
     table: BTreeMap<StreamNo, Stream>,
     /// What was read of them and not taken.
     pub framing: Framing,
+    /// Of the control stream too.
+    pub(super) kept: Kept,
     bidi: u32,
     uni: u32,
 }
@@ -47,7 +51,7 @@ pub struct Stream {
     /// Datagrams the client had sent when it was looked after last.
     pub heard: Option<u64>,
     /// The last bytes, before FIN.
-    pub last: Option<Bytes>,
+    pub last: Option<Pieces>,
     priority: i32,
 }
 
@@ -100,6 +104,7 @@ impl Streams {
             accept: Box::pin(accept(connection.clone())),
             table: BTreeMap::new(),
             framing: Framing::new(PARTIAL_BYTES_MAX),
+            kept: Kept::new(),
             bidi: endpoint::BIDI_STREAMS,
             uni: endpoint::UNI_STREAMS,
         }
@@ -150,6 +155,47 @@ impl Streams {
         self.table.get_mut(&no)
     }
 
+    /// Reads what is there of a stream.
+    pub fn poll_read(
+        &mut self,
+        no: StreamNo,
+        cx: &mut Context<'_>,
+        bytes: &mut [u8],
+    ) -> Poll<Read> {
+        let Some(stream) = self.table.get_mut(&no) else { return Poll::Pending };
+        let read = std::task::ready!(stream.poll_read(cx, bytes));
+        if let Read::Bytes(count) = read {
+            self.kept.note_taken(count);
+        }
+        Poll::Ready(read)
+    }
+
+    /// Writes what fits of an output to a stream.
+    pub fn poll_write(
+        &mut self,
+        no: StreamNo,
+        cx: &mut Context<'_>,
+        out: &Unwritten<'_>,
+    ) -> Poll<Written> {
+        match self.table.get_mut(&no) {
+            Some(stream) => stream.poll_write(&mut self.kept, cx, out),
+            None => Poll::Ready(Written::Lost),
+        }
+    }
+
+    /// Bytes that are to be written to streams before their FIN.
+    #[must_use]
+    pub fn last_bytes(&self) -> usize {
+        self.table.values().filter_map(|stream| stream.last.as_ref()).map(Pieces::len).sum()
+    }
+
+    /// Resets all with "Quota exceeded" (0x97), so that nothing is kept of them.
+    pub fn shed(&mut self) {
+        while let Some(no) = self.next(StreamNo::CONTROL) {
+            self.reset(no, ReasonCode::QuotaExceeded.byte());
+        }
+    }
+
     /// Forgets a stream; what was written and finished still goes out.
     pub fn remove(&mut self, no: StreamNo) {
         self.table.remove(&no);
@@ -184,8 +230,7 @@ impl Stream {
         if self.send.is_some() { StreamKind::Data } else { StreamKind::Publish }
     }
 
-    /// Reads what is there.
-    pub fn poll_read(&mut self, cx: &mut Context<'_>, bytes: &mut [u8]) -> Poll<Read> {
+    fn poll_read(&mut self, cx: &mut Context<'_>, bytes: &mut [u8]) -> Poll<Read> {
         let Some(recv) = &mut self.recv else { return Poll::Pending };
         let mut buf = ReadBuf::new(bytes);
         Poll::Ready(match std::task::ready!(recv.poll_read_buf(cx, &mut buf)) {
@@ -207,10 +252,14 @@ impl Stream {
         })
     }
 
-    /// Writes what fits.
-    pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Written> {
+    fn poll_write(
+        &mut self,
+        kept: &mut Kept,
+        cx: &mut Context<'_>,
+        out: &Unwritten<'_>,
+    ) -> Poll<Written> {
         let Some(send) = &mut self.send else { return Poll::Ready(Written::Lost) };
-        Poll::Ready(match std::task::ready!(Pin::new(send).poll_write(cx, bytes)) {
+        Poll::Ready(match std::task::ready!(kept.poll_write(send, cx, out)) {
             Ok(count) => Written::Bytes(count),
             Err(WriteError::Stopped(code)) => {
                 self.reset(code);

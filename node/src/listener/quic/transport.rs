@@ -15,12 +15,14 @@ use std::time::Duration;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use tokio::io::{AsyncWrite, ReadBuf};
 use tokio::time::timeout;
+use verge_broker_core::shard::api::Unwritten;
 use verge_broker_core::shard::streams::api::{StreamKind, StreamNo};
 use verge_model::Millis;
+use verge_mqtt_proto::CloseCause;
 
 use super::close::CloseCode;
 use super::streams::Streams;
-use crate::listener::transport::canonical;
+use crate::listener::transport::{Held, canonical};
 
 /// How long the client may take to acknowledge the last bytes.
 const FIN_WAIT: Duration = Duration::from_secs(1);
@@ -134,12 +136,24 @@ impl QuicTransport {
         if matches!(self.end, End::Done) {
             return Poll::Ready(Ok(()));
         }
-        self.recv.poll_read_buf(cx, buf).map_err(io::Error::from)
+        let before = buf.filled().len();
+        let read = self.recv.poll_read_buf(cx, buf);
+        self.note_taken(buf.filled().len() - before);
+        read.map_err(io::Error::from)
     }
 
     /// Writes what fits into the control stream.
     pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         AsyncWrite::poll_write(Pin::new(&mut self.send), cx, bytes)
+    }
+
+    /// The same of an output in pieces.
+    pub fn poll_write_out(
+        &mut self,
+        cx: &mut Context<'_>,
+        out: &Unwritten<'_>,
+    ) -> Poll<io::Result<usize>> {
+        self.streams.kept.poll_write(&mut self.send, cx, out).map_err(io::Error::from)
     }
 
     /// Ends the connection in order.
@@ -162,6 +176,31 @@ impl QuicTransport {
                 End::Done => return Poll::Ready(Ok(())),
             }
         }
+    }
+
+    /// So many bytes were read of the control stream.
+    pub(super) fn note_taken(&mut self, bytes: usize) {
+        self.streams.kept.note_taken(bytes);
+    }
+
+    /// Says whether the node's memory is full, before a write.
+    pub fn set_memory_full(&mut self, is_full: bool) {
+        self.streams.kept.set_narrow(&self.connection, is_full);
+    }
+
+    /// What it keeps, and quinn for it.
+    #[must_use]
+    pub fn held(&self) -> Held {
+        let Streams { framing, kept, .. } = &self.streams;
+        let begun = framing.begun_bytes();
+        let unread = framing.bytes() - begun + kept.unread(&self.connection);
+        Held { begun, unread, unsent: kept.unsent() + self.streams.last_bytes() }
+    }
+
+    /// Ends the connection at once, for want of memory.
+    pub fn give_up(&self) {
+        let why = CloseCause::MemoryFull.to_string();
+        self.connection.close(CloseCode::Overloaded.varint(), why.as_bytes());
     }
 
     /// Datagrams that came from the client.

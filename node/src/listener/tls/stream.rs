@@ -25,6 +25,7 @@ use rustls::unbuffered::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::listener::steps;
+use crate::listener::transport::Held;
 
 /// Plaintext sealed at once: four records of the largest size (RFC 8446, section 5.1).
 const WRITE_BYTES_MAX: usize = 4 * 16 * 1024;
@@ -95,6 +96,12 @@ impl<S> TlsStream<S> {
     /// What it runs on.
     pub(in crate::listener) fn get_mut(&mut self) -> &mut S {
         &mut self.stream
+    }
+
+    /// What it could not finish.
+    pub(in crate::listener) fn held(&self) -> Held {
+        let unsent = self.outgoing.capacity();
+        Held { begun: self.incoming.len(), unread: self.payload.len(), unsent }
     }
 
     /// Bytes of memory it holds beside its session.
@@ -385,8 +392,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TlsStream<S> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let [slice] = slices {
-            return self.poll_write(cx, slice);
+        if let [first, rest @ ..] = slices
+            && (rest.is_empty() || first.len() >= WRITE_BYTES_MAX)
+        {
+            return self.poll_write(cx, first);
         }
         GATHERED.with_borrow_mut(|gathered| {
             gathered.clear();

@@ -23,6 +23,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Control
 
 pub use self::frames::Violation;
 use self::frames::{Frames, Owed};
+use super::transport::PIECES_MAX;
 
 /// How much larger than the largest packet a frame may be: clients that gather what they write put
 /// as much into one frame as a socket takes at once.
@@ -78,6 +79,11 @@ impl<S> Ws<S> {
     }
 
     /// What it runs on.
+    pub(super) fn get_ref(&self) -> &S {
+        &self.stream
+    }
+
+    /// The same, to be used.
     pub(super) fn get_mut(&mut self) -> &mut S {
         &mut self.stream
     }
@@ -153,6 +159,50 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Ws<S> {
         }
     }
 
+    /// Begins a frame of these pieces, or goes on with the present one, in writes of `N` slices at most.
+    fn poll_frame<const N: usize>(
+        &mut self,
+        cx: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if self.is_between_frames() {
+            ready!(self.poll_owed(cx))?;
+            if self.closing != Closing::Open {
+                return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
+            }
+            match pieces.iter().map(|piece| piece.len()).sum() {
+                0 => return Poll::Ready(Ok(0)),
+                bytes => self.begin_data(bytes),
+            }
+        }
+        loop {
+            let header_left = usize::from(self.header_left);
+            let header = &self.header[HEADER_BYTES_MAX - header_left..];
+            let mut left = self.payload_left;
+            let payload = pieces.iter().map(|piece| {
+                let part = &piece[..piece.len().min(left)];
+                left -= part.len();
+                part
+            });
+            let parts = std::iter::once(header).chain(payload).filter(|part| !part.is_empty());
+            let (mut slices, mut count) = ([io::IoSlice::new(&[]); N], 0);
+            for (slice, part) in slices.iter_mut().zip(parts) {
+                (*slice, count) = (io::IoSlice::new(part), count + 1);
+            }
+            let stream = Pin::new(&mut self.stream);
+            let written = ready!(stream.poll_write_vectored(cx, &slices[..count]))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            self.header_left -= written.min(header_left) as u8;
+            let taken = written.saturating_sub(header_left);
+            if taken > 0 {
+                self.payload_left -= taken;
+                return Poll::Ready(Ok(taken));
+            }
+        }
+    }
+
     /// Reads the stream until there is payload.
     fn poll_payload(
         &mut self,
@@ -210,34 +260,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Ws<S> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        if this.is_between_frames() {
-            ready!(this.poll_owed(cx))?;
-            if this.closing != Closing::Open {
-                return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
-            }
-            if bytes.is_empty() {
-                return Poll::Ready(Ok(0));
-            }
-            this.begin_data(bytes.len());
-        }
-        loop {
-            let header_left = usize::from(this.header_left);
-            let header = &this.header[HEADER_BYTES_MAX - header_left..];
-            let payload = &bytes[..bytes.len().min(this.payload_left)];
-            let slices = [io::IoSlice::new(header), io::IoSlice::new(payload)];
-            let slices = if header.is_empty() { &slices[1..] } else { &slices };
-            let written = ready!(Pin::new(&mut this.stream).poll_write_vectored(cx, slices))?;
-            if written == 0 {
-                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
-            }
-            this.header_left -= written.min(header_left) as u8;
-            let taken = written.saturating_sub(header_left);
-            if taken > 0 {
-                this.payload_left -= taken;
-                return Poll::Ready(Ok(taken));
-            }
-        }
+        self.get_mut().poll_frame::<2>(cx, &[io::IoSlice::new(bytes)])
+    }
+
+    /// The same of all pieces together.
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().poll_frame::<{ PIECES_MAX + 1 }>(cx, pieces)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -1,6 +1,6 @@
 //! The transport against the library's own client, through pipes of any size.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::{SinkExt, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio_tungstenite::WebSocketStream;
@@ -49,6 +49,20 @@ fn every_write_is_one_binary_frame_however_small_the_pipe() {
                 assert_eq!(u16::from(close.code), 1_000);
             };
             tokio::join!(writing, reading);
+        }
+    });
+}
+
+#[test]
+fn pieces_are_one_frame_however_small_the_pipe() {
+    run(async {
+        for pipe_bytes in [3, 64, 1 << 17] {
+            let (mut server, mut client) = pair(pipe_bytes).await;
+            let all = numbers(70_000);
+            let mut pieces = Buf::chain(Buf::chain(&all[..20], &all[20..69_990]), &all[69_990..]);
+            let (written, read) = tokio::join!(server.write_all_buf(&mut pieces), client.next());
+            written.unwrap();
+            assert_eq!(read.unwrap().unwrap(), Message::Binary(all.into()), "{pipe_bytes}");
         }
     });
 }

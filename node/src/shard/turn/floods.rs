@@ -7,8 +7,7 @@
 
 use std::time::Instant;
 
-use bytes::Bytes;
-use verge_broker_core::shard::api::ConnId;
+use verge_broker_core::shard::api::{ConnId, Pieces};
 use verge_model::Now;
 use verge_mqtt_proto::PacketType;
 
@@ -99,7 +98,7 @@ impl Driver {
 
     /// Lets a connection say its last and end. Those of a crowd that times out wait among the floods: as others
     /// they would make turns long, which gives the timers more time, which end more.
-    pub(in crate::shard) fn close(&mut self, id: ConnId, last: Bytes, now: Now) {
+    pub(in crate::shard) fn close(&mut self, id: ConnId, last: Pieces, now: Now) {
         self.connections.begin_close(id, last, now.mono + CLOSE_LINGER);
         if self.is_overdue && self.is_live {
             self.put_among_floods(id);

@@ -67,6 +67,8 @@ impl Driver {
             connection.is_heard |= is_heard;
             let begins = !connection.has_partial() && (*left).is_empty();
             let Poll::Ready(read) = read else {
+                let begun = connection.transport.begun_record_bytes();
+                self.note_kept(begun);
                 if !self.hearings.is_empty() {
                     self.wake_turn();
                 }
@@ -137,8 +139,8 @@ impl Driver {
             }
             partial.extend_from_slice(&self.scratch[read.start..][..count]);
             read.start += count;
-            self.kept_bytes = self.kept_bytes.saturating_add(count);
             connection.keep_partial(partial);
+            self.note_kept(count);
             self.feed(id, now);
         }
         let Some(connection) = self.connections.get_mut(id).filter(|_| !read.is_empty()) else {
@@ -164,8 +166,9 @@ impl Driver {
             let left = &self.scratch[left];
             let mut partial = Vec::with_capacity(left.len() + room_after(left));
             partial.extend_from_slice(left);
-            self.kept_bytes = self.kept_bytes.saturating_add(left.len());
+            let count = left.len();
             connection.keep_partial(partial);
+            self.note_kept(count);
         }
     }
 

@@ -10,7 +10,7 @@ use super::api::{StreamNo, Via};
 use super::shares::Shares;
 use crate::ledger::{DropReason, Settled};
 use crate::shard::Shard;
-use crate::shard::api::{Delivery, SessionNo};
+use crate::shard::api::{Delivery, Pieces, SessionNo};
 use crate::shard::connection::Conn;
 use crate::shard::deliver::settle_row;
 use crate::shard::outgoing::{first_publish, send_inflight, undue, write_pubrel};
@@ -83,12 +83,26 @@ impl Conn {
         if stream.is_control() {
             return Some(&mut self.out);
         }
+        self.stream_output_for(stream, class).map(|out| &mut out.own)
+    }
+
+    /// The same of a data stream, with its shared payloads.
+    pub(in crate::shard) fn stream_output_for(
+        &mut self,
+        stream: StreamNo,
+        class: Class,
+    ) -> Option<&mut Pieces> {
         let state = self.streams.as_mut()?.table.get_mut(&stream)?;
         state.class = match state.class {
             Some(other) if !state.out.is_empty() => Some(other.min(class)),
             Some(_) | None => Some(class),
         };
         Some(&mut state.out)
+    }
+
+    /// The outputs of its data streams.
+    pub(in crate::shard) fn stream_outputs(&self) -> impl Iterator<Item = &Pieces> {
+        self.streams.iter().flat_map(|streams| streams.table.values()).map(|state| &state.out)
     }
 
     /// Bytes that wait to be written to a stream.

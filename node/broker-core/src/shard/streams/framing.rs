@@ -77,6 +77,12 @@ impl Framing {
         self.bytes
     }
 
+    /// Those of them that the shard has seen: packets that have begun.
+    #[must_use]
+    pub fn begun_bytes(&self) -> usize {
+        self.rests.values().filter(|rest| !rest.is_unseen).map(|rest| rest.bytes.len()).sum()
+    }
+
     fn take(&mut self, no: StreamNo) -> Vec<u8> {
         let bytes = self.rests.remove(&no).map(|rest| rest.bytes).unwrap_or_default();
         self.bytes -= bytes.len();

@@ -39,13 +39,12 @@ pub(in crate::shard) use self::subscribe::unsubscribed;
 
 use std::collections::BTreeMap;
 
-use bytes::{Bytes, BytesMut};
 use verge_model::{Class, Now};
 use verge_mqtt_proto::session::StreamTag;
 use verge_mqtt_proto::{Ack, AckKind, CloseCause, Encode, PacketId, ReasonCode, Stream as Machine};
 
 use self::api::{StreamCode, StreamEnd, StreamKind, StreamNo, Via};
-use super::api::{ConnId, Output};
+use super::api::{ConnId, Output, Pieces};
 use super::connection::Conn;
 use super::turn::Effect;
 use super::{Shard, words};
@@ -73,7 +72,7 @@ struct Stream {
     kind: StreamKind,
     /// There from the first byte that is read.
     machine: Option<Machine>,
-    out: BytesMut,
+    out: Pieces,
     dirty: bool,
     /// Whether bytes were offered and left that are not a whole packet.
     partial: bool,
@@ -105,7 +104,7 @@ impl Shard {
         if streams.table.len() >= STREAMS_MAX {
             self.shared.counters.stream_reset("streams_max");
             let code = Some(ReasonCode::QuotaExceeded.into());
-            let last = Bytes::new();
+            let last = Pieces::default();
             return self.turn.outputs.push_back(Output::CloseStream { conn, stream, last, code });
         }
         streams.table.insert(stream, Stream::new(kind));
@@ -219,13 +218,15 @@ impl Shard {
         }
     }
 
-    /// Bytes to write to a stream; the driver removes what it wrote. The control stream's are the
-    /// connection's.
-    pub fn stream_output_mut(&mut self, conn: ConnId, stream: StreamNo) -> Option<&mut BytesMut> {
-        if stream.is_control() {
-            return self.output_mut(conn);
-        }
+    /// Bytes to write to a data stream; the driver removes what it wrote.
+    pub fn stream_output(&mut self, conn: ConnId, stream: StreamNo) -> Option<&mut Pieces> {
         self.stream_mut(Via { conn, stream }).map(|state| &mut state.out)
+    }
+
+    /// Bytes that wait to be written to the data streams of a connection.
+    #[must_use]
+    pub fn stream_output_bytes(&self, conn: ConnId) -> usize {
+        self.conns.get(&conn).map_or(0, |conn| conn.stream_outputs().map(Pieces::len).sum())
     }
 
     /// How urgent a stream's output is, the greater the sooner: the control stream before all, then
@@ -287,14 +288,13 @@ impl Shard {
         self.end_stream_state(via, now);
         self.forget_stream(via);
         let Via { conn, stream } = via;
-        let (last, code) = (Bytes::new(), Some(code));
+        let (last, code) = (Pieces::default(), Some(code));
         self.turn.outputs.push_back(Output::CloseStream { conn, stream, last, code });
     }
 
     /// Says FIN on a stream that the client has finished, after all that was owed on it.
     pub(super) fn finish_stream(&mut self, via: Via) {
-        let Some(mut state) = self.forget_stream(via) else { return };
-        let last = state.out.split().freeze();
+        let Some(Stream { out: last, .. }) = self.forget_stream(via) else { return };
         let Via { conn, stream } = via;
         self.turn.outputs.push_back(Output::CloseStream { conn, stream, last, code: None });
     }
@@ -340,14 +340,14 @@ impl Shard {
             machine.on_answer_sent(reader, kind, packet_id, reason);
         }
         // What is larger than the client takes is left out [MQTT-3.1.2-24].
-        if ack.encode_within(version, limit, &mut stream.out).is_ok() {
+        if ack.encode_within(version, limit, &mut stream.out.own).is_ok() {
             self.mark_stream_dirty(via);
         }
     }
 
     pub(super) fn write_raw_on_stream(&mut self, via: Via, bytes: &[u8]) {
         if let Some(stream) = self.stream_mut(via) {
-            stream.out.extend_from_slice(bytes);
+            stream.out.own.extend_from_slice(bytes);
             self.mark_stream_dirty(via);
         }
     }
@@ -395,7 +395,7 @@ impl Stream {
         Self {
             kind,
             machine: None,
-            out: BytesMut::new(),
+            out: Pieces::default(),
             dirty: false,
             partial: false,
             finished: false,

@@ -244,7 +244,6 @@ impl Bed {
             certificate_subject: None,
             promise: Promise::Buffered,
             keep_alive_secs_max: 0,
-            is_vectored: false,
             allow_anonymous: self.anonymous,
         };
         let now = self.clock();
@@ -493,7 +492,7 @@ impl Bed {
                 }
                 Output::FeedStream { conn, stream } => self.feed_stream(conn, stream),
                 Output::CloseStream { conn, stream, last, code } => {
-                    self.end_stream(conn, stream, &last, code);
+                    self.end_stream(conn, stream, &last.into_bytes(), code);
                 }
                 Output::CheckPassword { conn, check } => {
                     let authn = self.terms.authn.as_ref().unwrap();
@@ -507,7 +506,7 @@ impl Bed {
                 Output::ReadQueue(read) => {
                     self.shards[index].handle_mail(Mail::QueueRead(read.perform()), now);
                 }
-                Output::Close { conn, last, .. } => self.end(conn, &last),
+                Output::Close { conn, last, .. } => self.end(conn, &last.into_bytes()),
             }
         }
         self.read_streams(index);
@@ -515,7 +514,7 @@ impl Bed {
             if !self.reading {
                 continue;
             }
-            let out: Bytes = self.shards[index].output_mut(conn).unwrap().split().freeze();
+            let out = self.shards[index].unwritten(conn).unwrap().take_all();
             self.wires.get_mut(&conn).unwrap().received.extend_from_slice(&out);
         }
         again
@@ -527,9 +526,8 @@ impl Bed {
         let now = self.clock();
         let conns: Vec<_> = self.wires.iter().map(|(conn, wire)| (*conn, wire.shard)).collect();
         for (conn, shard) in conns {
-            let Some(out) = self.shards[shard].output_mut(conn) else { continue };
-            let out: Bytes = out.split().freeze();
-            self.wires.get_mut(&conn).unwrap().received.extend_from_slice(&out);
+            let Some(mut out) = self.shards[shard].unwritten(conn) else { continue };
+            self.wires.get_mut(&conn).unwrap().received.extend_from_slice(&out.take_all());
             self.shards[shard].handle_writable(conn, now);
         }
         self.settle();

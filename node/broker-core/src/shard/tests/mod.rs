@@ -48,6 +48,7 @@ mod pace;
 mod pages;
 mod parked;
 mod passing;
+mod pieces;
 mod publish;
 mod pulls;
 mod recount;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Buf as _;
 use verge_mqtt_proto::{AckKind, QoS, ReasonCode};
 use verge_storage::StoreRows as _;
 
@@ -175,7 +176,7 @@ fn a_slow_client_loses_qos_0_only() {
         bed.send(publisher, publisher.publish(post("t", payload).q1(number)));
         bed.send(publisher, publisher.publish(post("t", payload)));
     }
-    assert!(bed.shards[0].output_mut(sub.conn).unwrap().len() < 2_000);
+    assert!(bed.shards[0].unwritten(sub.conn).unwrap().remaining() < 2_000);
     bed.read_all();
     bed.read_all();
     bed.read_all();

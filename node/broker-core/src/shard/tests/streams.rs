@@ -80,9 +80,8 @@ impl Bed {
         let (now, shard) = (self.clock(), self.wires[&on.client.conn].shard);
         let wire = self.streams.get_mut(&(on.client.conn, on.no)).unwrap();
         wire.stalled = stalled;
-        if !stalled && let Some(out) = self.shards[shard].stream_output_mut(on.client.conn, on.no) {
-            let out = out.split();
-            wire.received.extend_from_slice(&out);
+        if !stalled && let Some(out) = self.shards[shard].stream_output(on.client.conn, on.no) {
+            wire.received.extend_from_slice(&out.unwritten().take_all());
             self.shards[shard].handle_stream_writable(on.client.conn, on.no, now);
         }
         self.settle();
@@ -121,7 +120,7 @@ impl Bed {
             if !self.reading || wire.stalled {
                 continue;
             }
-            let out = self.shards[shard].stream_output_mut(conn, no).unwrap().split();
+            let out = self.shards[shard].stream_output(conn, no).unwrap().unwritten().take_all();
             wire.received.extend_from_slice(&out);
         }
     }
