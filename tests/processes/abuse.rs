@@ -4,6 +4,8 @@
 //! cases run one at a time (`make bench-abuse`).
 
 mod floods;
+mod quic_crowd;
+mod transports;
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -281,14 +283,14 @@ fn security_who_sends_halves_of_large_packets_ends_at_the_ceiling_of_memory() {
     assert!(node.log().contains("memory is full"));
     // All that wait when it is full; others have come since.
     assert_eq!(farewell(&mut halves[0]), Some(ReasonCode::QuotaExceeded));
-    assert!(node.closed_for("server") > 50, "{}", node.closed_for("server"));
+    assert!(node.closed_for("memory_full") > 50, "{}", node.closed_for("memory_full"));
     until("there is room again", || Client::v5("late").try_connect(node.mqtt).is_ok());
     traffic.end(&mut node, "halves of packets");
 }
 
 #[test]
 fn security_crowds_with_short_halves_of_packets_end_at_the_ceiling_of_memory() {
-    for (how, reason) in [("half-connect", "memory_full"), ("half-publish", "server")] {
+    for how in ["half-connect", "half-publish"] {
         let site = Site::new();
         // With two shards a CONNECT is read by its listener.
         let settings =
@@ -298,7 +300,7 @@ fn security_crowds_with_short_halves_of_packets_end_at_the_ceiling_of_memory() {
         // 150 MB, if all were kept.
         crowd(&node, 5_000, how, &traffic);
         assert!(node.log().contains("memory is full"));
-        assert!(node.closed_for(reason) > 0, "{how}");
+        assert!(node.closed_for("memory_full") > 0, "{how}");
         until("there is room again", || Client::v5("late").try_connect(node.mqtt).is_ok());
         traffic.end(&mut node, &format!("a crowd with a {how}"));
     }
@@ -334,7 +336,7 @@ fn security_many_queues_that_nobody_reads_end_at_the_ceiling_of_memory() {
         pause(millis(2));
     }
     assert!(node.log().contains("memory is full"));
-    until("they are ended and counted", || node.closed_for("server") > 0);
+    until("they are ended and counted", || node.closed_for("memory_full") > 0);
     until("there is room again", || Client::v5("late").try_connect(node.mqtt).is_ok());
     traffic.end(&mut node, "queues that nobody reads");
 }

@@ -28,8 +28,8 @@ const SILENT: u64 = 50;
 pub(crate) struct Road {
     site: Site,
     pub(crate) node: Node,
-    quic: SocketAddr,
-    ca: String,
+    pub(crate) quic: SocketAddr,
+    pub(crate) ca: String,
 }
 
 impl Road {
@@ -105,13 +105,13 @@ fn text(site: &Site, name: &str) -> String {
 }
 
 /// A scenario that says a line and waits to be told to go on.
-struct Talk {
+pub(crate) struct Talk {
     child: Running,
     said: BufReader<std::process::ChildStdout>,
 }
 
 impl Talk {
-    fn with(mut command: Command) -> Self {
+    pub(crate) fn with(mut command: Command) -> Self {
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -122,7 +122,7 @@ impl Talk {
     }
 
     /// The next line it says.
-    fn line(&mut self) -> String {
+    pub(crate) fn line(&mut self) -> String {
         let mut line = String::new();
         self.said.read_line(&mut line).expect("programs print text");
         line.trim_end().to_owned()
@@ -130,8 +130,13 @@ impl Talk {
 
     /// Lets it go on.
     fn go_on(&mut self) {
+        self.say("");
+    }
+
+    /// Gives it a line.
+    pub(crate) fn say(&mut self, line: &str) {
         let stdin = self.child.0.stdin.as_mut().expect("the input is piped");
-        stdin.write_all(b"\n").expect("the scenario waits");
+        writeln!(stdin, "{line}").expect("the scenario waits");
     }
 }
 

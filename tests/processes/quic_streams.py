@@ -263,6 +263,27 @@ async def flood(server):
     await victim.ends_well()
 
 
+async def gaps(server):
+    """Sends all of many streams but their first bytes, until the node ends somebody for it."""
+    clients = [await server.client(f"gaps-{number}") for number in range(40)]
+    for client in clients:
+        await client.expect(PINGRESP, client.open(PING))
+    # 70 MB at most, of which the node can read nothing.
+    for client in clients:
+        for _ in range(30):
+            if any(each.closed for each in clients):
+                return
+            stream = client._quic.get_next_available_stream_id()
+            client._quic.send_stream_data(stream, bytes(60_000))
+            sender = client._quic._streams[stream].sender
+            sender._pending.subtract(0, 1)
+            client.transmit()
+            async with asyncio.timeout(SOON):
+                while len(sender._pending) and not client.closed and stream not in client.stops:
+                    await asyncio.sleep(0.001)
+    await clients[0].until("closed", lambda: clients[0].closed)
+
+
 async def main():
     port, ca, scenario, *arguments = sys.argv[1:]
     await globals()[scenario](Server(int(port), ca), *arguments)
