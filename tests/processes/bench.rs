@@ -42,3 +42,18 @@ fn messages_between_two_nodes_are_measured_beside_those_within_one() {
     }
     assert_eq!(faults, "0", "{said}");
 }
+
+#[test]
+fn messages_are_measured_over_every_transport() {
+    let site = Site::new();
+    let only = "tls-pairs-qos1-64KB,ws-pairs-qos1-64KB,quic-pairs-qos1-64KB";
+    let mut command = site.verge(["bench", "--peers", "verge", "--only", only, "--rounds", "1"]);
+    let said = output_of(command.args(["--seconds", "0.2"]));
+    let rows: Vec<_> = said.lines().filter(|line| line.starts_with("| Verge ")).collect();
+    assert_eq!(rows.len(), 3, "{said}");
+    for row in rows {
+        let cells: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
+        let [_, cpu, .., faults] = cells[..] else { panic!("{said}") };
+        assert!(cpu.parse::<f64>().is_ok_and(|value| value > 0.0) && faults == "0", "{said}");
+    }
+}

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
+use rustls::ClientConfig;
 use rustls::client::Resumption;
-use rustls::{ClientConfig, HandshakeKind};
 use verge_mqtt_proto::ProtocolVersion;
 
 use super::histogram::Histogram;
@@ -14,6 +14,9 @@ use super::poll::{MS, SEC, now};
 use super::procfs::{Usage, resident_bytes};
 use super::run::{Timing, run_number};
 use super::turns::Sliced;
+use super::wire::{Over, Wire};
+use crate::client::address::Scheme;
+use crate::client::quic::client_config;
 
 /// Connections under way at once.
 pub(super) const CONNECTING_MAX: usize = 64;
@@ -67,13 +70,29 @@ pub(super) fn target(
     let secured = |resumption| {
         let mut config = ClientConfig::clone(tls);
         config.resumption = resumption;
-        Some(Target { addr: broker.tls?, version, tls: Some(Arc::new(config)) })
+        Some(Target { addr: broker.tls?, version, over: Over::Tls(Arc::new(config)) })
     };
     match security {
-        Security::Plain => Some(Target { addr: broker.addr, version, tls: None }),
+        Security::Plain => Some(Target { addr: broker.addr, version, over: Over::Tcp }),
         Security::Tls => secured(Resumption::disabled()),
         Security::TlsResumed => secured(Resumption::in_memory_sessions(1)),
     }
+}
+
+/// The same over a transport; none if it does not listen for that, and for WebSocket on TLS.
+pub(super) fn target_over(
+    broker: &Broker,
+    scheme: Scheme,
+    tls: &Arc<ClientConfig>,
+) -> Option<Target> {
+    let over = match scheme {
+        Scheme::Tcp => return target(broker, Security::Plain, tls),
+        Scheme::Tls => return target(broker, Security::Tls, tls),
+        Scheme::Ws => Over::Ws,
+        Scheme::Quic => Over::Quic(client_config(tls).ok()?),
+        Scheme::Wss => return None,
+    };
+    Some(Target { addr: broker.held?, version: ProtocolVersion::V4, over })
 }
 
 /// Connects `count` clients, leaves them idle, and reads the broker's memory.
@@ -170,8 +189,7 @@ struct Leave {
 
 impl App for Leave {
     fn ready(&mut self, net: &mut Net, id: usize) {
-        let kind = net.conns[id].tls.as_ref().and_then(|tls| tls.handshake_kind());
-        self.resumed += u64::from(kind == Some(HandshakeKind::Resumed));
+        self.resumed += u64::from(net.conns[id].wire.as_ref().is_some_and(Wire::is_resumed));
         net.leave(id);
     }
 

@@ -11,7 +11,7 @@
 //!
 //! | file | is |
 //! |---|---|
-//! | `poll`, `conn`, `net` | connections by the ten thousand on one thread |
+//! | `poll`, `wire`, `quic`, `conn`, `net` | connections by the ten thousand on one thread |
 //! | `message`, `histogram`, `procfs` | the books, the latencies, what processes used |
 //! | `flow`, `run` | publishers and subscribers, closed and open loop |
 //! | `conns`, `held`, `subs`, `store` | connections, subscriptions, what is kept |
@@ -39,6 +39,7 @@ mod page;
 mod peers;
 mod poll;
 mod procfs;
+mod quic;
 mod report;
 mod roam;
 mod run;
@@ -49,6 +50,7 @@ mod suite;
 mod svg;
 mod together;
 mod turns;
+mod wire;
 mod work;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
@@ -63,7 +65,9 @@ use self::page::Page;
 use self::peers::{Peer, ServerFiles};
 use self::run::{Outcome, Timing};
 use self::suite::Suite;
+use self::wire::Over;
 use crate::cli::{Failure, print_ignoring_closed_pipe};
+use crate::client::quic::client_config;
 use crate::client::tls::TlsOptions;
 use crate::descriptors;
 
@@ -172,8 +176,14 @@ struct RunArgs {
     #[arg(long)]
     v5: bool,
     /// Speak TLS; the broker's certificate is not checked
-    #[arg(long)]
+    #[arg(long, group = "over")]
     tls: bool,
+    /// Speak WebSocket, at /mqtt
+    #[arg(long, group = "over")]
+    ws: bool,
+    /// Speak QUIC, on one stream; the broker's certificate is not checked
+    #[arg(long, group = "over")]
+    quic: bool,
     /// Write the outcome as JSON
     #[arg(long)]
     json: bool,
@@ -285,7 +295,14 @@ fn one(args: &RunArgs) -> Result<(), Failure> {
     let target = Target {
         addr: resolve("--target", &args.target)?,
         version: if args.v5 { ProtocolVersion::V5 } else { ProtocolVersion::V4 },
-        tls: if args.tls { Some(any_server()?) } else { None },
+        over: match args {
+            RunArgs { tls: true, .. } => Over::Tls(any_server()?),
+            RunArgs { ws: true, .. } => Over::Ws,
+            RunArgs { quic: true, .. } => {
+                Over::Quic(client_config(&any_server()?).map_err(Failure::setup)?)
+            }
+            RunArgs { .. } => Over::Tcp,
+        },
     };
     let outcome = run::exchange(&exchange, timing, &target, &args.pid)
         .map_err(|error| Failure::failed(format!("{}: {error}", args.target)))?;

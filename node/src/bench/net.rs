@@ -2,12 +2,9 @@
 //! what a turn causes is written once a connection.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::Arc;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 
 use bytes::BytesMut;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection};
 use socket2::{Domain, Protocol, Socket, Type};
 use verge_mqtt_proto::{
     Connect, ConnectProperties, DecodeLimits, Disconnect, Packet, PacketId, ProtocolVersion, QoS,
@@ -18,6 +15,7 @@ use verge_mqtt_proto::{
 use super::conn::{Conn, State};
 use super::histogram::Histogram;
 use super::poll::{MS, Poller, Ready, SEC, now};
+use super::wire::{Over, Wire};
 
 /// Bytes waiting to be written with which a publisher holds back.
 const BACKLOG_BYTES: usize = 1 << 20;
@@ -42,7 +40,7 @@ const PER_SOURCE_MAX: usize = 14_000;
 pub(super) struct Target {
     pub(super) addr: SocketAddr,
     pub(super) version: ProtocolVersion,
-    pub(super) tls: Option<Arc<ClientConfig>>,
+    pub(super) over: Over,
 }
 
 /// A client to connect.
@@ -97,6 +95,8 @@ pub(super) struct Net {
     buffer: Vec<u8>,
     listener: Option<TcpListener>,
     opened: usize,
+    /// No wire is [due](Wire::due) before.
+    due: u64,
 }
 
 impl Net {
@@ -130,21 +130,15 @@ impl Net {
             buffer: vec![0; READ_BYTES],
             listener: None,
             opened: 0,
+            due: u64::MAX,
         })
     }
 
     /// Begins a connection that was due at `started`.
     pub(super) fn open(&mut self, client: Client, started: u64) {
         let Some(target) = self.target.clone() else { return };
-        let opened = self.dial(target.addr).and_then(|socket| {
-            let id = self.add(socket, State::Connecting, client.tag, started)?;
-            if let Some(config) = &target.tls {
-                let name = ServerName::IpAddress(target.addr.ip().into());
-                let tls = ClientConnection::new(Arc::clone(config), name);
-                self.conns[id].tls = Some(Box::new(tls.map_err(io::Error::other)?));
-            }
-            Ok(id)
-        });
+        let wire = Wire::open(&target.over, target.addr, || self.dial(target.addr));
+        let opened = wire.and_then(|wire| self.add(wire, State::Connecting, client.tag, started));
         let id = match opened {
             Ok(id) => id,
             Err(error) => {
@@ -173,7 +167,7 @@ impl Net {
         self.send(id, &connect);
     }
 
-    fn dial(&mut self, addr: SocketAddr) -> io::Result<Socket> {
+    fn dial(&mut self, addr: SocketAddr) -> io::Result<TcpStream> {
         let kind = Type::STREAM.nonblocking().cloexec();
         let socket = Socket::new(Domain::for_address(addr), kind, Some(Protocol::TCP))?;
         socket.set_tcp_nodelay(true)?;
@@ -187,18 +181,16 @@ impl Net {
         }
         match socket.connect(&addr.into()) {
             Err(error) if error.raw_os_error() != Some(IN_PROGRESS) => Err(error),
-            Ok(()) | Err(_) => Ok(socket),
+            Ok(()) | Err(_) => Ok(socket.into()),
         }
     }
 
-    fn add(&mut self, socket: Socket, state: State, tag: u32, started: u64) -> io::Result<usize> {
+    fn add(&mut self, wire: Wire, state: State, tag: u32, started: u64) -> io::Result<usize> {
         let id = self.free.pop().unwrap_or(self.conns.len());
         let generation = self.conns.get(id).map_or(0, |conn| conn.generation.wrapping_add(1));
-        let stream: std::net::TcpStream = socket.into();
-        self.poller.add(&stream, token(id, generation))?;
+        self.poller.add(&wire, token(id, generation))?;
         let conn = Conn {
-            stream: Some(stream),
-            tls: None,
+            wire: Some(wire),
             state,
             version: self.target.as_ref().map_or(ProtocolVersion::V4, |target| target.version),
             tag,
@@ -235,6 +227,28 @@ impl Net {
         &mut conn.out
     }
 
+    /// Has a wire written to at the end of this turn, though it was full.
+    fn stir(&mut self, id: usize) {
+        if !std::mem::replace(&mut self.conns[id].dirty, true) {
+            self.dirty.push(id);
+        }
+    }
+
+    fn stir_due(&mut self) {
+        let at = now();
+        if at < self.due {
+            return;
+        }
+        self.due = u64::MAX;
+        for id in 0..self.conns.len() {
+            match self.conns[id].wire.as_ref().and_then(Wire::due) {
+                Some(due) if due <= at => self.stir(id),
+                Some(due) => self.due = self.due.min(due),
+                None => {}
+            }
+        }
+    }
+
     /// Whether so much waits to be written that no more should.
     pub(super) fn is_backlogged(&self, id: usize) -> bool {
         self.conns[id].out.len() > BACKLOG_BYTES
@@ -269,8 +283,7 @@ impl Net {
             State::Leaving => {}
         }
         conn.state = State::Closed;
-        conn.stream = None;
-        conn.tls = None;
+        conn.wire = None;
         conn.out = BytesMut::new();
         conn.partial = Vec::new();
         self.free.push(id);
@@ -294,8 +307,11 @@ impl Net {
 
     /// Writes what is to be written, waits until something is ready or `until`, and handles it.
     pub(super) fn turn<A: App>(&mut self, app: &mut A, until: u64) {
+        if self.due != u64::MAX {
+            self.stir_due();
+        }
         self.flush(app);
-        let mut events = std::mem::take(&mut self.events);
+        let (mut events, until) = (std::mem::take(&mut self.events), until.min(self.due));
         self.poller.wait(until, &mut events).expect("epoll works on its own descriptors");
         for event in &events {
             if event.token == LISTENER {
@@ -321,7 +337,7 @@ impl Net {
     fn accept(&mut self) {
         while let Some(Ok((stream, _))) = self.listener.as_ref().map(TcpListener::accept) {
             let prepared = stream.set_nonblocking(true).and_then(|()| stream.set_nodelay(true));
-            if prepared.is_ok() && self.add(stream.into(), State::Ready, 0, 0).is_ok() {
+            if prepared.is_ok() && self.add(Wire::Tcp(stream), State::Ready, 0, 0).is_ok() {
                 self.ready += 1;
             }
         }
@@ -343,15 +359,17 @@ impl Net {
     fn write<A: App>(&mut self, app: &mut A, id: usize) {
         let backlogged = self.is_backlogged(id);
         let conn = &mut self.conns[id];
-        match conn.write_out() {
+        let Some(wire) = &mut conn.wire else { return };
+        match wire.write(&mut conn.out) {
             Err(error) => self.fail(app, id, &format!("write: {error}")),
             Ok(done) => {
+                self.due = wire.due().map_or(self.due, |due| due.min(self.due));
                 let held = conn.blocked || backlogged;
                 if conn.blocked == done {
                     conn.blocked = !done;
                     let token = token(id, conn.generation);
-                    if let Some(stream) = &conn.stream {
-                        let _ = self.poller.watch_writes(stream, token, !done);
+                    if wire.waits_for_socket() {
+                        let _ = self.poller.watch_writes(&*wire, token, !done);
                     }
                 }
                 if done && held {
@@ -390,13 +408,10 @@ impl Net {
             buffer.resize(have + READ_BYTES, 0);
         }
         buffer[..have].copy_from_slice(&conn.partial);
-        let got = conn.read_in(&mut buffer[have..]);
-        if conn
-            .tls
-            .as_ref()
-            .is_some_and(|tls| tls.wants_write() || (!tls.is_handshaking() && !conn.out.is_empty()))
-        {
-            self.out(id);
+        let Some(wire) = &mut conn.wire else { return Ok(0) };
+        let got = wire.read(buffer, have);
+        if wire.answers(!conn.out.is_empty()) {
+            self.stir(id);
         }
         let count = match got.map_err(|error| format!("read: {error}"))? {
             None => return Ok(0),

@@ -21,6 +21,7 @@ Latency is an open loop: messages are due at even times whatever the broker does
 message was due. The same rate is 30,000 deliveries a second for everyone (64 MB/s of large ones). Half rate is half of \
 the broker's own maximum, so that it is another load for each, and is not compared.
 CPU is user and system time of the broker's process.
+Work named `tls`, `ws` or `quic` goes over that, with those brokers that have it; QUIC on one stream, and from a socket for each client.
 Pairs are 50, and 10 in the work named `few`; fan-in and groups have 100 publishers, fan-out has 100 subscribers. At half rate latency grows with their number, since the generator's thread goes round all their sockets: read it beside that of `null`.
 `null` is the limit: one thread that reads, acknowledges and forwards the bytes that came, and does nothing else.
 Persistence, logs and limits of the others are off or out of the way; Verge runs with its defaults (what outlives \

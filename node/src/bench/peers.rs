@@ -12,7 +12,7 @@ use verge_storage::Promise;
 
 use super::interrupt;
 use super::poll::{MS, SEC, now};
-use super::settings::{Wanted, arguments, verge_url};
+use super::settings::{Wanted, arguments};
 use crate::client::address::Scheme;
 use crate::demo::ports::Ports;
 
@@ -61,6 +61,11 @@ impl Peer {
     /// Whether it can keep sessions over a restart.
     pub(super) const fn is_durable(self) -> bool {
         matches!(self, Self::Verge | Self::Mosquitto | Self::Rmqttd)
+    }
+
+    /// Whether it is told how to listen for this, beside TCP and TLS.
+    const fn speaks(self, scheme: Scheme) -> bool {
+        matches!((self, scheme), (Self::Verge, _) | (Self::Mosquitto | Self::Rumqttd, Scheme::Ws))
     }
 
     /// Its program, if it is there.
@@ -158,7 +163,7 @@ fn cargo(name: &str, version: &str, locked: bool) -> Command {
 /// How a broker is to be, beyond what all are.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Manner {
-    /// A listener of Verge beside those that every workload has.
+    /// A listener beside those that every workload has, if it has such.
     pub(super) scheme: Option<Scheme>,
     /// What it promises for what it keeps; none for its usual way.
     pub(super) promise: Option<Promise>,
@@ -223,14 +228,21 @@ impl Broker {
         let secure = ports.take().map_err(failed)?;
         let tls = files.filter(|_| peer != Peer::Null);
         let Manner { promise, modest, roomy, flash, link, scheme } = manner;
-        let wanted =
-            Wanted { dir: dir.path(), addr, secure, tls, promise, modest, roomy, flash, link };
-        let mut args = arguments(peer, &wanted).map_err(failed)?;
-        let held = scheme.map(|scheme| Ok((scheme, ports.take()?)));
+        let held = scheme.filter(|it| peer.speaks(*it)).map(|scheme| Ok((scheme, ports.take()?)));
         let held = held.transpose().map_err(failed)?;
-        if let Some((scheme, addr)) = held {
-            args.extend(["--listen".to_owned(), verge_url(scheme, addr)]);
-        }
+        let wanted = Wanted {
+            dir: dir.path(),
+            addr,
+            secure,
+            tls,
+            held,
+            promise,
+            modest,
+            roomy,
+            flash,
+            link,
+        };
+        let args = arguments(peer, &wanted).map_err(failed)?;
         let held = held.map(|(_, addr)| addr);
         let child = spawn(&program, &args, dir.path()).map_err(failed)?;
         let tls = tls.map(|_| secure);
@@ -332,7 +344,9 @@ impl Broker {
 
     fn await_listener(&mut self, secs: u64) -> Result<(), String> {
         let end = now() + secs * SEC;
-        let wanted: Vec<_> = std::iter::once(self.addr).chain(self.tls).collect();
+        // Verge has all its listeners when it has one, and QUIC cannot be asked this way.
+        let held = self.held.filter(|_| self.peer != Peer::Verge);
+        let wanted: Vec<_> = std::iter::once(self.addr).chain(self.tls).chain(held).collect();
         loop {
             if let Ok(Some(status)) = self.child.try_wait() {
                 let log = fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();

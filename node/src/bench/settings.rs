@@ -24,6 +24,8 @@ pub(super) struct Wanted<'a> {
     /// MQTT over TLS, with these files.
     pub(super) secure: SocketAddr,
     pub(super) tls: Option<&'a ServerFiles>,
+    /// One more listener: of Verge any, of others WebSocket.
+    pub(super) held: Option<(Scheme, SocketAddr)>,
     /// What it promises; none for its usual way in this benchmark.
     pub(super) promise: Option<Promise>,
     /// As many messages under way to a client as it allows by default, instead of 1,000.
@@ -38,7 +40,7 @@ pub(super) struct Wanted<'a> {
 
 /// The command line of a broker, whose configuration file is written.
 pub(super) fn arguments(peer: Peer, wanted: &Wanted<'_>) -> io::Result<Vec<String>> {
-    let Wanted { dir, addr, secure, tls, promise, modest, roomy, flash, link } = *wanted;
+    let Wanted { dir, addr, secure, tls, held, promise, modest, roomy, flash, link } = *wanted;
     // What is not Verge keeps what it has in memory, or on disk in the one way that it knows.
     let kept = promise.is_some_and(|promise| promise > Promise::Memory);
     let file = dir.join("config.toml");
@@ -53,6 +55,9 @@ pub(super) fn arguments(peer: Peer, wanted: &Wanted<'_>) -> io::Result<Vec<Strin
                 let cert = format!("tls.cert={}", files.cert.display());
                 let key = format!("tls.key={}", files.key.display());
                 args.extend(owned(&["--listen", &tls_url, "--set", &cert, "--set", &key]));
+            }
+            if let Some((scheme, addr)) = held {
+                args.extend(owned(&["--listen", &verge_url(scheme, addr)]));
             }
             let windows = VERGE_WINDOWS.into_iter().filter(|_| !modest);
             let room = VERGE_ROOM.into_iter().filter(|_| roomy);
@@ -95,6 +100,12 @@ pub(super) fn arguments(peer: Peer, wanted: &Wanted<'_>) -> io::Result<Vec<Strin
                     files.key.display()
                 );
             }
+            if let Some((_, addr)) = held {
+                let port = addr.port();
+                text += &format!(
+                    "listener {port} 127.0.0.1\nprotocol websockets\nsocket_domain ipv4\n"
+                );
+            }
             if let Some(other) = link.and_then(|link| link.other) {
                 text += &format!("connection other\naddress {other}\ntopic # out 2\n");
             }
@@ -108,7 +119,7 @@ pub(super) fn arguments(peer: Peer, wanted: &Wanted<'_>) -> io::Result<Vec<Strin
             args
         }
         Peer::Rumqttd => {
-            fs::write(&file, rumqttd_config(addr, secure, tls))?;
+            fs::write(&file, rumqttd_config(wanted))?;
             owned(&["-c", &path, "-q"])
         }
         Peer::Rmqttd => {
@@ -128,7 +139,7 @@ pub(super) fn arguments(peer: Peer, wanted: &Wanted<'_>) -> io::Result<Vec<Strin
 }
 
 /// One more listener of Verge.
-pub(super) fn verge_url(scheme: Scheme, addr: SocketAddr) -> String {
+fn verge_url(scheme: Scheme, addr: SocketAddr) -> String {
     match scheme {
         Scheme::Tcp => format!("tcp://{addr}"),
         Scheme::Tls => format!("tls://{addr}"),
@@ -154,7 +165,8 @@ const INFLIGHT_MAX: u16 = 4_096;
 /// And from a client.
 const VERGE_WINDOWS: [&str; 1] = ["session.receive_maximum=4096"];
 
-fn rumqttd_config(addr: SocketAddr, secure: SocketAddr, tls: Option<&ServerFiles>) -> String {
+fn rumqttd_config(wanted: &Wanted<'_>) -> String {
+    let Wanted { addr, secure, tls, held, .. } = *wanted;
     let server = |kind: &str, name: &str, addr: SocketAddr, more: &str| {
         format!(
             "[{kind}.{name}]\nname = \"{name}\"\nlisten = \"{addr}\"\nnext_connection_delay_ms = 0\n\
@@ -171,6 +183,9 @@ fn rumqttd_config(addr: SocketAddr, secure: SocketAddr, tls: Option<&ServerFiles
         let (cert, key) = (files.cert.display(), files.key.display());
         let more = format!("[v4.tls.tls]\ncertpath = \"{cert}\"\nkeypath = \"{key}\"\n");
         text += &server("v4", "tls", secure, &more);
+    }
+    if let Some((_, addr)) = held {
+        text += &server("ws", "ws", addr, "");
     }
     text
 }

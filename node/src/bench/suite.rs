@@ -66,7 +66,7 @@ impl Suite {
     /// What each broker that can do this makes of it.
     fn round(&self, kind: &Kind) -> Vec<(Peer, Result<Figures, String>)> {
         match kind {
-            Kind::Exchange(exchange) => self.exchange(exchange, kind.manner()),
+            Kind::Exchange(exchange, scheme) => self.exchange(exchange, *scheme, kind.manner()),
             Kind::Hop(exchange) => self.hop(exchange),
             Kind::Churn(security) => self.churn(*security),
             Kind::Roam { .. }
@@ -102,7 +102,7 @@ impl Suite {
         let broker = Broker::start(peer, &self.folder, self.files.as_ref(), kind.manner())?;
         let (pids, plain) = (broker.pids(), self.plain(&broker));
         let figures = match kind {
-            Kind::Exchange(_) | Kind::Hop(_) | Kind::Churn(_) | Kind::Roam { .. } => Ok(None),
+            Kind::Exchange(..) | Kind::Hop(_) | Kind::Churn(_) | Kind::Roam { .. } => Ok(None),
             Kind::Idle(security, count) => conns::target(&broker, *security, &self.tls)
                 .map(|target| conns::idle(&target, *count, &pids))
                 .transpose()

@@ -17,6 +17,7 @@ use super::run::{self, Outcome, Running, Timing};
 use super::suite::Suite;
 use super::turns::in_turns;
 use super::work::UNDER_WAY_BYTES;
+use crate::client::address::Scheme;
 
 /// Fractions of a broker's own maximum that a sweep offers.
 const SWEEP: [f64; 7] = [0.1, 0.25, 0.4, 0.55, 0.7, 0.85, 0.95];
@@ -26,6 +27,8 @@ struct Field {
     entrants: Vec<Entrant>,
     /// Those that could not go on, and why.
     out: Vec<(Peer, String)>,
+    /// What their exchanges go over.
+    scheme: Scheme,
 }
 
 /// One of them.
@@ -42,9 +45,11 @@ impl Suite {
     pub(super) fn exchange(
         &self,
         exchange: &Exchange,
+        scheme: Scheme,
         manner: Manner,
     ) -> Vec<(Peer, Result<Figures, String>)> {
-        let mut field = self.single(manner);
+        let mut field = Field { scheme, ..self.single(manner) };
+        field.entrants.retain(|it| conns::target_over(&it.brokers[0], scheme, &self.tls).is_some());
         self.measure(&mut field, |_| [exchange.clone()]);
         self.measure(&mut field, |it| [at_fraction(exchange, &it.outcomes[0], 0.5)]);
         self.measure(&mut field, |_| [at_same_rate(exchange)]);
@@ -88,7 +93,7 @@ impl Suite {
 
     /// Clients come and go, at those brokers that have this security.
     pub(super) fn churn(&self, security: Security) -> Vec<(Peer, Result<Figures, String>)> {
-        let Field { entrants, out } = self.single(Manner::default());
+        let Field { entrants, out, .. } = self.single(Manner::default());
         let begin = |it: &Entrant| {
             let target = conns::target(&it.brokers[0], security, &self.tls)?;
             Some((it.peer, Churn::new(&target, &it.pids())))
@@ -112,7 +117,8 @@ impl Suite {
     /// Has each do its exchanges, all in turns.
     fn measure<const N: usize>(&self, field: &mut Field, of: impl Fn(&Entrant) -> [Exchange; N]) {
         let connect = |it: &Entrant| {
-            let (target, pids) = (self.plain(&it.brokers[0]), it.pids());
+            let target = conns::target_over(&it.brokers[0], field.scheme, &self.tls);
+            let (target, pids) = (target.expect("who lacks it does not enter"), it.pids());
             of(it).map(|exchange| Running::connect(exchange, &target, &pids))
         };
         let all = field.entrants.iter().flat_map(connect).collect();
@@ -130,7 +136,7 @@ impl Suite {
 impl Field {
     /// Those for which `start` starts any broker.
     fn of(peers: &[Peer], start: impl Fn(Peer) -> Result<Vec<Broker>, String>) -> Self {
-        let mut field = Self { entrants: Vec::new(), out: Vec::new() };
+        let mut field = Self { entrants: Vec::new(), out: Vec::new(), scheme: Scheme::Tcp };
         for &peer in peers {
             match start(peer) {
                 Ok(brokers) if brokers.is_empty() => {}

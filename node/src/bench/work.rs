@@ -19,7 +19,7 @@ pub(super) struct Work {
 #[derive(Debug, Clone)]
 pub(super) enum Kind {
     /// As fast as the broker can, then at half of that.
-    Exchange(Exchange),
+    Exchange(Exchange, Scheme),
     /// From one broker to another, beside the same within one.
     Hop(Exchange),
     /// Sessions that go from one node to another, so many a second.
@@ -52,7 +52,7 @@ impl Kind {
         let promise = match self {
             Self::Durable { promise, .. } => Some(*promise),
             Self::Trickle { .. } | Self::Fan { .. } | Self::Restart { .. } => Some(Promise::Synced),
-            Self::Exchange(_)
+            Self::Exchange(..)
             | Self::Hop(_)
             | Self::Roam { .. }
             | Self::Idle(..)
@@ -62,11 +62,17 @@ impl Kind {
             | Self::Retained { .. }
             | Self::Offline { .. } => None,
         };
-        let scheme = if let Self::Held(scheme, _) = self { Some(*scheme) } else { None };
+        let scheme = if let Self::Held(scheme, _) | Self::Exchange(_, scheme) = self {
+            Some(*scheme)
+        } else {
+            None
+        };
+        // Every workload has these.
+        let scheme = scheme.filter(|scheme| !matches!(scheme, Scheme::Tcp | Scheme::Tls));
         // Windows decide how much a drain may put before what is live.
         let modest = matches!(self, Self::Durable { live: true, .. });
         let flash = matches!(self, Self::Trickle { .. });
-        let roomy = matches!(self, Self::Exchange(_));
+        let roomy = matches!(self, Self::Exchange(..));
         Manner { scheme, promise, modest, roomy, flash, link: None }
     }
 }
@@ -97,14 +103,26 @@ pub(super) fn list(quick: bool) -> Vec<Work> {
     for (shape, name) in shapes {
         for &(payload_bytes, size) in payloads {
             for qos in QoS::ALL {
-                let kind = Kind::Exchange(exchange(shape, qos, payload_bytes));
+                let kind = Kind::Exchange(exchange(shape, qos, payload_bytes), Scheme::Tcp);
                 list.push(work(format!("{name}-qos{}-{size}", qos.bits()), kind));
             }
         }
     }
     for qos in QoS::ALL {
         let few = Exchange { publishers: FEW, subscribers: FEW, ..exchange(Shape::Pairs, qos, 64) };
-        list.push(work(format!("few-pairs-qos{}-64B", qos.bits()), Kind::Exchange(few)));
+        list.push(work(
+            format!("few-pairs-qos{}-64B", qos.bits()),
+            Kind::Exchange(few, Scheme::Tcp),
+        ));
+    }
+    for (scheme, over) in [(Scheme::Tls, "tls"), (Scheme::Ws, "ws"), (Scheme::Quic, "quic")] {
+        for (shape, name) in [(Shape::Pairs, "pairs"), (Shape::FanOut, "fan-out")] {
+            // The smallest and the largest.
+            for &(payload_bytes, size) in payloads.iter().step_by(3) {
+                let kind = Kind::Exchange(exchange(shape, QoS::AtLeastOnce, payload_bytes), scheme);
+                list.push(work(format!("{over}-{name}-qos1-{size}"), kind));
+            }
+        }
     }
     for qos in QoS::ALL {
         let kind = Kind::Hop(exchange(Shape::Pairs, qos, 64));
