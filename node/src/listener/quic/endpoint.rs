@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::QuicServerConfig;
-use quinn::{Endpoint, EndpointConfig, IdleTimeout, TokioRuntime, TransportConfig, VarInt};
+use quinn::{Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::connection_id::NodeIds;
 use super::keys::QuicKeys;
+use super::runtime::InSlices;
 use super::tickets::Tickets;
 use super::{ALPN, accept::ClientCheck};
 use crate::listener::tls::TlsError;
@@ -109,7 +110,7 @@ impl Door {
             config.reset_key(Arc::new(keys.reset())).cid_generator(move || Box::new(ids));
         }
         let socket = self.socket.try_clone()?;
-        Endpoint::new(config, Some(server), socket, Arc::new(TokioRuntime))
+        Endpoint::new(config, Some(server), socket, Arc::new(InSlices))
     }
 }
 

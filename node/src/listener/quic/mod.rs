@@ -20,6 +20,7 @@
 //! | [`transport`] | a connection as its shard sees it |
 //! | [`streams`] | its streams beside the control stream |
 //! | `kept` | what quinn keeps of its bytes |
+//! | `runtime` | how its tasks share the thread |
 //! | [`keys`] | the secrets that survive a restart |
 //! | [`connection_id`] | connection ids that name the node |
 //! | [`tickets`] | TLS tickets for resumption and 0-RTT |
@@ -31,6 +32,7 @@ pub mod connection_id;
 pub mod endpoint;
 mod kept;
 pub mod keys;
+mod runtime;
 pub mod streams;
 pub mod tickets;
 pub mod transport;

@@ -1,0 +1,194 @@
+//! quinn's tasks share their thread with a shard, and pause for it.
+//!
+//! Each connection has a task that encrypts and sends up to twenty datagrams when it is polled. After a message for
+//! hundreds they are all ready, and tokio polls sixty before it looks at sockets again: milliseconds, in which the
+//! shard's other clients wait. So they work for a slice of time together, and then go on in the order they had. That
+//! the order stays matters: the endpoint's task must not queue datagrams faster than the others take them.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::io;
+use std::net::UdpSocket;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
+use verge_storage_rocksdb::Courtesy;
+
+use crate::clock::instant;
+
+/// How long they work before a pause, which costs two system calls.
+const SLICE: Duration = Duration::from_micros(100);
+
+/// After so long without them the thread has slept or served its shard, and a new slice begins.
+const GAP: Duration = Duration::from_micros(20);
+
+thread_local! {
+    static LINE: RefCell<Line> = RefCell::default();
+    static OFFERS: RefCell<Courtesy> = RefCell::default();
+}
+
+/// tokio, with tasks that work in slices. For a runtime of one thread.
+#[derive(Debug)]
+pub(super) struct InSlices;
+
+impl Runtime for InSlices {
+    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        TokioRuntime.new_timer(at)
+    }
+
+    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        tokio::spawn(Task { future, ticket: None });
+    }
+
+    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        TokioRuntime.wrap_udp_socket(socket)
+    }
+
+    fn now(&self) -> Instant {
+        TokioRuntime.now()
+    }
+}
+
+struct Task {
+    future: Pin<Box<dyn Future<Output = ()> + Send>>,
+    /// Its place while it is in the line.
+    ticket: Option<u64>,
+}
+
+impl Future for Task {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        match LINE.with_borrow_mut(|line| line.ask(&mut self.ticket, cx.waker(), instant())) {
+            Answer::Wait => Poll::Pending,
+            Answer::Pause => {
+                OFFERS.with_borrow_mut(Courtesy::offer);
+                // Polled once, it has the task woken after the runtime has looked at its sockets.
+                let _ = pin!(tokio::task::yield_now()).poll(cx);
+                Poll::Pending
+            }
+            Answer::Work => {
+                let _at_work = AtWork;
+                self.future.as_mut().poll(cx)
+            }
+        }
+    }
+}
+
+/// The next is called when this is dropped, even by a panic.
+struct AtWork;
+
+impl Drop for AtWork {
+    fn drop(&mut self) {
+        LINE.with_borrow_mut(|line| line.end_work(instant()));
+    }
+}
+
+/// What a task that is polled does.
+#[derive(Debug, PartialEq, Eq)]
+enum Answer {
+    Work,
+    /// It is the next, and asks again after a pause.
+    Pause,
+    /// It is woken when it is the next.
+    Wait,
+}
+
+/// The tasks of a thread that are ready.
+#[derive(Debug, Default)]
+struct Line {
+    /// Each once at most.
+    waiting: VecDeque<Waker>,
+    /// The ticket of the first.
+    first: u64,
+    /// When this slice began, and when a task last ended its work.
+    slice: Option<(Instant, Instant)>,
+}
+
+impl Line {
+    fn ask(&mut self, ticket: &mut Option<u64>, waker: &Waker, now: Instant) -> Answer {
+        let slice = self.slice.filter(|(_, worked)| now - *worked < GAP);
+        let is_over = slice.is_some_and(|(began, _)| now - began >= SLICE);
+        if is_over || !self.waiting.is_empty() {
+            let place = *ticket.get_or_insert_with(|| {
+                self.waiting.push_back(waker.clone());
+                self.first + self.waiting.len() as u64 - 1
+            });
+            if place != self.first {
+                return Answer::Wait;
+            }
+            if is_over {
+                self.slice = None;
+                return Answer::Pause;
+            }
+            self.waiting.pop_front();
+            (self.first, *ticket) = (self.first + 1, None);
+        }
+        self.slice = slice.or(Some((now, now)));
+        Answer::Work
+    }
+
+    fn end_work(&mut self, now: Instant) {
+        self.slice = self.slice.map(|(began, _)| (began, now));
+        if let Some(next) = self.waiting.front() {
+            next.wake_by_ref();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::sync::Mutex;
+
+    use tokio::net::UnixStream;
+
+    use super::*;
+
+    #[test]
+    fn after_a_slice_all_pause_and_go_on_in_their_order() {
+        let (mut line, mut now, mut tickets) = (Line::default(), instant(), [None; 4]);
+        let mut poll = |task: usize, after: Duration| {
+            now += after;
+            let answer = line.ask(&mut tickets[task], Waker::noop(), now);
+            if answer == Answer::Work {
+                now += SLICE / 2;
+                line.end_work(now);
+            }
+            answer
+        };
+        let at_once = [0, 1, 2, 3, 0, 3, 2, 0, 3, 0, 0].map(|task| poll(task, Duration::ZERO));
+        let (work, pause, wait) = (|| Answer::Work, || Answer::Pause, || Answer::Wait);
+        assert_eq!(at_once[..6], [work(), work(), pause(), wait(), wait(), wait()]);
+        assert_eq!(at_once[6..], [work(), wait(), work(), pause(), work()]);
+        assert!((0..9).all(|_| poll(1, GAP) == Answer::Work), "no pause where there are gaps");
+    }
+
+    #[test]
+    fn a_socket_is_served_between_the_tasks_of_a_crowd() {
+        let order = Arc::new(Mutex::new(Vec::new()));
+        let (far, near) = std::os::unix::net::UnixStream::pair().unwrap();
+        near.set_nonblocking(true).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let near = UnixStream::from_std(near).unwrap();
+            for number in 0..50 {
+                let (order, mut far) = (Arc::clone(&order), far.try_clone().unwrap());
+                InSlices.spawn(Box::pin(async move {
+                    far.write_all(b"x").unwrap();
+                    std::thread::park_timeout(SLICE);
+                    order.lock().unwrap().push(number);
+                }));
+            }
+            near.readable().await.unwrap();
+            assert!(order.lock().unwrap().len() < 25, "tokio alone polls all of them first");
+            while order.lock().unwrap().len() < 50 {
+                tokio::task::yield_now().await;
+            }
+        });
+        assert!(order.lock().unwrap().is_sorted());
+    }
+}
