@@ -26,6 +26,8 @@ scheme, port, ca, count, how = sys.argv[1:]
 _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 context = ssl.create_default_context(cafile=ca)
+# Whatever the system prefers: P-384 costs ten times as much, and handshakes are not what this is about.
+context.set_ecdh_curve("prime256v1")
 
 
 def text(word):

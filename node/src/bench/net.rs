@@ -510,6 +510,8 @@ impl Net {
                 && let Some(client) = clients.next()
             {
                 self.open(client, now());
+                // To open a WebSocket blocks, with Mosquitto for a fifth of a second.
+                last = now();
             }
             let at = now();
             // What an earlier call gave up on may still be pending.
