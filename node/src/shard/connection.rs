@@ -331,6 +331,11 @@ impl Connections {
         self.lingering.push_back((until, id));
     }
 
+    /// A connection has lingered too long from now on, and is dropped before others that have.
+    pub(super) fn cut_short(&mut self, id: ConnId, now: Millis) {
+        self.lingering.push_front((now, id));
+    }
+
     /// From now on connections that are closed linger for a moment only.
     pub(super) fn hurry(&mut self) {
         self.sooner = CLOSE_LINGER - LAST_LINGER;

@@ -100,7 +100,7 @@ impl Driver {
     /// they would make turns long, which gives the timers more time, which end more.
     pub(in crate::shard) fn close(&mut self, id: ConnId, last: Pieces, now: Now) {
         self.connections.begin_close(id, last, now.mono + CLOSE_LINGER);
-        if self.is_overdue && self.is_live {
+        if (self.is_overdue || self.shortage.is_some()) && self.is_live {
             self.put_among_floods(id);
         } else {
             self.connections.wake(id);

@@ -111,7 +111,8 @@ impl Driver {
         ended
     }
 
-    /// It is told why if it takes that now: nothing lingers.
+    /// It is told why if it takes that now: nothing lingers. It gets no more from this moment; its socket is closed in
+    /// turn, since thousands of them take a tenth of a second.
     fn end_holder(&mut self, id: ConnId, now: Now) {
         let Some(connection) = self.connections.get_mut(id) else { return };
         let is_cut = connection.write_blocked || connection.closing.is_some();
@@ -119,7 +120,7 @@ impl Driver {
             if is_cut { transport.give_up() } else { transport.streams().shed() }
         }
         if is_cut {
-            self.connections.remove(id);
+            self.connections.cut_short(id, now.mono);
         }
         self.core.end_for_memory(id, now);
     }
