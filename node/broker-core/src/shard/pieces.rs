@@ -171,6 +171,24 @@ impl Unwritten<'_> {
         }
     }
 
+    /// Takes what is theirs of so many bytes from the payloads; how many are of its own.
+    fn advance_payloads(&mut self, mut count: usize) -> usize {
+        let mut own = 0;
+        while let Some(payloads) = self.payloads.as_deref_mut().filter(|_| count > 0) {
+            let (before, payload) = payloads.queue.front_mut().expect("there is never none");
+            let of_own = count.min(*before);
+            let of_payload = (count - of_own).min(payload.len());
+            *before -= of_own;
+            payload.advance(of_payload);
+            payloads.own -= of_own;
+            payloads.bytes -= of_payload;
+            (own, count) = (own + of_own, count - of_own - of_payload);
+            payloads.queue.pop_front_if(|(_, payload)| payload.is_empty());
+            self.payloads.take_if(|payloads| payloads.queue.is_empty());
+        }
+        own + count
+    }
+
     fn push(&mut self, payload: Bytes) {
         let payloads = self.payloads.get_or_insert_default();
         let before = self.own.len() - std::mem::replace(&mut payloads.own, self.own.len());
@@ -210,21 +228,10 @@ impl Buf for Unwritten<'_> {
         count
     }
 
-    fn advance(&mut self, mut count: usize) {
-        let mut own = 0;
-        while let Some(payloads) = self.payloads.as_deref_mut().filter(|_| count > 0) {
-            let (before, payload) = payloads.queue.front_mut().expect("there is never none");
-            let of_own = count.min(*before);
-            let of_payload = (count - of_own).min(payload.len());
-            *before -= of_own;
-            payload.advance(of_payload);
-            payloads.own -= of_own;
-            payloads.bytes -= of_payload;
-            (own, count) = (own + of_own, count - of_own - of_payload);
-            payloads.queue.pop_front_if(|(_, payload)| payload.is_empty());
-            self.payloads.take_if(|payloads| payloads.queue.is_empty());
-        }
-        match own + count {
+    #[inline]
+    fn advance(&mut self, count: usize) {
+        let own = if self.payloads.is_some() { self.advance_payloads(count) } else { count };
+        match own {
             // Not advanced to the end: that would give up the memory before it.
             all if all == self.own.len() => self.own.clear(),
             some => self.own.advance(some),
