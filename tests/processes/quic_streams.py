@@ -209,6 +209,36 @@ async def detached(server):
     await watcher.ends_well()
 
 
+async def lost(server):
+    """A session that outlives its connection outlives a stream: one that is reset, stopped, or at fault."""
+    client = await server.client("keeper", clean=False, expiry=300)
+    source = await server.client("source")
+
+    async def published(payload):
+        source.send(0, publish("t", payload, 1, 1))
+        assert (await source.expect(PUBACK)).reason == 0
+
+    def stop(stream):
+        client._quic.stop_stream(stream, 7)
+        client.transmit()
+
+    for fail in (lambda it: client.reset(it, 7), stop, lambda it: client.send(it, GOODBYE)):
+        stream = client.open(subscribe(1, "t", 1))
+        await client.expect(SUBACK, stream)
+        await published(b"in flight")
+        first = await client.expect(PUBLISH, stream)
+        fail(stream)
+        again = await client.expect(PUBLISH)
+        assert (again.id, again.dup, again.payload) == (first.id, True, b"in flight"), again
+        await published(b"later")
+        later = await client.expect(PUBLISH)
+        assert later.payload == b"later"
+        client.send(0, ack(PUBACK, again.id), ack(PUBACK, later.id))
+        await client.is_quiet(0)
+    await client.ends_well()
+    await source.ends_well()
+
+
 async def stalled(server):
     """A stream that is not read is given up; the control stream and others go on meanwhile."""
     client = await server.client("lazy")

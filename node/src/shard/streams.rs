@@ -82,7 +82,14 @@ impl Driver {
                 self.write_stream(id, no, now);
                 self.wake_turn();
             }
-            busy |= self.read_stream(id, no, cx, now);
+            if self.read_stream(id, no, cx, now) {
+                busy = true;
+            } else if let Some(Poll::Ready(code)) =
+                self.streams(id).map(|it| it.poll_stopped(no, cx))
+            {
+                self.end_stream(id, no, code, now);
+                self.wake_turn();
+            }
         }
         if busy {
             cx.waker().wake_by_ref();
@@ -113,7 +120,9 @@ impl Driver {
             self.scratch = scratch;
             match read {
                 Poll::Ready(Read::Bytes(_)) => {}
-                Poll::Ready(Read::End | Read::Reset | Read::Lost) | Poll::Pending => return false,
+                Poll::Ready(Read::End | Read::Reset(_) | Read::Lost) | Poll::Pending => {
+                    return false;
+                }
             }
         }
         true
@@ -124,7 +133,7 @@ impl Driver {
         match read {
             Read::Bytes(count) => self.feed_stream(id, no, &scratch[..*count], now),
             Read::End => self.core.handle_stream_end(id, no, StreamEnd::Finished, now),
-            Read::Reset => self.end_stream(id, no, now),
+            Read::Reset(code) => self.end_stream(id, no, *code, now),
             Read::Lost => {}
         }
     }
@@ -138,8 +147,9 @@ impl Driver {
     }
 
     /// The client reset a stream.
-    fn end_stream(&mut self, id: ConnId, no: StreamNo, now: Now) {
-        self.core.handle_stream_end(id, no, StreamEnd::Reset, now);
+    fn end_stream(&mut self, id: ConnId, no: StreamNo, code: u64, now: Now) {
+        self.core.handle_stream_end(id, no, StreamEnd::Reset(code), now);
+        self.again = true;
         if let Some(streams) = self.streams(id) {
             streams.remove(no);
         }
@@ -186,7 +196,7 @@ impl Driver {
         let crossed = last.is_none() && (before >= low || was_blocked) && left < low.min(before);
         let Some(stream) = streams.get_mut(no) else { return };
         match outcome {
-            Outcome::Stopped => return self.end_stream(id, no, now),
+            Outcome::Stopped(code) => return self.end_stream(id, no, code, now),
             Outcome::Lost => return,
             Outcome::Taken { any } => {
                 stream.blocked_since = match (left > 0, any, stream.blocked_since) {
@@ -200,10 +210,7 @@ impl Driver {
             self.stalls.0.push_back((now.mono + STALL, id, no));
         }
         match last {
-            Some(_) if left == 0 => {
-                stream.finish();
-                streams.remove(no);
-            }
+            Some(_) if left == 0 => streams.finish(no),
             Some(rest) => stream.last = Some(rest),
             None => {}
         }
@@ -280,7 +287,7 @@ impl Driver {
 /// What came of writing all there is.
 enum Outcome {
     Taken { any: bool },
-    Stopped,
+    Stopped(u64),
     Lost,
 }
 
@@ -297,7 +304,7 @@ fn write_all(
                 out.advance(count);
                 any = true;
             }
-            Poll::Ready(Written::Stopped) => return Outcome::Stopped,
+            Poll::Ready(Written::Stopped(code)) => return Outcome::Stopped(code),
             Poll::Ready(Written::Lost) => return Outcome::Lost,
             Poll::Pending => break,
         }

@@ -57,6 +57,12 @@ fn quic_subscriptions_of_streams_outlive_a_lost_connection() {
 }
 
 #[test]
+fn quic_subscriptions_and_messages_outlive_a_lost_stream() {
+    let road = on_one_node("lost");
+    assert_eq!(road.node.metric("verge_ledger_dropped_debts_total", "stream_ended"), 0);
+}
+
+#[test]
 fn quic_streams_that_are_not_read_are_given_up_security() {
     let road = on_one_node("stalled");
     assert_eq!(road.node.metric("verge_streams_reset_total", "reason=\"stalled\""), 1);

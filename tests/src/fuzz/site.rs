@@ -222,7 +222,8 @@ impl Site {
             2 => unread.is_finished = true,
             _ => {
                 wire.forget(stream);
-                self.shard.handle_stream_end(conn, stream, StreamEnd::Reset, now);
+                let code = rest.len() as u64 % 2;
+                self.shard.handle_stream_end(conn, stream, StreamEnd::Reset(code), now);
             }
         }
         self.feed_stream(conn, stream);

@@ -136,7 +136,7 @@ impl Shard {
         }
     }
 
-    /// The buddy knows their packet ids.
+    /// What is to be sent again is stored, and at the buddy.
     pub(super) fn resend(&mut self, no: SessionNo, now: Now) {
         self.not_storing(no);
         self.pump(no, now);

@@ -145,8 +145,8 @@ impl Shard {
         self.recall_shares(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let streams = session.streams.as_deref();
-        let earlier = |of| streams.is_some_and(|streams| streams.is_earlier(of));
-        let here = |of| of == tag || (tag.is_control() && earlier(of));
+        let lost = |of| streams.is_some_and(|streams| streams.is_lost(of));
+        let here = |of| of == tag || (tag.is_control() && lost(of));
         let taken = session.outbound.take_shared(false, |group, of| group == filter && here(of));
         self.redeliver_or_keep(no, taken, false, now);
     }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::ids::IdList;
 use super::outbound::{Inflight, OrderKey};
+use super::stream_tag::StreamTag;
 use crate::PacketId;
 
 /// Entries with packet ids. Bounded by the Receive Maximum, and by what an earlier owner of the
@@ -93,6 +94,13 @@ impl InflightList {
         for inflight in &mut self.entries {
             inflight.sent = false;
         }
+    }
+
+    /// What was sent with this tag counts as not sent; how many.
+    pub(super) fn forget_sent_of(&mut self, tag: StreamTag) -> u16 {
+        self.unsent_from = 0;
+        let of_tag = self.entries.iter_mut().filter(|inflight| inflight.entry.tag == tag);
+        of_tag.map(|inflight| u16::from(std::mem::take(&mut inflight.sent))).sum()
     }
 
     /// The first entry that was not sent on the present connection.

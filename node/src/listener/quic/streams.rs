@@ -8,7 +8,10 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
-use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
+use quinn::{
+    Connection, ConnectionError, ReadError, RecvStream, SendStream, StoppedError, VarInt,
+    WriteError,
+};
 use tokio::io::ReadBuf;
 use verge_broker_core::shard::api::{Pieces, Unwritten};
 use verge_broker_core::shard::streams::api::{StreamKind, StreamNo};
@@ -26,6 +29,10 @@ const BIDI_STREAMS_RAISED: u32 = 32;
 /// PUBLISH, so that this many messages are under way in a round trip.
 const UNI_STREAMS_RAISED: u32 = 64;
 
+/// Streams of one connection whose STOP_SENDING is waited for; that of later ones is seen at the next write. For each
+/// that is reset while it is waited for, quinn keeps 70 bytes until the connection ends.
+const STOPS_AWAITED_MAX: u16 = 256;
+
 /// The streams of one connection. Empty, it costs the memory of what waits for a new one.
 pub struct Streams {
     accept: Accept,
@@ -36,6 +43,8 @@ pub struct Streams {
     pub(super) kept: Kept,
     bidi: u32,
     uni: u32,
+    /// Those that are waited for now, and those that were reset meanwhile.
+    stops_awaited: u16,
 }
 
 /// One stream.
@@ -53,7 +62,11 @@ pub struct Stream {
     /// The last bytes, before FIN.
     pub last: Option<Pieces>,
     priority: i32,
+    /// There from the first write, until the client has stopped it.
+    stop: Option<Stop>,
 }
+
+type Stop = Pin<Box<dyn Future<Output = Result<Option<VarInt>, StoppedError>> + Send>>;
 
 type Accept = Pin<Box<dyn Future<Output = Result<Opened, ConnectionError>> + Send>>;
 
@@ -67,8 +80,8 @@ pub enum Read {
     Bytes(usize),
     /// The client's half ended.
     End,
-    /// The client reset it, and our half was reset in return.
-    Reset,
+    /// The client reset it with this code, and our half was reset in return.
+    Reset(u64),
     /// The connection is lost, which its control stream tells.
     Lost,
 }
@@ -78,8 +91,8 @@ pub enum Read {
 pub enum Written {
     /// This many bytes were taken.
     Bytes(usize),
-    /// The client wants no more of it; both halves were reset.
-    Stopped,
+    /// The client wants no more of it, with this code; both halves were reset.
+    Stopped(u64),
     /// The connection is lost, which its control stream tells.
     Lost,
 }
@@ -107,6 +120,7 @@ impl Streams {
             kept: Kept::new(),
             bidi: endpoint::BIDI_STREAMS,
             uni: endpoint::UNI_STREAMS,
+            stops_awaited: 0,
         }
     }
 
@@ -177,10 +191,38 @@ impl Streams {
         cx: &mut Context<'_>,
         out: &Unwritten<'_>,
     ) -> Poll<Written> {
-        match self.table.get_mut(&no) {
-            Some(stream) => stream.poll_write(&mut self.kept, cx, out),
-            None => Poll::Ready(Written::Lost),
+        let Some(stream) = self.table.get_mut(&no) else { return Poll::Ready(Written::Lost) };
+        if stream.stop.is_none()
+            && self.stops_awaited < STOPS_AWAITED_MAX
+            && let Some(send) = &stream.send
+        {
+            self.stops_awaited += 1;
+            stream.stop = Some(Box::pin(send.stopped()));
+            cx.waker().wake_by_ref();
         }
+        stream.poll_write(&mut self.kept, cx, out)
+    }
+
+    /// The error with which the client has stopped a stream, whose halves are reset then. No write may ever tell it:
+    /// none follows while what is in flight there is not acknowledged. Who stops without an error may still publish.
+    pub fn poll_stopped(&mut self, no: StreamNo, cx: &mut Context<'_>) -> Poll<u64> {
+        let Some(stream) = self.table.get_mut(&no) else { return Poll::Pending };
+        let Some(stop) = &mut stream.stop else { return Poll::Pending };
+        let code = std::task::ready!(stop.as_mut().poll(cx)).ok().flatten();
+        (stream.stop, self.stops_awaited) = (None, self.stops_awaited - 1);
+        let Some(code) = code.filter(|code| code.into_inner() != 0) else { return Poll::Pending };
+        stream.reset(code);
+        Poll::Ready(code.into_inner())
+    }
+
+    /// Says that nothing more is written to a stream, and forgets it; what was written still goes out.
+    pub fn finish(&mut self, no: StreamNo) {
+        if let Some(Stream { send: Some(send), stop, .. }) = self.table.get_mut(&no) {
+            // Fails only if it is finished or reset already.
+            let _ = send.finish();
+            self.stops_awaited -= u16::from(stop.is_some());
+        }
+        self.remove(no);
     }
 
     /// Bytes that are to be written to streams before their FIN.
@@ -196,7 +238,7 @@ impl Streams {
         }
     }
 
-    /// Forgets a stream; what was written and finished still goes out.
+    /// Forgets a stream.
     pub fn remove(&mut self, no: StreamNo) {
         self.table.remove(&no);
         self.framing.forget(no);
@@ -221,6 +263,7 @@ impl Stream {
             heard: None,
             last: None,
             priority: 0,
+            stop: None,
         }
     }
 
@@ -241,7 +284,7 @@ impl Stream {
             Ok(()) => Read::Bytes(buf.filled().len()),
             Err(ReadError::Reset(code)) => {
                 self.reset(code);
-                Read::Reset
+                Read::Reset(code.into_inner())
             }
             Err(
                 ReadError::ConnectionLost(_)
@@ -263,7 +306,7 @@ impl Stream {
             Ok(count) => Written::Bytes(count),
             Err(WriteError::Stopped(code)) => {
                 self.reset(code);
-                Written::Stopped
+                Written::Stopped(code.into_inner())
             }
             Err(
                 WriteError::ConnectionLost(_)
@@ -279,14 +322,6 @@ impl Stream {
             // Fails only on a stream that is closed, which the write will tell.
             let _ = send.set_priority(priority);
             self.priority = priority;
-        }
-    }
-
-    /// Says that nothing more is written.
-    pub fn finish(&mut self) {
-        if let Some(send) = &mut self.send {
-            // Fails only if it is finished or reset already.
-            let _ = send.finish();
         }
     }
 

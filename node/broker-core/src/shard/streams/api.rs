@@ -25,8 +25,9 @@ impl StreamNo {
 pub enum StreamEnd {
     /// FIN: all bytes before it were offered, and what was not consumed will not be complete.
     Finished,
-    /// RESET_STREAM or STOP_SENDING. The driver mirrors the code on the other half.
-    Reset,
+    /// RESET_STREAM or STOP_SENDING with this application error code, which the driver mirrors on the other half.
+    /// 0 is no error: QUIC stacks say it when their application lets go of a stream.
+    Reset(u64),
 }
 
 /// The application error code with which a stream is reset: a reason code of the standard, or of

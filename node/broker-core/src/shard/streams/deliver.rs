@@ -33,8 +33,8 @@ pub(in crate::shard) fn target(
     streams: Option<&Streams>,
     tag: StreamTag,
 ) -> Target {
-    let earlier = |tag| session.streams.as_ref().is_none_or(|streams| streams.is_earlier(tag));
-    if tag.is_control() || earlier(tag) {
+    let lost = |tag| session.streams.as_ref().is_none_or(|streams| streams.is_lost(tag));
+    if tag.is_control() || lost(tag) {
         return Target::Stream(StreamNo::CONTROL);
     }
     let stream = streams.and_then(|streams| streams.tags.get(&tag));
@@ -146,7 +146,7 @@ impl Shard {
         while !left.is_spent() {
             left.take(1, 0);
             if session.outbound.owes_again() {
-                // What an earlier connection was told of is told again on the control stream.
+                // What an earlier connection, or a lost stream, was told of is told again on the control stream.
                 if conn.out_len() >= high {
                     break;
                 }

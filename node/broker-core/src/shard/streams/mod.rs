@@ -13,8 +13,8 @@
 //!
 //! | ends | its subscriptions | what is owed on it | QoS 2 identifiers received on it |
 //! |---|---|---|---|
-//! | the stream | dropped | dropped | kept, for a repetition of the PUBLISH |
-//! | the connection; the session stays | detached: the control stream's until taken over | sent on the control stream | kept |
+//! | the stream, by FIN or code 0, or of a session that ends with its connection | dropped | dropped | kept, for a repetition of the PUBLISH |
+//! | the stream otherwise, or the connection; the session stays | detached: the control stream's until taken over | sent on the control stream | kept |
 //! | the session | dropped | dropped | dropped |
 //!
 //! | file | holds |
@@ -23,12 +23,14 @@
 //! | [`framing`] | what was read of streams and is no whole packet yet |
 //! | `session` | what a session keeps of streams |
 //! | `subscribe` | SUBSCRIBE and UNSUBSCRIBE on streams, and detached subscriptions |
+//! | `lost` | what survives a stream that failed |
 //! | `deliver` | what is owed on several streams |
 //! | `received` | QoS 2 identifiers by stream |
 
 pub mod api;
 mod deliver;
 pub mod framing;
+mod lost;
 pub(in crate::shard) mod received;
 pub(in crate::shard) mod session;
 mod shares;
@@ -53,6 +55,10 @@ use super::{Shard, words};
 /// first, and more to clients that use a stream for each PUBLISH; beyond this bound a stream is
 /// reset with "Quota exceeded" (0x97).
 pub const STREAMS_MAX: usize = 256;
+
+/// Most streams with subscriptions that one connection may lose, each remembered in some bytes. With the last the
+/// connection ends with "Quota exceeded" (0x97), which costs its session nothing.
+pub const LOST_STREAMS_MAX: usize = 1_024;
 
 /// The send priority of the control stream: above that of any message.
 const CONTROL_PRIORITY: i32 = Class::ALL.len() as i32;
@@ -176,10 +182,11 @@ impl Shard {
                     self.finish_stream(via);
                 }
             }
-            StreamEnd::Reset => {
+            StreamEnd::Reset(0) => {
                 self.end_stream_state(via, now);
                 self.forget_stream(via);
             }
+            StreamEnd::Reset(_) => self.lose_stream(via, now),
         }
     }
 
@@ -188,8 +195,7 @@ impl Shard {
         self.handle_writable(conn, now);
     }
 
-    /// Resets a stream by the driver's own decision, as one that is not read while others are. Its
-    /// subscriptions end with it.
+    /// Resets a stream by the driver's own decision, as one that is not read while others are.
     /// `label` is why, for metrics.
     pub fn close_stream(
         &mut self,
@@ -285,11 +291,10 @@ impl Shard {
             return;
         }
         self.shared.counters.stream_reset(label);
-        self.end_stream_state(via, now);
-        self.forget_stream(via);
         let Via { conn, stream } = via;
         let (last, code) = (Pieces::default(), Some(code));
         self.turn.outputs.push_back(Output::CloseStream { conn, stream, last, code });
+        self.lose_stream(via, now);
     }
 
     /// Says FIN on a stream that the client has finished, after all that was owed on it.

@@ -21,10 +21,13 @@ pub(in crate::shard) struct SessionStreams {
     last_tag: u32,
     /// Tags up to here were given on earlier connections: what has one is the control stream's.
     earlier: u32,
+    /// And so is what has one of these, whose streams the present connection has lost. At most
+    /// [`LOST_STREAMS_MAX`](super::LOST_STREAMS_MAX).
+    lost: BTreeSet<StreamTag>,
     /// Subscriptions made on streams of the present connection.
     pub(in crate::shard) live: BTreeMap<StreamTag, BTreeMap<TopicFilter, Subscription>>,
-    /// Filters among the session's subscriptions that were made on streams of an earlier
-    /// connection; the stream that subscribes to one takes it over.
+    /// Filters among the session's subscriptions that were made on streams that were lost, alone or with
+    /// their connection; the stream that subscribes to one takes it over.
     pub(in crate::shard) detached: BTreeSet<TopicFilter>,
     /// QoS 2 messages received and not released, by stream of the present connection. The Receive
     /// Maximum of the connection bounds them.
@@ -48,7 +51,14 @@ impl SessionStreams {
     /// on its streams is nobody's.
     pub(super) fn end_connection(&mut self) {
         self.earlier = self.last_tag;
+        self.lost.clear();
         self.orphans.extend(std::mem::take(&mut self.received).into_iter().map(|(_, id)| id));
+    }
+
+    /// A tag means the control stream from now on; how many of this connection do.
+    pub(super) fn lose(&mut self, tag: StreamTag) -> usize {
+        self.lost.insert(tag);
+        self.lost.len()
     }
 
     /// A stream is over: what was received on it is nobody's.
@@ -68,9 +78,9 @@ impl SessionStreams {
         self.orphans.contains(&id) || self.received.iter().any(|(_, pending)| *pending == id)
     }
 
-    /// Whether the tag was given on an earlier connection.
-    pub(in crate::shard) fn is_earlier(&self, tag: StreamTag) -> bool {
-        tag.0 <= self.earlier
+    /// Whether the tag's stream was lost, alone or with its connection.
+    pub(in crate::shard) fn is_lost(&self, tag: StreamTag) -> bool {
+        tag.0 <= self.earlier || self.lost.contains(&tag)
     }
 
     /// The subscription of a filter on any stream of the present connection.
@@ -93,13 +103,13 @@ impl SessionStreams {
         assert!(self.earlier <= self.last_tag);
         assert!(self.detached.iter().all(|filter| session.subscriptions.contains_key(filter)));
         for (tag, subscriptions) in &self.live {
-            assert!(!self.is_earlier(*tag) && tag.0 <= self.last_tag && !subscriptions.is_empty());
+            assert!(!self.is_lost(*tag) && tag.0 <= self.last_tag && !subscriptions.is_empty());
             assert!(conn.is_some_and(|streams| streams.tags.contains_key(tag)));
         }
         assert!(conn.is_some() || self.received.is_empty());
         for tag in session.outbound.tags() {
             let known = conn.is_some_and(|streams| streams.tags.contains_key(&tag));
-            assert!(self.is_earlier(tag) || known, "{tag:?} is owed and has no stream");
+            assert!(self.is_lost(tag) || known, "{tag:?} is owed and has no stream");
         }
     }
 }

@@ -156,34 +156,45 @@ impl Shard {
 
     /// A stream is over, and its connection goes on: its subscriptions end, and what is owed on it.
     pub(super) fn end_stream_state(&mut self, via: Via, now: Now) {
-        let Some(no) = self.session_of(via.conn) else { return };
-        let Some(streams) = self.conns.get_mut(&via.conn).and_then(|conn| conn.streams.as_mut())
-        else {
-            return;
-        };
-        let Some(stream) = streams.table.get_mut(&via.stream) else { return };
-        let tag = std::mem::take(&mut stream.tag);
-        streams.tags.remove(&tag);
+        let Some((no, tag)) = self.untag_stream(via) else { return };
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(streams) = &mut session.streams else { return };
-        streams.end_stream(via.stream);
-        if tag.is_control() {
-            return;
-        }
         let subscriptions = streams.live.remove(&tag).unwrap_or_default();
         let owed = session.outbound.remove_of(tag);
-        for filter in subscriptions.keys() {
-            self.unroute(no, tag, filter);
-            self.store_subscription(no, filter);
-        }
+        self.end_subscriptions(no, tag, subscriptions.into_keys(), now);
         for (entry, _) in self.redeliver(no, owed, false, now) {
             self.settle(no, &entry, Settled::Dropped(DropReason::StreamEnded), now);
         }
-        if !subscriptions.is_empty() {
-            self.put_subscriptions(no, now);
-        }
         // What was owed on it took of what the client has room for.
         self.pump(no, now);
+    }
+
+    /// Parts a stream from its session; its tag, if the client has subscribed on it.
+    pub(super) fn untag_stream(&mut self, via: Via) -> Option<(SessionNo, StreamTag)> {
+        let no = self.session_of(via.conn)?;
+        let streams = self.conns.get_mut(&via.conn)?.streams.as_mut()?;
+        let tag = std::mem::take(&mut streams.table.get_mut(&via.stream)?.tag);
+        streams.tags.remove(&tag);
+        self.sessions.get_mut(&no)?.streams.as_mut()?.end_stream(via.stream);
+        (!tag.is_control()).then_some((no, tag))
+    }
+
+    /// Tells router, store and other nodes of subscriptions that a stream has no more.
+    pub(super) fn end_subscriptions(
+        &mut self,
+        no: SessionNo,
+        tag: StreamTag,
+        filters: impl ExactSizeIterator<Item = TopicFilter>,
+        now: Now,
+    ) {
+        if filters.len() == 0 {
+            return;
+        }
+        for filter in filters {
+            self.unroute(no, tag, &filter);
+            self.store_subscription(no, &filter);
+        }
+        self.put_subscriptions(no, now);
     }
 
     /// The connection of a session is gone and the session stays: subscriptions of its streams are
@@ -199,7 +210,7 @@ impl Shard {
         }
     }
 
-    fn detach_subscription(
+    pub(super) fn detach_subscription(
         &mut self,
         no: SessionNo,
         tag: StreamTag,

@@ -61,6 +61,7 @@ mod sizes;
 mod steer;
 mod streams_data;
 mod streams_ends;
+mod streams_lost;
 mod streams_moves;
 mod streams_qos;
 mod streams_random;

@@ -68,10 +68,15 @@ impl Bed {
         self.settle();
     }
 
-    /// The client resets the stream.
+    /// The client resets the stream without an error.
     pub(super) fn reset(&mut self, on: OnStream) {
+        self.reset_with(on, 0);
+    }
+
+    /// The client resets the stream.
+    pub(super) fn reset_with(&mut self, on: OnStream, code: u64) {
         let (now, shard) = (self.clock(), self.wires[&on.client.conn].shard);
-        self.shards[shard].handle_stream_end(on.client.conn, on.no, StreamEnd::Reset, now);
+        self.shards[shard].handle_stream_end(on.client.conn, on.no, StreamEnd::Reset(code), now);
         self.settle();
     }
 

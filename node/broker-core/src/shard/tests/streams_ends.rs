@@ -11,7 +11,7 @@ use crate::shard::api::StreamNo;
 use crate::shard::streams::STREAMS_MAX;
 
 /// A car with a data stream, and a lamp.
-fn bed() -> (Bed, super::client::Client, OnStream, super::client::Client) {
+pub(super) fn bed() -> (Bed, super::client::Client, OnStream, super::client::Client) {
     let mut bed = Bed::new(1);
     let car = bed.connect(&v5("car").persistent());
     let lamp = bed.connect(&v5("lamp"));
@@ -62,7 +62,7 @@ fn fin_inside_a_packet_resets_the_stream_and_the_connection_stays() {
 }
 
 #[test]
-fn a_reset_ends_subscriptions_and_debts_and_the_connection_stays() {
+fn a_reset_without_error_ends_subscriptions_and_debts_and_the_connection_stays() {
     let (mut bed, car, data, lamp) = bed();
     bed.send_on(data, car.subscribe(1, want("spat", 2)));
     bed.send(lamp, lamp.publish(post("spat", "red").q2(7)));
@@ -175,7 +175,7 @@ fn a_stream_that_is_not_read_lets_the_others_pass() {
     bed.shards[0].close_stream(car.conn, StreamNo(4), code, "stalled", now);
     bed.settle();
     bed.expect_on(data, &["reset 0xbc"]);
-    assert_eq!(bed.held(), 1);
+    assert_eq!(bed.held(), 5, "what was owed on it is owed still");
 }
 
 #[test]

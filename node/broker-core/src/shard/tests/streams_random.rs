@@ -110,10 +110,9 @@ impl World {
     fn end_a_stream(&mut self) {
         let Some(on) = self.any_stream() else { return };
         self.streams.retain(|other| other.number() != on.number());
-        if self.roll(2) == 0 {
-            self.bed.finish(on);
-        } else {
-            self.bed.reset(on);
+        match self.roll(4) {
+            3 => self.bed.finish(on),
+            code => self.bed.reset_with(on, code),
         }
     }
 

@@ -92,6 +92,11 @@ impl Outbound {
         removed
     }
 
+    /// A stream is lost: what is in flight on it is [to be sent again](Self::owes_again), as on a new connection.
+    pub fn stream_lost(&mut self, tag: StreamTag) {
+        self.outstanding = self.outstanding.saturating_sub(self.inflight.forget_sent_of(tag));
+    }
+
     /// The tags of what is in flight, one for each message.
     pub fn tags_in_flight(&self) -> impl Iterator<Item = StreamTag> {
         let passing = self.passing.classes().map(|_| StreamTag::CONTROL);
