@@ -1,11 +1,8 @@
 //! The allocator of the program `verge`, and what it gives back to the system.
 //!
 //! jemalloc returns freed pages in the course of later allocations. A node that is quiet after a burst makes none:
-//! it would stay as large as it once was, and above `node.memory_bytes_max` go on refusing clients. jemalloc's own
+//! it would stay as large as it once was, and near `node.memory_bytes_max` go on refusing clients. jemalloc's own
 //! background threads mend that too, but then nothing is returned during the burst, whose peak is half as high again.
-
-use std::time::Duration;
-use std::{io, thread};
 
 use tikv_jemalloc_ctl::{Access, AsName, arenas};
 
@@ -13,23 +10,14 @@ use tikv_jemalloc_ctl::{Access, AsName, arenas};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// How long freed pages are kept at most.
-const GIVE_BACK_EVERY: Duration = Duration::from_secs(5);
-
-/// Gives freed pages back for as long as the process runs.
-pub(crate) fn keep_small() -> io::Result<()> {
-    let give_back_for_ever = || {
-        loop {
-            thread::park_timeout(GIVE_BACK_EVERY);
-            (0..arenas::narenas::read().unwrap_or(0)).for_each(give_back);
-        }
-    };
-    thread::Builder::new().name("allocator".into()).spawn(give_back_for_ever).map(drop)
+/// Gives all freed pages back.
+pub(crate) fn give_back() {
+    (0..arenas::narenas::read().unwrap_or(0)).for_each(give_back_of);
 }
 
 /// "A decay time of 0 causes all unused dirty pages to be purged immediately" (jemalloc(3), `opt.dirty_decay_ms`).
 /// An arena that no thread has used yet has no such setting.
-fn give_back(arena: u32) {
+fn give_back_of(arena: u32) {
     let key = format!("arena.{arena}.dirty_decay_ms\0");
     let decay = key.as_bytes().name();
     let purge = |usual: usize| decay.write(0_usize).and_then(|()| decay.write(usual));

@@ -128,10 +128,11 @@ pub enum Reason {
 impl Node {
     /// Starts a node; `source` gives its configuration again when that is to be read again. Ports first, since they fail most often and cost nothing; then the data
     /// directory, what it holds, and the threads.
+    /// `give_back` makes the program's allocator return freed pages to the system.
     ///
     /// # Errors
     /// What is in the way, in one line.
-    pub fn start(config: Config, source: Source) -> Result<Self, StartError> {
+    pub fn start(config: Config, source: Source, give_back: fn()) -> Result<Self, StartError> {
         let clock = Clock::start();
         let open_files_max = descriptors::prepare(config.sockets_max());
         let id = &config.node.id;
@@ -286,14 +287,16 @@ impl Node {
         let admin = Arc::new(admin);
         let every = config.sys.interval.0.0;
         let sys_stopped = admin_stopped.clone();
-        let watched = (Arc::clone(&disk), Arc::clone(&shared));
         let shards = Arc::clone(&mailboxes.shards);
         // What quinn is sent takes memory without a turn of any shard.
         let when_full = move || {
             room.say_memory_is_full();
             shards.iter().for_each(ShardMailbox::wake);
         };
-        threads.disk = Some(crate::disk::spawn(watched, when_full, alarm, admin_stopped.clone())?);
+        let (watched, stopped) = (Arc::clone(&shared), admin_stopped.clone());
+        threads.memory =
+            Some(memory::watch::spawn(watched, when_full, give_back, alarm.clone(), stopped)?);
+        threads.disk = Some(crate::disk::spawn(Arc::clone(&disk), alarm, admin_stopped.clone())?);
         threads.sys = Some(crate::sys::spawn(Arc::clone(&admin), every, sys_stopped)?);
         threads.admin = Some(admin_server.serve(admin::routes(admin), admin_stopped)?);
 
@@ -410,6 +413,8 @@ impl Node {
         self.admin_stop.send_replace(true);
         done &= threads::join_by(threads.sys.take(), deadline);
         done &= threads::join_by(threads.disk.take(), deadline);
+        let memory = threads.memory.take().inspect(|memory| memory.thread().unpark());
+        done &= threads::join_by(memory, deadline);
         done &= threads::join_by(threads.admin.take(), deadline);
         // Every handle of the writer went with its thread, so it flushes and ends.
         done &= threads::join_by(threads.writer.take(), deadline);

@@ -1,5 +1,4 @@
-//! The thread that looks after the disk, what is free and whether a store that failed works again, and after
-//! the [memory].
+//! The thread that looks after the disk, what is free and whether a store that failed works again.
 
 use std::io;
 use std::sync::Arc;
@@ -8,23 +7,20 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
-use verge_broker_core::shared::NodeShared;
 use verge_storage_rocksdb::RocksStore;
 
 use crate::app::Alarm;
-use crate::memory;
 use crate::shard::on_this_thread;
 
 /// How often the disk is looked at: a disk that takes 100 MB/s loses a reserve of 64 MB in as long.
 pub const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Starts the thread. It calls `when_full` after each look that finds memory full, and ends when `stop` is true.
+/// Starts the thread. It ends when `stop` is true.
 ///
 /// # Errors
 /// The system gives no thread.
 pub fn spawn(
-    (store, shared): (Arc<RocksStore>, Arc<NodeShared>),
-    when_full: impl Fn() + Send + 'static,
+    store: Arc<RocksStore>,
     alarm: Alarm,
     mut stop: watch::Receiver<bool>,
 ) -> io::Result<JoinHandle<()>> {
@@ -33,17 +29,9 @@ pub fn spawn(
         on_this_thread(async move {
             let mut looks = tokio::time::interval(LOOK_EVERY);
             looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            let mut at_memory = tokio::time::interval(memory::LOOK_EVERY);
-            at_memory.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 tokio::select! {
                     _ = looks.tick() => store.look_after(),
-                    _ = at_memory.tick() => {
-                        memory::look(&shared.memory);
-                        if shared.memory.is_full() {
-                            when_full();
-                        }
-                    }
                     // An error says that the sender is gone, and with it the node.
                     _ = stop.wait_for(|stop| *stop) => return,
                 }

@@ -1,12 +1,17 @@
 //! How much memory the node uses, and may.
 
+mod shares;
+pub mod watch;
+
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 use verge_broker_core::memory::Memory;
 
-/// How often it is looked at: in as long a fast link brings some ten megabytes.
+pub use self::shares::{CEILING_BYTES_LEAST, Shares};
+
+/// How often it is looked at, at least.
 pub const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Bytes of a page of `/proc/self/statm`; the same on every machine that is supported.
@@ -37,12 +42,10 @@ pub fn look(memory: &Memory) {
     }
 }
 
-/// Bytes of this process that are in no file.
+/// Bytes of this process that are resident, as `ps` shows them.
 fn used() -> Option<u64> {
     let text = fs::read_to_string("/proc/self/statm").ok()?;
-    let mut pages = text.split_whitespace().skip(1).map_while(|word| word.parse::<u64>().ok());
-    let (resident, shared) = (pages.next()?, pages.next()?);
-    Some(resident.saturating_sub(shared) * PAGE_BYTES)
+    Some(text.split_whitespace().nth(1)?.parse::<u64>().ok()? * PAGE_BYTES)
 }
 
 /// Bytes there are for this process; 0 if the system does not say.

@@ -25,6 +25,9 @@ use crate::ws::{self, Web};
 
 const V5: ProtocolVersion = ProtocolVersion::V5;
 
+/// 96 MiB, of which 64 are full.
+const CEILING: &str = "node.memory_bytes_max=100663296";
+
 /// Most connections of one process of a crowd.
 const CROWD_OF_A_PROCESS: u64 = 10_000;
 
@@ -269,8 +272,7 @@ fn security_who_never_ends_its_connect_keeps_nobody_out() {
 #[test]
 fn security_who_sends_halves_of_large_packets_ends_at_the_ceiling_of_memory() {
     let site = Site::new();
-    let mut node =
-        site.node("small").with(["node.memory_bytes_max=83886080"]).with(shards()).started();
+    let mut node = site.node("small").with([CEILING]).with(shards()).started();
     let traffic = Traffic::at(&node);
     let mut halves: Vec<Raw> =
         (0..200).map(|number| Raw::connected_as(&node, V5, 0, &format!("half-{number}"))).collect();
@@ -293,8 +295,7 @@ fn security_crowds_with_short_halves_of_packets_end_at_the_ceiling_of_memory() {
     for how in ["half-connect", "half-publish"] {
         let site = Site::new();
         // With two shards a CONNECT is read by its listener.
-        let settings =
-            ["node.memory_bytes_max=67108864", "node.shards=2", "session.connect_timeout=5m"];
+        let settings = [CEILING, "node.shards=2", "session.connect_timeout=5m"];
         let mut node = site.node("small").with(settings).started();
         let traffic = Traffic::at(&node);
         // 150 MB, if all were kept.
@@ -310,8 +311,7 @@ fn security_crowds_with_short_halves_of_packets_end_at_the_ceiling_of_memory() {
 fn security_many_queues_that_nobody_reads_end_at_the_ceiling_of_memory() {
     const DEAF: u16 = 40;
     let site = Site::new();
-    let mut node =
-        site.node("small").with(["node.memory_bytes_max=67108864"]).with(shards()).started();
+    let mut node = site.node("small").with([CEILING]).with(shards()).started();
     let traffic = Traffic::at(&node);
     let mut deaf = Vec::new();
     for number in 0..DEAF {

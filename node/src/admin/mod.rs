@@ -367,11 +367,12 @@ async fn metrics(State(admin): Shared) -> Result<Response, ApiError> {
     ];
     gauges.extend(gauges_of_disk);
     let memory = &admin.shared.memory;
-    gauges.push(gauge("memory_used_bytes", "Memory that is in no file", memory.used() as usize));
+    gauges.push(gauge("memory_used_bytes", "Resident memory", memory.used() as usize));
+    gauges.push(gauge("memory_max_bytes", "Its ceiling", memory.bytes_max() as usize));
     gauges.push(gauge(
-        "memory_max_bytes",
+        "memory_full_bytes",
         "Memory above which new clients and subscriptions are refused",
-        memory.bytes_max() as usize,
+        memory.bytes_full() as usize,
     ));
     let (delayed, delayed_bytes) = admin.shared.extensions.delayed.waiting();
     gauges.push(gauge("delayed_messages", "Messages that wait to be published", delayed as usize));

@@ -20,6 +20,7 @@ pub(super) struct Threads {
     pub(super) shards: Vec<JoinHandle<()>>,
     pub(super) sys: Option<JoinHandle<()>>,
     pub(super) disk: Option<JoinHandle<()>>,
+    pub(super) memory: Option<JoinHandle<()>>,
     pub(super) mesh: Option<JoinHandle<()>>,
     pub(super) admin: Option<JoinHandle<()>>,
     pub(super) writer: Option<JoinHandle<()>>,
@@ -28,11 +29,12 @@ pub(super) struct Threads {
 impl Drop for Threads {
     /// Of a node that did not start nothing goes on: the store is closed before the process may end.
     fn drop(&mut self) {
-        let Self { shards, sys, disk, mesh, admin, writer } = self;
+        let Self { shards, sys, disk, memory, mesh, admin, writer } = self;
         let left = shards
             .drain(..)
             .chain(sys.take())
             .chain(disk.take())
+            .chain(memory.take())
             .chain(mesh.take())
             .chain(admin.take())
             .chain(writer.take());

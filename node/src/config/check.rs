@@ -11,6 +11,7 @@ use super::error::ConfigError;
 use super::extensions;
 use super::sections::{ClientCertificate, Config, CopiesPromise, MeshSection};
 use super::text::{Scheme, Span};
+use crate::memory::CEILING_BYTES_LEAST;
 
 /// Most shards; far beyond any machine this runs on.
 const SHARDS_MAX: u16 = 256;
@@ -53,6 +54,12 @@ fn numbers(config: &Config) -> Result<(), ConfigError> {
     let session = &config.session;
     if config.node.shards > SHARDS_MAX {
         return wrong(format!("node.shards = {}: at most {SHARDS_MAX}", config.node.shards));
+    }
+    if (1..CEILING_BYTES_LEAST).contains(&config.node.memory_bytes_max) {
+        return wrong(format!(
+            "node.memory_bytes_max = {}: at least {CEILING_BYTES_LEAST}, or 0 for 3/4 of the machine's",
+            config.node.memory_bytes_max
+        ));
     }
     if !(1..=2).contains(&session.copies) {
         return wrong(format!("session.copies = {}: 1 or 2", session.copies));

@@ -15,7 +15,7 @@ const MEANINGS: &[(&str, &str)] = &[
     ("node.shards", "threads that serve clients; 0 is one per core but one"),
     (
         "node.memory_bytes_max",
-        "memory above which clients and subscriptions are refused; 0 is 3/4 of the machine's",
+        "ceiling of resident memory, near which clients are refused; 0 is 3/4 of the machine's",
     ),
     ("listeners", "where clients connect"),
     ("tls.cert", "certificate chain of the tls://, wss:// and quic:// listeners"),

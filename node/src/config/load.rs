@@ -132,8 +132,9 @@ impl Loader {
         // Values are merged over the profile of the role that was settled on.
         let role = last(&settings, "node.role").unwrap_or(default_role);
         let id: Option<NodeId> = last(&settings, "node.id");
-        let mut merged =
-            tree(&profile::defaults(role, id.unwrap_or_else(profile::default_node_id)));
+        let mut defaults = profile::defaults(role, id.unwrap_or_else(profile::default_node_id));
+        profile::fit(&mut defaults, last(&settings, "node.memory_bytes_max").unwrap_or(0));
+        let mut merged = tree(&defaults);
         let mut sources = BTreeMap::new();
         for Setting { place, key, value } in settings {
             *at_mut(&mut merged, &key) = value;

@@ -13,6 +13,7 @@ use verge_storage_rocksdb::Profile;
 
 use super::sections::*;
 use super::text::{ListenerUrl, Scheme, Span, SpanOrNever, Text};
+use crate::memory::Shares;
 
 /// The port of the admin API.
 pub const ADMIN_PORT: u16 = 18_083;
@@ -21,6 +22,9 @@ pub const ADMIN_PORT: u16 = 18_083;
 pub const MQTT_PORT: u16 = 1_883;
 
 const MIB: usize = 1024 * 1024;
+
+/// About what the smallest delayed message takes of memory, with its timer, in bytes.
+const DELAYED_BYTES_LEAST: u64 = 512;
 
 /// What a node of `role` does when nothing is configured.
 #[must_use]
@@ -161,6 +165,18 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
         log: LogSection { format: LogFormat::Text, level: "info".to_owned() },
         shutdown: ShutdownSection { deadline: secs(10), server_reference: None },
     }
+}
+
+/// Lowers those defaults that a node with this `node.memory_bytes_max` has no room for.
+pub(super) fn fit(defaults: &mut Config, memory_bytes_max: u64) {
+    let shares = Shares::of(memory_bytes_max);
+    let Config { storage, retained, delayed, mesh, .. } = defaults;
+    storage.write_buffer_bytes = storage.write_buffer_bytes.min(shares.write_buffer);
+    storage.cache_bytes = storage.cache_bytes.min(shares.other);
+    retained.bytes_max = retained.bytes_max.min(shares.retained);
+    delayed.bytes_max = delayed.bytes_max.min(shares.other as u64);
+    delayed.messages_max = delayed.messages_max.min(shares.other as u64 / DELAYED_BYTES_LEAST);
+    mesh.late_routes_bytes_max = mesh.late_routes_bytes_max.min(shares.other);
 }
 
 /// The name of a node that was given none: the machine's, as far as it fits.

@@ -98,7 +98,7 @@ pub struct NodeSection {
     pub data_dir: PathBuf,
     /// Shard threads; 0 is one per core.
     pub shards: u16,
-    /// Bytes of memory above which no more clients are taken; 0 is three quarters of the machine's.
+    /// The ceiling of resident memory, in bytes; 0 is three quarters of the machine's.
     pub memory_bytes_max: u64,
 }
 

@@ -40,6 +40,7 @@ use self::transport::Transport;
 use crate::config::Config;
 use crate::config::sections::{Anonymous, ListenerSection, NodeSection};
 use crate::config::text::{ListenerUrl, Network, Scheme, Text};
+use crate::memory::Shares;
 
 pub use self::accept::{Doorman, serve, violation};
 pub use self::first_packet::client_id;
@@ -171,7 +172,8 @@ impl Listener {
             }
             Scheme::Quic => {
                 let (socket, addr) = bind(asked, quic::endpoint::bind, UdpSocket::local_addr)?;
-                let door = quic::endpoint::Door::new(socket, certificates()?)?;
+                let shares = Shares::of(config.node.memory_bytes_max);
+                let door = quic::endpoint::Door::new(socket, certificates()?, shares)?;
                 (Door::Quic(Box::new(door)), addr)
             }
         };

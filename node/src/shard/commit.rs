@@ -37,6 +37,10 @@ impl UnderWay {
         self.bytes -= self.sizes.pop_front().unwrap_or_default();
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.sizes.is_empty()
     }

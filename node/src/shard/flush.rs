@@ -83,7 +83,7 @@ impl Driver {
     /// Writes what the transport takes, and says how many bytes; the connection's task goes on when it takes
     /// more.
     pub(super) fn write(&mut self, id: ConnId, now: Now) -> usize {
-        let (low, is_full) = (self.core.output_bytes_high() / 2, self.core.memory().is_full());
+        let (low, is_short) = (self.core.output_bytes_high() / 2, self.core.memory().is_short());
         let (Some(connection), Some(mut out)) =
             (self.connections.get_mut(id), self.core.unwritten(id))
         else {
@@ -91,7 +91,7 @@ impl Driver {
         };
         let before = out.remaining();
         let is_quic = if let Transport::Quic(transport) = &mut connection.transport {
-            transport.set_memory_full(is_full);
+            transport.set_memory_short(is_short);
             true
         } else {
             false

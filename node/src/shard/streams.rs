@@ -172,7 +172,7 @@ impl Driver {
         let priority = self.core.stream_priority(id, no);
         let Some(connection) = self.connections.get_mut(id) else { return };
         let Transport::Quic(transport) = &mut connection.transport else { return };
-        transport.set_memory_full(self.core.memory().is_full());
+        transport.set_memory_short(self.core.memory().is_short());
         let waker = transport.waker();
         let streams = transport.streams();
         let Some(stream) = streams.get_mut(no) else { return };

@@ -149,6 +149,10 @@ pub(super) struct Driver {
     shortage: Option<Shortage>,
     /// Bytes that connections were given to keep since [`Self::look_at_memory`] looked at them.
     kept_bytes: usize,
+    /// What they may hold together while memory is full, and the writer of this shard while it is short.
+    held_bytes_max: usize,
+    /// When it looks at memory again, if that is short.
+    look_due: Millis,
     stopping: bool,
 }
 
@@ -163,6 +167,7 @@ impl Driver {
         outputs: Outputs,
     ) -> Self {
         Self {
+            held_bytes_max: held::bytes_max(core.memory(), mailboxes.shards.len()),
             core,
             connections: Connections::default(),
             sockets: Sockets::new().expect("a thread that has a reactor can have one more"),
@@ -210,6 +215,7 @@ impl Driver {
             hearings: Vec::new(),
             shortage: None,
             kept_bytes: 0,
+            look_due: Millis(0),
             stopping: false,
         }
     }
@@ -233,6 +239,7 @@ impl Driver {
         self.core.is_turn_full()
             || self.refused.is_some()
             || self.under_way.is_full()
+            || (self.under_way.bytes() >= self.held_bytes_max && self.core.memory().is_short())
             || !self.hub_out.is_empty()
             || self.mail_out.iter().any(|mail| !mail.is_empty())
     }

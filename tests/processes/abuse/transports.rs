@@ -15,7 +15,7 @@ use crate::quic::{Road, Talk};
 use crate::time::{millis, pause, until};
 use crate::traffic::{Traffic, shards};
 
-const CEILING: [&str; 2] = ["node.memory_bytes_max=58720256", "session.connect_timeout=5m"];
+const CEILING: [&str; 2] = [super::CEILING, "session.connect_timeout=5m"];
 
 /// Bytes of a map.
 const MAP_BYTES: usize = 1_000_000;
@@ -63,7 +63,7 @@ fn map() -> Vec<u8> {
 }
 
 /// Some were ended for the memory they took, and it is free again.
-fn recovers(node: &Node) {
+pub(super) fn recovers(node: &Node) {
     until("some are ended and counted", || node.closed_for("memory_full") > 0);
     until("there is room again", || Client::v5("late").try_connect(node.mqtt).is_ok());
 }
@@ -220,7 +220,7 @@ fn security_quic_streams_that_nobody_reads_share_what_they_may_cost() {
 
 #[test]
 fn security_bytes_behind_gaps_in_quic_streams_end_at_the_ceiling_of_memory() {
-    let mut road = road(["node.memory_bytes_max=41943040"]);
+    let mut road = road(["node.memory_bytes_max=83886080"]);
     let mut gaps = road.script("quic_streams", &["gaps"]);
     road.node.start();
     let traffic = Traffic::at(&road.node);

@@ -213,6 +213,12 @@ impl Shard {
         &self.shared.memory
     }
 
+    /// Bytes of the topics that have aliases on a connection.
+    #[must_use]
+    pub fn alias_bytes(&self, id: ConnId) -> usize {
+        self.conns.get(&id).map_or(0, Conn::alias_bytes)
+    }
+
     /// Ends a connection for the memory it takes.
     pub fn end_for_memory(&mut self, id: ConnId, now: Now) {
         let Some(conn) = self.conns.get_mut(&id) else { return };

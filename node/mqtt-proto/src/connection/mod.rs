@@ -322,6 +322,12 @@ impl Connection {
         self.terms.as_ref().map_or(PACKET_BYTES_MAX, |terms| terms.packet_bytes_max as usize)
     }
 
+    /// Bytes of the topics that the client has given aliases, those of further streams left out.
+    #[must_use]
+    pub fn alias_bytes(&self) -> usize {
+        self.aliases.bytes()
+    }
+
     /// Most topic aliases the client keeps. [MQTT-3.3.2-11]
     #[must_use]
     pub fn client_topic_alias_maximum(&self) -> u16 {

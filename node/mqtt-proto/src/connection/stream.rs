@@ -54,6 +54,12 @@ impl Stream {
         self.kind
     }
 
+    /// Bytes of the topics that the client has given aliases here.
+    #[must_use]
+    pub fn alias_bytes(&self) -> usize {
+        self.aliases.bytes()
+    }
+
     /// QoS 1 and 2 messages of the client that were not answered for good.
     #[must_use]
     pub fn open_publishes(&self) -> usize {

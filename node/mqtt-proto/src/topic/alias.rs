@@ -76,6 +76,12 @@ impl InboundAliases {
         known.ok_or(AliasError::Unknown(alias))
     }
 
+    /// Bytes of the topics that have aliases.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.topics.iter().flat_map(|topics| topics.iter().flatten()).map(|it| it.len()).sum()
+    }
+
     fn index(&self, alias: u16) -> Result<usize, AliasError> {
         if alias == 0 || alias > self.maximum {
             return Err(AliasError::OutOfRange(alias));
@@ -188,6 +194,12 @@ impl OutboundAliases {
     /// Begins anew: what is set from now on replaces what the peer has.
     pub fn forget_all(&mut self) {
         *self = Self::new(self.maximum);
+    }
+
+    /// Bytes of the topics that have aliases.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.slots.iter().map(|slot| slot.topic.len()).sum()
     }
 
     /// Whether the topic was seen a while ago; from now on it was.

@@ -144,3 +144,16 @@ fn a_missing_file_is_named() {
     let said = Loader::new().file(Path::new("/nowhere/rsu.toml")).unwrap_err().to_string();
     assert!(said.starts_with("/nowhere/rsu.toml: cannot be read (No such file"), "{said}");
 }
+
+#[test]
+fn defaults_fit_under_the_ceiling_of_memory_and_what_is_set_stays() {
+    let mib_with = |ceiling_mib: u64| {
+        let mut loader = Loader::new();
+        loader.set(&format!("node.memory_bytes_max={}", ceiling_mib << 20)).unwrap();
+        loader.set("storage.cache_bytes=33554432").unwrap();
+        let Config { storage, retained, .. } = loader.finish(Role::Rsu).unwrap().config;
+        [storage.write_buffer_bytes, retained.bytes_max, storage.cache_bytes].map(|it| it >> 20)
+    };
+    assert_eq!(mib_with(384), [48, 64, 32], "a roadside unit has room for its profile");
+    assert_eq!(mib_with(128), [12, 18, 32]);
+}

@@ -18,10 +18,11 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::connection_id::NodeIds;
 use super::keys::QuicKeys;
 use super::runtime::InSlices;
-use super::tickets::Tickets;
+use super::tickets::{TICKET_BYTES_MAX, TICKETS_MAX, Tickets};
 use super::{ALPN, accept::ClientCheck};
 use crate::listener::tls::TlsError;
 use crate::listener::tls::live::Live;
+use crate::memory::Shares;
 
 /// QUIC version 1, RFC 9000; clients of others are told so.
 const VERSIONS: [u32; 1] = [1];
@@ -72,14 +73,15 @@ pub struct Door {
 }
 
 impl Door {
-    /// Takes the port's socket and the listeners' TLS.
+    /// Takes the port's socket, the listeners' TLS, and what its tickets may take of memory.
     ///
     /// # Errors
     /// The certificates cannot be used.
-    pub fn new(socket: UdpSocket, live: &Arc<Live>) -> Result<Self, TlsError> {
+    pub fn new(socket: UdpSocket, live: &Arc<Live>, shares: Shares) -> Result<Self, TlsError> {
         let mut config = live.server_config()?;
         config.alpn_protocols = vec![ALPN.to_vec()];
-        config.session_storage = Arc::new(Tickets::default());
+        config.session_storage =
+            Arc::new(Tickets::new(TICKETS_MAX, TICKET_BYTES_MAX.min(shares.other)));
         config.send_tls13_tickets = 1;
         // All or nothing is what QUIC asks for; stream windows are the bound.
         config.max_early_data_size = u32::MAX;

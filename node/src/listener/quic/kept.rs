@@ -12,7 +12,7 @@ use verge_broker_core::shard::api::Unwritten;
 use super::endpoint::SEND_WINDOW;
 use crate::clock::instant;
 
-/// [`SEND_WINDOW`] while the node's memory is full: half of what an idle connection costs, and 300 KB a second where a
+/// [`SEND_WINDOW`] while the node's memory is short: half of what an idle connection costs, and 300 KB a second where a
 /// round trip takes 50 ms.
 const SEND_WINDOW_NARROW: u32 = 16 * 1024;
 

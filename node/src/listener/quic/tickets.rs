@@ -66,12 +66,6 @@ impl Tickets {
     }
 }
 
-impl Default for Tickets {
-    fn default() -> Self {
-        Self::new(TICKETS_MAX, TICKET_BYTES_MAX)
-    }
-}
-
 impl fmt::Debug for Tickets {
     /// What tickets hold is secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

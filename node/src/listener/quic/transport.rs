@@ -183,9 +183,9 @@ impl QuicTransport {
         self.streams.kept.note_taken(bytes);
     }
 
-    /// Says whether the node's memory is full, before a write.
-    pub fn set_memory_full(&mut self, is_full: bool) {
-        self.streams.kept.set_narrow(&self.connection, is_full);
+    /// Says whether the node's memory is short, before a write.
+    pub fn set_memory_short(&mut self, is_short: bool) {
+        self.streams.kept.set_narrow(&self.connection, is_short);
     }
 
     /// What it keeps, and quinn for it.

@@ -1,24 +1,34 @@
 //! Connections that hold memory while the node has none.
 //!
 //! Each buffer has a bound, but not their sum. While memory is full they are added up, and those who hold most are
-//! ended until the rest hold little. What clients leave undone (packets that do not end, output that is not read) and
-//! what waits for the node are two sums, so that a gateway with much to say is not ended for the former.
+//! ended until the rest hold little. What clients leave undone (packets that do not end, output that is not read, long
+//! topics with aliases) and what waits for the node are two sums, so that a gateway with much to say is not ended for the former.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use verge_broker_core::memory::Memory;
 use verge_broker_core::shard::api::{ConnId, PIECES_BYTES};
 use verge_model::{Millis, Now};
 
-use super::Driver;
+use super::{Driver, SCRATCH_BYTES};
 use crate::listener::transport::Transport;
 use crate::memory;
 
 /// What each sum may be in a shard, in bytes. Memory is looked at whenever connections were given as much to keep.
 const HELD_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// Less where those of all shards would be more than this part of what lies between full and the ceiling.
+const HEADROOM_PART: u64 = 8;
+
+/// But what one connection is read in a turn, twice.
+const HELD_BYTES_MAX_LEAST: usize = 2 * SCRATCH_BYTES;
+
 /// What a connection may always hold, in bytes: a V2X message, or what one segment brings.
 const HELD_BYTES_LEAST: usize = 2 * 1024;
+
+/// Bytes of topics with aliases that do not count: with [`HELD_BYTES_LEAST`], 32 of 128 bytes in each direction.
+const ALIAS_BYTES_USUAL: usize = 6 * 1024;
 
 /// Where nobody was to be ended, connections are added up again when memory has grown by so many bytes: it takes a
 /// microsecond for each, and a node may be full for days.
@@ -27,19 +37,27 @@ const GROWTH_BYTES: u64 = 4 * 1024 * 1024;
 /// Or after so long.
 const QUIET: Duration = Duration::from_secs(5);
 
+/// For so long after somebody was ended, more are expected. They fill what was freed, and that is no growth.
+const ABUSED: Duration = Duration::from_secs(1);
+
+/// How often a shard that has turns looks itself while memory is short: the node's look may wait for a processor.
+const LOOK_EVERY_WHILE_SHORT: Duration = Duration::from_millis(2);
+
 /// The last time that connections were added up, while memory is full.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shortage {
     /// Bytes that were in use.
     used: u64,
     at: Millis,
-    has_ended_some: bool,
+    /// Until when more are expected to be ended.
+    abused_until: Millis,
 }
 
 impl Shortage {
     /// Whether it is time for the next.
     fn is_due(self, used: u64, has_kept_much: bool, now: Millis) -> bool {
-        let goes_on = self.has_ended_some && (has_kept_much || now >= self.at + memory::LOOK_EVERY);
+        let goes_on =
+            self.at < self.abused_until && (has_kept_much || now >= self.at + memory::LOOK_EVERY);
         goes_on || used >= self.used + GROWTH_BYTES || now >= self.at + QUIET
     }
 }
@@ -52,7 +70,7 @@ impl Driver {
 
     /// Whether a turn is due for what connections have kept.
     pub(super) fn has_kept_much(&self) -> bool {
-        self.kept_bytes >= HELD_BYTES_MAX
+        self.kept_bytes >= self.held_bytes_max
     }
 
     /// Ends those who take memory that there is not.
@@ -60,6 +78,9 @@ impl Driver {
         let has_kept_much = self.has_kept_much();
         if has_kept_much {
             self.kept_bytes = 0;
+        }
+        if has_kept_much || (self.core.memory().is_short() && now.mono >= self.look_due) {
+            self.look_due = now.mono + LOOK_EVERY_WHILE_SHORT;
             // Sockets that are full bring hundreds of megabytes between two looks of the node's.
             memory::look(self.core.memory());
         }
@@ -74,7 +95,11 @@ impl Driver {
             Some(_) => return,
         }
         let holders = self.holders();
-        self.shortage = Some(Shortage { used, at: now.mono, has_ended_some: !holders.is_empty() });
+        let abused_until = match self.shortage {
+            _ if !holders.is_empty() => now.mono + ABUSED,
+            last => last.map_or(now.mono, |last| last.abused_until),
+        };
+        self.shortage = Some(Shortage { used, at: now.mono, abused_until });
         for id in holders {
             self.end_holder(id, now);
         }
@@ -96,16 +121,19 @@ impl Driver {
                 continue;
             }
             waiting.push((id, held.unread));
+            let said = held.begun + self.core.alias_bytes(id).saturating_sub(ALIAS_BYTES_USUAL);
             if connection.write_blocked || self.connections.owed.has_slow_streams(id) {
                 slow.push(id);
-                beside_output.push(held.begun + held.unsent);
+                beside_output.push(said + held.unsent);
             } else {
-                undone.push((id, held.begun));
+                undone.push((id, said));
             }
         }
         let outputs = self.core.output_memory(&slow).into_iter().zip(beside_output);
         undone.extend(slow.into_iter().zip(outputs.map(|(output, other)| output + other)));
-        ended.extend(largest(undone).chain(largest(waiting)));
+        ended.extend(
+            [undone, waiting].into_iter().flat_map(|sum| largest(sum, self.held_bytes_max)),
+        );
         ended.sort_unstable();
         ended.dedup();
         ended
@@ -126,13 +154,20 @@ impl Driver {
     }
 }
 
-/// Those who hold most, as many as leave the rest within [`HELD_BYTES_MAX`].
-fn largest(mut holders: Vec<(ConnId, usize)>) -> impl Iterator<Item = ConnId> {
+/// What each sum may be in one of so many shards, in bytes.
+pub(super) fn bytes_max(memory: &Memory, shards: usize) -> usize {
+    let of_all = (memory.bytes_max() - memory.bytes_full()) / HEADROOM_PART;
+    (usize::try_from(of_all).unwrap_or(usize::MAX) / shards)
+        .clamp(HELD_BYTES_MAX_LEAST, HELD_BYTES_MAX)
+}
+
+/// Those who hold most, as many as leave the rest within so many bytes.
+fn largest(mut holders: Vec<(ConnId, usize)>, bytes_max: usize) -> impl Iterator<Item = ConnId> {
     holders.retain(|(_, bytes)| *bytes > HELD_BYTES_LEAST);
     holders.sort_unstable_by_key(|(id, bytes)| (Reverse(*bytes), *id));
     let mut left: usize = holders.iter().map(|(_, bytes)| bytes).sum();
     holders.into_iter().map_while(move |(id, bytes)| {
-        let is_too_much = left > HELD_BYTES_MAX;
+        let is_too_much = left > bytes_max;
         left -= bytes;
         is_too_much.then_some(id)
     })
@@ -147,7 +182,7 @@ mod tests {
         const EIGHTH: usize = HELD_BYTES_MAX / 8;
         let ended = |held: &[usize]| {
             let holders = (0..).map(ConnId).zip(held.iter().copied()).collect();
-            largest(holders).map(|id| id.0).collect::<Vec<_>>()
+            largest(holders, HELD_BYTES_MAX).map(|id| id.0).collect::<Vec<_>>()
         };
         assert_eq!(ended(&[EIGHTH; 8]), [0_u64; 0]);
         assert_eq!(ended(&[3 * EIGHTH, 30_000, 6 * EIGHTH, 5 * EIGHTH]), [2, 3]);
@@ -156,12 +191,11 @@ mod tests {
 
     #[test]
     fn a_node_that_stays_full_adds_up_seldom() {
-        let quiet = Shortage { used: 100, at: Millis(0), has_ended_some: false };
+        let quiet = Shortage { used: 100, at: Millis(0), abused_until: Millis(0) };
         assert!(!quiet.is_due(101, true, Millis(4_999)));
         assert!(quiet.is_due(100 + GROWTH_BYTES, false, Millis(1)));
         assert!(quiet.is_due(100, false, Millis(5_000)));
-        // What the ended have freed is used again, and that is no growth.
-        let abused = Shortage { has_ended_some: true, ..quiet };
+        let abused = Shortage { abused_until: Millis(1_000), ..quiet };
         assert!(!abused.is_due(100, false, Millis(99)));
         assert!(abused.is_due(100, true, Millis(1)) && abused.is_due(100, false, Millis(100)));
     }

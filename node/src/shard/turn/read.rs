@@ -78,6 +78,10 @@ impl Driver {
             let now = self.clock.now();
             let moved = connection.transport.moved(now.mono);
             self.wake_turn();
+            if self.shortage.is_some() {
+                // Whole packets may leave something too: the topics of aliases.
+                self.note_kept(count);
+            }
             if let Some(moved) = moved {
                 self.moved(id, moved, now);
             }

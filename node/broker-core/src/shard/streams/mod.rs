@@ -411,6 +411,14 @@ impl Stream {
 }
 
 impl Conn {
+    /// Bytes of the topics that have aliases, in both directions and on all streams.
+    pub(super) fn alias_bytes(&self) -> usize {
+        let streams = self.streams.iter().flat_map(|streams| streams.table.values());
+        let machines = streams.filter_map(|stream| stream.machine.as_ref());
+        let ours = self.aliases.as_ref().map_or(0, |aliases| aliases.bytes());
+        ours + self.machine.alias_bytes() + machines.map(Machine::alias_bytes).sum::<usize>()
+    }
+
     fn stream(&self, no: StreamNo) -> Option<&Stream> {
         self.streams.as_ref()?.table.get(&no)
     }

@@ -66,7 +66,7 @@ fn security_a_session_has_few_long_filters() {
 
 #[test]
 fn security_a_node_whose_memory_is_full_serves_who_is_there() {
-    let mut bed = Bed::configured(1, |shared| shared.with_memory(Memory::with_max(1_000)));
+    let mut bed = Bed::configured(1, |shared| shared.with_memory(Memory::with_max(1_500)));
     let client = bed.connect(&v5("c"));
     let large = bed.connect(&v5("large"));
     bed.send(client, client.subscribe(1, want("a", 0)));

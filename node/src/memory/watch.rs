@@ -1,0 +1,83 @@
+//! The thread that looks at the node's memory, the more often the less is left, and gives freed pages back.
+
+use std::io;
+use std::sync::Arc;
+use std::thread::{self, Builder, JoinHandle};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use verge_broker_core::memory::Memory;
+use verge_broker_core::shared::NodeShared;
+
+use super::{LOOK_EVERY, MIB, look};
+use crate::app::Alarm;
+use crate::clock::instant;
+
+/// The next look comes before the ceiling is reached at so many bytes in a millisecond: four times what a thread can
+/// fill of new pages.
+const GROWTH_BYTES_A_MILLI: u64 = 4 * MIB;
+
+/// But not sooner than this; one takes some twenty microseconds.
+const LOOK_EVERY_LEAST: Duration = Duration::from_millis(4);
+
+/// How long freed pages are kept at most.
+const GIVE_BACK_EVERY: Duration = Duration::from_secs(5);
+
+/// And while they may be why clients are refused. To give them back holds up other threads for milliseconds.
+const GIVE_BACK_EVERY_WHILE_FULL: Duration = Duration::from_secs(1);
+
+/// Starts the thread. It calls `when_full` after each look that finds memory full, and ends when `stop` is true or has
+/// no sender; at once if it is unparked then.
+///
+/// # Errors
+/// The system gives no thread.
+pub fn spawn(
+    shared: Arc<NodeShared>,
+    when_full: impl Fn() + Send + 'static,
+    give_back: fn(),
+    alarm: Alarm,
+    stop: watch::Receiver<bool>,
+) -> io::Result<JoinHandle<()>> {
+    Builder::new().name("memory".into()).spawn(move || {
+        let (_alarm, memory, mut given_back) = (alarm, &shared.memory, instant());
+        while stop.has_changed().is_ok() && !*stop.borrow() {
+            look(memory);
+            if memory.is_full() {
+                when_full();
+            }
+            if given_back.elapsed() >= freed_pages_are_kept(memory) {
+                give_back();
+                given_back = instant();
+            }
+            thread::park_timeout(until_next_look(memory));
+        }
+    })
+}
+
+fn freed_pages_are_kept(memory: &Memory) -> Duration {
+    match (memory.is_overfull(), memory.is_full()) {
+        (true, _) => LOOK_EVERY,
+        (false, true) => GIVE_BACK_EVERY_WHILE_FULL,
+        (false, false) => GIVE_BACK_EVERY,
+    }
+}
+
+fn until_next_look(memory: &Memory) -> Duration {
+    let left = memory.bytes_max().saturating_sub(memory.used());
+    Duration::from_millis(left / GROWTH_BYTES_A_MILLI).clamp(LOOK_EVERY_LEAST, LOOK_EVERY)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_less_is_left_the_sooner_is_the_next_look() {
+        let memory = Memory::with_max(1_024 * MIB);
+        let waits = [24, 896, 2_000].map(|mib| {
+            memory.note(mib * MIB);
+            until_next_look(&memory).as_millis()
+        });
+        assert_eq!(waits, [100, 32, 4]);
+    }
+}
