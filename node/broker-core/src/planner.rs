@@ -493,8 +493,9 @@ impl Planner {
             message: value.message.as_deref().map(message_to_record),
         };
         // A client that is told whether its message is kept was told by what was set already.
-        let changed =
-            retained.holds(&message.topic, &value) || retained.apply(&message.topic, value);
+        let changed = retained.holds(&message.topic, &value)
+            || (!retained.lacks_memory_for(message, &self.shared.memory)
+                && retained.apply(&message.topic, value));
         if changed {
             batch.put_retained(message.topic.as_str(), &record);
         }

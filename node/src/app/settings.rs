@@ -18,6 +18,7 @@ use verge_storage::identity::first_life;
 use crate::clock::wall;
 use crate::config::Config;
 use crate::config::sections::SteeringSection;
+use crate::memory::Shares;
 use crate::mesh::links::advertised;
 use crate::shard::Outputs;
 use crate::shard::mailbox::{SHARD_MAIL_MAX, SHARD_MAIL_PART};
@@ -120,10 +121,14 @@ pub(super) fn shard_mail(config: &Config) -> usize {
 
 /// How many retained messages are kept.
 pub(super) fn retained(config: &Config) -> RetainedLimits {
+    let (usual, shares) = (RetainedLimits::default(), Shares::of(config.node.memory_bytes_max));
     RetainedLimits {
         messages_max: config.retained.messages_max,
         bytes_max: config.retained.bytes_max,
-        ..RetainedLimits::default()
+        // Who has asked for more than their share gets it.
+        message_memory_bytes_max: shares.retained.max(config.retained.bytes_max),
+        tombstone_memory_bytes_max: shares.tombstones.min(usual.tombstone_memory_bytes_max),
+        ..usual
     }
 }
 

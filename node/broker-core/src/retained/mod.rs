@@ -34,7 +34,8 @@ use verge_mqtt_proto::message::Message;
 
 use self::index::Index;
 pub use self::index::With;
-use self::store::Store;
+use self::store::{Store, memory_bytes};
+use crate::memory::Memory;
 
 /// Most levels of topics looked at for a page, where few are wanted: some hundred microseconds, in which
 /// nobody can set a message.
@@ -45,7 +46,12 @@ const PAGE: usize = 1_024;
 
 /// Tombstones beyond [`RetainedLimits::tombstones_max`] that wait to be forgotten. With so many, the removal of a
 /// topic of which nothing is known is not remembered; with twice as many, no such topic gets a message.
+/// Beyond [`RetainedLimits::tombstone_memory_bytes_max`] it is half of that.
 const TOMBSTONES_BEYOND_MAX: usize = 65_536;
+
+/// Longest topic that is taken on while memory is short, in bytes. It is the key of a row, and the store has long keys
+/// in memory several times, deleted ones too, until it has compacted them.
+const TOPIC_BYTES_USUAL: usize = 1_024;
 
 /// Bounds of what is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,9 +60,14 @@ pub struct RetainedLimits {
     pub messages_max: usize,
     /// Most bytes of messages, by [`Message::queue_bytes`].
     pub bytes_max: usize,
+    /// Most bytes of memory that they take, with all that is kept of their topics. It is not for those
+    /// that were [stored](Retained::restore).
+    pub message_memory_bytes_max: usize,
     /// Most tombstones; beyond it the next [`Retained::handle_timeout`] forgets the oldest before
     /// their time.
     pub tombstones_max: usize,
+    /// Most bytes of memory that tombstones take, in the same way: a topic may have 65,535.
+    pub tombstone_memory_bytes_max: usize,
     /// How long a removal is remembered.
     pub tombstone_ttl: Duration,
 }
@@ -70,7 +81,9 @@ impl Default for RetainedLimits {
         Self {
             messages_max: 100_000,
             bytes_max: 64 << 20,
+            message_memory_bytes_max: usize::MAX,
             tombstones_max: 100_000,
+            tombstone_memory_bytes_max: 32 << 20,
             tombstone_ttl: Duration::from_secs(24 * 3600),
         }
     }
@@ -143,14 +156,25 @@ impl Retained {
     /// Sets or removes the message of a topic; false if nothing changed: the value known is as
     /// late or later, or there is no room for the message, which is counted.
     ///
-    /// Values read from storage and values of other nodes are applied like those of this node.
+    /// Values of other nodes are applied like those of this node.
     pub fn apply(&self, topic: &TopicName, value: RetainedValue) -> bool {
         let mut store = self.store.write();
         let known = store.get(topic.as_str());
         if known.is_some_and(|known| (known.stamp, known.node) >= (value.stamp, value.node)) {
             return false;
         }
-        self.set(&mut store, topic, value).is_ok()
+        set(&self.limits, &mut store, topic, value).is_ok()
+    }
+
+    /// Takes back a value from storage, before any other of its topic. Its publisher was told that it is kept, though
+    /// the node may have had more memory then.
+    pub fn restore(&self, topic: &TopicName, value: RetainedValue) {
+        let mut limits = RetainedLimits { message_memory_bytes_max: usize::MAX, ..self.limits };
+        if value.message.is_some() {
+            limits.tombstone_memory_bytes_max = usize::MAX;
+        }
+        // What is refused is counted.
+        let _ = set(&limits, &mut self.store.write(), topic, value);
     }
 
     /// Sets the message of a client that is told whether it is kept. To look first and to
@@ -171,7 +195,19 @@ impl Retained {
             // What is kept came later.
             return Ok(());
         }
-        self.set(&mut store, &message.topic, value)
+        set(&self.limits, &mut store, &message.topic, value)
+    }
+
+    /// Whether there is no memory for the topic of a message or a removal just now. A message is counted then.
+    pub fn lacks_memory_for(&self, message: &Message, memory: &Memory) -> bool {
+        let topic = message.topic.as_str();
+        if topic.len() <= TOPIC_BYTES_USUAL || !memory.is_short() {
+            return false;
+        }
+        let mut store = self.store.write();
+        let is_new = store.get(topic).is_none();
+        store.refused += u64::from(is_new && !message.payload.is_empty());
+        is_new
     }
 
     /// Whether this very value is what is known of a topic.
@@ -180,20 +216,6 @@ impl Retained {
         let store = self.store.read();
         let known = store.get(topic.as_str());
         known.is_some_and(|known| (known.stamp, known.node) == (value.stamp, value.node))
-    }
-
-    fn set(
-        &self,
-        store: &mut Store,
-        topic: &TopicName,
-        value: RetainedValue,
-    ) -> Result<(), RetainedFull> {
-        if let Err(full) = check(&self.limits, store, topic, value.message.as_deref()) {
-            store.refused += u64::from(value.message.is_some());
-            return Err(full);
-        }
-        store.set(topic.as_str(), value, self.limits.tombstone_ttl);
-        Ok(())
     }
 
     /// Sets what another node has for a topic, if it is later than what is known. A removal that is
@@ -213,11 +235,13 @@ impl Retained {
         if known.is_some_and(|known| (known.stamp, known.node) >= (value.stamp, value.node)) {
             return Learnt::Known;
         }
-        let served = value.message.is_none() && due.is_some_and(|due| due <= wall);
+        // A node with more memory offers it again at every repair.
+        let is_over = |due| due <= wall || store.would_forget(topic.as_str(), due, &self.limits);
+        let served = value.message.is_none() && due.is_some_and(is_over);
         if served && known.is_none() {
             return Learnt::Known;
         }
-        if self.set(&mut store, topic, value).is_err() {
+        if set(&self.limits, &mut store, topic, value).is_err() {
             return Learnt::Full;
         }
         let latest = wall + self.limits.tombstone_ttl;
@@ -355,7 +379,7 @@ impl Retained {
     /// a tombstone has served.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<UnixMillis> {
-        self.store.read().next_due(self.limits.tombstones_max)
+        self.store.read().next_due(&self.limits)
     }
 
     /// Turns expired messages into tombstones, and forgets tombstones that have served: of those
@@ -364,7 +388,7 @@ impl Retained {
     pub fn handle_timeout(&self, now: Now, limit: usize) -> Vec<TopicName> {
         let mut store = self.store.write();
         store.expire(now.wall, self.limits.tombstone_ttl, limit);
-        store.forget_tombstones(now.wall, self.limits.tombstones_max, limit)
+        store.forget_tombstones(now.wall, &self.limits, limit)
     }
 
     /// Topics with a message, the node's own left out.
@@ -411,6 +435,20 @@ fn is_own(topic: &str) -> bool {
     topic.starts_with("$SYS/")
 }
 
+fn set(
+    limits: &RetainedLimits,
+    store: &mut Store,
+    topic: &TopicName,
+    value: RetainedValue,
+) -> Result<(), RetainedFull> {
+    if let Err(full) = check(limits, store, topic, value.message.as_deref()) {
+        store.refused += u64::from(value.message.is_some());
+        return Err(full);
+    }
+    store.set(topic.as_str(), value, limits.tombstone_ttl);
+    Ok(())
+}
+
 fn check(
     limits: &RetainedLimits,
     store: &Store,
@@ -422,7 +460,11 @@ fn check(
     }
     let known = store.get(topic.as_str());
     let beyond = store.tombstone_count().saturating_sub(limits.tombstones_max);
-    if known.is_none() && beyond >= TOMBSTONES_BEYOND_MAX * if message.is_some() { 2 } else { 1 } {
+    let bytes_beyond = store.tombstone_memory.saturating_sub(limits.tombstone_memory_bytes_max);
+    let times = if message.is_some() { 2 } else { 1 };
+    let are_too_many = beyond >= TOMBSTONES_BEYOND_MAX * times
+        || bytes_beyond > limits.tombstone_memory_bytes_max / 2 * times;
+    if known.is_none() && are_too_many {
         return Err(RetainedFull::Removals);
     }
     let Some(message) = message else { return Ok(()) };
@@ -433,6 +475,11 @@ fn check(
     let freed = replaced.map_or(0, |message| message.queue_bytes());
     if store.bytes() - freed + message.queue_bytes() > limits.bytes_max {
         return Err(RetainedFull::Bytes { limit: limits.bytes_max });
+    }
+    let memory = |message| memory_bytes(topic.as_str(), Some(message));
+    let more = memory(message).saturating_sub(replaced.map_or(0, |old| memory(old)));
+    if more > 0 && store.message_memory + more > limits.message_memory_bytes_max {
+        return Err(RetainedFull::Bytes { limit: limits.message_memory_bytes_max });
     }
     Ok(())
 }

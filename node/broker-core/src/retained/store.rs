@@ -6,11 +6,21 @@ use std::time::Duration;
 
 use verge_model::UnixMillis;
 use verge_mqtt_proto::TopicName;
+use verge_mqtt_proto::message::Message;
 
 use super::index::Index;
-use super::{RetainedValue, is_own};
+use super::{RetainedLimits, RetainedValue, is_own};
 use crate::router::trie::LevelTrie;
 use crate::router::trie::walk::Walked;
+
+/// Bytes of a slot, and of its places among those that are due and in the index.
+const SLOT_BYTES: usize = 160;
+
+/// How often a topic is kept beside its message: in the trie and in those two places.
+const TOPIC_COPIES: usize = 3;
+
+/// Bytes of a level: half of a node of the trie, since it takes two topics to unfold one.
+const LEVEL_BYTES: usize = 40;
 
 /// Values by topic.
 #[derive(Debug, Default)]
@@ -19,6 +29,10 @@ pub(super) struct Store {
     slots: LevelTrie<Box<Slot>>,
     /// Bytes of all messages, the node's own left out.
     bytes: usize,
+    /// What they take [in memory](memory_bytes).
+    pub(super) message_memory: usize,
+    /// And what tombstones take.
+    pub(super) tombstone_memory: usize,
     /// Topics with a message of the node's own.
     own: usize,
     /// Messages not kept for lack of room.
@@ -92,23 +106,24 @@ impl Store {
         }
     }
 
-    /// Forgets tombstones that have served or that are more than `count_max`, at most `limit`, and
+    /// Forgets tombstones that have served or that are too many, at most `limit`, and
     /// gives their topics.
     pub(super) fn forget_tombstones(
         &mut self,
         wall: UnixMillis,
-        count_max: usize,
+        limits: &RetainedLimits,
         limit: usize,
     ) -> Vec<TopicName> {
         let mut forgotten = Vec::new();
         while forgotten.len() < limit {
-            let full = self.tombstones.len() > count_max;
+            let full = self.has_too_many_tombstones(limits);
             let Some((at, _)) = self.tombstones.first() else { break };
             if *at > wall && !full {
                 break;
             }
             let (_, topic) = self.tombstones.pop_first().expect("it is not empty");
             self.slots.remove(&topic);
+            self.tombstone_memory -= memory_bytes(&topic, None);
             if let Some(index) = &mut self.index {
                 index.set(&topic, None);
             }
@@ -117,15 +132,30 @@ impl Store {
         forgotten
     }
 
-    /// When something expires or has served; at once, if there are more tombstones than
-    /// `count_max`.
-    pub(super) fn next_due(&self, count_max: usize) -> Option<UnixMillis> {
-        if self.tombstones.len() > count_max {
+    /// When something expires or has served; at once, if there are too many tombstones.
+    pub(super) fn next_due(&self, limits: &RetainedLimits) -> Option<UnixMillis> {
+        if self.has_too_many_tombstones(limits) {
             return Some(UnixMillis(0));
         }
         let expiring = self.expiring.first().map(|(at, _)| *at);
         let tombstone = self.tombstones.first().map(|(at, _)| *at);
         expiring.into_iter().chain(tombstone).min()
+    }
+
+    fn has_too_many_tombstones(&self, limits: &RetainedLimits) -> bool {
+        self.tombstones.len() > limits.tombstones_max
+            || self.tombstone_memory > limits.tombstone_memory_bytes_max
+    }
+
+    /// Whether a new tombstone that serves until `due` would be forgotten at once, for lack of memory.
+    pub(super) fn would_forget(
+        &self,
+        topic: &str,
+        due: UnixMillis,
+        limits: &RetainedLimits,
+    ) -> bool {
+        self.tombstone_memory + memory_bytes(topic, None) > limits.tombstone_memory_bytes_max
+            && self.tombstones.first().is_none_or(|(oldest, _)| due <= *oldest)
     }
 
     /// Visits the values of the topics a filter wants, those behind `after` if that is given.
@@ -159,6 +189,8 @@ impl Store {
                 true => self.own -= usize::from(is_message),
                 false => self.bytes -= bytes(&old.value),
             }
+            let freed = memory_bytes(topic, old.value.message.as_deref());
+            *self.memory_of(is_message) -= freed;
             if let Some(due) = due {
                 let removed = self.due_set(is_message).remove(&(due, topic.into()));
                 debug_assert!(removed, "what is due is in its set");
@@ -168,6 +200,8 @@ impl Store {
             true => self.own += usize::from(slot.value.message.is_some()),
             false => self.bytes += bytes(&slot.value),
         }
+        let message = slot.value.message.as_deref();
+        *self.memory_of(message.is_some()) += memory_bytes(topic, message);
         if let Some(due) = slot.due {
             self.due_set(slot.value.message.is_some()).insert((due, topic.into()));
         }
@@ -181,9 +215,23 @@ impl Store {
         }
     }
 
+    fn memory_of(&mut self, is_message: bool) -> &mut usize {
+        if is_message { &mut self.message_memory } else { &mut self.tombstone_memory }
+    }
+
     fn due_set(&mut self, is_message: bool) -> &mut BTreeSet<(UnixMillis, Box<str>)> {
         if is_message { &mut self.expiring } else { &mut self.tombstones }
     }
+}
+
+/// About how many bytes of memory a client's topic takes with this message, or as a tombstone.
+pub(super) fn memory_bytes(topic: &str, message: Option<&Message>) -> usize {
+    if is_own(topic) {
+        return 0;
+    }
+    let levels = 1 + topic.bytes().filter(|byte| *byte == b'/').count();
+    let of_message = message.map_or(0, |message| size_of::<Message>() + message.queue_bytes());
+    SLOT_BYTES + TOPIC_COPIES * topic.len() + LEVEL_BYTES * levels + of_message
 }
 
 fn bytes(value: &RetainedValue) -> usize {

@@ -218,6 +218,48 @@ fn removals_that_come_faster_than_they_are_forgotten_are_bounded() {
     assert!(set("new", 4, Some("x")));
 }
 
+#[test]
+fn security_removals_of_long_topics_are_bounded_by_their_memory() {
+    let long = |number: u64| topic(&format!("{number:060000}"));
+    let ten = 10 * memory_bytes(long(0).as_str(), None);
+    let limits = RetainedLimits { tombstone_memory_bytes_max: ten, ..RetainedLimits::default() };
+    let retained = Retained::new(limits);
+    let taken = (0..100).filter(|&at| retained.apply(&long(at), value(at, HERE, None))).count();
+    assert_eq!((taken, retained.poll_timeout()), (16, Some(UnixMillis(0))));
+    assert!(retained.handle_timeout(now(0), 100) == (0..6).map(long).collect::<Vec<_>>());
+    let learn = |at| {
+        let due = Some(UnixMillis(at) + limits.tombstone_ttl);
+        retained.learn(&long(at), value(at, HERE, None), due, UnixMillis(100))
+    };
+    assert_eq!([learn(5), learn(50)], [Learnt::Known, Learnt::Taken], "the latest are kept");
+}
+
+#[test]
+fn security_messages_are_bounded_by_their_memory_but_what_was_stored_comes_back() {
+    let one = memory_bytes("a", Some(&message(1, HERE, "x")));
+    let limits = RetainedLimits { message_memory_bytes_max: 2 * one, ..RetainedLimits::default() };
+    let retained = Retained::new(limits);
+    let set = |name: &str, at, payload| retained.apply(&topic(name), value(at, HERE, payload));
+    assert!(!set(&"/".repeat(100), 1, Some("x")), "levels count");
+    assert_eq!(["a", "b", "c"].map(|name| set(name, 1, Some("x"))), [true, true, false]);
+    retained.restore(&topic("d"), value(1, HERE, Some("x")));
+    assert_eq!(retained.count(), 3);
+    assert!(set("a", 2, Some("y")) && !set("a", 3, Some("yy")), "it may change, and not grow");
+    assert!(set("a", 4, None) && set("b", 4, None) && set("c", 4, Some("x")));
+}
+
+#[test]
+fn security_no_new_long_topic_is_taken_on_while_memory_is_short() {
+    let (retained, memory) = (Retained::default(), Memory::with_max(1_500));
+    let names = ["k".repeat(2_000), "n".repeat(2_000), "short".to_owned()].map(|it| topic(&it));
+    retained.apply(&names[0], value(1, HERE, Some("x")));
+    let lacks =
+        |topic| retained.lacks_memory_for(&Message { topic, ..message(2, HERE, "x") }, &memory);
+    assert_eq!(names.clone().map(lacks), [false; 3]);
+    memory.note(900);
+    assert_eq!((names.map(lacks), retained.refused_count()), ([false, true, false], 1));
+}
+
 fn at(millis: u64) -> Hlc {
     Hlc::from_wall(UnixMillis(millis))
 }

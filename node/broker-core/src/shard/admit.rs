@@ -87,7 +87,8 @@ impl Shard {
         let Some(packet_id) = packet_id.filter(|_| !message.payload.is_empty()) else {
             return true;
         };
-        if self.shared.retained.admit(message, extent).is_ok() {
+        let (retained, memory) = (&self.shared.retained, &self.shared.memory);
+        if !retained.lacks_memory_for(message, memory) && retained.admit(message, extent).is_ok() {
             return true;
         }
         self.refuse_in_order(via, message.qos, packet_id, now);

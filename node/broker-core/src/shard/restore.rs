@@ -230,7 +230,7 @@ fn load_retained<S: Store + ?Sized>(
         shared.note_stamp(record.stamp);
         let (stamp, node, extent) = (record.stamp, record.node, record.extent);
         let value = RetainedValue { stamp, node, message, extent };
-        shared.retained.apply(&topic, value);
+        shared.retained.restore(&topic, value);
     }
     Ok(())
 }
