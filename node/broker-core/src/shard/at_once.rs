@@ -14,6 +14,7 @@ impl Shard {
         let Self { sessions, conns, turn, shared, config, tally, spare, .. } = self;
         let Some(session) = sessions.get_mut(&no) else { return Some(entry) };
         session.outbound.tell_time(now.mono);
+        session.mind(&shared.memory);
         let Some(id) = session.conn.filter(|_| session.outbound.is_clear()) else {
             return Some(entry);
         };

@@ -187,6 +187,7 @@ impl Shard {
         let Self { sessions, conns, turn, shared, config, tally, spare, .. } = self;
         let Some(session) = sessions.get_mut(&no) else { return };
         session.outbound.tell_time(now.mono);
+        session.mind(&shared.memory);
         let waits = session.moving.storing > 0 && session.outbound.owes_again();
         let may_send = session.outbound.may_send() && !waits;
         let Some(id) = session.conn.filter(|_| may_send) else { return };

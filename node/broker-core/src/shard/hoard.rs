@@ -14,15 +14,28 @@ use verge_model::Now;
 
 use super::api::SessionNo;
 use super::{Session, Shard, Timer};
+use crate::memory::Memory;
 
 /// What a client may be owed, in bytes: half of what its socket holds.
 pub(super) const HOARD_BYTES: usize = 64 * 1024;
+
+/// And where memory grows though it is full, since thousands are owed that much: a few V2X messages.
+const HOARD_BYTES_LEAST: usize = 2 * 1024;
 
 /// Who has not acknowledged a message for so long is silent.
 pub(super) const SILENCE: Duration = Duration::from_secs(1);
 
 /// How much a queue may grow while it is awaited, in bytes: more than is under way between shards of small messages.
 pub(super) const GROWTH_BYTES_MAX: usize = 1024 * 1024;
+
+impl Session {
+    /// While memory is short, a queue that is stored keeps little of itself there.
+    #[inline]
+    pub(super) fn mind(&mut self, memory: &Memory) {
+        let is_thrifty = memory.is_short() && self.is_durable();
+        self.outbound.set_thrifty(is_thrifty);
+    }
+}
 
 impl Shard {
     /// The node's memory has become full.
@@ -38,9 +51,9 @@ impl Shard {
     /// Whether a client is owed more than there is memory for.
     #[inline]
     pub(super) fn hoards(&self, session: &Session) -> bool {
-        self.shared.memory.is_full()
-            && session.conn.is_some()
-            && session.outbound.bytes() >= HOARD_BYTES
+        let memory = &self.shared.memory;
+        let allowed = || if memory.is_overfull() { HOARD_BYTES_LEAST } else { HOARD_BYTES };
+        memory.is_full() && session.conn.is_some() && session.outbound.bytes() >= allowed()
     }
 
     /// Looks at a session that may hoard. It is ended by a timer, since a message may be on its way to many.

@@ -71,6 +71,14 @@ impl Owed {
         }
     }
 
+    /// See [`Outbound::set_thrifty`].
+    #[inline]
+    pub(crate) fn set_thrifty(&mut self, is_thrifty: bool) {
+        if let Some(outbound) = &mut self.outbound {
+            outbound.set_thrifty(is_thrifty);
+        }
+    }
+
     /// See [`Outbound::hold`].
     pub(crate) fn hold(&mut self, held: Hold) {
         self.held = held;

@@ -198,6 +198,8 @@ pub struct Outbound {
     recalled: bool,
     /// Whether some of what waits came, or comes, from the store.
     behind: bool,
+    /// Whether it keeps little in memory.
+    is_thrifty: bool,
     bytes: usize,
 }
 
@@ -218,6 +220,7 @@ impl Outbound {
             held_from: 0,
             recalled: false,
             behind: false,
+            is_thrifty: false,
             bytes: 0,
         }
     }
@@ -241,8 +244,10 @@ impl Outbound {
         let keeps = self.recalled || !entry.may_be_away();
         let nobody = self.window.limit() == 0;
         self.behind &= self.queued > 0;
+        let is_thrifty = self.is_thrifty;
         let lane = self.lane_of(&entry);
-        if keeps || !(nobody || lane.away_len() > 0 || lane.is_near_full()) {
+        let is_full = lane.is_near_full() || (is_thrifty && thrift::is_too_much(lane, &entry));
+        if keeps || !(nobody || lane.away_len() > 0 || is_full) {
             lane.push(entry);
         } else {
             lane.push_away(entry.order.seq, bytes, entry.share.is_some());
@@ -258,7 +263,7 @@ impl Outbound {
     pub fn is_clear(&self) -> bool {
         self.queued == 0
             && self.held == Hold::None
-            && self.outstanding < self.window.limit()
+            && self.takes_more()
             && self.inflight.first_unsent().is_none()
             && !self.is_filling()
     }
@@ -327,7 +332,10 @@ impl Outbound {
     /// Whether there may be one, and the client takes more.
     #[must_use]
     pub fn may_send_now(&self) -> bool {
-        self.outstanding < self.window.limit() && self.may_send()
+        if self.owes_again() {
+            return self.outstanding < self.window.limit();
+        }
+        self.takes_more() && self.next_lane().is_some()
     }
 
     /// Whether what is next was left by an earlier connection, or comes from the store: a drain, whose
@@ -369,7 +377,7 @@ impl Outbound {
                 InflightState::Released => Step::ReleaseAgain(id),
             });
         }
-        if self.outstanding >= self.window.limit() {
+        if !self.takes_more() {
             return None;
         }
         self.front()?;
@@ -563,6 +571,7 @@ mod moved;
 mod parked;
 mod passing;
 mod streams;
+mod thrift;
 mod window;
 
 pub use self::away::Wanted;

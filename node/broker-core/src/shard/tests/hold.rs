@@ -142,7 +142,7 @@ fn security_who_says_little_goes_on_while_who_fills_a_queue_waits() {
 
 /// A node whose memory is full from 1,000 bytes on, with a subscriber of `t` and a publisher.
 fn small(is_durable: bool) -> (Bed, Client, Client) {
-    let mut bed = Bed::configured(1, |shared| shared.with_memory(Memory::with_max(1_000)));
+    let mut bed = Bed::configured(1, |shared| shared.with_memory(Memory::with_max(1_500)));
     let config = &mut bed.shards[0].config;
     config.terms.publisher_hold_max = HOLD;
     (config.queue_messages_max, config.queue_bytes_max) = (1_000, 16 * GROWTH_BYTES_MAX);
@@ -168,12 +168,17 @@ fn is_ended_for_memory(bed: &mut Bed, client: Client) -> bool {
 
 #[test]
 fn security_who_is_silent_and_owed_much_is_ended_when_memory_is_full() {
-    for (is_durable, count, ends) in [(false, 3, true), (true, 2, true), (false, 1, false)] {
+    for (used, is_durable, count, ends) in [
+        (1_001, false, 3, true),
+        (1_001, true, 2, true),
+        (1_001, false, 1, false),
+        (1_200, true, 1, true),
+    ] {
         let (mut bed, hoarder, publisher) = small(is_durable);
         publish_large(&mut bed, publisher, count);
         bed.wait(SILENCE);
         assert!(!is_ended_for_memory(&mut bed, hoarder));
-        bed.shared.memory.note(1_001);
+        bed.shared.memory.note(used);
         let now = bed.clock();
         bed.shards[0].handle_memory_full(now);
         assert_eq!(is_ended_for_memory(&mut bed, hoarder), ends, "{is_durable} {count}");
@@ -205,6 +210,35 @@ fn security_who_fills_its_own_queue_is_ended_while_memory_is_full() {
     let payload = "x".repeat(GROWTH_BYTES_MAX / 40).leak();
     (1..=50).for_each(|id| bed.send(hoarder, hoarder.publish(post("t", payload).q1(id))));
     assert!(is_ended_for_memory(&mut bed, hoarder));
+}
+
+#[test]
+fn while_memory_is_short_a_stored_queue_has_little_in_flight_and_loses_nothing() {
+    for (used, at_once) in [(0, 10), (900, 1)] {
+        let (mut bed, _, publisher) = small(true);
+        let hoarder = bed.connect(&v5("hoarder").persistent());
+        bed.got(hoarder);
+        bed.shared.memory.note(used);
+        assert_eq!(publish_large(&mut bed, publisher, 10), 10, "nobody waits");
+        assert_eq!(in_flight_and_read_ahead(&bed), (at_once, 0));
+        assert_eq!(drain(&mut bed, hoarder), 10);
+    }
+}
+
+#[test]
+fn security_few_large_messages_are_read_ahead() {
+    let (mut bed, hoarder, publisher) = small(true);
+    bed.lose(hoarder);
+    publish_large(&mut bed, publisher, 100);
+    let back = bed.connect(&v5("hoarder").persistent().receive_maximum(1));
+    let (_, ahead) = in_flight_and_read_ahead(&bed);
+    assert!((1..=24).contains(&ahead), "{ahead}");
+    assert_eq!(drain(&mut bed, back), 100);
+}
+
+fn in_flight_and_read_ahead(bed: &Bed) -> (usize, usize) {
+    let owed = &bed.shards[0].sessions.values().find(|it| it.is_durable()).unwrap().outbound;
+    (owed.inflight_len(), owed.len() - owed.inflight_len() - owed.all_away().len())
 }
 
 #[test]

@@ -18,7 +18,8 @@ pub struct Wanted {
 
 impl Outbound {
     /// What is to be read for a client that is there: the first entries of the next lane that only the
-    /// store has, at most `max`. Nothing, while half as many are in memory before them.
+    /// store has, at most `max`. Nothing, while half as many are in memory before them, or
+    /// many bytes are.
     #[must_use]
     pub fn wants(&self, max: usize) -> Option<Wanted> {
         if self.window.limit() == 0 {
@@ -26,7 +27,8 @@ impl Outbound {
         }
         let lane = &self.lanes[self.next_lane()?];
         let wants = lane.away_len() > 0 && lane.near_before_away() < max.div_ceil(2);
-        wants.then(|| wanted(lane, max))
+        let count = if wants { self.room_to_read(lane).min(max) } else { 0 };
+        (count > 0).then(|| wanted(lane, count))
     }
 
     /// Whether an entry is one that only the store has.

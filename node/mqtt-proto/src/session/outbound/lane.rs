@@ -22,6 +22,10 @@ pub(super) const NEAR_MAX: usize = 1_024;
 /// Most bytes of messages a session keeps in memory of a lane.
 pub(super) const NEAR_BYTES_MAX: usize = 1024 * 1024;
 
+/// Room for entries grows by this part, and by as many at least. The queues of a crowd that is sent the same all grow
+/// with one message: were they doubled, so would the node's memory be.
+const GROWTH_PART: usize = 4;
+
 /// A part of a queue.
 #[derive(Debug)]
 pub(super) struct Lane {
@@ -72,6 +76,16 @@ impl Lane {
         self.near_bytes + self.away_bytes
     }
 
+    /// Bytes of what is in memory.
+    pub(super) fn near_bytes(&self) -> usize {
+        self.near_bytes
+    }
+
+    /// Mean bytes of an entry that only the store has.
+    pub(super) fn away_bytes_each(&self) -> usize {
+        self.away_bytes / self.away.len().max(1)
+    }
+
     /// Whether some of what is away may be of a shared subscription.
     pub(super) fn has_shares_away(&self) -> bool {
         self.away_shares > 0
@@ -105,6 +119,9 @@ impl Lane {
     /// Takes an entry to its place. Nearly always that is the last.
     pub(super) fn push(&mut self, entry: Entry) {
         self.near_bytes += entry.message.queue_bytes();
+        if self.near.len() == self.near.capacity() {
+            self.near.reserve_exact((self.near.len() / GROWTH_PART).max(GROWTH_PART));
+        }
         if self.near.back().is_none_or(|last| last.order < entry.order) {
             self.near.push_back(entry);
         } else {

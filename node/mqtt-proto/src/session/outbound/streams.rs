@@ -57,7 +57,7 @@ impl Outbound {
     /// Gives the entry at a place that was just found a packet id; `None` if the client's Receive
     /// Maximum does not allow it now.
     pub fn assign_at(&mut self, place: Place) -> Option<PacketId> {
-        if self.outstanding >= self.window.limit() {
+        if !self.takes_more() {
             return None;
         }
         self.at(place)?;
