@@ -366,6 +366,7 @@ impl Shard {
     pub fn handle_open(&mut self, conn: ConnId, info: ConnectionInfo, now: Now) {
         let listener = self.listeners.of(&info, &self.config);
         self.conns.insert(Box::new(Conn::new(conn, info, listener, now)));
+        self.spare.share_among(self.conns.len());
         self.arm_connection(conn, now);
     }
 
