@@ -4,6 +4,7 @@
 //! cases run one at a time (`make bench-abuse`).
 
 mod floods;
+mod kept;
 mod quic_crowd;
 mod transports;
 

@@ -87,7 +87,7 @@ fn security_a_client_cannot_fill_the_log() {
 }
 
 /// A client with Clean Start, whose session outlives its connection by an hour.
-fn kept(node: &Node, id: &str) -> Raw {
+pub(crate) fn kept(node: &Node, id: &str) -> Raw {
     let mut raw = Raw::open(node);
     let head = [&text("MQTT")[..], &[5, 2, 0, 0], &[5, 0x11], &3_600_u32.to_be_bytes()].concat();
     raw.send(&packet(0x10, &[head, text(id)].concat()));
@@ -96,7 +96,7 @@ fn kept(node: &Node, id: &str) -> Raw {
 }
 
 /// Sends so many times, in pages of which each is waited for.
-fn flood(raw: &mut Raw, count: usize, bytes_of: impl Fn(usize) -> Vec<u8>) {
+pub(crate) fn flood(raw: &mut Raw, count: usize, bytes_of: impl Fn(usize) -> Vec<u8>) {
     for page in Vec::from_iter(0..count).chunks(250) {
         let ping = [0xc0, 0];
         raw.send(&Vec::from_iter(page.iter().flat_map(|no| bytes_of(*no)).chain(ping)));

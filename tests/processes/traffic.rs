@@ -13,7 +13,7 @@ use crate::time::{Duration, SOON, now, pause, until};
 
 const MIB: u64 = 1024 * 1024;
 
-/// Most memory a node of these tests may ever have: it begins with some 20 MiB, and thousands of
+/// Most memory a node of these tests may have, if its ceiling is not lower: it begins with some 20 MiB, and thousands of
 /// connections at once bring it to 50. A roadside unit has 512.
 const RESIDENT_MAX: u64 = 128 * MIB;
 
@@ -142,7 +142,8 @@ impl Traffic {
             beside.len(),
             took.iter().filter(|took| took.is_none()).count()
         );
-        assert!(resident < RESIDENT_MAX, "{what}: {} MiB", resident / MIB);
+        let ceiling = RESIDENT_MAX.min(node.metric("verge_memory_max_bytes", ""));
+        assert!(resident < ceiling, "{what}: {} MiB", resident / MIB);
         assert!(node.is_running());
         node.balances();
     }
