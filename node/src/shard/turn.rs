@@ -143,6 +143,8 @@ pub(super) struct Driver {
     storing: VecDeque<(Backlog, ConnId)>,
     /// Whether the last turn left timers that are due.
     is_overdue: bool,
+    /// What the writer is to do before more of a crowd time out.
+    timers_behind: Option<Backlog>,
     /// Connections that end when they have no more to say.
     hearings: Vec<Hearing>,
     /// There if the node's memory was full in the last turn.
@@ -212,6 +214,7 @@ impl Driver {
             floods: VecDeque::new(),
             storing: VecDeque::new(),
             is_overdue: false,
+            timers_behind: None,
             hearings: Vec::new(),
             shortage: None,
             kept_bytes: 0,
@@ -340,17 +343,6 @@ impl Driver {
             && self.core.is_idle()
             && self.under_way.is_empty();
         is_over && self.settle()
-    }
-
-    /// Does what is due, or a piece of it.
-    fn take_timeouts(&mut self, now: Now) {
-        let is_due = |due: Option<Millis>| due.is_some_and(|due| due <= now.mono);
-        self.is_overdue = is_due(self.core.poll_timeout()) && {
-            self.core.handle_timeout(now);
-            is_due(self.core.poll_timeout())
-        };
-        self.is_overdue |= self.connections.end_lingering(now.mono);
-        self.is_busy |= self.is_overdue;
     }
 
     fn take_mail(&mut self, cx: &mut Context<'_>, now: Now) {
@@ -505,11 +497,13 @@ impl Driver {
             || !self.settled.is_empty()
             || !self.hearings.is_empty()
             || !self.storing.is_empty()
+            || self.timers_behind.is_some()
             || !self.hub_out.is_empty()
             || self.mail_out.iter().any(|mail| !mail.is_empty());
         let retry = blocked.then(|| self.clock.now().mono + RETRY);
         let (lingering, stall) = (self.connections.next_deadline(), self.stalls.next_deadline());
-        let due = [self.core.poll_timeout(), lingering, stall, retry];
+        let timers = self.core.poll_timeout().filter(|_| self.timers_behind.is_none());
+        let due = [timers, lingering, stall, retry];
         due.into_iter().flatten().min().map(|due| self.clock.instant_of(due))
     }
 }

@@ -29,6 +29,9 @@ const GROUP_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A row takes as long to write as so many bytes of a value: about a microsecond.
 const ROW_WEIGHT: usize = 256;
 
+/// To delete what is under a prefix, as so many more: it is looked for first, in every file.
+const PREFIX_WEIGHT: usize = 32 * ROW_WEIGHT;
+
 /// A batch counts as so many, even an empty one: its submitter keeps what waits for it.
 const BATCH_WEIGHT: usize = 4 * 1024;
 
@@ -313,7 +316,8 @@ fn commit(store: &dyn Store, group: Vec<Submission>, settling: &mut Settling, sh
 
 /// How much a batch is, in bytes of values.
 fn weight(batch: &Batch) -> u64 {
-    (BATCH_WEIGHT + batch.bytes() + ROW_WEIGHT * batch.len()) as u64
+    let prefixes = batch.ops().iter().filter(|op| matches!(op, Op::DeletePrefix { .. })).count();
+    (BATCH_WEIGHT + batch.bytes() + ROW_WEIGHT * batch.len() + PREFIX_WEIGHT * prefixes) as u64
 }
 
 fn appends(batch: &Batch) -> bool {
@@ -332,5 +336,18 @@ impl fmt::Debug for Refused {
             .field("reason", &self.reason)
             .field("batch", &self.batch)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ends_of_some_sessions_are_a_backlog_and_as_many_rows_are_not() {
+        let (mut sessions, mut rows) = (Batch::new(), Batch::new());
+        (0..20).for_each(|no| sessions.delete_session_rows(no));
+        (0..sessions.len() as u64).for_each(|no| rows.delete_session(no));
+        assert!(weight(&rows) < BEHIND_WEIGHT && BEHIND_WEIGHT < weight(&sessions));
     }
 }

@@ -213,6 +213,12 @@ impl Shard {
         &self.shared.memory
     }
 
+    /// How many connections there are.
+    #[must_use]
+    pub fn connection_count(&self) -> usize {
+        self.conns.len()
+    }
+
     /// Bytes of the topics that have aliases on a connection.
     #[must_use]
     pub fn alias_bytes(&self, id: ConnId) -> usize {

@@ -5,7 +5,7 @@
 //! those that have a backlog (RFC 8290, 1.3). There are no rests: a gateway may have that much to say. Where the
 //! others keep the shard busy, this work gets as much time as they took.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use verge_broker_core::shard::api::{ConnId, Pieces};
 use verge_model::Now;
@@ -33,7 +33,29 @@ const CROWD_MIN: usize = 256;
 /// And so many while messages go through the node.
 const CROWD_BESIDE_OTHERS_MIN: usize = 4;
 
+/// How late a timer may be since a crowd that times out waits for the writer.
+const TIMERS_LATE_MAX: Duration = Duration::from_secs(1);
+
 impl Driver {
+    /// Does what is due, or a piece of it. To delete a session's rows takes longer than to end it, and stored messages
+    /// would wait behind those of a whole crowd: beside others it goes on when the writer has caught up.
+    pub(super) fn take_timeouts(&mut self, now: Now) {
+        let due = self.core.poll_timeout().filter(|due| *due <= now.mono);
+        let may_wait = due.is_some_and(|due| now.mono < due + TIMERS_LATE_MAX);
+        self.timers_behind.take_if(|it| !may_wait || self.writer.has_caught_up(*it));
+        self.is_overdue = false;
+        if due.is_some() && self.timers_behind.is_none() {
+            let connections = self.core.connection_count();
+            self.core.handle_timeout(now);
+            self.is_overdue = self.core.poll_timeout().is_some_and(|due| due <= now.mono);
+            if self.is_overdue && self.is_live && self.core.connection_count() < connections {
+                self.timers_behind = self.writer.backlog();
+            }
+        }
+        self.is_overdue |= self.connections.end_lingering(now.mono);
+        self.is_busy |= self.is_overdue;
+    }
+
     /// Lets a connection wait, unread, until the others who flood have had a piece.
     pub(super) fn put_among_floods(&mut self, id: ConnId) {
         let connection = self.connections.get_mut(id);
