@@ -60,7 +60,7 @@ pub struct RetainedLimits {
     pub messages_max: usize,
     /// Most bytes of messages, by [`Message::queue_bytes`].
     pub bytes_max: usize,
-    /// Most bytes of memory that they take, with all that is kept of their topics. It is not for those
+    /// Most bytes of memory that they take, with all that is kept of their topics. Neither is for those
     /// that were [stored](Retained::restore).
     pub message_memory_bytes_max: usize,
     /// Most tombstones; beyond it the next [`Retained::handle_timeout`] forgets the oldest before
@@ -169,8 +169,10 @@ impl Retained {
     /// Takes back a value from storage, before any other of its topic. Its publisher was told that it is kept, though
     /// the node may have had more memory then.
     pub fn restore(&self, topic: &TopicName, value: RetainedValue) {
-        let mut limits = RetainedLimits { message_memory_bytes_max: usize::MAX, ..self.limits };
+        let mut limits = self.limits;
         if value.message.is_some() {
+            limits.bytes_max = usize::MAX;
+            limits.message_memory_bytes_max = usize::MAX;
             limits.tombstone_memory_bytes_max = usize::MAX;
         }
         // What is refused is counted.
@@ -473,7 +475,8 @@ fn check(
         return Err(RetainedFull::Messages { limit: limits.messages_max });
     }
     let freed = replaced.map_or(0, |message| message.queue_bytes());
-    if store.bytes() - freed + message.queue_bytes() > limits.bytes_max {
+    let more = message.queue_bytes().saturating_sub(freed);
+    if more > 0 && store.bytes() + more > limits.bytes_max {
         return Err(RetainedFull::Bytes { limit: limits.bytes_max });
     }
     let memory = |message| memory_bytes(topic.as_str(), Some(message));

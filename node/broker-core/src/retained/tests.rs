@@ -237,7 +237,11 @@ fn security_removals_of_long_topics_are_bounded_by_their_memory() {
 #[test]
 fn security_messages_are_bounded_by_their_memory_but_what_was_stored_comes_back() {
     let one = memory_bytes("a", Some(&message(1, HERE, "x")));
-    let limits = RetainedLimits { message_memory_bytes_max: 2 * one, ..RetainedLimits::default() };
+    let limits = RetainedLimits {
+        bytes_max: 2 * message(1, HERE, "xx").queue_bytes(),
+        message_memory_bytes_max: 2 * one,
+        ..RetainedLimits::default()
+    };
     let retained = Retained::new(limits);
     let set = |name: &str, at, payload| retained.apply(&topic(name), value(at, HERE, payload));
     assert!(!set(&"/".repeat(100), 1, Some("x")), "levels count");
