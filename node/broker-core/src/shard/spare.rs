@@ -39,10 +39,16 @@ impl Spare {
     }
 
     /// Makes sure that `out`, which is about to be written to, has a buffer.
+    #[inline]
     pub(super) fn lend(&mut self, out: &mut BytesMut) {
         if out.capacity() == 0 {
-            *out = self.buffers.pop().unwrap_or_else(|| BytesMut::with_capacity(self.room));
+            self.give(out);
         }
+    }
+
+    #[inline(never)]
+    fn give(&mut self, out: &mut BytesMut) {
+        *out = self.buffers.pop().unwrap_or_else(|| BytesMut::with_capacity(self.room));
     }
 
     /// Takes the buffer of an output, if there is nothing in it.

@@ -79,6 +79,7 @@ impl SessionStreams {
     }
 
     /// Whether the tag's stream was lost, alone or with its connection.
+    #[inline(never)]
     pub(in crate::shard) fn is_lost(&self, tag: StreamTag) -> bool {
         tag.0 <= self.earlier || self.lost.contains(&tag)
     }
