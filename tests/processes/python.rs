@@ -19,7 +19,9 @@ pub(crate) fn python_with(package: &str) -> PathBuf {
         let _ = std::fs::remove_dir_all(&dir);
         output_of(installed("python3").args(["-m", "venv"]).arg(&dir));
         let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", package];
-        output_of(Command::new(&python).args(pip));
+        // It may take longer than a program under test may, and gives up on a silent registry by itself.
+        let said = Command::new(&python).args(pip).output().expect("it was just made");
+        assert!(said.status.success(), "{package}: {}", String::from_utf8_lossy(&said.stderr));
         std::fs::write(&done, package).expect("the build folder can be written");
     }
     python
