@@ -109,12 +109,16 @@ fn security_short_queues_of_a_crowd_end_at_the_ceiling_of_memory() {
 
 #[test]
 fn security_aliases_of_long_topics_end_at_the_ceiling_of_memory() {
-    beside_traffic("aliases of long topics", |node, _| {
+    beside_traffic("aliases of long topics", |node, first| {
         let alias = |id| packet(0x30, &[&text(&"t".repeat(4_000))[..], &[3, 0x23, 0, id]].concat());
         // 100 MB, and none has too much.
         let aliases: Vec<u8> = (1..=32).flat_map(alias).collect();
         let mut crowd = connected(node, 800);
+        // All are ready at once, behind a message that is stored: nothing else ends such a turn.
+        node.signal("STOP");
+        first.send(&retained("first", b"m"));
         crowd.iter_mut().for_each(|raw| raw.send(&aliases));
+        node.signal("CONT");
         recovers(node);
     });
 }

@@ -78,10 +78,8 @@ impl Driver {
             let now = self.clock.now();
             let moved = connection.transport.moved(now.mono);
             self.wake_turn();
-            if self.shortage.is_some() {
-                // Whole packets may leave something too: the topics of aliases.
-                self.note_kept(count);
-            }
+            // Whole packets may leave something too: the topics of aliases.
+            self.note_kept(count);
             if let Some(moved) = moved {
                 self.moved(id, moved, now);
             }
@@ -144,7 +142,6 @@ impl Driver {
             partial.extend_from_slice(&self.scratch[read.start..][..count]);
             read.start += count;
             connection.keep_partial(partial);
-            self.note_kept(count);
             self.feed(id, now);
         }
         let Some(connection) = self.connections.get_mut(id).filter(|_| !read.is_empty()) else {
@@ -170,9 +167,7 @@ impl Driver {
             let left = &self.scratch[left];
             let mut partial = Vec::with_capacity(left.len() + room_after(left));
             partial.extend_from_slice(left);
-            let count = left.len();
             connection.keep_partial(partial);
-            self.note_kept(count);
         }
     }
 
