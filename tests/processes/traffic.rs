@@ -20,6 +20,9 @@ const RESIDENT_MAX: u64 = 128 * MIB;
 /// How often a message of the well-behaved is due. Its latency counts from then.
 const EVERY: Duration = Duration::from_millis(1);
 
+/// Most of them that are under way at once.
+const WINDOW: usize = 32;
+
 /// Their messages before anybody misbehaves, and beside what is done again and again: twenty make a p99.
 const CALM: usize = 2_000;
 
@@ -37,6 +40,14 @@ fn stolen() -> Duration {
 /// another, as if they were on a machine of their own.
 fn is_apart() -> bool {
     std::env::var_os("VERGE_ABUSE_APART").is_some()
+}
+
+/// With `VERGE_ABUSE_UNSTORED` those who behave leave no sessions behind, so that they do not wait for the disk.
+fn client(id: &str) -> Client {
+    match std::env::var_os("VERGE_ABUSE_UNSTORED") {
+        Some(_) => Client::v5(id).with_clean_start(),
+        None => Client::v5(id),
+    }
 }
 
 /// A shard for each processor.
@@ -58,6 +69,50 @@ fn keep_to(processor: &str, process: Option<u32>) {
     assert!(taskset.output().is_ok_and(|it| it.status.success()), "there are two processors");
 }
 
+/// Sends messages as they are due, until it `ends`. Those that became due while earlier ones were under way go together.
+fn exchange(
+    mut publisher: Client,
+    mut subscriber: Client,
+    count: &AtomicU64,
+    ends: &AtomicBool,
+) -> Vec<Option<Duration>> {
+    let (mut due, mut took, mut stolen_before) = (now(), Vec::new(), (0, stolen()));
+    while !ends.load(Ordering::Relaxed) {
+        pause(due.saturating_duration_since(now()));
+        let together = WINDOW.min(1 + due.elapsed().div_duration_f64(EVERY) as usize);
+        let numbers = took.len()..took.len() + together;
+        for number in numbers.clone() {
+            publisher.publish("good", &number.to_string(), QoS::AtLeastOnce);
+        }
+        at_once(&mut publisher, |it| (it.unacknowledged() == 0).then_some(()));
+        for number in numbers {
+            let message = at_once(&mut subscriber, Client::take);
+            assert_eq!(message.text(), number.to_string(), "everything, in order");
+        }
+        let late = due.elapsed();
+        let is_hosts = late > PAUSE_MIN && stolen() - stolen_before.1 > late * 3 / 4;
+        took.extend((0..together as u32).map(|later| (!is_hosts).then_some(late - EVERY * later)));
+        count.store(took.len() as u64, Ordering::Relaxed);
+        due = if is_hosts { now() } else { due + EVERY * together as u32 };
+        if is_hosts || took.len() >= stolen_before.0 + 50 {
+            stolen_before = (took.len(), stolen());
+        }
+    }
+    took
+}
+
+/// Reads until a client has something, and not a moment longer.
+fn at_once<T>(client: &mut Client, has: impl Fn(&mut Client) -> Option<T>) -> T {
+    let deadline = now() + SOON;
+    loop {
+        if let Some(it) = has(client) {
+            return it;
+        }
+        assert!(client.is_connected() && now() < deadline, "{} is served", client.id());
+        client.step(SOON);
+    }
+}
+
 /// A QoS 1 publisher and its subscriber, who go on while others misbehave.
 pub(crate) struct Traffic {
     /// Ends with how long each message took; none for one that the host held up.
@@ -71,33 +126,13 @@ impl Traffic {
         keep_to("0", Some(node.pid()));
         keep_to("0", None);
         let (count, ends) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-        let (mut publisher, mut subscriber) = (Client::v5("good-pub"), Client::v5("good-sub"));
+        let (mut publisher, mut subscriber) = (client("good-pub"), client("good-sub"));
         subscriber.connect(node.mqtt);
         subscriber.subscribe("good", QoS::AtLeastOnce);
         publisher.connect(node.mqtt);
         let (counts, until_then) = (Arc::clone(&count), Arc::clone(&ends));
-        let thread = std::thread::spawn(move || {
-            let (mut due, mut took, mut stolen_before) = (now(), Vec::new(), stolen());
-            while !until_then.load(Ordering::Relaxed) {
-                pause(due.saturating_duration_since(now()));
-                let number = counts.load(Ordering::Relaxed).to_string();
-                publisher.publish("good", &number, QoS::AtLeastOnce);
-                // Each ends with the one packet that it waits for.
-                publisher.step(SOON);
-                subscriber.step(SOON);
-                publisher.settle();
-                assert_eq!(subscriber.next().text(), number, "everything, in order");
-                counts.fetch_add(1, Ordering::Relaxed);
-                let late = due.elapsed();
-                let is_hosts = late > PAUSE_MIN && stolen() - stolen_before > late * 3 / 4;
-                took.push((!is_hosts).then_some(late));
-                due = if is_hosts { now() } else { due } + EVERY;
-                if is_hosts || took.len() % 50 == 0 {
-                    stolen_before = stolen();
-                }
-            }
-            took
-        });
+        let thread =
+            std::thread::spawn(move || exchange(publisher, subscriber, &counts, &until_then));
         keep_to("1", None);
         until("others are served", || count.load(Ordering::Relaxed) >= CALM as u64);
         Self { thread: Some(thread), count, ends }
