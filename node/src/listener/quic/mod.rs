@@ -20,6 +20,7 @@
 //! | [`transport`] | a connection as its shard sees it |
 //! | [`streams`] | its streams beside the control stream |
 //! | `kept` | what quinn keeps of its bytes |
+//! | `gather` | how much is read of the socket before connections answer |
 //! | `runtime` | how its tasks share the thread |
 //! | [`keys`] | the secrets that survive a restart |
 //! | [`connection_id`] | connection ids that name the node |
@@ -30,6 +31,7 @@ pub(super) mod accept;
 pub mod close;
 pub mod connection_id;
 pub mod endpoint;
+mod gather;
 mod kept;
 pub mod keys;
 mod runtime;

@@ -3,7 +3,7 @@
 //! Each connection has a task that encrypts and sends up to twenty datagrams when it is polled. After a message for
 //! hundreds they are all ready, and tokio polls sixty before it looks at sockets again: milliseconds, in which the
 //! shard's other clients wait. So they work for a slice of time together, and then go on in the order they had. That
-//! the order stays matters: the endpoint's task must not queue datagrams faster than the others take them.
+//! the order stays matters: the endpoint's task must queue no more datagrams than it may [gather].
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use verge_storage_rocksdb::Courtesy;
 
+use super::gather::{self, Counted};
 use crate::clock::instant;
 
 /// How long they work before a pause, which costs two system calls.
@@ -44,7 +45,7 @@ impl Runtime for InSlices {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        TokioRuntime.wrap_udp_socket(socket)
+        Ok(Arc::new(Counted(TokioRuntime.wrap_udp_socket(socket)?)))
     }
 
     fn now(&self) -> Instant {
@@ -55,7 +56,7 @@ impl Runtime for InSlices {
 struct Task {
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Its place while it is in the line.
-    ticket: Option<u64>,
+    ticket: Option<i64>,
 }
 
 impl Future for Task {
@@ -72,7 +73,11 @@ impl Future for Task {
             }
             Answer::Work => {
                 let _at_work = AtWork;
-                self.future.as_mut().poll(cx)
+                let done = self.future.as_mut().poll(cx);
+                if gather::goes_on() && done.is_pending() {
+                    self.ticket = Some(LINE.with_borrow_mut(|line| line.put_first(cx.waker())));
+                }
+                done
             }
         }
     }
@@ -103,19 +108,19 @@ struct Line {
     /// Each once at most.
     waiting: VecDeque<Waker>,
     /// The ticket of the first.
-    first: u64,
+    first: i64,
     /// When this slice began, and when a task last ended its work.
     slice: Option<(Instant, Instant)>,
 }
 
 impl Line {
-    fn ask(&mut self, ticket: &mut Option<u64>, waker: &Waker, now: Instant) -> Answer {
+    fn ask(&mut self, ticket: &mut Option<i64>, waker: &Waker, now: Instant) -> Answer {
         let slice = self.slice.filter(|(_, worked)| now - *worked < GAP);
         let is_over = slice.is_some_and(|(began, _)| now - began >= SLICE);
         if is_over || !self.waiting.is_empty() {
             let place = *ticket.get_or_insert_with(|| {
                 self.waiting.push_back(waker.clone());
-                self.first + self.waiting.len() as u64 - 1
+                self.first + self.waiting.len() as i64 - 1
             });
             if place != self.first {
                 return Answer::Wait;
@@ -129,6 +134,13 @@ impl Line {
         }
         self.slice = slice.or(Some((now, now)));
         Answer::Work
+    }
+
+    /// Lets the task at work be the next too; its ticket.
+    fn put_first(&mut self, waker: &Waker) -> i64 {
+        self.waiting.push_front(waker.clone());
+        self.first -= 1;
+        self.first
     }
 
     fn end_work(&mut self, now: Instant) {
@@ -165,6 +177,35 @@ mod tests {
         assert_eq!(at_once[..6], [work(), work(), pause(), wait(), wait(), wait()]);
         assert_eq!(at_once[6..], [work(), wait(), work(), pause(), work()]);
         assert!((0..9).all(|_| poll(1, GAP) == Answer::Work), "no pause where there are gaps");
+    }
+
+    #[test]
+    fn a_task_that_reads_datagrams_goes_on_until_there_are_none() {
+        let order = Arc::new(Mutex::new(String::new()));
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        for _ in 0..5 {
+            socket.send_to(b"x", socket.local_addr().unwrap()).unwrap();
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let (socket, said) = (InSlices.wrap_udp_socket(socket).unwrap(), Arc::clone(&order));
+            // As an endpoint that has time for one, and wakes its connection.
+            InSlices.spawn(Box::pin(std::future::poll_fn(move |cx| {
+                let (mut byte, mut meta) = ([0], [quinn::udp::RecvMeta::default()]);
+                if socket.poll_recv(cx, &mut [io::IoSliceMut::new(&mut byte)], &mut meta).is_ready()
+                {
+                    said.lock().unwrap().push('r');
+                    let said = Arc::clone(&said);
+                    InSlices.spawn(Box::pin(async move { said.lock().unwrap().push('a') }));
+                    cx.waker().wake_by_ref();
+                }
+                Poll::Pending
+            })));
+            while order.lock().unwrap().len() < 10 {
+                tokio::task::yield_now().await;
+            }
+        });
+        assert_eq!(*order.lock().unwrap(), "rrrrraaaaa");
     }
 
     #[test]
