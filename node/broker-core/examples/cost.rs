@@ -149,7 +149,7 @@ impl Bed {
                     self.shard.handle_mail(Mail::QueueRead(read.perform()), self.now);
                 }
             }
-            while let Some(conn) = self.shard.poll_dirty() {
+            while let Some((conn, _)) = self.shard.poll_dirty() {
                 quiet = false;
                 let mut out = self.shard.unwritten(conn).expect("it is dirty");
                 // Payloads this small are copied, so it is one piece.

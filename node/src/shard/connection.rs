@@ -16,11 +16,12 @@ use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 use slab::Slab;
-use verge_broker_core::shard::api::{ConnId, Pieces};
+use verge_broker_core::shard::api::{ConnId, Pieces, StreamNo};
 use verge_model::Millis;
 use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
 use super::owed::Owed;
+use super::sparse::{Credit, Queue};
 use crate::listener::transport::{Held, Ready, Transport};
 use crate::listener::{self, Bench, Place};
 
@@ -50,8 +51,10 @@ pub(super) struct Connection {
     /// The transport took less than there was; it goes on when it is writable. Only then it is in
     /// [`Connections::owed`].
     pub(super) write_blocked: bool,
-    /// Whether it waits to be written to.
-    pub(super) unwritten: bool,
+    /// Whether it stands in one of the [lines](super::lines).
+    pub(super) in_line: bool,
+    /// Whether it waits among [large](super::large) outputs.
+    pub(super) is_large: bool,
     /// Whether it is not read from until large outputs are written.
     pub(super) behind_large: bool,
     /// Whether it is not read from until it is its turn among those who flood.
@@ -62,6 +65,7 @@ pub(super) struct Connection {
     pub(super) is_broken: bool,
     /// Whether there was nothing more to take of it, at some time since it is heard out.
     pub(super) is_heard: bool,
+    pub(super) credit: Credit,
     /// Whether it is in a queue.
     queued: bool,
 }
@@ -103,6 +107,16 @@ impl Connection {
         held
     }
 
+    /// One of its outputs stands in no line any more; whether it is to be written now.
+    pub(super) fn leave_line(&mut self, stream: StreamNo) -> bool {
+        if stream.is_control() {
+            self.in_line = false;
+            return !self.is_large;
+        }
+        let Transport::Quic(transport) = &mut self.transport else { return false };
+        transport.streams().get_mut(stream).is_some_and(|it| std::mem::take(&mut it.in_line))
+    }
+
     /// Whether it floods, and it is not its turn.
     pub(super) fn waits_as_flood(&self) -> bool {
         self.floods || self.behind_writer
@@ -134,7 +148,7 @@ pub(super) struct Connections {
     /// How much sooner, since the node goes down.
     sooner: Duration,
     /// Those to be looked after.
-    queue: VecDeque<ConnId>,
+    queue: Queue,
     /// Those that let the others go first.
     last: VecDeque<ConnId>,
     /// Those that have yet to say CONNECT, and let the others go first.
@@ -167,12 +181,14 @@ impl Connections {
             _place: place,
             bench,
             write_blocked: false,
-            unwritten: false,
+            in_line: false,
+            is_large: false,
             behind_large: false,
             floods: false,
             behind_writer: false,
             is_broken: false,
             is_heard: false,
+            credit: Credit::default(),
             queued: false,
         });
         id
@@ -207,7 +223,7 @@ impl Connections {
             Transport::Quic(transport) => transport.wake(),
             Transport::Tcp(_) | Transport::Tls(_) | Transport::Ws(_) | Transport::Wss(_) => {
                 if !std::mem::replace(&mut connection.queued, true) {
-                    self.queue.push_back(id);
+                    self.queue.push(id, connection.credit);
                 }
             }
         }
@@ -232,7 +248,7 @@ impl Connections {
 
     /// The next to be looked after.
     pub(super) fn next_queued(&mut self) -> Option<ConnId> {
-        let id = self.queue.pop_front();
+        let id = self.queue.pop();
         self.unqueued(id)
     }
 

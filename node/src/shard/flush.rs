@@ -1,4 +1,4 @@
-//! Writing: one write per dirty connection and turn, and the slow ends of connections.
+//! Writing: which outputs a turn writes, and the slow ends of connections.
 
 use std::io;
 use std::task::{Context, Poll};
@@ -6,75 +6,141 @@ use std::task::{Context, Poll};
 use bytes::Buf as _;
 use socket2::SockRef;
 use tokio::io::ReadBuf;
-use verge_broker_core::shard::api::{ConnId, Pieces};
+use verge_broker_core::shard::api::{ConnId, Flow, Pieces, StreamNo};
 use verge_model::Now;
+use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
 use super::large::{LARGE_BYTES, Waits};
+use super::sparse;
 use super::turn::{Driver, End, READ_BYTES};
 use crate::listener;
+use crate::listener::quic::runtime;
 use crate::listener::quic::transport::Moved;
 use crate::listener::transport::{Socket, Transport};
 
-/// Connections that are written to in one turn, and of those that wait as many: some microseconds each.
-const WRITES_A_TURN: usize = 128;
+/// What an output may grow to while it waits, if memory is short: as much as a new buffer has room for.
+const WAITING_BYTES_WHILE_SHORT: usize = 4 * 1024;
+
+/// And at any time this part of the high mark, above which QoS 0 is dropped: it may yet grow by a piece.
+const WAITING_PART: usize = 4;
 
 impl Driver {
-    /// Writes what connections are owed: some of those to which this turn gave something, then as many of
-    /// those that earlier turns left, the longest waiting first. A message for thousands takes several turns,
-    /// and what is live meanwhile does not wait for all of them.
+    /// Writes sparse outputs, and some of those that [wait](super::lines).
     pub(super) fn flush(&mut self, now: Now) {
-        let mut left = WRITES_A_TURN;
-        while let Some(id) = self.core.poll_dirty() {
-            let Some(connection) = self.connections.get_mut(id) else { continue };
-            if connection.unwritten {
-                // It is written all it is owed when it is next.
-                continue;
-            }
-            if self.core.unwritten(id).is_some_and(|out| out.remaining() >= LARGE_BYTES) {
-                connection.unwritten = true;
-                self.large.push(id);
-                continue;
-            }
-            self.large.note_small();
-            if left == 0 {
-                connection.unwritten = true;
-                self.unwritten.push_back(id);
-                continue;
-            }
-            left -= 1;
-            self.write(id, now);
+        let mut has_written = false;
+        while let Some((id, flow)) = self.core.poll_dirty() {
+            has_written |= self.write_or_wait(id, flow, now);
         }
-        for _ in 0..WRITES_A_TURN {
-            let Some(id) = self.unwritten.pop_front() else { break };
-            if let Some(connection) = self.connections.get_mut(id) {
-                connection.unwritten = false;
-                self.write(id, now);
-            }
+        while let Some((id, stream, flow)) = self.core.poll_dirty_stream() {
+            self.write_stream_or_wait(id, stream, flow, now);
         }
-        while let Some((id, stream)) = self.core.poll_dirty_stream() {
-            self.write_stream(id, stream, now);
-        }
-        if left < WRITES_A_TURN && !self.large.is_empty() {
+        if has_written && self.has_unwritten() && self.lines.is_beside_sparse() {
             self.courtesy.offer();
         }
+        self.write_lines(now);
         self.write_large(now);
         let high = self.connections.owed.high(self.outputs.one, self.outputs.total);
         self.core.set_output_bytes_high(high);
     }
 
+    /// Whether outputs wait for a later turn.
+    pub(super) fn has_unwritten(&self) -> bool {
+        !self.lines.is_empty() || !self.large.is_empty()
+    }
+
+    /// An output of so many bytes does not stay in its line.
+    fn waiting_bytes_max(&self) -> usize {
+        let most =
+            if self.core.memory().is_short() { WAITING_BYTES_WHILE_SHORT } else { LARGE_BYTES };
+        most.min(self.core.output_bytes_high() / WAITING_PART)
+    }
+
+    /// A connection's output has grown; true if it is written at once.
+    fn write_or_wait(&mut self, id: ConnId, flow: Flow, now: Now) -> bool {
+        let (Some(connection), Some(out)) = (self.connections.get_mut(id), self.core.unwritten(id))
+        else {
+            return false;
+        };
+        if connection.is_large {
+            self.large.note_grown();
+        } else if out.remaining() >= LARGE_BYTES {
+            connection.is_large = true;
+            self.large.push(id);
+        } else if connection.in_line {
+            self.lines.note_grown();
+            if out.remaining() >= self.waiting_bytes_max() {
+                self.write(id, now);
+            }
+        } else {
+            self.large.note_small();
+            if flow == Flow::Sparse && sparse::is_message(out.chunk()) {
+                self.lines.note_sparse_message(&mut connection.credit, now.mono);
+            }
+            let flow =
+                if flow == Flow::Bulk && connection.credit.spend() { Flow::Sparse } else { flow };
+            connection.in_line = !self.lines.passes((id, StreamNo::CONTROL), flow);
+            if !connection.in_line {
+                self.write(id, now);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// A stream's output has grown. A large one does not wait, since nothing would hold its publisher back.
+    fn write_stream_or_wait(&mut self, id: ConnId, no: StreamNo, flow: Flow, now: Now) {
+        let Some(out) = self.core.stream_output(id, no) else { return };
+        let is_message = sparse::is_message(out.unwritten().chunk());
+        if out.len() >= self.waiting_bytes_max() {
+            self.write_stream(id, no, now);
+        } else if self.stream(id, no).is_none_or(|stream| stream.in_line) {
+            self.lines.note_grown();
+        } else if self.lines.passes((id, no), flow) {
+            if is_message && let Some(connection) = self.connections.get_mut(id) {
+                self.lines.note_sparse_message(&mut connection.credit, now.mono);
+            }
+            self.write_stream(id, no, now);
+        } else if let Some(stream) = self.stream(id, no) {
+            stream.in_line = true;
+        }
+    }
+
+    /// Writes outputs that stand in the lines while the turn has room.
+    fn write_lines(&mut self, now: Now) {
+        let mut sparingly = false;
+        while let Some((id, stream)) = self.lines.pop(sparingly, |id, stream| {
+            self.connections.get_mut(id).is_some_and(|it| it.leave_line(stream))
+        }) {
+            if stream.is_control() {
+                self.write(id, now);
+            } else {
+                self.write_stream(id, stream, now);
+            }
+            // What quinn was given has yet to be sent, and nothing passes it there.
+            sparingly = self.quic(id).is_some() && runtime::is_behind();
+        }
+    }
+
     /// Writes large outputs while the turn has room.
     fn write_large(&mut self, now: Now) {
+        self.large.set_beside_sparse(self.lines.is_beside_sparse());
         while let Some(next @ (Waits::Write(id) | Waits::Read(id))) = self.large.pop() {
             let Some(connection) = self.connections.get_mut(id) else { continue };
             match next {
                 Waits::Write(_) => {
-                    connection.unwritten = false;
+                    connection.is_large = false;
                     let bytes = self.write(id, now);
                     self.large.note_written(bytes);
                 }
                 Waits::Read(_) => {
                     connection.behind_large = false;
-                    self.wake_reader(id);
+                    // A piece that it has missed, or what is no packet and must be answered.
+                    let left = connection.partial();
+                    if FixedHeader::is_whole(left) || FixedHeader::decode(left).is_err() {
+                        self.put_among_floods(id);
+                    } else {
+                        self.wake_reader(id);
+                    }
                 }
             }
         }
@@ -92,6 +158,7 @@ impl Driver {
         let before = out.remaining();
         let is_quic = if let Transport::Quic(transport) = &mut connection.transport {
             transport.set_memory_short(is_short);
+            self.has_written_quic = true;
             true
         } else {
             false
@@ -108,7 +175,7 @@ impl Driver {
             }
             let room = self.large.bytes_a_turn().saturating_sub(before - out.remaining());
             if room == 0 {
-                if !std::mem::replace(&mut connection.unwritten, true) {
+                if !std::mem::replace(&mut connection.is_large, true) {
                     self.large.push_rest(id);
                 }
                 break connection.transport.poll_flush(&mut cx);

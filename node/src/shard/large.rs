@@ -18,6 +18,12 @@ const BYTES_A_TURN: usize = 512 * 1024;
 /// As much while small outputs are written too. A byte costs a tenth more then.
 const BYTES_BESIDE_OTHERS: usize = 128 * 1024;
 
+/// Beside sparse flows, a turn begins no further write to a crowd after so many.
+const BYTES_BESIDE_SPARSE: usize = 32 * 1024;
+
+/// So many in the line are a crowd. Fewer must be written to faster than a turn queues messages for them.
+const CROWD_MIN: usize = 16;
+
 /// For so many turns after one with a small output it is likely that more will come: some milliseconds.
 const TURNS_BESIDE_OTHERS: u8 = 64;
 
@@ -47,12 +53,19 @@ pub(super) struct Large {
     has_grown: bool,
     /// For how many more turns others are thought to be served too.
     beside_others: u8,
+    /// Whether a crowd waits while sparse messages go through the shard.
+    is_crowd_beside_sparse: bool,
 }
 
 impl Large {
     /// So many bytes were read from a connection.
     pub(super) fn note_read(&mut self, id: ConnId, bytes: usize) {
         self.read += bytes;
+        self.note_sender(id, bytes);
+    }
+
+    /// The core is offered so many bytes of a connection, whenever they were read.
+    pub(super) fn note_sender(&mut self, id: ConnId, bytes: usize) {
         if bytes >= MUCH_BYTES && self.senders.last() != Some(&id) {
             self.senders.push(id);
         }
@@ -73,6 +86,11 @@ impl Large {
         self.beside_others > 0 && !self.line.is_empty()
     }
 
+    /// Says whether sparse messages go through the shard, before outputs are written.
+    pub(super) fn set_beside_sparse(&mut self, beside_sparse: bool) {
+        self.is_crowd_beside_sparse = beside_sparse && self.line.len() >= CROWD_MIN;
+    }
+
     /// Most bytes of a turn, and of one write.
     pub(super) fn bytes_a_turn(&self) -> usize {
         if self.beside_others > 0 { BYTES_BESIDE_OTHERS } else { BYTES_A_TURN }
@@ -81,6 +99,11 @@ impl Large {
     /// A connection has a large output.
     pub(super) fn push(&mut self, id: ConnId) {
         self.line.push_back(Waits::Write(id));
+        self.has_grown = true;
+    }
+
+    /// One that stands in the line has grown.
+    pub(super) fn note_grown(&mut self) {
         self.has_grown = true;
     }
 
@@ -93,7 +116,9 @@ impl Large {
 
     /// Who is next, if the turn has room.
     pub(super) fn pop(&mut self) -> Option<Waits> {
-        let has_room = self.written < self.bytes_a_turn();
+        let most =
+            if self.is_crowd_beside_sparse { BYTES_BESIDE_SPARSE } else { self.bytes_a_turn() };
+        let has_room = self.written < most;
         self.line.pop_front_if(|next| has_room || matches!(next, Waits::Read(_)))
     }
 
@@ -162,6 +187,17 @@ mod tests {
         assert_eq!(publishers_a_turn(&mut large), Some(8));
         large.note_small();
         assert_eq!(publishers_a_turn(&mut large), Some(2));
+    }
+
+    #[test]
+    fn only_a_crowd_has_shorter_turns_beside_sparse_flows() {
+        let writes = |count, beside_sparse| {
+            let mut large = Large::default();
+            (0..count).for_each(|id| large.push(ConnId(id)));
+            large.set_beside_sparse(beside_sparse);
+            turn(&mut large).len()
+        };
+        assert_eq!([writes(99, false), writes(3, true), writes(99, true)], [2, 2, 1]);
     }
 
     /// Two outputs fill it.

@@ -9,8 +9,10 @@
 //! | `turn` | the loop |
 //! | `connection` | the table of connections |
 //! | `ready` | which sockets are ready |
+//! | `sparse` | which of them are read first |
 //! | `reader` | the thread that reads queues |
 //! | `flush` | writing, and closing |
+//! | `lines`, `large` | outputs that wait to be written |
 //! | `owed` | what slow connections are owed together |
 //! | `streams` | the streams of QUIC connections |
 
@@ -18,11 +20,13 @@ mod commit;
 mod connection;
 mod flush;
 mod large;
+mod lines;
 pub mod mailbox;
 mod once_more;
 mod owed;
 mod reader;
 mod ready;
+mod sparse;
 mod streams;
 mod turn;
 

@@ -44,7 +44,7 @@ impl Stalls {
 }
 
 impl Driver {
-    fn quic(&mut self, id: ConnId) -> Option<&mut QuicTransport> {
+    pub(super) fn quic(&mut self, id: ConnId) -> Option<&mut QuicTransport> {
         let Transport::Quic(transport) = &mut self.connections.get_mut(id)?.transport else {
             return None;
         };
@@ -55,7 +55,7 @@ impl Driver {
         self.quic(id).map(QuicTransport::streams)
     }
 
-    fn stream(&mut self, id: ConnId, no: StreamNo) -> Option<&mut Stream> {
+    pub(super) fn stream(&mut self, id: ConnId, no: StreamNo) -> Option<&mut Stream> {
         self.streams(id)?.get_mut(no)
     }
 
@@ -114,6 +114,7 @@ impl Driver {
                 None => Poll::Pending,
             };
             if let Poll::Ready(read) = &read {
+                self.lines.note_read();
                 self.wake_turn();
                 self.take_stream(id, no, read, &scratch, now);
             }
@@ -173,6 +174,7 @@ impl Driver {
         let Some(connection) = self.connections.get_mut(id) else { return };
         let Transport::Quic(transport) = &mut connection.transport else { return };
         transport.set_memory_short(self.core.memory().is_short());
+        self.has_written_quic = true;
         let waker = transport.waker();
         let streams = transport.streams();
         let Some(stream) = streams.get_mut(no) else { return };

@@ -6,7 +6,7 @@
 //!                                        ▼
 //! the turn: mail, completions, arrivals, timers ─▶ core
 //!     end_turn ─▶ commit to the writer, mail to shards and hub, closes
-//!              ─▶ one write per dirty connection
+//!              ─▶ sparse outputs are written, and some of the others
 //! ```
 //!
 //! What all sockets that are ready brought is one batch. QUIC connections have tasks of their own,
@@ -20,18 +20,16 @@ mod held;
 mod queue;
 mod read;
 mod rest;
+mod run;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::future::Future;
 use std::io;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
-use tokio::time::Sleep;
 use verge_broker_core::authn::{PasswordCheck, PasswordVerdict};
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{ConnId, Mail, Output, ShardIndex, Ticket};
@@ -45,23 +43,20 @@ use self::held::Shortage;
 pub(super) use self::read::READ_BYTES;
 use self::read::SCRATCH_BYTES;
 use self::rest::Rests;
+pub(super) use self::run::run;
 use super::commit::UnderWay;
 use super::connection::Connections;
 use super::large::Large;
-use super::once_more::OnceMore;
+use super::lines::Lines;
 use super::reader::Reader;
 use super::ready::Sockets;
 use super::streams::Stalls;
 use super::{Completion, Mailboxes, Outputs, ShardMail};
 use crate::authn::PasswordThreads;
-use crate::clock::{Clock, instant};
+use crate::clock::Clock;
 use crate::listener::transport::Transport;
 use crate::listener::{self, Arrival};
 use crate::mesh::HubItem;
-
-/// Turns before the runtime looks after what else the thread does: while sockets become ready as
-/// fast as they are read, asking it each time costs more than a turn.
-const PASSES_MAX: usize = 16;
 
 /// Rounds of one turn: what outputs cause is done in the same turn, within reason.
 const ROUNDS_MAX: usize = 16;
@@ -94,6 +89,8 @@ pub(super) struct Driver {
     /// Sockets may have become ready that [`Sockets::poll`] does not wait for any more, since they were
     /// asked for without it.
     has_unasked: bool,
+    /// Whether quinn was given something to send, which it does when this task leaves the thread.
+    pub(super) has_written_quic: bool,
     /// The last turn had room for no more.
     crowded: bool,
     /// Whether this turn served somebody who is not behind.
@@ -131,8 +128,8 @@ pub(super) struct Driver {
     under_way: UnderWay,
     /// Connections that would read if the shard were not congested.
     paused: Vec<ConnId>,
-    /// Those that earlier turns left to be written to, each once.
-    pub(super) unwritten: VecDeque<ConnId>,
+    /// Outputs that wait to be written.
+    pub(super) lines: Lines,
     /// Those with much to be written, and who waits for them.
     pub(super) large: Large,
     /// Those whose bytes would be taken.
@@ -187,6 +184,7 @@ impl Driver {
             passwords: None,
             turn: None,
             has_unasked: false,
+            has_written_quic: false,
             crowded: false,
             served_others: false,
             is_live: false,
@@ -208,7 +206,7 @@ impl Driver {
             refused: None,
             under_way: UnderWay::default(),
             paused: Vec::new(),
-            unwritten: VecDeque::new(),
+            lines: Lines::default(),
             large: Large::default(),
             unfed: VecDeque::new(),
             floods: VecDeque::new(),
@@ -284,7 +282,8 @@ impl Driver {
         let behind_writer = connection.behind_writer;
         if connection.write_blocked {
             let now = self.clock.now();
-            self.write(id, now);
+            let written = self.write(id, now);
+            self.lines.note_bulk(written);
             self.wake_turn();
         }
         if !self.is_congested() && !behind_writer {
@@ -325,6 +324,8 @@ impl Driver {
                 break;
             }
         }
+        self.lines.end_turn(now.mono);
+        self.core.set_beside_sparse(self.lines.is_beside_sparse());
         self.large.end_turn(|id| {
             let connection = self.connections.get_mut(id);
             connection.is_some_and(|it| !std::mem::replace(&mut it.behind_large, true))
@@ -506,73 +507,4 @@ impl Driver {
         let due = [timers, lingering, stall, retry];
         due.into_iter().flatten().min().map(|due| self.clock.instant_of(due))
     }
-}
-
-/// Turns for as long as the shard runs.
-pub(super) async fn run(driver: Driver) {
-    let own = Rc::new(RefCell::new(driver));
-    let mut timer: Option<(Instant, Pin<Box<Sleep>>)> = None;
-    let once_more = OnceMore::new();
-    std::future::poll_fn(|cx| {
-        listener::steps::shard_has_turn(cx, own.borrow().is_live);
-        loop {
-            let mut driver = own.borrow_mut();
-            driver.take_ready(cx);
-            for pass in 1.. {
-                if driver.hear_backlogged(&once_more) && driver.turn(cx, &own) {
-                    return Poll::Ready(());
-                }
-                let is_part = driver.run_queue(&once_more);
-                if driver.serves_both() {
-                    if driver.turn(cx, &own) {
-                        return Poll::Ready(());
-                    }
-                    driver.let_others_go();
-                }
-                let floods_until = driver.floods_until();
-                driver.catch_up(&once_more);
-                driver.greet(&once_more);
-                loop {
-                    driver.take_flood(&once_more);
-                    driver.hear(&once_more);
-                    if driver.turn(cx, &own) {
-                        return Poll::Ready(());
-                    }
-                    driver.let_others_go();
-                    if !driver.has_floods() || floods_until.is_none_or(|until| until <= instant()) {
-                        break;
-                    }
-                }
-                if pass == PASSES_MAX {
-                    driver.has_unasked = true;
-                    cx.waker().wake_by_ref();
-                    break;
-                }
-                // Sockets are read between what is sent to those who are behind.
-                let has_more =
-                    driver.has_more() || !driver.unwritten.is_empty() || !driver.large.is_empty();
-                if !is_part && !driver.take_more() && !has_more && !driver.has_queued() {
-                    break;
-                }
-            }
-            driver.settle();
-            let due = driver.next_turn();
-            drop(driver);
-            match (due, &mut timer) {
-                (None, _) => timer = None,
-                (Some(due), Some((armed, _))) if *armed == due => {}
-                (Some(due), Some((armed, sleep))) => {
-                    *armed = due;
-                    sleep.as_mut().reset(due.into());
-                }
-                (Some(due), None) => {
-                    timer = Some((due, Box::pin(tokio::time::sleep_until(due.into()))));
-                }
-            }
-            let Some((_, sleep)) = &mut timer else { return Poll::Pending };
-            std::task::ready!(sleep.as_mut().poll(cx));
-            timer = None;
-        }
-    })
-    .await;
 }

@@ -193,7 +193,7 @@ impl World {
                 process.feed(shard, conn, now);
                 again = true;
             }
-            while let Some(conn) = process.shards[shard].poll_dirty() {
+            while let Some((conn, _)) = process.shards[shard].poll_dirty() {
                 let core = &mut process.shards[shard];
                 let Some(out) = core.unwritten(conn).map(|mut out| out.take_all()) else {
                     continue;

@@ -321,11 +321,11 @@ impl Site {
                     Output::Close { conn, last, .. } => self.closed(conn, &last.into_bytes()),
                 }
             }
-            while let Some(conn) = self.shard.poll_dirty() {
+            while let Some((conn, _)) = self.shard.poll_dirty() {
                 again = true;
                 self.read(conn);
             }
-            while let Some((conn, stream)) = self.shard.poll_dirty_stream() {
+            while let Some((conn, stream, _)) = self.shard.poll_dirty_stream() {
                 again = true;
                 self.read_stream(conn, stream);
             }

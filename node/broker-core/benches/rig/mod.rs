@@ -211,7 +211,7 @@ impl Rig {
                 _ => {}
             }
         }
-        while let Some(conn) = shard.poll_dirty() {
+        while let Some((conn, _)) = shard.poll_dirty() {
             let Some(mut out) = shard.unwritten(conn) else { continue };
             self.bytes_out += out.remaining() as u64;
             self.writes += 1;

@@ -536,3 +536,14 @@ pub struct SoFar {
     /// Connections that are to be written to.
     pub dirty: usize,
 }
+
+/// How much work an output is part of, least first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Flow {
+    /// A few packets, for a few clients (RFC 8290, 1.3).
+    Sparse,
+    /// Many packets, or some tens of clients.
+    Bulk,
+    /// Hundreds of clients, or more.
+    Broadcast,
+}

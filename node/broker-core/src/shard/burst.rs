@@ -15,7 +15,6 @@ use verge_storage::key::LANE_OWN;
 use super::Shard;
 use super::api::{ConnId, SessionNo, StreamNo};
 use super::passing::may_lend;
-use super::turn::messages_before_rest;
 use crate::extension::events::EventKind;
 use crate::router::Match;
 use crate::topics::{TOPIC_BYTES_MAX, Topic};
@@ -83,7 +82,7 @@ impl Shard {
         if goes_further || matches.varies || group.is_some_and(|group| !may_lend(group, author)) {
             return 0;
         }
-        let most = messages_before_rest(matches.locals.len());
+        let most = self.turn.messages_before_rest(matches.locals.len());
         let room = all.iter().try_fold(most, |room, found| {
             Some(room.min(self.room_of(found, burst, now)?)).filter(|room| *room > 0)
         });
@@ -142,7 +141,7 @@ impl Shard {
             count += 1;
         }
         if count > 0 {
-            self.turn.mark_dirty(conn);
+            self.turn.dirty.mark(conn.id, &mut conn.grown, count);
         }
         burst.first(count)
     }
@@ -205,6 +204,6 @@ impl Shard {
             count += 1;
         }
         self.tally.passed(qos, class, count);
-        self.turn.mark_dirty(conn);
+        self.turn.dirty.mark(conn.id, &mut conn.grown, count);
     }
 }

@@ -16,6 +16,7 @@ use verge_mqtt_proto::{
 use super::admit::Meter;
 use super::api::{ConnId, ConnectionInfo, Output, PIECES_BYTES, SessionNo};
 use super::authenticate::Authentication;
+use super::dirty::Grown;
 use super::due::Due;
 use super::intake::Rest;
 use super::pieces::Payloads;
@@ -53,7 +54,7 @@ pub(super) struct Conn {
     pub(super) payloads: Option<Box<Payloads>>,
     /// There once the client is accepted, if it takes topic aliases.
     pub(super) aliases: Option<Box<OutboundAliases>>,
-    pub(super) dirty: bool,
+    pub(super) grown: Grown,
     /// Streams beside the control stream; most transports have none.
     pub(super) streams: Option<Box<Streams>>,
     pub(super) phase: Phase,
@@ -98,7 +99,7 @@ impl Conn {
             out: BytesMut::new(),
             payloads: None,
             aliases: None,
-            dirty: false,
+            grown: Grown::default(),
             streams: None,
             phase: Phase::Fresh,
             client: None,

@@ -12,7 +12,6 @@ use verge_mqtt_proto::{BareAck, Burst};
 use super::Shard;
 use super::api::ConnId;
 use super::streams::api::Via;
-use super::turn::SEARCHED_MAX;
 
 /// A piece, in messages of a [`Burst`].
 pub(super) const PIECE: usize = 1_024;
@@ -140,6 +139,7 @@ impl Shard {
             self.rest_after(Via::control(conn), searched);
         }
         self.arm_connection(conn, now);
+        self.turn.end_cause();
         self.note_storing(conn, before, &input[used..]);
         used
     }
@@ -172,7 +172,7 @@ impl Shard {
     /// Lets others have their turn before a client goes on whose publications took long since `before`.
     #[inline]
     pub(super) fn rest_after(&mut self, via: Via, before: usize) {
-        if self.turn.searched - before >= SEARCHED_MAX {
+        if self.turn.searched - before >= self.turn.searched_max {
             self.rest(via);
         }
     }

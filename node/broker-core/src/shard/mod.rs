@@ -21,6 +21,7 @@
 //! | `connection` | a connection, and its events |
 //! | `authenticate` | who the client is |
 //! | `intake` | how many of its packets are taken at once |
+//! | `dirty` | outputs that have grown, and which of them should go first |
 //! | `connect`, `takeover` | CONNECT: new, resumed, taken over, or sought at other nodes |
 //! | `seek` | asking a session's homes who owns it |
 //! | `admit` | whether a PUBLISH is within what was granted |
@@ -73,6 +74,7 @@ mod connection;
 pub mod copying;
 mod delayed;
 mod deliver;
+mod dirty;
 mod drain;
 mod due;
 mod forget;
@@ -468,6 +470,7 @@ impl Shard {
             Ok(()) => {
                 for effect in self.keep_promises(ticket, effects, elsewhere) {
                     self.effect_durable(effect, now);
+                    self.turn.end_cause();
                 }
             }
             Err(error) => {
@@ -507,17 +510,6 @@ impl Shard {
     /// The next thing for the driver to do, in order.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.turn.outputs.pop_front()
-    }
-
-    /// The next connection whose output has grown.
-    pub fn poll_dirty(&mut self) -> Option<ConnId> {
-        loop {
-            let conn = self.turn.dirty.pop_front()?;
-            if let Some(state) = self.conns.get_mut(&conn) {
-                state.dirty = false;
-                return Some(conn);
-            }
-        }
     }
 
     /// Everything in the connection's output was written: it needs no memory now.

@@ -23,7 +23,7 @@ use super::Shard;
 use super::api::{ConnId, SessionNo};
 use super::many_filters::ManyFilters;
 use super::replay::Replays;
-use super::turn::SETTLED_MAX;
+use super::turn::{SEARCHED_BESIDE_SPARSE_MAX, SEARCHED_MAX, SETTLED_MAX};
 
 /// Messages that are sent in one turn for those that are behind; each is about a
 /// microsecond's work, so that a turn is a quarter of a millisecond longer.
@@ -146,6 +146,13 @@ impl Shard {
         self.reads.beside_others = beside_others;
         self.turn.settled_max = SETTLED_MAX / part;
         self.pace.turn = Allowance { messages: MESSAGES_A_TURN / part, bytes: BYTES_A_TURN / part };
+    }
+
+    /// Says whether [sparse](super::api::Flow::Sparse) messages go through the shard: then who publishes to many has
+    /// shorter pieces.
+    pub fn set_beside_sparse(&mut self, beside_sparse: bool) {
+        self.turn.searched_max =
+            if beside_sparse { SEARCHED_BESIDE_SPARSE_MAX } else { SEARCHED_MAX };
     }
 
     /// Whether a connection's client has yet to catch up with what waited for it; or to say who it is,

@@ -89,6 +89,7 @@ impl Shard {
                 self.turn.promise(self.config.promise);
             }
         }
+        self.turn.owed(left.len());
         let owed =
             left.into_iter().map(|found| (found.shard, self.planner.delivery(found, &message)));
         let owed = owed.collect();

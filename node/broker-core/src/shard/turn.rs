@@ -14,6 +14,7 @@ use super::api::{
 };
 use super::connection::Conn;
 use super::delayed::DelayedMessage;
+use super::dirty::Dirty;
 use super::gathered::Gathered;
 use super::intake::Intake;
 use super::marks::Marks;
@@ -72,17 +73,21 @@ const LEFT: usize = 24;
 /// millisecond. A topic may meet as many as there are, and one read of a socket may bring hundreds of such.
 pub(super) const SEARCHED_MAX: usize = 32_768;
 
+/// As many beside sparse flows: some fifty microseconds.
+pub(super) const SEARCHED_BESIDE_SPARSE_MAX: usize = 1_024;
+
+/// A search counts as so many more: its topic is checked, and what was found is kept.
+const SEARCH: usize = 12;
+
 /// A message that is sent counts as so many nodes. It takes longer, but many that are written at once take less.
 const SENT: usize = 2;
+
+/// And as so many more if it goes by way of its session's queue.
+const OWED: usize = 4;
 
 /// Retained messages that nobody is sent, which one client sets before others have their turn, if there are others.
 /// One for a new topic takes ten or twenty microseconds, and half as long again to store.
 pub(super) const UNWANTED_AT_ONCE: usize = 8;
-
-/// How many messages for so many subscribers each a client publishes before others have their turn.
-pub(super) fn messages_before_rest(subscribers: usize) -> usize {
-    SEARCHED_MAX.div_ceil(1 + subscribers * SENT)
-}
 
 /// What happens when a batch is durable.
 #[derive(Debug)]
@@ -234,6 +239,8 @@ pub(super) struct Turn {
     pub(super) is_live: bool,
     /// What publications of this turn took to find and to serve those who want them, in nodes looked at.
     pub(super) searched: usize,
+    /// How much of it one client has before others have their turn.
+    pub(super) searched_max: usize,
     /// How much of that was for retained messages that nobody was sent.
     pub(super) unwanted: usize,
     pub(super) intake: Intake,
@@ -244,9 +251,8 @@ pub(super) struct Turn {
     /// Streams with bytes that are for the next turn, since this one is full.
     pub(super) next: Vec<Via>,
     pub(super) outputs: VecDeque<Output>,
-    /// In the order in which they became so: an answer goes out before what it caused.
-    pub(super) dirty: VecDeque<ConnId>,
-    pub(super) dirty_streams: VecDeque<(ConnId, StreamNo)>,
+    pub(super) dirty: Dirty<ConnId>,
+    pub(super) dirty_streams: Dirty<Via>,
     /// Handover frames of this node to itself.
     pub(super) loopback: VecDeque<Bytes>,
 }
@@ -273,6 +279,7 @@ impl Turn {
             settled_max: SETTLED_MAX,
             is_live: false,
             searched: 0,
+            searched_max: SEARCHED_MAX,
             unwanted: 0,
             intake: Intake::default(),
             storing: Vec::new(),
@@ -280,8 +287,8 @@ impl Turn {
             message_bytes: (config.queue_bytes_max / config.queue_messages_max.max(1)).max(1),
             next: Vec::new(),
             outputs: VecDeque::new(),
-            dirty: VecDeque::new(),
-            dirty_streams: VecDeque::new(),
+            dirty: Dirty::new(),
+            dirty_streams: Dirty::new(),
             loopback: VecDeque::new(),
         }
     }
@@ -370,9 +377,21 @@ impl Turn {
     /// Counts what a publication takes: the search for who wants it, if there was one, and sending it. Says how much.
     #[inline]
     pub(super) fn found(&mut self, matches: &mut Matches) -> usize {
-        let searched = 1 + std::mem::take(&mut matches.steps) + matches.locals.len() * SENT;
+        let steps = std::mem::take(&mut matches.steps);
+        let searched = 1 + steps + usize::from(steps > 0) * SEARCH + matches.locals.len() * SENT;
         self.searched += searched;
         searched
+    }
+
+    /// Counts subscribers of a publication to whom it was not simply passed on.
+    #[inline]
+    pub(super) fn owed(&mut self, subscribers: usize) {
+        self.searched += subscribers * OWED;
+    }
+
+    /// How many messages for so many subscribers each a client publishes before others have their turn.
+    pub(super) fn messages_before_rest(&self, subscribers: usize) -> usize {
+        self.searched_max.div_ceil(1 + subscribers * SENT)
     }
 
     /// Counts messages whose subscribers were known, so many for each.
@@ -399,7 +418,7 @@ impl Turn {
     pub(super) fn retained(&mut self, matches: &Matches, searched: usize) {
         self.settled += usize::from(self.is_live) * RETAINED;
         if matches.is_empty() {
-            let long = usize::from(self.is_live) * SEARCHED_MAX / UNWANTED_AT_ONCE;
+            let long = usize::from(self.is_live) * self.searched_max / UNWANTED_AT_ONCE;
             self.searched += long;
             self.unwanted += searched + long;
         }
@@ -435,9 +454,14 @@ impl Turn {
     /// Notes that a connection's output has grown.
     #[inline]
     pub(super) fn mark_dirty(&mut self, conn: &mut Conn) {
-        if !std::mem::replace(&mut conn.dirty, true) {
-            self.dirty.push_back(conn.id);
-        }
+        self.dirty.mark(conn.id, &mut conn.grown, 1);
+    }
+
+    /// Outputs that grow from now on have another [cause](super::dirty).
+    #[inline]
+    pub(super) fn end_cause(&mut self) {
+        self.dirty.end_cause();
+        self.dirty_streams.end_cause();
     }
 
     /// As how many messages of a queue one with so many bytes counts.
@@ -459,6 +483,7 @@ impl Turn {
 
     /// Closes the batch, then the mail.
     pub(super) fn close(&mut self, copies: &Copies) {
+        self.end_cause();
         if !self.batch.is_empty() || !self.effects.is_empty() {
             let ticket = Ticket(self.next_ticket);
             self.next_ticket += 1;

@@ -13,6 +13,7 @@
 //! asks whether all that was planned is with its sessions is answered when what came before is.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
@@ -129,9 +130,14 @@ impl Shard {
     /// Takes on debts that another shard planned.
     pub(super) fn take_mailed(&mut self, deliveries: Vec<Delivery>, now: Now) {
         let mut left = self.part_of(deliveries.len());
+        let mut last = std::ptr::null();
         for delivery in deliveries {
+            if std::mem::replace(&mut last, Arc::as_ptr(&delivery.message)) != last {
+                self.turn.end_cause();
+            }
             self.take_or_wait(delivery, &mut left, now);
         }
+        self.turn.end_cause();
     }
 
     /// What may be taken on at once of so many debts; `None`: all.

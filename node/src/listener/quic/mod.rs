@@ -34,7 +34,7 @@ pub mod endpoint;
 mod gather;
 mod kept;
 pub mod keys;
-mod runtime;
+pub(crate) mod runtime;
 pub mod streams;
 pub mod tickets;
 pub mod transport;

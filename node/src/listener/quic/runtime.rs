@@ -31,6 +31,16 @@ thread_local! {
     static OFFERS: RefCell<Courtesy> = RefCell::default();
 }
 
+/// Whether tasks of this thread wait for a slice.
+pub(crate) fn is_behind() -> bool {
+    LINE.with_borrow(|line| !line.waiting.is_empty())
+}
+
+/// Whether this thread has such tasks. Those of the node itself are local, and tokio does not count them.
+pub(crate) fn has_tasks() -> bool {
+    tokio::runtime::Handle::current().metrics().num_alive_tasks() > 0
+}
+
 /// tokio, with tasks that work in slices. For a runtime of one thread.
 #[derive(Debug)]
 pub(super) struct InSlices;

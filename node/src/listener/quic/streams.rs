@@ -57,6 +57,8 @@ pub struct Stream {
     pub blocked_since: Option<Millis>,
     /// Whether somebody looks after [`Stream::blocked_since`].
     pub watched: bool,
+    /// Whether it waits for its turn to be written to.
+    pub in_line: bool,
     /// Datagrams the client had sent when it was looked after last.
     pub heard: Option<u64>,
     /// The last bytes, before FIN.
@@ -260,6 +262,7 @@ impl Stream {
             send,
             blocked_since: None,
             watched: false,
+            in_line: false,
             heard: None,
             last: None,
             priority: 0,

@@ -57,7 +57,7 @@ impl Driver {
     }
 
     /// Lets a connection wait, unread, until the others who flood have had a piece.
-    pub(super) fn put_among_floods(&mut self, id: ConnId) {
+    pub(in crate::shard) fn put_among_floods(&mut self, id: ConnId) {
         let connection = self.connections.get_mut(id);
         if connection.is_some_and(|it| !std::mem::replace(&mut it.floods, true)) {
             self.floods.push_back(id);
@@ -156,6 +156,11 @@ impl Driver {
             && let Some(connection) = self.connections.get_mut(id)
         {
             connection.floods = false;
+            // It comes back when what it caused is written.
+            if connection.behind_large {
+                return;
+            }
+            self.large.note_sender(id, connection.partial().len());
             self.is_busy = true;
             self.go_on_with(id, once_more);
         }

@@ -37,7 +37,7 @@ impl Driver {
     /// than fits into a turn, those whose clients are behind are left for [`Self::catch_up`]: what they
     /// acknowledge fills turns, and what is live would wait for all of it.
     ///
-    /// True if the turn ends early, with some left for the next.
+    /// True if the turn ends early, with some left for the next whom nobody may pass.
     pub(super) fn run_queue(&mut self, once_more: &OnceMore) -> bool {
         self.turn_is_next = true;
         self.is_live = self.core.look_for_others(self.clock.now().mono);
@@ -65,6 +65,7 @@ impl Driver {
             }
         }
         self.served_others = served > 0;
+        self.is_busy |= self.lines.has_read_enough();
         self.newcomers_left = if self.is_live {
             NEWCOMERS_BESIDE_OTHERS + served / SERVED_FOR_A_NEWCOMER
         } else {
@@ -73,7 +74,7 @@ impl Driver {
         self.arrivals_left = self.newcomers_left;
         self.crowded = self.core.is_turn_full();
         self.turn_is_next = false;
-        ends_early && self.connections.queued() > 0
+        ends_early && self.connections.queued() > 0 && !self.lines.is_beside_sparse()
     }
 
     /// Reads those whose queues fill turns, out of their order; true if there are any, and a turn is due.
@@ -179,7 +180,8 @@ impl Driver {
             }
         }
         let is_busy = std::mem::take(&mut self.is_busy) | steps::are_waiting();
-        if (is_busy && self.is_live) || self.large.is_beside_others() {
+        let writes = self.lines.is_beside_sparse() && self.has_unwritten();
+        if (is_busy && self.is_live) || writes || self.large.is_beside_others() {
             self.courtesy.offer();
         }
     }

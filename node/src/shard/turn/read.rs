@@ -37,7 +37,9 @@ impl Driver {
     }
 
     fn read_some(&mut self, id: ConnId, left: &mut Range<usize>, cx: &mut Context<'_>) -> Poll<()> {
-        for _ in 0..READS_MAX {
+        for reads in 0..READS_MAX {
+            // The rest of a large packet is worth reading while its beginning lies here.
+            let is_enough = reads > 0 && (*left).len() < LARGE_BYTES && self.has_read_enough();
             let congested = self.is_congested();
             let (high, most) = (self.core.output_bytes_high(), self.read_bytes());
             let Some(connection) = self.connections.get_mut(id) else { return Poll::Ready(()) };
@@ -55,6 +57,9 @@ impl Driver {
             // Nor one whose packets take longer than to read them; the core asks for those that wait.
             if is_backlog(connection.partial()) {
                 return Poll::Pending;
+            }
+            if is_enough {
+                break;
             }
             let mut buf = ReadBuf::new(&mut self.scratch[left.end..][..most]);
             let read = connection.transport.poll_read(cx, &mut buf);
@@ -75,6 +80,11 @@ impl Driver {
                 return Poll::Pending;
             };
             self.large.note_read(id, count);
+            connection.credit.note_read(&self.scratch[left.end..][..count]);
+            self.lines.note_read();
+            if !connection.credit.is_any() {
+                self.lines.note_bulk(count);
+            }
             let now = self.clock.now();
             let moved = connection.transport.moved(now.mono);
             self.wake_turn();
@@ -106,20 +116,17 @@ impl Driver {
                 self.put_among_floods(id);
                 return Poll::Pending;
             }
-            // The rest of a large packet is worth reading while its beginning lies here.
-            if (*left).len() < LARGE_BYTES && self.has_read_enough() {
-                break;
-            }
         }
         self.is_busy = true;
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 
-    /// Whether more reads in this turn would only make outputs longer than it writes. What is stored or mailed has
-    /// its own bounds.
+    /// Whether more reads in this turn would keep sparse flows waiting, or only make outputs longer than it writes. Against
+    /// the latter, what is stored or mailed has its own bounds.
     pub(super) fn has_read_enough(&self) -> bool {
-        self.large.has_read_enough() && self.core.turn_so_far().is_some()
+        self.lines.has_read_enough()
+            || (self.large.has_read_enough() && self.core.turn_so_far().is_some())
     }
 
     /// Gives the core what was read to this part of the scratch buffer; returns the part that is left.

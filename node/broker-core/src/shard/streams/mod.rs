@@ -48,6 +48,7 @@ use verge_mqtt_proto::{Ack, AckKind, CloseCause, Encode, PacketId, ReasonCode, S
 use self::api::{StreamCode, StreamEnd, StreamKind, StreamNo, Via};
 use super::api::{ConnId, Output, Pieces};
 use super::connection::Conn;
+use super::dirty::Grown;
 use super::turn::Effect;
 use super::{Shard, words};
 
@@ -74,12 +75,12 @@ pub(in crate::shard) struct Streams {
 
 /// A stream of a connection.
 #[derive(Debug)]
-struct Stream {
+pub(super) struct Stream {
     kind: StreamKind,
     /// There from the first byte that is read.
     machine: Option<Machine>,
     out: Pieces,
-    dirty: bool,
+    pub(super) grown: Grown,
     /// Whether bytes were offered and left that are not a whole packet.
     partial: bool,
     /// Whether the client will send no more.
@@ -140,6 +141,7 @@ impl Shard {
         if self.turn.intake.is_spent_by(via) {
             self.turn.feed_next(via);
         }
+        self.turn.end_cause();
         self.note_storing(conn, before, &input[used..]);
         if let Some(state) = self.stream_mut(via) {
             state.partial = used < input.len();
@@ -211,17 +213,6 @@ impl Shard {
     /// Counts a stream that the driver resets after the shard has forgotten it.
     pub fn count_stream_reset(&self, label: &'static str) {
         self.shared.counters.stream_reset(label);
-    }
-
-    /// The next stream beside control streams whose output has grown.
-    pub fn poll_dirty_stream(&mut self) -> Option<(ConnId, StreamNo)> {
-        loop {
-            let (conn, stream) = self.turn.dirty_streams.pop_front()?;
-            if let Some(state) = self.stream_mut(Via { conn, stream }) {
-                state.dirty = false;
-                return Some((conn, stream));
-            }
-        }
     }
 
     /// Bytes to write to a data stream; the driver removes what it wrote.
@@ -318,7 +309,7 @@ impl Shard {
         via.stream.is_control() || self.stream_mut(via).is_some()
     }
 
-    fn stream_mut(&mut self, via: Via) -> Option<&mut Stream> {
+    pub(super) fn stream_mut(&mut self, via: Via) -> Option<&mut Stream> {
         self.conns.get_mut(&via.conn)?.streams.as_mut()?.table.get_mut(&via.stream)
     }
 
@@ -358,10 +349,9 @@ impl Shard {
     }
 
     fn mark_stream_dirty(&mut self, via: Via) {
-        if let Some(stream) = self.stream_mut(via)
-            && !std::mem::replace(&mut stream.dirty, true)
-        {
-            self.turn.dirty_streams.push_back((via.conn, via.stream));
+        let streams = self.conns.get_mut(&via.conn).and_then(|conn| conn.streams.as_mut());
+        if let Some(stream) = streams.and_then(|streams| streams.table.get_mut(&via.stream)) {
+            self.turn.dirty_streams.mark(via, &mut stream.grown, 1);
         }
     }
 
@@ -401,7 +391,7 @@ impl Stream {
             kind,
             machine: None,
             out: Pieces::default(),
-            dirty: false,
+            grown: Grown::default(),
             partial: false,
             finished: false,
             tag: StreamTag::CONTROL,

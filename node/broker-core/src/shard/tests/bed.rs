@@ -510,7 +510,7 @@ impl Bed {
             }
         }
         self.read_streams(index);
-        while let Some(conn) = self.shards[index].poll_dirty() {
+        while let Some((conn, _)) = self.shards[index].poll_dirty() {
             if !self.reading {
                 continue;
             }

@@ -27,6 +27,7 @@ mod connect;
 mod copies;
 mod crash;
 mod delayed;
+mod dirty;
 mod extensions;
 mod full;
 mod granted;

@@ -120,7 +120,7 @@ impl Bed {
     }
 
     pub(super) fn read_streams(&mut self, shard: usize) {
-        while let Some((conn, no)) = self.shards[shard].poll_dirty_stream() {
+        while let Some((conn, no, _)) = self.shards[shard].poll_dirty_stream() {
             let wire = self.streams.get_mut(&(conn, no)).unwrap();
             if !self.reading || wire.stalled {
                 continue;

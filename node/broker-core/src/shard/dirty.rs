@@ -1,0 +1,99 @@
+//! Outputs that have grown, and the [`Flow`] that each is part of.
+//!
+//! To write to a socket takes fifty times as long as to put a message into its output, so that on a busy shard it is
+//! writes that wait. The driver lets the shortest work go first, and is told here which that is: by how many packets an
+//! output was given, and by how many others grew for the same *cause*, which is one read of a client, one effect of a
+//! commit, or one message in the mail.
+
+use std::collections::VecDeque;
+
+use super::Shard;
+use super::api::{ConnId, Flow, StreamNo};
+use super::intake::SPARSE_PACKETS;
+use super::streams::api::Via;
+
+/// Most outputs of a cause that is sparse: a tenth of a millisecond of writes.
+const SPARSE_OUTPUTS_MAX: usize = 8;
+
+/// Most of one that is no broadcast: the vehicles around one.
+const BULK_OUTPUTS_MAX: usize = 128;
+
+/// Packets that an output was given since the driver was told of it.
+#[derive(Debug, Default)]
+pub(super) struct Grown(u8);
+
+/// Those of which the driver was not told, each once, in the order in which they grew: an answer goes out before what it
+/// caused.
+#[derive(Debug)]
+pub(super) struct Dirty<T> {
+    outputs: VecDeque<(T, Flow)>,
+    /// How many of the first are of causes that have ended.
+    earlier: usize,
+}
+
+impl<T> Dirty<T> {
+    pub(super) fn new() -> Self {
+        Self { outputs: VecDeque::new(), earlier: 0 }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.outputs.len()
+    }
+
+    /// An output was given so many packets, one at least.
+    #[inline]
+    pub(super) fn mark(&mut self, output: T, grown: &mut Grown, packets: usize) {
+        if usize::from(grown.0) < SPARSE_PACKETS {
+            if grown.0 == 0 {
+                self.outputs.push_back((output, Flow::Sparse));
+            }
+            grown.0 += packets.clamp(1, SPARSE_PACKETS) as u8;
+        }
+    }
+
+    /// What grows from now on has another cause.
+    #[inline]
+    pub(super) fn end_cause(&mut self) {
+        let first = std::mem::replace(&mut self.earlier, self.outputs.len());
+        let count = self.earlier - first;
+        if count > SPARSE_OUTPUTS_MAX {
+            let flow = if count > BULK_OUTPUTS_MAX { Flow::Broadcast } else { Flow::Bulk };
+            self.outputs.range_mut(first..).for_each(|output| output.1 = flow);
+        }
+    }
+
+    fn pop(&mut self) -> Option<(T, Flow)> {
+        self.earlier = self.earlier.saturating_sub(1);
+        self.outputs.pop_front()
+    }
+}
+
+impl Grown {
+    /// The flow of an output whose cause has this one. It counts anew.
+    fn take(&mut self, cause: Flow) -> Flow {
+        let is_little = usize::from(std::mem::take(&mut self.0)) < SPARSE_PACKETS;
+        if is_little { cause } else { cause.max(Flow::Bulk) }
+    }
+}
+
+impl Shard {
+    /// The next connection whose output has grown.
+    pub fn poll_dirty(&mut self) -> Option<(ConnId, Flow)> {
+        loop {
+            let (conn, cause) = self.turn.dirty.pop()?;
+            if let Some(state) = self.conns.get_mut(&conn) {
+                return Some((conn, state.grown.take(cause)));
+            }
+        }
+    }
+
+    /// The next stream beside control streams whose output has grown.
+    pub fn poll_dirty_stream(&mut self) -> Option<(ConnId, StreamNo, Flow)> {
+        loop {
+            let (via @ Via { conn, stream }, cause) = self.turn.dirty_streams.pop()?;
+            if let Some(state) = self.stream_mut(via) {
+                return Some((conn, stream, state.grown.take(cause)));
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The driver is told which outputs should go first.
+
+use bytes::BytesMut;
+
+use super::bed::Bed;
+use super::client::{Client, post, v5, want};
+use crate::shard::api::Flow::{self, Broadcast, Bulk, Sparse};
+use crate::shard::api::Output;
+
+/// Topics, and how many want each.
+const WANTED: [(&str, usize); 3] = [("all", 300), ("around", 40), ("one", 2)];
+
+/// With these subscribers, and a publisher for each topic.
+fn crowded(shards: u16, are_stored: bool) -> (Bed, [Client; 3]) {
+    let mut bed = Bed::new(shards);
+    for (topic, count) in WANTED {
+        for number in 0..count {
+            let who = v5(format!("{topic}-{number}").leak());
+            let client = bed.connect(&if are_stored { who.persistent() } else { who });
+            bed.send(client, client.subscribe(1, want(topic, 1)));
+        }
+    }
+    let publishers = WANTED.map(|(topic, _)| bed.connect(&v5(topic)));
+    (bed, publishers)
+}
+
+/// Takes packets in one turn of the first shard, and lets its commits and mail come back. For each shard, the flows of
+/// outputs that follow each other, and how many they are.
+fn flows(bed: &mut Bed, said: &[(Client, BytesMut)]) -> Vec<Vec<(Flow, usize)>> {
+    let now = bed.clock();
+    for (client, bytes) in said {
+        assert_eq!(bed.shards[0].handle_bytes(client.conn, bytes, now), bytes.len());
+    }
+    bed.shards[0].end_turn(now);
+    while let Some(output) = bed.shards[0].poll_output() {
+        if let Output::Commit { ticket, .. } = output {
+            bed.shards[0].handle_commit(ticket, Ok(()), now);
+        } else if let Output::Mail { to, mail } = output {
+            bed.shards[usize::from(to.0)].handle_mail(mail, now);
+        }
+    }
+    let runs = bed.shards.iter_mut().map(|shard| {
+        let flows: Vec<_> = std::iter::from_fn(|| shard.poll_dirty()).map(|it| it.1).collect();
+        flows.chunk_by(Flow::eq).map(|run| (run[0], run.len())).collect()
+    });
+    runs.collect()
+}
+
+#[test]
+fn each_publisher_of_a_turn_has_a_flow_of_its_own() {
+    let (mut bed, publishers) = crowded(1, false);
+    let said =
+        [0, 2, 1].map(|at| (publishers[at], publishers[at].publish(post(WANTED[at].0, "m"))));
+    assert_eq!(flows(&mut bed, &said), [[(Broadcast, 300), (Sparse, 2), (Bulk, 40)]]);
+}
+
+#[test]
+fn so_has_each_message_of_a_commit() {
+    let (mut bed, [all, _, one]) = crowded(1, true);
+    let said =
+        [(all, "all"), (one, "one")].map(|(it, topic)| (it, it.publish(post(topic, "m").q1(1))));
+    let mut runs = flows(&mut bed, &said).remove(0);
+    assert_eq!(runs.iter().map(|run| run.1).sum::<usize>(), 304, "with two PUBACKs");
+    runs.retain(|run| run.0 != Sparse);
+    assert_eq!(runs, [(Broadcast, 300)]);
+}
+
+#[test]
+fn and_each_message_in_the_mail() {
+    let (mut bed, _) = crowded(2, false);
+    let some: Vec<_> = (0..20).map(|number| bed.connect(&v5(number.to_string().leak()))).collect();
+    let here = some.into_iter().find(|it| bed.shards[0].wants_bytes(it.conn)).unwrap();
+    let said = ["all", "around"].map(|topic| (here, here.publish(post(topic, "m"))));
+    let there: Vec<_> = flows(&mut bed, &said)[1].iter().map(|run| run.0).collect();
+    assert_eq!(there, [Broadcast, Bulk]);
+}
+
+#[test]
+fn many_packets_for_one_client_are_bulk() {
+    let (mut bed, [.., one]) = crowded(1, false);
+    for (count, flow) in [(3, Sparse), (4, Bulk), (300, Bulk), (1, Sparse)] {
+        let bytes = one.publish(post("one", "m")).repeat(count);
+        assert_eq!(flows(&mut bed, &[(one, bytes[..].into())]), [[(flow, 2)]], "{count}");
+        bed.read_all();
+    }
+}
+
+#[test]
+fn security_who_publishes_to_a_crowd_has_shorter_pieces_beside_sparse_flows() {
+    for (beside_sparse, at_once) in [(false, 10), (true, 2)] {
+        let (mut bed, [all, ..]) = crowded(1, false);
+        let (now, one) = (bed.clock(), all.publish(post("all", "m")));
+        bed.shards[0].set_beside_sparse(beside_sparse);
+        assert_eq!(bed.shards[0].handle_bytes(all.conn, &one.repeat(10), now), at_once * one.len());
+    }
+}

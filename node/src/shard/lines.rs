@@ -1,0 +1,197 @@
+//! Outputs that wait to be written, so that sparse flows need not.
+//!
+//! ```text
+//!              ┌ sparse ─────────────────────────────▶ at once
+//! an output ───┼ bulk ──────▶ a line ─┐
+//!   has grown  ├ broadcast ─▶ a line ─┴──────────────▶ a few of each in a turn
+//!              └ of 16 KiB or more ──▶ `large` ──────▶ so many bytes in a turn
+//! ```
+//!
+//! Sockets are read between turns. What a busy shard has yet to do then stands here, where a warning passes it, and not
+//! in its sockets, where nobody can tell one from the other. An output grows while it waits, so that a longer line
+//! means fewer writes.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use verge_broker_core::shard::api::{ConnId, Flow, StreamNo};
+use verge_model::Millis;
+
+use super::sparse::Credit;
+
+/// Sparse outputs that are written in one turn. More are a crowd, and bulk.
+const SPARSE_MAX: usize = 128;
+
+/// Writes of each line in a turn, some ten microseconds each. To begin a turn takes two.
+const WRITES: usize = 16;
+
+/// As many beside sparse flows, of bulk and of broadcasts. The sockets of a crowd are in no cache.
+const WRITES_BESIDE_SPARSE: [usize; 2] = [8, 4];
+
+/// For so long after a sparse message another is expected: a vehicle that stands sends one a second
+/// (ETSI EN 302 637-2, `T_GenCamMax`).
+const SPARSE_GAP: Duration = Duration::from_millis(1_100);
+
+/// What else a turn does is counted in outputs that grew while they waited. So many earn the lines a write, so that they
+/// have about half of a thread that has no time to spare.
+const WRITE: usize = 32;
+
+/// A read counts as so many.
+const READ: usize = WRITE / 2;
+
+/// Beside sparse flows a turn reads about so many bytes of the others: some fifty microseconds.
+const BULK_READ_BYTES_MAX: usize = 32 * 1024;
+
+/// Each read counts as so many more.
+const READ_BYTES_EACH: usize = 2 * 1024;
+
+/// The two lines. The driver sees to it that an output stands in them once at most.
+#[derive(Debug, Default)]
+pub(super) struct Lines {
+    /// Bulk and broadcasts, and how many of each this turn has written.
+    lines: [(VecDeque<(ConnId, StreamNo)>, usize); 2],
+    /// Sparse outputs that this turn has written.
+    sparse: usize,
+    /// What else it has done.
+    others: usize,
+    /// What it has read of connections that are not sparse, in bytes.
+    bulk_read: usize,
+    /// Until when another sparse message is expected.
+    sparse_until: Millis,
+    is_beside_sparse: bool,
+}
+
+impl Lines {
+    /// Whether an output is written at once. If not, it has joined a line.
+    pub(super) fn passes(&mut self, output: (ConnId, StreamNo), flow: Flow) -> bool {
+        let passes = flow == Flow::Sparse && self.sparse < SPARSE_MAX;
+        if passes {
+            self.sparse += 1;
+        } else {
+            self.lines[usize::from(flow == Flow::Broadcast)].0.push_back(output);
+        }
+        passes
+    }
+
+    /// A message that is sparse is written to a connection with this credit.
+    pub(super) fn note_sparse_message(&mut self, credit: &mut Credit, now: Millis) {
+        credit.gain();
+        if credit.is_proven() {
+            (self.sparse_until, self.is_beside_sparse) = (now + SPARSE_GAP, true);
+        }
+    }
+
+    /// Whether such messages go through the shard.
+    pub(super) fn is_beside_sparse(&self) -> bool {
+        self.is_beside_sparse
+    }
+
+    /// An output grew while it waits.
+    pub(super) fn note_grown(&mut self) {
+        self.others += 1;
+    }
+
+    /// A connection or a stream was read.
+    pub(super) fn note_read(&mut self) {
+        self.others += READ;
+    }
+
+    /// So many bytes were read of a connection that is not sparse, or written to one that has room again.
+    pub(super) fn note_bulk(&mut self, bytes: usize) {
+        self.bulk_read += READ_BYTES_EACH + bytes;
+    }
+
+    /// Whether it is time to look for sparse flows again.
+    pub(super) fn has_read_enough(&self) -> bool {
+        self.is_beside_sparse && self.bulk_read >= BULK_READ_BYTES_MAX
+    }
+
+    /// Who is next, if the turn has room. With `sparingly` that is only what the lines have earned, and one write.
+    /// Those for which `leaves` is false have nothing to write any more, and do not count.
+    pub(super) fn pop(
+        &mut self,
+        sparingly: bool,
+        mut leaves: impl FnMut(ConnId, StreamNo) -> bool,
+    ) -> Option<(ConnId, StreamNo)> {
+        let least = match (sparingly, self.is_beside_sparse) {
+            (true, _) => [1; 2],
+            (false, true) => WRITES_BESIDE_SPARSE,
+            (false, false) => [WRITES; 2],
+        };
+        let earned = self.sparse + self.others / WRITE;
+        for ((line, written), least) in self.lines.iter_mut().zip(least) {
+            while *written < least.max(earned)
+                && let Some((id, stream)) = line.pop_front()
+            {
+                if leaves(id, stream) {
+                    *written += 1;
+                    return Some((id, stream));
+                }
+            }
+        }
+        None
+    }
+
+    pub(super) fn end_turn(&mut self, now: Millis) {
+        self.lines.iter_mut().for_each(|(_, written)| *written = 0);
+        (self.sparse, self.others, self.bulk_read) = (0, 0, 0);
+        self.is_beside_sparse = now < self.sparse_until;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.lines.iter().all(|(line, _)| line.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With a thousand in each line; the number of a connection is that of its line.
+    fn busy() -> Lines {
+        let mut lines = Lines::default();
+        for (id, flow) in [(1, Flow::Broadcast), (0, Flow::Bulk)] {
+            assert!((0..1_000).all(|_| !lines.passes((ConnId(id), StreamNo::CONTROL), flow)));
+        }
+        lines
+    }
+
+    /// How many of each a turn writes.
+    fn turn(lines: &mut Lines, sparingly: bool, now: u64) -> [usize; 2] {
+        let mut written = [0; 2];
+        while let Some((id, _)) = lines.pop(sparingly, |_, _| true) {
+            written[id.0 as usize] += 1;
+        }
+        lines.end_turn(Millis(now));
+        written
+    }
+
+    #[test]
+    fn turns_are_short_while_sparse_messages_go_through() {
+        let (mut lines, mut credit) = (busy(), Credit::default());
+        let mut after = |messages, now| {
+            (0..messages).for_each(|_| lines.note_sparse_message(&mut credit, Millis(now)));
+            lines.note_bulk(BULK_READ_BYTES_MAX);
+            (lines.has_read_enough(), turn(&mut lines, false, now))
+        };
+        assert_eq!(after(3, 0), (false, [16, 16]), "they may be chance");
+        assert_eq!([after(1, 0), after(0, 1_000), after(0, 2_000)], [(true, [8, 4]); 3]);
+        assert_eq!(after(0, 2_000), (false, [16, 16]));
+    }
+
+    #[test]
+    fn security_whatever_keeps_a_shard_busy_the_lines_have_their_share() {
+        let mut lines = busy();
+        assert_eq!(turn(&mut lines, true, 0), [1, 1]);
+        (0..100).for_each(|_| lines.note_read());
+        assert_eq!(turn(&mut lines, true, 0), [50, 50]);
+        (0..3_200).for_each(|_| lines.note_grown());
+        assert_eq!(turn(&mut lines, false, 0), [100, 100]);
+        let passed =
+            (0..200).filter(|_| lines.passes((ConnId(0), StreamNo::CONTROL), Flow::Sparse));
+        assert_eq!(passed.count(), SPARSE_MAX);
+        assert_eq!(turn(&mut lines, false, 0), [SPARSE_MAX; 2]);
+        assert_eq!(lines.pop(true, |_, _| false), None);
+        assert!(lines.is_empty(), "those that are gone take no turn");
+    }
+}

@@ -1,0 +1,130 @@
+//! Connections that say little are read before those that say much.
+//!
+//! What a socket holds is not known before it is read, so a connection is judged by its past: by its [`Credit`]. Who has
+//! none, as a crowd that only pings or a client that has not published yet, is read in the order of arrival.
+
+use std::collections::VecDeque;
+
+use verge_broker_core::shard::api::ConnId;
+use verge_mqtt_proto::PacketType;
+use verge_mqtt_proto::codec::fixed_header::FixedHeader;
+
+/// Most packets of a read that is sparse.
+const PACKETS_MAX: usize = 3;
+
+/// And most bytes: a signed message with its certificate, several times.
+const BYTES_MAX: usize = 4 * 1024;
+
+/// Most credit. Messages that were held up come together; if they were bulk for that, the next would be held up too.
+const CREDIT_MAX: u8 = 16;
+
+/// So much shows a flow to be sparse, and worth shorter turns.
+const CREDIT_PROVEN: u8 = 4;
+
+/// While fewer connections wait, all are read in the order in which they became ready.
+const PASSED_MIN: usize = 4;
+
+/// How often a connection may yet be taken for sparse. It gains one with each sparse message, from it or for it.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Credit(u8);
+
+impl Credit {
+    pub(super) fn is_any(self) -> bool {
+        self.0 > 0
+    }
+
+    /// Whether it is more than one has who says much, and little only by chance.
+    pub(super) fn is_proven(self) -> bool {
+        self.0 >= CREDIT_PROVEN
+    }
+
+    pub(super) fn gain(&mut self) {
+        self.0 = CREDIT_MAX.min(self.0 + 1);
+    }
+
+    /// Takes one, if there is one.
+    pub(super) fn spend(&mut self) -> bool {
+        let had = self.is_any();
+        self.0 = self.0.saturating_sub(1);
+        had
+    }
+
+    /// These bytes were read. Where they begin amid a packet it is a guess.
+    pub(super) fn note_read(&mut self, bytes: &[u8]) {
+        if !is_little(bytes) {
+            self.0 /= 2;
+        } else if is_message(bytes) {
+            self.gain();
+        }
+    }
+}
+
+/// Whether bytes begin with a PUBLISH.
+pub(super) fn is_message(bytes: &[u8]) -> bool {
+    bytes.first().is_some_and(|first| first >> 4 == PacketType::Publish as u8)
+}
+
+fn is_little(bytes: &[u8]) -> bool {
+    let next = |at: usize, _| Some(at + FixedHeader::decode(bytes.get(at..)?).ok()??.packet_size());
+    bytes.len() <= BYTES_MAX
+        && (0..PACKETS_MAX).try_fold(0, next).is_none_or(|end| end >= bytes.len())
+}
+
+/// Connections that are to be looked after. Those with credit and the others take turns, so that neither starve.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    sparse: VecDeque<ConnId>,
+    others: VecDeque<ConnId>,
+    was_sparse: bool,
+}
+
+impl Queue {
+    pub(super) fn push(&mut self, id: ConnId, credit: Credit) {
+        let passes =
+            credit.is_any() && (self.others.len() >= PASSED_MIN || !self.sparse.is_empty());
+        if passes { &mut self.sparse } else { &mut self.others }.push_back(id);
+    }
+
+    pub(super) fn pop(&mut self) -> Option<ConnId> {
+        self.was_sparse = !self.sparse.is_empty() && (!self.was_sparse || self.others.is_empty());
+        if self.was_sparse { &mut self.sparse } else { &mut self.others }.pop_front()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.sparse.len() + self.others.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MESSAGE: &[u8] = b"\x30\x04\0\x01tm";
+
+    #[test]
+    fn credit_is_gained_by_messages_and_outlasts_a_few_bursts() {
+        let after = |reads: &[(&[u8], usize)]| {
+            let mut credit = Credit::default();
+            for (bytes, times) in reads {
+                (0..*times).for_each(|_| credit.note_read(bytes));
+            }
+            credit.is_any()
+        };
+        let (ping, burst) = (&b"\xc0\0"[..], MESSAGE.repeat(4));
+        assert!(!after(&[(ping, 9), (b"", 1), (&[0xff; 9], 1)]));
+        assert!(after(&[(&MESSAGE.repeat(3), 1), (ping, 9)]));
+        assert!(after(&[(MESSAGE, 1_000), (&burst, 4)]));
+        assert!(!after(&[(MESSAGE, 1_000), (&burst, 5)]));
+    }
+
+    #[test]
+    fn those_with_credit_pass_a_crowd_and_do_not_starve_it() {
+        let order = |credits: &[u8]| {
+            let mut queue = Queue::default();
+            (0..).zip(credits).for_each(|(id, credit)| queue.push(ConnId(id), Credit(*credit)));
+            std::iter::from_fn(|| queue.pop()).map(|id| id.0).collect::<Vec<_>>()
+        };
+        assert_eq!(order(&[0, 0, 1]), [0, 1, 2]);
+        assert_eq!(order(&[0, 0, 0, 0, 0, 1, 1, 1]), [5, 0, 6, 1, 7, 2, 3, 4]);
+    }
+}
