@@ -5,6 +5,7 @@
 
 mod floods;
 mod kept;
+mod neighbours;
 mod quic_crowd;
 mod transports;
 

@@ -1,5 +1,6 @@
 //! Clients who behave while others do not, and how long their messages take.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -71,8 +72,7 @@ fn keep_to(processor: &str, process: Option<u32>) {
 
 /// Sends messages as they are due, until it `ends`. Those that became due while earlier ones were under way go together.
 fn exchange(
-    mut publisher: Client,
-    mut subscriber: Client,
+    mut pass: impl FnMut(Range<usize>),
     count: &AtomicU64,
     ends: &AtomicBool,
 ) -> Vec<Option<Duration>> {
@@ -80,15 +80,7 @@ fn exchange(
     while !ends.load(Ordering::Relaxed) {
         pause(due.saturating_duration_since(now()));
         let together = WINDOW.min(1 + due.elapsed().div_duration_f64(EVERY) as usize);
-        let numbers = took.len()..took.len() + together;
-        for number in numbers.clone() {
-            publisher.publish("good", &number.to_string(), QoS::AtLeastOnce);
-        }
-        at_once(&mut publisher, |it| (it.unacknowledged() == 0).then_some(()));
-        for number in numbers {
-            let message = at_once(&mut subscriber, Client::take);
-            assert_eq!(message.text(), number.to_string(), "everything, in order");
-        }
+        pass(took.len()..took.len() + together);
         let late = due.elapsed();
         let is_hosts = late > PAUSE_MIN && stolen() - stolen_before.1 > late * 3 / 4;
         took.extend((0..together as u32).map(|later| (!is_hosts).then_some(late - EVERY * later)));
@@ -102,7 +94,7 @@ fn exchange(
 }
 
 /// Reads until a client has something, and not a moment longer.
-fn at_once<T>(client: &mut Client, has: impl Fn(&mut Client) -> Option<T>) -> T {
+pub(crate) fn at_once<T>(client: &mut Client, has: impl Fn(&mut Client) -> Option<T>) -> T {
     let deadline = now() + SOON;
     loop {
         if let Some(it) = has(client) {
@@ -123,16 +115,29 @@ pub(crate) struct Traffic {
 
 impl Traffic {
     pub(crate) fn at(node: &Node) -> Self {
-        keep_to("0", Some(node.pid()));
-        keep_to("0", None);
-        let (count, ends) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let (mut publisher, mut subscriber) = (client("good-pub"), client("good-sub"));
         subscriber.connect(node.mqtt);
         subscriber.subscribe("good", QoS::AtLeastOnce);
         publisher.connect(node.mqtt);
+        Self::by(node, move |numbers| {
+            for number in numbers.clone() {
+                publisher.publish("good", &number.to_string(), QoS::AtLeastOnce);
+            }
+            at_once(&mut publisher, |it| (it.unacknowledged() == 0).then_some(()));
+            for number in numbers {
+                let message = at_once(&mut subscriber, Client::take);
+                assert_eq!(message.text(), number.to_string(), "everything, in order");
+            }
+        })
+    }
+
+    /// Other clients: `pass` sends the messages with these numbers, and waits until they have arrived.
+    pub(crate) fn by(node: &Node, pass: impl FnMut(Range<usize>) + Send + 'static) -> Self {
+        keep_to("0", Some(node.pid()));
+        keep_to("0", None);
+        let (count, ends) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let (counts, until_then) = (Arc::clone(&count), Arc::clone(&ends));
-        let thread =
-            std::thread::spawn(move || exchange(publisher, subscriber, &counts, &until_then));
+        let thread = std::thread::spawn(move || exchange(pass, &counts, &until_then));
         keep_to("1", None);
         until("others are served", || count.load(Ordering::Relaxed) >= CALM as u64);
         Self { thread: Some(thread), count, ends }

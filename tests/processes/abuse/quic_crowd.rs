@@ -82,7 +82,12 @@ impl Crowd {
 
 /// Subscribes to `all` at QoS 0.
 pub(super) async fn subscribe_on(stream: &mut Stream) {
-    let packet = subscribe(1, std::iter::once("all".to_owned()), 0);
+    subscribe_to("all", stream).await;
+}
+
+/// The same to any filter.
+pub(super) async fn subscribe_to(filter: &str, stream: &mut Stream) {
+    let packet = subscribe(1, std::iter::once(filter.to_owned()), 0);
     assert_eq!(answer(stream, &packet).await, [0, 1, 0, 0], "SUBACK");
 }
 
