@@ -5,13 +5,15 @@ use std::thread;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::{ProtocolVersion, QoS};
 
+use crate::bad_input::{Raw, packet};
 use crate::book::{Difference, Received, Sent};
 use crate::client::Client;
 use crate::node::{Node, linked, routed};
 use crate::site::Site;
 use crate::time::{SOON, millis, now, pause, until};
+use crate::traffic::at_once;
 
 /// Changes of node in one drive.
 const MOVES: usize = 20;
@@ -244,4 +246,53 @@ fn nothing_is_lost_whichever_node_of_the_road_is_killed_when() {
     difference.without_order().without_doubled().is_none("the vehicle");
     road.has_let_go();
     road.balances();
+}
+
+#[test]
+fn a_long_queue_follows_its_client_between_nodes_whose_memory_is_short() {
+    const COUNT: usize = 300;
+    let site = Site::new();
+    let started = |node: Node| node.with(["node.memory_bytes_max=268435456"]).started();
+    let a = started(site.mesh_node("a", "rsu", &[]));
+    let b = started(site.mesh_node("b", "rsu", &[&a]));
+    let nodes = [&a, &b];
+    linked(&nodes);
+    // It is short above 168 MiB, and full above 224.
+    let used_mib = |node: &Node| node.metric("verge_memory_used_bytes", "") >> 20;
+    let unended = &packet(0x30, &vec![0; 1_000_000])[..999_999];
+    let mut ballast = Vec::new();
+    for node in nodes {
+        while ballast.len() % 8 > 0 || used_mib(node) < 186 {
+            let mut raw =
+                Raw::connected_as(node, ProtocolVersion::V5, 0, &ballast.len().to_string());
+            raw.send(unended);
+            ballast.push(raw);
+        }
+    }
+    let (mut vehicle, mut operator) = (Client::v5("vehicle"), Client::v5("operator"));
+    vehicle.connect(a.mqtt);
+    vehicle.subscribe(COMMANDS, QoS::ExactlyOnce);
+    vehicle.disconnect();
+    operator.connect(a.mqtt);
+    // Some are more than may be in flight, and some less.
+    let command =
+        |number: usize| format!("{number:0width$}", width = [300, 3_000, 20_000][number % 3]);
+    let mut send = |number| {
+        operator.publish(COMMANDS, &command(number), QoS::ExactlyOnce);
+        operator.settle();
+    };
+    (0..COUNT / 2).for_each(&mut send);
+    for number in 0..COUNT {
+        if number % 20 == 0 {
+            assert!(vehicle.connect(nodes[(number / 20 + 1) % 2].mqtt), "its session is there");
+            (COUNT / 2 + number..COUNT).take(20).for_each(&mut send);
+        }
+        assert!(at_once(&mut vehicle, Client::take).text() == command(number), "{number}");
+    }
+    vehicle.work(millis(500));
+    assert!(vehicle.take().is_none(), "each came once");
+    for node in nodes {
+        assert!(used_mib(node) > 168, "memory stayed short");
+        node.balances();
+    }
 }
