@@ -196,7 +196,7 @@ impl Shard {
             return self.pump_streams(no, left, now);
         }
         spare.lend(&mut conn.out);
-        let mut written = false;
+        let mut written = 0;
         while conn.out_len() < config.output_bytes_high && !left.is_spent() {
             let start = conn.out_len();
             // What expired, or is larger than the client takes, is settled without being sent
@@ -211,17 +211,19 @@ impl Shard {
             match step {
                 Step::Publish(packet_id) => {
                     let sent = first_publish(session, conn, packet_id, turn, (tally, shared), now);
-                    written |= sent.is_some();
+                    written += usize::from(sent.is_some());
                 }
                 Step::PublishAgain(packet_id) => {
-                    written |= send_inflight(session, conn, packet_id, now).is_some();
+                    written += usize::from(send_inflight(session, conn, packet_id, now).is_some());
                 }
-                Step::ReleaseAgain(packet_id) => written |= write_pubrel(conn, packet_id),
+                Step::ReleaseAgain(packet_id) => {
+                    written += usize::from(write_pubrel(conn, packet_id))
+                }
             }
             left.take(1, conn.out_len() - start);
         }
-        if written {
-            self.mark_dirty(id);
+        if written > 0 {
+            turn.dirty.mark(id, &mut conn.grown, written);
         } else {
             spare.take_back(&mut conn.out);
         }

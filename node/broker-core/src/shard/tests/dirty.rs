@@ -1,11 +1,12 @@
 //! The driver is told which outputs should go first.
 
 use bytes::BytesMut;
+use verge_mqtt_proto::AckKind;
 
 use super::bed::Bed;
 use super::client::{Client, post, v5, want};
 use crate::shard::api::Flow::{self, Broadcast, Bulk, Sparse};
-use crate::shard::api::Output;
+use crate::shard::api::{Mail, Output};
 
 /// Topics, and how many want each.
 const WANTED: [(&str, usize); 3] = [("all", 300), ("around", 40), ("one", 2)];
@@ -24,20 +25,27 @@ fn crowded(shards: u16, are_stored: bool) -> (Bed, [Client; 3]) {
     (bed, publishers)
 }
 
-/// Takes packets in one turn of the first shard, and lets its commits and mail come back. For each shard, the flows of
+/// Takes packets at the first shard; its commits come back, and its mail arrives as one. For each shard, the flows of
 /// outputs that follow each other, and how many they are.
 fn flows(bed: &mut Bed, said: &[(Client, BytesMut)]) -> Vec<Vec<(Flow, usize)>> {
     let now = bed.clock();
     for (client, bytes) in said {
         assert_eq!(bed.shards[0].handle_bytes(client.conn, bytes, now), bytes.len());
+        if bed.shards[0].is_turn_full() {
+            bed.shards[0].end_turn(now);
+        }
     }
     bed.shards[0].end_turn(now);
+    let mut mailed = Vec::new();
     while let Some(output) = bed.shards[0].poll_output() {
         if let Output::Commit { ticket, .. } = output {
             bed.shards[0].handle_commit(ticket, Ok(()), now);
-        } else if let Output::Mail { to, mail } = output {
-            bed.shards[usize::from(to.0)].handle_mail(mail, now);
+        } else if let Output::Mail { mail: Mail::Deliver(more), .. } = output {
+            mailed.extend(more);
         }
+    }
+    if let Some(other) = bed.shards.get_mut(1) {
+        other.handle_mail(Mail::Deliver(mailed), now);
     }
     let runs = bed.shards.iter_mut().map(|shard| {
         let flows: Vec<_> = std::iter::from_fn(|| shard.poll_dirty()).map(|it| it.1).collect();
@@ -86,8 +94,20 @@ fn many_packets_for_one_client_are_bulk() {
 }
 
 #[test]
+fn a_queue_that_is_drained_is_bulk() {
+    let mut bed = Bed::new(1);
+    let (reader, writer) =
+        (bed.connect(&v5("reader").receive_maximum(4)), bed.connect(&v5("writer")));
+    bed.send(reader, reader.subscribe(1, want("t", 1)));
+    (1..=8).for_each(|id| bed.send(writer, writer.publish(post("t", "m").q1(id))));
+    let acks = (16_385..16_385 + 4).flat_map(|id| reader.ack(AckKind::Puback, id)).collect();
+    assert_eq!(flows(&mut bed, &[(reader, acks)]), [[(Bulk, 1)]]);
+}
+
+#[test]
 fn security_who_publishes_to_a_crowd_has_shorter_pieces_beside_sparse_flows() {
-    for (beside_sparse, at_once) in [(false, 10), (true, 2)] {
+    // The first finds out who gets them, and a burst follows.
+    for (beside_sparse, at_once) in [(false, 10), (true, 1 + 2)] {
         let (mut bed, [all, ..]) = crowded(1, false);
         let (now, one) = (bed.clock(), all.publish(post("all", "m")));
         bed.shards[0].set_beside_sparse(beside_sparse);
