@@ -148,7 +148,7 @@ pub(super) struct Connections {
     /// How much sooner, since the node goes down.
     sooner: Duration,
     /// Those to be looked after.
-    queue: Queue,
+    pub(super) queue: Queue,
     /// Those that let the others go first.
     last: VecDeque<ConnId>,
     /// Those that have yet to say CONNECT, and let the others go first.

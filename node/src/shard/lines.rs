@@ -39,7 +39,7 @@ const WRITE: usize = 32;
 /// A read counts as so many.
 const READ: usize = WRITE / 2;
 
-/// Beside sparse flows a turn reads about so many bytes of the others: some fifty microseconds.
+/// Beside sparse flows a turn reads about so many bytes of the others: a tenth of a millisecond.
 const BULK_READ_BYTES_MAX: usize = 32 * 1024;
 
 /// Each read counts as so many more.

@@ -24,6 +24,12 @@ const CREDIT_PROVEN: u8 = 4;
 /// While fewer connections wait, all are read in the order in which they became ready.
 const PASSED_MIN: usize = 4;
 
+/// For so many bytes that were read of the others, one more with credit is due.
+const BULK_BYTES_EACH: usize = 2 * 1024;
+
+/// Most of them that are due at once: for all that one connection is read in a turn.
+const DUE_MAX: usize = 128;
+
 /// How often a connection may yet be taken for sparse. It gains one with each sparse message, from it or for it.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Credit(u8);
@@ -70,12 +76,14 @@ fn is_little(bytes: &[u8]) -> bool {
         && (0..PACKETS_MAX).try_fold(0, next).is_none_or(|end| end >= bytes.len())
 }
 
-/// Connections that are to be looked after. Those with credit and the others take turns, so that neither starve.
+/// Connections that are to be looked after. Those with credit and the others take turns by what they cost, so that
+/// neither starve.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     sparse: VecDeque<ConnId>,
     others: VecDeque<ConnId>,
-    was_sparse: bool,
+    /// How many of the former are due before the next of the latter.
+    due: usize,
 }
 
 impl Queue {
@@ -86,8 +94,20 @@ impl Queue {
     }
 
     pub(super) fn pop(&mut self) -> Option<ConnId> {
-        self.was_sparse = !self.sparse.is_empty() && (!self.was_sparse || self.others.is_empty());
-        if self.was_sparse { &mut self.sparse } else { &mut self.others }.pop_front()
+        if self.others.is_empty() {
+            self.sparse.pop_front()
+        } else if self.due > 0 && !self.sparse.is_empty() {
+            self.due -= 1;
+            self.sparse.pop_front()
+        } else {
+            self.due = 1;
+            self.others.pop_front()
+        }
+    }
+
+    /// So many bytes were read of one without credit.
+    pub(super) fn note_bulk(&mut self, bytes: usize) {
+        self.due = DUE_MAX.min(self.due + bytes / BULK_BYTES_EACH);
     }
 
     pub(super) fn len(&self) -> usize {
@@ -125,6 +145,15 @@ mod tests {
             std::iter::from_fn(|| queue.pop()).map(|id| id.0).collect::<Vec<_>>()
         };
         assert_eq!(order(&[0, 0, 1]), [0, 1, 2]);
-        assert_eq!(order(&[0, 0, 0, 0, 0, 1, 1, 1]), [5, 0, 6, 1, 7, 2, 3, 4]);
+        assert_eq!(order(&[0, 0, 0, 0, 0, 1, 1, 1]), [0, 5, 1, 6, 2, 7, 3, 4]);
+    }
+
+    #[test]
+    fn security_a_crowd_with_credit_does_not_wait_for_a_large_read_each() {
+        let mut queue = Queue::default();
+        (0..100).for_each(|id| queue.push(ConnId(id), Credit(u8::from(id >= 4))));
+        assert_eq!(queue.pop(), Some(ConnId(0)));
+        queue.note_bulk(64 * 1024);
+        assert_eq!(std::iter::from_fn(|| queue.pop()).position(|id| id == ConnId(1)), Some(33));
     }
 }

@@ -9,7 +9,7 @@
 //!              ─▶ sparse outputs are written, and some of the others
 //! ```
 //!
-//! What all sockets that are ready brought is one batch. QUIC connections have tasks of their own,
+//! What the sockets that were read brought is one batch. QUIC connections have tasks of their own,
 //! which read and wake the turn; the runtime runs ready tasks in the order they became ready, so
 //! the turn has theirs as well.
 

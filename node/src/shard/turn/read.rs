@@ -81,12 +81,14 @@ impl Driver {
             };
             self.large.note_read(id, count);
             connection.credit.note_read(&self.scratch[left.end..][..count]);
-            self.lines.note_read();
-            if !connection.credit.is_any() {
-                self.lines.note_bulk(count);
-            }
+            let is_bulk = !connection.credit.is_any();
             let now = self.clock.now();
             let moved = connection.transport.moved(now.mono);
+            self.lines.note_read();
+            if is_bulk {
+                self.lines.note_bulk(count);
+                self.connections.queue.note_bulk(count);
+            }
             self.wake_turn();
             // Whole packets may leave something too: the topics of aliases.
             self.note_kept(count);
