@@ -5,8 +5,6 @@
 //! output was given, and by how many others grew for the same *cause*, which is one read of a client, one effect of a
 //! commit, or one message in the mail.
 
-use std::collections::VecDeque;
-
 use super::Shard;
 use super::api::{ConnId, Flow, StreamNo};
 use super::intake::SPARSE_PACKETS;
@@ -26,18 +24,21 @@ pub(super) struct Grown(u8);
 /// caused.
 #[derive(Debug)]
 pub(super) struct Dirty<T> {
-    outputs: VecDeque<(T, Flow)>,
+    /// Emptied when the driver has been told of all, as it is in every turn. A ring costs a tenth more for each subscriber.
+    outputs: Vec<(T, Flow)>,
+    /// Of how many of the first it has been told.
+    told: usize,
     /// How many of the first are of causes that have ended.
     earlier: usize,
 }
 
-impl<T> Dirty<T> {
+impl<T: Copy> Dirty<T> {
     pub(super) fn new() -> Self {
-        Self { outputs: VecDeque::new(), earlier: 0 }
+        Self { outputs: Vec::new(), told: 0, earlier: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.outputs.len()
+        self.outputs.len() - self.told
     }
 
     /// An output was given so many packets, one at least.
@@ -45,7 +46,7 @@ impl<T> Dirty<T> {
     pub(super) fn mark(&mut self, output: T, grown: &mut Grown, packets: usize) {
         if usize::from(grown.0) < SPARSE_PACKETS {
             if grown.0 == 0 {
-                self.outputs.push_back((output, Flow::Sparse));
+                self.outputs.push((output, Flow::Sparse));
             }
             grown.0 += packets.clamp(1, SPARSE_PACKETS) as u8;
         }
@@ -55,21 +56,34 @@ impl<T> Dirty<T> {
     #[inline]
     pub(super) fn end_cause(&mut self) {
         let first = std::mem::replace(&mut self.earlier, self.outputs.len());
-        let count = self.earlier - first;
-        if count > SPARSE_OUTPUTS_MAX {
-            let flow = if count > BULK_OUTPUTS_MAX { Flow::Broadcast } else { Flow::Bulk };
-            self.outputs.range_mut(first..).for_each(|output| output.1 = flow);
+        if self.earlier - first > SPARSE_OUTPUTS_MAX {
+            self.end_wide_cause(first);
         }
     }
 
+    #[inline(never)]
+    fn end_wide_cause(&mut self, first: usize) {
+        let outputs = &mut self.outputs[first..];
+        let flow = if outputs.len() > BULK_OUTPUTS_MAX { Flow::Broadcast } else { Flow::Bulk };
+        outputs.iter_mut().for_each(|output| output.1 = flow);
+    }
+
+    #[inline]
     fn pop(&mut self) -> Option<(T, Flow)> {
-        self.earlier = self.earlier.saturating_sub(1);
-        self.outputs.pop_front()
+        let next = self.outputs.get(self.told).copied();
+        if next.is_some() {
+            self.told += 1;
+        } else {
+            self.outputs.clear();
+            (self.told, self.earlier) = (0, 0);
+        }
+        next
     }
 }
 
 impl Grown {
     /// The flow of an output whose cause has this one. It counts anew.
+    #[inline]
     fn take(&mut self, cause: Flow) -> Flow {
         let is_little = usize::from(std::mem::take(&mut self.0)) < SPARSE_PACKETS;
         if is_little { cause } else { cause.max(Flow::Bulk) }
@@ -77,7 +91,8 @@ impl Grown {
 }
 
 impl Shard {
-    /// The next connection whose output has grown.
+    /// The next connection whose output has grown. A driver asks until there is none.
+    #[inline]
     pub fn poll_dirty(&mut self) -> Option<(ConnId, Flow)> {
         loop {
             let (conn, cause) = self.turn.dirty.pop()?;
