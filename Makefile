@@ -87,6 +87,7 @@ bench: build ## The same work against Verge, a null broker, Mosquitto and rumqtt
 
 bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the node's memory, and the latency of others (docs/load.md).
 	$(CARGO) test --release --workspace --test processes abuse:: -- --nocapture --test-threads 1
+	VERGE_ABUSE_ELSEWHERE=1 $(CARGO) test --release --workspace --test processes abuse::security_thousands -- --nocapture
 	VERGE_ABUSE_APART=1 $(CARGO) test --release --workspace --test processes abuse:: -- --nocapture --test-threads 1
 
 bench-micro: ## Criterion's measurements of codec, session, router and shard; BENCH=name for some of them.

@@ -234,7 +234,10 @@ fn security_thousands_who_connect_at_once_are_served_or_refused() {
     const COUNT: u64 = 20_000;
     let site = Site::new();
     let mut node = site.node("crowded").with(shards()).started();
-    let traffic = Traffic::at(&node);
+    // With this the others are at a node that the crowd leaves alone: what they lose then, they lose to the machine.
+    let idle = std::env::var_os("VERGE_ABUSE_ELSEWHERE");
+    let mut idle = idle.map(|_| site.node("idle").with(shards()).started());
+    let traffic = Traffic::at(idle.as_ref().unwrap_or(&node));
     let before = node.metric("verge_connections_accepted_total", "");
     let (answered, closed) = crowd(&node, COUNT, "connect", &traffic);
     assert_eq!(answered + closed, COUNT);
@@ -242,7 +245,10 @@ fn security_thousands_who_connect_at_once_are_served_or_refused() {
     // On a busy machine some of the crowd speak too long after they opened their sockets.
     let reasons = ["open_files_full", "connect_timeout"];
     assert_eq!(reasons.iter().map(|reason| node.closed_for(reason)).sum::<u64>(), closed);
-    traffic.end(&mut node, "a crowd that connects");
+    match &mut idle {
+        None => traffic.end(&mut node, "a crowd that connects"),
+        Some(idle) => traffic.end(idle, "a crowd that connects to another node"),
+    }
 }
 
 #[test]
