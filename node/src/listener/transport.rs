@@ -72,6 +72,35 @@ pub struct Ready {
     pub ended: bool,
 }
 
+/// Where an output waits for its turn to be written. With a warning it moves up, and keeps the place that it had too.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct InLines {
+    of_warnings: bool,
+    of_others: bool,
+}
+
+impl InLines {
+    /// Whether an output that has grown, by a warning or not, has its place already.
+    #[must_use]
+    pub fn stays(self, has_warning: bool) -> bool {
+        self.of_warnings || (self.of_others && !has_warning)
+    }
+
+    /// It joins the line of warnings, or another.
+    pub fn join(&mut self, of_warnings: bool) {
+        *self.place(of_warnings) = true;
+    }
+
+    /// It leaves that line; whether it stood there.
+    pub fn leave(&mut self, of_warnings: bool) -> bool {
+        std::mem::take(self.place(of_warnings))
+    }
+
+    fn place(&mut self, of_warnings: bool) -> &mut bool {
+        if of_warnings { &mut self.of_warnings } else { &mut self.of_others }
+    }
+}
+
 impl Socket {
     /// A socket registered with the present runtime.
     #[must_use]

@@ -22,7 +22,7 @@ use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
 use super::owed::Owed;
 use super::sparse::{Credit, Queue};
-use crate::listener::transport::{Held, Ready, Transport};
+use crate::listener::transport::{Held, InLines, Ready, Transport};
 use crate::listener::{self, Bench, Place};
 
 /// How long a closed connection may take to read its last packet and end its side.
@@ -51,8 +51,8 @@ pub(super) struct Connection {
     /// The transport took less than there was; it goes on when it is writable. Only then it is in
     /// [`Connections::owed`].
     pub(super) write_blocked: bool,
-    /// Whether it stands in one of the [lines](super::lines).
-    pub(super) in_line: bool,
+    /// In which of the [lines](super::lines) it stands.
+    pub(super) in_lines: InLines,
     /// Whether it waits among [large](super::large) outputs.
     pub(super) is_large: bool,
     /// Whether it is not read from until large outputs are written.
@@ -107,14 +107,13 @@ impl Connection {
         held
     }
 
-    /// One of its outputs stands in no line any more; whether it is to be written now.
-    pub(super) fn leave_line(&mut self, stream: StreamNo) -> bool {
+    /// One of its outputs leaves the line of warnings, or its other one; whether it is to be written now.
+    pub(super) fn leave_line(&mut self, stream: StreamNo, of_warnings: bool) -> bool {
         if stream.is_control() {
-            self.in_line = false;
-            return !self.is_large;
+            return self.in_lines.leave(of_warnings) && !self.is_large;
         }
         let Transport::Quic(transport) = &mut self.transport else { return false };
-        transport.streams().get_mut(stream).is_some_and(|it| std::mem::take(&mut it.in_line))
+        transport.streams().get_mut(stream).is_some_and(|it| it.in_lines.leave(of_warnings))
     }
 
     /// Whether it floods, and it is not its turn.
@@ -181,7 +180,7 @@ impl Connections {
             _place: place,
             bench,
             write_blocked: false,
-            in_line: false,
+            in_lines: InLines::default(),
             is_large: false,
             behind_large: false,
             floods: false,

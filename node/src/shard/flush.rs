@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use bytes::Buf as _;
 use socket2::SockRef;
 use tokio::io::ReadBuf;
-use verge_broker_core::shard::api::{ConnId, Flow, Pieces, StreamNo};
+use verge_broker_core::shard::api::{ConnId, Flow, Growth, Pieces, StreamNo};
 use verge_model::Now;
 use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
@@ -28,11 +28,11 @@ impl Driver {
     /// Writes sparse outputs, and some of those that [wait](super::lines).
     pub(super) fn flush(&mut self, now: Now) {
         let mut has_written = false;
-        while let Some((id, flow)) = self.core.poll_dirty() {
-            has_written |= self.write_or_wait(id, flow, now);
+        while let Some((id, growth)) = self.core.poll_dirty() {
+            has_written |= self.write_or_wait(id, growth, now);
         }
-        while let Some((id, stream, flow)) = self.core.poll_dirty_stream() {
-            self.write_stream_or_wait(id, stream, flow, now);
+        while let Some((id, stream, growth)) = self.core.poll_dirty_stream() {
+            self.write_stream_or_wait(id, stream, growth, now);
         }
         if has_written && self.has_unwritten() && self.lines.is_beside_sparse() {
             self.courtesy.offer();
@@ -56,7 +56,7 @@ impl Driver {
     }
 
     /// A connection's output has grown; true if it is written at once.
-    fn write_or_wait(&mut self, id: ConnId, flow: Flow, now: Now) -> bool {
+    fn write_or_wait(&mut self, id: ConnId, mut growth: Growth, now: Now) -> bool {
         let (Some(connection), Some(out)) = (self.connections.get_mut(id), self.core.unwritten(id))
         else {
             return false;
@@ -66,50 +66,51 @@ impl Driver {
         } else if out.remaining() >= LARGE_BYTES {
             connection.is_large = true;
             self.large.push(id);
-        } else if connection.in_line {
+        } else if connection.in_lines.stays(growth.has_warning) {
             self.lines.note_grown();
             if out.remaining() >= self.waiting_bytes_max() {
                 self.write(id, now);
             }
         } else {
             self.large.note_small();
-            if flow == Flow::Sparse && sparse::is_message(out.chunk()) {
+            if growth.flow == Flow::Sparse && sparse::is_message(out.chunk()) {
                 self.lines.note_sparse_message(&mut connection.credit, now.mono);
             }
-            let flow =
-                if flow == Flow::Bulk && connection.credit.spend() { Flow::Sparse } else { flow };
-            connection.in_line = !self.lines.passes((id, StreamNo::CONTROL), flow);
-            if !connection.in_line {
+            if growth.flow == Flow::Bulk && connection.credit.spend() {
+                growth.flow = Flow::Sparse;
+            }
+            if self.lines.passes((id, StreamNo::CONTROL), growth) {
                 self.write(id, now);
                 return true;
             }
+            connection.in_lines.join(growth.has_warning);
         }
         false
     }
 
     /// A stream's output has grown. A large one does not wait, since nothing would hold its publisher back.
-    fn write_stream_or_wait(&mut self, id: ConnId, no: StreamNo, flow: Flow, now: Now) {
+    fn write_stream_or_wait(&mut self, id: ConnId, no: StreamNo, growth: Growth, now: Now) {
         let Some(out) = self.core.stream_output(id, no) else { return };
         let is_message = sparse::is_message(out.unwritten().chunk());
         if out.len() >= self.waiting_bytes_max() {
             self.write_stream(id, no, now);
-        } else if self.stream(id, no).is_none_or(|stream| stream.in_line) {
+        } else if self.stream(id, no).is_none_or(|it| it.in_lines.stays(growth.has_warning)) {
             self.lines.note_grown();
-        } else if self.lines.passes((id, no), flow) {
+        } else if self.lines.passes((id, no), growth) {
             if is_message && let Some(connection) = self.connections.get_mut(id) {
                 self.lines.note_sparse_message(&mut connection.credit, now.mono);
             }
             self.write_stream(id, no, now);
         } else if let Some(stream) = self.stream(id, no) {
-            stream.in_line = true;
+            stream.in_lines.join(growth.has_warning);
         }
     }
 
     /// Writes outputs that stand in the lines while the turn has room.
     fn write_lines(&mut self, now: Now) {
         let mut sparingly = false;
-        while let Some((id, stream)) = self.lines.pop(sparingly, |id, stream| {
-            self.connections.get_mut(id).is_some_and(|it| it.leave_line(stream))
+        while let Some((id, stream)) = self.lines.pop(sparingly, |(id, stream), of_warnings| {
+            self.connections.get_mut(id).is_some_and(|it| it.leave_line(stream, of_warnings))
         }) {
             if stream.is_control() {
                 self.write(id, now);

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //!              ┌ sparse ─────────────────────────────▶ at once
-//! an output ───┼ bulk ──────▶ a line ─┐
-//!   has grown  ├ broadcast ─▶ a line ─┴──────────────▶ a few of each in a turn
+//! an output ───┼ with a warning ─▶ a line ────────────▶ before the other two
+//!   has grown  ├ bulk ───────────▶ a line ─┐
+//!              ├ broadcast ──────▶ a line ─┴─────────▶ a few of each in a turn
 //!              └ of 16 KiB or more ──▶ `large` ──────▶ so many bytes in a turn
 //! ```
 //!
@@ -14,7 +15,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use verge_broker_core::shard::api::{ConnId, Flow, StreamNo};
+use verge_broker_core::shard::api::{ConnId, Flow, Growth, StreamNo};
 use verge_model::Millis;
 
 use super::sparse::Credit;
@@ -25,8 +26,16 @@ const SPARSE_MAX: usize = 128;
 /// Writes of each line in a turn, some ten microseconds each. To begin a turn takes two.
 const WRITES: usize = 16;
 
-/// As many beside sparse flows, of bulk and of broadcasts. The sockets of a crowd are in no cache.
-const WRITES_BESIDE_SPARSE: [usize; 2] = [8, 4];
+/// As many beside sparse flows, of warnings, bulk and broadcasts. The sockets of a crowd are in no cache.
+const WRITES_BESIDE_SPARSE: [usize; 3] = [WRITES, 8, 4];
+
+/// And as few as leave none of them standing.
+const WRITES_SPARINGLY: [usize; 3] = [WRITES, 1, 1];
+
+/// The lines, in the order in which a turn writes them.
+const WARNINGS: usize = 0;
+const BULK: usize = 1;
+const BROADCASTS: usize = 2;
 
 /// For so long after a sparse message another is expected: a vehicle that stands sends one a second
 /// (ETSI EN 302 637-2, `T_GenCamMax`).
@@ -45,11 +54,11 @@ const BULK_READ_BYTES_MAX: usize = 32 * 1024;
 /// Each read counts as so many more.
 const READ_BYTES_EACH: usize = 2 * 1024;
 
-/// The two lines. The driver sees to it that an output stands in them once at most.
+/// The lines. The driver sees to it that an output stands once at most among warnings, and once among the others.
 #[derive(Debug, Default)]
 pub(super) struct Lines {
-    /// Bulk and broadcasts, and how many of each this turn has written.
-    lines: [(VecDeque<(ConnId, StreamNo)>, usize); 2],
+    /// Each, and how many of it this turn has written.
+    lines: [(VecDeque<(ConnId, StreamNo)>, usize); 3],
     /// Sparse outputs that this turn has written.
     sparse: usize,
     /// What else it has done.
@@ -63,12 +72,17 @@ pub(super) struct Lines {
 
 impl Lines {
     /// Whether an output is written at once. If not, it has joined a line.
-    pub(super) fn passes(&mut self, output: (ConnId, StreamNo), flow: Flow) -> bool {
-        let passes = flow == Flow::Sparse && self.sparse < SPARSE_MAX;
+    pub(super) fn passes(&mut self, output: (ConnId, StreamNo), growth: Growth) -> bool {
+        let passes = growth.flow == Flow::Sparse && self.sparse < SPARSE_MAX;
         if passes {
             self.sparse += 1;
         } else {
-            self.lines[usize::from(flow == Flow::Broadcast)].0.push_back(output);
+            let line = match growth {
+                Growth { has_warning: true, .. } => WARNINGS,
+                Growth { flow: Flow::Sparse | Flow::Bulk, .. } => BULK,
+                Growth { flow: Flow::Broadcast, .. } => BROADCASTS,
+            };
+            self.lines[line].0.push_back(output);
         }
         passes
     }
@@ -106,26 +120,28 @@ impl Lines {
         self.is_beside_sparse && self.bulk_read >= BULK_READ_BYTES_MAX
     }
 
-    /// Who is next, if the turn has room. With `sparingly` that is only what the lines have earned, and one write.
-    /// Those for which `leaves` is false have nothing to write any more, and do not count.
+    /// Who is next, if the turn has room. With `sparingly`, or while warnings wait, the other lines have only what they
+    /// have earned, and one write. `leaves` is told whether an output leaves the line of warnings; those for which it is
+    /// false have nothing to write any more, and do not count.
     pub(super) fn pop(
         &mut self,
         sparingly: bool,
-        mut leaves: impl FnMut(ConnId, StreamNo) -> bool,
+        mut leaves: impl FnMut((ConnId, StreamNo), bool) -> bool,
     ) -> Option<(ConnId, StreamNo)> {
+        let sparingly = sparingly || !self.lines[WARNINGS].0.is_empty();
         let least = match (sparingly, self.is_beside_sparse) {
-            (true, _) => [1; 2],
+            (true, _) => WRITES_SPARINGLY,
             (false, true) => WRITES_BESIDE_SPARSE,
-            (false, false) => [WRITES; 2],
+            (false, false) => [WRITES; 3],
         };
         let earned = self.sparse + self.others / WRITE;
-        for ((line, written), least) in self.lines.iter_mut().zip(least) {
-            while *written < least.max(earned)
-                && let Some((id, stream)) = line.pop_front()
+        for (number, (line, written)) in self.lines.iter_mut().enumerate() {
+            while *written < least[number].max(earned)
+                && let Some(output) = line.pop_front()
             {
-                if leaves(id, stream) {
+                if leaves(output, number == WARNINGS) {
                     *written += 1;
-                    return Some((id, stream));
+                    return Some(output);
                 }
             }
         }
@@ -146,19 +162,26 @@ impl Lines {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::listener::transport::InLines;
 
-    /// With a thousand in each line; the number of a connection is that of its line.
+    /// With a thousand of bulk and of broadcasts.
     fn busy() -> Lines {
         let mut lines = Lines::default();
-        for (id, flow) in [(1, Flow::Broadcast), (0, Flow::Bulk)] {
-            assert!((0..1_000).all(|_| !lines.passes((ConnId(id), StreamNo::CONTROL), flow)));
-        }
+        assert_eq!(grow(&mut lines, BROADCASTS, Flow::Broadcast, 1_000), 0);
+        assert_eq!(grow(&mut lines, BULK, Flow::Bulk, 1_000), 0);
         lines
     }
 
+    /// How many of so many outputs pass. The number of their connection is that of the line they would join.
+    fn grow(lines: &mut Lines, line: usize, flow: Flow, count: usize) -> usize {
+        let output = (ConnId(line as u64), StreamNo::CONTROL);
+        let growth = Growth { flow, has_warning: line == WARNINGS };
+        (0..count).filter(|_| lines.passes(output, growth)).count()
+    }
+
     /// How many of each a turn writes.
-    fn turn(lines: &mut Lines, sparingly: bool, now: u64) -> [usize; 2] {
-        let mut written = [0; 2];
+    fn turn(lines: &mut Lines, sparingly: bool, now: u64) -> [usize; 3] {
+        let mut written = [0; 3];
         while let Some((id, _)) = lines.pop(sparingly, |_, _| true) {
             written[id.0 as usize] += 1;
         }
@@ -174,23 +197,44 @@ mod tests {
             lines.note_bulk(BULK_READ_BYTES_MAX);
             (lines.has_read_enough(), turn(&mut lines, false, now))
         };
-        assert_eq!(after(3, 0), (false, [16, 16]), "they may be chance");
-        assert_eq!([after(1, 0), after(0, 1_000), after(0, 2_000)], [(true, [8, 4]); 3]);
-        assert_eq!(after(0, 2_000), (false, [16, 16]));
+        assert_eq!(after(3, 0), (false, [0, 16, 16]), "they may be chance");
+        assert_eq!([after(1, 0), after(0, 1_000), after(0, 2_000)], [(true, [0, 8, 4]); 3]);
+        assert_eq!(after(0, 2_000), (false, [0, 16, 16]));
+    }
+
+    #[test]
+    fn security_warnings_go_first_and_a_flood_of_them_stops_no_other_line() {
+        let mut lines = busy();
+        assert_eq!(grow(&mut lines, WARNINGS, Flow::Broadcast, 40), 0);
+        let turns = [false, true, false].map(|sparingly| turn(&mut lines, sparingly, 0));
+        assert_eq!(turns, [[16, 1, 1], [16, 1, 1], [8, 16, 16]]);
+        assert_eq!(grow(&mut lines, WARNINGS, Flow::Sparse, 130), SPARSE_MAX);
+        assert_eq!(turn(&mut lines, false, 0)[WARNINGS], 2);
+    }
+
+    #[test]
+    fn an_output_that_waits_moves_up_with_a_warning_once() {
+        let stays = |places: InLines| [false, true].map(|has_warning| places.stays(has_warning));
+        let mut places = InLines::default();
+        assert_eq!(stays(places), [false, false]);
+        places.join(false);
+        assert_eq!(stays(places), [true, false]);
+        places.join(true);
+        assert_eq!(stays(places), [true, true]);
+        assert!(places.leave(true) && !places.leave(true));
+        assert_eq!(stays(places), [true, false], "its old place is yet to come");
     }
 
     #[test]
     fn security_whatever_keeps_a_shard_busy_the_lines_have_their_share() {
         let mut lines = busy();
-        assert_eq!(turn(&mut lines, true, 0), [1, 1]);
+        assert_eq!(turn(&mut lines, true, 0), [0, 1, 1]);
         (0..100).for_each(|_| lines.note_read());
-        assert_eq!(turn(&mut lines, true, 0), [50, 50]);
+        assert_eq!(turn(&mut lines, true, 0), [0, 50, 50]);
         (0..3_200).for_each(|_| lines.note_grown());
-        assert_eq!(turn(&mut lines, false, 0), [100, 100]);
-        let passed =
-            (0..200).filter(|_| lines.passes((ConnId(0), StreamNo::CONTROL), Flow::Sparse));
-        assert_eq!(passed.count(), SPARSE_MAX);
-        assert_eq!(turn(&mut lines, false, 0), [SPARSE_MAX; 2]);
+        assert_eq!(turn(&mut lines, false, 0), [0, 100, 100]);
+        assert_eq!(grow(&mut lines, BULK, Flow::Sparse, 200), SPARSE_MAX);
+        assert_eq!(turn(&mut lines, false, 0), [0, SPARSE_MAX, SPARSE_MAX]);
         assert_eq!(lines.pop(true, |_, _| false), None);
         assert!(lines.is_empty(), "those that are gone take no turn");
     }

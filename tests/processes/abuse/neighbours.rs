@@ -10,6 +10,7 @@ use super::quic_crowd::{Crowd, subscribe_on, subscribe_to};
 use super::{V5, read_until, subscribe};
 use crate::bad_input::Raw;
 use crate::node::Node;
+use crate::ports;
 use crate::quic::Road;
 use crate::site::Site;
 use crate::time::{millis, pause, until};
@@ -21,7 +22,7 @@ const CROWD: usize = 400;
 const STREAM_WINDOW: u32 = 64 * 1024;
 
 #[test]
-fn security_a_warning_passes_a_broadcast_that_came_before_it() {
+fn security_a_message_for_a_few_passes_a_broadcast_that_came_before_it() {
     let site = Site::new();
     let node = site.node("busy").with(["node.shards=1"]).started();
     let topic = |number| match number {
@@ -30,24 +31,35 @@ fn security_a_warning_passes_a_broadcast_that_came_before_it() {
         _ => "all",
     };
     let crowd: Vec<_> = (0..CROWD).map(|number| subscriber(&node, number, topic(number))).collect();
-    let mut sources = ["all", "around", "one"].map(|id| (Raw::connected_as(&node, V5, 0, id), id));
-    // The kernel tells of sockets in the order in which they became ready.
-    let watch = epoll::create(CreateFlags::CLOEXEC).unwrap();
-    for (number, raw) in (0..).zip(&crowd) {
-        let once = EventFlags::IN | EventFlags::ONESHOT;
-        epoll::add(&watch, &raw.0, EventData::new_u64(number), once).unwrap();
-    }
-    node.signal("STOP");
-    sources.iter_mut().for_each(|(raw, topic)| raw.send(&transient(topic, b"m")));
-    node.signal("CONT");
-    let (mut events, mut order) = (EventVec::with_capacity(CROWD), Vec::new());
-    until("all have theirs", || {
-        epoll::wait(&watch, &mut events, 0).unwrap();
-        order.extend(events.iter().map(|event| topic(event.data.u64() as usize)));
-        order.len() == CROWD
-    });
-    let last = |topic| order.iter().rposition(|it| *it == topic).unwrap();
+    let order = order_of_writes(&node, &crowd, &["all", "around", "one"]);
+    let last = |wanted| order.iter().rposition(|number| topic(*number) == wanted).unwrap();
     assert!(last("one") < 50 && last("around") < 100, "{} {}", last("one"), last("around"));
+}
+
+#[test]
+fn security_a_warning_for_a_crowd_passes_a_broadcast_that_came_before_it() {
+    const WARNED: usize = 150;
+    let (site, mqtt) = (Site::new(), ports::free());
+    let toml = format!(
+        "[[listeners]]\nurl = \"tcp://{mqtt}\"\n\
+         [[topics]]\nfilter = \"denm\"\nclass = \"safety\"\n"
+    );
+    let node = site.configured("busy", mqtt, &toml).with(["node.shards=1"]).started();
+    // Those who are warned are sent the broadcast too, and are every other of its subscribers.
+    let is_warned = |number: usize| number % 2 == 1 && number < 2 * WARNED;
+    let mut crowd: Vec<_> = (0..CROWD).map(|number| subscriber(&node, number, "all")).collect();
+    for (_, raw) in crowd.iter_mut().enumerate().filter(|(number, _)| is_warned(*number)) {
+        subscribe_at(raw, "denm");
+    }
+    let order = order_of_writes(&node, &crowd, &["all", "denm"]);
+    let last = order.iter().rposition(|number| is_warned(*number)).unwrap();
+    assert!(last < WARNED + 50, "{last}");
+    for (number, raw) in crowd.iter_mut().enumerate() {
+        gets(raw, &transient("all", b"m"));
+        if is_warned(number) {
+            gets(raw, &transient("denm", b"m"));
+        }
+    }
 }
 
 #[test]
@@ -157,11 +169,44 @@ fn over_quic(road: &Road) -> Traffic {
     })
 }
 
+/// The node finds one message for each topic waiting, of a source each; the order in which the crowd is first written to.
+fn order_of_writes(node: &Node, crowd: &[Raw], topics: &[&str]) -> Vec<usize> {
+    let mut sources: Vec<_> =
+        topics.iter().map(|topic| (Raw::connected_as(node, V5, 0, topic), topic)).collect();
+    // The kernel tells of sockets in the order in which they became ready.
+    let watch = epoll::create(CreateFlags::CLOEXEC).expect("an epoll can be made");
+    for (number, raw) in (0..).zip(crowd) {
+        let once = EventFlags::IN | EventFlags::ONESHOT;
+        epoll::add(&watch, &raw.0, EventData::new_u64(number), once).expect("it is a socket");
+    }
+    node.signal("STOP");
+    // The thread that takes the signal stops the others, when it has a processor.
+    until("all its threads stand", || {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", node.pid())).expect("it runs");
+        let mut states =
+            threads.flatten().flat_map(|it| std::fs::read_to_string(it.path().join("status")));
+        states.all(|status| status.contains("State:\tT"))
+    });
+    sources.iter_mut().for_each(|(raw, topic)| raw.send(&transient(topic, b"m")));
+    node.signal("CONT");
+    let (mut events, mut order) = (EventVec::with_capacity(crowd.len()), Vec::new());
+    until("all have theirs", || {
+        epoll::wait(&watch, &mut events, 0).expect("it is an epoll");
+        order.extend(events.iter().map(|event| event.data.u64() as usize));
+        order.len() == crowd.len()
+    });
+    order
+}
+
 fn subscriber(node: &Node, number: usize, topic: &str) -> Raw {
     let mut raw = Raw::connected_as(node, V5, 0, &format!("one-{number}"));
-    raw.send(&subscribe(1, std::iter::once(topic.to_owned()), 0));
-    read_until(&mut raw, |packet| matches!(packet, Packet::Suback(_)));
+    subscribe_at(&mut raw, topic);
     raw
+}
+
+fn subscribe_at(raw: &mut Raw, topic: &str) {
+    raw.send(&subscribe(1, std::iter::once(topic.to_owned()), 0));
+    read_until(raw, |packet| matches!(packet, Packet::Suback(_)));
 }
 
 /// So many messages of the size of a CAM, each another.

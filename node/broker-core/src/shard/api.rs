@@ -537,6 +537,15 @@ pub struct SoFar {
     pub dirty: usize,
 }
 
+/// How an output has grown since the driver was last told of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Growth {
+    /// How much work it is part of.
+    pub flow: Flow,
+    /// Whether it was given a message of the class `safety`.
+    pub has_warning: bool,
+}
+
 /// How much work an output is part of, least first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Flow {

@@ -204,6 +204,7 @@ impl Shard {
             count += 1;
         }
         self.tally.passed(qos, class, count);
+        conn.grown.note_class(class);
         self.turn.dirty.mark(conn.id, &mut conn.grown, count);
     }
 }

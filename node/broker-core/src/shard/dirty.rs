@@ -5,8 +5,10 @@
 //! output was given, and by how many others grew for the same *cause*, which is one read of a client, one effect of a
 //! commit, or one message in the mail.
 
+use verge_model::Class;
+
 use super::Shard;
-use super::api::{ConnId, Flow, StreamNo};
+use super::api::{ConnId, Flow, Growth, StreamNo};
 use super::intake::SPARSE_PACKETS;
 use super::streams::api::Via;
 
@@ -16,7 +18,8 @@ const SPARSE_OUTPUTS_MAX: usize = 8;
 /// Most of one that is no broadcast: the vehicles around one.
 const BULK_OUTPUTS_MAX: usize = 128;
 
-/// Packets that an output was given since the driver was told of it.
+/// What an output was given since the driver was told of it, in the one byte that a connection has to spare: the lowest
+/// bit says that there was a warning, the others count packets, up to [`SPARSE_PACKETS`] or a little more.
 #[derive(Debug, Default)]
 pub(super) struct Grown(u8);
 
@@ -24,7 +27,7 @@ pub(super) struct Grown(u8);
 /// caused.
 #[derive(Debug)]
 pub(super) struct Dirty<T> {
-    /// Emptied when the driver has been told of all, as it is in every turn. A ring costs a tenth more for each subscriber.
+    /// Emptied when the driver has been told of all, as it is in every turn.
     outputs: Vec<(T, Flow)>,
     /// Of how many of the first it has been told.
     told: usize,
@@ -44,11 +47,11 @@ impl<T: Copy> Dirty<T> {
     /// An output was given so many packets, one at least.
     #[inline]
     pub(super) fn mark(&mut self, output: T, grown: &mut Grown, packets: usize) {
-        if usize::from(grown.0) < SPARSE_PACKETS {
-            if grown.0 == 0 {
+        if grown.packets() < SPARSE_PACKETS {
+            if grown.packets() == 0 {
                 self.outputs.push((output, Flow::Sparse));
             }
-            grown.0 += packets.clamp(1, SPARSE_PACKETS) as u8;
+            grown.0 += (packets.clamp(1, SPARSE_PACKETS) as u8) << 1;
         }
     }
 
@@ -82,18 +85,30 @@ impl<T: Copy> Dirty<T> {
 }
 
 impl Grown {
-    /// The flow of an output whose cause has this one. It counts anew.
+    /// A message of this class is written to the output.
     #[inline]
-    fn take(&mut self, cause: Flow) -> Flow {
-        let is_little = usize::from(std::mem::take(&mut self.0)) < SPARSE_PACKETS;
-        if is_little { cause } else { cause.max(Flow::Bulk) }
+    pub(super) fn note_class(&mut self, class: Class) {
+        self.0 |= u8::from(class == Class::Safety);
+    }
+
+    /// The growth of an output whose cause has this flow. It counts anew.
+    #[inline]
+    fn take(&mut self, cause: Flow) -> Growth {
+        let grown = std::mem::take(self);
+        let flow = if grown.packets() < SPARSE_PACKETS { cause } else { cause.max(Flow::Bulk) };
+        Growth { flow, has_warning: grown.0 & 1 == 1 }
+    }
+
+    #[inline]
+    fn packets(&self) -> usize {
+        usize::from(self.0 >> 1)
     }
 }
 
 impl Shard {
     /// The next connection whose output has grown. A driver asks until there is none.
     #[inline]
-    pub fn poll_dirty(&mut self) -> Option<(ConnId, Flow)> {
+    pub fn poll_dirty(&mut self) -> Option<(ConnId, Growth)> {
         loop {
             let (conn, cause) = self.turn.dirty.pop()?;
             if let Some(state) = self.conns.get_mut(&conn) {
@@ -103,7 +118,7 @@ impl Shard {
     }
 
     /// The next stream beside control streams whose output has grown.
-    pub fn poll_dirty_stream(&mut self) -> Option<(ConnId, StreamNo, Flow)> {
+    pub fn poll_dirty_stream(&mut self) -> Option<(ConnId, StreamNo, Growth)> {
         loop {
             let (via @ Via { conn, stream }, cause) = self.turn.dirty_streams.pop()?;
             if let Some(state) = self.stream_mut(via) {

@@ -137,6 +137,9 @@ pub(super) fn write_publish(
     publish: &mut Publish<'_>,
     kept: Option<&Bytes>,
 ) -> bool {
+    if stream.is_control() {
+        conn.grown.note_class(class);
+    }
     let shared = kept.filter(|payload| is_shared(payload));
     let version = conn.version();
     let limit = conn.machine.client_packet_bytes_max();

@@ -2,6 +2,7 @@
 //! output. Nobody keeps such a message, so it has no name, no stamp and no copy of its own.
 
 use bytes::{Bytes, BytesMut};
+use verge_model::Class;
 use verge_mqtt_proto::{Encode, InboundPublish, PacketId, Publish, QoS};
 
 use super::Shard;
@@ -40,7 +41,8 @@ impl Frames {
     }
 
     /// Writes the packet, if the client takes packets of its size.
-    pub(super) fn write(&mut self, conn: &mut Conn, publish: &Publish<'_>) -> bool {
+    pub(super) fn write(&mut self, conn: &mut Conn, class: Class, publish: &Publish<'_>) -> bool {
+        conn.grown.note_class(class);
         if let Some(payload) = self.shared(publish.payload) {
             return conn.write_shared(publish, payload);
         }
@@ -93,7 +95,7 @@ impl Shard {
                 && conn.aliases.is_none()
                 && stream.is_control()
             {
-                self.frames.write(conn, publish)
+                self.frames.write(conn, topic.rules.class, publish)
             } else {
                 let mut own = publish();
                 identify(&mut own, found);

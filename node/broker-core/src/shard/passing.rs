@@ -145,7 +145,7 @@ impl Shard {
         spare.lend(&mut conn.out);
         let is_alike = found.subscription_ids.is_empty() && conn.aliases.is_none();
         let written = if is_alike && topic.matches.locals.len() > 1 {
-            frames.write(conn, &publish)
+            frames.write(conn, class, &publish)
         } else {
             identify(&mut publish, found);
             let shared = frames.shared(inbound.payload);

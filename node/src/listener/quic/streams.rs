@@ -21,6 +21,7 @@ use verge_mqtt_proto::ReasonCode;
 
 use super::endpoint::{self, STREAM_WINDOW};
 use super::kept::Kept;
+use crate::listener::transport::InLines;
 
 /// Bidirectional streams a client may have open once it uses them.
 const BIDI_STREAMS_RAISED: u32 = 32;
@@ -57,8 +58,8 @@ pub struct Stream {
     pub blocked_since: Option<Millis>,
     /// Whether somebody looks after [`Stream::blocked_since`].
     pub watched: bool,
-    /// Whether it waits for its turn to be written to.
-    pub in_line: bool,
+    /// Where it waits for its turn to be written to.
+    pub in_lines: InLines,
     /// Datagrams the client had sent when it was looked after last.
     pub heard: Option<u64>,
     /// The last bytes, before FIN.
@@ -262,7 +263,7 @@ impl Stream {
             send,
             blocked_since: None,
             watched: false,
-            in_line: false,
+            in_lines: InLines::default(),
             heard: None,
             last: None,
             priority: 0,

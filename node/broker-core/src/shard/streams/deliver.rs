@@ -93,6 +93,7 @@ impl Conn {
         class: Class,
     ) -> Option<&mut Pieces> {
         let state = self.streams.as_mut()?.table.get_mut(&stream)?;
+        state.grown.note_class(class);
         state.class = match state.class {
             Some(other) if !state.out.is_empty() => Some(other.min(class)),
             Some(_) | None => Some(class),

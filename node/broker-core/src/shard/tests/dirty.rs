@@ -1,12 +1,15 @@
 //! The driver is told which outputs should go first.
 
 use bytes::BytesMut;
-use verge_mqtt_proto::AckKind;
+use verge_model::Class;
+use verge_mqtt_proto::{AckKind, TopicFilter};
 
 use super::bed::Bed;
 use super::client::{Client, post, v5, want};
+use crate::rule::{TopicRule, TopicRules};
 use crate::shard::api::Flow::{self, Broadcast, Bulk, Sparse};
 use crate::shard::api::{Mail, Output};
+use crate::shared::NodeShared;
 
 /// Topics, and how many want each.
 const WANTED: [(&str, usize); 3] = [("all", 300), ("around", 40), ("one", 2)];
@@ -25,9 +28,8 @@ fn crowded(shards: u16, are_stored: bool) -> (Bed, [Client; 3]) {
     (bed, publishers)
 }
 
-/// Takes packets at the first shard; its commits come back, and its mail arrives as one. For each shard, the flows of
-/// outputs that follow each other, and how many they are.
-fn flows(bed: &mut Bed, said: &[(Client, BytesMut)]) -> Vec<Vec<(Flow, usize)>> {
+/// Takes packets at the first shard; its commits come back, and its mail arrives as one.
+fn take(bed: &mut Bed, said: &[(Client, BytesMut)]) {
     let now = bed.clock();
     for (client, bytes) in said {
         assert_eq!(bed.shards[0].handle_bytes(client.conn, bytes, now), bytes.len());
@@ -47,8 +49,13 @@ fn flows(bed: &mut Bed, said: &[(Client, BytesMut)]) -> Vec<Vec<(Flow, usize)>> 
     if let Some(other) = bed.shards.get_mut(1) {
         other.handle_mail(Mail::Deliver(mailed), now);
     }
+}
+
+/// After that, for each shard, the flows of outputs that follow each other, and how many they are.
+fn flows(bed: &mut Bed, said: &[(Client, BytesMut)]) -> Vec<Vec<(Flow, usize)>> {
+    take(bed, said);
     let runs = bed.shards.iter_mut().map(|shard| {
-        let flows: Vec<_> = std::iter::from_fn(|| shard.poll_dirty()).map(|it| it.1).collect();
+        let flows: Vec<_> = std::iter::from_fn(|| shard.poll_dirty()).map(|it| it.1.flow).collect();
         flows.chunk_by(Flow::eq).map(|run| (run[0], run.len())).collect()
     });
     runs.collect()
@@ -102,6 +109,39 @@ fn a_queue_that_is_drained_is_bulk() {
     (1..=8).for_each(|id| bed.send(writer, writer.publish(post("t", "m").q1(id))));
     let acks = (16_385..16_385 + 4).flat_map(|id| reader.ack(AckKind::Puback, id)).collect();
     assert_eq!(flows(&mut bed, &[(reader, acks)]), [[(Bulk, 1)]]);
+}
+
+#[test]
+fn an_output_tells_of_a_warning_whichever_way_that_came() {
+    fn setup(mut shared: NodeShared) -> NodeShared {
+        let rule = TopicRule::new(TopicFilter::parse("denm").unwrap());
+        let rules = vec![TopicRule { class: Some(Class::Safety), ..rule }];
+        shared.rules = TopicRules::compile(rules).unwrap();
+        shared
+    }
+    // Passed on by itself and in a burst, at QoS 1, and by way of the store.
+    for (qos, count, is_stored) in [(0, 1, false), (0, 9, false), (1, 1, false), (1, 1, true)] {
+        let mut bed = Bed::configured(1, setup);
+        let [source, plain, streaming] = ["source", "plain", "streaming"]
+            .map(|id| bed.connect(&if is_stored { v5(id).persistent() } else { v5(id) }));
+        bed.send(plain, plain.subscribe(1, want("+", qos)));
+        // No burst goes to a client with streams.
+        if count == 1 {
+            let data = bed.open_data(streaming, 4);
+            bed.send_on(data, streaming.subscribe(1, want("+", qos)));
+        }
+        for (id, topic) in (1..).zip(["cam", "denm", "denm", "cam"]) {
+            let one = if qos == 0 { post(topic, "m") } else { post(topic, "m").q1(id) };
+            take(&mut bed, &[(source, source.publish(one).repeat(count)[..].into())]);
+            let shard = &mut bed.shards[0];
+            let mut told: Vec<_> = std::iter::from_fn(|| shard.poll_dirty()).collect();
+            told.extend(std::iter::from_fn(|| shard.poll_dirty_stream()).map(|it| (it.0, it.2)));
+            told.retain(|(conn, _)| *conn != source.conn);
+            let told: Vec<_> = told.iter().map(|it| it.1.has_warning).collect();
+            let subscribers = if count == 1 { 2 } else { 1 };
+            assert_eq!(told, vec![topic == "denm"; subscribers], "{qos} {count} {is_stored} {id}");
+        }
+    }
 }
 
 #[test]
