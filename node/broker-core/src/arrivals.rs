@@ -17,7 +17,7 @@
 //! nothing else: all that is new comes to the session itself.
 //!
 //! What crossed a border was planned anew on its way, and says nothing of its first sender's routes. For a session
-//! that crossed one too, stamps decide, until all that was on its way has arrived (`shard/border.rs`).
+//! that crossed one too, stamps decide, until all that was on its way has arrived (`shard/handover/cross_region.rs`).
 
 use std::collections::VecDeque;
 

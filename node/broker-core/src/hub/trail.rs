@@ -9,7 +9,7 @@
 //!     │                               │ it waits no longer
 //! ```
 //!
-//! Of a client that has nothing on its way nothing is said. The new owner's side is `shard/trail.rs`.
+//! Of a client that has nothing on its way nothing is said. The new owner's side is `shard/handover/publish_barrier.rs`.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;

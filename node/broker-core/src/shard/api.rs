@@ -1,4 +1,4 @@
-//! What goes into a [`Shard`](super::Shard) and what comes out of it.
+//! What goes into a [`Shard`](crate::shard::Shard) and what comes out of it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,21 +17,21 @@ use verge_mqtt_proto::topic::name::TopicName;
 use verge_storage::Batch;
 use verge_storage::promise::Promise;
 
-pub use super::copying::{CopyMail, CopySaid};
-pub use super::drain::{DrainPlan, DrainView};
-pub use super::journal::{HandoverView, Side};
-pub use super::last_words::{WillMail, WillSaid};
-pub use super::pieces::{Pieces, Unwritten};
-pub use super::reads::{QUEUE_READS_MAX, QueuePage, QueueRead};
-pub use super::steer::{STEERED, SteeringTerms};
-pub use super::streams::api::{StreamCode, StreamEnd, StreamKind, StreamNo};
-pub use super::terms::Terms;
-pub use super::token::TOKEN;
-pub use super::unreachable::{Unreachable, WITHOUT_OWNER};
-pub use super::view::{
+use crate::authn::{PasswordCheck, PasswordVerdict};
+pub use crate::shard::access::capabilities::Terms;
+pub use crate::shard::admin::{
     Answer, ClientView, DelayedView, HolderView, Query, SessionView, ShardCounts, SubscriptionView,
 };
-use crate::authn::{PasswordCheck, PasswordVerdict};
+pub use crate::shard::connection::streams::api::{StreamCode, StreamEnd, StreamKind, StreamNo};
+pub use crate::shard::connection::vectored_output::{Pieces, Unwritten};
+pub use crate::shard::handover::drain::{DrainPlan, DrainView};
+pub use crate::shard::handover::history::{HandoverView, Side};
+pub use crate::shard::handover::steer::{STEERED, SteeringTerms};
+pub use crate::shard::queue::prefetch::{QUEUE_READS_MAX, QueuePage, QueueRead};
+pub use crate::shard::registry::roaming_token::TOKEN;
+pub use crate::shard::registry::unreachable::{Unreachable, WITHOUT_OWNER};
+pub use crate::shard::replication::sender::{CopyMail, CopySaid};
+pub use crate::shard::replication::wills::{WillMail, WillSaid};
 
 /// So many bytes of a packet may come without the rest while the node's memory is full: most packets have
 /// far fewer.
@@ -369,7 +369,7 @@ pub struct Ticket(pub u64);
 #[derive(Debug)]
 pub enum Output {
     /// Hand the batch to the storage writer, and call
-    /// [`Shard::handle_commit`](super::Shard::handle_commit) when it is durable at the promise.
+    /// [`Shard::handle_commit`](crate::shard::Shard::handle_commit) when it is durable at the promise.
     /// Batches of one shard are committed in order, and reported in order.
     Commit {
         /// Names the batch.
@@ -394,7 +394,7 @@ pub enum Output {
     /// due. While the store is behind it should not be read, so that what others store does not wait for it.
     Storing(ConnId),
     /// Another connection, here or at another node, is to take this one's session. Offer what has arrived on it, and call
-    /// [`Shard::handle_heard`](super::Shard::handle_heard) when that is consumed, or after a bounded time.
+    /// [`Shard::handle_heard`](crate::shard::Shard::handle_heard) when that is consumed, or after a bounded time.
     HearOut {
         /// The connection that has the session.
         conn: ConnId,

@@ -51,102 +51,22 @@
 //! | `words` | reasons in words |
 //! | `view` | answers to the administrator |
 
-mod acks;
-mod admit;
-mod aged;
-mod ahead;
-mod anew;
-mod apart;
+mod access;
+mod admin;
 pub mod api;
-mod asked;
-mod at_once;
-mod attend;
-mod authenticate;
-mod authors;
-mod auto_subscribe;
-mod away;
-mod border;
-mod burst;
-mod claimant;
-mod connack;
-mod connect;
 mod connection;
-pub mod copying;
-mod delayed;
-mod deliver;
-mod dirty;
-mod drain;
-mod due;
-mod forget;
-mod full;
-pub(crate) mod gathered;
-mod giver;
-mod gone;
-mod held;
-mod hoard;
-mod hold;
-mod imported;
-mod intake;
-pub mod journal;
-mod known;
-mod last_words;
-mod leftover;
-mod lifecycle;
-mod listener;
-mod load;
-mod make_up;
-mod many_filters;
-mod marks;
-mod moving;
-mod offer;
-mod open;
-mod order;
-mod outgoing;
-mod owed;
-mod own;
-mod pace;
-mod park;
-mod pass;
-mod passing;
-mod pieces;
-mod positions;
+mod delivery;
+mod handover;
+mod offline;
 mod publish;
-mod pulls;
-mod reads;
-mod received;
-mod recount;
-mod redeliver;
-mod replay;
-mod replica;
-mod rescue;
-mod restate;
-pub mod restore;
-mod rivals;
-mod rows;
-mod seek;
+mod queue;
+mod registry;
+mod replication;
 mod session;
-mod slot;
-mod spare;
-mod steer;
-mod straight;
-pub mod streams;
 mod subscribe;
-mod subscriptions;
-mod takeover;
-mod tally;
-pub mod terms;
 #[cfg(test)]
 mod tests;
-mod timers;
-mod token;
-mod trail;
 mod turn;
-mod unreachable;
-mod view;
-mod waiting;
-mod walks;
-mod wide;
-mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -158,45 +78,50 @@ use verge_mesh_proto::RouteHead;
 use verge_model::{Claim, ClientKey, MessageId, Millis, NodeKey, Now};
 use verge_storage::StoreError;
 
-use self::aged::Aging;
-use self::ahead::ReadAhead;
+pub use self::access::capabilities as terms;
 use self::api::{ConnId, ConnectionInfo, HubMail, Mail, Output, SessionNo, ShardConfig, Ticket};
-use self::attend::Attend;
-use self::authors::Authors;
-use self::away::Late;
 use self::connection::Conn;
-use self::copying::Filling;
-use self::delayed::Delayed;
-use self::drain::Drain;
-use self::gathered::Gathering;
-use self::gone::{Ended, Pointers};
-use self::hold::Holds;
-use self::journal::Journal;
-use self::last_words::WillMail;
-use self::leftover::Discards;
-use self::listener::{Listener, Listeners};
-use self::make_up::MakingUp;
-use self::offer::Offers;
-use self::open::Open;
-use self::pace::Pace;
-use self::park::Parking;
-use self::pass::Frames;
-use self::positions::Positions;
-use self::pulls::Pulls;
-use self::reads::Reads;
-use self::recount::Recount;
-use self::restate::Restate;
-use self::seek::Lookup;
+use self::connection::buffer_pool::Spare;
+use self::connection::listener::{Listener, Listeners};
+use self::connection::positions::Positions;
+pub use self::connection::streams;
+use self::connection::streams::received::Repeats;
+use self::handover::drain::Drain;
+pub use self::handover::history as journal;
+use self::handover::history::Journal;
+use self::handover::offer::Offers;
+use self::handover::peer_events::Walks;
+use self::handover::publish_barrier::Trails;
+use self::handover::pull_window::Pulls;
+use self::handover::steer::Steering;
+use self::offline::evict::Parking;
+use self::offline::ledger_scan::Recount;
+use self::offline::preload::ReadAhead;
+use self::offline::rewrite::Restate;
+use self::offline::scan::Attend;
+pub use self::offline::startup as restore;
+use self::publish::delayed::Delayed;
+use self::publish::fanout::Wide;
+use self::publish::fast_qos0::Frames;
+use self::publish::late_routes::MakingUp;
+use self::publish::publisher_id::Authors;
+use self::queue::backpressure::Holds;
+use self::queue::cleanup::Discards;
+use self::queue::expiry::Aging;
+use self::queue::paging::Late;
+use self::queue::prefetch::Reads;
+use self::registry::lookup::Lookup;
+use self::registry::tombstones::{Ended, Pointers};
+use self::replication::recovery_reply::Gathering;
+pub use self::replication::sender as copying;
+use self::replication::sender::Filling;
+use self::replication::wills::WillMail;
 use self::session::Session;
-use self::spare::Spare;
-use self::steer::Steering;
-use self::streams::received::Repeats;
-use self::tally::Tally;
-use self::timers::Timer;
-use self::trail::Trails;
+use self::session::index::Open;
 use self::turn::Turn;
-use self::walks::Walks;
-use self::wide::Wide;
+use self::turn::counters::Tally;
+use self::turn::scheduler::Pace;
+use self::turn::timers::Timer;
 use crate::extension::events::EventBudget;
 use crate::planner::Planner;
 use crate::shared::NodeShared;
@@ -258,9 +183,9 @@ pub struct Shard {
     lookups: BTreeMap<u64, Lookup>,
     /// Those of clients that are not served before the answer: one a client.
     seeking: FxHashMap<ClientKey, u64>,
-    takeovers: takeover::Takeovers,
+    takeovers: session::takeover::Takeovers,
     /// Clean starts that wait for theirs.
-    starts: FxHashMap<ClientKey, anew::Start>,
+    starts: FxHashMap<ClientKey, registry::clean_start::Start>,
     /// Sessions that other nodes were asked to claim.
     offers: Offers,
     /// Whether the shard is being emptied.
@@ -283,7 +208,7 @@ pub struct Shard {
     /// What this shard has gathered, or is gathering, of sessions of nodes that are dead.
     gathering: Gathering,
     /// What waits for them, by topic.
-    waiting: waiting::Waiting,
+    waiting: replication::forward_index::Waiting,
     /// Handovers, for the operator.
     journal: Journal,
     /// Who is behind.
@@ -295,7 +220,7 @@ pub struct Shard {
     next_number: u64,
     /// Nodes a link leads to.
     peers: BTreeSet<NodeKey>,
-    apart: apart::Apart,
+    apart: registry::partition::Apart,
     shutting_down: bool,
     seed: u64,
 }
@@ -342,7 +267,7 @@ impl Shard {
             seeking: FxHashMap::default(),
             takeovers: FxHashMap::default(),
             starts: FxHashMap::default(),
-            apart: apart::Apart::default(),
+            apart: registry::partition::Apart::default(),
             offers: Offers::default(),
             drain: Drain::default(),
             settling: BTreeMap::new(),
@@ -352,7 +277,7 @@ impl Shard {
             late: BTreeMap::new(),
             filling: None,
             gathering: Gathering::default(),
-            waiting: waiting::Waiting::default(),
+            waiting: replication::forward_index::Waiting::default(),
             journal: Journal::default(),
             pace: Pace::default(),
             repeats: Repeats::default(),
@@ -423,7 +348,7 @@ impl Shard {
             }
             Mail::Trail { from, frame } => self.handle_trail(from, *frame, now),
             Mail::TakenOver(ended) => {
-                let taker = takeover::Taker::Followed(SessionNo(ended.session));
+                let taker = session::takeover::Taker::Followed(SessionNo(ended.session));
                 self.take_when_heard(&ended.client, taker, now);
             }
             Mail::RouteHead { token, head } => self.routed(token, head, now),

@@ -13,8 +13,6 @@ use verge_storage::memory::{Crash, MemoryDisk};
 use verge_storage::{Batch, MemoryStore, Promise, Store, StoreError};
 
 use super::client::{Client, Who, read, read_words};
-use super::reads::Reads;
-use super::streams::StreamWire;
 use crate::copies::Copying;
 use crate::ledger::LedgerSnapshot;
 use crate::planner::Planner;
@@ -27,6 +25,8 @@ use crate::shard::api::{
     ShardIndex, SteeringTerms, StreamNo, Terms, Ticket,
 };
 use crate::shard::restore;
+use crate::shard::tests::connection::streams::StreamWire;
+use crate::shard::tests::queue::prefetch::Reads;
 use crate::shared::NodeShared;
 
 /// The bed. Time stands still unless a test moves it.

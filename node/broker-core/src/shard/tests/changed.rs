@@ -1,9 +1,9 @@
 //! Sessions whose subscriptions change while their older logs are open, or that would expire meanwhile.
 
-use super::anew::{NEW, RESUMED, comes, kept, linked};
 use super::client::{post, v5, want};
-use super::handover::subscribed;
+use super::handover::moves::subscribed;
 use super::mesh::Mesh;
+use crate::shard::tests::registry::clean_start::{NEW, RESUMED, comes, kept, linked};
 
 #[test]
 fn a_log_that_is_being_pulled_does_not_expire_as_its_session_would_have() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use verge_storage::{Batch, Store as _, StoreError, StoreRows as _};
 
 use super::client::v5;
-use super::handover::subscribed;
+use super::handover::moves::subscribed;
 use super::mesh::Mesh;
 
 #[test]

@@ -4,7 +4,7 @@ use verge_mqtt_proto::AckKind;
 
 use super::bed::Bed;
 use super::client::{Client, post, v5, want};
-use super::handover::subscribed;
+use super::handover::moves::subscribed;
 use super::mesh::Mesh;
 use crate::copies::Copying;
 use crate::router::ForwardTargets;

@@ -6,7 +6,7 @@ use verge_mqtt_proto::{AckKind, RetainHandling};
 
 use super::bed::{Bed, LIMIT};
 use super::client::{Client, post, v5, want};
-use crate::shard::terms::Terms;
+use crate::shard::access::capabilities::Terms;
 
 #[test]
 fn a_new_subscription_gets_the_last_retained_message_after_its_suback() {

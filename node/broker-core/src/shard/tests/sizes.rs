@@ -4,8 +4,8 @@ use verge_mqtt_proto::Connection;
 
 use crate::router::entry::Entry;
 use crate::shard::connection::Conn;
-use crate::shard::owed::Owed;
 use crate::shard::session::Session;
+use crate::shard::session::outbound::Owed;
 
 /// Bytes of a connection. Who needs more room puts what few connections use into a box.
 const CONN_BYTES_MAX: usize = 320;

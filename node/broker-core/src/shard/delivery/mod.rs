@@ -1,0 +1,550 @@
+//! Messages owed to sessions of this shard, outward (MQTT 5.0, 4.3, 4.4, 4.9).
+
+pub(super) mod ack_batch;
+pub(super) mod encode;
+pub(super) mod immediate;
+pub(super) mod persist_ids;
+pub(super) mod shared_group;
+
+use verge_model::{Mutation, Now};
+use verge_mqtt_proto::session::{Entry, Inflight, OrderKey, Received, Step, Stored};
+use verge_mqtt_proto::{AckKind, PacketId, PublishParts, QoS, ReasonCode};
+use verge_storage::key::LANE_OWN;
+use verge_storage::{Batch, StoreError};
+
+use crate::debts;
+use crate::drops::Dropped;
+use crate::ledger::{DropReason, Qos0Drop, Settled};
+use crate::shard::Shard;
+use crate::shard::api::{Delivery, HubMail, Output, SessionNo};
+use crate::shard::connection::Conn;
+use crate::shard::connection::streams::acknowledges;
+use crate::shard::connection::streams::api::Via;
+use crate::shard::delivery::encode::{
+    first_publish, send_inflight, undue, write_publish, write_pubrel,
+};
+use crate::shard::publish::fanout::Asker;
+use crate::shard::replication::sender::{CopyMail, CopySaid};
+use crate::shard::session::Session;
+use crate::shard::turn::Effect;
+use crate::shard::turn::scheduler::Allowance;
+use crate::shared::NodeShared;
+
+impl Shard {
+    /// Takes on one debt.
+    pub(in crate::shard) fn take_delivery(&mut self, delivery: Delivery, now: Now) {
+        let no = delivery.session;
+        if delivery.stored.is_stored()
+            && !self.sessions.contains_key(&no)
+            && self.owes_away(&delivery, now)
+        {
+            return;
+        }
+        let Some(session) = self.sessions.get_mut(&no) else {
+            if delivery.qos != QoS::AtMostOnce {
+                self.tally.accepted(delivery.message.class);
+                let settled = Settled::Dropped(DropReason::SessionEnded);
+                let left = self.redeliver(no, vec![(entry_of(delivery), None)], false, now);
+                for (entry, _) in left {
+                    self.shared.ledger.settle(settled, entry.message.class, 1);
+                    debts::delete(no, &entry, &mut self.turn.batch);
+                }
+            }
+            return;
+        };
+        if delivery.qos == QoS::AtMostOnce {
+            self.send_now(&delivery, now);
+            return;
+        }
+        tracing::trace!(
+            client_id = %session.client,
+            session = no.0,
+            id = %delivery.message.id,
+            topic = delivery.message.topic.as_str(),
+            again = session.moving.has_seen(delivery.name()),
+            sealed = session.is_sealed(),
+            "delivery"
+        );
+        let had = session.moving.has_seen(delivery.name());
+        let had = had && !session.is_for_another_stream(&delivery);
+        if !session.moving.fragments.is_empty() {
+            self.note_straight(&delivery, had, now);
+        }
+        if had {
+            self.shared.counters.duplicate_suppressed(1);
+            if !self.gives_way(&delivery) {
+                return self.leave_place(no, &entry_of(delivery), now);
+            }
+        }
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let seen = session.moving.note_seen(delivery.name()) && delivery.stored.is_stored();
+        if seen && !Mutation::SeenNotStored.is_on() {
+            self.turn.batch.put_seen(no.0, delivery.name(), now.wall);
+        }
+        if let Some(streams) = &mut session.streams {
+            streams.note_delivery(&delivery);
+        }
+        self.tally.accepted(delivery.message.class);
+        if !delivery.tag.is_control() && self.is_for_ended_stream(&delivery) {
+            let settled = Settled::Dropped(DropReason::StreamEnded);
+            for (entry, _) in self.redeliver(no, vec![(entry_of(delivery), None)], false, now) {
+                self.settle(no, &entry, settled, now);
+            }
+            return;
+        }
+        let mut entry = entry_of(delivery);
+        // It was planned before its member's connection was lost.
+        if entry.share.is_some() && self.is_away(no) {
+            let mut stays = self.redeliver(no, vec![(entry, None)], true, now);
+            let Some((kept, _)) = stays.pop() else { return };
+            entry = kept;
+        }
+        let Some(mut entry) = self.send_at_once(no, entry, now) else { return };
+        self.put_behind_given(no, &mut entry, now);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let (expires, is_stored) = (entry.message.expires_at, entry.stored.is_stored());
+        let bytes = entry.message.payload.len();
+        if let Err((_, entry)) = session.outbound.enqueue(entry) {
+            return self.overflow(no, entry, now);
+        }
+        let (filling, away) = (session.outbound.is_filling(), session.conn.is_none());
+        if !away && session.outbound.is_behind() {
+            self.pace.grows();
+        }
+        if !away && (session.outbound.is_behind() || !session.outbound.may_send_now()) {
+            self.turn.queued();
+            if let Some(conn) = session.conn.filter(|_| !is_stored) {
+                self.turn.backlogs(conn, bytes);
+            }
+        }
+        if session.is_sealed() {
+            self.nudge(no);
+        } else {
+            self.pump(no, now);
+        }
+        if away {
+            self.ages_from_now(no, expires, now);
+        }
+        if filling {
+            self.note_full(no, now);
+            self.note_filling(no, now);
+        }
+        if self.shared.memory.is_full() {
+            self.note_hoard(no, now);
+        }
+    }
+
+    /// Sends a QoS 0 message, or drops it if its client is away or slow.
+    pub(in crate::shard) fn send_now(&mut self, delivery: &Delivery, now: Now) {
+        let Some(session) = self.sessions.get(&delivery.session) else {
+            // It is not in memory, so its client is not here; or it ended.
+            return self.tally.dropped_qos0(Qos0Drop::Away, delivery.message.class);
+        };
+        let (message, shared) = (&delivery.message, &self.shared);
+        let mut dropped = |reason| {
+            self.tally.dropped_qos0(reason, message.class);
+            shared.note_dropped(Dropped::Qos0(reason), &session.client, message);
+        };
+        let conn = session.conn.and_then(|id| Some((id, self.conns.get_mut(&id)?)));
+        // A client that has no CONNACK yet is not there yet.
+        let Some((id, conn)) = conn.filter(|(_, conn)| conn.session().is_some()) else {
+            return dropped(Qos0Drop::Away);
+        };
+        // Nobody wants it who ended the stream it is for.
+        let Some(stream) = conn.stream_of(session, delivery.tag) else { return };
+        let full = conn.output_len(stream) >= self.config.output_bytes_high;
+        if delivery.retain && (full || conn.replay.is_waiting()) && conn.replay.wait(delivery) {
+            return;
+        }
+        if full {
+            return dropped(Qos0Drop::OutputFull);
+        }
+        if stream.is_control() {
+            self.spare.lend(&mut conn.out);
+        }
+        let parts = PublishParts {
+            dup: false,
+            qos: QoS::AtMostOnce,
+            retain: delivery.retain,
+            packet_id: None,
+            topic: delivery.message.topic.as_str(),
+            subscription_ids: &delivery.subscription_ids,
+            topic_alias: None,
+            message_expiry_interval: delivery.message.expiry_interval_left(now.wall),
+            properties: &delivery.message.properties,
+            payload: &delivery.message.payload,
+        };
+        if write_publish(
+            conn,
+            stream,
+            message.class,
+            &mut parts.to_publish(),
+            Some(&message.payload),
+        ) {
+            self.tally.sent(QoS::AtMostOnce);
+            self.shared.note_sent(&delivery.message, QoS::AtMostOnce);
+            self.mark_grown(Via { conn: id, stream });
+        } else {
+            self.spare.take_back(&mut conn.out);
+            dropped(Qos0Drop::TooLarge);
+        }
+    }
+
+    /// Sends what of it is in memory, within what is allowed.
+    pub(in crate::shard) fn pump_near(&mut self, no: SessionNo, left: &mut Allowance, now: Now) {
+        let Self { sessions, conns, turn, shared, config, tally, spare, .. } = self;
+        let Some(session) = sessions.get_mut(&no) else { return };
+        session.outbound.tell_time(now.mono);
+        session.mind(&shared.memory);
+        let waits = session.moving.storing > 0 && session.outbound.owes_again();
+        let may_send = session.outbound.may_send() && !waits;
+        let Some(id) = session.conn.filter(|_| may_send) else { return };
+        let Some(conn) = conns.get_mut(&id) else { return };
+        if conn.streams.is_some() {
+            return self.pump_streams(no, left, now);
+        }
+        spare.lend(&mut conn.out);
+        let mut written = 0;
+        while conn.out_len() < config.output_bytes_high && !left.is_spent() {
+            let start = conn.out_len();
+            // What expired, or is larger than the client takes, is settled without being sent
+            // [MQTT-3.3.2-5, MQTT-3.1.2-25].
+            if let Some((entry, settled)) = drop_unsendable(session, conn, shared, now) {
+                tally.settled(settled, &session.client, &entry.message, shared);
+                settle_row(session, &entry, now, &mut turn.batch);
+                left.take(1, 0);
+                continue;
+            }
+            let Some(step) = session.outbound.next_step() else { break };
+            match step {
+                Step::Publish(packet_id) => {
+                    let sent = first_publish(session, conn, packet_id, turn, (tally, shared), now);
+                    written += usize::from(sent.is_some());
+                }
+                Step::PublishAgain(packet_id) => {
+                    written += usize::from(send_inflight(session, conn, packet_id, now).is_some());
+                }
+                Step::ReleaseAgain(packet_id) => {
+                    written += usize::from(write_pubrel(conn, packet_id))
+                }
+            }
+            left.take(1, conn.out_len() - start);
+        }
+        if written > 0 {
+            turn.dirty.mark(id, &mut conn.grown, written);
+        } else {
+            spare.take_back(&mut conn.out);
+        }
+    }
+
+    pub(in crate::shard) fn handle_puback(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        packet_id: PacketId,
+        success: bool,
+        now: Now,
+    ) {
+        let Self { sessions, conns, turn, shared, tally, .. } = self;
+        let Some(session) = sessions.get_mut(&no) else { return };
+        if !acknowledges(session, conns, via, packet_id) {
+            return;
+        }
+        session.outbound.tell_time(now.mono);
+        // Refused or not, the debt ends: nobody else gets the message [MQTT-4.8.2-6].
+        let settled = match success {
+            true => Settled::Delivered,
+            false => Settled::Dropped(DropReason::Refused),
+        };
+        if let Some(class) = session.outbound.passed(packet_id, AckKind::Puback) {
+            tally.settled_class(settled, class, shared);
+            turn.intake.was_due();
+        } else if let Some(entry) = session.outbound.handle_puback(packet_id) {
+            tally.settled(settled, &session.client, &entry.message, shared);
+            settle_row(session, &entry, now, &mut turn.batch);
+            turn.settled();
+            turn.intake.was_due();
+        }
+        let more = session.outbound.may_send();
+        self.owes_less(no, more, now);
+    }
+
+    pub(in crate::shard) fn handle_pubrec(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        packet_id: PacketId,
+        success: bool,
+        now: Now,
+    ) {
+        let Self { sessions, conns, shared, tally, .. } = self;
+        let Some(session) = sessions.get_mut(&no) else { return };
+        if !acknowledges(session, conns, via, packet_id) {
+            let reason = ReasonCode::PacketIdentifierNotFound;
+            return self.acknowledge(via, AckKind::Pubrel, packet_id, reason);
+        }
+        session.outbound.tell_time(now.mono);
+        if session.outbound.is_passing(packet_id) {
+            if !success && let Some(class) = session.outbound.passed(packet_id, AckKind::Pubrec) {
+                tally.settled_class(Settled::Dropped(DropReason::Refused), class, shared);
+                let more = session.outbound.may_send();
+                return self.owes_less(no, more, now);
+            }
+            let reason = match session.outbound.passed_half(packet_id) {
+                true => ReasonCode::Success,
+                false => ReasonCode::PacketIdentifierNotFound,
+            };
+            return self.acknowledge(via, AckKind::Pubrel, packet_id, reason);
+        }
+        match session.outbound.handle_pubrec(packet_id, success) {
+            Received::Release => {
+                let found = session.outbound.inflight(packet_id);
+                let stored = |found: &&Inflight| {
+                    found.entry.stored.is_stored()
+                        && session.is_durable()
+                        && !Mutation::ReleaseNotStored.is_on()
+                };
+                if let Some(inflight) = found.filter(stored) {
+                    let batch = &mut self.turn.batch;
+                    debts::put_inflight(no, &inflight.entry, packet_id, true, batch);
+                    session.outbound.mark(packet_id);
+                    let promise = self.conns.get(&via.conn).map(|conn| conn.listener.promise);
+                    self.turn
+                        .promise(self.shared.rules.packet_id_promise(promise.unwrap_or_default()));
+                    self.turn.when_durable(Effect::Release { via, packet_id });
+                } else {
+                    self.acknowledge(via, AckKind::Pubrel, packet_id, ReasonCode::Success);
+                }
+            }
+            Received::Refused(entry) => {
+                let settled = Settled::Dropped(DropReason::Refused);
+                self.settle(no, &entry, settled, now);
+                self.pump(no, now);
+                self.note_drained(no, now);
+            }
+            Received::Unknown => {
+                let reason = ReasonCode::PacketIdentifierNotFound;
+                self.acknowledge(via, AckKind::Pubrel, packet_id, reason);
+            }
+        }
+    }
+
+    pub(in crate::shard) fn handle_pubcomp(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        packet_id: PacketId,
+        now: Now,
+    ) {
+        let Self { sessions, conns, turn, shared, tally, .. } = self;
+        let Some(session) = sessions.get_mut(&no) else { return };
+        if !acknowledges(session, conns, via, packet_id) {
+            return;
+        }
+        session.outbound.tell_time(now.mono);
+        if let Some(class) = session.outbound.passed(packet_id, AckKind::Pubcomp) {
+            tally.settled_class(Settled::Delivered, class, shared);
+            turn.intake.was_due();
+        } else if let Some(entry) = session.outbound.handle_pubcomp(packet_id) {
+            tally.settled(Settled::Delivered, &session.client, &entry.message, shared);
+            settle_row(session, &entry, now, &mut turn.batch);
+            turn.settled();
+            turn.intake.was_due();
+        }
+        let more = session.outbound.may_send();
+        self.owes_less(no, more, now);
+    }
+
+    /// Ends a debt, and with it its row.
+    pub(in crate::shard) fn settle(
+        &mut self,
+        no: SessionNo,
+        entry: &Entry,
+        settled: Settled,
+        now: Now,
+    ) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        self.tally.settled(settled, &session.client, &entry.message, &self.shared);
+        settle_row(session, entry, now, &mut self.turn.batch);
+    }
+
+    /// Does what waited for a batch that is now durable.
+    pub(in crate::shard) fn effect_durable(&mut self, effect: Effect, now: Now) {
+        match effect {
+            Effect::Deliver(_, deliveries) | Effect::Redeliver(deliveries) => {
+                self.hand_out(deliveries, now);
+            }
+            Effect::Waits(delayed) => self.wait_until_due(*delayed),
+            Effect::Published(delayed) => self.delayed_published(&delayed),
+            Effect::Acknowledge { via, kind, packet_id, reason } => {
+                self.acknowledge(via, kind, packet_id, reason);
+            }
+            Effect::Publish { conn: id, session: no, packet_id } => {
+                let Some(session) = self.sessions.get_mut(&no) else { return };
+                if session.conn != Some(id) {
+                    return;
+                }
+                let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.session().is_some())
+                else {
+                    return;
+                };
+                if let Some(stream) = send_inflight(session, conn, packet_id, now) {
+                    self.tally.sent(QoS::ExactlyOnce);
+                    if let Some(inflight) = session.outbound.inflight(packet_id) {
+                        self.shared.note_sent(&inflight.entry.message, QoS::ExactlyOnce);
+                    }
+                    self.mark_grown(Via { conn: id, stream });
+                }
+            }
+            Effect::Release { via, packet_id } => {
+                self.acknowledge(via, AckKind::Pubrel, packet_id, ReasonCode::Success);
+            }
+            Effect::Packet { via, packet } => self.write_raw(via, &packet),
+            Effect::FinishStream(via) => self.finish_stream(via),
+            Effect::Connected { conn, session, session_present } => {
+                self.connected(conn, session, session_present, now);
+            }
+            Effect::Handover { to, frame } => self.send_handover(to, frame),
+            Effect::Vouch(no) => self.vouch(no, now),
+            Effect::Resend(no) => self.resend(no, now),
+            Effect::Trail { to, frame } => {
+                self.turn.outputs.push_back(Output::Hub(HubMail::Trail { to, frame }));
+            }
+            Effect::Registered { client, entry } => {
+                let mail = HubMail::PutRegistry { client, entry };
+                self.turn.outputs.push_back(Output::Hub(mail));
+            }
+            Effect::Claimed { session } => self.claim_stored(session, now),
+            Effect::Barrier => self.answer_behind(Asker::Flush),
+            Effect::MadeUp => self.made_up(true, now),
+            Effect::HeaderStored { session, fragment } => {
+                self.header_stored(session, fragment, now);
+            }
+            Effect::EntriesStored { session, fragment } => {
+                self.entries_stored(session, fragment, now);
+            }
+            Effect::Leave(sessions) => self.leave(sessions, now),
+            Effect::Gone(session) => self.is_over(session),
+            Effect::WillOver(client) => self.forget_will(client),
+            Effect::WillPublished(id) => self.will_published(id),
+            Effect::Passed(buddy) => self.answer_behind(Asker::Copies(buddy)),
+            Effect::Filled(buddy) => self.say_of_copies(CopySaid::Filled(buddy)),
+            Effect::Gathered(gathered) => self.gathered(*gathered, now),
+            Effect::Replay(no) => self.replay_ready(no),
+            Effect::Restated { sessions, failures } => self.restated(&sessions, failures),
+        }
+    }
+
+    /// Takes back what waited for a batch that was not stored: nothing of it may be said.
+    pub(in crate::shard) fn effect_failed(&mut self, effect: Effect, error: &StoreError, now: Now) {
+        match effect {
+            Effect::Deliver(_, deliveries) => self.deliver_unstored(deliveries, now),
+            // Their publishers were told long ago that they are kept.
+            Effect::Redeliver(mut deliveries) => {
+                for (_, delivery) in &mut deliveries {
+                    delivery.stored = Stored::Nowhere;
+                }
+                self.hand_out(deliveries, now);
+            }
+            Effect::Waits(delayed) => {
+                self.shared.extensions.delayed.give_back(delayed.bytes());
+            }
+            Effect::Published(delayed) => self.delayed_again(*delayed, now),
+            Effect::Acknowledge { via, kind, packet_id, .. } => {
+                self.refuse(via, kind, packet_id, now);
+            }
+            // It is stored as it was; what is new is written with all that was not.
+            Effect::Connected { conn, session, session_present: true } => {
+                self.connected(conn, session, true, now);
+            }
+            Effect::Connected { conn, .. } => {
+                self.refuse_connect(conn, ReasonCode::ServerUnavailable, now);
+            }
+            Effect::Packet { via, .. } => {
+                // A SUBACK or UNSUBACK that cannot be given: the client asks again.
+                self.disconnect(via.conn, ReasonCode::ImplementationSpecificError, now);
+            }
+            // Its row may be left, as after a crash; the stream is over all the same.
+            Effect::FinishStream(via) => self.finish_stream(via),
+            Effect::Publish { .. } | Effect::Release { .. } => {
+                // The client is told again when it connects again.
+            }
+            Effect::Leave(sessions) => self.stay(sessions, now),
+            Effect::Replay(no) => self.replay_ready(no),
+            // Its rows are there still, and mean nothing in this life.
+            Effect::Gone(_) | Effect::WillOver(_) | Effect::WillPublished(_) => {}
+            // As every failure, it lets all of them be written again.
+            Effect::Restated { .. } => {}
+            // What was not stored was not promised.
+            Effect::Barrier => self.answer_behind(Asker::Flush),
+            Effect::MadeUp => self.made_up(false, now),
+            Effect::Passed(buddy) => self.answer_behind(Asker::Copies(buddy)),
+            // What was to be said of them is said again.
+            Effect::Filled(buddy) => self.handle_copy_mail(CopyMail::Fill(buddy), now),
+            Effect::Gathered(gathered) => self.not_gathered(&gathered),
+            Effect::EntriesStored { session, fragment } => {
+                tracing::warn!(%error, "entries of an older log were not stored; they come again");
+                self.entries_not_stored(session, fragment, now);
+            }
+            Effect::HeaderStored { session, fragment } => {
+                tracing::warn!(%error, "what a session was elsewhere was not stored; it comes again");
+                self.header_not_stored(session, fragment, now);
+            }
+            // Its homes are told when the session is written again.
+            Effect::Registered { .. } => {}
+            // It is told whenever the log is.
+            Effect::Trail { .. } => {}
+            Effect::Vouch(no) => self.vouch(no, now),
+            Effect::Resend(no) => self.resend(no, now),
+            Effect::Handover { .. } | Effect::Claimed { .. } => {
+                tracing::warn!(%error, "a step of a handover was not stored; it is asked for again");
+            }
+        }
+    }
+}
+
+/// The entry that stands for a delivery in its session's queue.
+fn entry_of(delivery: Delivery) -> Entry {
+    Entry {
+        order: OrderKey { lane: LANE_OWN, seq: delivery.seq },
+        message: delivery.message,
+        qos: delivery.qos,
+        retain: delivery.retain,
+        subscription_ids: delivery.subscription_ids,
+        tag: delivery.tag,
+        stored: delivery.stored,
+        marked: false,
+        share: delivery.share,
+    }
+}
+
+/// Ends the row of a debt.
+pub(in crate::shard) fn settle_row(
+    session: &mut Session,
+    entry: &Entry,
+    now: Now,
+    batch: &mut Batch,
+) {
+    debts::delete(session.no, entry, batch);
+    if session.entry.is_some() {
+        session.note_settled(entry.name(), now.wall);
+        if session.moving.has_seen(entry.name())
+            && entry.stored.is_stored()
+            && !Mutation::SeenNotStored.is_on()
+        {
+            // A second copy is stored before this shard sees it, and the node may end in between.
+            batch.put_over(session.no.0, entry.name());
+        }
+    }
+}
+
+/// Removes the entry at the front of the queue if it must not be sent.
+fn drop_unsendable(
+    session: &mut Session,
+    conn: &Conn,
+    shared: &NodeShared,
+    now: Now,
+) -> Option<(Entry, Settled)> {
+    let settled = undue(conn, session.outbound.front()?, shared, now)?;
+    session.outbound.drop_front().map(|entry| (entry, settled))
+}

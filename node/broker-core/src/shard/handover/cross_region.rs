@@ -1,0 +1,54 @@
+//! A session that comes from another region may overtake copies of messages that it has had there (ADR 0053).
+//!
+//! So what other regions accepted before it came is left to its older logs ([`arrivals`](crate::arrivals)), until
+//! all regions are swept. Only then may those logs close: a clock that is behind costs a detour, and no message.
+
+use verge_mesh_proto::RouteHead;
+use verge_model::{Mutation, Now};
+
+use crate::shard::Shard;
+use crate::shard::api::{HubMail, Output, SessionNo};
+
+/// No life has this number: a head of it names a session whose sweep is asked for, and no routes.
+const NO_LIFE: verge_model::Incarnation = 0;
+
+impl Shard {
+    /// A session has come, and said nothing of its routes yet.
+    pub(in crate::shard) fn note_arrival(&mut self, no: SessionNo, now: Now) {
+        let Some(session) = self.sessions.get(&no) else { return };
+        self.shared.arrivals.note(no);
+        let logs = &session.moving.fragments;
+        let abroad = logs.keys().find(|log| self.shared.places.is_abroad(log.node));
+        let stay_open = logs.values().all(|log| log.import.routed_again().is_none());
+        if let Some(log) = abroad.filter(|_| stay_open && !Mutation::CopiesCrossLate.is_on()) {
+            self.shared.arrivals.note_crossing(no, now.wall);
+            let head = RouteHead { incarnation: NO_LIFE, seq: no.0 };
+            self.turn.outputs.push_back(Output::Hub(HubMail::Flush { owner: log.node, head }));
+        }
+    }
+
+    /// A flush is done, which may be that of a session that came.
+    pub(in crate::shard) fn border_swept(&mut self, head: RouteHead, now: Now) {
+        let no = SessionNo(head.seq);
+        if head.incarnation == NO_LIFE && self.sessions.contains_key(&no) {
+            self.shared.arrivals.end_crossing(no);
+            self.say_routed(no, now);
+        }
+    }
+
+    /// Whether the older logs of a session must not close yet. Of an open trail a next owner hears from them.
+    pub(in crate::shard) fn keeps_logs_open(&self, no: SessionNo) -> bool {
+        self.trails.is_open(no) || self.shared.arrivals.crossed_at(no).is_some()
+    }
+
+    /// Tells them what was withheld for that.
+    pub(in crate::shard) fn say_routed(&mut self, no: SessionNo, now: Now) {
+        let session = self.sessions.get(&no).filter(|session| !session.is_sealed());
+        let logs = session.into_iter().flat_map(|session| &session.moving.fragments);
+        let withheld: Vec<_> =
+            logs.filter_map(|(log, state)| Some((*log, state.import.routed_again()?))).collect();
+        for (log, routed) in withheld {
+            self.act(no, log, vec![routed], now);
+        }
+    }
+}

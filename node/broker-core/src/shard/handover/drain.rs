@@ -1,0 +1,346 @@
+//! A node that is emptied: its clients and sessions go to other nodes, little by little.
+//!
+//! Connected clients come first, spread evenly over a time, so that nobody is stormed; then the
+//! sessions of clients that are away, as fast as other nodes take them. A session is offered before its
+//! client is told ([`offer`](crate::shard::handover::offer)); a client whose session ends with its connection is told at
+//! once. Who connects meanwhile is sent to another node. What nobody takes stays where it is: served
+//! while this node runs, on disk when it does not, and fetched by whom its client comes to.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use verge_model::{ClientKey, Millis, NodeKey, Now, Point};
+use verge_mqtt_proto::{Connect, ReasonCode};
+use verge_storage::key::OpenKey;
+use verge_storage::{Family, Key as _, KeyRange};
+
+use crate::parked::Counted;
+use crate::places::{Next, POSITION};
+use crate::shard::api::{ConnId, SessionNo, ShardIndex};
+use crate::shard::connection::Phase;
+use crate::shard::{Shard, Timer};
+
+/// How often the next ones are told.
+const TICK: Duration = Duration::from_millis(20);
+
+/// For each client that is connected, how long telling all takes at most: other nodes accept more
+/// than a hundred in a second.
+const TELL_EACH: Duration = Duration::from_millis(10);
+
+/// Stored sessions looked at in one tick, at most: some milliseconds' work.
+const STORED_AT_ONCE: usize = 64;
+
+/// How long a node that did not take a session is asked for no other.
+const REST: Duration = Duration::from_secs(1);
+
+/// Nodes that rest, at most: the last ones that refused.
+const RESTING_MAX: usize = 16;
+
+/// How a node is emptied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DrainPlan {
+    /// Over which time its connected clients are told to go, at most: a few are told sooner.
+    pub over: Duration,
+    /// Whether the node goes down afterwards: Wills of clients whose sessions end are left to others.
+    pub ends: bool,
+}
+
+/// How far a shard is emptied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DrainView {
+    /// Whether it is being emptied.
+    pub on: bool,
+    /// Clients that are still served.
+    pub connected: u64,
+    /// Sessions that are still this node's.
+    pub sessions: u64,
+    /// Those of them that another node was asked to claim.
+    pub offered: u64,
+    /// Logs of sessions that were given away, which their new owners do not have whole yet.
+    pub leaving: u64,
+    /// Sessions that were given away since it began.
+    pub moved: u64,
+    /// Clients whose sessions ended with their connections, and who were told where to go.
+    pub told: u64,
+    /// Whether every session was offered, and none is waited for.
+    pub through: bool,
+    /// Whether no other node takes clients now.
+    pub alone: bool,
+}
+
+impl DrainView {
+    /// Of two shards together.
+    #[must_use]
+    pub fn with(self, other: Self) -> Self {
+        Self {
+            on: self.on || other.on,
+            connected: self.connected + other.connected,
+            sessions: self.sessions + other.sessions,
+            offered: self.offered + other.offered,
+            leaving: self.leaving + other.leaving,
+            moved: self.moved + other.moved,
+            told: self.told + other.told,
+            through: self.through && other.through,
+            alone: self.alone && other.alone,
+        }
+    }
+}
+
+/// What a shard that is emptied has still to do; nothing if it is not.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Drain(Option<Box<Draining>>);
+
+#[derive(Debug)]
+struct Draining {
+    plan: DrainPlan,
+    began: Millis,
+    /// Connections that were there when it began, and were not told. As many as there were, since
+    /// nobody is let in.
+    connected: VecDeque<ConnId>,
+    /// How many there were.
+    total: usize,
+    /// Clients whose stored sessions are offered next.
+    stored: VecDeque<ClientKey>,
+    /// Where the next of them are read.
+    unread: Option<KeyRange>,
+    /// Nodes that did not take a session a moment ago.
+    resting: VecDeque<(NodeKey, Millis)>,
+    /// Sessions that went to other nodes.
+    moved: u64,
+    /// Clients that were told to go although no node had their session.
+    told: u64,
+}
+
+impl Drain {
+    /// Whether the node takes nobody any more.
+    pub(in crate::shard) fn is_on(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Whether the node goes down when it is empty.
+    pub(in crate::shard) fn ends(&self) -> bool {
+        self.0.as_ref().is_some_and(|draining| draining.plan.ends)
+    }
+
+    /// A session was given away.
+    pub(in crate::shard) fn note_moved(&mut self) {
+        if let Some(draining) = &mut self.0 {
+            draining.moved += 1;
+        }
+    }
+}
+
+impl Draining {
+    /// How many of the connected should have been told by now.
+    fn due(&self, now: Millis) -> usize {
+        let few = TELL_EACH * u32::try_from(self.total).unwrap_or(u32::MAX);
+        let over = self.plan.over.min(few).max(TICK).as_millis();
+        let passed = (now.since(self.began) + TICK).as_millis();
+        let due = (self.total as u128 * passed).div_ceil(over);
+        usize::try_from(due).unwrap_or(usize::MAX).min(self.total)
+    }
+
+    fn rests(&self) -> Vec<NodeKey> {
+        self.resting.iter().map(|(node, _)| *node).collect()
+    }
+
+    fn is_through(&self) -> bool {
+        self.connected.is_empty() && self.stored.is_empty() && self.unread.is_none()
+    }
+}
+
+impl Shard {
+    /// Whether neither clients nor sessions are taken.
+    pub(in crate::shard) fn takes_nobody(&self) -> bool {
+        self.shutting_down || self.drain.is_on()
+    }
+
+    /// Begins to empty the shard, or ends it.
+    pub(in crate::shard) fn set_drain(&mut self, plan: Option<DrainPlan>, now: Now) {
+        let Some(plan) = plan else {
+            self.drain.0 = None;
+            return;
+        };
+        if let Some(draining) = &mut self.drain.0 {
+            draining.plan = plan;
+            return;
+        }
+        let mut connected: Vec<ConnId> = self.conns.values().map(|conn| conn.id).collect();
+        connected.sort_unstable();
+        self.drain.0 = Some(Box::new(Draining {
+            plan,
+            began: now.mono,
+            total: connected.len(),
+            connected: connected.into(),
+            stored: VecDeque::new(),
+            unread: Some(KeyRange::all()),
+            resting: VecDeque::new(),
+            moved: 0,
+            told: 0,
+        }));
+        self.timers.insert((now.mono, Timer::Drain));
+    }
+
+    /// Tells the next ones.
+    pub(in crate::shard) fn drain_timeout(&mut self, now: Now) {
+        let Some(mut draining) = self.drain.0.take() else { return };
+        draining.resting.retain(|(_, until)| *until > now.mono);
+        self.drain_connected(&mut draining, now);
+        if draining.connected.is_empty() {
+            self.drain_stored(&mut draining, now);
+        }
+        self.drain.0 = Some(draining);
+        self.timers.insert((now.mono + TICK, Timer::Drain));
+    }
+
+    fn drain_connected(&mut self, draining: &mut Draining, now: Now) {
+        let due = draining.due(now.mono);
+        // Those that cannot go now are looked at again in the next tick.
+        for _ in 0..draining.connected.len() {
+            let gone = draining.total.saturating_sub(draining.connected.len());
+            if gone >= due || self.offers.is_full() {
+                break;
+            }
+            let Some(id) = draining.connected.pop_front() else { break };
+            if !self.sends_on(id, draining, now) {
+                draining.connected.push_back(id);
+            }
+        }
+    }
+
+    /// Sends a client to another node, or begins to; false if it cannot go now.
+    fn sends_on(&mut self, id: ConnId, draining: &mut Draining, now: Now) -> bool {
+        let Some(conn) = self.conns.get(&id) else { return true };
+        let (no, client) = match (conn.phase, &conn.client) {
+            (Phase::Serving(no), Some(client)) => (no, client.clone()),
+            // It is turned away when it says who it is.
+            (Phase::Fresh, _) => return true,
+            (Phase::Authenticating | Phase::Waiting | Phase::Serving(_), _) => return false,
+        };
+        let listener = Arc::clone(&conn.listener.name);
+        let next = self.next_node(&client, &listener, self.positions.of(id), &draining.rests());
+        let Some(next) = next else { return false };
+        if self.can_be_offered(no) {
+            self.offer(no, next, now);
+        } else if self.sessions.get(&no).is_some_and(|session| session.is_durable()) {
+            return false;
+        } else {
+            draining.told += 1;
+            self.send_to(id, &next.reference, now);
+        }
+        true
+    }
+
+    fn drain_stored(&mut self, draining: &mut Draining, now: Now) {
+        for _ in 0..STORED_AT_ONCE {
+            if self.offers.is_full() {
+                return;
+            }
+            let Some(client) = draining.stored.pop_front() else {
+                match draining.unread.take() {
+                    Some(range) => self.read_stored(draining, range),
+                    None => return,
+                }
+                continue;
+            };
+            let Some(no) = self.found(&client, now) else { continue };
+            let next = self.next_node(&client, "tcp://", None, &draining.rests());
+            let away = self.sessions.get(&no).is_some_and(|session| session.conn.is_none());
+            match next.filter(|_| away && self.can_be_offered(no)) {
+                Some(next) => self.offer(no, next, now),
+                // Nobody takes it now, or it is on its way between nodes: in a while.
+                None if away && !self.offers.contains(no) => {
+                    draining.stored.push_back(client);
+                    return;
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// Reads the next clients that have a stored session of this shard.
+    fn read_stored(&self, draining: &mut Draining, range: KeyRange) {
+        let page = match self.shared.store().scan(Family::Client, &range, STORED_AT_ONCE) {
+            Ok(page) => page,
+            Err(error) => {
+                self.shared.parked.add(Counted::Unread, 1);
+                return tracing::error!(%error, "stored sessions cannot be read, and stay here");
+            }
+        };
+        let clients = page.rows.iter().filter_map(|(key, _)| OpenKey::decode(key).ok());
+        let count = self.config.count;
+        let here = |client: &ClientKey| ShardIndex::of(client, count) == self.config.index;
+        draining.stored.extend(clients.map(|OpenKey(client)| client).filter(here));
+        draining.unread = page.rest;
+    }
+
+    /// Whether a session can go to another node now: it outlives its connection, and is not on its
+    /// way already.
+    pub(in crate::shard) fn can_be_offered(&self, no: SessionNo) -> bool {
+        self.sessions.get(&no).is_some_and(|session| {
+            let still = session.moving.claiming.is_none() && session.moving.superseded.is_none();
+            let here = !session.is_sealed() && session.pending.is_none();
+            session.is_durable() && still && here && !self.offers.contains(no)
+        })
+    }
+
+    /// The best other node for a client.
+    pub(in crate::shard) fn next_node(
+        &self,
+        client: &ClientKey,
+        listener: &str,
+        at: Option<Point>,
+        not: &[NodeKey],
+    ) -> Option<Next> {
+        self.shared.places.next_for(client, listener, at, not)
+    }
+
+    /// A node did not take a session: another one is asked.
+    pub(in crate::shard) fn offer_failed(&mut self, no: SessionNo, by: NodeKey, now: Now) {
+        self.shared.counters.offer_refused(1);
+        let Some(session) = self.sessions.get(&no) else { return };
+        let Some(draining) = &mut self.drain.0 else { return };
+        if draining.resting.len() >= RESTING_MAX {
+            draining.resting.pop_front();
+        }
+        draining.resting.push_back((by, now.mono + REST));
+        match session.conn {
+            Some(conn) => draining.connected.push_back(conn),
+            None => draining.stored.push_back(session.client.clone()),
+        }
+    }
+
+    /// Answers a CONNECT while the node is being emptied: where else to go, or to come again.
+    pub(in crate::shard) fn turn_away(&mut self, id: ConnId, connect: &Connect<'_>, now: Now) {
+        let Some(conn) = self.conns.get(&id) else { return };
+        let client = ClientKey::anonymous(connect.client_id);
+        let said = connect.properties.user_properties.get(POSITION);
+        let at = said.and_then(|said| said.parse().ok());
+        let next = self.next_node(&client, &conn.listener.name, at, &[]);
+        let reference = self.config.terms.server_reference.clone();
+        match next.map(|next| next.reference).or(reference) {
+            Some(reference) => {
+                self.shared.counters.connect_refused(ReasonCode::UseAnotherServer.name());
+                self.send_to(id, &reference, now);
+            }
+            None => self.refuse_connect(id, ReasonCode::ConnectionRateExceeded, now),
+        }
+    }
+
+    /// How far the shard is emptied.
+    pub(in crate::shard) fn drain_view(&self) -> DrainView {
+        let draining = self.drain.0.as_deref();
+        DrainView {
+            on: draining.is_some(),
+            connected: self.conns.values().filter(|conn| conn.session().is_some()).count() as u64,
+            sessions: self.open.len() as u64 + self.parking.parked(),
+            offered: self.offers.len() as u64,
+            leaving: self.sealed.len() as u64,
+            moved: draining.map_or(0, |draining| draining.moved),
+            told: draining.map_or(0, |draining| draining.told),
+            through: draining.is_some_and(Draining::is_through) && self.offers.len() == 0,
+            alone: !self.shared.places.has_others(),
+        }
+    }
+}

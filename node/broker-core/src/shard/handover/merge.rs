@@ -1,0 +1,314 @@
+//! Entries of an older log, as they come to the new owner.
+
+use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
+use verge_mesh_proto::handover::{EntryState, TransferEntry};
+use verge_model::{Claim, Class, MessageId, Mutation, NodeKey, Now};
+use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::session::{Entry, InflightState, OrderKey, Stored, StreamTag};
+use verge_mqtt_proto::{PacketId, QoS, TopicFilter, matches};
+use verge_storage::Batch;
+use verge_storage::key::LANE_OWN;
+
+use crate::debts;
+use crate::ledger::Settled;
+use crate::record::{BadRecord, message_from_afar};
+use crate::router::parts::FilterParts;
+use crate::shard::Shard;
+use crate::shard::api::{Delivery, SessionNo, StreamNo};
+use crate::shard::connection::streams::api::Via;
+use crate::shard::delivery::shared_group::share_of;
+use crate::shard::handover::reorder::{Place, is_in_line};
+use crate::shard::session::{Session, order_of};
+use crate::shard::turn::Effect;
+use crate::shared::NodeShared;
+
+impl Shard {
+    /// Takes an entry of an older log, or says why it is settled at once.
+    pub(in crate::shard) fn take_entry(
+        &mut self,
+        no: SessionNo,
+        log: Claim,
+        mut transfer: TransferEntry,
+        now: Now,
+    ) -> Result<Option<Settled>, BadRecord> {
+        let Some(session) = self.sessions.get_mut(&no) else {
+            return Ok(Some(Settled::HadAlready));
+        };
+        if session.entry.as_ref().is_some_and(|entry| entry.has_outlived(log)) {
+            return Ok(Some(Settled::Discarded));
+        }
+        let mut inflight = match transfer.state {
+            EntryState::Queued => None,
+            EntryState::Sent { packet_id } => {
+                PacketId::new(packet_id).map(|id| (id, InflightState::Published))
+            }
+            EntryState::Released { packet_id } => {
+                PacketId::new(packet_id).map(|id| (id, InflightState::Released))
+            }
+        };
+        let mut unreleased = false;
+        // To look through a long queue for each message takes longer than to bring it here.
+        let name = transfer.name();
+        let again = session.moving.has_seen(name)
+            || !session.moving.remembers_all() && session.outbound.contains(name);
+        let moves = session.moving.change();
+        let may_wait = !again && moves.hold_until.is_some();
+        let place = is_in_line(transfer.id, transfer.share.is_some())
+            .then(|| moves.straight.note_in_log(log, &transfer, may_wait, self.config.node));
+        // Another log may have brought it before its line came straight.
+        let is_imported = || {
+            again
+                && session.moving.sorts()
+                && session.outbound.queued_order(name).is_some_and(|order| order.lane != LANE_OWN)
+        };
+        if place.is_some_and(|place| place.follows_others && (!place.behind || is_imported())) {
+            bring_forward(session, (log, self.config.node), &transfer, now, &mut self.turn.batch);
+        }
+        if again && !Mutation::NoDedupe.is_on() {
+            self.shared.counters.duplicate_suppressed(1);
+            if session.is_durable()
+                && let Some((entry, sent)) = session.outbound.note_stored(name, Stored::Whole)
+            {
+                // It came before, when it could not be stored.
+                let batch = &mut self.turn.batch;
+                if session.moving.has_seen(name) {
+                    batch.put_seen(no.0, name, now.wall);
+                }
+                debts::put_entry(no, entry, now, batch);
+                if let Some((id, state)) = sent {
+                    debts::put_inflight(no, entry, id, state == InflightState::Released, batch);
+                }
+                return Ok(Some(Settled::HadAlready));
+            }
+            if let Some((id, InflightState::Released)) = inflight
+                && let Some(entry) = session.outbound.release_unsent(id, name)
+            {
+                // A later owner got the client's PUBREC: a PUBLISH would be a new message to it.
+                if entry.marked {
+                    debts::put_inflight(no, entry, id, true, &mut self.turn.batch);
+                }
+                return Ok(Some(Settled::HadAlready));
+            }
+            let free = |(id, _): &(PacketId, _)| session.outbound.inflight(*id).is_none();
+            let Some((id, _)) = inflight.filter(free) else { return Ok(Some(Settled::HadAlready)) };
+            if let Some(copy) = session.outbound.take_queued(name) {
+                // What the client may have seen under the giver's packet id goes on under that
+                // id; the copy that was not sent yet gives way to it.
+                self.shared.ledger.settle(Settled::HadAlready, copy.message.class, 1);
+                debts::delete(no, &copy, &mut self.turn.batch);
+            } else if transfer.qos == QoS::ExactlyOnce.bits() {
+                // The client has the message, and may wait for the release of that id: an id that
+                // is never released would hide the next message that is sent under it.
+                inflight = Some((id, InflightState::Released));
+                unreleased = true;
+                // Or it has yet to get it, under another id. By the message's name this entry would tell the next owner
+                // that it has.
+                transfer.message.id = self.shared.next_will_id();
+            } else {
+                return Ok(Some(Settled::HadAlready));
+            }
+        }
+        if inflight.is_none() && is_unsubscribed(session, log, &transfer) {
+            return Ok(Some(Settled::Discarded));
+        }
+        let share = share_of(transfer.share.take());
+        if let Some(group) =
+            share.as_deref().filter(|it| inflight.is_none() && has_left(session, it))
+        {
+            // Under its own name it would be taken for a copy, should it come back by another log.
+            let mut record = transfer.message.clone();
+            record.id = self.shared.next_will_id();
+            let message = message_from_afar(record, self.shared.next_message_id())?;
+            if self.leave_to_group(no, (log, group), &message, now) {
+                self.take_settled(no, &[name]);
+                return Ok(Some(Settled::Redelivered));
+            }
+        }
+        let Some(session) = self.sessions.get_mut(&no) else {
+            return Ok(Some(Settled::HadAlready));
+        };
+        // After four claims bands repeat; an id that is taken cannot be taken over.
+        let taken = inflight.take_if(|(id, _)| session.outbound.inflight(*id).is_some());
+        if let Some((_, InflightState::Released)) = taken {
+            self.take_settled(no, &[name]);
+            return Ok(Some(Settled::HadAlready));
+        }
+        let message = message_from_afar(transfer.message, self.shared.next_message_id())?;
+        let order = match place {
+            Some(Place { behind: true, .. }) => {
+                let seq = self.shared.next_queue_seq();
+                put_behind(session, &message, &self.shared, now, &mut self.turn.batch);
+                OrderKey { lane: LANE_OWN, seq }
+            }
+            Some(_) => session.import_order(Some(log), &message),
+            None => session.import_order(None, &message),
+        };
+        let entry = Entry {
+            order,
+            qos: QoS::from_bits(transfer.qos).unwrap_or(message.qos),
+            retain: transfer.retain,
+            subscription_ids: SmallVec::from_vec(transfer.subscription_ids),
+            // Its stream was one of the giver's connection.
+            tag: StreamTag::CONTROL,
+            stored: if session.is_durable() { Stored::Whole } else { Stored::Nowhere },
+            marked: inflight.is_some() && session.is_durable(),
+            share,
+            message,
+        };
+        let seen = session.moving.note_seen(name) && entry.stored.is_stored();
+        if seen && !Mutation::SeenNotStored.is_on() {
+            self.turn.batch.put_seen(no.0, name, now.wall);
+        }
+        let batch = &mut self.turn.batch;
+        debts::put_entry(no, &entry, now, batch);
+        if let Some((id, state)) = inflight.filter(|_| entry.marked) {
+            debts::put_inflight(no, &entry, id, state == InflightState::Released, batch);
+        }
+        match inflight {
+            // Nobody else has stored that it is to be released: it waits for the row.
+            Some((id, _)) if let (true, Some(conn)) = (unreleased, session.conn) => {
+                session.outbound.push_released(id, entry);
+                let via = Via { conn, stream: StreamNo::CONTROL };
+                self.turn.when_durable(Effect::Release { via, packet_id: id });
+            }
+            Some((id, state)) => session.outbound.push_inflight(id, entry, state),
+            None => session.outbound.push(entry),
+        }
+        Ok(None)
+    }
+
+    /// An earlier owner says that the client has had these messages. Copies may have come by other ways.
+    pub(in crate::shard) fn take_settled(&mut self, no: SessionNo, settled: &[MessageId]) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let batch = &mut self.turn.batch;
+        let unsent: FxHashMap<_, _> = session.outbound.to_publish_again().collect();
+        for name in settled {
+            let copy = session.outbound.take_queued(*name);
+            if session.moving.note_seen(*name) || copy.is_some() && session.moving.has_seen(*name) {
+                batch.put_over(no.0, *name);
+            }
+            session.moving.change().straight.vouch(*name);
+            if let Some(copy) = copy {
+                self.shared.counters.duplicate_suppressed(1);
+                self.shared.ledger.settle(Settled::HadAlready, copy.message.class, 1);
+                debts::delete(no, &copy, batch);
+            } else if let Some(id) = unsent.get(name)
+                && let Some(entry) = session.outbound.release_unsent(*id, *name)
+                && entry.marked
+            {
+                // A yet older log has it in flight: a PUBLISH would be a new message to the client.
+                debts::put_inflight(no, entry, *id, true, batch);
+            }
+        }
+    }
+
+    /// Drops the second copy of a message. If the first is in flight behind it, that takes its place: what is
+    /// sent again is so in the order of places [MQTT-4.6.0-1].
+    pub(in crate::shard) fn leave_place(&mut self, no: SessionNo, copy: &Entry, now: Now) {
+        let batch = &mut self.turn.batch;
+        debts::delete(no, copy, batch);
+        let Some(session) = self.sessions.get_mut(&no).filter(|it| !it.is_sealed()) else { return };
+        session.outbound.move_inflight(copy.name(), copy.order, |entry, id, state| {
+            debts::move_entry(no, entry, copy.order, now, batch);
+            if entry.marked {
+                debts::put_inflight(no, entry, id, state == InflightState::Released, batch);
+            }
+        });
+    }
+
+    /// Whether a message that came before, by way of an older log, takes the place of its copy here:
+    /// that came by way of this node's own routes, and so in the order in which it was published,
+    /// while the other was put behind what was on its way then.
+    pub(in crate::shard) fn gives_way(&mut self, delivery: &Delivery) -> bool {
+        let (no, id) = (delivery.session, delivery.name());
+        let Some(session) = self.sessions.get_mut(&no) else { return false };
+        let own = OrderKey { lane: LANE_OWN, seq: delivery.seq };
+        if session.outbound.queued_order(id).is_none_or(|order| order < own) {
+            return false;
+        }
+        let Some(copy) = session.outbound.take_queued(id) else { return false };
+        self.shared.ledger.settle(Settled::HadAlready, copy.message.class, 1);
+        debts::delete(no, &copy, &mut self.turn.batch);
+        true
+    }
+}
+
+/// `late` has its place at the end of the queue. If a log brought later messages of its line before, these go
+/// behind it, with all of their publisher that follows them.
+pub(in crate::shard) fn put_behind(
+    session: &mut Session,
+    late: &Message,
+    shared: &NodeShared,
+    now: Now,
+    batch: &mut Batch,
+) {
+    let moves = &session.moving;
+    if !(moves.sorts() && moves.straight.is_overtaken(late)) {
+        return;
+    }
+    let mut follows = false;
+    let all = session.outbound.take_where(|entry| is_of(entry, &late.publisher, late.class));
+    for mut entry in all {
+        follows |= entry.message.id.node == late.id.node && entry.message.id > late.id;
+        if follows {
+            let order = OrderKey { lane: LANE_OWN, seq: shared.next_queue_seq() };
+            debts::move_entry(session.no, &mut entry, order, now, batch);
+        }
+        session.outbound.push(entry);
+    }
+}
+
+/// Whether an entry came to a sealed log for a filter that the client has given up since: "it MUST stop adding any new
+/// messages which match the Topic Filters" [MQTT-3.10.4-2], and the log's node does not hear of that.
+fn is_unsubscribed(session: &Session, log: Claim, entry: &TransferEntry) -> bool {
+    let moves = &session.moving;
+    let is_late =
+        moves.fragments.get(&log).is_some_and(|it| !it.gathered && it.sealed_at < entry.cursor);
+    let topic = &*entry.message.topic;
+    let wants = |filter: &TopicFilter| matches(FilterParts::of(filter.as_str()).filter, topic);
+    // A group's message would be lost to the group. Until its last owner has spoken, not all filters are known.
+    is_late
+        && entry.share.is_none()
+        && moves.claiming.is_none()
+        && !session.subscriptions.contains_key(topic)
+        && !session.wanted().any(wants)
+}
+
+/// Whether a session is known to be no member of a group any more.
+fn has_left(session: &Session, group: &TopicFilter) -> bool {
+    session.moving.claiming.is_none()
+        && !session.wanted().any(|filter| filter == group)
+        && !Mutation::GroupNotLeft.is_on()
+}
+
+/// Whether an entry is in a line of a publisher.
+fn is_of(entry: &Entry, publisher: &str, class: Class) -> bool {
+    let message = &entry.message;
+    (&*message.publisher, message.class) == (publisher, class)
+        && is_in_line(message.id, entry.share.is_some())
+}
+
+/// The publisher of `next` went from a node that sends straight to one that does not yet. What waits of
+/// the first, and stands before `next` in the log, goes among what is imported, as `next` does or did.
+fn bring_forward(
+    session: &mut Session,
+    (log, here): (Claim, NodeKey),
+    next: &TransferEntry,
+    now: Now,
+    batch: &mut Batch,
+) {
+    let straight = &session.moving.straight;
+    // All logs of one node take their places from one counter.
+    let came_before = |entry: &Entry| log.node == here && entry.order < order_of(next.cursor);
+    let earlier = session.outbound.take_where(|entry| {
+        entry.order.lane == LANE_OWN
+            && is_of(entry, &next.message.publisher, next.message.class)
+            && (came_before(entry) || straight.has_brought(log, &entry.message))
+    });
+    for mut entry in earlier {
+        let order = session.import_order(Some(log), &entry.message);
+        debts::move_entry(session.no, &mut entry, order, now, batch);
+        session.outbound.push(entry);
+    }
+}

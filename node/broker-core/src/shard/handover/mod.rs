@@ -1,0 +1,16 @@
+pub(super) mod abandon;
+pub(super) mod cross_region;
+pub(super) mod drain;
+pub mod history;
+pub(super) mod hold_back;
+pub(super) mod merge;
+pub(super) mod offer;
+pub(super) mod peer_events;
+pub(super) mod publish_barrier;
+pub(super) mod pull_window;
+pub(super) mod qos2_ids;
+pub(super) mod reorder;
+pub(super) mod source;
+pub(super) mod state;
+pub(super) mod steer;
+pub(super) mod target;

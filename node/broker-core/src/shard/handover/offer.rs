@@ -1,0 +1,249 @@
+//! Sessions that are offered to another node before their clients are sent there.
+//!
+//! ```text
+//!  has the session                              takes it before its client comes
+//!     │ ── Offer ──────────────────────────────▶ │  asks its homes, claims it, and stores that: as if
+//!     │                                          │  the client had come and was gone again
+//!     │ ◀───────────────────────────── Takeover ─┤
+//!     │  seals; tells the client where to go     │
+//!     │ ── Sealed, Entries … ──────────────────▶ │  has it, parked: the client is served at once
+//! ```
+//!
+//! From the claim on this is a handover like any other, of a client that changed its mind. So whatever
+//! the client does instead of going there (it stays away, comes back, goes to a third node) is what
+//! clients do anyway, and the session is served by whom it comes to. Until the claim comes the client
+//! is served here as if nothing had been said, and no offer is ever taken back: a node that claims is
+//! answered, however late.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use verge_mesh_proto::crdt::sessions::RegistryEntry;
+use verge_mesh_proto::handover::{Body, HandoverFrame, Offer, Refusal, SealedHeader};
+use verge_model::{Claim, ClientKey, Millis, NodeKey, Now, UnixMillis};
+
+use crate::places::Next;
+use crate::record::will_from_record;
+use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::handover::state::{Fragment, Pace};
+use crate::shard::session::connect::PendingConnect;
+use crate::shard::{Lookup, Shard, Timer};
+
+/// Sessions that are offered at once: half of what a roadside unit takes.
+const OFFERED_MAX: usize = 32;
+
+/// How long a node may take to claim: the longest look-up, and some commits and round trips.
+const CLAIM_WAIT: Duration = Duration::from_secs(4);
+
+/// How long a client that was sent here may take to come before its Will is published, if that asks for
+/// less: a handshake on a bad radio link, and a second try.
+const ARRIVAL: Duration = Duration::from_secs(10);
+
+/// The connection of a client that was here for no time at all. Drivers do not count so far.
+const NOBODY: ConnId = ConnId(u64::MAX);
+
+/// Sessions that others were asked to claim.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Offers {
+    out: BTreeMap<SessionNo, Out>,
+}
+
+#[derive(Debug)]
+struct Out {
+    next: Next,
+    until: Millis,
+}
+
+/// A session that another node offers.
+#[derive(Debug)]
+pub(in crate::shard) struct Offered {
+    pub(in crate::shard) client: ClientKey,
+    /// The claim under which that node has it.
+    fragment: Claim,
+    offer: Offer,
+}
+
+impl Offers {
+    /// Whether no more may be offered now.
+    pub(in crate::shard) fn is_full(&self) -> bool {
+        self.out.len() >= OFFERED_MAX
+    }
+
+    /// Whether the session is offered to somebody.
+    pub(in crate::shard) fn contains(&self, no: SessionNo) -> bool {
+        self.out.contains_key(&no)
+    }
+
+    /// How many are.
+    pub(in crate::shard) fn len(&self) -> usize {
+        self.out.len()
+    }
+}
+
+/// The side that has the session.
+impl Shard {
+    /// Offers a session to a node; its client hears of it when that node has claimed it.
+    pub(in crate::shard) fn offer(&mut self, no: SessionNo, next: Next, now: Now) {
+        let Some(session) = self.sessions.get(&no) else { return };
+        let away = session.disconnected_at.at().filter(|_| session.conn.is_none());
+        let away = away.map_or(0, |since| now.wall.since(since).as_secs());
+        let offer = Offer {
+            session_expiry_secs: session.expiry_secs,
+            protocol_version: session.protocol_version,
+            away_secs: u32::try_from(away).unwrap_or(u32::MAX),
+        };
+        let (client, fragment) = (session.client.clone(), session.claim);
+        let (to, claim) = (next.node, Claim::default());
+        let frame = HandoverFrame { client, fragment, claim, body: Body::Offer(offer) }.encode();
+        let until = now.mono + CLAIM_WAIT;
+        self.offers.out.insert(no, Out { next, until });
+        self.timers.insert((until, Timer::Offer(no)));
+        self.shared.counters.offered(1);
+        self.send_handover(to, frame);
+    }
+
+    /// Another node claims a session: where its client is to be told to go, if that node was asked to.
+    pub(in crate::shard) fn claimed_by(
+        &mut self,
+        no: SessionNo,
+        node: NodeKey,
+    ) -> Option<Arc<str>> {
+        let out = self.offers.out.remove(&no)?;
+        self.timers.remove(&(out.until, Timer::Offer(no)));
+        (out.next.node == node).then(|| {
+            self.shared.counters.offer_taken(1);
+            out.next.reference
+        })
+    }
+
+    /// A node does not take a session now.
+    pub(in crate::shard) fn offer_refused(&mut self, from: NodeKey, client: &ClientKey, now: Now) {
+        let asked =
+            |no: &SessionNo| self.offers.out.get(no).is_some_and(|out| out.next.node == from);
+        let Some(no) = self.open_of(client).filter(asked) else { return };
+        if let Some(out) = self.offers.out.remove(&no) {
+            self.timers.remove(&(out.until, Timer::Offer(no)));
+        }
+        self.offer_failed(no, from, now);
+    }
+
+    /// A node that was asked has not claimed in time.
+    pub(in crate::shard) fn offer_timeout(&mut self, no: SessionNo, now: Now) {
+        if let Some(out) = self.offers.out.remove(&no) {
+            self.offer_failed(no, out.next.node, now);
+        }
+    }
+}
+
+/// The side that takes the session.
+impl Shard {
+    /// Another node will send the client of a session here.
+    pub(in crate::shard) fn handle_offer(
+        &mut self,
+        from: NodeKey,
+        client: ClientKey,
+        fragment: Claim,
+        offer: Offer,
+        now: Now,
+    ) {
+        // Clients that are here already come first.
+        let busy = self.seeking.len() >= self.config.handovers_max.div_ceil(2);
+        if busy || self.takes_nobody() || self.found(&client, now).is_some() {
+            let body = Body::Refused(Refusal::Busy);
+            let frame = HandoverFrame { client, fragment, claim: Claim::default(), body }.encode();
+            return self.send_handover(from, frame);
+        }
+        if self.seeking.contains_key(&client) {
+            return;
+        }
+        let ticket = self.number();
+        let offered = Box::new(Offered { client, fragment, offer });
+        self.ask_homes(ticket, Lookup::Offered(offered), now);
+    }
+
+    /// The homes of a session that is offered said who has it: it is claimed, unless it has gone on.
+    pub(in crate::shard) fn take_offered(
+        &mut self,
+        offered: Offered,
+        entry: Option<Box<RegistryEntry>>,
+        now: Now,
+    ) {
+        let Offered { client, fragment, offer } = offered;
+        let mut entry = entry.unwrap_or_else(|| Box::new(RegistryEntry::new(fragment, false)));
+        let later = self.sealed_of(&client).max(self.pointers.get(&client));
+        let gone_on = entry.owner_claim().max(later.unwrap_or_default()) > fragment;
+        if gone_on || self.takes_nobody() || self.found(&client, now).is_some() {
+            return;
+        }
+        entry.claim(fragment, entry.owner.val.clean);
+        let expiry_secs = match self.config.session_expiry_secs_max {
+            Some(max) => Some(offer.session_expiry_secs.map_or(max, |secs| secs.min(max))),
+            None => offer.session_expiry_secs,
+        };
+        let pending = PendingConnect {
+            conn: NOBODY,
+            client: client.clone(),
+            clean_start: false,
+            expiry_secs,
+            version: offer.protocol_version,
+            will: None,
+            token: None,
+            deadline: now.mono,
+        };
+        self.resume_from(pending, Some(entry), now);
+        let Some(no) = self.open_of(&client) else { return };
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.pending = None;
+        session.moving.change().offered = true;
+        self.park(no, now);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let away = Duration::from_secs(u64::from(offer.away_secs));
+        session.disconnected_at =
+            UnixMillis(now.wall.0.saturating_sub(1_000 * u64::from(offer.away_secs))).into();
+        session.expires_due = session
+            .expiry_secs
+            .map(|secs| {
+                let left = Duration::from_secs(u64::from(secs)).saturating_sub(away);
+                now.mono + left
+            })
+            .into();
+        self.turn.put_session(session);
+        self.arm(no);
+    }
+
+    /// The client of a session comes while an older log is still on its way: that goes first, as if the
+    /// log had begun to come with the client.
+    pub(in crate::shard) fn hold_again(&mut self, no: SessionNo, now: Now) {
+        let hold = now.mono + self.config.handover_hold;
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let comes = |log: &Fragment| !log.import.is_asking() && !log.import.is_caught_up();
+        if session.moving.fragments.values().any(|log| comes(log)) {
+            let moves = session.moving.change();
+            (moves.hold_until, moves.pace) = (Some(hold), Pace::default());
+            session.hold();
+        }
+    }
+
+    /// What a session was that came before its client: its Will is this node's to publish, should the
+    /// client not come.
+    pub(in crate::shard) fn take_will(&mut self, no: SessionNo, header: &SealedHeader, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no).filter(|s| s.moving.offered) else { return };
+        session.moving.change().offered = false;
+        if session.conn.is_some() || session.pending.is_some() {
+            return;
+        }
+        let Some(will) = &header.will else { return };
+        match will_from_record(will) {
+            Ok(will) => {
+                let delay = will.delay_secs.min(session.expiry_secs.unwrap_or(u32::MAX));
+                let wait = Duration::from_secs(u64::from(delay)).max(ARRIVAL);
+                session.will = Some(Box::new(will));
+                session.will_due = (now.mono + wait).into();
+            }
+            Err(error) => tracing::warn!(%error, "the Will of a session that came was not read"),
+        }
+        self.tell_will(no);
+        self.arm(no);
+    }
+}

@@ -1,0 +1,104 @@
+//! What a link that comes up, or a node that is forgotten, means for each session that moves.
+//!
+//! A hundred thousand of them may wait for one node, and each takes some microseconds. So they are walked a piece
+//! at a time, with other clients in between; the first piece at once.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+
+use verge_model::{NodeKey, Now};
+
+use crate::shard::Shard;
+use crate::shard::api::SessionNo;
+
+/// Sessions that are looked at when the news comes: all of a roadside unit's, in a millisecond or two.
+const FIRST_PIECE: usize = 256;
+
+/// Rows of a queue that are as much work as a session.
+const ROWS_A_SESSION: usize = 8;
+
+/// Walks under way: one for a node at most. Their lists together have no more than there are sessions.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Walks(BTreeMap<NodeKey, Walk>);
+
+#[derive(Debug)]
+struct Walk {
+    news: News,
+    /// The last of the sessions with logs to pull that was looked at.
+    after: Bound<SessionNo>,
+    /// Sessions whose logs wait for the node to come for them; they are last.
+    to_remind: VecDeque<SessionNo>,
+}
+
+/// What happened to a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum News {
+    /// `asked`: for how many logs of silent nodes it was asked so far.
+    Linked {
+        asked: usize,
+    },
+    Forgotten,
+}
+
+impl Walks {
+    pub(in crate::shard) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl Shard {
+    /// A link leads to a node that may hold logs of our sessions, or be waited for by logs that are here.
+    pub(in crate::shard) fn peer_up(&mut self, peer: NodeKey, now: Now) {
+        // Logs that it has from now on are not given up.
+        if self.walks.0.get(&peer).is_some_and(|walk| walk.news == News::Forgotten) {
+            self.walk(peer, usize::MAX, now);
+        }
+        self.peers.insert(peer);
+        self.apart.miss_no_more(peer);
+        self.ask_anew(peer);
+        self.waiting.forget(peer);
+        let to_remind = self.logs_waiting_for(peer).into();
+        self.begin_walk(peer, News::Linked { asked: 0 }, to_remind, now);
+        self.ask_all_again(now);
+    }
+
+    /// A node is forgotten: sessions that pull logs from it go on without.
+    pub(in crate::shard) fn peer_forgotten(&mut self, node: NodeKey, now: Now) {
+        self.apart.miss_no_more(node);
+        self.begin_walk(node, News::Forgotten, VecDeque::new(), now);
+    }
+
+    /// Goes on with a walk, for as long as so many rows of a queue would take.
+    pub(in crate::shard) fn walk_in_turn(&mut self, rows_max: usize, now: Now) {
+        if let Some(node) = self.walks.0.keys().next().copied() {
+            self.walk(node, rows_max.div_ceil(ROWS_A_SESSION), now);
+        }
+    }
+
+    fn begin_walk(&mut self, node: NodeKey, news: News, to_remind: VecDeque<SessionNo>, now: Now) {
+        self.walks.0.insert(node, Walk { news, after: Bound::Unbounded, to_remind });
+        self.walk(node, FIRST_PIECE, now);
+    }
+
+    fn walk(&mut self, node: NodeKey, sessions_max: usize, now: Now) {
+        let Some(mut walk) = self.walks.0.remove(&node) else { return };
+        for _ in 0..sessions_max {
+            if let Some(&no) = self.importing.range((walk.after, Bound::Unbounded)).next() {
+                walk.after = Bound::Excluded(no);
+                match &mut walk.news {
+                    News::Linked { asked } => {
+                        self.ask_linked(no, node, now);
+                        self.ask_new_peer(no, node, asked);
+                        self.arm(no);
+                    }
+                    News::Forgotten => self.forget_logs(no, node, now),
+                }
+            } else if let Some(no) = walk.to_remind.pop_front() {
+                self.remind(no, now);
+            } else {
+                return;
+            }
+        }
+        self.walks.0.insert(node, walk);
+    }
+}

@@ -1,0 +1,268 @@
+//! How much one node is asked about older logs at once.
+//!
+//! When a node goes down, comes back, or a road is closed, thousands of sessions want their logs in the same
+//! second. All answers together would fill the link: it would end, and everything that waits on it would begin
+//! again. So a few are asked for, and with each that comes, the next. A header that a client waits for is never
+//! held back.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use rustc_hash::{FxHashMap, FxHashSet};
+use verge_mesh_proto::handover::Body;
+use verge_model::{Claim, ClientKey, Millis, NodeKey, Now};
+
+use crate::shard::Shard;
+use crate::shard::api::SessionNo;
+
+/// Parts of logs that a node is asked for at once, by all shards together: half of what a lane of a link
+/// takes, if each is as [long](crate::shard::handover::source) as it may be.
+const PARTS_MAX: usize = 64;
+
+/// The same for each of the other kinds of question, whose answers are mostly some tens of bytes.
+const SHORT_MAX: usize = 256;
+
+/// How long one may take. After that it is not waited for; its session asks again by itself.
+const PULL_MAX: Duration = Duration::from_secs(2);
+
+/// A client, and the log that its session pulls.
+type Pull = (ClientKey, Claim);
+
+/// What is asked for. Each kind has room of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// A part of a log as it was sealed.
+    Part,
+    /// What came to it afterwards, and whether it is closed.
+    Rest,
+    /// The header of a log that its session has gone on without.
+    Header,
+}
+
+impl Kind {
+    const ALL: [Self; 3] = [Self::Part, Self::Rest, Self::Header];
+
+    /// How many one of so many shards asks a node for at once.
+    fn max(self, shards: usize) -> usize {
+        (if self == Self::Part { PARTS_MAX } else { SHORT_MAX } / shards).max(1)
+    }
+}
+
+/// What is asked for, by the node it comes from.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Pulls(BTreeMap<NodeKey, OfNode>);
+
+/// By [`Kind`].
+#[derive(Debug, Default)]
+struct OfNode([Window; Kind::ALL.len()]);
+
+#[derive(Debug, Default)]
+struct Window {
+    /// Since when.
+    under_way: FxHashMap<Pull, Millis>,
+    /// Those that wait and whose clients are here; then the others. Each once, in one of them.
+    next: [VecDeque<Pull>; 2],
+    waiting: FxHashSet<Pull>,
+}
+
+impl OfNode {
+    /// No more logs are begun than are pulled soon: the giver keeps each in memory from its header on.
+    fn has_room(&self, kind: Kind, shards: usize) -> bool {
+        let (window, max) = (&self.0[kind as usize], kind.max(shards));
+        let parts = &self.0[Kind::Part as usize];
+        window.under_way.len() < max
+            && (kind != Kind::Header || parts.waiting.len() < max || parts.under_way.is_empty())
+    }
+}
+
+impl Pulls {
+    /// Whether it may be asked for now; if not, it is noted.
+    fn begin(&mut self, kind: Kind, pull: Pull, is_here: bool, shards: usize, now: Millis) -> bool {
+        let of_node = self.0.entry(pull.1.node).or_default();
+        let is_again = of_node.0[kind as usize].under_way.contains_key(&pull);
+        if !is_again && !of_node.has_room(kind, shards) {
+            for window in [kind, Kind::Part] {
+                of_node.0[window as usize].under_way.retain(|_, since| now < *since + PULL_MAX);
+            }
+        }
+        let may = is_again || of_node.has_room(kind, shards);
+        let window = &mut of_node.0[kind as usize];
+        if may {
+            window.under_way.insert(pull, now);
+        } else if window.waiting.insert(pull.clone()) {
+            window.next[usize::from(!is_here)].push_back(pull);
+        }
+        may
+    }
+
+    fn is_waiting(&self, pull: &Pull) -> bool {
+        let windows = self.0.get(&pull.1.node).into_iter().flat_map(|of_node| &of_node.0);
+        windows.clone().any(|window| window.waiting.contains(pull))
+            && !windows.clone().any(|window| window.under_way.contains_key(pull))
+    }
+
+    /// An answer came.
+    fn end(&mut self, kinds: &[Kind], pull: &Pull) {
+        let Some(of_node) = self.0.get_mut(&pull.1.node) else { return };
+        for kind in kinds {
+            of_node.0[*kind as usize].under_way.remove(pull);
+        }
+    }
+
+    /// The one that is next, if a node may be asked for more.
+    fn next(&mut self, node: NodeKey, shards: usize) -> Option<(Kind, Pull)> {
+        let of_node = self.0.get_mut(&node)?;
+        let kind = Kind::ALL.into_iter().find(|kind| {
+            !of_node.0[*kind as usize].waiting.is_empty() && of_node.has_room(*kind, shards)
+        })?;
+        let window = &mut of_node.0[kind as usize];
+        let pull = window.next.iter_mut().find_map(VecDeque::pop_front)?;
+        window.waiting.remove(&pull);
+        if window.waiting.is_empty() {
+            (window.next, window.waiting) = Default::default();
+        }
+        Some((kind, pull))
+    }
+}
+
+/// What a frame is the answer to.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::shard) struct Answer(&'static [Kind]);
+
+impl Answer {
+    /// `None`: it is none.
+    pub(in crate::shard) fn of(body: &Body) -> Option<Self> {
+        match body {
+            Body::Sealed(_) => Some(Self(&[Kind::Header])),
+            Body::Entries { .. } => Some(Self(&[Kind::Part, Kind::Rest])),
+            Body::Refused(_) => Some(Self(&Kind::ALL)),
+            Body::Takeover
+            | Body::Pull { .. }
+            | Body::Nudge
+            | Body::Routed { .. }
+            | Body::Drained
+            | Body::Offer(_)
+            | Body::Copy { .. }
+            | Body::Copied { .. } => None,
+        }
+    }
+}
+
+impl Shard {
+    /// No link leads to a node any more. What is wanted of it is asked for again when one does.
+    pub(in crate::shard) fn peer_down(&mut self, peer: NodeKey, now: Now) {
+        if self.peers.remove(&peer) {
+            self.apart.lose(peer);
+        }
+        self.pulls.0.remove(&peer);
+        self.trails_lose(peer, now);
+    }
+
+    /// A link leads to a node: what it was asked before will not be answered, and who is here may have changed.
+    pub(in crate::shard) fn ask_anew(&mut self, peer: NodeKey) {
+        self.pulls.0.remove(&peer);
+    }
+
+    /// Whether this may be said to the node of a log now. If not, it is when others were answered.
+    pub(in crate::shard) fn may_ask(
+        &mut self,
+        no: SessionNo,
+        log: Claim,
+        body: &Body,
+        now: Now,
+    ) -> bool {
+        let Some(session) = self.sessions.get(&no) else { return false };
+        let moves = &session.moving;
+        let is_caught_up = || moves.fragments.get(&log).is_some_and(|it| it.import.is_caught_up());
+        let is_awaited = moves.claiming.is_some() || moves.hold_until.is_some();
+        let kind = if matches!(body, Body::Pull { .. }) {
+            if is_caught_up() { Kind::Rest } else { Kind::Part }
+        } else if matches!(body, Body::Takeover) && !is_awaited {
+            Kind::Header
+        } else {
+            return true;
+        };
+        let (pull, shards) = ((session.client.clone(), log), usize::from(self.config.count));
+        self.pulls.begin(kind, pull, session.conn.is_some(), shards, now.mono)
+    }
+
+    /// If a log's question waits for its turn, that comes with the answers to others: it needs no timer soon.
+    pub(in crate::shard) fn wait_for_turn(&mut self, no: SessionNo, log: Claim, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        if self.pulls.is_waiting(&(session.client.clone(), log))
+            && let Some(state) = session.moving.fragment_mut(log)
+        {
+            state.import.put_off(now.mono);
+        }
+    }
+
+    /// An answer came: others are asked for.
+    pub(in crate::shard) fn answered(
+        &mut self,
+        answer: Answer,
+        client: ClientKey,
+        log: Claim,
+        now: Now,
+    ) {
+        self.pulls.end(answer.0, &(client, log));
+        let shards = usize::from(self.config.count);
+        while let Some((kind, (client, log))) = self.pulls.next(log.node, shards) {
+            // It may have gone elsewhere meanwhile, or have asked by itself.
+            let Some(no) = self.open_of(&client) else { continue };
+            let Some(session) = self.sessions.get_mut(&no) else { continue };
+            let Some(state) = session.moving.fragment_mut(log) else { continue };
+            if state.import.is_asking() == (kind == Kind::Header) {
+                let actions = state.import.handle_peer_up(now.mono);
+                self.act(no, log, actions, now);
+                self.arm(no);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HERE: NodeKey = NodeKey(1);
+    const AT: Millis = Millis(5);
+
+    /// So many that each asks for two parts, and eight of what is short.
+    const SHARDS: usize = PARTS_MAX / 2;
+
+    fn pull(no: u8) -> Pull {
+        (ClientKey::anonymous(&no.to_string()), Claim { epoch: 1, node: HERE })
+    }
+
+    #[test]
+    fn a_node_is_asked_for_a_few_and_for_the_next_when_one_came() {
+        let mut pulls = Pulls::default();
+        let part = |pulls: &mut Pulls, pull, at| pulls.begin(Kind::Part, pull, true, SHARDS, at);
+        let begun = [1, 2, 3, 4, 3, 1].map(|no| part(&mut pulls, pull(no), AT));
+        assert_eq!(begun, [true, true, false, false, false, true]);
+        let there = (pull(9).0, Claim { epoch: 1, node: NodeKey(2) });
+        assert!(part(&mut pulls, there, AT), "another node has room");
+        assert!(pulls.begin(Kind::Rest, pull(8), true, SHARDS, AT), "and so has another kind");
+        assert_eq!(pulls.next(HERE, SHARDS), None);
+        pulls.end(&[Kind::Part], &pull(2));
+        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Part, pull(3))));
+        assert!(part(&mut pulls, pull(3), AT));
+        // Nobody answers: they are not waited for.
+        assert!(!part(&mut pulls, pull(5), AT + PULL_MAX - Duration::from_millis(1)));
+        assert!(part(&mut pulls, pull(5), AT + PULL_MAX));
+        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Part, pull(4))));
+    }
+
+    #[test]
+    fn headers_wait_for_parts_and_those_of_clients_that_are_here_come_first() {
+        let mut pulls = Pulls::default();
+        (0..10).for_each(|no| _ = pulls.begin(Kind::Part, pull(no), true, SHARDS, AT));
+        assert!(!pulls.begin(Kind::Header, pull(20), false, SHARDS, AT));
+        assert!(!pulls.begin(Kind::Header, pull(21), true, SHARDS, AT));
+        pulls.end(&[Kind::Part], &pull(0));
+        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Part, pull(2))));
+        assert!(pulls.begin(Kind::Part, pull(2), true, SHARDS, AT));
+        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Header, pull(21))));
+        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Header, pull(20))));
+    }
+}

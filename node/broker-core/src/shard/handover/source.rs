@@ -1,0 +1,579 @@
+//! The old owner's side of a handover: seal, give, forget.
+//!
+//! The state is the session's [`Ownership`]: open, sealed, closed, gone. Every question is answered
+//! the same way however often it is asked.
+
+use std::time::Duration;
+
+use verge_mesh_proto::RouteHead;
+use verge_mesh_proto::crdt::sessions::FragmentState;
+use verge_mesh_proto::handover::{
+    Body, Cursor, EntryState, HandoverFrame, Refusal, SealedHeader, TransferEntry,
+};
+use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
+use verge_mqtt_proto::ReasonCode;
+use verge_mqtt_proto::session::{Entry, Hold, InflightState, OrderKey, Outbound};
+use verge_storage::key::LANE_OWN;
+
+use crate::debts;
+use crate::ledger::Settled;
+use crate::record::{message_to_record, will_to_record};
+use crate::shard::Shard;
+use crate::shard::api::{HubMail, Output, SessionNo, Side};
+use crate::shard::handover::qos2_ids::received_of;
+use crate::shard::handover::state::Homes;
+use crate::shard::offline::preload::Said;
+use crate::shard::registry::lookup::LogThatWaits;
+use crate::shard::session::{Ownership, Sealed, Session, cursor_of, order_of};
+use crate::shard::turn::Effect;
+use crate::shard::turn::deadline::Due;
+
+/// A chunk of entries ends with the one that reaches this size: a few frames of a link in flight,
+/// and a stall of no more than some milliseconds on a slow one.
+const CHUNK_BYTES: usize = 64 * 1024;
+
+/// Most entries of a chunk.
+const CHUNK_ENTRIES: usize = 256;
+
+/// How long after the last word from the new owner it is reminded of a log, and how often at least
+/// from then on. An owner that is there asks more often.
+pub(in crate::shard) const REMINDER_FIRST: Duration = Duration::from_secs(8);
+const REMINDER_LAST: Duration = Duration::from_secs(60);
+
+impl Shard {
+    /// Another node claims a session this node has, had, or is thought to have.
+    pub(in crate::shard) fn handle_takeover(
+        &mut self,
+        from: NodeKey,
+        client: &ClientKey,
+        fragment: Claim,
+        claim: Claim,
+        now: Now,
+    ) {
+        if !self.hears_later(client, Said::Claimed { from, fragment, claim }) {
+            self.answer_claim(from, client, fragment, claim, now);
+        }
+    }
+
+    /// Gives the log, or says why not.
+    pub(in crate::shard) fn answer_claim(
+        &mut self,
+        from: NodeKey,
+        client: &ClientKey,
+        fragment: Claim,
+        claim: Claim,
+        now: Now,
+    ) {
+        let open = self.found(client, now);
+        let log = (client.clone(), fragment);
+        // What was gathered here may be named later than the session that is open here.
+        let is_unknown = !self.sealed.contains_key(&log) && !self.gathering.is_storing(&log);
+        if fragment.node == self.config.node
+            && is_unknown
+            && let Some(session) = open.and_then(|no| self.sessions.get_mut(&no))
+            && session.claim < fragment
+            && !session.is_sealed()
+        {
+            // An old backup was restored: the session had been elsewhere since, and had come back.
+            session.claim = fragment;
+        }
+        let open = open
+            .filter(|no| self.sessions.get(no).is_some_and(|session| session.claim == fragment));
+        if let Some(no) = open {
+            // A claim is later than every log that it is for.
+            return self.seal(no, from, claim, now);
+        }
+        let Some(no) = self.sealed.get(&log).copied() else {
+            // A log that another has taken over whole is over, though whoever asks has not heard so.
+            let given = self.pointers.get(client).is_some_and(|to| to > fragment);
+            let refusal = match self.pointer_beyond(client, fragment, claim) {
+                Some(by) => Refusal::Superseded { by },
+                None if given || self.went_on_here(client, fragment) || self.ended.has(client) => {
+                    Refusal::Unknown
+                }
+                None => Refusal::Lost,
+            };
+            return self.refuse_handover(from, client, fragment, claim, refusal);
+        };
+        self.give_again(no, from, claim, now);
+    }
+
+    /// Whether a later log of this node has all that `log` had: the session was claimed anew without having
+    /// left, or has imported it.
+    fn went_on_here(&self, client: &ClientKey, log: Claim) -> bool {
+        let later =
+            self.sealed.range((client.clone(), log)..).take_while(|((of, _), _)| of == client);
+        later.filter_map(|(_, no)| self.sessions.get(no)).any(|session| {
+            let state = session.entry.as_ref().and_then(|entry| entry.fragments.get(&log));
+            state == Some(&FragmentState::Drained) && !session.moving.fragments.contains_key(&log)
+        })
+    }
+
+    /// A claim later than the log asked for that whoever claims it cannot have known of: the one
+    /// under which this node has the session now, or one it gave it away for.
+    fn pointer_beyond(&self, client: &ClientKey, fragment: Claim, claim: Claim) -> Option<Claim> {
+        let open = self.open_of(client).and_then(|no| self.sessions.get(&no)).map(|s| s.claim);
+        let open = open.filter(|open| *open > fragment && *open != claim);
+        let given = self.pointers.get(client).max(self.sealed_of(client));
+        let given = given.filter(|to| to.epoch >= claim.epoch && to.node != claim.node);
+        open.max(given)
+    }
+
+    /// Stops serving a session and makes its log ready to be read.
+    fn seal(&mut self, no: SessionNo, from: NodeKey, claim: Claim, now: Now) {
+        let Some(session) = self.sessions.get(&no) else { return };
+        if !session.is_durable() {
+            // It would have ended with its connection, and that has ended: nothing to give.
+            let (client, fragment) = (session.client.clone(), session.claim);
+            self.end_connection_here(no, now);
+            self.end_with_logs(no, Settled::Discarded, now);
+            return self.refuse_handover(from, &client, fragment, claim, Refusal::Unknown);
+        }
+        let waiting = session.pending.as_ref().map(|pending| pending.conn);
+        let conns: Vec<_> = session.conn.into_iter().chain(waiting).collect();
+        if session.moving.claiming.is_some() {
+            self.trail_unknown(no, now);
+        }
+        let reference = self.claimed_by(no, claim.node);
+        for conn in conns {
+            self.end_for_takeover(no, conn, reference.as_deref(), now);
+        }
+        self.drain.note_moved();
+        let linger = self.config.handover_linger;
+        self.mark_all(no);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.outbound.disconnected();
+        self.shared.router.set_online(no, session.groups(), false);
+        self.detach_streams(no);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        if let Some(moves) = session.moving.kept() {
+            moves.straight.seal(moves.hold_until);
+            (moves.hold_until, moves.claiming, moves.superseded) = (None, None, None);
+            (moves.reminder, moves.homes) = (None, Homes::Heard);
+        }
+        session.outbound.hold(Hold::None);
+        session.will_due = Due::NEVER;
+        session.disconnected_at = now.wall.into();
+        // Should the new owner never come for it, the log ends as the session would have.
+        let expires =
+            session.expiry_secs.map(|secs| now.mono + Duration::from_secs(u64::from(secs)));
+        session.expires_due = expires.into();
+        session.ownership = Ownership::Sealed(Box::new(Sealed {
+            to: claim,
+            at: now.wall,
+            routed: None,
+            flushing: false,
+            linger_until: now.mono + linger,
+            closes_at: None,
+            closed: false,
+            nudged: true,
+            unvouched: false,
+            given: Some(OrderKey::default()),
+        }));
+        let (client, own) = (session.client.clone(), session.claim);
+        self.journal.begins(session, (own, claim), Side::Giving, now.mono, now);
+        self.leave_local(no);
+        self.will_over(no, client.clone());
+        self.note_drained(no, now);
+        self.open.remove(&client, no);
+        self.importing.remove(&no);
+        self.sealed.insert((client, own), no);
+        self.tidy_journal(now);
+        self.shared.counters.handover_given(1);
+        self.await_vouching(no);
+        self.give_again(no, from, claim, now);
+    }
+
+    /// Ends the connection of a session that another node serves now. Its Will moves along.
+    fn end_for_takeover(
+        &mut self,
+        no: SessionNo,
+        conn: crate::shard::ConnId,
+        reference: Option<&str>,
+        now: Now,
+    ) {
+        let will = self.sessions.get_mut(&no).and_then(|session| session.will.take());
+        if let Some(session) = self.sessions.get_mut(&no) {
+            // Neither parked nor ended by what follows.
+            session.conn = None;
+            session.pending = None;
+        }
+        match reference {
+            Some(reference) => self.send_to(conn, reference, now),
+            None => self.disconnect(conn, ReasonCode::SessionTakenOver, now),
+        }
+        if let Some(session) = self.sessions.get_mut(&no) {
+            session.will = will;
+        }
+    }
+
+    /// Says that a log is sealed, once it is stored; to the greatest claim.
+    pub(in crate::shard) fn give_again(
+        &mut self,
+        no: SessionNo,
+        from: NodeKey,
+        claim: Claim,
+        now: Now,
+    ) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let (client, fragment) = (session.client.clone(), session.claim);
+        let Some(sealed) = session.sealed_mut() else { return };
+        // Of one of the same epoch whoever claims it cannot have known. It may have served the client, whose
+        // packet ids would begin where its began.
+        let unknown = claim.epoch == sealed.to.epoch && claim.node != sealed.to.node;
+        if claim < sealed.to || unknown {
+            let refusal = Refusal::Superseded { by: sealed.to };
+            return self.refuse_handover(from, &client, fragment, claim, refusal);
+        }
+        if claim > sealed.to {
+            sealed.to = claim;
+            sealed.routed = None;
+            sealed.flushing = false;
+        }
+        if sealed.unvouched {
+            return self.refuse_handover(from, &client, fragment, claim, Refusal::Busy);
+        }
+        session.moving.change().reminder = Some((now.mono + REMINDER_FIRST, REMINDER_FIRST));
+        let header = Body::Sealed(Box::new(header_of(session, now)));
+        self.turn.put_session(session);
+        self.turn.change_owner();
+        self.tell_trail(no, &client, from);
+        let frame = HandoverFrame { client, fragment, claim, body: header }.encode();
+        if Mutation::SealedBeforeCommit.is_on() {
+            self.send_handover(from, frame);
+        } else {
+            self.turn.when_durable(Effect::Handover { to: from, frame });
+        }
+        self.arm(no);
+    }
+
+    /// The new owner has everything up to `after`, and wants what follows.
+    pub(in crate::shard) fn handle_pull(
+        &mut self,
+        from: NodeKey,
+        frame: HandoverFrame,
+        after: Cursor,
+        now: Now,
+    ) {
+        let HandoverFrame { client, fragment, claim, .. } = frame;
+        let Some(no) = self.sealed_for(&client, fragment, claim) else {
+            let refusal = match self.sealed.get(&(client.clone(), fragment)) {
+                Some(no) => self.refusal_for(*no, claim),
+                None => Refusal::Unknown,
+            };
+            return self.refuse_handover(from, &client, fragment, claim, refusal);
+        };
+        self.recall_after(no, order_of(after), |queue| has_chunk(queue, after), now);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        // Its session goes on, however soon it would have expired here.
+        if let Some(due) = session.expires_due.at() {
+            session.expires_due = due.max(now.mono + REMINDER_LAST).into();
+        }
+        let (entries, more) = chunk_after(session, after);
+        let sent = entries.last().filter(|_| Mutation::EntriesForgottenWhenSent.is_on());
+        let known = sent.map_or(after, |last| last.cursor);
+        let mut taken = session.outbound.remove_upto(order_of(known));
+        let last = order_of(entries.last().map_or(after, |last| last.cursor));
+        let Some(sealed) = session.sealed_mut() else { return };
+        // What waited for its shard when the last life ended may be among them, and was not given.
+        let unsure: Vec<Entry> = match sealed.given {
+            None => taken.extract_if(.., |entry| !entry.marked).collect(),
+            Some(_) => Vec::new(),
+        };
+        sealed.given = sealed.given.max(Some(last));
+        self.journal.entries(session, fragment, Side::Giving, taken.len());
+        for entry in taken {
+            if !Mutation::HandedOverNotSettled.is_on() {
+                self.shared.ledger.settle(Settled::HandedOver, entry.message.class, 1);
+            }
+            debts::delete(no, &entry, &mut self.turn.batch);
+            if session.moving.forget_seen(entry.name()) {
+                self.turn.batch.delete_seen(no.0, entry.name());
+            }
+        }
+        let all = session.outbound.is_recalled();
+        let Some(sealed) = session.sealed_mut() else { return };
+        sealed.nudged = false;
+        let (closed, closing) = (sealed.closed && all, sealed.closes_at.is_some());
+        // Who finds nothing asks later and later.
+        let wait = match session.moving.reminder {
+            Some((_, wait)) if entries.is_empty() && !closed => (wait * 2).min(REMINDER_LAST),
+            Some(_) | None => REMINDER_FIRST,
+        };
+        session.moving.change().reminder = Some((now.mono + wait, wait));
+        let body = Body::Entries { after, entries, more, closed, closing };
+        let frame = HandoverFrame { client, fragment, claim, body }.encode();
+        self.send_handover(from, frame);
+        for mut entry in unsure {
+            self.put_behind_given(no, &mut entry, now);
+            if let Some(session) = self.sessions.get_mut(&no) {
+                session.outbound.enqueue_beyond(entry);
+            }
+            self.nudge(no);
+        }
+    }
+
+    /// Several threads plan messages, so one may come to a log after one with a later place was given
+    /// to the new owner, who never asks for an earlier one again: it gets a place behind.
+    pub(in crate::shard) fn put_behind_given(
+        &mut self,
+        no: SessionNo,
+        entry: &mut Entry,
+        now: Now,
+    ) {
+        let sealed = self.sessions.get_mut(&no).and_then(|session| session.sealed_mut());
+        let given = sealed.and_then(|sealed| sealed.given);
+        if given.is_some_and(|given| entry.order <= given) {
+            let behind = OrderKey { lane: LANE_OWN, seq: self.shared.next_queue_seq() };
+            debts::move_entry(no, entry, behind, now, &mut self.turn.batch);
+        }
+    }
+
+    /// The session's filters are among the new owner's routes.
+    pub(in crate::shard) fn handle_routed(
+        &mut self,
+        client: &ClientKey,
+        fragment: Claim,
+        claim: Claim,
+        (head, patient): (RouteHead, bool),
+        now: Now,
+    ) {
+        let Some(no) = self.sealed_for(client, fragment, claim) else { return };
+        let Some(sealed) = self.sessions.get_mut(&no).and_then(|session| session.sealed_mut())
+        else {
+            return;
+        };
+        if sealed.routed < Some(head) {
+            sealed.routed = Some(head);
+            sealed.flushing = false;
+        }
+        if Mutation::RoutesGoAtOnce.is_on() && sealed.closes_at.is_none() {
+            return self.begin_closing(no, now);
+        }
+        if !patient && sealed.linger_until <= now.mono && sealed.closes_at.is_none() {
+            self.shared.counters.handover_hurried(1);
+            tracing::warn!(%client, log = %fragment, "closed before all nodes that are away were heard");
+            return self.begin_closing(no, now);
+        }
+        self.arm(no);
+    }
+
+    /// What any node planned without the owner's routes up to `head` has arrived: logs that waited
+    /// for it need no routes any more.
+    pub(in crate::shard) fn flushed(&mut self, owner: NodeKey, head: RouteHead, now: Now) {
+        self.border_swept(head, now);
+        let reached =
+            (owner, RouteHead::default(), SessionNo(0))..=(owner, head, SessionNo(u64::MAX));
+        let due: Vec<_> = self.flushing.extract_if(reached, |_| true).collect();
+        for flush @ (.., no) in due {
+            if waits_for(self.sessions.get(&no), flush) {
+                self.begin_closing(no, now);
+            }
+        }
+    }
+
+    /// Asks to be told when that holds for a log. Tens of thousands may wait, and each is told by itself.
+    pub(in crate::shard) fn ask_for_flush(
+        &mut self,
+        no: SessionNo,
+        owner: NodeKey,
+        head: RouteHead,
+    ) {
+        if self.flushing.len() > 2 * self.sealed.len() {
+            self.flushing.retain(|flush @ (.., no)| waits_for(self.sessions.get(no), *flush));
+        }
+        self.flushing.insert((owner, head, no));
+        self.turn.outputs.push_back(Output::Hub(HubMail::Flush { owner, head }));
+    }
+
+    /// The new owner has the whole log, and it is closed.
+    pub(in crate::shard) fn handle_drained(
+        &mut self,
+        client: &ClientKey,
+        fragment: Claim,
+        claim: Claim,
+        now: Now,
+    ) {
+        let Some(no) = self.sealed_for(client, fragment, claim) else { return };
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let Some(sealed) = session.sealed_mut() else { return };
+        if !sealed.closed && !Mutation::DrainedWhenCaughtUp.is_on() {
+            return;
+        }
+        let to = sealed.to;
+        self.pointers.insert(client.clone(), to);
+        self.journal.ends(client, fragment, Side::Giving, "given", now);
+        let later = self.gathering.take_later(client, fragment);
+        self.end_session(no, Settled::Discarded, now);
+        for (from, frame, question) in later {
+            // An earlier owner may have asked.
+            let (from, claim) = if frame.claim < to { (to.node, to) } else { (from, frame.claim) };
+            self.handle_copy_asked(from, HandoverFrame { claim, ..frame }, question, now);
+        }
+    }
+
+    /// Tells the new owner, once between two of its pulls, that there is something to pull.
+    pub(in crate::shard) fn nudge(&mut self, no: SessionNo) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let (client, fragment) = (session.client.clone(), session.claim);
+        let Some(sealed) = session.sealed_mut() else { return };
+        if std::mem::replace(&mut sealed.nudged, true) {
+            return;
+        }
+        let claim = sealed.to;
+        let frame = HandoverFrame { client, fragment, claim, body: Body::Nudge }.encode();
+        self.send_handover(claim.node, frame);
+    }
+
+    /// Reminds whoever is to come for a session's log of it, and does so again, later and later:
+    /// what was said before may be lost, and a log must not stay because nobody knows of it.
+    pub(in crate::shard) fn remind(&mut self, no: SessionNo, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let to = match &session.ownership {
+            Ownership::Sealed(sealed) => Some(sealed.to),
+            Ownership::Open => session.moving.superseded,
+        };
+        let Some(claim) = to else {
+            if let Some(moves) = session.moving.kept() {
+                moves.reminder = None;
+            }
+            return;
+        };
+        let wait = session.moving.reminder.map_or(REMINDER_FIRST, |(_, wait)| wait);
+        session.moving.change().reminder = Some((now.mono + wait, (wait * 2).min(REMINDER_LAST)));
+        let (client, fragment) = (session.client.clone(), session.claim);
+        let claim = self.owned_beyond(no, &client, claim).unwrap_or(claim);
+        if claim.node != self.config.node && !self.peers.contains(&claim.node) {
+            // It may have died before it told anybody of this log, and the session gone on without it.
+            self.ask_after(LogThatWaits { client: client.clone(), fragment, claim }, now);
+        }
+        let frame = HandoverFrame { client, fragment, claim, body: Body::Nudge }.encode();
+        self.send_handover(claim.node, frame);
+        self.arm(no);
+    }
+
+    /// Sessions whose logs wait for a node, which may have forgotten, or never heard, of them.
+    pub(in crate::shard) fn logs_waiting_for(&self, peer: NodeKey) -> Vec<SessionNo> {
+        let waits = |session: &Session| match &session.ownership {
+            Ownership::Sealed(sealed) => sealed.to.node == peer,
+            Ownership::Open => session.moving.superseded.is_some_and(|by| by.node == peer),
+        };
+        let mut due: Vec<SessionNo> =
+            self.sessions.values().filter(|session| waits(session)).map(|s| s.no).collect();
+        due.sort_unstable();
+        due
+    }
+
+    pub(in crate::shard) fn sealed_for(
+        &self,
+        client: &ClientKey,
+        fragment: Claim,
+        claim: Claim,
+    ) -> Option<SessionNo> {
+        let no = *self.sealed.get(&(client.clone(), fragment))?;
+        match &self.sessions.get(&no)?.ownership {
+            Ownership::Sealed(sealed) if sealed.to == claim => Some(no),
+            Ownership::Sealed(_) | Ownership::Open => None,
+        }
+    }
+
+    /// Why a log is not given to an owner that pulls it, though it is here. Who claimed it later comes for it,
+    /// but for a node that is forgotten: then the session is to be claimed beyond that.
+    fn refusal_for(&self, no: SessionNo, claim: Claim) -> Refusal {
+        match self.sessions.get(&no).map(|session| &session.ownership) {
+            Some(Ownership::Sealed(sealed))
+                if sealed.to > claim && self.shared.places.is_forgotten(sealed.to.node) =>
+            {
+                Refusal::Superseded { by: sealed.to }
+            }
+            // What was pulled has ended, and this was gathered since for an earlier owner. It will remind of itself.
+            Some(Ownership::Sealed(sealed)) if sealed.to < claim && sealed.closed => {
+                Refusal::Unknown
+            }
+            Some(Ownership::Sealed(_) | Ownership::Open) | None => Refusal::Busy,
+        }
+    }
+
+    pub(in crate::shard) fn refuse_handover(
+        &mut self,
+        to: NodeKey,
+        client: &ClientKey,
+        fragment: Claim,
+        claim: Claim,
+        refusal: Refusal,
+    ) {
+        let body = Body::Refused(refusal);
+        let frame = HandoverFrame { client: client.clone(), fragment, claim, body }.encode();
+        self.send_handover(to, frame);
+    }
+}
+
+fn header_of(session: &mut Session, now: Now) -> SealedHeader {
+    session.say_all();
+    let end = session.outbound.last_order().map(cursor_of).unwrap_or_default();
+    SealedHeader {
+        fragment: session.claim,
+        end,
+        entries: session.outbound.len() as u64,
+        received: if Mutation::ReceivedIdsStay.is_on() { Vec::new() } else { received_of(session) },
+        settled: if Mutation::DoneMarksStay.is_on() { Vec::new() } else { session.over(now.wall) },
+        will: session.will.as_deref().map(will_to_record),
+        session_expiry_secs: session.expiry_secs,
+        subscriptions: session.encoded_entry(),
+        open_fragments: session.moving.fragments.keys().copied().collect(),
+    }
+}
+
+/// Whether a chunk after a cursor is in memory.
+fn has_chunk(queue: &Outbound, after: Cursor) -> bool {
+    let Some(end) = queue.first_away() else { return true };
+    let (mut entries, mut bytes) = (0, 0);
+    for (entry, _) in queue.after(order_of(after)).take_while(|(entry, _)| entry.order < end) {
+        entries += 1;
+        bytes += entry.message.queue_bytes();
+        if bytes >= CHUNK_BYTES || entries == CHUNK_ENTRIES {
+            return true;
+        }
+    }
+    false
+}
+
+/// The next entries after a cursor, and whether there are more.
+fn chunk_after(session: &Session, after: Cursor) -> (Vec<TransferEntry>, bool) {
+    let mut chunk = Vec::new();
+    let mut bytes = 0;
+    // What cannot be read now must not be passed over.
+    let end = session.outbound.first_away();
+    let entries = session.outbound.after(order_of(after));
+    let mut entries = entries.take_while(|(entry, _)| end.is_none_or(|end| entry.order < end));
+    for (entry, inflight) in entries.by_ref() {
+        let state = match inflight.filter(|_| !Mutation::InflightIdsStay.is_on()) {
+            None => EntryState::Queued,
+            Some((id, InflightState::Published)) => EntryState::Sent { packet_id: id.get() },
+            Some((id, InflightState::Released)) => EntryState::Released { packet_id: id.get() },
+        };
+        bytes += entry.message.queue_bytes();
+        chunk.push(TransferEntry {
+            cursor: cursor_of(entry.order),
+            id: entry.message.id,
+            message: message_to_record(&entry.message),
+            qos: entry.qos.bits(),
+            retain: entry.retain,
+            subscription_ids: entry.subscription_ids.to_vec(),
+            enqueued_at: entry.message.stamp.wall(),
+            state,
+            ahead: session.moving.straight.is_ahead(entry.message.id),
+            share: entry.share.as_ref().map(|share| share.shared_text()),
+        });
+        if bytes >= CHUNK_BYTES || chunk.len() == CHUNK_ENTRIES {
+            break;
+        }
+    }
+    (chunk, entries.next().is_some() || end.is_some())
+}
+
+/// Whether a log still waits for this very flush.
+fn waits_for(log: Option<&Session>, (owner, head, _): (NodeKey, RouteHead, SessionNo)) -> bool {
+    let Some(Ownership::Sealed(sealed)) = log.map(|log| &log.ownership) else { return false };
+    sealed.flushing && sealed.to.node == owner && sealed.routed == Some(head)
+}

@@ -1,0 +1,141 @@
+//! Vehicles are sent to the node they are nearest to.
+//!
+//! A client that says where it is ([`POSITION`](crate::places::POSITION)) and asks for it
+//! ([`STEERED`]) is told when another node has been nearer for a while, by more than a margin. That node
+//! has claimed its session by then ([`offer`](crate::shard::handover::offer)), so that its CONNECT there waits for nobody.
+//! A client that comes back all the same is left alone for a while: it knows its radio.
+
+use std::time::Duration;
+
+use rustc_hash::FxHashMap;
+use verge_model::{ClientKey, Millis, NodeKey, Now};
+use verge_mqtt_proto::Connect;
+
+use crate::shard::Shard;
+use crate::shard::api::ConnId;
+
+/// The user property (3.1.2.11.8) of CONNECT by which a 5.0 client says that it goes where a Server
+/// Reference sends it, whatever its value.
+pub const STEERED: &str = "verge-steer";
+
+/// Clients remembered as sent on; beyond it, those whose time is over are forgotten first, and then no
+/// more are sent for a while.
+const SENT_MAX: usize = 16_384;
+
+/// When a client is sent to another node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SteeringTerms {
+    /// By how many metres another node must be nearer.
+    pub margin_m: u32,
+    /// For how long it must have been.
+    pub dwell: Duration,
+    /// How long a client that came back is left alone.
+    pub rest: Duration,
+}
+
+/// Clients of this shard that are steered.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Steering {
+    /// Connections of clients that ask for it.
+    asked: FxHashMap<ConnId, Steered>,
+    /// Those of them that said where they are in this turn.
+    moved: Vec<ConnId>,
+    /// Clients that were sent on, and until when they are left alone if they come back.
+    sent: FxHashMap<ClientKey, Millis>,
+}
+
+#[derive(Debug)]
+struct Steered {
+    /// The node that is nearer than this one, and since when.
+    nearer: Option<(NodeKey, Millis)>,
+    not_before: Millis,
+}
+
+impl Steering {
+    /// A client said where it is.
+    pub(in crate::shard) fn moved(&mut self, id: ConnId) {
+        if self.asked.contains_key(&id) {
+            self.moved.push(id);
+        }
+    }
+
+    /// A connection ended.
+    pub(in crate::shard) fn forget(&mut self, id: ConnId) {
+        self.asked.remove(&id);
+    }
+}
+
+impl Shard {
+    /// A client that connects may ask to be steered.
+    pub(in crate::shard) fn ask_steering(
+        &mut self,
+        id: ConnId,
+        client: &ClientKey,
+        connect: &Connect<'_>,
+    ) {
+        let asks = connect.properties.user_properties.get(STEERED).is_some();
+        if self.config.terms.steering.is_none() || !asks {
+            return;
+        }
+        let not_before = self.steering.sent.get(client).copied().unwrap_or_default();
+        self.steering.asked.insert(id, Steered { nearer: None, not_before });
+    }
+
+    /// Sends those on who have moved away.
+    pub(in crate::shard) fn steer(&mut self, now: Now) {
+        for id in std::mem::take(&mut self.steering.moved) {
+            if self.steers(id, now).is_none()
+                && let Some(steered) = self.steering.asked.get_mut(&id)
+            {
+                steered.nearer = None;
+            }
+        }
+    }
+
+    /// Looks whether a client is nearer to another node, and sends it there if it has been for long
+    /// enough; nothing if it is not.
+    fn steers(&mut self, id: ConnId, now: Now) -> Option<()> {
+        let terms = self.config.terms.steering?;
+        let steered = self.steering.asked.get(&id).filter(|one| one.not_before <= now.mono)?;
+        let conn = self.conns.get(&id)?;
+        let (no, client) = (conn.session()?, conn.client.as_ref()?);
+        let at = self.positions.of(id)?;
+        let here = self.shared.places.distance_from_here(at.degrees())?;
+        let next = self.next_node(client, &conn.listener.name, Some(at), &[])?;
+        let there = next.distance_m? + f64::from(terms.margin_m);
+        let since = match steered.nearer {
+            _ if there >= here => return None,
+            Some((node, since)) if node == next.node => since,
+            Some(_) | None => now.mono,
+        };
+        let client = client.clone();
+        let steered = self.steering.asked.get_mut(&id)?;
+        steered.nearer = Some((next.node, since));
+        let waits = now.mono.since(since) < terms.dwell || self.offers.is_full();
+        if waits || self.takes_nobody() || !self.notes_sent(client, terms.rest, now) {
+            return Some(());
+        }
+        let durable = self.sessions.get(&no).is_some_and(|session| session.is_durable());
+        if !durable {
+            self.shared.counters.steered(1);
+            self.send_to(id, &next.reference, now);
+        } else if self.can_be_offered(no) {
+            self.shared.counters.steered(1);
+            self.offer(no, next, now);
+        }
+        Some(())
+    }
+
+    /// Notes that a client is sent on; false if too many are remembered.
+    fn notes_sent(&mut self, client: ClientKey, rest: Duration, now: Now) -> bool {
+        let sent = &mut self.steering.sent;
+        if sent.len() >= SENT_MAX {
+            sent.retain(|_, until| *until > now.mono);
+        }
+        let room = sent.len() < SENT_MAX;
+        if room {
+            sent.insert(client, now.mono + rest);
+        }
+        room
+    }
+}

@@ -1,0 +1,609 @@
+//! The new owner's side of a handover: claim, ask, import.
+//!
+//! What to ask when is decided by [`Import`], one for each older log; here its decisions meet the
+//! session, its rows and the client that waits.
+
+use std::time::Duration;
+
+use verge_mesh_proto::RouteHead;
+use verge_mesh_proto::handover::{
+    Action, Body, EntryState, HandoverFrame, Import, ImportConfig, Refusal, SealedHeader,
+    TransferEntry,
+};
+use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
+use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::session::Stored;
+
+use crate::ledger::{DropReason, Opened, Settled};
+use crate::router::parts::FilterParts;
+use crate::shard::Shard;
+use crate::shard::api::{HubMail, Output, SessionNo, Side};
+use crate::shard::handover::pull_window::Answer;
+use crate::shard::handover::state::{Fragment, Homes, Pace};
+use crate::shard::registry::lookup::LogThatWaits;
+use crate::shard::registry::update::merge_entry;
+use crate::shard::session::Session;
+use crate::shard::session::takeover::Taker;
+use crate::shard::turn::Effect;
+
+/// How long after the last import a message that comes by a second way is still recognised,
+/// beyond the linger of the old owner's routes.
+pub(in crate::shard) const SEEN_BEYOND_LINGER: Duration = Duration::from_secs(10);
+
+/// Older logs of a session that may stay open for messages of nodes that are away. The registry
+/// has room for twice as many, and each costs a frame whenever the session moves.
+pub(in crate::shard) const FRAGMENTS_PATIENT: usize = verge_mesh_proto::ENTRY_FRAGMENTS_MAX / 2;
+
+impl Shard {
+    /// A handover frame from another node, or from this one.
+    pub(in crate::shard) fn handle_handover(&mut self, from: NodeKey, bytes: &[u8], now: Now) {
+        let frame = match HandoverFrame::decode(bytes) {
+            Ok(frame) => frame,
+            Err(error) => {
+                self.shared.counters.bad_frame(1);
+                return tracing::warn!(peer = %from, %error, "a handover frame was not understood");
+            }
+        };
+        tracing::trace!(peer = %from, ?frame, "handover");
+        let HandoverFrame { client, fragment, claim, body } = frame;
+        let answered = Answer::of(&body).map(|answer| (answer, client.clone()));
+        match body {
+            Body::Takeover if self.is_served_under(&client, fragment) => {
+                self.take_when_heard(&client, Taker::Claim { from, fragment, claim }, now);
+            }
+            Body::Takeover => self.handle_takeover(from, &client, fragment, claim, now),
+            Body::Pull { after } => {
+                let body = Body::Pull { after };
+                let frame = HandoverFrame { client, fragment, claim, body };
+                self.handle_pull(from, frame, after, now);
+            }
+            Body::Routed { head, patient } => {
+                self.handle_routed(&client, fragment, claim, (head, patient), now);
+            }
+            Body::Drained => self.handle_drained(&client, fragment, claim, now),
+            Body::Copy { wants, taken } => {
+                let frame = HandoverFrame { client, fragment, claim, body: Body::Takeover };
+                self.handle_copy_asked(from, frame, (wants, taken), now);
+            }
+            Body::Copied { taken } => self.copy_found(from, &client, (fragment, claim), taken),
+            Body::Sealed(header) => {
+                self.learn_gathered(&client, (header.fragment, claim), now);
+                // The giver names the log it has, whatever was asked for.
+                self.import(&client, header.fragment, claim, now, |import| {
+                    import.handle_sealed(header)
+                });
+            }
+            Body::Refused(refusal)
+                if self.log_refused(&client, (fragment, claim), refusal, now) => {}
+            // Who refuses to claim has no claim to name.
+            Body::Refused(_) if claim == Claim::default() => {
+                self.offer_refused(from, &client, now);
+            }
+            Body::Offer(offer) => self.handle_offer(from, client, fragment, offer, now),
+            Body::Refused(refusal) => self.handle_refused(&client, (fragment, claim), refusal, now),
+            Body::Entries { after, entries, more, closed, closing } => {
+                let session = self.open_of(&client).and_then(|no| self.sessions.get_mut(&no));
+                let is_unserved = session.as_ref().is_some_and(|it| it.moving.claiming.is_some());
+                let mut closed = closed;
+                if let Some(state) = session.and_then(|it| it.moving.fragment_mut(fragment)) {
+                    state.closing = closing;
+                    // Its packet ids may yet decide, here or at the next owner: so it does not end.
+                    closed &= !(is_unserved && state.received.is_some());
+                }
+                self.import(&client, fragment, claim, now, |import| {
+                    import.handle_entries(after, entries, more, closed, now.mono)
+                });
+            }
+            Body::Nudge => self.handle_nudge(from, &client, fragment, claim, now),
+        }
+        if let Some((answer, client)) = answered {
+            self.answered(answer, client, fragment, now);
+        }
+    }
+
+    /// A log is not given for a claim.
+    pub(in crate::shard) fn handle_refused(
+        &mut self,
+        client: &ClientKey,
+        (log, claim): (Claim, Claim),
+        refusal: Refusal,
+        now: Now,
+    ) {
+        let (said, refusal) = (refusal, self.refusal_of(client, log, refusal));
+        if let (Refusal::Superseded { by }, Refusal::Unknown) = (said, refusal) {
+            self.leave_word_to(client, (log, claim), by, now);
+        }
+        if let Some(refusal) = self.refusal_of_unproven(client, (log, claim), refusal, now) {
+            self.import(client, log, claim, now, |import| import.handle_refused(refusal, now.mono));
+        }
+    }
+
+    /// If a log was to say what the session is, the one that has taken it in does; its header is asked for again.
+    fn leave_word_to(
+        &mut self,
+        client: &ClientKey,
+        (log, claim): (Claim, Claim),
+        by: Claim,
+        now: Now,
+    ) {
+        let Some(no) = self.open_of(client) else { return };
+        let session = self.sessions.get_mut(&no).filter(|session| session.claim == claim);
+        let Some(moves) = session.and_then(|session| session.moving.kept()) else { return };
+        if moves.claiming == Some(log)
+            && let Some(later) = moves.fragments.get_mut(&by)
+        {
+            (later.import, later.headed) = (Import::new(ImportConfig::default(), now.mono), false);
+            moves.claiming = Some(by);
+            self.store_claim(no);
+        }
+    }
+
+    /// Why a log is refused. The session that came back to its node took in the log it had left there: if
+    /// that later log is asked for too, there is nothing else.
+    fn refusal_of(&self, client: &ClientKey, fragment: Claim, refusal: Refusal) -> Refusal {
+        let session = self.open_of(client).and_then(|no| self.sessions.get(&no));
+        if refusal == Refusal::Lost && session.is_some_and(|session| session.moving.has_ended) {
+            // Its node has forgotten that it ended.
+            return Refusal::Unknown;
+        }
+        let waits = |it: &Session| it.moving.homes == Homes::Asked && it.moving.unproven.is_none();
+        if refusal == Refusal::Lost && session.is_some_and(waits) {
+            // The homes may know that it was long ago.
+            return Refusal::Busy;
+        }
+        let Refusal::Superseded { by } = refusal else { return refusal };
+        let asked = |session: &Session| session.moving.fragments.contains_key(&by);
+        if by.node == fragment.node && session.is_some_and(asked) {
+            return Refusal::Unknown;
+        }
+        refusal
+    }
+
+    /// Lets an answer reach the import it is for, if that still goes on under the same claim.
+    fn import(
+        &mut self,
+        client: &ClientKey,
+        fragment: Claim,
+        claim: Claim,
+        now: Now,
+        event: impl FnOnce(&mut Import) -> Vec<Action>,
+    ) {
+        let Some(no) = self.open_of(client) else { return };
+        let Some(session) = self.sessions.get_mut(&no).filter(|s| s.claim == claim) else { return };
+        let Some(state) = session.moving.fragment_mut(fragment) else { return };
+        let actions = event(&mut state.import);
+        self.act(no, fragment, actions, now);
+        self.watch_trail(no, now);
+        self.watch_ahead(no, now);
+        self.arm(no);
+    }
+
+    /// A log of a session that is, or was, ours waits to be pulled.
+    fn handle_nudge(
+        &mut self,
+        from: NodeKey,
+        client: &ClientKey,
+        fragment: Claim,
+        claim: Claim,
+        now: Now,
+    ) {
+        if let Some(no) = self.found(client, now).filter(|no| self.has_entry(*no)) {
+            if !self.is_replaced(no, from, fragment) {
+                self.learn_fragment(client, fragment, claim, now);
+                self.import(client, fragment, claim, now, |import| import.handle_nudge(now.mono));
+            }
+            return;
+        }
+        let next = self.sealed_of(client).max(self.pointers.get(client));
+        if let Some(next) = next.filter(|next| *next > claim) {
+            // The session went on: so does the word, even to whoever said it, if it went there.
+            let (client, body) = (client.clone(), Body::Nudge);
+            let frame = HandoverFrame { client, fragment, claim: next, body }.encode();
+            return self.send_handover(next.node, frame);
+        }
+        self.ask_after(LogThatWaits { client: client.clone(), fragment, claim }, now);
+    }
+
+    /// Another owner says that it holds a log of a session that is ours, which we did not know of.
+    pub(in crate::shard) fn learn_fragment(
+        &mut self,
+        client: &ClientKey,
+        fragment: Claim,
+        claim: Claim,
+        now: Now,
+    ) {
+        let Some(no) = self.open_of(client) else { return };
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let ours = session.claim >= claim && fragment < session.claim;
+        if Mutation::UnknownLogStays.is_on()
+            || !ours
+            || session.moving.fragments.contains_key(&fragment)
+            || session.entry.is_none()
+            // The homes are about to say whether it is of the session before.
+            || self.starts.contains_key(client)
+        {
+            return;
+        }
+        session.moving.change().fragments.insert(fragment, Fragment::to_pull(false, now));
+        self.recall(no, now);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.remember_from(now);
+        self.store_claim(no);
+    }
+
+    /// Stores what is claimed; then it is asked for.
+    pub(in crate::shard) fn store_claim(&mut self, no: SessionNo) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        self.turn.put_session(session);
+        self.turn.change_owner();
+        self.turn.when_durable(Effect::Claimed { session: no });
+        self.arm(no);
+    }
+
+    pub(in crate::shard) fn act(
+        &mut self,
+        no: SessionNo,
+        fragment: Claim,
+        actions: Vec<Action>,
+        now: Now,
+    ) {
+        for action in actions {
+            match action {
+                Action::Send(Body::Routed { patient: true, .. }) if self.keeps_logs_open(no) => {}
+                Action::Send(body) if !self.may_ask(no, fragment, &body, now) => {}
+                Action::Send(body) => {
+                    let Some(session) = self.sessions.get(&no) else { return };
+                    let (client, claim) = (session.client.clone(), session.claim);
+                    let frame = HandoverFrame { client, fragment, claim, body }.encode();
+                    self.send_handover(fragment.node, frame);
+                }
+                Action::Header(header) => self.take_header(no, fragment, &header, now),
+                Action::Entries(entries) => self.take_entries(no, fragment, entries, now),
+                Action::CaughtUp => {
+                    self.note_imported(no, fragment, now);
+                    self.caught_up(no, now);
+                }
+                Action::Superseded(by) => self.claim_again(no, by, now),
+                Action::Lost => self.forget_log(no, fragment, now),
+                Action::Finished { held } => self.fragment_finished(no, fragment, held, now),
+            }
+        }
+    }
+
+    /// The session's claim is stored: its older logs are asked for. An old owner that seals its log
+    /// for a claim that a crash takes back would be told that nobody wants the log.
+    pub(in crate::shard) fn claim_stored(&mut self, no: SessionNo, now: Now) {
+        if let Some(moves) = self.sessions.get_mut(&no).and_then(|s| s.moving.kept()) {
+            moves.fragments.values_mut().for_each(|state| state.import.begin(now.mono));
+        }
+        self.claimed(no, now);
+    }
+
+    /// The session's claim is stored: now it may be told.
+    pub(in crate::shard) fn claimed(&mut self, no: SessionNo, now: Now) {
+        if !Mutation::ClaimNotRegistered.is_on() {
+            self.put_registry(no);
+        }
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let due: Vec<Claim> = session.moving.fragments.keys().copied().collect();
+        self.note_claims(no, now);
+        for fragment in due {
+            self.importing.insert(no);
+            if self.shared.places.is_forgotten(fragment.node) {
+                self.forget_log(no, fragment, now);
+            } else {
+                self.ask(no, fragment, now);
+            }
+        }
+        self.arm(no);
+    }
+
+    fn ask(&mut self, no: SessionNo, fragment: Claim, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let Some(state) = session.moving.fragment_mut(fragment) else { return };
+        let actions = state.import.handle_timeout(now.mono);
+        let asked = !actions.is_empty();
+        self.act(no, fragment, actions, now);
+        if asked {
+            self.ask_others(no, fragment);
+        }
+    }
+
+    /// Takes in what the session was at the giver.
+    fn take_header(&mut self, no: SessionNo, fragment: Claim, header: &SealedHeader, now: Now) {
+        self.take_will(no, header, now);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.moving.change().hear_later(fragment);
+        let decides = session.moving.claiming == Some(fragment);
+        // Who was here when its client went elsewhere, and was not told, is owed what comes late.
+        // The header of an older log may be here before the one that decides.
+        let came =
+            session.moving.claiming.is_some() && session.subscriptions.keys().next().is_none();
+        let Some(state) = session.moving.fragment_mut(fragment) else { return };
+        state.sealed_at = header.end;
+        state.headed |= !decides;
+        if decides {
+            session.moving.change().unproven = None;
+        }
+        if !header.subscriptions.is_empty() {
+            merge_entry(session, header);
+        }
+        for older in &header.open_fragments {
+            let known = *older == session.claim || session.moving.fragments.contains_key(older);
+            if !known {
+                session.moving.change().fragments.insert(*older, Fragment::to_pull(false, now));
+            }
+        }
+        session.moving.change().storing += 1;
+        // A client that was served before the header came has sent those PUBLISH again.
+        if session.moving.claiming.is_some() {
+            self.take_received(no, fragment, header);
+        }
+        self.take_received_after_copy(no, fragment, header, now);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        self.turn.put_session(session);
+        self.take_settled(no, &header.settled);
+        if came {
+            self.note_arrival(no, now);
+        }
+        self.adopt_subscriptions(no, now);
+        self.turn.promise(self.config.promise);
+        self.turn.when_durable(Effect::HeaderStored { session: no, fragment });
+    }
+
+    /// The header is stored: the client may be told, and the log pulled.
+    pub(in crate::shard) fn header_stored(&mut self, no: SessionNo, fragment: Claim, now: Now) {
+        self.not_storing(no);
+        let hold = now.mono + self.config.handover_hold;
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let is_headed = session.moving.fragments.get(&fragment).is_none_or(|it| it.headed);
+        let decides = session.moving.claiming == Some(fragment) && is_headed;
+        if decides {
+            // Nobody was served until now, so that nothing waited long.
+            let moves = session.moving.change();
+            (moves.hold_until, moves.pace) = (Some(hold), Pace::default());
+        } else if session.moving.hold_until.is_some() {
+            session.moving.change().hold_until = Some(hold);
+        }
+        session.hold();
+        if decides {
+            self.owner_heard(no, true, now);
+        }
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let Some(state) = session.moving.fragment_mut(fragment) else { return };
+        let actions = state.import.header_durable(now.mono);
+        self.act(no, fragment, actions, now);
+        self.ask_route_head(no);
+        self.claim_stored(no, now);
+        self.pump(no, now);
+    }
+
+    /// Asks how far the routes of this node are, with those of the session among them.
+    pub(in crate::shard) fn ask_route_head(&mut self, no: SessionNo) {
+        let token = self.number();
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        // A filter that another shard has a subscriber of may still be on its way to the hub.
+        for filter in session.filters() {
+            if let Some(route) = FilterParts::of(filter.as_str()).route(&filter) {
+                self.turn.outputs.push_back(Output::Hub(HubMail::AddRoute(route)));
+            }
+        }
+        if let Some(earlier) = session.moving.change().routes_token.replace(token) {
+            self.settling.remove(&earlier);
+        }
+        self.settling.insert(token, no);
+        let mail = HubMail::RouteHead { shard: self.config.index, token };
+        self.turn.outputs.push_back(Output::Hub(mail));
+    }
+
+    /// This node's routes are so far, with those of a session that asked among them.
+    pub(in crate::shard) fn routed(&mut self, token: u64, head: RouteHead, now: Now) {
+        let Some(no) = self.settling.remove(&token) else { return };
+        self.shared.arrivals.mark(no, head);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let moves = session.moving.change();
+        moves.routes_token = None;
+        let mut all = Vec::new();
+        let hasty = moves.fragments.len().saturating_sub(FRAGMENTS_PATIENT);
+        if hasty > 0 {
+            // Not all that was planned elsewhere comes by the older logs.
+            self.shared.arrivals.forget(no);
+        }
+        for (place, (fragment, state)) in moves.fragments.iter_mut().enumerate() {
+            all.push((*fragment, state.import.routed(head, place >= hasty)));
+        }
+        for (fragment, actions) in all {
+            self.act(no, fragment, actions, now);
+        }
+    }
+
+    /// Takes in entries of an older log, in order.
+    fn take_entries(
+        &mut self,
+        no: SessionNo,
+        fragment: Claim,
+        entries: Vec<TransferEntry>,
+        now: Now,
+    ) {
+        self.note_entries(no, fragment, entries.len());
+        let mut storing = Vec::with_capacity(entries.len());
+        let mut promise = self.config.promise;
+        for transfer in entries {
+            promise = self.shared.rules.custody_promise(&transfer.message.topic, promise);
+            if transfer.qos == QoS::ExactlyOnce.bits() && transfer.state != EntryState::Queued {
+                promise = self.shared.rules.packet_id_promise(promise);
+            }
+            let id = transfer.name();
+            // The giver takes it off its books, whatever becomes of it here.
+            let class = transfer.message.class;
+            self.shared.ledger.open(Opened::Imported, class, 1);
+            let settled = match self.take_entry(no, fragment, transfer, now) {
+                Ok(None) => {
+                    storing.push(id);
+                    continue;
+                }
+                Ok(Some(settled)) => settled,
+                Err(error) => {
+                    self.shared.counters.bad_frame(1);
+                    tracing::error!(%error, "an entry of an older log cannot be read: left out");
+                    Settled::Dropped(DropReason::Unreadable)
+                }
+            };
+            self.shared.ledger.settle(settled, class, 1);
+        }
+        if let Some(session) = self.sessions.get_mut(&no) {
+            if let Some(moves) = session.moving.kept() {
+                moves.pace.came = true;
+                moves.storing += 1;
+                if let Some(state) = moves.fragments.get_mut(&fragment) {
+                    state.storing = storing;
+                }
+            }
+            session.hold();
+        }
+        self.turn.promise(promise);
+        self.turn.when_durable(Effect::EntriesStored { session: no, fragment });
+    }
+
+    /// A batch with entries or a header is stored, or will not be.
+    pub(in crate::shard) fn not_storing(&mut self, no: SessionNo) {
+        let session = self.sessions.get_mut(&no);
+        if let Some(moves) = session.and_then(|session| session.moving.kept()) {
+            moves.storing = moves.storing.saturating_sub(1);
+        }
+    }
+
+    /// Entries were not stored, and come again: until then only memory has them.
+    pub(in crate::shard) fn entries_not_stored(
+        &mut self,
+        no: SessionNo,
+        fragment: Claim,
+        now: Now,
+    ) {
+        self.not_storing(no);
+        if let Some(session) = self.sessions.get_mut(&no)
+            && let Some(state) = session.moving.fragment_mut(fragment)
+        {
+            state.import.not_stored(now.mono);
+            for id in std::mem::take(&mut state.storing) {
+                session.outbound.note_stored(id, Stored::Nowhere);
+            }
+        }
+        self.pump(no, now);
+        self.arm(no);
+    }
+
+    /// The header of an older log was not stored, and comes again.
+    pub(in crate::shard) fn header_not_stored(&mut self, no: SessionNo, fragment: Claim, now: Now) {
+        self.not_storing(no);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let decides = session.moving.claiming == Some(fragment);
+        let Some(state) = session.moving.fragment_mut(fragment) else { return };
+        state.headed &= !decides;
+        state.import.not_stored(now.mono);
+        self.arm(no);
+    }
+
+    /// Entries are stored: the giver may forget them, the client may have them.
+    pub(in crate::shard) fn entries_stored(&mut self, no: SessionNo, fragment: Claim, now: Now) {
+        self.not_storing(no);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let Some(state) = session.moving.fragment_mut(fragment) else { return self.pump(no, now) };
+        let actions = state.import.entries_durable(now.mono);
+        self.act(no, fragment, actions, now);
+        self.pump(no, now);
+        self.arm(no);
+    }
+
+    /// An older log is over.
+    pub(in crate::shard) fn fragment_finished(
+        &mut self,
+        no: SessionNo,
+        fragment: Claim,
+        held: bool,
+        now: Now,
+    ) {
+        let linger = self.config.handover_linger + SEEN_BEYOND_LINGER;
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.moving.change().fragments.remove(&fragment);
+        let how = if held { "imported" } else { "nothing was there" };
+        self.journal.ends(&session.client, fragment, Side::Taking, how, now);
+        if let Some(entry) = &mut session.entry {
+            entry.mark_drained(fragment);
+        }
+        let moves = session.moving.change();
+        moves.straight.end_one();
+        if moves.fragments.is_empty() {
+            moves.seen.until = Some(now.mono + linger);
+            moves.straight.clear();
+            self.importing.remove(&no);
+        }
+        session.hold();
+        if session.moving.claiming == Some(fragment) {
+            // The node that was thought to have the session has none.
+            let held = held || session.moving.passed_on;
+            self.owner_heard(no, held, now);
+            if !self.sessions.contains_key(&no) {
+                return;
+            }
+        }
+        if held {
+            self.shared.counters.handover_completed(1);
+        }
+        self.put_registry(no);
+        // What waited for the log does so no longer.
+        self.watch_ahead(no, now);
+        self.pump(no, now);
+        let ended = self.sessions.get(&no).is_some_and(|session| {
+            let has_client = session.conn.is_some() || session.pending.is_some();
+            session.moving.fragments.is_empty() && !session.is_durable() && !has_client
+        });
+        if ended {
+            self.park(no, now);
+        }
+    }
+
+    /// What is due in a session that imports.
+    pub(in crate::shard) fn claim_timeout(&mut self, no: SessionNo, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        if session.moving.hold_until.is_some_and(|at| at <= now.mono) {
+            self.held_long(no, now);
+        }
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let overdue = session.pending.as_ref().filter(|pending| pending.deadline <= now.mono);
+        if let Some(conn) = overdue.map(|pending| pending.conn) {
+            match session.moving.homes {
+                Homes::OwnerHeard { .. } => self.homes_heard(no, None, now),
+                Homes::Asked | Homes::Heard => self.owner_unreachable(no, conn, now),
+            }
+        }
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let due = |state: &Fragment| state.import.poll_timeout().is_some_and(|at| at <= now.mono);
+        let fragments = session.moving.fragments.iter().filter(|(_, state)| due(state));
+        let due: Vec<Claim> = fragments.map(|(claim, _)| *claim).collect();
+        for fragment in due {
+            self.ask(no, fragment, now);
+        }
+        let Some(session) = self.sessions.get(&no) else { return };
+        let given_up = session.moving.fragments.iter().filter(|(_, state)| {
+            let ends = state.search.as_ref().and_then(|search| search.ends);
+            ends.is_some_and(|ends| ends <= now.mono)
+        });
+        for fragment in given_up.map(|(claim, _)| *claim).collect::<Vec<Claim>>() {
+            self.forget_log(no, fragment, now);
+        }
+    }
+
+    /// A link leads to a node that may hold logs of a session.
+    pub(in crate::shard) fn ask_linked(&mut self, no: SessionNo, peer: NodeKey, now: Now) {
+        let session = self.sessions.get_mut(&no).filter(|session| !session.is_sealed());
+        let Some(moves) = session.and_then(|session| session.moving.kept()) else { return };
+        let logs = moves.fragments.iter_mut().filter(|(log, _)| log.node == peer);
+        let all: Vec<_> =
+            logs.map(|(log, state)| (*log, state.import.handle_peer_up(now.mono))).collect();
+        for (log, actions) in all {
+            self.act(no, log, actions, now);
+            self.wait_for_turn(no, log, now);
+        }
+    }
+}

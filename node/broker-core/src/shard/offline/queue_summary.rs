@@ -1,0 +1,475 @@
+//! What is left in memory of a session on disk that is owed something: how much, and where the
+//! messages of this life of the node stand in its queue.
+//!
+//! A message for such a session is one more place in its slot. Only what needs more than that brings
+//! the session back: a full queue, which has a policy, or a group, which has other members. A session of which
+//! nobody heard since the start has no slot until its rows are [counted](crate::shard::offline::ledger_scan), or the first
+//! message for it counts them. If there are many, it leaves them to be counted in turn: until then the slot says
+//! only what came since, and the queue may be fuller than it may.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use verge_model::{Class, Now};
+use verge_mqtt_proto::session::{Held, OrderKey, Waiting};
+use verge_storage::key::LANE_OWN;
+use verge_storage::record::SessionState;
+use verge_storage::{StoreError, StoreRows as _};
+
+use crate::ledger::{DropReason, Opened, Settled};
+use crate::parked::Counted;
+use crate::shard::Shard;
+use crate::shard::api::{Delivery, HolderView, SessionNo, ShardIndex};
+use crate::shard::offline::load::readable;
+use crate::shard::offline::preload::Ahead;
+use crate::spread::Spread;
+
+/// Bits below the step to a place.
+const CLASS_BITS: u32 = 2;
+const SHARE: u64 = 1 << CLASS_BITS;
+/// Its row is of an earlier life, or came from another node: it is read again with the session.
+const READ_AGAIN: u64 = SHARE << 1;
+const STEP_SHIFT: u32 = CLASS_BITS + 2;
+
+/// Rows that the first message for a session counts: some tens of microseconds, and one message may be for
+/// thousands of sessions.
+const COUNTED_AT_ONCE: usize = 64;
+
+/// What a session is owed.
+#[derive(Debug)]
+struct Slot {
+    no: SessionNo,
+    messages: u32,
+    /// [`Self::places`] are steps from one to the next, the first from the beginning of this life; the last
+    /// one.
+    last: u64,
+    bytes: u64,
+    /// Places as they were noted, a few bytes each.
+    places: Vec<u8>,
+    /// Whether only what came in this life is noted.
+    uncounted: bool,
+    /// Whether any place is one that is read again.
+    has_earlier: bool,
+    /// A bit for each class of which there are places.
+    classes: u8,
+}
+
+/// The places that a slot has of this life, which stay a few bytes each until they are asked for.
+#[derive(Debug, Clone, Default)]
+pub(in crate::shard) struct Noted {
+    places: Vec<u8>,
+    /// Bytes of them that were gone through.
+    read: usize,
+    /// [`OrderKey::seq`] of the last one.
+    seq: u64,
+}
+
+impl Iterator for Noted {
+    type Item = Waiting;
+
+    #[inline]
+    fn next(&mut self) -> Option<Waiting> {
+        let mut rest = &self.places[self.read..];
+        loop {
+            let (bits, bytes) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
+            if bits & READ_AGAIN == 0 {
+                let step = bits >> STEP_SHIFT;
+                self.seq = self.seq.wrapping_add((step >> 1) ^ (step & 1).wrapping_neg());
+                self.read = self.places.len() - rest.len();
+                let order = OrderKey { lane: LANE_OWN, seq: self.seq };
+                let (class, share) = (class_of(bits), bits & SHARE != 0);
+                return Some(Waiting { class, order, bytes: bytes as usize, share });
+            }
+        }
+    }
+}
+
+#[inline]
+fn class_of(bits: u64) -> Class {
+    Class::ALL[(bits & (SHARE - 1)) as usize]
+}
+
+impl Slot {
+    fn new(no: SessionNo) -> Self {
+        Self {
+            no,
+            messages: 0,
+            last: 0,
+            bytes: 0,
+            places: Vec::new(),
+            uncounted: false,
+            has_earlier: false,
+            classes: 0,
+        }
+    }
+
+    /// Notes a message.
+    fn push(&mut self, place: &Waiting, life: u64) {
+        let again = place.order.lane != LANE_OWN || place.order.seq < life;
+        let mut bits = place.class as u64;
+        bits |= if place.share { SHARE } else { 0 };
+        if again {
+            bits |= READ_AGAIN;
+        } else {
+            let since = place.order.seq - life;
+            let step = since.wrapping_sub(self.last).cast_signed();
+            bits |= ((step << 1) ^ (step >> 63)).cast_unsigned() << STEP_SHIFT;
+            self.last = since;
+        }
+        put_varint(&mut self.places, bits);
+        put_varint(&mut self.places, place.bytes as u64);
+        self.has_earlier |= again;
+        self.classes |= 1 << place.class as u8;
+        self.messages += 1;
+        self.bytes += place.bytes as u64;
+    }
+}
+
+fn put_varint(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+#[inline]
+fn take_varint(rest: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..64).step_by(7) {
+        let (first, after) = rest.split_first()?;
+        *rest = after;
+        number |= u64::from(first & 0x7f) << shift;
+        if first & 0x80 == 0 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+/// The slots of a shard.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Slots {
+    slots: Spread<Slot>,
+    held: Held,
+}
+
+impl Slots {
+    /// What all of them hold.
+    pub(in crate::shard) fn held(&self) -> Held {
+        self.held
+    }
+
+    /// Where the messages of this life stand in a session's queue; none if nothing is noted of it.
+    pub(in crate::shard) fn noted(&self, no: SessionNo, life: u64) -> Noted {
+        let slot = self.slots.get(hash(no), |slot| slot.no == no);
+        slot.map_or_else(Noted::default, |slot| Noted {
+            places: slot.places.clone(),
+            read: 0,
+            seq: life,
+        })
+    }
+
+    /// Whether those are all of its queue, so that no rows need to be looked for.
+    pub(in crate::shard) fn is_all_noted(&self, no: SessionNo) -> bool {
+        let slot = self.slots.get(hash(no), |slot| slot.no == no);
+        slot.is_some_and(|slot| !slot.uncounted && !slot.has_earlier)
+    }
+
+    /// A session leaves memory, and is owed this.
+    pub(in crate::shard) fn insert(&mut self, no: SessionNo, places: &[Waiting], life: u64) {
+        let mut slot = Slot::new(no);
+        places.iter().for_each(|place| slot.push(place, life));
+        slot.places.shrink_to_fit();
+        add(&mut self.held, &held_of(&slot));
+        self.slots.insert(slot, |slot| hash(slot.no));
+    }
+
+    /// Something is owed to a session whose rows of earlier lives are not counted yet.
+    fn begin(&mut self, no: SessionNo) {
+        let slot = Slot { uncounted: true, ..Slot::new(no) };
+        self.slots.insert(slot, |slot| hash(slot.no));
+    }
+
+    /// What earlier lives owe is counted now, to what came since.
+    fn count(&mut self, no: SessionNo, places: &[Waiting], life: u64) {
+        let Some(slot) = self.slots.get_mut(hash(no), |slot| slot.no == no) else {
+            return self.insert(no, places, life);
+        };
+        slot.uncounted = false;
+        for place in places {
+            slot.push(place, life);
+            self.held.add(place.class, 1, place.bytes);
+        }
+    }
+
+    /// Whether only what came in this life is noted of a session.
+    pub(in crate::shard) fn is_uncounted(&self, no: SessionNo) -> bool {
+        self.slots.get(hash(no), |slot| slot.no == no).is_some_and(|slot| slot.uncounted)
+    }
+
+    /// A session comes into memory, or ended; what it was owed.
+    pub(in crate::shard) fn take(&mut self, no: SessionNo) -> Option<Held> {
+        let slot = self.slots.remove(hash(no), |slot| slot.no == no)?;
+        let held = held_of(&slot);
+        for class in Class::ALL {
+            self.held.messages[class as usize] -= held.messages[class as usize];
+            self.held.bytes[class as usize] -= held.bytes[class as usize];
+        }
+        Some(held)
+    }
+
+    /// Notes a message, unless the queue is full then.
+    fn push(&mut self, no: SessionNo, place: &Waiting, life: u64, max: (usize, usize)) -> bool {
+        let Some(slot) = self.slots.get_mut(hash(no), |slot| slot.no == no) else { return false };
+        let (messages, bytes) = (slot.messages as usize + 1, slot.bytes as usize + place.bytes);
+        if messages > max.0 || bytes > max.1 {
+            return false;
+        }
+        slot.push(place, life);
+        self.held.add(place.class, 1, place.bytes);
+        true
+    }
+
+    /// How many messages and bytes a session is owed, if anything is noted of it.
+    pub(in crate::shard) fn size(&self, no: SessionNo) -> Option<(usize, usize)> {
+        let slot = self.slots.get(hash(no), |slot| slot.no == no)?;
+        Some((slot.messages as usize, slot.bytes as usize))
+    }
+
+    /// Whether something is noted of a session.
+    pub(in crate::shard) fn has(&self, no: SessionNo) -> bool {
+        self.slots.get(hash(no), |slot| slot.no == no).is_some()
+    }
+}
+
+fn held_of(slot: &Slot) -> Held {
+    let mut held = Held::default();
+    if slot.classes.is_power_of_two() {
+        let only = class_of(slot.classes.trailing_zeros().into());
+        held.add(only, slot.messages as usize, slot.bytes as usize);
+        return held;
+    }
+    let mut rest = &slot.places[..];
+    while let (Some(bits), Some(bytes)) = (take_varint(&mut rest), take_varint(&mut rest)) {
+        held.add(class_of(bits), 1, bytes as usize);
+    }
+    held
+}
+
+fn add(held: &mut Held, more: &Held) {
+    *held += *more;
+}
+
+fn hash(no: SessionNo) -> u64 {
+    use std::hash::BuildHasher as _;
+    rustc_hash::FxBuildHasher.hash_one(no.0)
+}
+
+impl Shard {
+    /// Takes on a debt of a session that is not in memory. False if it is, by now, or never will be:
+    /// then the debt is taken on, or settled, as any other.
+    pub(in crate::shard) fn owes_away(&mut self, delivery: &Delivery, now: Now) -> bool {
+        match self.owe_away(delivery, now) {
+            Ok(true) => true,
+            Ok(false) => !self.wakes_for(delivery.session, now),
+            Err(error) => {
+                self.shared.parked.add(Counted::Unread, 1);
+                tracing::error!(%error, "a session could not be read for a message it is owed");
+                true
+            }
+        }
+    }
+
+    fn owe_away(&mut self, delivery: &Delivery, now: Now) -> Result<bool, StoreError> {
+        let no = delivery.session;
+        if delivery.share.is_some() || self.parking.is_gone(no) {
+            return Ok(false);
+        }
+        if !self.parking.slots.has(no) {
+            if !self.rests_here(no)? {
+                return Ok(false);
+            }
+            self.count_owed(no)?;
+            self.ages_soon(no, now);
+        }
+        let place = Waiting {
+            class: delivery.message.class,
+            order: OrderKey { lane: LANE_OWN, seq: delivery.seq },
+            bytes: delivery.message.queue_bytes(),
+            share: false,
+        };
+        let max = (self.config.queue_messages_max, self.config.queue_bytes_max);
+        let taken = self.parking.slots.push(no, &place, self.shared.first_queue_seq(), max);
+        if taken {
+            self.tally.accepted(place.class);
+            self.note_full_away(no, now);
+            self.ages_from_now(no, delivery.message.expires_at, now);
+        }
+        Ok(taken)
+    }
+
+    /// Makes the slot of a session that nobody heard of since the start.
+    fn count_owed(&mut self, no: SessionNo) -> Result<(), StoreError> {
+        let mut queue = Ahead::none(no.0, self.shared.first_queue_seq());
+        let is_counted = self.recount.has_passed(no);
+        let mut bad = 0;
+        loop {
+            queue.read_page(self.shared.store(), COUNTED_AT_ONCE, &mut bad)?;
+            if queue.rest.is_none() || !is_counted {
+                break;
+            }
+        }
+        self.shared.parked.add(Counted::Damaged, bad);
+        if queue.rest.is_some() {
+            self.parking.slots.begin(no);
+        } else {
+            self.note_recovered(no, &queue.places);
+        }
+        Ok(())
+    }
+
+    /// Whether a session that is not in memory is this shard's, and on its way nowhere.
+    pub(in crate::shard) fn rests_here(&self, no: SessionNo) -> Result<bool, StoreError> {
+        let (store, mut bad) = (self.shared.store(), 0);
+        let header = readable(store.session(no.0), &mut bad)?.flatten();
+        // One that moves is in memory, and one whose header is damaged is nobody's.
+        let header = header.filter(|header| {
+            let shard = ShardIndex::of(&header.client, self.config.count);
+            let rests = header.state == SessionState::Open && header.open_fragments.is_empty();
+            rests && shard == self.config.index
+        });
+        let here = match header {
+            None => false,
+            Some(header) => {
+                let named = readable(store.open_session(&header.client), &mut bad)?.flatten();
+                named.is_none_or(|named| named == no.0)
+            }
+        };
+        self.shared.parked.add(Counted::Damaged, bad);
+        Ok(here)
+    }
+
+    /// Takes on what an earlier life owed to a session that is not in memory.
+    pub(in crate::shard) fn note_recovered(&mut self, no: SessionNo, places: &[Waiting]) {
+        for place in places {
+            self.shared.ledger.open(Opened::Recovered, place.class, 1);
+        }
+        self.parking.slots.count(no, places, self.shared.first_queue_seq());
+    }
+
+    /// Of the sessions that are not in memory, those with the most messages, and those with the most
+    /// bytes.
+    pub(in crate::shard) fn holders_away(&self, top: usize) -> Vec<HolderView> {
+        let mut slots: Vec<&Slot> = self.parking.slots.slots.iter().collect();
+        let mut most = BTreeMap::new();
+        let orders: [fn(&Slot) -> u64; 2] = [|slot| slot.messages.into(), |slot| slot.bytes];
+        for order in orders {
+            if slots.len() > top {
+                slots.select_nth_unstable_by_key(top, |slot| Reverse(order(slot)));
+            }
+            most.extend(slots.iter().take(top).map(|slot| (slot.no, *slot)));
+        }
+        let view = |slot: &Slot| {
+            // Whose it is stands in its header; one that cannot be read now is left out.
+            let header = self.shared.store().session(slot.no.0).ok().flatten()?;
+            let (client, held) = (header.client, held_of(slot));
+            (slot.messages > 0).then_some(HolderView {
+                client,
+                connected: false,
+                moves_to: None,
+                held,
+            })
+        };
+        most.into_values().filter_map(view).collect()
+    }
+
+    /// If the queue of a session is full now, publishers may have to know, by its rules: it is read.
+    pub(in crate::shard) fn note_full_away(&mut self, no: SessionNo, now: Now) {
+        if !self.holds.rejects {
+            return;
+        }
+        let (messages, bytes) = (self.config.queue_messages_max, self.config.queue_bytes_max);
+        let full = self.parking.slots.size(no).is_some_and(|is| is.0 >= messages || is.1 >= bytes);
+        if full && self.wakes_for(no, now) {
+            self.note_full(no, now);
+        }
+    }
+
+    /// A session that is noted is none: what it was owed is lost.
+    pub(in crate::shard) fn forget_slot(&mut self, no: SessionNo) {
+        if let Some(owed) = self.parking.slots.take(no) {
+            self.settle_lost(&owed, &Held::default());
+        }
+        self.note_room(no);
+    }
+
+    /// What a session was owed while it was not in memory, and is not any more, is lost: its rows are
+    /// damaged.
+    pub(in crate::shard) fn settle_lost(&mut self, owed: &Held, found: &Held) {
+        for class in Class::ALL {
+            let lost = owed.messages[class as usize].saturating_sub(found.messages[class as usize]);
+            if lost > 0 {
+                tracing::error!(lost, class = class.as_str(), "queued messages are lost");
+                self.shared.ledger.settle(Settled::Dropped(DropReason::Damaged), class, lost);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn places_come_back_as_they_were_noted() {
+        // The last life that a node can have.
+        let life = ((1 << 24) - 1) << 40;
+        let place = |class, lane, seq, bytes, share| {
+            let order = OrderKey { lane, seq };
+            Waiting { class, order, bytes, share }
+        };
+        let own = [
+            place(Class::Bulk, LANE_OWN, life + 5, 0, false),
+            place(Class::Safety, LANE_OWN, life + 3, 70_000, true),
+            place(Class::Control, LANE_OWN, life + (1 << 39), 1, false),
+        ];
+        let again =
+            [place(Class::Safety, 0, 9, 10, false), place(Class::Bulk, LANE_OWN, 7, 20, true)];
+        let mut slots = Slots::default();
+        let no = SessionNo(3);
+        slots.insert(no, &[&again[..], &own[..2]].concat(), life);
+        assert!(slots.push(no, &own[2], life, (5, 100_000)));
+        assert!(!slots.push(no, &own[0], life, (5, 100_000)), "one too many");
+        assert!(!slots.push(
+            no,
+            &place(Class::Bulk, LANE_OWN, life, 40_000, false),
+            life,
+            (9, 100_000)
+        ));
+        assert_eq!(slots.noted(no, life).collect::<Vec<_>>(), own);
+        assert!(!slots.is_all_noted(no));
+        assert_eq!((slots.held().total(), slots.held().total_bytes()), (5, 70_031));
+        assert_eq!(slots.take(no).unwrap().messages[Class::Safety as usize], 2);
+        assert_eq!(slots.held(), Held::default());
+        assert_eq!(slots.noted(no, life).next(), None);
+        slots.insert(no, &own[1..2], life);
+        assert!(slots.is_all_noted(no));
+        assert_eq!(slots.take(no).unwrap().bytes[Class::Safety as usize], 70_000);
+    }
+
+    #[test]
+    fn a_place_after_another_takes_few_bytes() {
+        let life = 1 << 40;
+        let places: Vec<Waiting> = (0..100)
+            .map(|number| {
+                let order = OrderKey { lane: LANE_OWN, seq: life + number * 1_000 };
+                Waiting { class: Class::Telemetry, order, bytes: 1_000, share: false }
+            })
+            .collect();
+        let mut slot = Slot::new(SessionNo(1));
+        places.iter().for_each(|place| slot.push(place, life));
+        assert!(slot.places.len() <= 100 * 5 + 8, "{}", slot.places.len());
+        assert!(size_of::<Slot>() <= 56);
+    }
+}

@@ -1,0 +1,168 @@
+//! QoS 0 between clients of one shard: from the publisher's packet straight into its subscribers'
+//! output. Nobody keeps such a message, so it has no name, no stamp and no copy of its own.
+
+use bytes::{Bytes, BytesMut};
+use verge_model::Class;
+use verge_mqtt_proto::{Encode, InboundPublish, PacketId, Publish, QoS};
+
+use crate::drops::Dropped;
+use crate::ledger::Qos0Drop;
+use crate::router::Match;
+use crate::shard::Shard;
+use crate::shard::connection::Conn;
+use crate::shard::connection::streams::api::Via;
+use crate::shard::connection::vectored_output::is_shared;
+use crate::shard::delivery::encode::write_publish;
+use crate::shard::session::Session;
+use crate::shard::turn::counters::Tally;
+use crate::shared::NodeShared;
+use crate::topics::Topic;
+
+/// A PUBLISH as subscribers without identifiers and aliases get it, encoded once for each level those
+/// of 5.0 get it at, and those of before. The memory is used again.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Frames {
+    encoded: [[BytesMut; QoS::ALL.len()]; 2],
+    /// Its payload, once it is shared with somebody.
+    payload: Option<Bytes>,
+}
+
+impl Frames {
+    pub(in crate::shard) fn clear(&mut self) {
+        self.encoded.iter_mut().flatten().for_each(BytesMut::clear);
+        self.payload = None;
+    }
+
+    /// The one copy of the payload, if it is shared.
+    #[inline]
+    pub(in crate::shard) fn shared(&mut self, payload: &[u8]) -> Option<&Bytes> {
+        let copy = || Bytes::copy_from_slice(payload);
+        is_shared(payload).then(|| &*self.payload.get_or_insert_with(copy))
+    }
+
+    /// Writes the packet, if the client takes packets of its size.
+    pub(in crate::shard) fn write(
+        &mut self,
+        conn: &mut Conn,
+        class: Class,
+        publish: &Publish<'_>,
+    ) -> bool {
+        conn.grown.note_class(class);
+        if let Some(payload) = self.shared(publish.payload) {
+            return conn.write_shared(publish, payload);
+        }
+        let version = conn.version();
+        let frame = &mut self.encoded[usize::from(version.is_v5())][publish.qos as usize];
+        if frame.is_empty() {
+            if publish.encode(version, frame).is_err() {
+                return false;
+            }
+        } else if let Some(packet_id) = publish.packet_id {
+            let at = packet_id_at(frame, publish.topic);
+            frame[at..at + 2].copy_from_slice(&packet_id.get().to_be_bytes());
+        }
+        let fits = frame.len() <= conn.machine.client_packet_bytes_max();
+        if fits {
+            conn.out.extend_from_slice(frame);
+        }
+        fits
+    }
+}
+
+impl Shard {
+    /// Sends a QoS 0 message to the sessions of this shard that want it; true if nobody else does.
+    pub(in crate::shard) fn pass_on(
+        &mut self,
+        topic: &Topic,
+        inbound: &InboundPublish<'_>,
+    ) -> bool {
+        let publish = || publish_of(topic, inbound, QoS::AtMostOnce, None);
+        let locals = &topic.matches.locals;
+        let alike = (locals.len() > 1).then(publish);
+        let index = self.config.index;
+        let mut here = 0;
+        self.frames.clear();
+        for found in locals.iter().filter(|found| found.shard == index) {
+            here += 1;
+            // A client that is away, has no CONNACK yet, or ended the stream it asked on, is not
+            // there.
+            let Some(session) = self.sessions.get(&found.session) else { continue };
+            let conn = session.conn.and_then(|id| Some((id, self.conns.get_mut(&id)?)));
+            let Some((id, conn)) = conn.filter(|(_, conn)| conn.session().is_some()) else {
+                drop_one(&mut self.tally, &self.shared, Qos0Drop::Away, session, topic);
+                continue;
+            };
+            let Some(stream) = conn.stream_of(session, found.tag) else { continue };
+            if stream.is_control() {
+                self.spare.lend(&mut conn.out);
+            }
+            let full = conn.output_len(stream) >= self.config.output_bytes_high;
+            let written = if full {
+                false
+            } else if let Some(publish) = &alike
+                && found.subscription_ids.is_empty()
+                && conn.aliases.is_none()
+                && stream.is_control()
+            {
+                self.frames.write(conn, topic.rules.class, publish)
+            } else {
+                let mut own = publish();
+                identify(&mut own, found);
+                let shared = self.frames.shared(inbound.payload);
+                write_publish(conn, stream, topic.rules.class, &mut own, shared)
+            };
+            if written {
+                self.tally.sent(QoS::AtMostOnce);
+                match stream.is_control() {
+                    true => self.turn.mark_dirty(conn),
+                    false => self.mark_grown(Via { conn: id, stream }),
+                }
+            } else {
+                self.spare.take_back(&mut conn.out);
+                let reason = if full { Qos0Drop::OutputFull } else { Qos0Drop::TooLarge };
+                drop_one(&mut self.tally, &self.shared, reason, session, topic);
+            }
+        }
+        here == locals.len() && topic.matches.remotes.is_empty() && topic.rules.uplinks.is_empty()
+    }
+}
+
+/// A client's PUBLISH as a subscriber gets it.
+#[inline]
+pub(in crate::shard) fn publish_of<'a>(
+    topic: &'a Topic,
+    inbound: &InboundPublish<'a>,
+    qos: QoS,
+    packet_id: Option<PacketId>,
+) -> Publish<'a> {
+    let properties = inbound.properties.as_deref().cloned().unwrap_or_default();
+    let (topic, payload) = (topic.name.as_str(), inbound.payload);
+    Publish { dup: false, qos, retain: false, topic, packet_id, properties, payload }
+}
+
+/// Adds the identifiers of the subscriptions that matched; most have none.
+#[inline]
+pub(in crate::shard) fn identify(publish: &mut Publish<'_>, found: &Match) {
+    if !found.subscription_ids.is_empty() {
+        publish.properties.subscription_ids.extend_from_slice(&found.subscription_ids);
+    }
+}
+
+/// Where the packet id of a PUBLISH stands: behind type, Remaining Length and topic (3.3.2).
+fn packet_id_at(frame: &[u8], topic: &str) -> usize {
+    let more = frame[1..].iter().take_while(|byte| **byte & 0x80 != 0).count();
+    2 + more + 2 + topic.len()
+}
+
+fn drop_one(
+    tally: &mut Tally,
+    shared: &NodeShared,
+    reason: Qos0Drop,
+    session: &Session,
+    topic: &Topic,
+) {
+    let (class, name) = (topic.rules.class, topic.name.as_str());
+    tally.dropped_qos0(reason, class);
+    let client = &session.client;
+    shared.note_example(Dropped::Qos0(reason), class, client, name, QoS::AtMostOnce);
+}

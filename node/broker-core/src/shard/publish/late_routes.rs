@@ -1,0 +1,58 @@
+//! A shard makes up for routes that came late ([`late`](crate::late)): a batch at a time, with its clients in
+//! between.
+
+use verge_model::Now;
+
+use crate::shard::Shard;
+use crate::shard::turn::Effect;
+
+/// How far that is.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct MakingUp {
+    /// Whether a batch is on its way to the disk.
+    storing: bool,
+    /// Whether the hub waits to hear that all that was planned is stored. A log that its session has left
+    /// closes on that word, and what is made up for may be that log's.
+    barrier: bool,
+}
+
+impl Shard {
+    /// Goes on with it, unless the last batch is still to be stored.
+    pub(in crate::shard) fn make_up(&mut self, now: Now) {
+        if self.making_up.storing {
+            return;
+        }
+        let stores = self.planner.make_up(now, &mut self.turn.batch);
+        let owes = self.planner.recent.as_ref().is_some_and(|recent| recent.owes());
+        if stores {
+            self.turn.promise(self.config.promise);
+        }
+        if stores || owes {
+            self.making_up.storing = true;
+            self.turn.when_durable(Effect::MadeUp);
+        }
+        if !owes && std::mem::take(&mut self.making_up.barrier) {
+            self.turn.when_durable(Effect::Barrier);
+        }
+    }
+
+    /// A batch of it is stored, or will not be.
+    pub(in crate::shard) fn made_up(&mut self, is_stored: bool, now: Now) {
+        self.shared.counters.late_routes_missed(usize::from(!is_stored));
+        self.making_up.storing = false;
+        self.make_up(now);
+    }
+
+    /// The hub wants to hear when all that was planned so far is stored.
+    pub(in crate::shard) fn handle_barrier(&mut self, now: Now) {
+        self.making_up.barrier = true;
+        self.make_up(now);
+    }
+
+    /// A batch was not stored. Its messages were refused, and must not go anywhere after all.
+    pub(in crate::shard) fn forget_recent(&mut self) {
+        if let Some(recent) = &mut self.planner.recent {
+            recent.forget_all();
+        }
+    }
+}

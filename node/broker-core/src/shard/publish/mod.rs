@@ -1,0 +1,470 @@
+//! PUBLISH from a client, and the acknowledgements it is owed (MQTT 5.0, 3.3 and 4.3).
+
+pub(super) mod delayed;
+pub(super) mod fanout;
+pub(super) mod fast_acked;
+pub(super) mod fast_batch;
+pub(super) mod fast_qos0;
+pub(super) mod late_routes;
+pub(super) mod publisher_id;
+pub(super) mod system_events;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use verge_model::{Extent, Mutation, Now, UnixMillis, client_id_of};
+use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::session::{Receipt, Will};
+use verge_mqtt_proto::{
+    AckKind, InboundPublish, KeptProperties, PacketId, QoS, ReasonCode, TopicName,
+};
+use verge_storage::Promise;
+
+use crate::planner::Plan;
+use crate::router::Origin;
+use crate::rule::Scope;
+use crate::shard::Shard;
+use crate::shard::access::resolve_topic::Named;
+use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
+use crate::shard::connection::streams::api::Via;
+use crate::shard::turn::Effect;
+use crate::shard::turn::publish_order::Behind;
+use crate::topics::Topic;
+
+/// Whose message is accepted.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::shard) enum Source {
+    /// A client's, which is owed this acknowledgement.
+    Asks(Via, AckKind, PacketId, ReasonCode),
+    /// A client's at QoS 0.
+    Client(ConnId),
+    /// A Will, a message that was delayed, or one of the node itself.
+    Node,
+}
+
+impl Shard {
+    /// Takes a PUBLISH, unless it must wait for a subscriber to have room: then nothing is done.
+    pub(in crate::shard) fn handle_publish(
+        &mut self,
+        via: Via,
+        publish: &InboundPublish<'_>,
+        now: Now,
+    ) -> bool {
+        let Some(no) = self.session_of(via.conn) else { return true };
+        if publish.qos > self.config.qos_max && self.was_told_the_qos(via.conn) {
+            self.disconnect(via.conn, ReasonCode::QosNotSupported, now);
+            return true;
+        }
+        if self.trails.is_any()
+            && let Some(is_read) = self.wait_for_trail(via, no, publish, now)
+        {
+            return is_read;
+        }
+        let mut known = None;
+        let pressed = publish.qos != QoS::AtMostOnce && self.shared.router.pressure().is_any();
+        if pressed {
+            match self.room_for(via, no, publish, now) {
+                Ok(topic) => known = topic,
+                Err(awaited) => {
+                    self.hold(via.conn, awaited);
+                    return false;
+                }
+            }
+        }
+        if self.admits(via, publish, now) {
+            self.take_publish(via, no, publish, (pressed, known), now);
+        }
+        true
+    }
+
+    /// Takes a PUBLISH that its client's limits admit.
+    pub(in crate::shard) fn take_publish(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        publish: &InboundPublish<'_>,
+        (pressed, known): (bool, Option<Box<Topic>>),
+        now: Now,
+    ) {
+        self.tally.received(publish.qos);
+        if publish.qos == QoS::ExactlyOnce && self.received_before(via, no, publish) {
+            return;
+        }
+        let mut named = None;
+        if self.is_named_otherwise(publish) {
+            match self.named(via.conn, publish.topic.to_name(), now) {
+                Named::Topic(topic) => named = Some(topic),
+                Named::Later(_)
+                    if publish.qos != QoS::AtMostOnce && self.shared.storage.is_refusing() =>
+                {
+                    return self.refuse_unstored(via, publish, now);
+                }
+                Named::Later(later) => return self.publish_later(via, no, publish, later, now),
+                Named::Refused(reason) => {
+                    return self.refuse_publish(via, no, publish, reason, now);
+                }
+            }
+        }
+        let metrics = &self.shared.extensions.topic_metrics;
+        let counted = metrics.is_active();
+        if counted {
+            let topic = named.as_ref().map_or(publish.topic.as_str(), TopicName::as_str);
+            metrics.received(topic, publish.qos, publish.payload.len());
+        }
+        let Some(session) = self.sessions.get(&no) else { return };
+        if let Some(properties) = publish.properties.as_deref()
+            && self.positions.note(via.conn, &properties.user_properties)
+        {
+            self.steering.moved(via.conn);
+        }
+        let name = named.as_ref().map_or(publish.topic.as_str(), TopicName::as_str);
+        let mut topic = match known {
+            Some(topic) => topic,
+            None => {
+                let client = || self.positions.of_publish(via.conn, publish);
+                self.planner.topic(name, self.authors.of(session), client)
+            }
+        };
+        let searched = self.turn.found(&mut topic.matches);
+        if publish.qos != QoS::AtMostOnce
+            && self.shared.storage.is_refusing()
+            && self.is_stored(no, &topic, publish)
+        {
+            self.planner.keep(topic);
+            return self.refuse_unstored(via, publish, now);
+        }
+        if pressed && self.is_rejected(via.conn, &topic, publish) {
+            self.planner.keep(topic);
+            return self.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now);
+        }
+        let mut served = None;
+        if publish.qos == QoS::AtMostOnce && !publish.retain && !counted {
+            if self.pass_on(&topic, publish) {
+                self.planner.keep(topic);
+                return;
+            }
+            served = Some(self.config.index);
+        }
+        if publish.qos != QoS::AtMostOnce
+            && !counted
+            && named.is_none()
+            && self.is_passing(via.conn, no, &topic, publish)
+        {
+            self.pass_owed(via, no, &topic, publish, now);
+            return self.planner.keep(topic);
+        }
+        let rules = topic.rules;
+        let Some(message) = self.message_of(no, publish, &topic, now) else { return };
+        let message = Arc::new(message);
+        let extent = self.extent_of(via.conn, publish, &topic);
+        if message.retain {
+            self.turn.retained(&topic.matches, searched);
+            if let Some(conn) = self.conns.get_mut(&via.conn) {
+                conn.replay.is_long = topic.matches.is_empty();
+            }
+        }
+        if message.retain && !self.admits_retained(via, publish.packet_id, &message, extent, now) {
+            return;
+        }
+        let batch = &mut self.turn.batch;
+        let rows = batch.len();
+        let plan = self.planner.plan_accepted(&topic, &message, extent, served, now, batch);
+        self.turn.intake.count_rows(batch.len() - rows);
+        // Without rows there is nothing to promise.
+        let mut promise = None;
+        if plan.stored || publish.qos == QoS::ExactlyOnce {
+            let conn = self.conns.get(&via.conn);
+            promise = rules.promise.or(conn.map(|conn| conn.listener.promise));
+        }
+        if let Some(promise) = promise.filter(|_| plan.stored) {
+            self.turn.promise(promise);
+        }
+        self.send_transients(&plan);
+        let reason = if plan.recipients == 0 {
+            self.shared.note_unwanted(&message);
+            ReasonCode::NoMatchingSubscribers
+        } else {
+            ReasonCode::Success
+        };
+        self.answer_publish(via, no, publish, plan, (reason, promise), now);
+        // What is published to another topic than the client named holds it afterwards.
+        if named.is_some()
+            && let Some(awaited) = self.awaited_by(no, &topic, publish, now)
+        {
+            self.hold(via.conn, awaited);
+        }
+        self.planner.keep(topic);
+    }
+
+    /// A PUBLISH as a message that can be kept; `None` if its publisher has no session any more.
+    pub(in crate::shard) fn message_of(
+        &mut self,
+        publisher: SessionNo,
+        publish: &InboundPublish<'_>,
+        topic: &Topic,
+        now: Now,
+    ) -> Option<Message> {
+        let session = self.sessions.get(&publisher)?;
+        Some(Message {
+            id: self.shared.next_message_id(),
+            publisher: self.authors.of(session).clone(),
+            stamp: self.shared.stamp(now.wall),
+            expires_at: expiry_of(publish, now),
+            topic: topic.name.clone(),
+            qos: publish.qos,
+            retain: publish.retain,
+            class: topic.rules.class,
+            properties: kept_of(publish),
+            payload: Bytes::copy_from_slice(publish.payload),
+            row: None,
+        })
+    }
+
+    /// How far a PUBLISH goes; with where its client was, if somebody asks for that or may yet.
+    pub(in crate::shard) fn extent_of(
+        &self,
+        id: ConnId,
+        publish: &InboundPublish<'_>,
+        topic: &Topic,
+    ) -> Extent {
+        let scope = topic.rules.scope;
+        let asked = publish.retain || topic.matches.positioned || matches!(scope, Scope::Radius(_));
+        let asked = asked || self.planner.keeps(topic, publish.qos);
+        let position = if asked { self.positions.beside(id, publish) } else { None };
+        Extent { reach: scope.into(), position }
+    }
+
+    /// Hands out what a PUBLISH caused, and acknowledges it.
+    pub(in crate::shard) fn answer_publish(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        publish: &InboundPublish<'_>,
+        plan: Plan,
+        (reason, promise): (ReasonCode, Option<Promise>),
+        now: Now,
+    ) {
+        match (publish.qos, publish.packet_id) {
+            (QoS::AtLeastOnce, Some(packet_id)) => {
+                let kind = AckKind::Puback;
+                self.accept(plan, Source::Asks(via, kind, packet_id, reason), false, now);
+            }
+            (QoS::ExactlyOnce, Some(packet_id)) => {
+                let durable = self.sessions.get(&no).is_some_and(|session| session.is_durable());
+                if durable {
+                    self.store_received(via, no, packet_id);
+                    self.turn.promise(promise.unwrap_or_default());
+                }
+                let kind = AckKind::Pubrec;
+                self.accept(plan, Source::Asks(via, kind, packet_id, reason), durable, now);
+            }
+            (QoS::AtMostOnce | QoS::AtLeastOnce | QoS::ExactlyOnce, _) => {
+                self.accept(plan, Source::Client(via.conn), false, now);
+            }
+        }
+    }
+
+    /// Whether extensions say what the topic of a PUBLISH means.
+    fn is_named_otherwise(&self, publish: &InboundPublish<'_>) -> bool {
+        self.shared.extensions.rewrites.of_publish() || publish.topic.starts_with('$')
+    }
+
+    /// Who gets a PUBLISH, if that is known without extensions; or for whom it must wait.
+    fn room_for(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        publish: &InboundPublish<'_>,
+        now: Now,
+    ) -> Result<Option<Box<Topic>>, SessionNo> {
+        let Some(session) = self.sessions.get(&no).filter(|_| !self.is_named_otherwise(publish))
+        else {
+            return Ok(None);
+        };
+        // What it says itself is noted when it is taken.
+        let client = || self.positions.of_publish(via.conn, publish);
+        let topic = self.planner.topic(publish.topic.as_str(), self.authors.of(session), client);
+        match self.awaited_by(no, &topic, publish, now) {
+            None => Ok(Some(topic)),
+            Some(awaited) => {
+                self.planner.keep(topic);
+                Err(awaited)
+            }
+        }
+    }
+
+    /// Whether CONNACK told the client the Maximum QoS, so that more is a Protocol Error (3.2.2.3.4,
+    /// [MQTT-3.2.2-11]). Earlier versions cannot be told, and are served.
+    fn was_told_the_qos(&self, id: ConnId) -> bool {
+        self.conns.get(&id).is_some_and(|conn| conn.version().is_v5())
+    }
+
+    /// Refuses a PUBLISH for what it names. MQTT 3.1.1 knows no such answer: "It MUST either make a
+    /// positive acknowledgement, according to the normal QoS rules, or close the Network
+    /// Connection" [MQTT-3.3.5-2].
+    pub(in crate::shard) fn refuse_publish(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        publish: &InboundPublish<'_>,
+        reason: ReasonCode,
+        now: Now,
+    ) {
+        let told = self.conns.get(&via.conn).is_some_and(|conn| conn.version().is_v5());
+        if !told {
+            let promise = self.conns.get(&via.conn).map(|conn| conn.listener.promise);
+            let answer = (ReasonCode::Success, promise);
+            return self.answer_publish(via, no, publish, Plan::default(), answer, now);
+        }
+        let Some(packet_id) = publish.packet_id else { return };
+        let kind = match publish.qos {
+            QoS::AtMostOnce => return,
+            QoS::AtLeastOnce => AckKind::Puback,
+            QoS::ExactlyOnce => AckKind::Pubrec,
+        };
+        if let Some(session) = self.sessions.get_mut(&no).filter(|_| kind == AckKind::Pubrec) {
+            session.forget_received(via.stream, packet_id);
+        }
+        self.accept(Plan::default(), Source::Asks(via, kind, packet_id, reason), false, now);
+    }
+
+    /// Publishes a Will, or a message of the node itself.
+    pub(in crate::shard) fn publish_will(&mut self, publisher: Arc<str>, will: &Will, now: Now) {
+        if !self.is_first(will, now) {
+            return;
+        }
+        if will.topic.as_str().starts_with('$') {
+            match self.allowed(will.topic.clone(), now) {
+                Named::Topic(_) => {}
+                Named::Later(later) => {
+                    return self.publish_will_later(publisher, will, later, now);
+                }
+                Named::Refused(reason) => {
+                    return tracing::debug!(
+                        client_id = &*client_id_of(&publisher),
+                        reason = reason.name(),
+                        "a Will was not published"
+                    );
+                }
+            }
+        }
+        let rules = self.shared.rules.for_topic(will.topic.as_str());
+        let expiry = will.message_expiry_secs;
+        let message = Arc::new(Message {
+            id: will.id.unwrap_or_else(|| self.shared.next_message_id()),
+            publisher,
+            stamp: self.shared.stamp(now.wall),
+            expires_at: expiry.map(|secs| now.wall + Duration::from_secs(u64::from(secs))),
+            topic: will.topic.clone(),
+            qos: will.qos,
+            retain: will.retain,
+            class: rules.class,
+            properties: will.properties.clone().into(),
+            payload: will.payload.clone(),
+            row: None,
+        });
+        let plan = self.planner.plan(&message, Origin::Here, now, &mut self.turn.batch);
+        if plan.stored {
+            self.turn.promise(rules.promise.unwrap_or_default());
+        }
+        self.send_transients(&plan);
+        self.accept(plan, Source::Node, false, now);
+    }
+
+    /// Acknowledges the PUBLISH and hands out its plan's deliveries: at once if nothing about it is
+    /// stored and nothing before it waits, else when the batch is durable. A publication
+    /// above QoS 0 never passes an earlier one of [its publisher](crate::shard::turn::publish_order).
+    pub(in crate::shard) fn accept(&mut self, plan: Plan, source: Source, stored: bool, now: Now) {
+        let Plan { deliveries, stored: rows, .. } = plan;
+        let (ack, behind) = match source {
+            Source::Asks(via, kind, packet_id, reason) => {
+                (Some((via, kind, packet_id, reason)), Behind::Publisher(via.conn))
+            }
+            Source::Client(conn) => (None, Behind::Publisher(conn)),
+            Source::Node => (None, Behind::All),
+        };
+        let waits =
+            rows || stored || ack.is_some_and(|(via, ..)| self.turn.is_order_held(via.conn));
+        if !waits {
+            if let Some((via, kind, packet_id, reason)) = ack {
+                self.acknowledge(via, kind, packet_id, reason);
+            }
+            self.hand_out(deliveries, now);
+            return;
+        }
+        if let Some((via, kind, packet_id, reason)) = ack
+            && Mutation::AckBeforeCommit.is_on()
+        {
+            self.acknowledge(via, kind, packet_id, reason);
+        } else if let Some((via, kind, packet_id, reason)) = ack {
+            self.turn.when_durable(Effect::Acknowledge { via, kind, packet_id, reason });
+        }
+        if !deliveries.is_empty() {
+            self.turn.when_durable(Effect::Deliver(behind, deliveries));
+        }
+    }
+
+    pub(in crate::shard) fn send_transients(&mut self, plan: &Plan) {
+        for (to, class, record) in &plan.transients {
+            let mail = HubMail::Transient { to: *to, class: *class, record: record.clone() };
+            self.turn.outputs.push_back(Output::Hub(mail));
+        }
+    }
+
+    /// Whether a QoS 2 PUBLISH came before; it is then acknowledged again, and no more.
+    fn received_before(&mut self, via: Via, no: SessionNo, publish: &InboundPublish<'_>) -> bool {
+        let (Some(session), Some(packet_id)) = (self.sessions.get_mut(&no), publish.packet_id)
+        else {
+            return true;
+        };
+        match session.received(via.stream, packet_id, publish.dup) {
+            Receipt::Fresh => false,
+            Receipt::Again => {
+                let kind = AckKind::Pubrec;
+                let reason = ReasonCode::Success;
+                if self.turn.is_order_held(via.conn) {
+                    // The first one may be among what waits.
+                    let effect = Effect::Acknowledge { via, kind, packet_id, reason };
+                    self.turn.when_durable(effect);
+                } else {
+                    self.acknowledge(via, kind, packet_id, reason);
+                }
+                true
+            }
+        }
+    }
+
+    /// PUBREL. PUBCOMP lets the client use the id again, so it waits until the id is forgotten on
+    /// disk; a repetition does not pass the first.
+    pub(in crate::shard) fn handle_pubrel(&mut self, via: Via, no: SessionNo, packet_id: PacketId) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let known = session.released(via.stream, packet_id);
+        let reason = if known { ReasonCode::Success } else { ReasonCode::PacketIdentifierNotFound };
+        let kind = AckKind::Pubcomp;
+        let durable = session.is_durable();
+        if known && durable {
+            self.store_released(via, no, packet_id);
+            let promise = self.conns.get(&via.conn).map(|conn| conn.listener.promise);
+            self.turn.promise(self.shared.rules.packet_id_promise(promise.unwrap_or_default()));
+        }
+        if durable && self.turn.is_waiting() {
+            self.turn.when_durable(Effect::Acknowledge { via, kind, packet_id, reason });
+        } else {
+            self.acknowledge(via, kind, packet_id, reason);
+        }
+    }
+}
+
+/// When a PUBLISH that comes now stops being worth delivering [MQTT-3.3.2-5].
+#[inline]
+pub(in crate::shard) fn expiry_of(publish: &InboundPublish<'_>, now: Now) -> Option<UnixMillis> {
+    let secs = publish.properties.as_deref()?.message_expiry_interval?;
+    Some(now.wall + Duration::from_secs(u64::from(secs)))
+}
+
+/// Its properties that are forwarded unaltered.
+#[inline]
+pub(in crate::shard) fn kept_of(publish: &InboundPublish<'_>) -> KeptProperties {
+    publish.properties.as_deref().map(KeptProperties::from).unwrap_or_default()
+}

@@ -1,0 +1,236 @@
+//! Publishers are slowed by not reading their sockets while a subscriber's queue has little room
+//! ([`Pressure`](crate::pressure::Pressure)).
+//!
+//! The shard of the subscriber says when its queue is half full and when it has room again; the
+//! shard of a publisher sees that with the next PUBLISH, and reads neither this nor more of its client
+//! until it is told. A client whose own queue is half full is not held, since its acknowledgements come by
+//! the same connection: so no circle of clients waits for itself. Nor does a message of class
+//! `safety` hold anybody.
+//!
+//! Nobody waits for a subscriber that has been silent for as long as they would; and who says little goes on for a
+//! while, since it is not what fills the queue.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use verge_model::{Class, Millis, Now};
+use verge_mqtt_proto::{InboundPublish, QoS};
+
+use crate::meter::Bucket;
+use crate::pressure::Slow;
+use crate::shard::api::{ConnId, Mail, Output, SessionNo, ShardConfig, ShardIndex};
+use crate::shard::queue::overflow::{Full, may_reject};
+use crate::shard::{Session, Shard, Timer};
+use crate::shared::NodeShared;
+use crate::topics::Topic;
+
+/// How long a session that was given up is not waited for again, at least: who keeps others waiting
+/// does so for a small part of the time.
+const GIVEN_UP: Duration = Duration::from_secs(60);
+
+/// Sixteenths of a queue that those who say little may fill while others wait. Of its second half five are for what
+/// was under way.
+const SPARE_SIXTEENTHS: u64 = 3;
+
+/// Who does not keep up, and who waits, of this shard.
+#[derive(Debug)]
+pub(in crate::shard) struct Holds {
+    /// Sessions that do not keep up; until when they are awaited, or given up at least.
+    slow: BTreeMap<SessionNo, (Slow, Millis)>,
+    /// What some of them were owed when memory was full, in bytes.
+    owed: BTreeMap<SessionNo, usize>,
+    /// Connections that wait, by the session they wait for. Each waits once.
+    held: BTreeMap<SessionNo, Vec<ConnId>>,
+    /// Sessions whose queue is full.
+    pub(in crate::shard) full: BTreeMap<SessionNo, Full>,
+    /// Whether a full queue may be a reason to refuse a PUBLISH.
+    pub(in crate::shard) rejects: bool,
+    /// Messages that may still go to sessions that are awaited, whichever those are.
+    spare: Bucket,
+}
+
+impl Holds {
+    /// Nobody, on this shard.
+    pub(in crate::shard) fn of(config: &ShardConfig, shared: &NodeShared) -> Self {
+        let spare =
+            config.queue_messages_max as u64 * SPARE_SIXTEENTHS / 16 / u64::from(config.count);
+        // A bucket gives what it holds, which is what comes in a second, and what comes during the longest hold.
+        let longest = Millis(1_000) + config.terms.publisher_hold_max;
+        Self {
+            slow: BTreeMap::new(),
+            owed: BTreeMap::new(),
+            held: BTreeMap::new(),
+            full: BTreeMap::new(),
+            rejects: may_reject(shared),
+            spare: Bucket::new(spare.saturating_mul(1_000) / longest.0, 0, Millis(0)),
+        }
+    }
+
+    /// Whether everybody keeps up.
+    pub(in crate::shard) fn is_clear(&self) -> bool {
+        self.slow.is_empty() && self.full.is_empty()
+    }
+}
+
+impl Shard {
+    /// The session for which a PUBLISH has to wait, if there is one.
+    pub(in crate::shard) fn awaited_by(
+        &mut self,
+        publisher: SessionNo,
+        topic: &Topic,
+        publish: &InboundPublish<'_>,
+        now: Now,
+    ) -> Option<SessionNo> {
+        let pressure = self.shared.router.pressure();
+        let owed = publish.qos != QoS::AtMostOnce && topic.rules.class != Class::Safety;
+        if !owed || !pressure.is_any() {
+            return None;
+        }
+        let owed = topic.matches.locals.iter().filter(|found| found.qos != QoS::AtMostOnce);
+        let awaited = pressure.awaited(publisher, owed.map(|found| found.session))?;
+        let count = self.turn.places_of(publish.payload.len()) as u64;
+        let goes_on = self.turn.intake.is_sparse()
+            && !self.shared.memory.is_full()
+            && self.holds.spare.take(count, now.mono);
+        (!goes_on).then_some(awaited)
+    }
+
+    /// Reads no more of a client until this session has room.
+    pub(in crate::shard) fn hold(&mut self, id: ConnId, no: SessionNo) {
+        let Some(conn) = self.conns.get_mut(&id) else { return };
+        if !std::mem::replace(&mut conn.held, true) {
+            self.holds.held.entry(no).or_default().push(id);
+            self.shared.router.pressure().count_held();
+        }
+    }
+
+    /// Half of a session's queue is full.
+    pub(in crate::shard) fn note_filling(&mut self, no: SessionNo, now: Now) {
+        let longest = self.config.terms.publisher_hold_max;
+        if longest.is_zero() || self.holds.slow.contains_key(&no) {
+            return;
+        }
+        let Some(session) = self.sessions.get(&no).filter(|session| !session.is_sealed()) else {
+            return;
+        };
+        // What is owed to a client that is away waits for it, up to the bound.
+        let Some(conn) = session.conn else { return };
+        let (how, due) = match self.is_silent(session, longest, now) {
+            true => (Slow::GivenUp, now.mono + GIVEN_UP),
+            false => (Slow::Awaited, now.mono + longest),
+        };
+        self.holds.slow.insert(no, (how, due));
+        self.timers.insert((due, Timer::Slow(no)));
+        self.shared.router.pressure().set(no, how);
+        self.free(conn);
+    }
+
+    /// Whether a client has left a message unacknowledged for so long. Who is held cannot be heard.
+    pub(in crate::shard) fn is_silent(&self, session: &Session, long: Duration, now: Now) -> bool {
+        let conn = session.conn.and_then(|conn| self.conns.get(&conn));
+        session.outbound.unacknowledged_since().is_some_and(|since| since + long <= now.mono)
+            && conn.is_some_and(|conn| !conn.held)
+    }
+
+    /// If a session is awaited: the bytes that it was owed when this was first asked, which are `bytes` now.
+    pub(in crate::shard) fn owed_when_awaited(
+        &mut self,
+        no: SessionNo,
+        bytes: usize,
+    ) -> Option<usize> {
+        let is_awaited = matches!(self.holds.slow.get(&no), Some((Slow::Awaited, _)));
+        is_awaited.then(|| *self.holds.owed.entry(no).or_insert(bytes))
+    }
+
+    /// A session is owed less than before, or its connection is lost.
+    pub(in crate::shard) fn note_drained(&mut self, no: SessionNo, now: Now) {
+        self.note_room(no);
+        let Some((how, due)) = self.holds.slow.get(&no).copied() else { return };
+        let session = self.sessions.get(&no).filter(|session| !session.is_sealed());
+        let hoards = |session: &Session| self.hoards(session) && !session.is_durable();
+        let is_slow = session.is_some_and(|session| match how {
+            Slow::Awaited => {
+                session.conn.is_some() && !session.outbound.has_room() || hoards(session)
+            }
+            Slow::GivenUp => due > now.mono || !session.outbound.has_room(),
+        });
+        if !is_slow {
+            self.holds.slow.remove(&no);
+            self.holds.owed.remove(&no);
+            self.timers.remove(&(due, Timer::Slow(no)));
+            self.shared.router.pressure().clear(no);
+            self.relieve(no);
+        }
+    }
+
+    /// A session was awaited, or given up, long enough.
+    pub(in crate::shard) fn slow_timeout(&mut self, no: SessionNo, now: Now) {
+        self.note_drained(no, now);
+        let Some(slow) = self.holds.slow.get_mut(&no) else { return };
+        let due = now.mono + GIVEN_UP;
+        let before = std::mem::replace(slow, (Slow::GivenUp, due));
+        self.timers.insert((due, Timer::Slow(no)));
+        if before.0 == Slow::Awaited {
+            self.shared.router.pressure().set(no, Slow::GivenUp);
+            self.relieve(no);
+            self.note_hoard(no, now);
+        }
+    }
+
+    /// Nobody waits for a session any more.
+    fn relieve(&mut self, no: SessionNo) {
+        self.relieved(no);
+        for index in (0..self.config.count).map(ShardIndex) {
+            if index != self.config.index {
+                let mail = Mail::Relieved(no);
+                self.turn.outputs.push_back(Output::Mail { to: index, mail });
+            }
+        }
+    }
+
+    /// Whether a session does not keep up, or did not a moment ago.
+    pub(in crate::shard) fn is_slow(&self, no: SessionNo) -> bool {
+        self.holds.slow.contains_key(&no)
+    }
+
+    /// A session of some shard is waited for no longer: those who did are read again.
+    pub(in crate::shard) fn relieved(&mut self, no: SessionNo) {
+        for conn in self.holds.held.remove(&no).unwrap_or_default() {
+            if let Some(state) = self.conns.get_mut(&conn) {
+                state.held = false;
+                self.turn.outputs.push_back(Output::Feed(conn));
+                self.feed_streams(conn);
+            }
+        }
+    }
+
+    /// A connection that is held is read again, or gone.
+    pub(in crate::shard) fn free(&mut self, id: ConnId) {
+        if let Some(conn) = self.conns.get_mut(&id) {
+            if !std::mem::take(&mut conn.held) {
+                return;
+            }
+            self.turn.outputs.push_back(Output::Feed(id));
+            self.feed_streams(id);
+        }
+        self.holds.held.retain(|_, conns| {
+            conns.retain(|conn| *conn != id);
+            !conns.is_empty()
+        });
+    }
+
+    /// Panics if a documented relation between the parts does not hold.
+    pub(in crate::shard) fn check_holds(&self) {
+        for (no, (how, _)) in &self.holds.slow {
+            assert_eq!(self.shared.router.pressure().get(*no), Some(*how));
+            let session = &self.sessions[no];
+            assert!(*how == Slow::GivenUp || session.conn.is_some());
+            let held = session.conn.and_then(|conn| self.conns.get(&conn));
+            assert!(held.is_none_or(|conn| !conn.held), "who does not keep up is read");
+        }
+        assert!(self.holds.owed.keys().all(|no| self.holds.slow.contains_key(no)));
+        let held = self.holds.held.values().flatten();
+        assert!(held.clone().all(|conn| self.conns.get(conn).is_some_and(|conn| conn.held)));
+        assert_eq!(held.count(), self.conns.values().filter(|conn| conn.held).count());
+    }
+}

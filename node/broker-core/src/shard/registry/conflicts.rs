@@ -1,0 +1,208 @@
+//! Other nodes' claims on a session that this node has claimed too, and clients that fight for one ClientId.
+
+use std::time::Duration;
+
+use verge_mesh_proto::handover::{Import, ImportConfig};
+use verge_model::{Claim, ClientKey, Millis, Mutation, Now};
+
+use crate::ledger::Settled;
+use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::handover::state::{Fragment, Homes};
+use crate::shard::offline::preload::Said;
+use crate::shard::session::Ownership;
+use crate::shard::session::connect::PendingConnect;
+use crate::shard::{Shard, Timer};
+
+/// How long a session that left this node again and again is let be where it is. Each move costs all nodes, and
+/// two clients by one ClientId that both connect at once would do nothing else.
+const LET_BE: Duration = Duration::from_secs(1);
+
+/// Logs of a session that left here lately: it has come back that often.
+const LEFT_OFTEN: usize = 2;
+
+impl Shard {
+    /// Whether a session that this client wants left here a moment ago, and not for the first time. If so,
+    /// gives until when its CONNECT waits.
+    fn rival_until(&self, client: &ClientKey, now: Now) -> Option<Millis> {
+        let from = (client.clone(), Claim::default());
+        let logs = self.sealed.range(from..).take_while(|((of, _), _)| of == client);
+        let left: Vec<_> = logs
+            .filter_map(|(_, no)| match &self.sessions.get(no)?.ownership {
+                Ownership::Sealed(sealed) => Some(now.wall.since(sealed.at)),
+                Ownership::Open => None,
+            })
+            .collect();
+        let last = left.iter().min().filter(|_| left.len() >= LEFT_OFTEN)?;
+        let rest = LET_BE.checked_sub(*last).filter(|rest| !rest.is_zero())?;
+        Some(now.mono + rest)
+    }
+
+    /// Gives a CONNECT back, unless it waits since another client has its session.
+    pub(in crate::shard) fn let_rival_be(
+        &mut self,
+        pending: PendingConnect,
+        now: Now,
+    ) -> Option<PendingConnect> {
+        let Some(until) = self.rival_until(&pending.client, now) else { return Some(pending) };
+        let conn = self.conns.get_mut(&pending.conn)?;
+        self.timers.insert((until, Timer::Rival(conn.id)));
+        conn.auth.get_or_insert_default().wait(pending);
+        None
+    }
+
+    /// The session was let be for long enough.
+    pub(in crate::shard) fn rival_timeout(&mut self, id: ConnId, now: Now) {
+        let Some(conn) = self.conns.get_mut(&id) else { return };
+        let Some(state) = &mut conn.auth else { return };
+        let (pending, is_over) = state.take_waiting();
+        if is_over {
+            conn.auth = None;
+        }
+        if let Some(pending) = pending {
+            self.place_now(*pending, now);
+        }
+    }
+
+    /// A greater claim than ours is known. With a client here that is proof of life: we claim
+    /// beyond it; without, the session is no longer ours to fight for.
+    pub(in crate::shard) fn claim_again(&mut self, no: SessionNo, by: Claim, now: Now) {
+        let Some(session) = self.sessions.get(&no) else { return };
+        if by.node != self.config.node && (session.conn.is_some() || session.pending.is_some()) {
+            self.claim_beyond(no, by, now);
+        }
+    }
+
+    /// The claim of this node that follows another. It also follows all that logs were given for here: what was
+    /// gathered is named as a claim of this node, of an epoch that this node may not have heard of otherwise.
+    pub(in crate::shard) fn claim_after(&self, client: &ClientKey, other: Claim) -> Claim {
+        let (sealed, ended) = (self.sealed_of(client), self.ended.claim_of(client));
+        let known = [sealed, ended, self.pointer_of(client), self.gathering.last_of(client)];
+        known.into_iter().flatten().fold(other, Claim::max).superseded_by(self.config.node)
+    }
+
+    /// Claims a session anew, and asks for the log of `told` too.
+    pub(in crate::shard) fn claim_beyond(&mut self, no: SessionNo, told: Claim, now: Now) {
+        let wait = now.mono + self.config.handover_unreachable_wait;
+        self.recall(no, now);
+        let Some(session) = self.sessions.get(&no) else { return };
+        // Its entry may name a later owner, of whom no home would tell it then.
+        let named = session.entry.as_ref().map(|entry| entry.owner_claim());
+        let by = named.filter(|by| by.node != self.config.node).map_or(told, |by| by.max(told));
+        let claim = self.claim_after(&session.client, by.max(session.claim));
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let older = std::mem::replace(&mut session.claim, claim);
+        session.outbound.set_ids(claim.epoch, 0);
+        let moves = session.moving.change();
+        (moves.superseded, moves.reminder, moves.passed_on) = (None, None, false);
+        moves.has_ended = false;
+        if moves.homes != Homes::Heard {
+            moves.homes = Homes::Asked;
+        }
+        if let Some(unproven) = &mut moves.unproven {
+            // It was said of another log than the one that decides from now on.
+            unproven.refusal = None;
+        }
+        let claiming = moves.claiming.is_some();
+        moves.fragments.entry(by).or_insert_with(|| Fragment::to_pull(claiming, now));
+        moves.fragments.entry(told).or_insert_with(|| Fragment::to_pull(false, now));
+        // Who was asked under the old claim is asked under the new one.
+        for (fragment, state) in &mut moves.fragments {
+            state.import = Import::new(ImportConfig::default(), now.mono);
+            (state.search, state.received) = (None, None);
+            if claiming {
+                state.headed = *fragment != by;
+            }
+        }
+        session.remember_from(now);
+        let client = session.client.clone();
+        self.forget_copied(&client, older);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        if claiming {
+            let moves = session.moving.change();
+            (moves.claiming, moves.hold_until) = (Some(by), Some(wait));
+        }
+        if let Some(pending) = &mut session.pending {
+            pending.deadline = wait;
+        }
+        if let Some(entry) = &mut session.entry {
+            entry.mark_drained(older);
+            entry.claim(claim, false);
+        }
+        self.store_claim(no);
+    }
+
+    /// The homes know a greater claim on a session than the one this node wrote under.
+    pub(in crate::shard) fn superseded(
+        &mut self,
+        client: &ClientKey,
+        winner: Claim,
+        clean: bool,
+        now: Now,
+    ) {
+        if !self.hears_later(client, Said::Superseded { winner, clean }) {
+            self.give_way(client, winner, clean, now);
+        }
+    }
+
+    /// Lets the session go to the greater claim, if it is one.
+    pub(in crate::shard) fn give_way(
+        &mut self,
+        client: &ClientKey,
+        winner: Claim,
+        clean: bool,
+        now: Now,
+    ) {
+        if self.may_be_replaced(client, winner, clean) {
+            return;
+        }
+        let Some(no) = self.found(client, now) else { return };
+        let Some(session) = self.sessions.get(&no) else { return };
+        let ours = session.claim;
+        if winner <= ours || winner.node == self.config.node {
+            return;
+        }
+        if clean && Mutation::UnseenSessionDiscarded.is_on() {
+            return self.discard(no, now);
+        }
+        // Who starts clean has seen no claim, so that an equal epoch says nothing. Nor does a lesser one, of a
+        // session that began where nobody could be asked.
+        let is_unasked = session.entry.as_ref().is_some_and(|entry| entry.is_unasked());
+        let is_equal = winner.epoch == ours.epoch;
+        let stays = match clean {
+            true => session.pending.is_some() || session.conn.is_some() && is_unasked && !is_equal,
+            false => {
+                (session.conn.is_some() || session.pending.is_some()) && (is_equal || is_unasked)
+            }
+        };
+        if stays {
+            return self.claim_again(no, winner, now);
+        }
+        if Mutation::LogOfLoserDropped.is_on() {
+            return self.end_session(no, Settled::Discarded, now);
+        }
+        // The winner may not know that there is a log here.
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.moving.change().superseded = session.moving.superseded.max(Some(winner));
+        self.remind(no, now);
+    }
+
+    /// The client of a session that nobody keeps has begun another at another node: its connection ends
+    /// as if the other were here, and the session with it [MQTT-3.1.4-3]. Of a session that is kept its
+    /// homes say who has it.
+    pub(in crate::shard) fn taken_over(&mut self, client: &ClientKey, ended: SessionNo, now: Now) {
+        let open = self.open_of(client).filter(|no| *no == ended);
+        let nobody_keeps =
+            |no: &SessionNo| self.sessions.get(no).is_some_and(|s| s.entry.is_none());
+        if let Some(no) = open.filter(nobody_keeps) {
+            self.end_connection_here(no, now);
+        }
+    }
+
+    /// Ends the connection of a session whose client is at another node. That is alive, so its Will is
+    /// not due: published now, it could come after what the client says there.
+    pub(in crate::shard) fn end_connection_here(&mut self, no: SessionNo, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.will = None;
+        self.take_over_here(no, now);
+    }
+}

@@ -1,0 +1,84 @@
+//! What a client does with its session while some node cannot be heard.
+//!
+//! The client may have started clean at that node a moment ago. When the two can talk again, that does away with the
+//! logs that it knew of, and with what was subscribed to under them. So what follows a CONNECT is written under a claim
+//! of which it cannot have known.
+
+use std::collections::BTreeSet;
+
+use rustc_hash::FxHashSet;
+use verge_mesh_proto::handover::{Import, ImportConfig};
+use verge_model::{Mutation, NodeKey, Now};
+use verge_mqtt_proto::TopicFilter;
+
+use crate::shard::Shard;
+use crate::shard::api::SessionNo;
+
+/// Most sessions remembered as claimed anew; then each may be once more.
+const CLAIMED_MAX: usize = 65_536;
+
+/// Who cannot be heard.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Apart {
+    /// Members that had a link in this life of the node, and have none.
+    lost: BTreeSet<NodeKey>,
+    /// Sessions that were claimed anew since the last of them was lost: it has heard of none of those claims.
+    claimed: FxHashSet<SessionNo>,
+}
+
+impl Apart {
+    pub(in crate::shard) fn lose(&mut self, node: NodeKey) {
+        self.lost.insert(node);
+        self.claimed = FxHashSet::default();
+    }
+
+    /// A node has a link again, or is forgotten.
+    pub(in crate::shard) fn miss_no_more(&mut self, node: NodeKey) {
+        self.lost.remove(&node);
+    }
+}
+
+impl Shard {
+    fn is_apart(&self) -> bool {
+        self.config.mesh
+            && (self.peers.is_empty() || !self.apart.lost.is_empty())
+            && !Mutation::ResumedUnderOldClaim.is_on()
+    }
+
+    /// Claims a session of this node anew that is being resumed, if some node cannot be heard.
+    pub(in crate::shard) fn claim_apart(&mut self, no: SessionNo, now: Now) {
+        if self.apart.claimed.len() >= CLAIMED_MAX {
+            self.apart.claimed.clear();
+        }
+        if !self.is_apart() || !self.has_entry(no) || !self.apart.claimed.insert(no) {
+            return;
+        }
+        let Some(session) = self.sessions.get(&no) else { return };
+        let claim = self.claim_after(&session.client, session.claim);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.say_all();
+        let older = std::mem::replace(&mut session.claim, claim);
+        // Another node may serve it under the same epoch, or have done so a moment ago.
+        session.outbound.set_ids(claim.epoch, self.config.node.0 as u16);
+        for state in session.moving.kept().into_iter().flat_map(|it| it.fragments.values_mut()) {
+            state.import = Import::new(ImportConfig::default(), now.mono);
+            (state.search, state.received) = (None, None);
+        }
+        if let Some(entry) = &mut session.entry {
+            entry.mark_drained(older);
+            entry.claim(claim, false);
+        }
+        let client = session.client.clone();
+        self.forget_copied(&client, older);
+        self.store_claim(no);
+    }
+
+    /// A SUBSCRIBE that changes nothing is recorded all the same, if some node cannot be heard or was not.
+    pub(in crate::shard) fn subscribe_apart(&mut self, no: SessionNo, filter: &TopicFilter) {
+        let is_apart = self.is_apart();
+        let entry = self.sessions.get_mut(&no).and_then(|session| session.entry.as_mut());
+        if let Some(entry) = entry.filter(|entry| is_apart || entry.may_be_stale) {
+            entry.note_anew(filter.clone());
+        }
+    }
+}

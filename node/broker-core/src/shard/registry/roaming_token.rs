@@ -1,0 +1,125 @@
+//! The roaming token: a client says who had its session, and that node is asked beside the session's homes.
+//!
+//! A token is a hint and no credential. It names a log of the session of whoever proved to be the client,
+//! and nothing follows from it unless that log's node, or the homes, bear it out:
+//!
+//! | the node it names | the homes know | then |
+//! |---|---|---|
+//! | gives the log | no later owner | the client is served, after one round trip |
+//! | anything | that owner, or a later one | as without a token |
+//! | has no such log | an earlier owner | the session is claimed from that one |
+//! | has no such log, or is silent | nobody | a new session |
+
+use verge_mesh_proto::RegistryEntry;
+use verge_mesh_proto::handover::Refusal;
+use verge_model::{Claim, ClientKey, NodeKey, Now};
+
+use crate::shard::Shard;
+use crate::shard::api::SessionNo;
+use crate::shard::handover::state::Homes;
+
+/// The user property of CONNACK that a client may return in its next CONNECT.
+pub const TOKEN: &str = "verge-token";
+
+/// Of a claim that rests on a client's word alone.
+#[derive(Debug, Default)]
+pub(crate) struct Unproven {
+    /// What the node that was named said before the homes were heard.
+    pub(in crate::shard) refusal: Option<Refusal>,
+    /// The earlier owner that the homes know.
+    pub(in crate::shard) instead: Option<Claim>,
+}
+
+/// The token of a session that is served under this claim.
+pub(in crate::shard) fn write(client: &ClientKey, claim: Claim) -> String {
+    format!("{:x}.{}.{:08x}", claim.epoch, claim.node, client.stable_hash() as u32)
+}
+
+/// The claim that a token names; `None` if it is none, or another client's.
+pub(in crate::shard) fn parse(client: &ClientKey, token: &str) -> Option<Claim> {
+    let mut parts = token.split('.');
+    // Far below the epochs that homes do not believe.
+    let epoch = u32::from_str_radix(parts.next()?, 16).ok().filter(|epoch| *epoch > 0)?;
+    let node = NodeKey(u64::from_str_radix(parts.next()?, 16).ok()?);
+    let claim = Claim { epoch: epoch.into(), node };
+    (write(client, claim) == token).then_some(claim)
+}
+
+impl Shard {
+    /// Claims a session, whose homes are being asked, from the owner that its client names.
+    pub(in crate::shard) fn claim_by_token(&mut self, ticket: u64, owner: Claim, now: Now) {
+        if self.peers.contains(&owner.node)
+            && let Some(no) =
+                self.owner_known(ticket, Box::new(RegistryEntry::new(owner, false)), now)
+            && let Some(session) = self.sessions.get_mut(&no)
+        {
+            session.moving.change().unproven = Some(Unproven::default());
+        }
+    }
+
+    /// What the refusal of a log means if nobody but a client has said that there is one; `None`: nothing for
+    /// its import, or not yet.
+    pub(in crate::shard) fn refusal_of_unproven(
+        &mut self,
+        client: &ClientKey,
+        (log, claim): (Claim, Claim),
+        refusal: Refusal,
+        now: Now,
+    ) -> Option<Refusal> {
+        let no = self.open_of(client)?;
+        let moves = self.sessions.get_mut(&no).filter(|it| it.claim == claim)?.moving.kept()?;
+        let Some(unproven) = moves.unproven.as_mut().filter(|_| moves.claiming == Some(log)) else {
+            return Some(refusal);
+        };
+        if moves.homes != Homes::Heard {
+            unproven.refusal = Some(refusal);
+            return None;
+        }
+        match refusal {
+            Refusal::Superseded { .. } | Refusal::Busy => Some(refusal),
+            Refusal::Unknown | Refusal::Lost => match moves.unproven.take()?.instead {
+                None => Some(Refusal::Unknown),
+                Some(owner) => {
+                    self.claim_beyond(no, owner, now);
+                    None
+                }
+            },
+        }
+    }
+
+    /// The homes know this owner of a session that was claimed by a token, and no later one elsewhere.
+    pub(in crate::shard) fn check_token(&mut self, no: SessionNo, owner: Option<Claim>, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let Some(moves) = session.moving.kept() else { return };
+        let (Some(unproven), Some(named)) = (moves.unproven.take(), moves.claiming) else { return };
+        match owner {
+            // It was at this very node since, and is no more.
+            Some(owner) if owner > named => return self.claim_beyond(no, owner, now),
+            Some(owner) if owner == named => {}
+            // They may not have heard of it yet.
+            instead => moves.unproven = Some(Unproven { refusal: None, instead }),
+        }
+        let (client, claim) = (session.client.clone(), session.claim);
+        self.put_registry(no);
+        if let Some(refusal) = unproven.refusal {
+            self.handle_refused(&client, (named, claim), refusal, now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_read_only_as_it_was_written_and_for_its_client() {
+        let (client, claim) = (ClientKey::anonymous("v"), Claim { epoch: 26, node: NodeKey(7) });
+        let token = write(&client, claim);
+        assert_eq!(parse(&client, &token), Some(claim));
+        assert_eq!(parse(&ClientKey::anonymous("w"), &token), None);
+        let of_epoch = |epoch| write(&client, Claim { epoch, ..claim });
+        for bad in ["", "..", "1a.7", &format!("{token}.1"), &of_epoch(0), &of_epoch(u64::MAX)] {
+            assert_eq!(parse(&client, bad), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! What the homes of a session are told of it, and when.
+//!
+//! A put carries the whole entry: its owner, its logs, its subscriptions. A session with many
+//! subscriptions that makes one more does not put them all for that: it puts them when a good part
+//! has changed, or when the change has waited for as long as there are many. So a SUBSCRIBE costs the
+//! same however many came before, and the homes hear of it soon. Who takes the session over hears of
+//! all from the session's own node, and its rows are stored before SUBACK in any case.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::time::Duration;
+
+use verge_mesh_proto::crdt::sessions::RegistryEntry;
+use verge_mesh_proto::handover::SealedHeader;
+use verge_model::{Millis, Now};
+use verge_mqtt_proto::TopicFilter;
+use verge_storage::record::SessionRecord;
+use verge_storage::{StoreError, StoreRows as _};
+
+use crate::parked::Counted;
+use crate::record::subscription_to_entry;
+use crate::shard::Shard;
+use crate::shard::api::SessionNo;
+use crate::shard::offline::load::{read_subscriptions, readable};
+use crate::shard::session::Session;
+
+/// Up to so many subscriptions are put with every change: an entry of some kilobytes.
+const AT_ONCE_MAX: usize = 32;
+
+/// More are put when one of so many has changed: each change carries as many with it.
+const PART: usize = 16;
+
+/// For each subscription, how long a change waits at most: a thousand are put once a second.
+const WAIT_EACH: Duration = Duration::from_millis(1);
+
+/// The registry entry of a session of this node.
+#[derive(Debug)]
+pub(crate) struct Replica {
+    entry: RegistryEntry,
+    /// Filters whose subscriptions may differ from the entry's. Bounded by the session's
+    /// subscriptions, and by those that were changed since the last put, one of [`PART`].
+    unsaid: BTreeSet<TopicFilter>,
+    /// Those of them that are to be recorded even if they do not.
+    anew: BTreeSet<TopicFilter>,
+    /// Whether the session was served without its last owner, who may have given up what the entry still has.
+    pub(in crate::shard) may_be_stale: bool,
+    /// When the homes are told of them at the latest.
+    due: Option<Millis>,
+}
+
+impl Replica {
+    /// An entry that says what the session is.
+    pub(crate) fn new(entry: RegistryEntry) -> Box<Self> {
+        Box::new(Self {
+            entry,
+            unsaid: BTreeSet::new(),
+            anew: BTreeSet::new(),
+            may_be_stale: false,
+            due: None,
+        })
+    }
+
+    /// The entry, to be told to others.
+    pub(crate) fn entry(&self) -> Box<RegistryEntry> {
+        Box::new(self.entry.clone())
+    }
+
+    /// Notes that the session's subscription to a filter may have changed.
+    pub(crate) fn note(&mut self, filter: TopicFilter) {
+        self.unsaid.insert(filter);
+    }
+
+    /// Notes that it was made again.
+    pub(crate) fn note_anew(&mut self, filter: TopicFilter) {
+        self.anew.insert(filter.clone());
+        self.note(filter);
+    }
+
+    /// Whether the homes were told of all, and the header holds it.
+    pub(crate) fn is_said(&self) -> bool {
+        self.unsaid.is_empty() && self.due.is_none() && self.entry.encode().is_ok()
+    }
+
+    /// When the homes are to be told.
+    pub(crate) fn due(&self) -> Option<Millis> {
+        self.due
+    }
+}
+
+impl Deref for Replica {
+    type Target = RegistryEntry;
+
+    fn deref(&self) -> &RegistryEntry {
+        &self.entry
+    }
+}
+
+impl DerefMut for Replica {
+    fn deref_mut(&mut self) -> &mut RegistryEntry {
+        &mut self.entry
+    }
+}
+
+impl Session {
+    /// Brings the registry entry up to date with the session's subscriptions.
+    pub(crate) fn say_all(&mut self) {
+        let Some(replica) = &mut self.entry else { return };
+        replica.due = None;
+        let unsaid = std::mem::take(&mut replica.unsaid);
+        if unsaid.is_empty() {
+            return;
+        }
+        let change = |filter: &TopicFilter| {
+            let kept = self.kept(filter);
+            kept.map(|(kept, on_stream)| subscription_to_entry(filter, &kept, on_stream))
+        };
+        let changes: BTreeMap<_, _> =
+            unsaid.iter().map(|filter| (filter.as_str().to_owned(), change(filter))).collect();
+        if let Some(replica) = &mut self.entry {
+            let anew = std::mem::take(&mut replica.anew).into_iter();
+            let gone: BTreeMap<_, _> = anew.map(|it| (it.as_str().to_owned(), None)).collect();
+            if !gone.is_empty() {
+                replica.entry.change(self.claim, gone);
+            }
+            replica.entry.change(self.claim, changes);
+        }
+    }
+
+    /// Notes that the entry, as it was stored, may be behind the rows of the session's
+    /// subscriptions.
+    pub(crate) fn doubt_entry(&mut self) {
+        let Some(replica) = &mut self.entry else { return };
+        let said = replica.entry.subscriptions().into_keys();
+        replica.unsaid.extend(said.filter_map(|text| TopicFilter::try_from(Arc::from(text)).ok()));
+        replica.unsaid.extend(self.subscriptions.keys().cloned());
+    }
+}
+
+impl Shard {
+    /// Tells a session's homes what is stored of it; what the entry lacked is stored first.
+    pub(in crate::shard) fn tell_of(&mut self, no: SessionNo) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let Some(before) = session.entry.as_ref().map(|replica| replica.entry()) else { return };
+        session.say_all();
+        let Some(entry) = session.entry.as_ref().map(|replica| replica.entry()) else { return };
+        if *entry != *before {
+            return self.put_registry(no);
+        }
+        let client = session.client.clone();
+        self.register(client, entry);
+    }
+
+    /// Tells a session's homes what is stored of it: without its queue, if all that they are told is in its
+    /// header.
+    pub(in crate::shard) fn tell_stored(
+        &mut self,
+        no: SessionNo,
+        header: &SessionRecord,
+        now: Now,
+    ) -> Result<(), StoreError> {
+        let shared = Arc::clone(&self.shared);
+        let (store, mut bad) = (shared.store(), 0);
+        let named = readable(store.open_session(&header.client), &mut bad)?.flatten();
+        let rests = !self.sessions.contains_key(&no) && !self.parking.is_gone(no);
+        if rests && named == Some(no.0) && !header.subscription_clock.is_empty() {
+            let (expiry, version) = (header.session_expiry_secs, header.protocol_version);
+            let client = header.client.clone();
+            let mut session =
+                Session::new(no, client.clone(), header.claim, expiry, version, &self.config);
+            let (subscriptions, on_streams) = read_subscriptions(store, no.0, &mut bad)?;
+            session.subscriptions = subscriptions.into_iter().collect();
+            session.set_detached(on_streams);
+            session.entry = self.restored_entry(header, &session);
+            let stored = session.entry.as_ref().map(|replica| replica.entry());
+            session.doubt_entry();
+            session.say_all();
+            let entry = session.entry.as_ref().map(|replica| replica.entry());
+            if let Some(entry) = entry.filter(|entry| Some(entry) == stored.as_ref()) {
+                shared.parked.add(Counted::Damaged, bad);
+                self.register(client, entry);
+                return Ok(());
+            }
+        }
+        if self.wake(no, now)? {
+            self.tell_of(no);
+        }
+        Ok(())
+    }
+
+    /// Tells a session's homes of changed subscriptions, now or soon.
+    pub(in crate::shard) fn put_subscriptions(&mut self, no: SessionNo, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let count = session.subscription_count();
+        let Some(replica) = &mut session.entry else { return };
+        if replica.unsaid.is_empty() {
+            return;
+        }
+        if count <= AT_ONCE_MAX || replica.unsaid.len() * PART >= count {
+            return self.put_registry(no);
+        }
+        if replica.due.is_none() {
+            let wait = WAIT_EACH * u32::try_from(count).unwrap_or(u32::MAX);
+            replica.due = Some(now.mono + wait);
+            self.arm(no);
+        }
+    }
+}
+
+/// Joins what the giver knew of the session's subscriptions with what is known here; a removal
+/// that either has seen wins.
+pub(in crate::shard) fn merge_entry(session: &mut Session, header: &SealedHeader) {
+    let theirs = match RegistryEntry::decode(&header.subscriptions) {
+        Ok(entry) => entry,
+        Err(error) => return tracing::warn!(%error, "a session's subscriptions were not read"),
+    };
+    let is_one_of_many = session.moving.merges() || !header.open_fragments.is_empty();
+    if let Some(log) = session.moving.fragment_mut(header.fragment).filter(|_| is_one_of_many) {
+        log.filters = Some(theirs.subscriptions().into_keys().collect());
+    }
+    session.say_all();
+    let Some(entry) = &mut session.entry else { return };
+    if let Err(error) = entry.merge(theirs) {
+        tracing::warn!(%error, "a session's subscriptions were not merged");
+    }
+}

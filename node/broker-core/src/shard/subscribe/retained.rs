@@ -1,0 +1,461 @@
+//! Retained messages for new subscriptions [MQTT-3.3.1-9]: all of them, however many, and a SUBSCRIBE
+//! of some bytes does not keep a shard from its other clients.
+//!
+//! ```text
+//!  SUBSCRIBE ──▶ the first thousand ──▶ more? ──▶ in turn: a few hundred ──▶ more? ─┐
+//!                                                  ▲                                │
+//!                       room again, or durable ────┴──── no room, or not durable ◀──┘
+//! ```
+//!
+//! What a filter wants is read page by page, behind the topic where the last page ended. A message that
+//! changes meanwhile is sent as it comes, and once more if its page is still to come: as it is then, so
+//! that an old one never comes last.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustc_hash::FxHashMap;
+use verge_model::Now;
+use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::session::{Stored, StreamTag, Subscription};
+use verge_mqtt_proto::{QoS, TopicFilter};
+use verge_storage::key::LANE_OWN;
+
+use crate::debts::put_delivery;
+use crate::retained::{Page, RetainedValue};
+use crate::router::narrow::{Narrow, Whence};
+use crate::router::parts::FilterParts;
+use crate::shard::api::{ConnId, Delivery, Output, SessionNo};
+use crate::shard::turn::Effect;
+use crate::shard::turn::publish_order::Behind;
+use crate::shard::{Shard, Timer};
+
+/// Retained messages sent at once for a SUBSCRIBE, whatever its filters. A client that was owed so many
+/// is not read from for a moment.
+const REPLAYED_AT_ONCE_MAX: usize = 1_000;
+
+/// As many, while some are sent in turn already, or messages go through the node.
+const REPLAYED_BESIDE_OTHERS: usize = 64;
+
+/// For each this many, a millisecond: a shard queues ten times as many, so that most of its time is
+/// left to others.
+const REPLAYED_PER_MILLI: usize = 100;
+
+/// To look at so many levels of topics takes as long as to send a message.
+const STEPS: usize = 8;
+
+/// Most retained messages that a client has not acknowledged before it is sent more.
+const AHEAD_MAX: usize = 1_024;
+
+/// How soon it is seen whether a client has room again; twice as long each time that it has none.
+const LOOK_AGAIN: Duration = Duration::from_millis(1);
+
+/// The longest of those.
+const LOOK_AGAIN_MAX: Duration = Duration::from_secs(1);
+
+/// Most QoS 0 messages that wait for a client to read those before them.
+const WAITING_MAX: usize = 10_000;
+
+/// Who is still to be sent retained messages.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Replays {
+    sessions: FxHashMap<SessionNo, Asking>,
+    /// Those that have room, the longest waiting first.
+    pub(in crate::shard) ready: VecDeque<SessionNo>,
+}
+
+impl Replays {
+    /// Whether a session is still to be sent some.
+    pub(in crate::shard) fn is_for(&self, no: SessionNo) -> bool {
+        self.sessions.contains_key(&no)
+    }
+}
+
+/// What a session's subscriptions still want.
+#[derive(Debug, Default)]
+struct Asking {
+    filters: BTreeMap<(TopicFilter, StreamTag), Asked>,
+    /// Whether somebody will look after it: it is ready, or a timer or a batch knows it.
+    is_known: bool,
+    wait: Duration,
+}
+
+#[derive(Debug)]
+struct Asked {
+    subscription: Subscription,
+    /// Behind which path it goes on.
+    after: Option<String>,
+}
+
+/// What is done at once.
+struct Share {
+    /// What may still be owed, or looked at for nothing.
+    left: usize,
+    /// What was owed to one session.
+    owed: usize,
+    /// What of it waits for a batch, and is in no queue yet.
+    waits: usize,
+}
+
+impl Share {
+    fn of(left: usize) -> Self {
+        Self { left, owed: 0, waits: 0 }
+    }
+}
+
+/// What a connection's SUBSCRIBEs asked for, and other long work of its client.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Replay {
+    /// Retained messages at QoS 0 that found the client's output full, oldest first. They are there
+    /// already, so that a client that reads at its own pace gets them all.
+    #[allow(
+        clippy::box_collection,
+        reason = "a connection that waits for nothing has a word of it"
+    )]
+    waiting: Option<Box<VecDeque<Delivery>>>,
+    /// Retained messages since the last pause; less than twice [`REPLAYED_AT_ONCE_MAX`].
+    count: u32,
+    /// Whether what the client says next waits.
+    pub(in crate::shard) paused: bool,
+    /// See [`Shard::take_is_long`].
+    pub(in crate::shard) is_long: bool,
+}
+
+impl Replay {
+    /// Whether a retained message at QoS 0 must wait for others before it.
+    pub(in crate::shard) fn is_waiting(&self) -> bool {
+        self.waiting.is_some()
+    }
+
+    /// Lets a message wait for the client to read; false if there is no room.
+    pub(in crate::shard) fn wait(&mut self, delivery: &Delivery) -> bool {
+        let waiting = self.waiting.get_or_insert_default();
+        let has_room = waiting.len() < WAITING_MAX;
+        if has_room {
+            waiting.push_back(delivery.clone());
+        }
+        has_room
+    }
+}
+
+impl Shard {
+    /// Owes a session the retained messages of new subscriptions: the first at once, the others in
+    /// turn. Gives how many were owed at once.
+    pub(in crate::shard) fn replay(
+        &mut self,
+        no: SessionNo,
+        tag: StreamTag,
+        subscriptions: Vec<(TopicFilter, Subscription)>,
+        now: Now,
+    ) -> usize {
+        let (replays, is_live) = (&self.pace.replays, self.turn.is_live);
+        let mut share = Share::of(match is_live {
+            // It gets no more by asking again.
+            true if replays.is_for(no) => 0,
+            false if replays.sessions.is_empty() => REPLAYED_AT_ONCE_MAX,
+            true | false => REPLAYED_BESIDE_OTHERS,
+        });
+        for (filter, subscription) in subscriptions {
+            let of = (filter, tag);
+            // Asked for again it begins anew.
+            if let Some(asking) = self.pace.replays.sessions.get_mut(&no) {
+                asking.filters.remove(&of);
+            }
+            self.replay_filter(no, of, Asked { subscription, after: None }, &mut share, now);
+        }
+        self.turn.replayed(share.owed);
+        self.forget_unsubscribed(no);
+        self.replay_later(no, now);
+        share.owed
+    }
+
+    /// Sends to those that have room, once a turn.
+    pub(in crate::shard) fn replay_in_turn(&mut self, messages_max: usize, now: Now) {
+        let mut share = Share::of(messages_max);
+        for _ in 0..self.pace.replays.ready.len() {
+            if share.left == 0 {
+                return;
+            }
+            let Some(no) = self.pace.replays.ready.pop_front() else { return };
+            let Some(asking) = self.pace.replays.sessions.get_mut(&no) else { continue };
+            asking.is_known = false;
+            (share.owed, share.waits) = (0, 0);
+            self.replay_some(no, &mut share, now);
+            if share.owed > 0
+                && let Some(asking) = self.pace.replays.sessions.get_mut(&no)
+            {
+                asking.wait = Duration::ZERO;
+            }
+            self.replay_later(no, now);
+        }
+    }
+
+    /// A session may have room.
+    pub(in crate::shard) fn replay_ready(&mut self, no: SessionNo) {
+        if self.pace.replays.sessions.contains_key(&no) {
+            self.pace.replays.ready.push_back(no);
+        }
+    }
+
+    /// Who subscribes and unsubscribes while it takes no more is not remembered for all of it.
+    fn forget_unsubscribed(&mut self, no: SessionNo) {
+        let max = self.config.terms.subscriptions_max;
+        let (asking, session) = (self.pace.replays.sessions.get_mut(&no), self.sessions.get(&no));
+        let (Some(asking), Some(session)) = (asking, session) else { return };
+        if asking.filters.len() / 2 <= max {
+            return;
+        }
+        asking.filters.retain(|(filter, tag), _| session.has_subscription(*tag, filter));
+        // Left are those of streams that are over, whose filters others have too.
+        while asking.filters.len() > max {
+            asking.filters.pop_last();
+            self.shared.counters.retained_replay_cut(1);
+        }
+    }
+
+    /// Owes a session more, as far as it has room.
+    fn replay_some(&mut self, no: SessionNo, share: &mut Share, now: Now) {
+        while share.left > 0 {
+            let asking = self.pace.replays.sessions.get_mut(&no);
+            let Some((of, asked)) = asking.and_then(|asking| asking.filters.pop_first()) else {
+                return;
+            };
+            share.left -= 1;
+            // Nobody is owed a message of QoS 0 who is away.
+            let is_wanted = self.sessions.get(&no).is_some_and(|session| {
+                let is_there = session.conn.is_some() || asked.subscription.qos != QoS::AtMostOnce;
+                is_there && session.has_subscription(of.1, &of.0)
+            });
+            if is_wanted && !self.replay_filter(no, of, asked, share, now) {
+                return;
+            }
+        }
+    }
+
+    /// Owes a session a page of what one filter wants, and remembers what is left. False if there is no
+    /// room for more.
+    fn replay_filter(
+        &mut self,
+        no: SessionNo,
+        of: (TopicFilter, StreamTag),
+        asked: Asked,
+        share: &mut Share,
+        now: Now,
+    ) -> bool {
+        let Asked { subscription, after } = asked;
+        let room = self.replay_room(no, subscription.qos).saturating_sub(share.waits);
+        let limit = room.min(share.left);
+        if limit == 0 {
+            self.ask_later(no, of, Asked { subscription, after });
+            return false;
+        }
+        let page = self.retained_page(&of.0, after.as_deref(), limit, now);
+        let Page { messages, more, steps } = page;
+        let owed = messages.len();
+        // To find little, or nothing, may have taken longer than to send much.
+        share.left = share.left.saturating_sub(owed.max(steps / STEPS));
+        share.owed += owed;
+        self.send_retained(no, of.1, &subscription, messages, now);
+        if self.turn.is_waiting() {
+            share.waits += owed;
+        }
+        if more.is_some() {
+            self.ask_later(no, of, Asked { subscription, after: more });
+        }
+        true
+    }
+
+    fn ask_later(&mut self, no: SessionNo, of: (TopicFilter, StreamTag), asked: Asked) {
+        self.pace.replays.sessions.entry(no).or_default().filters.insert(of, asked);
+    }
+
+    /// Sees to it that a session is sent what is left.
+    fn replay_later(&mut self, no: SessionNo, now: Now) {
+        let asking = self.pace.replays.sessions.get(&no).filter(|asking| !asking.is_known);
+        let Some(asking) = asking else { return };
+        let next = asking.filters.values().next();
+        let room = next.map_or(0, |next| self.replay_room(no, next.subscription.qos));
+        let Some(asking) = self.pace.replays.sessions.get_mut(&no) else { return };
+        let session = self.sessions.get(&no).filter(|session| !session.is_sealed());
+        let is_away = session.is_none_or(|session| session.conn.is_none());
+        if asking.filters.is_empty() || (is_away && room == 0) {
+            // It ended, is another node's, or is away and its queue is full.
+            if !asking.filters.is_empty() {
+                self.shared.counters.retained_replay_cut(1);
+            }
+            self.pace.replays.sessions.remove(&no);
+            return;
+        }
+        asking.is_known = true;
+        if self.turn.is_waiting() {
+            // What was just owed counts when it is durable.
+            self.turn.when_durable(Effect::Replay(no));
+        } else if room > 0 {
+            self.pace.replays.ready.push_back(no);
+        } else {
+            asking.wait = (asking.wait * 2).clamp(LOOK_AGAIN, LOOK_AGAIN_MAX);
+            self.timers.insert((now.mono + asking.wait, Timer::Retained(no)));
+        }
+    }
+
+    /// How many retained messages a session may be owed now at this QoS.
+    fn replay_room(&self, no: SessionNo, qos: QoS) -> usize {
+        let Some(session) = self.sessions.get(&no).filter(|session| !session.is_sealed()) else {
+            return 0;
+        };
+        let owed = session.outbound.len();
+        let Some(conn) = session.conn.and_then(|id| self.conns.get(&id)) else {
+            return self.config.queue_messages_max.saturating_sub(owed);
+        };
+        if conn.replay.is_waiting() || conn.out_len() >= self.config.output_bytes_high {
+            return 0;
+        }
+        if qos == QoS::AtMostOnce {
+            return usize::MAX;
+        }
+        let is_filling = session.outbound.bytes() * 2 >= self.config.queue_bytes_max;
+        let ahead = AHEAD_MAX.min(self.config.queue_messages_max.div_ceil(2));
+        if is_filling { 0 } else { ahead.saturating_sub(owed) }
+    }
+
+    /// The next retained messages that a filter wants.
+    fn retained_page(
+        &self,
+        filter: &TopicFilter,
+        after: Option<&str>,
+        limit: usize,
+        now: Now,
+    ) -> Page {
+        let parts = FilterParts::of(filter.as_str());
+        let (own, places) = (self.shared.node, &self.shared.places);
+        let wanted = |value: &RetainedValue| {
+            if parts.narrow == Narrow::Anywhere {
+                return true;
+            }
+            let Some(message) = value.message.as_deref() else { return false };
+            let position = || places.position_of_message(message, value.extent.position);
+            let in_region = || places.in_region(value.node);
+            let whence = Whence::new(&in_region, &position);
+            parts.narrow.admits(&whence, value.node == own)
+        };
+        self.shared.retained.page(parts.filter, after, now.wall, limit, wanted)
+    }
+
+    /// Owes a session retained messages.
+    fn send_retained(
+        &mut self,
+        no: SessionNo,
+        tag: StreamTag,
+        subscription: &Subscription,
+        mut messages: Vec<Arc<Message>>,
+        now: Now,
+    ) {
+        if subscription.no_local {
+            let own = self.sessions.get(&no).map(|session| session.client.author());
+            messages.retain(|message| own.as_ref() != Some(&message.publisher));
+        }
+        for message in messages {
+            self.owe(no, tag, message, subscription, now);
+        }
+    }
+
+    fn owe(
+        &mut self,
+        no: SessionNo,
+        tag: StreamTag,
+        message: Arc<Message>,
+        by: &Subscription,
+        now: Now,
+    ) {
+        let Some(session) = self.sessions.get(&no) else { return };
+        let qos = message.qos.min(by.qos);
+        let stored = session.is_durable() && qos != QoS::AtMostOnce;
+        // A session that moves takes a message once, by its name; a retained one is due for each SUBSCRIBE.
+        let message = match session.entry.is_some() && qos != QoS::AtMostOnce {
+            true => Arc::new(Message {
+                id: self.shared.next_will_id(),
+                row: None,
+                ..(*message).clone()
+            }),
+            false => message,
+        };
+        let delivery = Delivery {
+            session: no,
+            seq: self.shared.next_queue_seq(),
+            qos,
+            retain: true,
+            subscription_ids: by.id_number().into_iter().collect(),
+            tag,
+            stored: if stored { Stored::Whole } else { Stored::Nowhere },
+            share: None,
+            message,
+        };
+        put_delivery(&delivery, LANE_OWN, now, &mut self.turn.batch);
+        // It follows the SUBACK, whatever that waits for.
+        let deliveries = std::iter::once((self.config.index, delivery)).collect();
+        if self.turn.is_waiting() {
+            self.turn.when_durable(Effect::Deliver(Behind::All, deliveries));
+        } else {
+            self.hand_out(deliveries, now);
+        }
+    }
+
+    /// Panics if more is remembered than may be.
+    pub(in crate::shard) fn check_replays(&self) {
+        let max = self.config.terms.subscriptions_max;
+        let all = self.pace.replays.sessions.values();
+        assert!(all.map(|asking| asking.filters.len()).all(|len| len / 2 <= max));
+    }
+
+    /// The client has read: sends what waited for that, as far as its output takes it. A message
+    /// that was replaced meanwhile is sent as it is now, so that an old one never comes last; one
+    /// that was removed is not.
+    pub(in crate::shard) fn replay_waiting(&mut self, id: ConnId, now: Now) {
+        let Some(conn) = self.conns.get_mut(&id) else { return };
+        let Some(mut waiting) = conn.replay.waiting.take() else { return };
+        while let Some(delivery) = waiting.front() {
+            let full = self.conns.get(&id).is_some_and(|conn| {
+                let session = self.sessions.get(&delivery.session);
+                let stream = session.and_then(|session| conn.stream_of(session, delivery.tag));
+                stream
+                    .is_some_and(|stream| conn.output_len(stream) >= self.config.output_bytes_high)
+            });
+            if full {
+                break;
+            }
+            let Some(delivery) = waiting.pop_front() else { break };
+            let kept = self.shared.retained.get(delivery.message.topic.as_str());
+            if let Some(message) = kept.and_then(|value| value.message) {
+                self.send_now(&Delivery { message, ..delivery }, now);
+            }
+        }
+        if let Some(conn) = self.conns.get_mut(&id)
+            && !waiting.is_empty()
+        {
+            conn.replay.waiting = Some(waiting);
+        }
+    }
+
+    /// Notes that a client was owed retained messages; after many it is not read from for a while.
+    pub(in crate::shard) fn replayed(&mut self, id: ConnId, count: usize, now: Now) {
+        let Some(conn) = self.conns.get_mut(&id).filter(|_| count > 0) else { return };
+        let replayed = conn.replay.count as usize + count;
+        if replayed < REPLAYED_AT_ONCE_MAX || conn.replay.paused {
+            conn.replay.count = u32::try_from(replayed).unwrap_or(u32::MAX);
+            return;
+        }
+        (conn.replay.count, conn.replay.paused) = (0, true);
+        let pause = (replayed / REPLAYED_PER_MILLI) as u64;
+        let due = verge_model::Millis(now.mono.0 + pause);
+        self.timers.insert((due, Timer::Replay(id)));
+    }
+
+    /// The pause is over: what the client said meanwhile is read.
+    pub(in crate::shard) fn replay_timeout(&mut self, id: ConnId) {
+        let Some(conn) = self.conns.get_mut(&id) else { return };
+        conn.replay.paused = false;
+        self.turn.outputs.push_back(Output::Feed(id));
+        self.feed_streams(id);
+    }
+}

@@ -1,0 +1,3 @@
+//! Tests of the `access` subsystem.
+
+pub(super) mod authenticate;

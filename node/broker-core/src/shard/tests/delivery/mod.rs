@@ -1,0 +1,3 @@
+//! Tests of the `delivery` subsystem.
+
+pub(super) mod persist_ids;

@@ -1,0 +1,5 @@
+//! Tests of the `offline` subsystem.
+
+pub(super) mod ledger_scan;
+pub(super) mod preload;
+pub(super) mod rewrite;

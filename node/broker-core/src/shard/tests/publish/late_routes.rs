@@ -1,0 +1,133 @@
+//! Routes of another node that come after messages which they want.
+
+use std::time::Duration;
+
+use verge_mesh_proto::{LateRoutes, RouteHead};
+use verge_model::{Class, Millis, NodeKey};
+use verge_storage::{LogKey, Store as _};
+
+use crate::late::LateWindow;
+use crate::record::ForwardRecord;
+use crate::shard::api::{HubMail, Mail, Terms};
+use crate::shard::tests::bed::Bed;
+use crate::shard::tests::client::{Client, Post, post, v5};
+
+const PEER: NodeKey = NodeKey(9);
+
+#[test]
+fn what_was_accepted_since_a_route_is_wanted_is_forwarded_once() {
+    let (mut bed, client) = node(LateWindow::default());
+    bed.shared.router.set_remote(PEER, &["a/known"], &[]);
+    publish(&mut bed, client, post("a/x", "before").q1(1));
+    bed.wait(Duration::from_secs(1));
+    let since = bed.now;
+    publish(&mut bed, client, post("a/known", "went").q1(1));
+    publish(&mut bed, client, post("a/x", "1").q1(1));
+    publish(&mut bed, client, post("a/x", "at most once"));
+    publish(&mut bed, client, post("a/x", "expires").q1(1).expiry(1));
+    publish(&mut bed, client, post("b", "for a group").q1(1));
+    publish(&mut bed, client, post("a/y", "2").q2(1));
+    bed.wait(Duration::from_secs(5));
+    for filter in ["a/#", "a/+", "$share/g/b"] {
+        comes(&bed, filter, since);
+        bed.mail(0, Mail::LateRoutes);
+    }
+    assert_eq!(forwarded(&bed), ["went", "1", "2"]);
+    assert_eq!(counted(&bed), (2, 0));
+}
+
+#[test]
+fn the_next_message_does_not_pass_them_though_the_mail_has_not_come() {
+    let (mut bed, client) = node(LateWindow::default());
+    publish(&mut bed, client, post("t", "1").q1(1));
+    comes(&bed, "t", bed.now);
+    publish(&mut bed, client, post("t", "2").q1(1));
+    bed.mail(0, Mail::LateRoutes);
+    assert_eq!(forwarded(&bed), ["1", "2"]);
+}
+
+#[test]
+fn a_circle_wants_what_was_published_in_it() {
+    let (mut bed, client) = node(LateWindow::default());
+    publish(&mut bed, client, post("t", "far").q1(1).saying(&[("verge-position", "52,13")]));
+    publish(&mut bed, client, post("t", "near").q1(1).saying(&[("verge-position", "48,11")]));
+    publish(&mut bed, client, post("t", "still there").q1(1));
+    comes(&bed, "$geo/48,11,500/t", bed.now);
+    bed.mail(0, Mail::LateRoutes);
+    assert_eq!(forwarded(&bed), ["near", "still there"]);
+}
+
+#[test]
+fn a_route_that_is_older_than_what_is_kept_gets_the_rest_and_is_counted() {
+    let short = LateWindow { age_max: Duration::from_secs(3), ..LateWindow::default() };
+    let small = LateWindow { bytes_max: 500, ..LateWindow::default() };
+    for window in [short, small] {
+        let (mut bed, client) = node(window);
+        let since = bed.now;
+        publish(&mut bed, client, post("t", "1").q1(1));
+        bed.wait(Duration::from_secs(5));
+        publish(&mut bed, client, post("t", "2").q1(1));
+        comes(&bed, "t", since);
+        bed.mail(0, Mail::LateRoutes);
+        assert_eq!((forwarded(&bed), counted(&bed)), (vec!["2".into()], (1, 1)), "{window:?}");
+    }
+}
+
+#[test]
+fn what_was_refused_goes_nowhere_later() {
+    let (mut bed, client) = node(LateWindow::default());
+    bed.commits = false;
+    publish(&mut bed, client, post("t", "refused").q1(1).retain());
+    bed.fail_commit();
+    bed.commits = true;
+    comes(&bed, "t", bed.now);
+    bed.mail(0, Mail::LateRoutes);
+    assert_eq!((forwarded(&bed), counted(&bed)), (vec![], (0, 1)));
+}
+
+#[test]
+fn much_goes_a_batch_at_a_time_and_a_flush_waits_for_the_last() {
+    const MANY: usize = 9_000;
+    let (mut bed, client) = node(LateWindow::default());
+    (0..MANY).for_each(|_| publish(&mut bed, client, post("t", "m").q1(1)));
+    bed.commits = false;
+    comes(&bed, "t", bed.now);
+    bed.mail(0, Mail::LateRoutes);
+    bed.mail(0, Mail::Barrier);
+    let mut batches = 0;
+    while !bed.hub.iter().any(|(_, mail)| matches!(mail, HubMail::Barrier)) {
+        bed.commit();
+        batches += 1;
+    }
+    assert_eq!((forwarded(&bed).len(), batches), (MANY, 3));
+}
+
+fn node(late_window: LateWindow) -> (Bed, Client) {
+    let mut bed = Bed::in_mesh_with("a", Terms { late_window, ..Terms::default() });
+    let client = bed.connect(&v5("p"));
+    (bed, client)
+}
+
+fn publish(bed: &mut Bed, client: Client, post: Post) {
+    bed.send(client, client.publish(post));
+}
+
+/// What the hub does before it writes to the shards.
+fn comes(bed: &Bed, filter: &str, since: u64) {
+    let (known, routes) = (Some(RouteHead::default()), vec![(filter.into(), Millis(since))]);
+    bed.shared.add_late_routes(&LateRoutes { origin: PEER, known, routes }, Millis(bed.now));
+}
+
+/// Payloads in the peer's log.
+fn forwarded(bed: &Bed) -> Vec<String> {
+    let log = LogKey::Forward { peer: PEER, class: Class::Telemetry };
+    let payload = |row: &[u8]| ForwardRecord::decode(row).unwrap().message.payload.to_vec();
+    let rows = bed.store.read_log(log, 1, usize::MAX, usize::MAX).unwrap();
+    rows.iter().map(|(_, row)| String::from_utf8(payload(row)).unwrap()).collect()
+}
+
+/// Messages that were made up for, and how often not all were.
+fn counted(bed: &Bed) -> (u64, u64) {
+    let counters = bed.shared.counters.snapshot();
+    (counters.late_routes_made_up, counters.late_routes_missed)
+}

@@ -1,0 +1,8 @@
+//! Tests of the `publish` subsystem.
+
+pub(super) mod delayed;
+pub(super) mod fanout;
+pub(super) mod fast_acked;
+pub(super) mod fast_batch;
+pub(super) mod inbound;
+pub(super) mod late_routes;

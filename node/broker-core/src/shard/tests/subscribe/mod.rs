@@ -1,0 +1,4 @@
+//! Tests of the `subscribe` subsystem.
+
+pub(super) mod chunked;
+pub(super) mod filters;

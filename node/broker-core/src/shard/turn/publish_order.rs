@@ -1,0 +1,80 @@
+//! Whose publications wait behind what is being stored [MQTT-4.6.0-2, MQTT-4.6.0-6].
+//!
+//! A message that has no rows needs no disk, but it does not pass an earlier one of its publisher, nor does its
+//! acknowledgement. Between publishers there is no order, so a warning does not wait for the flush of somebody
+//! else's telemetry. Everybody waits behind what is no present client's: retained messages that a new subscription is
+//! owed, and what a connection left that has ended, whose client may be back.
+
+use std::collections::hash_map::Entry;
+
+use rustc_hash::FxHashMap;
+
+use crate::shard::api::ConnId;
+
+/// Who does not pass something.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::shard) enum Behind {
+    /// What is published on this connection.
+    Publisher(ConnId),
+    /// What anybody publishes.
+    All,
+}
+
+/// What waits for batches, counted by who is behind it.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Order {
+    /// No more than have published since the oldest batch that is under way.
+    publishers: FxHashMap<ConnId, Waiting>,
+    /// What all are behind, and publishers that have ended.
+    all: usize,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    count: usize,
+    has_ended: bool,
+}
+
+impl Order {
+    /// Something begins to wait.
+    #[inline]
+    pub(in crate::shard) fn hold(&mut self, behind: Behind) {
+        match behind {
+            Behind::Publisher(conn) => self.publishers.entry(conn).or_default().count += 1,
+            Behind::All => self.all += 1,
+        }
+    }
+
+    /// It waits no more.
+    #[inline]
+    pub(in crate::shard) fn release(&mut self, behind: Behind) {
+        match behind {
+            Behind::Publisher(conn) => {
+                let Entry::Occupied(mut waiting) = self.publishers.entry(conn) else { return };
+                waiting.get_mut().count -= 1;
+                if waiting.get().count == 0 {
+                    self.all -= usize::from(waiting.remove().has_ended);
+                }
+            }
+            Behind::All => self.all -= 1,
+        }
+    }
+
+    /// A connection has ended.
+    pub(in crate::shard) fn ended(&mut self, conn: ConnId) {
+        if let Some(waiting) = self.publishers.get_mut(&conn) {
+            self.all += usize::from(!std::mem::replace(&mut waiting.has_ended, true));
+        }
+    }
+
+    /// Whether what is published on this connection waits.
+    #[inline]
+    pub(in crate::shard) fn holds(&self, conn: ConnId) -> bool {
+        self.all > 0 || self.publishers.contains_key(&conn)
+    }
+
+    /// Whether anybody's would.
+    pub(in crate::shard) fn holds_any(&self) -> bool {
+        self.all > 0 || !self.publishers.is_empty()
+    }
+}
