@@ -51,7 +51,7 @@ pub use self::room::{Place, Room};
 const BACKLOG: i32 = 1_024;
 
 /// Bytes that the kernel takes for a client beyond those that are on their way. Without a bound it takes megabytes
-/// for each that does not read, which no figure of the process shows. A shard lifts it for some (`shard/owed.rs`).
+/// for each that does not read, which no figure of the process shows. A shard lifts it for some (`shard/output_budget.rs`).
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
 /// A listener that has its port, and what its connections are told.

@@ -20,8 +20,8 @@ use verge_broker_core::shard::api::{ConnId, Pieces, StreamNo};
 use verge_model::Millis;
 use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
-use super::owed::Owed;
-use super::sparse::{Credit, Queue};
+use super::output_budget::Owed;
+use super::read_priority::{Credit, Queue};
 use crate::listener::transport::{Held, InLines, Ready, Transport};
 use crate::listener::{self, Bench, Place};
 
@@ -51,9 +51,9 @@ pub(super) struct Connection {
     /// The transport took less than there was; it goes on when it is writable. Only then it is in
     /// [`Connections::owed`].
     pub(super) write_blocked: bool,
-    /// In which of the [lines](super::lines) it stands.
+    /// In which of the [lines](super::write_queues) it stands.
     pub(super) in_lines: InLines,
-    /// Whether it waits among [large](super::large) outputs.
+    /// Whether it waits among [large](super::large_writes) outputs.
     pub(super) is_large: bool,
     /// Whether it is not read from until large outputs are written.
     pub(super) behind_large: bool,

@@ -10,8 +10,8 @@ use verge_broker_core::shard::api::{ConnId, Flow, Growth, Pieces, StreamNo};
 use verge_model::Now;
 use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
-use super::large::{LARGE_BYTES, Waits};
-use super::sparse;
+use super::large_writes::{LARGE_BYTES, Waits};
+use super::read_priority;
 use super::turn::{Driver, End, READ_BYTES};
 use crate::listener;
 use crate::listener::quic::runtime;
@@ -25,7 +25,7 @@ const WAITING_BYTES_WHILE_SHORT: usize = 4 * 1024;
 const WAITING_PART: usize = 4;
 
 impl Driver {
-    /// Writes sparse outputs, and some of those that [wait](super::lines).
+    /// Writes sparse outputs, and some of those that [wait](super::write_queues).
     pub(super) fn flush(&mut self, now: Now) {
         let mut has_written = false;
         while let Some((id, growth)) = self.core.poll_dirty() {
@@ -73,7 +73,7 @@ impl Driver {
             }
         } else {
             self.large.note_small();
-            if growth.flow == Flow::Sparse && sparse::is_message(out.chunk()) {
+            if growth.flow == Flow::Sparse && read_priority::is_message(out.chunk()) {
                 self.lines.note_sparse_message(&mut connection.credit, now.mono);
             }
             if growth.flow == Flow::Bulk && connection.credit.spend() {
@@ -91,7 +91,7 @@ impl Driver {
     /// A stream's output has grown. A large one does not wait, since nothing would hold its publisher back.
     fn write_stream_or_wait(&mut self, id: ConnId, no: StreamNo, growth: Growth, now: Now) {
         let Some(out) = self.core.stream_output(id, no) else { return };
-        let is_message = sparse::is_message(out.unwritten().chunk());
+        let is_message = read_priority::is_message(out.unwritten().chunk());
         if out.len() >= self.waiting_bytes_max() {
             self.write_stream(id, no, now);
         } else if self.stream(id, no).is_none_or(|it| it.in_lines.stays(growth.has_warning)) {

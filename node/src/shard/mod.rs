@@ -19,16 +19,16 @@
 mod commit;
 mod connection;
 mod flush;
-mod large;
-mod lines;
+mod large_writes;
 pub mod mailbox;
 mod once_more;
-mod owed;
+mod output_budget;
+mod read_priority;
 mod reader;
 mod ready;
-mod sparse;
 mod streams;
 mod turn;
+mod write_queues;
 
 use std::future::Future;
 use std::io;

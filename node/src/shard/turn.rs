@@ -13,13 +13,13 @@
 //! which read and wake the turn; the runtime runs ready tasks in the order they became ready, so
 //! the turn has theirs as well.
 
-mod apart;
+mod backoff;
+mod early_flush;
+mod final_read;
 mod floods;
-mod hear;
-mod held;
+mod memory_limit;
 mod queue;
 mod read;
-mod rest;
 mod run;
 
 use std::cell::RefCell;
@@ -37,20 +37,20 @@ use verge_model::{Millis, Now};
 use verge_storage::{Batch, Promise};
 use verge_storage_rocksdb::{Backlog, Courtesy, WriterHandle};
 
-pub(super) use self::hear::End;
-use self::hear::Hearing;
-use self::held::Shortage;
+use self::backoff::Rests;
+pub(super) use self::final_read::End;
+use self::final_read::Hearing;
+use self::memory_limit::Shortage;
 pub(super) use self::read::READ_BYTES;
 use self::read::SCRATCH_BYTES;
-use self::rest::Rests;
 pub(super) use self::run::run;
 use super::commit::UnderWay;
 use super::connection::Connections;
-use super::large::Large;
-use super::lines::Lines;
+use super::large_writes::Large;
 use super::reader::Reader;
 use super::ready::Sockets;
 use super::streams::Stalls;
+use super::write_queues::Lines;
 use super::{Completion, Mailboxes, Outputs, ShardMail};
 use crate::authn::PasswordThreads;
 use crate::clock::Clock;
@@ -166,7 +166,7 @@ impl Driver {
         outputs: Outputs,
     ) -> Self {
         Self {
-            held_bytes_max: held::bytes_max(core.memory(), mailboxes.shards.len()),
+            held_bytes_max: memory_limit::bytes_max(core.memory(), mailboxes.shards.len()),
             core,
             connections: Connections::default(),
             sockets: Sockets::new().expect("a thread that has a reactor can have one more"),

@@ -7,8 +7,8 @@ use std::time::Duration;
 use verge_broker_core::shard::api::ConnId;
 
 use super::Driver;
-use super::apart::Apart;
-use super::rest::Rests;
+use super::backoff::Rests;
+use super::early_flush::Apart;
 use crate::clock::instant;
 use crate::listener::steps;
 use crate::listener::transport::Transport;

@@ -12,7 +12,7 @@ use verge_model::Now;
 use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
 use super::{Driver, End};
-use crate::shard::large::LARGE_BYTES;
+use crate::shard::large_writes::LARGE_BYTES;
 
 /// What is read from one socket at once.
 pub(in crate::shard) const READ_BYTES: usize = 64 * 1024;

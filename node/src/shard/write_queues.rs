@@ -18,7 +18,7 @@ use std::time::Duration;
 use verge_broker_core::shard::api::{ConnId, Flow, Growth, StreamNo};
 use verge_model::Millis;
 
-use super::sparse::Credit;
+use super::read_priority::Credit;
 
 /// Sparse outputs that are written in one turn. More are a crowd, and bulk.
 const SPARSE_MAX: usize = 128;
