@@ -19,8 +19,7 @@
 //! | [`disk`], [`descriptors`] | what is free, and whether it works; how many files may be open |
 //! | [`admin`], [`telemetry`] | what the operator is told |
 //! | [`backup`] | copies of what a node keeps, and nodes from copies |
-//! | [`client`], [`demo`] | the other side: an MQTT client, and vehicles that drive past nodes |
-//! | [`bench`] | the same work against this broker and others |
+//! | [`tools`] | an MQTT client, the demo and the benchmark |
 //!
 //! `verge-cloud` uses the parts that are not about MQTT: configuration, clock, log, links, admin
 //! server.
@@ -29,12 +28,9 @@ pub mod admin;
 pub mod app;
 pub mod authn;
 pub mod backup;
-pub mod bench;
 pub mod cli;
-pub mod client;
 pub mod clock;
 pub mod config;
-pub mod demo;
 pub mod descriptors;
 pub mod disk;
 pub mod listener;
@@ -43,4 +39,7 @@ pub mod mesh;
 pub mod shard;
 pub mod sys;
 pub mod telemetry;
+pub mod tools;
 pub mod uplink;
+
+pub use self::tools::{bench, client, demo};

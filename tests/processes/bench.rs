@@ -1,4 +1,4 @@
-//! `verge bench` as a program; what it measures is in `node/src/bench`.
+//! `verge bench` as a program; what it measures is in `node/src/tools/bench`.
 
 use std::path::Path;
 use std::process::Command;

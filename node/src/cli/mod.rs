@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use crate::config::{self, Loader};
-use crate::{bench, client, demo};
+use crate::tools::{bench, client, demo};
 
 /// The status of a command that cannot be done as things are set up.
 pub const EXIT_SETUP: u8 = 2;

@@ -11,7 +11,7 @@ use tokio_rustls::client::TlsStream as ClientStream;
 
 use super::provider;
 use super::stream::{TlsStream, accept};
-use crate::client::tls::TlsOptions;
+use crate::tools::client::tls::TlsOptions;
 
 const VERSIONS: [&SupportedProtocolVersion; 2] = [&TLS12, &TLS13];
 

@@ -13,8 +13,8 @@ use verge_storage::Promise;
 use super::interrupt;
 use super::poll::{MS, SEC, now};
 use super::settings::{Wanted, arguments};
-use crate::client::address::Scheme;
-use crate::demo::ports::Ports;
+use crate::tools::client::address::Scheme;
+use crate::tools::demo::ports::Ports;
 
 /// How long a broker may take to listen.
 const START_SECS: u64 = 20;

@@ -11,8 +11,8 @@ use verge_mqtt_proto::{
 };
 
 use super::*;
-use crate::client::event::SessionOptions;
-use crate::client::tls::TlsOptions;
+use crate::tools::client::event::SessionOptions;
+use crate::tools::client::tls::TlsOptions;
 
 const OPTIONS: ConnectOptions = ConnectOptions { timeout: Duration::from_secs(5), tls: None };
 

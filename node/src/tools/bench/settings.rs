@@ -10,7 +10,7 @@ use verge_storage::Promise;
 
 use super::held::PATH;
 use super::peers::{Link, Peer, ServerFiles};
-use crate::client::address::Scheme;
+use crate::tools::client::address::Scheme;
 
 /// Most connections of any workload, with room.
 const CONNECTIONS_MAX: usize = 100_000;

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use clap::ValueEnum as _;
 
 use super::{Cell, Figures, Results};
-use crate::bench::peers::Peer;
+use crate::tools::bench::peers::Peer;
 
 /// What the line above such a table begins with.
 pub(super) const EARLIER: &str = "Of an earlier run: ";
 
 impl Results {
     /// The tables of a page; `when` is said of those that were measured for it.
-    pub(in crate::bench) fn of_page(page: &str, when: &str) -> Self {
+    pub(in crate::tools::bench) fn of_page(page: &str, when: &str) -> Self {
         let mut results = Self::new(Peer::value_variants());
         for section in page.split("\n### ").skip(1) {
             let Some((work, rest)) = section.split_once('\n') else { continue };
@@ -25,7 +25,7 @@ impl Results {
     }
 
     /// These with what a later run has measured, in their places.
-    pub(in crate::bench) fn updated(mut self, later: &Self) -> Self {
+    pub(in crate::tools::bench) fn updated(mut self, later: &Self) -> Self {
         for (work, cells) in &later.works {
             self.earlier.remove(work);
             match self.works.iter_mut().find(|(known, _)| known == work) {

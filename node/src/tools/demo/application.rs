@@ -17,8 +17,8 @@ use super::dice::Dice;
 use super::message::{self, Cam, Denm};
 use super::scenario::{AREA_TILE_DEPTH, TOPIC_ROOT, denm_topic};
 use super::world::{Phase, World, count};
-use crate::client::net::{Connection, NetError};
-use crate::client::{ClientSession, Event, Incoming, Publication};
+use crate::tools::client::net::{Connection, NetError};
+use crate::tools::client::{ClientSession, Event, Incoming, Publication};
 
 /// Seconds of the trace between two warnings of one application.
 const PAUSE_SECS: (f64, f64) = (5.0, 15.0);

@@ -66,8 +66,8 @@ use self::scenario::Scenario;
 use self::trace::Trace;
 use self::world::{Phase, World};
 use crate::cli::interrupted;
-use crate::client::net::ConnectOptions;
-use crate::client::tls::TlsOptions;
+use crate::tools::client::net::ConnectOptions;
+use crate::tools::client::tls::TlsOptions;
 
 /// How long a node may take to accept a client.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);

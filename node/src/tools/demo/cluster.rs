@@ -15,7 +15,7 @@ use super::process::{Process, Spec, Usage};
 use super::relay::Relays;
 use super::scenario::TOPIC_ROOT;
 use super::trace::Site;
-use crate::client::{Address, Scheme};
+use crate::tools::client::{Address, Scheme};
 
 /// The regional node's name.
 pub const REGIONAL: &str = "regional";

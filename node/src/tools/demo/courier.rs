@@ -9,8 +9,8 @@ use tokio::time::sleep;
 use verge_mqtt_proto::{ProtocolVersion, ReasonCode};
 
 use super::world::{World, count};
-use crate::client::net::Connection;
-use crate::client::{Address, ClientSession, Publication, SessionOptions, Ticket};
+use crate::tools::client::net::Connection;
+use crate::tools::client::{Address, ClientSession, Publication, SessionOptions, Ticket};
 
 /// How long a client that cannot connect waits before the next attempt.
 const AGAIN_AFTER: Duration = Duration::from_millis(200);

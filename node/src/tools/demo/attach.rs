@@ -89,7 +89,7 @@ mod tests {
     use std::path::{Path, PathBuf};
 
     use super::*;
-    use crate::demo::trace::load_sites;
+    use crate::tools::demo::trace::load_sites;
 
     #[test]
     fn the_handovers_of_the_repository_s_trace_are_those_of_its_readme() {

@@ -184,7 +184,7 @@ pub fn command_topic(vehicle: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::demo::trace::{Row, Track};
+    use crate::tools::demo::trace::{Row, Track};
 
     #[test]
     fn one_seed_plans_one_run_and_another_another() {

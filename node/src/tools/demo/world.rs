@@ -14,7 +14,7 @@ use super::histogram::Histogram;
 use super::moves::{Moves, Way};
 use super::scenario::Scenario;
 use super::tally::Flow;
-use crate::client::net::ConnectOptions;
+use crate::tools::client::net::ConnectOptions;
 
 /// What everybody is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -343,8 +343,8 @@ mod tests {
     use verge_model::LatLon;
 
     use super::*;
-    use crate::client::{Address, Scheme};
-    use crate::demo::trace::{Row, Site, Trace, Track};
+    use crate::tools::client::{Address, Scheme};
+    use crate::tools::demo::trace::{Row, Site, Trace, Track};
 
     #[test]
     fn what_is_owed_is_what_was_sent_to_everybody_concerned_and_has_not_come() {

@@ -24,9 +24,9 @@ use super::histogram::Histogram;
 use super::poll::{SEC, now};
 use super::procfs::{Usage, resident_bytes};
 use super::run::run_number;
-use crate::client::address::{Address, Scheme};
-use crate::client::net::{ConnectOptions, NetError, Transport, open};
-use crate::client::quic::{QuicStream, client_config};
+use crate::tools::client::address::{Address, Scheme};
+use crate::tools::client::net::{ConnectOptions, NetError, Transport, open};
+use crate::tools::client::quic::{QuicStream, client_config};
 
 /// How long a connection, or a message to and fro, may take.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);

@@ -16,8 +16,8 @@ use super::dice::Dice;
 use super::message::{self, Command};
 use super::scenario::command_topic;
 use super::world::{Phase, World, count};
-use crate::client::net::{Connection, NetError};
-use crate::client::{ClientSession, Event, Publication};
+use crate::tools::client::net::{Connection, NetError};
+use crate::tools::client::{ClientSession, Event, Publication};
 
 /// Seconds of the trace between two commands to one vehicle.
 const PAUSE_SECS: (f64, f64) = (5.0, 10.0);

@@ -3,7 +3,7 @@
 use super::conns::Security;
 use super::flow::{Exchange, Shape};
 use super::peers::Manner;
-use crate::client::address::Scheme;
+use crate::tools::client::address::Scheme;
 use verge_mqtt_proto::QoS;
 use verge_storage::Promise;
 

@@ -15,8 +15,8 @@ use super::procfs::{Usage, resident_bytes};
 use super::run::{Timing, run_number};
 use super::turns::Sliced;
 use super::wire::{Over, Wire};
-use crate::client::address::Scheme;
-use crate::client::quic::client_config;
+use crate::tools::client::address::Scheme;
+use crate::tools::client::quic::client_config;
 
 /// Connections under way at once.
 pub(super) const CONNECTING_MAX: usize = 64;

@@ -17,7 +17,7 @@ use super::run::{self, Outcome, Running, Timing};
 use super::suite::Suite;
 use super::turns::in_turns;
 use super::work::UNDER_WAY_BYTES;
-use crate::client::address::Scheme;
+use crate::tools::client::address::Scheme;
 
 /// Fractions of a broker's own maximum that a sweep offers.
 const SWEEP: [f64; 7] = [0.1, 0.25, 0.4, 0.55, 0.7, 0.85, 0.95];

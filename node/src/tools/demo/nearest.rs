@@ -8,7 +8,7 @@ use verge_model::{LatLon, Role};
 use super::attach;
 use super::http;
 use super::world::{World, count};
-use crate::client::{Address, Scheme};
+use crate::tools::client::{Address, Scheme};
 
 /// How long an answer may take before the vehicle goes by its own map.
 const WITHIN: Duration = Duration::from_secs(2);

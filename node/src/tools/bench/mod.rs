@@ -67,9 +67,9 @@ use self::run::{Outcome, Timing};
 use self::suite::Suite;
 use self::wire::Over;
 use crate::cli::{Failure, print_ignoring_closed_pipe};
-use crate::client::quic::client_config;
-use crate::client::tls::TlsOptions;
 use crate::descriptors;
+use crate::tools::client::quic::client_config;
+use crate::tools::client::tls::TlsOptions;
 
 /// Clients that any work has at once, with room.
 const CLIENTS_MAX: usize = 32_000;

@@ -26,8 +26,8 @@ use super::moves::Way;
 use super::nearest;
 use super::scenario::{Character, Leave, cam_topic, command_topic, denm_filter};
 use super::world::{Phase, World, count};
-use crate::client::net::{Connection, NetError};
-use crate::client::{Address, ClientSession, Event, Incoming, Publication, Ticket};
+use crate::tools::client::net::{Connection, NetError};
+use crate::tools::client::{Address, ClientSession, Event, Incoming, Publication, Ticket};
 
 /// How long a unit that did not answer is passed over.
 const PASS_OVER: Duration = Duration::from_secs(2);
