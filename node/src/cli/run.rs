@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use serde_json::Value;
 use verge_model::Role;
 
-use crate::config::{self, ConfigError, Loaded, Loader, Source};
+use crate::config::{self, CommandLine, ConfigError, Loaded, Loader, Source};
 
 /// Options of `verge run`.
 #[derive(Debug, Clone, Default, Args)]
@@ -52,35 +51,21 @@ impl RunArgs {
     /// # Errors
     /// The first thing that is wrong, in one line.
     pub fn load(&self, env: impl Iterator<Item = (String, String)>) -> Result<Loaded, ConfigError> {
-        let mut loader = Loader::new();
-        if let Some(file) = &self.config {
-            loader.file(file)?;
-        }
-        loader.env(env);
-        for text in &self.set {
-            loader.set(text)?;
-        }
-        let texts = [
-            ("--node-id", "node.id", &self.node_id),
-            ("--role", "node.role", &self.role),
-            ("--data-dir", "node.data_dir", &self.data_dir),
-            ("--mesh-listen", "mesh.listen", &self.mesh_listen),
-            ("--admin", "admin.listen", &self.admin),
-            ("--position", "node.position", &self.position),
-            ("--region", "node.region", &self.region),
-        ];
-        for (option, key, text) in texts {
-            if let Some(text) = text {
-                loader.flag(option, key, text.as_str());
-            }
-        }
-        let lists = [("--listen", "listeners", &self.listen), ("--join", "mesh.join", &self.join)];
-        for (option, key, items) in lists {
-            if !items.is_empty() {
-                let items: Vec<Value> = items.iter().map(|item| item.as_str().into()).collect();
-                loader.flag(option, key, items);
-            }
-        }
+        let command = CommandLine {
+            file: self.config.as_deref(),
+            set: &self.set,
+            texts: &[
+                ("--node-id", "node.id", &self.node_id),
+                ("--role", "node.role", &self.role),
+                ("--data-dir", "node.data_dir", &self.data_dir),
+                ("--mesh-listen", "mesh.listen", &self.mesh_listen),
+                ("--admin", "admin.listen", &self.admin),
+                ("--position", "node.position", &self.position),
+                ("--region", "node.region", &self.region),
+            ],
+            lists: &[("--listen", "listeners", &self.listen), ("--join", "mesh.join", &self.join)],
+        };
+        let loader = Loader::of_command(&command, env)?;
         let loaded = loader.finish(Role::Rsu)?;
         if loaded.config.node.role == Role::Cloud {
             let place = loaded.sources.get("node.role").map_or(String::new(), Source::to_string);

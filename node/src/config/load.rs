@@ -41,6 +41,19 @@ pub struct Loaded {
     pub sources: BTreeMap<String, Source>,
 }
 
+/// The options of `verge run` or `verge-cloud run` that carry settings.
+#[derive(Debug)]
+pub struct CommandLine<'a> {
+    /// `--config`.
+    pub file: Option<&'a Path>,
+    /// Every `--set`.
+    pub set: &'a [String],
+    /// Options with one value: the option, the key it sets, and the value if it was given.
+    pub texts: &'a [(&'static str, &'a str, &'a Option<String>)],
+    /// Options that repeat: the option, the key it sets, and the values.
+    pub lists: &'a [(&'static str, &'a str, &'a [String])],
+}
+
 /// Collects settings, in order of precedence.
 #[derive(Debug, Default)]
 pub struct Loader {
@@ -52,6 +65,35 @@ impl Loader {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// A loader with every source that a `run` command has: file, environment, `--set`, options.
+    ///
+    /// # Errors
+    /// The file cannot be read or is not TOML, or a `--set` has no `=`.
+    pub fn of_command(
+        command: &CommandLine<'_>,
+        env: impl Iterator<Item = (String, String)>,
+    ) -> Result<Self, ConfigError> {
+        let mut loader = Self::new();
+        if let Some(file) = command.file {
+            loader.file(file)?;
+        }
+        loader.env(env);
+        for text in command.set {
+            loader.set(text)?;
+        }
+        for (option, key, text) in command.texts {
+            if let Some(text) = text {
+                loader.flag(option, key, text.as_str());
+            }
+        }
+        for (option, key, items) in command.lists {
+            if !items.is_empty() {
+                loader.flag(option, key, items.to_vec());
+            }
+        }
+        Ok(loader)
     }
 
     /// Adds the settings of a file.

@@ -19,5 +19,5 @@ pub use check::check;
 pub use compare::{differences, take_over};
 pub use error::{ConfigError, Source};
 pub use explain::explain;
-pub use load::{Loaded, Loader};
+pub use load::{CommandLine, Loaded, Loader};
 pub use sections::Config;

@@ -6,8 +6,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use serde_json::Value;
-use verge::config::{self, Config, ConfigError, Loader};
+use verge::config::{self, CommandLine, Config, ConfigError, Loader};
 use verge_model::Role;
 
 use crate::backup::BackupCommand;
@@ -87,30 +86,19 @@ impl RunArgs {
     /// # Errors
     /// The first thing that is wrong, in one line.
     pub fn load(&self, env: impl Iterator<Item = (String, String)>) -> Result<Config, ConfigError> {
-        let mut loader = Loader::new();
-        if let Some(file) = &self.config {
-            loader.file(file)?;
-        }
-        loader.env(env);
-        for text in &self.set {
-            loader.set(text)?;
-        }
-        let texts = [
-            ("--node-id", "node.id", &self.node_id),
-            ("--data-dir", "node.data_dir", &self.data_dir),
-            ("--lake", "lake.dir", &self.lake),
-            ("--mesh-listen", "mesh.listen", &self.mesh_listen),
-            ("--admin", "admin.listen", &self.admin),
-        ];
-        for (option, key, text) in texts {
-            if let Some(text) = text {
-                loader.flag(option, key, text.as_str());
-            }
-        }
-        if !self.join.is_empty() {
-            let items: Vec<Value> = self.join.iter().map(|item| item.as_str().into()).collect();
-            loader.flag("--join", "mesh.join", items);
-        }
+        let command = CommandLine {
+            file: self.config.as_deref(),
+            set: &self.set,
+            texts: &[
+                ("--node-id", "node.id", &self.node_id),
+                ("--data-dir", "node.data_dir", &self.data_dir),
+                ("--lake", "lake.dir", &self.lake),
+                ("--mesh-listen", "mesh.listen", &self.mesh_listen),
+                ("--admin", "admin.listen", &self.admin),
+            ],
+            lists: &[("--join", "mesh.join", &self.join)],
+        };
+        let loader = Loader::of_command(&command, env)?;
         let config = loader.finish(Role::Cloud)?.config;
         if config.node.role != Role::Cloud {
             return Err(ConfigError::Conflict(format!(
