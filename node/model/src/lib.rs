@@ -13,6 +13,7 @@ pub mod message_id;
 pub mod mutation;
 pub mod node_id;
 pub mod scope;
+pub mod text;
 pub mod time;
 
 pub use claim::{Claim, Epoch};
