@@ -37,6 +37,14 @@ pub(crate) struct Topic {
     generation: Option<u64>,
 }
 
+impl Topic {
+    /// Whether only sessions of this node receive the topic's messages: a condition of the fast paths.
+    #[inline]
+    pub(crate) fn is_local_only(&self) -> bool {
+        self.matches.remotes.is_empty() && !self.rules.needs_planner()
+    }
+}
+
 /// Topics lately seen, each at the one place its hash names.
 pub(crate) struct Topics {
     places: Box<[Option<Box<Topic>>]>,

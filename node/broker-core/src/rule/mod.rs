@@ -80,6 +80,17 @@ pub struct RuleOutcome {
     pub uplinks: &'static [u16],
 }
 
+impl RuleOutcome {
+    /// Whether something other than a subscription consumes the topic's messages.
+    ///
+    /// The fast paths skip the planner, so each of them asks this first. Extend it for any new
+    /// consumer that the planner feeds.
+    #[inline]
+    pub(crate) fn needs_planner(&self) -> bool {
+        !self.uplinks.is_empty()
+    }
+}
+
 /// Rules, ready to be asked for every PUBLISH: the cost depends on the topic's levels, not on the
 /// number of rules.
 #[derive(Debug, Default)]

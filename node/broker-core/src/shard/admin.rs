@@ -167,7 +167,7 @@ impl Shard {
             Query::Clients => Answer::Clients(self.clients()),
             Query::Sessions => Answer::Sessions(self.session_views()),
             Query::Subscriptions => Answer::Subscriptions(self.subscription_views()),
-            Query::Delayed => Answer::Delayed(self.delayed_views()),
+            Query::Delayed => Answer::Delayed(self.delayed.views()),
             Query::Counts => Answer::Counts(ShardCounts {
                 connected: self.conns.values().filter(|conn| conn.session().is_some()).count()
                     as u64,
@@ -184,7 +184,7 @@ impl Shard {
 
     /// Counted from the sessions, independent of the books.
     fn held(&self) -> Held {
-        let mut held = self.parking.slots.held();
+        let mut held = self.parking.slots().held();
         self.sessions.values().for_each(|session| held += session.outbound.held());
         held
     }

@@ -56,6 +56,7 @@ mod admin;
 pub mod api;
 mod connection;
 mod delivery;
+mod dispatch;
 mod handover;
 mod offline;
 mod publish;
@@ -75,11 +76,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use verge_mesh_proto::RouteHead;
-use verge_model::{Claim, ClientKey, MessageId, Millis, NodeKey, Now};
-use verge_storage::StoreError;
+use verge_model::{ClientKey, MessageId, NodeKey, Now};
 
 pub use self::access::capabilities as terms;
-use self::api::{ConnId, ConnectionInfo, HubMail, Mail, Output, SessionNo, ShardConfig, Ticket};
+use self::api::{ConnId, ConnectionInfo, HubMail, Output, SessionNo, ShardConfig};
 use self::connection::Conn;
 use self::connection::buffer_pool::Spare;
 use self::connection::listener::{Listener, Listeners};
@@ -92,22 +92,24 @@ use self::handover::history::Journal;
 use self::handover::offer::Offers;
 use self::handover::peer_events::Walks;
 use self::handover::publish_barrier::Trails;
-use self::handover::pull_window::Pulls;
+use self::handover::pull_window::PullWindow;
+use self::handover::sealed::SealedLogs;
 use self::handover::steer::Steering;
 use self::offline::evict::Parking;
-use self::offline::ledger_scan::Recount;
+use self::offline::ledger_scan::LedgerScan;
 use self::offline::preload::ReadAhead;
-use self::offline::rewrite::Restate;
-use self::offline::scan::Attend;
+use self::offline::rewrite::Rewrite;
+use self::offline::scan::Scan;
 pub use self::offline::startup as restore;
+use self::offline::wall_clock::WallClock;
 use self::publish::delayed::Delayed;
 use self::publish::fanout::Wide;
 use self::publish::fast_qos0::Frames;
 use self::publish::late_routes::MakingUp;
 use self::publish::publisher_id::Authors;
 use self::queue::backpressure::Holds;
-use self::queue::cleanup::Discards;
-use self::queue::expiry::Aging;
+use self::queue::cleanup::Cleanup;
+use self::queue::expiry::Expiry;
 use self::queue::paging::Late;
 use self::queue::prefetch::Reads;
 use self::registry::lookup::Lookup;
@@ -115,13 +117,14 @@ use self::registry::tombstones::{Ended, Pointers};
 use self::replication::recovery_reply::Gathering;
 pub use self::replication::sender as copying;
 use self::replication::sender::Filling;
-use self::replication::wills::WillMail;
 use self::session::Session;
 use self::session::index::Open;
+use self::subscribe::chunked::ManyFilters;
+use self::subscribe::retained::Replays;
 use self::turn::Turn;
 use self::turn::counters::Tally;
 use self::turn::scheduler::Pace;
-use self::turn::timers::Timer;
+use self::turn::timers::{Timer, Timers};
 use crate::extension::events::EventBudget;
 use crate::planner::Planner;
 use crate::shared::NodeShared;
@@ -144,7 +147,7 @@ pub struct Shard {
     open: Open,
     listeners: Listeners,
     /// Logs on their way out, by client and the claim they were written under.
-    sealed: BTreeMap<(ClientKey, Claim), SessionNo>,
+    sealed: SealedLogs,
     /// Those that wait until their owner is flushed up to a head, among some that did.
     flushing: BTreeSet<(NodeKey, RouteHead, SessionNo)>,
     /// Where clients went whose logs have gone too.
@@ -152,11 +155,11 @@ pub struct Shard {
     /// Whose sessions ended a short time ago.
     ended: Ended,
     /// Sessions that may not be stored as they are.
-    restate: Restate,
+    rewrite: Rewrite,
     /// Sessions with older logs to pull.
     importing: BTreeSet<SessionNo>,
     /// What is pulled for them.
-    pulls: Pulls,
+    pull_window: PullWindow,
     /// How far they have heard of nodes that came and went.
     walks: Walks,
     /// Clients whose earlier messages are on their way from other nodes.
@@ -164,21 +167,22 @@ pub struct Shard {
     /// Sessions that leave memory, and those that are not in it.
     parking: Parking,
     /// How far it looked after those.
-    attend: Attend,
+    scan: Scan,
+    wall_clock: WallClock,
     /// How far it counted what earlier lives owed.
-    recount: Recount,
+    ledger_scan: LedgerScan,
     /// Queues that are read before their clients are served.
     ahead: ReadAhead,
     /// Pages that are read for those who are behind.
     reads: Reads,
     /// Queues of sessions that ended.
-    discards: Discards,
+    cleanup: Cleanup,
     /// Debts that wait for their turn.
     wide: Wide,
     /// What is owed to routes that came late.
     making_up: MakingUp,
     turn: Turn,
-    timers: BTreeSet<(Millis, Timer)>,
+    timers: Timers,
     /// Connections that wait for the hub to find an owner.
     lookups: BTreeMap<u64, Lookup>,
     /// Those of clients that are not served before the answer: one a client.
@@ -199,7 +203,7 @@ pub struct Shard {
     /// Who does not keep up, and who waits.
     holds: Holds,
     /// Who may be owed what is too old.
-    aging: Aging,
+    expiry: Expiry,
     /// Sessions with a row that was not there when it was looked for: no more than are in memory, and
     /// each for as long as it is.
     late: BTreeMap<SessionNo, Late>,
@@ -213,6 +217,10 @@ pub struct Shard {
     journal: Journal,
     /// Who is behind.
     pace: Pace,
+    /// New subscriptions that are still to be sent retained messages.
+    replays: Replays,
+    /// Long SUBSCRIBE and UNSUBSCRIBE packets that are being applied.
+    filters: ManyFilters,
     /// Who should send again what it has in flight.
     repeats: Repeats,
     /// Events of clients in this second.
@@ -237,6 +245,8 @@ impl Shard {
             tally: Tally::default(),
             turn: Turn::new(&config, shared.incarnation),
             holds: Holds::of(&config, &shared),
+            pull_window: PullWindow::new(config.count.into()),
+            expiry: Expiry::new(shared.extensions.queues.age_max),
             config,
             shared,
             conns: Numbers::default(),
@@ -245,24 +255,24 @@ impl Shard {
             sessions: Numbers::default(),
             open: Open::default(),
             listeners: Listeners::default(),
-            sealed: BTreeMap::new(),
+            sealed: SealedLogs::default(),
             flushing: BTreeSet::new(),
             pointers: Pointers::default(),
             ended: Ended::default(),
-            restate: Restate::default(),
+            rewrite: Rewrite::default(),
             importing: BTreeSet::new(),
-            pulls: Pulls::default(),
             walks: Walks::default(),
             trails: Trails::default(),
             parking: Parking::default(),
-            attend: Attend::default(),
-            recount: Recount::default(),
+            scan: Scan::default(),
+            wall_clock: WallClock::default(),
+            ledger_scan: LedgerScan::default(),
             ahead: ReadAhead::default(),
             reads: Reads::default(),
-            discards: Discards::default(),
+            cleanup: Cleanup::default(),
             wide: Wide::default(),
             making_up: MakingUp::default(),
-            timers: BTreeSet::new(),
+            timers: Timers::default(),
             lookups: BTreeMap::new(),
             seeking: FxHashMap::default(),
             takeovers: FxHashMap::default(),
@@ -273,13 +283,14 @@ impl Shard {
             settling: BTreeMap::new(),
             wills_told: FxHashMap::default(),
             delayed: Delayed::default(),
-            aging: Aging::default(),
             late: BTreeMap::new(),
             filling: None,
             gathering: Gathering::default(),
             waiting: replication::forward_index::Waiting::default(),
             journal: Journal::default(),
             pace: Pace::default(),
+            replays: Replays::default(),
+            filters: ManyFilters::default(),
             repeats: Repeats::default(),
             events: EventBudget::default(),
             next_number: 1,
@@ -327,83 +338,6 @@ impl Shard {
     /// Counts a connection that its driver ends for a reason of the transport's.
     pub fn count_closed(&self, label: &'static str) {
         self.shared.counters.connection_closed(label);
-    }
-
-    /// Mail from another shard, the hub or the administrator.
-    pub fn handle_mail(&mut self, mail: Mail, now: Now) {
-        match mail {
-            Mail::Deliver(deliveries) => {
-                self.shared.liveness.note(now.mono);
-                self.take_mailed(deliveries, now);
-            }
-            Mail::Handover { from, frame } => self.handle_handover(from, &frame, now),
-            Mail::LookupHint { ticket, entry } => {
-                self.owner_known(ticket, entry, now);
-            }
-            Mail::LookupAnswer { ticket, entry, answered } => {
-                self.lookup_answered(ticket, entry, answered, now);
-            }
-            Mail::Superseded { client, winner, clean } => {
-                self.superseded(&client, winner, clean, now);
-            }
-            Mail::Trail { from, frame } => self.handle_trail(from, *frame, now),
-            Mail::TakenOver(ended) => {
-                let taker = session::takeover::Taker::Followed(SessionNo(ended.session));
-                self.take_when_heard(&ended.client, taker, now);
-            }
-            Mail::RouteHead { token, head } => self.routed(token, head, now),
-            Mail::Flushed { owner, head } => self.flushed(owner, head, now),
-            Mail::PasswordChecked { conn, verdict } => self.password_checked(conn, verdict, now),
-            Mail::QueueRead(page) => self.queue_read(page, now),
-            Mail::Barrier => self.handle_barrier(now),
-            Mail::LateRoutes => self.make_up(now),
-            Mail::PeerUp(peer) => self.peer_up(peer, now),
-            Mail::PeerDown(peer) => self.peer_down(peer, now),
-            Mail::Will(WillMail::Asked { from, client }) => self.will_asked(from, client),
-            Mail::Will(WillMail::Publish { client, will }) => {
-                self.publish_kept_will(&client, &will, now);
-            }
-            Mail::Copy(mail) => self.handle_copy_mail(mail, now),
-            Mail::Relieved(no) => self.relieved(no),
-            Mail::Publish(messages) => {
-                for message in messages {
-                    self.publish_own(message, now);
-                }
-            }
-            Mail::Query(query, reply) => {
-                self.tally.flush(&self.shared);
-                reply(self.answer(&query, now));
-            }
-            Mail::Kick(client) => self.kick(&client, now),
-            Mail::Drain(plan) => self.set_drain(plan, now),
-            Mail::Forgotten(node) => self.peer_forgotten(node, now),
-            Mail::Shutdown => self.shut_down(now),
-        }
-    }
-
-    /// The batch named by `ticket` is durable at its promise, or was not stored.
-    pub fn handle_commit(&mut self, ticket: Ticket, result: Result<(), StoreError>, now: Now) {
-        // A batch that was lost takes the promises of later ones with it only if they fail too:
-        // each has its own result.
-        if result.is_err() {
-            self.note_unstored();
-            self.restate_later(now);
-            self.forget_recent();
-        }
-        let (effects, elsewhere) = self.turn.committed(ticket);
-        match &result {
-            Ok(()) => {
-                for effect in self.keep_promises(ticket, effects, elsewhere) {
-                    self.effect_durable(effect, now);
-                    self.turn.end_cause();
-                }
-            }
-            Err(error) => {
-                for effect in effects {
-                    self.effect_failed(effect, error, now);
-                }
-            }
-        }
     }
 
     /// Ends the turn: its rows are handed out as one batch.
@@ -472,7 +406,7 @@ impl Shard {
             session.outbound.check_invariants();
             self.check_streams(session);
         }
-        for ((client, claim), no) in &self.sealed {
+        for ((client, claim), no) in self.sealed.iter() {
             let session = &self.sessions[no];
             assert_eq!((client, *claim), (&session.client, session.claim));
             assert!(session.is_sealed() && session.conn.is_none());

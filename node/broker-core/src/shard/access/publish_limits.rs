@@ -132,7 +132,7 @@ impl Shard {
     ) -> bool {
         let matches = &topic.matches;
         publish.retain
-            || !topic.rules.uplinks.is_empty()
+            || topic.rules.needs_planner()
             || matches.locals.iter().any(|found| found.durable && found.qos != QoS::AtMostOnce)
             || (topic.rules.scope != Scope::Node && !matches.remotes.is_empty())
             || (publish.qos == QoS::ExactlyOnce

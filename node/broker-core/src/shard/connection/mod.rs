@@ -14,11 +14,10 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use verge_model::{ClientKey, Now, UnixMillis};
-use verge_mqtt_proto::packet::ping::PINGRESP;
 use verge_mqtt_proto::topic::alias::OutboundAliases;
 use verge_mqtt_proto::{
-    Ack, AckKind, BareAck, CloseCause, CloseReason, Connection, Encode, Event, FarewellWords,
-    PacketId, ProtocolVersion, ReasonCode,
+    Ack, AckKind, BareAck, CloseCause, CloseReason, Connection, Encode, FarewellWords, PacketId,
+    ProtocolVersion, ReasonCode,
 };
 
 use crate::memory::Memory;
@@ -252,44 +251,6 @@ impl Shard {
         self.close_for(id, &reason, now);
     }
 
-    /// Does what a client asks for on one of its streams. False if the packet must wait: it is to be
-    /// read again when the client is.
-    pub(in crate::shard) fn handle_event(&mut self, via: Via, event: Event<'_>, now: Now) -> bool {
-        let id = via.conn;
-        match event {
-            Event::Connect(connect) => self.handle_connect(id, &connect, now),
-            Event::Publish(publish) => return self.handle_publish(via, &publish, now),
-            Event::Subscribe(subscribe) => return self.handle_subscribe(via, &subscribe, now),
-            Event::Unsubscribe(unsubscribe) => {
-                return self.handle_unsubscribe(via, &unsubscribe, now);
-            }
-            Event::Pingreq => self.write_raw(via, &PINGRESP),
-            Event::Disconnect(disconnect) => self.handle_disconnect(id, &disconnect, now),
-            Event::Auth(auth) => self.handle_auth(id, &auth, now),
-            Event::Puback { packet_id, reason } => {
-                if let Some(no) = self.session_of(id) {
-                    self.handle_puback(via, no, packet_id, !reason.is_error(), now);
-                }
-            }
-            Event::Pubrec { packet_id, reason } => {
-                if let Some(no) = self.session_of(id) {
-                    self.handle_pubrec(via, no, packet_id, !reason.is_error(), now);
-                }
-            }
-            Event::Pubrel { packet_id, .. } => {
-                if let Some(no) = self.session_of(id) {
-                    self.handle_pubrel(via, no, packet_id);
-                }
-            }
-            Event::Pubcomp { packet_id, .. } => {
-                if let Some(no) = self.session_of(id) {
-                    self.handle_pubcomp(via, no, packet_id, now);
-                }
-            }
-        }
-        true
-    }
-
     /// The session a connection serves.
     pub(in crate::shard) fn session_of(&self, id: ConnId) -> Option<SessionNo> {
         self.conns.get(&id).and_then(|conn| conn.session())
@@ -384,9 +345,7 @@ impl Shard {
         self.turn.order.ended(id);
         self.positions.forget(id);
         self.steering.forget(id);
-        if let Some(armed) = conn.armed.at() {
-            self.timers.remove(&(armed, Timer::Connection(id)));
-        }
+        self.timers.cancel(conn.armed, Timer::Connection(id));
         let last = conn.take_output();
         self.turn.outputs.push_back(Output::Close { conn: id, last, is_over });
     }
@@ -404,13 +363,7 @@ impl Shard {
         };
         let Some(due) = due else { return };
         let due = due.max(now.mono);
-        if conn.armed.at().is_some_and(|armed| armed <= due) {
-            return;
-        }
-        if let Some(armed) = std::mem::replace(&mut conn.armed, due.into()).at() {
-            self.timers.remove(&(armed, Timer::Connection(id)));
-        }
-        self.timers.insert((due, Timer::Connection(id)));
+        self.timers.rearm(&mut conn.armed, due, Timer::Connection(id));
     }
 
     pub(in crate::shard) fn connection_timeout(&mut self, id: ConnId, now: Now) {

@@ -7,24 +7,22 @@ pub(super) mod persist_ids;
 pub(super) mod shared_group;
 
 use verge_model::{Mutation, Now};
-use verge_mqtt_proto::session::{Entry, Inflight, OrderKey, Received, Step, Stored};
+use verge_mqtt_proto::session::{Entry, Inflight, OrderKey, Received, Step};
 use verge_mqtt_proto::{AckKind, PacketId, PublishParts, QoS, ReasonCode};
+use verge_storage::Batch;
 use verge_storage::key::LANE_OWN;
-use verge_storage::{Batch, StoreError};
 
 use crate::debts;
 use crate::drops::Dropped;
 use crate::ledger::{DropReason, Qos0Drop, Settled};
 use crate::shard::Shard;
-use crate::shard::api::{Delivery, HubMail, Output, SessionNo};
+use crate::shard::api::{ConnId, Delivery, SessionNo};
 use crate::shard::connection::Conn;
 use crate::shard::connection::streams::acknowledges;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::{
     first_publish, send_inflight, undue, write_publish, write_pubrel,
 };
-use crate::shard::publish::fanout::Asker;
-use crate::shard::replication::sender::{CopyMail, CopySaid};
 use crate::shard::session::Session;
 use crate::shard::turn::Effect;
 use crate::shard::turn::scheduler::Allowance;
@@ -123,7 +121,7 @@ impl Shard {
             self.pump(no, now);
         }
         if away {
-            self.ages_from_now(no, expires, now);
+            self.expiry.watch(no, now.wall, expires, now, &mut self.timers);
         }
         if filling {
             self.note_full(no, now);
@@ -368,137 +366,27 @@ impl Shard {
         settle_row(session, entry, now, &mut self.turn.batch);
     }
 
-    /// Does what waited for a batch that is now durable.
-    pub(in crate::shard) fn effect_durable(&mut self, effect: Effect, now: Now) {
-        match effect {
-            Effect::Deliver(_, deliveries) | Effect::Redeliver(deliveries) => {
-                self.hand_out(deliveries, now);
-            }
-            Effect::Waits(delayed) => self.wait_until_due(*delayed),
-            Effect::Published(delayed) => self.delayed_published(&delayed),
-            Effect::Acknowledge { via, kind, packet_id, reason } => {
-                self.acknowledge(via, kind, packet_id, reason);
-            }
-            Effect::Publish { conn: id, session: no, packet_id } => {
-                let Some(session) = self.sessions.get_mut(&no) else { return };
-                if session.conn != Some(id) {
-                    return;
-                }
-                let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.session().is_some())
-                else {
-                    return;
-                };
-                if let Some(stream) = send_inflight(session, conn, packet_id, now) {
-                    self.tally.sent(QoS::ExactlyOnce);
-                    if let Some(inflight) = session.outbound.inflight(packet_id) {
-                        self.shared.note_sent(&inflight.entry.message, QoS::ExactlyOnce);
-                    }
-                    self.mark_grown(Via { conn: id, stream });
-                }
-            }
-            Effect::Release { via, packet_id } => {
-                self.acknowledge(via, AckKind::Pubrel, packet_id, ReasonCode::Success);
-            }
-            Effect::Packet { via, packet } => self.write_raw(via, &packet),
-            Effect::FinishStream(via) => self.finish_stream(via),
-            Effect::Connected { conn, session, session_present } => {
-                self.connected(conn, session, session_present, now);
-            }
-            Effect::Handover { to, frame } => self.send_handover(to, frame),
-            Effect::Vouch(no) => self.vouch(no, now),
-            Effect::Resend(no) => self.resend(no, now),
-            Effect::Trail { to, frame } => {
-                self.turn.outputs.push_back(Output::Hub(HubMail::Trail { to, frame }));
-            }
-            Effect::Registered { client, entry } => {
-                let mail = HubMail::PutRegistry { client, entry };
-                self.turn.outputs.push_back(Output::Hub(mail));
-            }
-            Effect::Claimed { session } => self.claim_stored(session, now),
-            Effect::Barrier => self.answer_behind(Asker::Flush),
-            Effect::MadeUp => self.made_up(true, now),
-            Effect::HeaderStored { session, fragment } => {
-                self.header_stored(session, fragment, now);
-            }
-            Effect::EntriesStored { session, fragment } => {
-                self.entries_stored(session, fragment, now);
-            }
-            Effect::Leave(sessions) => self.leave(sessions, now),
-            Effect::Gone(session) => self.is_over(session),
-            Effect::WillOver(client) => self.forget_will(client),
-            Effect::WillPublished(id) => self.will_published(id),
-            Effect::Passed(buddy) => self.answer_behind(Asker::Copies(buddy)),
-            Effect::Filled(buddy) => self.say_of_copies(CopySaid::Filled(buddy)),
-            Effect::Gathered(gathered) => self.gathered(*gathered, now),
-            Effect::Replay(no) => self.replay_ready(no),
-            Effect::Restated { sessions, failures } => self.restated(&sessions, failures),
+    /// Sends a QoS 2 PUBLISH whose packet id is durable, if its connection is still there.
+    pub(in crate::shard) fn send_stored(
+        &mut self,
+        id: ConnId,
+        no: SessionNo,
+        packet_id: PacketId,
+        now: Now,
+    ) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        if session.conn != Some(id) {
+            return;
         }
-    }
-
-    /// Takes back what waited for a batch that was not stored: nothing of it may be said.
-    pub(in crate::shard) fn effect_failed(&mut self, effect: Effect, error: &StoreError, now: Now) {
-        match effect {
-            Effect::Deliver(_, deliveries) => self.deliver_unstored(deliveries, now),
-            // Their publishers were told long ago that they are kept.
-            Effect::Redeliver(mut deliveries) => {
-                for (_, delivery) in &mut deliveries {
-                    delivery.stored = Stored::Nowhere;
-                }
-                self.hand_out(deliveries, now);
+        let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.session().is_some()) else {
+            return;
+        };
+        if let Some(stream) = send_inflight(session, conn, packet_id, now) {
+            self.tally.sent(QoS::ExactlyOnce);
+            if let Some(inflight) = session.outbound.inflight(packet_id) {
+                self.shared.note_sent(&inflight.entry.message, QoS::ExactlyOnce);
             }
-            Effect::Waits(delayed) => {
-                self.shared.extensions.delayed.give_back(delayed.bytes());
-            }
-            Effect::Published(delayed) => self.delayed_again(*delayed, now),
-            Effect::Acknowledge { via, kind, packet_id, .. } => {
-                self.refuse(via, kind, packet_id, now);
-            }
-            // It is stored as it was; what is new is written with all that was not.
-            Effect::Connected { conn, session, session_present: true } => {
-                self.connected(conn, session, true, now);
-            }
-            Effect::Connected { conn, .. } => {
-                self.refuse_connect(conn, ReasonCode::ServerUnavailable, now);
-            }
-            Effect::Packet { via, .. } => {
-                // A SUBACK or UNSUBACK that cannot be given: the client asks again.
-                self.disconnect(via.conn, ReasonCode::ImplementationSpecificError, now);
-            }
-            // Its row may be left, as after a crash; the stream is over all the same.
-            Effect::FinishStream(via) => self.finish_stream(via),
-            Effect::Publish { .. } | Effect::Release { .. } => {
-                // The client is told again when it connects again.
-            }
-            Effect::Leave(sessions) => self.stay(sessions, now),
-            Effect::Replay(no) => self.replay_ready(no),
-            // Its rows are there still, and mean nothing in this life.
-            Effect::Gone(_) | Effect::WillOver(_) | Effect::WillPublished(_) => {}
-            // As every failure, it lets all of them be written again.
-            Effect::Restated { .. } => {}
-            // What was not stored was not promised.
-            Effect::Barrier => self.answer_behind(Asker::Flush),
-            Effect::MadeUp => self.made_up(false, now),
-            Effect::Passed(buddy) => self.answer_behind(Asker::Copies(buddy)),
-            // What was to be said of them is said again.
-            Effect::Filled(buddy) => self.handle_copy_mail(CopyMail::Fill(buddy), now),
-            Effect::Gathered(gathered) => self.not_gathered(&gathered),
-            Effect::EntriesStored { session, fragment } => {
-                tracing::warn!(%error, "entries of an older log were not stored; they come again");
-                self.entries_not_stored(session, fragment, now);
-            }
-            Effect::HeaderStored { session, fragment } => {
-                tracing::warn!(%error, "what a session was elsewhere was not stored; it comes again");
-                self.header_not_stored(session, fragment, now);
-            }
-            // Its homes are told when the session is written again.
-            Effect::Registered { .. } => {}
-            // It is told whenever the log is.
-            Effect::Trail { .. } => {}
-            Effect::Vouch(no) => self.vouch(no, now),
-            Effect::Resend(no) => self.resend(no, now),
-            Effect::Handover { .. } | Effect::Claimed { .. } => {
-                tracing::warn!(%error, "a step of a handover was not stored; it is asked for again");
-            }
+            self.mark_grown(Via { conn: id, stream });
         }
     }
 }

@@ -179,7 +179,7 @@ impl Shard {
             moved: 0,
             told: 0,
         }));
-        self.timers.insert((now.mono, Timer::Drain));
+        self.timers.set(now.mono, Timer::Drain);
     }
 
     /// Tells the next ones.
@@ -191,7 +191,7 @@ impl Shard {
             self.drain_stored(&mut draining, now);
         }
         self.drain.0 = Some(draining);
-        self.timers.insert((now.mono + TICK, Timer::Drain));
+        self.timers.set(now.mono + TICK, Timer::Drain);
     }
 
     fn drain_connected(&mut self, draining: &mut Draining, now: Now) {

@@ -320,7 +320,7 @@ impl Shard {
             }
             Side::Giving => {
                 let no = self.sealed.get(&(client.clone(), *fragment))?;
-                match &self.sessions.get(no)?.ownership {
+                match &self.sessions.get(&no)?.ownership {
                     Ownership::Open => None,
                     Ownership::Sealed(sealed) if sealed.closed => Some("closed"),
                     Ownership::Sealed(sealed) if sealed.routed.is_some() => {

@@ -10,6 +10,8 @@ pub(super) mod publish_barrier;
 pub(super) mod pull_window;
 pub(super) mod qos2_ids;
 pub(super) mod reorder;
+pub(super) mod requests;
+pub(super) mod sealed;
 pub(super) mod source;
 pub(super) mod state;
 pub(super) mod steer;

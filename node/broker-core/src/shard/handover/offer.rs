@@ -98,7 +98,7 @@ impl Shard {
         let frame = HandoverFrame { client, fragment, claim, body: Body::Offer(offer) }.encode();
         let until = now.mono + CLAIM_WAIT;
         self.offers.out.insert(no, Out { next, until });
-        self.timers.insert((until, Timer::Offer(no)));
+        self.timers.set(until, Timer::Offer(no));
         self.shared.counters.offered(1);
         self.send_handover(to, frame);
     }
@@ -110,7 +110,7 @@ impl Shard {
         node: NodeKey,
     ) -> Option<Arc<str>> {
         let out = self.offers.out.remove(&no)?;
-        self.timers.remove(&(out.until, Timer::Offer(no)));
+        self.timers.cancel(out.until, Timer::Offer(no));
         (out.next.node == node).then(|| {
             self.shared.counters.offer_taken(1);
             out.next.reference
@@ -123,7 +123,7 @@ impl Shard {
             |no: &SessionNo| self.offers.out.get(no).is_some_and(|out| out.next.node == from);
         let Some(no) = self.open_of(client).filter(asked) else { return };
         if let Some(out) = self.offers.out.remove(&no) {
-            self.timers.remove(&(out.until, Timer::Offer(no)));
+            self.timers.cancel(out.until, Timer::Offer(no));
         }
         self.offer_failed(no, from, now);
     }

@@ -55,7 +55,7 @@ impl Shard {
         }
         self.peers.insert(peer);
         self.apart.miss_no_more(peer);
-        self.ask_anew(peer);
+        self.pull_window.reset(peer);
         self.waiting.forget(peer);
         let to_remind = self.logs_waiting_for(peer).into();
         self.begin_walk(peer, News::Linked { asked: 0 }, to_remind, now);

@@ -221,14 +221,14 @@ impl Shard {
     fn open_trail(&mut self, no: SessionNo, now: Now) -> &mut Trail {
         self.trails.0.entry(no).or_insert_with(|| {
             let until = now.mono + self.config.handover_hold;
-            self.timers.insert((until, Timer::Trail(no)));
+            self.timers.set(until, Timer::Trail(no));
             Trail { until, ..Trail::default() }
         })
     }
 
     fn end_trail(&mut self, no: SessionNo, now: Now) {
         let Some(trail) = self.trails.0.remove(&no) else { return };
-        self.timers.remove(&(trail.until, Timer::Trail(no)));
+        self.timers.cancel(trail.until, Timer::Trail(no));
         self.shared.counters.publish_waited(
             trail.aside.iter().filter(|(_, it)| matches!(it, Aside::Publish(_))).count(),
         );

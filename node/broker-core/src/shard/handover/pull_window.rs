@@ -10,10 +10,7 @@ use std::time::Duration;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use verge_mesh_proto::handover::Body;
-use verge_model::{Claim, ClientKey, Millis, NodeKey, Now};
-
-use crate::shard::Shard;
-use crate::shard::api::SessionNo;
+use verge_model::{Claim, ClientKey, Millis, NodeKey};
 
 /// Parts of logs that a node is asked for at once, by all shards together: half of what a lane of a link
 /// takes, if each is as [long](crate::shard::handover::source) as it may be.
@@ -30,7 +27,7 @@ type Pull = (ClientKey, Claim);
 
 /// What is asked for. Each kind has room of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+pub(super) enum Kind {
     /// A part of a log as it was sealed.
     Part,
     /// What came to it afterwards, and whether it is closed.
@@ -49,8 +46,12 @@ impl Kind {
 }
 
 /// What is asked for, by the node it comes from.
-#[derive(Debug, Default)]
-pub(in crate::shard) struct Pulls(BTreeMap<NodeKey, OfNode>);
+#[derive(Debug)]
+pub(in crate::shard) struct PullWindow {
+    nodes: BTreeMap<NodeKey, OfNode>,
+    /// How many shards share the limits.
+    shards: usize,
+}
 
 /// By [`Kind`].
 #[derive(Debug, Default)]
@@ -75,10 +76,21 @@ impl OfNode {
     }
 }
 
-impl Pulls {
+impl PullWindow {
+    /// The window of one of `shards` shards.
+    pub(in crate::shard) fn new(shards: usize) -> Self {
+        Self { nodes: BTreeMap::new(), shards }
+    }
+
+    /// The link to a node came up or went down: earlier requests will not be answered.
+    pub(super) fn reset(&mut self, node: NodeKey) {
+        self.nodes.remove(&node);
+    }
+
     /// Whether it may be asked for now; if not, it is noted.
-    fn begin(&mut self, kind: Kind, pull: Pull, is_here: bool, shards: usize, now: Millis) -> bool {
-        let of_node = self.0.entry(pull.1.node).or_default();
+    pub(super) fn begin(&mut self, kind: Kind, pull: Pull, is_here: bool, now: Millis) -> bool {
+        let shards = self.shards;
+        let of_node = self.nodes.entry(pull.1.node).or_default();
         let is_again = of_node.0[kind as usize].under_way.contains_key(&pull);
         if !is_again && !of_node.has_room(kind, shards) {
             for window in [kind, Kind::Part] {
@@ -95,23 +107,25 @@ impl Pulls {
         may
     }
 
-    fn is_waiting(&self, pull: &Pull) -> bool {
-        let windows = self.0.get(&pull.1.node).into_iter().flat_map(|of_node| &of_node.0);
+    /// Whether a request waits for room.
+    pub(super) fn is_waiting(&self, pull: &Pull) -> bool {
+        let windows = self.nodes.get(&pull.1.node).into_iter().flat_map(|of_node| &of_node.0);
         windows.clone().any(|window| window.waiting.contains(pull))
             && !windows.clone().any(|window| window.under_way.contains_key(pull))
     }
 
     /// An answer came.
-    fn end(&mut self, kinds: &[Kind], pull: &Pull) {
-        let Some(of_node) = self.0.get_mut(&pull.1.node) else { return };
+    pub(super) fn end(&mut self, Answer(kinds): Answer, pull: &Pull) {
+        let Some(of_node) = self.nodes.get_mut(&pull.1.node) else { return };
         for kind in kinds {
             of_node.0[*kind as usize].under_way.remove(pull);
         }
     }
 
     /// The one that is next, if a node may be asked for more.
-    fn next(&mut self, node: NodeKey, shards: usize) -> Option<(Kind, Pull)> {
-        let of_node = self.0.get_mut(&node)?;
+    pub(super) fn next(&mut self, node: NodeKey) -> Option<(Kind, Pull)> {
+        let shards = self.shards;
+        let of_node = self.nodes.get_mut(&node)?;
         let kind = Kind::ALL.into_iter().find(|kind| {
             !of_node.0[*kind as usize].waiting.is_empty() && of_node.has_room(*kind, shards)
         })?;
@@ -148,78 +162,6 @@ impl Answer {
     }
 }
 
-impl Shard {
-    /// No link leads to a node any more. What is wanted of it is asked for again when one does.
-    pub(in crate::shard) fn peer_down(&mut self, peer: NodeKey, now: Now) {
-        if self.peers.remove(&peer) {
-            self.apart.lose(peer);
-        }
-        self.pulls.0.remove(&peer);
-        self.trails_lose(peer, now);
-    }
-
-    /// A link leads to a node: what it was asked before will not be answered, and who is here may have changed.
-    pub(in crate::shard) fn ask_anew(&mut self, peer: NodeKey) {
-        self.pulls.0.remove(&peer);
-    }
-
-    /// Whether this may be said to the node of a log now. If not, it is when others were answered.
-    pub(in crate::shard) fn may_ask(
-        &mut self,
-        no: SessionNo,
-        log: Claim,
-        body: &Body,
-        now: Now,
-    ) -> bool {
-        let Some(session) = self.sessions.get(&no) else { return false };
-        let moves = &session.moving;
-        let is_caught_up = || moves.fragments.get(&log).is_some_and(|it| it.import.is_caught_up());
-        let is_awaited = moves.claiming.is_some() || moves.hold_until.is_some();
-        let kind = if matches!(body, Body::Pull { .. }) {
-            if is_caught_up() { Kind::Rest } else { Kind::Part }
-        } else if matches!(body, Body::Takeover) && !is_awaited {
-            Kind::Header
-        } else {
-            return true;
-        };
-        let (pull, shards) = ((session.client.clone(), log), usize::from(self.config.count));
-        self.pulls.begin(kind, pull, session.conn.is_some(), shards, now.mono)
-    }
-
-    /// If a log's question waits for its turn, that comes with the answers to others: it needs no timer soon.
-    pub(in crate::shard) fn wait_for_turn(&mut self, no: SessionNo, log: Claim, now: Now) {
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        if self.pulls.is_waiting(&(session.client.clone(), log))
-            && let Some(state) = session.moving.fragment_mut(log)
-        {
-            state.import.put_off(now.mono);
-        }
-    }
-
-    /// An answer came: others are asked for.
-    pub(in crate::shard) fn answered(
-        &mut self,
-        answer: Answer,
-        client: ClientKey,
-        log: Claim,
-        now: Now,
-    ) {
-        self.pulls.end(answer.0, &(client, log));
-        let shards = usize::from(self.config.count);
-        while let Some((kind, (client, log))) = self.pulls.next(log.node, shards) {
-            // It may have gone elsewhere meanwhile, or have asked by itself.
-            let Some(no) = self.open_of(&client) else { continue };
-            let Some(session) = self.sessions.get_mut(&no) else { continue };
-            let Some(state) = session.moving.fragment_mut(log) else { continue };
-            if state.import.is_asking() == (kind == Kind::Header) {
-                let actions = state.import.handle_peer_up(now.mono);
-                self.act(no, log, actions, now);
-                self.arm(no);
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -236,33 +178,33 @@ mod tests {
 
     #[test]
     fn a_node_is_asked_for_a_few_and_for_the_next_when_one_came() {
-        let mut pulls = Pulls::default();
-        let part = |pulls: &mut Pulls, pull, at| pulls.begin(Kind::Part, pull, true, SHARDS, at);
+        let mut pulls = PullWindow::new(SHARDS);
+        let part = |pulls: &mut PullWindow, pull, at| pulls.begin(Kind::Part, pull, true, at);
         let begun = [1, 2, 3, 4, 3, 1].map(|no| part(&mut pulls, pull(no), AT));
         assert_eq!(begun, [true, true, false, false, false, true]);
         let there = (pull(9).0, Claim { epoch: 1, node: NodeKey(2) });
         assert!(part(&mut pulls, there, AT), "another node has room");
-        assert!(pulls.begin(Kind::Rest, pull(8), true, SHARDS, AT), "and so has another kind");
-        assert_eq!(pulls.next(HERE, SHARDS), None);
-        pulls.end(&[Kind::Part], &pull(2));
-        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Part, pull(3))));
+        assert!(pulls.begin(Kind::Rest, pull(8), true, AT), "and so has another kind");
+        assert_eq!(pulls.next(HERE), None);
+        pulls.end(Answer(&[Kind::Part]), &pull(2));
+        assert_eq!(pulls.next(HERE), Some((Kind::Part, pull(3))));
         assert!(part(&mut pulls, pull(3), AT));
         // Nobody answers: they are not waited for.
         assert!(!part(&mut pulls, pull(5), AT + PULL_MAX - Duration::from_millis(1)));
         assert!(part(&mut pulls, pull(5), AT + PULL_MAX));
-        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Part, pull(4))));
+        assert_eq!(pulls.next(HERE), Some((Kind::Part, pull(4))));
     }
 
     #[test]
     fn headers_wait_for_parts_and_those_of_clients_that_are_here_come_first() {
-        let mut pulls = Pulls::default();
-        (0..10).for_each(|no| _ = pulls.begin(Kind::Part, pull(no), true, SHARDS, AT));
-        assert!(!pulls.begin(Kind::Header, pull(20), false, SHARDS, AT));
-        assert!(!pulls.begin(Kind::Header, pull(21), true, SHARDS, AT));
-        pulls.end(&[Kind::Part], &pull(0));
-        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Part, pull(2))));
-        assert!(pulls.begin(Kind::Part, pull(2), true, SHARDS, AT));
-        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Header, pull(21))));
-        assert_eq!(pulls.next(HERE, SHARDS), Some((Kind::Header, pull(20))));
+        let mut pulls = PullWindow::new(SHARDS);
+        (0..10).for_each(|no| _ = pulls.begin(Kind::Part, pull(no), true, AT));
+        assert!(!pulls.begin(Kind::Header, pull(20), false, AT));
+        assert!(!pulls.begin(Kind::Header, pull(21), true, AT));
+        pulls.end(Answer(&[Kind::Part]), &pull(0));
+        assert_eq!(pulls.next(HERE), Some((Kind::Part, pull(2))));
+        assert!(pulls.begin(Kind::Part, pull(2), true, AT));
+        assert_eq!(pulls.next(HERE), Some((Kind::Header, pull(21))));
+        assert_eq!(pulls.next(HERE), Some((Kind::Header, pull(20))));
     }
 }

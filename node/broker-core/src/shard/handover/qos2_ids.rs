@@ -133,7 +133,7 @@ impl Shard {
             received.add_to(session, &mut turn.batch);
             // A session that never left this node has its ids here.
             let is_a_log =
-                |log: &Claim| went_on || sealed.contains_key(&(session.client.clone(), *log));
+                |log: &Claim| went_on || sealed.contains(&(session.client.clone(), *log));
             let earlier = received.awaited().filter(|log| *log < decides && is_a_log(log));
             let moves = session.moving.change();
             match earlier.and_then(|log| moves.fragments.get_mut(&log)) {

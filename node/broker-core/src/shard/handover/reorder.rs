@@ -446,7 +446,7 @@ impl Shard {
         let mut own = session.moving.fragments.keys().filter(|log| log.node == here);
         let is_imported = own.all(|log| {
             let log = self.sealed.get(&(session.client.clone(), *log));
-            log.and_then(|log| self.sessions.get(log)).is_none_or(|log| log.outbound.is_empty())
+            log.and_then(|log| self.sessions.get(&log)).is_none_or(|log| log.outbound.is_empty())
         });
         let is_quiet = |log: Claim, state: &Fragment| match log.node == here {
             true => is_imported,

@@ -67,7 +67,7 @@ impl Shard {
         let open = self.found(client, now);
         let log = (client.clone(), fragment);
         // What was gathered here may be named later than the session that is open here.
-        let is_unknown = !self.sealed.contains_key(&log) && !self.gathering.is_storing(&log);
+        let is_unknown = !self.sealed.contains(&log) && !self.gathering.is_storing(&log);
         if fragment.node == self.config.node
             && is_unknown
             && let Some(session) = open.and_then(|no| self.sessions.get_mut(&no))
@@ -83,7 +83,7 @@ impl Shard {
             // A claim is later than every log that it is for.
             return self.seal(no, from, claim, now);
         }
-        let Some(no) = self.sealed.get(&log).copied() else {
+        let Some(no) = self.sealed.get(&log) else {
             // A log that another has taken over whole is over, though whoever asks has not heard so.
             let given = self.pointers.get(client).is_some_and(|to| to > fragment);
             let refusal = match self.pointer_beyond(client, fragment, claim) {
@@ -101,9 +101,8 @@ impl Shard {
     /// Whether a later log of this node has all that `log` had: the session was claimed anew without having
     /// left, or has imported it.
     fn went_on_here(&self, client: &ClientKey, log: Claim) -> bool {
-        let later =
-            self.sealed.range((client.clone(), log)..).take_while(|((of, _), _)| of == client);
-        later.filter_map(|(_, no)| self.sessions.get(no)).any(|session| {
+        let later = self.sealed.of_client(client, log);
+        later.filter_map(|no| self.sessions.get(&no)).any(|session| {
             let state = session.entry.as_ref().and_then(|entry| entry.fragments.get(&log));
             state == Some(&FragmentState::Drained) && !session.moving.fragments.contains_key(&log)
         })
@@ -258,7 +257,7 @@ impl Shard {
         let HandoverFrame { client, fragment, claim, .. } = frame;
         let Some(no) = self.sealed_for(&client, fragment, claim) else {
             let refusal = match self.sealed.get(&(client.clone(), fragment)) {
-                Some(no) => self.refusal_for(*no, claim),
+                Some(no) => self.refusal_for(no, claim),
                 None => Refusal::Unknown,
             };
             return self.refuse_handover(from, &client, fragment, claim, refusal);
@@ -470,7 +469,7 @@ impl Shard {
         fragment: Claim,
         claim: Claim,
     ) -> Option<SessionNo> {
-        let no = *self.sealed.get(&(client.clone(), fragment))?;
+        let no = self.sealed.get(&(client.clone(), fragment))?;
         match &self.sessions.get(&no)?.ownership {
             Ownership::Sealed(sealed) if sealed.to == claim => Some(no),
             Ownership::Sealed(_) | Ownership::Open => None,

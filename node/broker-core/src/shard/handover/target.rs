@@ -18,12 +18,10 @@ use crate::ledger::{DropReason, Opened, Settled};
 use crate::router::parts::FilterParts;
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo, Side};
-use crate::shard::handover::pull_window::Answer;
 use crate::shard::handover::state::{Fragment, Homes, Pace};
 use crate::shard::registry::lookup::LogThatWaits;
 use crate::shard::registry::update::merge_entry;
 use crate::shard::session::Session;
-use crate::shard::session::takeover::Taker;
 use crate::shard::turn::Effect;
 
 /// How long after the last import a message that comes by a second way is still recognised,
@@ -35,70 +33,22 @@ pub(in crate::shard) const SEEN_BEYOND_LINGER: Duration = Duration::from_secs(10
 pub(in crate::shard) const FRAGMENTS_PATIENT: usize = verge_mesh_proto::ENTRY_FRAGMENTS_MAX / 2;
 
 impl Shard {
-    /// A handover frame from another node, or from this one.
-    pub(in crate::shard) fn handle_handover(&mut self, from: NodeKey, bytes: &[u8], now: Now) {
-        let frame = match HandoverFrame::decode(bytes) {
-            Ok(frame) => frame,
-            Err(error) => {
-                self.shared.counters.bad_frame(1);
-                return tracing::warn!(peer = %from, %error, "a handover frame was not understood");
-            }
+    /// Notes whether the source is closing a log segment, and says whether its import may end.
+    ///
+    /// It may not while the segment's QoS 2 packet ids can still be needed, here or at the next owner.
+    pub(in crate::shard) fn may_close_import(
+        &mut self,
+        client: &ClientKey,
+        fragment: Claim,
+        closing: bool,
+    ) -> bool {
+        let session = self.open_of(client).and_then(|no| self.sessions.get_mut(&no));
+        let is_unserved = session.as_ref().is_some_and(|it| it.moving.claiming.is_some());
+        let Some(state) = session.and_then(|it| it.moving.fragment_mut(fragment)) else {
+            return true;
         };
-        tracing::trace!(peer = %from, ?frame, "handover");
-        let HandoverFrame { client, fragment, claim, body } = frame;
-        let answered = Answer::of(&body).map(|answer| (answer, client.clone()));
-        match body {
-            Body::Takeover if self.is_served_under(&client, fragment) => {
-                self.take_when_heard(&client, Taker::Claim { from, fragment, claim }, now);
-            }
-            Body::Takeover => self.handle_takeover(from, &client, fragment, claim, now),
-            Body::Pull { after } => {
-                let body = Body::Pull { after };
-                let frame = HandoverFrame { client, fragment, claim, body };
-                self.handle_pull(from, frame, after, now);
-            }
-            Body::Routed { head, patient } => {
-                self.handle_routed(&client, fragment, claim, (head, patient), now);
-            }
-            Body::Drained => self.handle_drained(&client, fragment, claim, now),
-            Body::Copy { wants, taken } => {
-                let frame = HandoverFrame { client, fragment, claim, body: Body::Takeover };
-                self.handle_copy_asked(from, frame, (wants, taken), now);
-            }
-            Body::Copied { taken } => self.copy_found(from, &client, (fragment, claim), taken),
-            Body::Sealed(header) => {
-                self.learn_gathered(&client, (header.fragment, claim), now);
-                // The giver names the log it has, whatever was asked for.
-                self.import(&client, header.fragment, claim, now, |import| {
-                    import.handle_sealed(header)
-                });
-            }
-            Body::Refused(refusal)
-                if self.log_refused(&client, (fragment, claim), refusal, now) => {}
-            // Who refuses to claim has no claim to name.
-            Body::Refused(_) if claim == Claim::default() => {
-                self.offer_refused(from, &client, now);
-            }
-            Body::Offer(offer) => self.handle_offer(from, client, fragment, offer, now),
-            Body::Refused(refusal) => self.handle_refused(&client, (fragment, claim), refusal, now),
-            Body::Entries { after, entries, more, closed, closing } => {
-                let session = self.open_of(&client).and_then(|no| self.sessions.get_mut(&no));
-                let is_unserved = session.as_ref().is_some_and(|it| it.moving.claiming.is_some());
-                let mut closed = closed;
-                if let Some(state) = session.and_then(|it| it.moving.fragment_mut(fragment)) {
-                    state.closing = closing;
-                    // Its packet ids may yet decide, here or at the next owner: so it does not end.
-                    closed &= !(is_unserved && state.received.is_some());
-                }
-                self.import(&client, fragment, claim, now, |import| {
-                    import.handle_entries(after, entries, more, closed, now.mono)
-                });
-            }
-            Body::Nudge => self.handle_nudge(from, &client, fragment, claim, now),
-        }
-        if let Some((answer, client)) = answered {
-            self.answered(answer, client, fragment, now);
-        }
+        state.closing = closing;
+        !(is_unserved && state.received.is_some())
     }
 
     /// A log is not given for a claim.
@@ -160,7 +110,7 @@ impl Shard {
     }
 
     /// Lets an answer reach the import it is for, if that still goes on under the same claim.
-    fn import(
+    pub(in crate::shard) fn import(
         &mut self,
         client: &ClientKey,
         fragment: Claim,
@@ -179,7 +129,7 @@ impl Shard {
     }
 
     /// A log of a session that is, or was, ours waits to be pulled.
-    fn handle_nudge(
+    pub(in crate::shard) fn handle_nudge(
         &mut self,
         from: NodeKey,
         client: &ClientKey,

@@ -22,6 +22,7 @@ use crate::shard::api::SessionNo;
 use crate::shard::offline::client_filter::Known;
 use crate::shard::offline::queue_summary::Slots;
 use crate::shard::turn::Effect;
+use crate::shard::turn::deadline::Due;
 use crate::shard::{Shard, Timer};
 
 /// Sessions that leave in one turn, at most: each is some microseconds' work.
@@ -51,7 +52,7 @@ pub(in crate::shard) struct Parking {
     /// Sessions without connection, by when they may leave. Each is there once.
     list: VecDeque<(Millis, SessionNo)>,
     /// When the first of them is looked at.
-    armed: Option<Millis>,
+    armed: Due,
     /// Sessions that ended whose rows can be read still. Bounded by the batches under way; those whose
     /// deletion failed stay, for as long as the disk takes nothing.
     gone: FxHashSet<SessionNo>,
@@ -66,6 +67,11 @@ pub(in crate::shard) struct Parking {
 }
 
 impl Parking {
+    /// Summaries of the queues of sessions that are not in memory.
+    pub(in crate::shard) fn slots(&self) -> &Slots {
+        &self.slots
+    }
+
     /// Whether a session has ended.
     pub(in crate::shard) fn is_gone(&self, no: SessionNo) -> bool {
         self.gone.contains(&no)
@@ -129,7 +135,7 @@ impl Shard {
 
     /// Looks at those that were without a connection for long enough.
     pub(in crate::shard) fn leave_timeout(&mut self, now: Now) {
-        self.parking.armed = None;
+        self.parking.armed = Due::NEVER;
         let mut leaving = Vec::new();
         for _ in 0..LEAVING_AT_ONCE {
             let Some((due, no)) = self.parking.list.front().copied() else { break };
@@ -196,9 +202,7 @@ impl Shard {
         let Some(session) = self.sessions.remove(&no) else { return };
         self.open.remove(&session.client, no);
         self.late.remove(&no);
-        if let Some(armed) = session.armed.at() {
-            self.timers.remove(&(armed, Timer::Session(no)));
-        }
+        self.timers.cancel(session.armed, Timer::Session(no));
         if !session.outbound.is_empty() {
             let life = self.shared.first_queue_seq();
             self.parking.slots.insert(no, &session.outbound.waiting(), life);
@@ -231,12 +235,6 @@ impl Shard {
 
     fn arm_leaving(&mut self) {
         let Some((due, _)) = self.parking.list.front().copied() else { return };
-        if self.parking.armed.is_some_and(|armed| armed <= due) {
-            return;
-        }
-        if let Some(armed) = self.parking.armed.replace(due) {
-            self.timers.remove(&(armed, Timer::Leave));
-        }
-        self.timers.insert((due, Timer::Leave));
+        self.timers.rearm(&mut self.parking.armed, due, Timer::Leave);
     }
 }

@@ -1,32 +1,25 @@
-//! What earlier lives of the node owed to sessions that nobody touches is counted, so that the books
-//! are whole some time after a start.
+//! Rebuilds the ledger after a restart by scanning offline sessions' queues in the background.
 //!
 //! ```text
 //!   queue rows:   no 3 │ no 3 │ no 3 │ no 4 │ no 7 │ no 7 …
 //!                 ╰── a page, every 10 ms ──╯
 //!                   ▼                   ▼
-//!              slot of no 3        in memory: counted when it came there
+//!            summary of no 3       in memory: counted when it was loaded
 //! ```
 //!
-//! Each session gets the [slot](crate::shard::offline::queue_summary) it had before the restart. So it is known again, without
-//! a message for it, that a queue is full, and when its oldest message is too old. A session that is
-//! touched before its turn is counted then. Rows of a session that is none any more
-//! [are swept](crate::shard::queue::cleanup).
-
-use std::sync::Arc;
-use std::time::Duration;
+//! Each session gets back its [queue summary](crate::shard::offline::queue_summary), so the shard knows
+//! again whether its queue is full and when its oldest message expires. Rows without a session are
+//! [swept](crate::shard::queue::cleanup). [`background`](crate::shard::offline::background) drives the scan.
 
 use bytes::Bytes;
-use verge_model::{Now, UnixMillis};
+use verge_model::UnixMillis;
 use verge_mqtt_proto::session::Waiting;
+use verge_storage::KeyRange;
 use verge_storage::key::{LANE_OWN, QueueKey};
 use verge_storage::record::{Held, QueueRecord, Record as _};
-use verge_storage::{Family, Key as _, KeyRange, StoreError};
 
-use crate::shard::Shard;
 use crate::shard::api::SessionNo;
 use crate::shard::offline::load::place_of;
-use crate::shard::offline::scan::{EVERY, NEXT_PAGE};
 
 /// Rows read at once, some hundred microseconds' work. A hundred pages a second are a million
 /// messages in less than a minute, for a twentieth of a core.
@@ -34,7 +27,7 @@ pub(in crate::shard) const ROWS_AT_ONCE: usize = 256;
 
 /// How far a shard has counted.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Recount {
+pub(in crate::shard) struct LedgerScan {
     /// Rows from here on are not counted; `None`: all are.
     from: Option<Bytes>,
     /// The session whose rows are being read.
@@ -43,17 +36,17 @@ pub(in crate::shard) struct Recount {
 
 /// A session whose rows are being read.
 #[derive(Debug)]
-struct Counting {
-    no: SessionNo,
+pub(super) struct Counting {
+    pub(super) no: SessionNo,
     /// What was read of it; `None`: it is counted elsewhere.
-    places: Option<Vec<Waiting>>,
+    pub(super) places: Option<Vec<Waiting>>,
     /// When the mesh accepted the oldest.
-    since: UnixMillis,
+    pub(super) since: UnixMillis,
     /// When the first expires of those that stand in rows of their own.
-    expires: Option<UnixMillis>,
+    pub(super) expires: Option<UnixMillis>,
 }
 
-impl Recount {
+impl LedgerScan {
     /// Whether what earlier lives owed to a session is counted, or was not there.
     pub(in crate::shard) fn has_passed(&self, no: SessionNo) -> bool {
         match (&self.from, &self.of) {
@@ -69,82 +62,60 @@ impl Recount {
             of.places = None;
         }
     }
-}
 
-impl Shard {
-    /// Begins with the first row.
-    pub(in crate::shard) fn begin_recount(&mut self) {
-        self.recount.from = Some(Bytes::new());
-        self.shared.parked.begin_count();
+    /// Starts with the first row.
+    pub(super) fn start(&mut self) {
+        self.from = Some(Bytes::new());
     }
 
-    /// Counts a page; returns how soon there is more to do.
-    pub(in crate::shard) fn recount(&mut self, now: Now) -> Result<Option<Duration>, StoreError> {
-        let Some(start) = self.recount.from.clone() else { return Ok(None) };
-        // What is settled while nothing can be written has its rows still.
-        if self.shared.storage.is_refusing() {
-            return Ok(Some(EVERY));
+    /// The rows that are not counted yet; `None` once the scan is complete.
+    pub(super) fn remaining(&self) -> Option<KeyRange> {
+        self.from.clone().map(|start| KeyRange { start, end: None })
+    }
+
+    /// Whether the rows of this session are being read.
+    pub(super) fn is_at(&self, no: SessionNo) -> bool {
+        self.of.as_ref().is_some_and(|of| of.no == no)
+    }
+
+    /// Sets where the next page begins.
+    pub(super) fn seek(&mut self, from: Bytes) {
+        self.from = Some(from);
+    }
+
+    /// Begins with the rows of a session, which are skipped unless it `is_counted_here`.
+    pub(super) fn begin_session(&mut self, no: SessionNo, is_counted_here: bool, now: UnixMillis) {
+        let places = is_counted_here.then(Vec::new);
+        self.of = Some(Counting { no, places, since: now, expires: None });
+    }
+
+    /// Counts a row of the current session, unless this incarnation wrote it: from `first_seq` on.
+    pub(super) fn count(&mut self, key: QueueKey, value: &[u8], first_seq: u64) {
+        let Some(Counting { places: Some(places), since, expires, .. }) = &mut self.of else {
+            return;
+        };
+        // A damaged row is reported when it is to be delivered.
+        if let Ok(row) = QueueRecord::decode(value)
+            && (key.lane != LANE_OWN || key.seq < first_seq)
+        {
+            *since = since_of(key, &row).min(*since);
+            *expires = (*expires).into_iter().chain(expiry_of(&row)).min();
+            places.push(place_of(key, &row));
         }
-        let shared = Arc::clone(&self.shared);
-        let range = KeyRange { start, end: None };
-        let page = shared.store().scan(Family::Queue, &range, ROWS_AT_ONCE)?;
-        for (bytes, value) in page.rows {
-            let Ok(key) = QueueKey::decode(&bytes) else { continue };
-            let no = SessionNo(key.session_no);
-            if self.recount.of.as_ref().is_none_or(|of| of.no != no) {
-                self.close_count(now);
-                // If it cannot be read now, it is begun with again.
-                self.recount.from = Some(QueueKey::of(no.0).start);
-                let places = (self.is_uncounted(no) && self.rests_here(no)?).then(Vec::new);
-                if places.is_none() && self.is_left_over(no)? {
-                    self.recount.from = Some(self.sweep(no, bytes)?);
-                    return Ok(Some(NEXT_PAGE));
-                }
-                self.recount.of = Some(Counting { no, places, since: now.wall, expires: None });
-            }
-            let Some(Counting { places: Some(places), since, expires, .. }) = &mut self.recount.of
-            else {
-                continue;
-            };
-            let is_earlier = key.lane != LANE_OWN || key.seq < shared.first_queue_seq();
-            // A row that is none is reported when it is to be delivered.
-            if let Ok(row) = QueueRecord::decode(&value)
-                && is_earlier
-            {
-                *since = since_of(key, &row).min(*since);
-                *expires = (*expires).into_iter().chain(expiry_of(&row)).min();
-                places.push(place_of(key, &row));
-            }
-        }
-        self.recount.from = page.rest.map(|rest| match &self.recount.of {
+    }
+
+    /// Ends the current session, and returns its count.
+    pub(super) fn end_session(&mut self) -> Option<Counting> {
+        self.of.take()
+    }
+
+    /// A page is counted, and `rest` follows it. Returns whether there are more pages.
+    pub(super) fn end_page(&mut self, rest: Option<KeyRange>) -> bool {
+        self.from = rest.map(|rest| match &self.of {
             Some(Counting { no, places: None, .. }) => rest.start.max(QueueKey::of(no.0 + 1).start),
             Some(_) | None => rest.start,
         });
-        if self.recount.from.is_some() {
-            return Ok(Some(NEXT_PAGE));
-        }
-        self.close_count(now);
-        shared.parked.end_count();
-        Ok(None)
-    }
-
-    /// The rows of a session were read.
-    fn close_count(&mut self, now: Now) {
-        let of = self.recount.of.take();
-        let Some(Counting { no, places: Some(places), since, expires }) = of else { return };
-        let is_noted = self.parking.slots.has(no);
-        if (is_noted || !places.is_empty()) && self.is_uncounted(no) {
-            self.note_recovered(no, &places);
-            self.ages_since(no, since, expires, now);
-            self.note_full_away(no, now);
-        }
-    }
-
-    /// Whether what earlier lives owed to a session is not known.
-    fn is_uncounted(&self, no: SessionNo) -> bool {
-        let slots = &self.parking.slots;
-        let known = self.sessions.contains_key(&no) || slots.has(no) && !slots.is_uncounted(no);
-        !known && !self.parking.is_gone(no)
+        self.from.is_some()
     }
 }
 
@@ -162,5 +133,23 @@ fn expiry_of(row: &QueueRecord) -> Option<UnixMillis> {
     match &row.held {
         Held::Here(message) => message.expires_at,
         Held::Row { .. } => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_remaining_rows_of_a_loaded_session_are_skipped() {
+        let mut scan = LedgerScan::default();
+        scan.start();
+        scan.begin_session(SessionNo(3), true, UnixMillis(0));
+        assert!(!scan.has_passed(SessionNo(3)));
+        scan.touched(SessionNo(3));
+        assert!(scan.end_page(Some(QueueKey::of(3))));
+        assert_eq!(scan.remaining().unwrap().start, QueueKey::of(4).start);
+        assert!(scan.has_passed(SessionNo(3)) && !scan.has_passed(SessionNo(4)));
+        assert!(!scan.end_page(None) && scan.has_passed(SessionNo(4)));
     }
 }

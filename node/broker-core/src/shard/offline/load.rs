@@ -37,6 +37,7 @@ use crate::shard::handover::state::Fragment;
 use crate::shard::handover::target::SEEN_BEYOND_LINGER;
 use crate::shard::offline::preload::Ahead;
 use crate::shard::offline::queue_summary::Noted;
+use crate::shard::queue::cleanup::delete_row;
 use crate::shard::queue::paging::{Unreadable, stored_entry};
 use crate::shard::registry::update::Replica;
 use crate::shard::session::records::Stored;
@@ -265,6 +266,27 @@ pub(in crate::shard) fn damaged(error: &dyn std::fmt::Display, bad: &mut u64) {
 }
 
 impl Shard {
+    /// Deletes the queue of a session that is not in memory: what earlier lives left in it, and what
+    /// is noted of it. What is under way to it ends when it comes.
+    pub(in crate::shard) fn discard_queue(&mut self, no: SessionNo) -> Result<(), StoreError> {
+        let shared = Arc::clone(&self.shared);
+        let (store, mut bad, mut rows) = (shared.store(), 0, Vec::new());
+        for row in store.rows::<QueueKey>(queue_before(no.0, shared.first_queue_seq())) {
+            rows.extend(readable(row, &mut bad)?);
+        }
+        for place in self.parking.slots().noted(no, shared.first_queue_seq()) {
+            let key = QueueKey { session_no: no.0, lane: place.order.lane, seq: place.order.seq };
+            let record = readable(store.queued(key), &mut bad)?.flatten();
+            rows.extend(record.map(|record| (key, record)));
+        }
+        shared.parked.add(Counted::Damaged, bad);
+        // Not before all is read: who tries again must not release a message twice.
+        for (key, record) in &rows {
+            delete_row(*key, Some(record), &mut self.turn.batch);
+        }
+        Ok(())
+    }
+
     /// The session this node owns for a client, if any, in memory.
     ///
     /// # Errors
@@ -380,7 +402,7 @@ impl Shard {
         let RestoredSession { no, record, subscriptions, on_streams, queue, sent, .. } = restored;
         let RestoredSession { received, received_on_streams, seen, unreadable, .. } = restored;
         let no = SessionNo(no);
-        self.recount.touched(no);
+        self.ledger_scan.touched(no);
         let mut session = Session::new(
             no,
             record.client.clone(),
@@ -505,7 +527,7 @@ impl Shard {
         self.tell_will(no);
         self.may_leave_later(no, now);
         if owes {
-            self.ages_soon(no, now);
+            self.watch_expiry(no, now);
         }
         self.arm(no);
         no

@@ -291,7 +291,7 @@ impl Shard {
                 return Ok(false);
             }
             self.count_owed(no)?;
-            self.ages_soon(no, now);
+            self.watch_expiry(no, now);
         }
         let place = Waiting {
             class: delivery.message.class,
@@ -304,7 +304,7 @@ impl Shard {
         if taken {
             self.tally.accepted(place.class);
             self.note_full_away(no, now);
-            self.ages_from_now(no, delivery.message.expires_at, now);
+            self.expiry.watch(no, now.wall, delivery.message.expires_at, now, &mut self.timers);
         }
         Ok(taken)
     }
@@ -312,7 +312,7 @@ impl Shard {
     /// Makes the slot of a session that nobody heard of since the start.
     fn count_owed(&mut self, no: SessionNo) -> Result<(), StoreError> {
         let mut queue = Ahead::none(no.0, self.shared.first_queue_seq());
-        let is_counted = self.recount.has_passed(no);
+        let is_counted = self.ledger_scan.has_passed(no);
         let mut bad = 0;
         loop {
             queue.read_page(self.shared.store(), COUNTED_AT_ONCE, &mut bad)?;

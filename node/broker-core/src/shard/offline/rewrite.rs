@@ -1,121 +1,77 @@
-//! What sessions in memory have is written again after a batch that was not stored.
+//! Schedules the rewrite of sessions after a failed batch.
 //!
-//! A disk that takes nothing for a while, since it is full say, leaves memory ahead of it: a subscription, a
-//! received packet id, or messages of an older log are here and have no rows. Should the node end before
-//! they change again, they would be lost, though clients and nodes were told of them meanwhile. So every
-//! session that was in memory at that time is written whole, little by little, and until that is stored
-//! none of them leaves memory.
+//! While the disk refuses writes, sessions in memory can hold state that has no rows: a
+//! subscription, a received packet id, imported messages. A crash would lose that state although
+//! clients and peers were told of it. So every session that was in memory during a failure is
+//! written again, a few at a time, and is not evicted until that is stored.
+//! [`resync`](crate::shard::offline::resync) writes the rows.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use verge_model::{Millis, Now};
-use verge_mqtt_proto::TopicFilter;
-use verge_mqtt_proto::session::{InflightState, OrderKey, Stored};
+use verge_model::Millis;
 
-use crate::debts;
 use crate::shard::api::SessionNo;
-use crate::shard::turn::Effect;
-use crate::shard::{Shard, Timer};
+use crate::shard::turn::deadline::Due;
+use crate::shard::turn::timers::{Timer, Timers};
 
-/// How long after a failure: the disk may take nothing for a while, and what ends goes first.
-const RESTATED_AFTER: Duration = Duration::from_secs(1);
+/// The pause after a failure. It lets deletions free disk space first.
+const AFTER_FAILURE: Duration = Duration::from_secs(1);
 
-/// How soon the next ones are written.
-const NEXT: Duration = Duration::from_millis(10);
+/// The pause between two chunks.
+const BETWEEN_CHUNKS: Duration = Duration::from_millis(10);
 
-/// Sessions written in one turn; each is some microseconds' work, and as much again for each message in
-/// memory.
-const RESTATED_AT_ONCE: usize = 32;
+/// Sessions in a chunk. Each takes some microseconds, and as much again per message in memory.
+const CHUNK: usize = 32;
 
 /// Sessions that are to be written again.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Restate {
+pub(in crate::shard) struct Rewrite {
     left: VecDeque<SessionNo>,
-    due: Option<Millis>,
+    armed: Due,
 }
 
-impl Shard {
-    /// A batch was not stored.
-    pub(in crate::shard) fn restate_later(&mut self, now: Now) {
-        self.restate.left.clear();
-        self.arm_restating(now.mono + RESTATED_AFTER);
+impl Rewrite {
+    /// A batch failed: starts over after a pause.
+    pub(in crate::shard) fn restart(&mut self, now: Millis, timers: &mut Timers) {
+        self.left.clear();
+        timers.cancel(std::mem::take(&mut self.armed), Timer::Restate);
+        timers.rearm(&mut self.armed, now + AFTER_FAILURE, Timer::Restate);
     }
 
-    fn arm_restating(&mut self, due: Millis) {
-        if let Some(before) = self.restate.due.replace(due) {
-            self.timers.remove(&(before, Timer::Restate));
+    /// The timer fired: returns the next sessions to write. A new pass takes them from `stale`.
+    pub(in crate::shard) fn next_chunk(
+        &mut self,
+        stale: impl Iterator<Item = SessionNo>,
+        now: Millis,
+        timers: &mut Timers,
+    ) -> Vec<SessionNo> {
+        self.armed = Due::NEVER;
+        if self.left.is_empty() {
+            self.left = stale.collect();
         }
-        self.timers.insert((due, Timer::Restate));
+        let chunk = self.left.drain(..self.left.len().min(CHUNK)).collect();
+        if !self.left.is_empty() {
+            timers.rearm(&mut self.armed, now + BETWEEN_CHUNKS, Timer::Restate);
+        }
+        chunk
     }
+}
 
-    /// Writes some of them.
-    pub(in crate::shard) fn restate_timeout(&mut self, now: Now) {
-        self.restate.due = None;
-        let failures = self.parking.failures();
-        if self.restate.left.is_empty() {
-            let unsure =
-                self.sessions.values().filter(|session| session.leave.failures != failures);
-            self.restate.left = unsure.map(|session| session.no).collect();
-        }
-        let count = self.restate.left.len().min(RESTATED_AT_ONCE);
-        let some: Vec<SessionNo> = self.restate.left.drain(..count).collect();
-        if some.is_empty() {
-            return;
-        }
-        some.iter().for_each(|no| self.restate(*no, now));
-        self.turn.promise(self.config.promise);
-        self.turn.when_durable(Effect::Restated { sessions: some, failures });
-        if !self.restate.left.is_empty() {
-            self.arm_restating(now.mono + NEXT);
-        }
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    /// These are stored whole, unless another batch failed meanwhile.
-    pub(in crate::shard) fn restated(&mut self, sessions: &[SessionNo], failures: u16) {
-        if failures != self.parking.failures() {
-            return;
-        }
-        for no in sessions {
-            if let Some(session) = self.sessions.get_mut(no) {
-                session.leave.failures = failures;
-            }
-        }
-    }
-
-    fn restate(&mut self, no: SessionNo, now: Now) {
-        let Some(session) = self.sessions.get_mut(&no).filter(|session| session.is_durable())
-        else {
-            return;
-        };
-        session.forget_rows();
-        let is_told_of = session.entry.is_some() && !session.is_sealed();
-        if !is_told_of {
-            self.turn.put_session(session);
-        }
-        let batch = &mut self.turn.batch;
-        batch.delete_received_of(no.0);
-        session.inbound.iter().for_each(|id| batch.put_received(no.0, id.get()));
-        for id in session.received_on_streams() {
-            batch.put_received_on_stream(no.0, id.get());
-        }
-        session.put_all_seen(now.wall, batch);
-        for (entry, sent) in session.outbound.after(OrderKey::default()) {
-            // What several are owed was stored with them, or was not handed out.
-            if entry.stored != Stored::Whole {
-                continue;
-            }
-            debts::put_entry(no, entry, now, batch);
-            if let Some((id, state)) = sent.filter(|_| entry.marked) {
-                debts::put_inflight(no, entry, id, state == InflightState::Released, batch);
-            }
-        }
-        let filters: Vec<TopicFilter> = session.filters().into_iter().collect();
-        batch.delete_subscriptions_of(no.0);
-        filters.iter().for_each(|filter| self.store_subscription_row(no, filter));
-        if is_told_of {
-            // With its header.
-            self.put_registry(no);
-        }
+    #[test]
+    fn another_failure_starts_the_pass_again_after_a_pause() {
+        let (mut rewrite, mut timers) = (Rewrite::default(), Timers::default());
+        let stale = || (0..CHUNK as u64 + 1).map(SessionNo);
+        assert_eq!(rewrite.next_chunk(stale(), Millis(0), &mut timers).len(), CHUNK);
+        assert_eq!(timers.next_due(), Some(Millis(0) + BETWEEN_CHUNKS));
+        rewrite.restart(Millis(5), &mut timers);
+        let due = Millis(5) + AFTER_FAILURE;
+        assert_eq!(timers.next_due(), Some(due));
+        assert_eq!(rewrite.next_chunk(stale(), due, &mut timers)[0], SessionNo(0));
+        assert_eq!(rewrite.next_chunk(stale(), due, &mut timers), [SessionNo(CHUNK as u64)]);
     }
 }

@@ -1,284 +1,194 @@
-//! What is due for sessions that are not in memory.
+//! Cursors of the background scans over sessions that are only in the store.
 //!
-//! A shard reads the first rows of [`Family::Timer`](verge_storage::Family::Timer) when one is due,
-//! and about once a second, since the wall clock it goes by may leap. It takes sessions that are due into
-//! memory, where they expire or publish their Wills as any other. After a start it does the same, little by
-//! little, with those whose clients were connected when the node went down; in a mesh it tells the
-//! homes of all others what is stored of them, since a home may know a later owner; and it counts them, and then
-//! [what they are owed](crate::shard::offline::ledger_scan).
+//! | scan | reads | runs |
+//! |---|---|---|
+//! | due | timer rows up to now | when one is due, and every second because the wall clock can leap |
+//! | connected | sessions that were connected when the node stopped | once after a start |
+//! | unregistered | session headers, to update their registry replicas | once after a start, in a mesh |
+//! | clients | client names, for the [filter](crate::shard::offline::client_filter) and the count | once after a start |
 //!
-//! A leap forward of the wall clock is no time without a connection: what was written in this life before
-//! it is read as if it were written later. A leap back lets sessions end later by as much.
+//! [`background`](crate::shard::offline::background) acts on what they return.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use verge_model::{Incarnation, Millis, Now, UnixMillis};
+use verge_model::{ClientKey, Millis, Now, UnixMillis};
 use verge_storage::key::{OpenKey, SessionKey, TimerKey};
-use verge_storage::record::SessionState;
-use verge_storage::{Family, Key as _, KeyBuf, KeyRange, StoreError, StoreRows};
+use verge_storage::record::{OpenRecord, SessionRecord};
+use verge_storage::{
+    Family, Key as _, KeyBuf, KeyRange, Record as _, Store, StoreError, StoreRows,
+};
 
 use crate::parked::Counted;
-use crate::shard::api::{SessionNo, ShardIndex};
+use crate::shard::api::SessionNo;
 use crate::shard::offline::load::readable;
-use crate::shard::{Shard, Timer};
+use crate::shard::turn::deadline::Due;
+use crate::shard::turn::timers::{Timer, Timers};
+use crate::shared::NodeShared;
 
 /// Rows read at once: a page of a store's reader.
-const ROWS_AT_ONCE: usize = 256;
+pub(super) const ROWS_AT_ONCE: usize = 256;
 
-/// Sessions that are taken into memory at once, and as many while messages go through the node. To read one and to
-/// end it takes some 60 µs, and a fleet's may all expire in one second.
-const WOKEN_AT_ONCE: usize = 32;
-const WOKEN_BESIDE_OTHERS: usize = 8;
-
-/// How soon the next of them are.
-const NEXT_WOKEN: Duration = Duration::from_millis(1);
-
-/// Names read at once, to be counted.
+/// Client names read at once.
 const NAMES_AT_ONCE: usize = 1_024;
 
-/// How soon the next page is read, if there is more to do: clients come first.
-pub(in crate::shard) const NEXT_PAGE: Duration = Duration::from_millis(10);
+/// The pause before more due sessions are loaded.
+pub(super) const NEXT_LOAD: Duration = Duration::from_millis(1);
 
-/// How soon homes are told more of whom a shard has found them behind.
-const HOMES_BEHIND: Duration = Duration::from_millis(20);
+/// The pause between two pages of a scan after a start. Clients are served in between.
+pub(super) const NEXT_PAGE: Duration = Duration::from_millis(10);
 
-/// How often a shard looks at the clock and the first row, if nothing is due before.
-pub(in crate::shard) const EVERY: Duration = Duration::from_secs(1);
+/// The longest time between two looks at the clock and the first timer row.
+pub(super) const EVERY: Duration = Duration::from_secs(1);
 
-/// More than clocks are adjusted by while they are steered.
-const LEAP_MIN: Duration = Duration::from_secs(10);
+/// The first timer row that has a deadline.
+const FIRST_DUE: TimerKey = TimerKey { due: TimerKey::FIRST, session_no: 0 };
 
-/// Most leaps that are told apart; what leaps more often is no clock.
-const LEAPS_MAX: usize = 64;
-
-/// How far a shard has come.
+/// How far each scan has come. A cursor is the first row that was not handled.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Attend {
-    armed: Option<Millis>,
-    /// The first row that was not looked at.
-    next: Option<TimerKey>,
-    /// Of those who were connected when the node went down.
+pub(in crate::shard) struct Scan {
+    armed: Due,
+    due: Option<TimerKey>,
     connected: Option<TimerKey>,
-    /// The first session whose homes were not told.
-    untold: Option<u64>,
-    /// The first client that is not counted.
-    uncounted: Option<KeyRange>,
-    /// Before this no more is told or counted.
-    next_page: Millis,
-    /// The clocks when they were last compared.
-    seen: Option<Now>,
-    /// When the wall clock leapt in this life, and how far.
-    leaps: Vec<(UnixMillis, Duration)>,
+    unregistered: Option<u64>,
+    clients: Option<KeyRange>,
+    /// No page of the scans after a start is read before this.
+    paused_until: Millis,
 }
 
-impl Shard {
-    /// Begins with what an earlier life left.
-    pub(in crate::shard) fn begin_attending(&mut self, now: Now) {
-        self.note_clock(now);
-        self.attend.connected = Some(TimerKey { due: TimerKey::CONNECTED, session_no: 0 });
-        self.attend.untold = self.config.mesh.then_some(0);
-        self.attend.uncounted = Some(KeyRange::all());
-        self.parking.counted(&[], Some(KeyBuf::new()));
-        self.begin_recount();
-        self.arm_attending(now.mono);
+/// A page of session headers that earlier incarnations wrote.
+pub(super) struct Headers {
+    pub(super) rows: Vec<(SessionKey, SessionRecord)>,
+    /// Whether more may follow.
+    pub(super) is_full: bool,
+}
+
+/// A page of clients that have a stored session.
+pub(super) struct Clients {
+    pub(super) rows: Vec<(ClientKey, SessionNo)>,
+    /// The first key that is not read yet.
+    pub(super) rest: Option<KeyBuf>,
+}
+
+impl Scan {
+    /// Starts the scans that follow a start.
+    pub(super) fn start(&mut self, in_mesh: bool) {
+        self.connected = Some(TimerKey { due: TimerKey::CONNECTED, session_no: 0 });
+        self.unregistered = in_mesh.then_some(0);
+        self.clients = Some(KeyRange::all());
     }
 
-    /// Something about a session that is not in memory is due then.
-    pub(in crate::shard) fn attend_by(&mut self, due: UnixMillis, now: Now) {
-        self.arm_attending(now.mono + due.since(now.wall).min(EVERY));
+    /// Makes the scans run no later than `due`.
+    pub(super) fn run_by(&mut self, due: Millis, timers: &mut Timers) {
+        timers.rearm(&mut self.armed, due, Timer::Attend);
     }
 
-    /// Looks after the sessions that are not in memory.
-    pub(in crate::shard) fn attend_timeout(&mut self, now: Now) {
-        self.attend.armed = None;
-        self.note_clock(now);
-        match self.attend_all(now) {
-            Ok(Some(wait)) => self.arm_attending(now.mono + wait),
-            Ok(None) => {}
-            Err(error) => {
-                self.shared.parked.add(Counted::Unread, 1);
-                tracing::error!(%error, "sessions could not be looked after");
-                self.arm_attending(now.mono + EVERY);
-            }
-        }
+    /// The timer fired.
+    pub(super) fn disarm(&mut self) {
+        self.armed = Due::NEVER;
     }
 
-    /// Reads a page of each kind; returns how soon there is more to do.
-    fn attend_all(&mut self, now: Now) -> Result<Option<Duration>, StoreError> {
-        let connected = self.attend_connected(now)?.then_some(NEXT_WOKEN);
-        let is_time = self.attend.next_page <= now.mono;
-        if is_time && (self.tell_homes(now)? | self.count()?) {
-            self.attend.next_page = now.mono + NEXT_PAGE;
-        }
-        let next = self.attend_due(now)?.into_iter().chain(connected).min();
-        if connected.is_some() || now.mono < self.attend.next_page {
-            let page = Some(self.attend.next_page.since(now.mono)).filter(|wait| !wait.is_zero());
-            return Ok(next.into_iter().chain(page).min());
-        }
-        // Last of all: whoever was taken into memory meanwhile is counted there.
-        let recount = self.recount(now)?;
-        if recount == Some(NEXT_PAGE) {
-            self.attend.next_page = now.mono + NEXT_PAGE;
-        }
-        let untold = self.attend.untold.map(|_| HOMES_BEHIND);
-        Ok(next.into_iter().chain(recount).chain(untold).min())
+    /// A page was read: the next waits for [`NEXT_PAGE`].
+    pub(super) fn pause(&mut self, now: Millis) {
+        self.paused_until = now + NEXT_PAGE;
     }
 
-    /// Those who were connected are parked from now on.
-    fn attend_connected(&mut self, now: Now) -> Result<bool, StoreError> {
-        let Some(from) = self.attend.connected else { return Ok(false) };
-        self.attend.connected = self.attend_page(from, TimerKey::FIRST, now)?;
-        Ok(self.attend.connected.is_some())
+    /// What is left of the pause.
+    pub(super) fn paused_for(&self, now: Millis) -> Option<Duration> {
+        (now < self.paused_until).then(|| self.paused_until.since(now))
     }
 
-    /// Takes those into memory that are due; returns when the next are.
-    fn attend_due(&mut self, now: Now) -> Result<Option<Duration>, StoreError> {
-        let first = TimerKey { due: TimerKey::FIRST, session_no: 0 };
-        let from = self.attend.next.unwrap_or(first);
-        let to = TimerKey { due: UnixMillis(now.wall.0.saturating_add(1)), session_no: 0 };
-        // The clock went back, or the first rows are looked at again.
-        let from = if from > to { first } else { from };
-        let rest = self.attend_page(from, to.due, now)?;
-        self.attend.next = Some(rest.unwrap_or(to));
+    /// The timer rows of sessions that were connected when the node stopped: first key, and end.
+    pub(super) fn connected(&self) -> Option<(TimerKey, UnixMillis)> {
+        self.connected.map(|from| (from, TimerKey::FIRST))
+    }
+
+    /// Those rows are handled up to `rest`.
+    pub(super) fn advance_connected(&mut self, rest: Option<TimerKey>) {
+        self.connected = rest;
+    }
+
+    /// The timer rows that are due: first key, and end.
+    pub(super) fn due(&self, now: Now) -> (TimerKey, UnixMillis) {
+        let end = end_of_due(now);
+        // A cursor beyond the end means that the clock went back.
+        (self.due.filter(|from| *from <= end).unwrap_or(FIRST_DUE), end.due)
+    }
+
+    /// Those rows are handled up to `rest`. Returns how soon the next are due.
+    pub(super) fn advance_due(
+        &mut self,
+        rest: Option<TimerKey>,
+        store: &dyn Store,
+        now: Now,
+    ) -> Result<Option<Duration>, StoreError> {
+        self.due = Some(rest.unwrap_or(end_of_due(now)));
         if rest.is_some() {
-            return Ok(Some(NEXT_WOKEN));
+            return Ok(Some(NEXT_LOAD));
         }
-        let range = TimerKey::between(to, UnixMillis(u64::MAX));
-        let next = self.shared.store().scan(Family::Timer, &range, 1)?.rows;
+        let later = TimerKey::between(end_of_due(now), UnixMillis(u64::MAX));
+        let next = store.scan(Family::Timer, &later, 1)?.rows;
         let next = next.first().and_then(|(key, _)| TimerKey::decode(key).ok());
         Ok(next.map(|next| next.due.since(now.wall).clamp(Duration::from_millis(1), EVERY)))
     }
 
-    /// Takes those sessions of a page into memory that are this shard's; returns where the next page
-    /// begins.
-    fn attend_page(
-        &mut self,
-        from: TimerKey,
-        to: UnixMillis,
-        now: Now,
-    ) -> Result<Option<TimerKey>, StoreError> {
-        let (mut bad, mut page) = (0, Vec::new());
-        let shared = std::sync::Arc::clone(&self.shared);
-        for row in shared.store().timers(from, to).take(ROWS_AT_ONCE) {
-            page.extend(readable(row, &mut bad)?);
-        }
-        shared.parked.add(Counted::Damaged, bad);
-        let is_live = shared.liveness.is_live(now.mono);
-        let mut left = if is_live { WOKEN_BESIDE_OTHERS } else { WOKEN_AT_ONCE };
-        for (key, record) in &page {
-            let no = SessionNo(key.session_no);
-            let shard = ShardIndex::of_hash(record.client_hash, self.config.count);
-            if left == 0 || self.ahead.is_full() {
-                return Ok(Some(*key));
-            }
-            left -= usize::from(shard == self.config.index);
-            if shard == self.config.index && !self.wake_in_turn(no, now)? {
-                self.turn.batch.delete_timer(key.session_no, key.due);
-            }
-        }
-        let last = page.last().filter(|_| page.len() + bad as usize >= ROWS_AT_ONCE);
-        Ok(last.map(|(key, _)| TimerKey { session_no: key.session_no + 1, ..*key }))
+    /// Whether some sessions' registry replicas have not been updated since the start.
+    pub(super) fn has_unregistered(&self) -> bool {
+        self.unregistered.is_some()
     }
 
-    /// Tells the homes of sessions of earlier lives what is stored of them, as fast as they take it.
-    fn tell_homes(&mut self, now: Now) -> Result<bool, StoreError> {
-        let Some(from) = self.attend.untold else { return Ok(false) };
-        if !self.shared.may_tell_homes.load(Ordering::Relaxed) {
-            return Ok(false);
-        }
+    /// Reads the next headers of those sessions.
+    pub(super) fn unregistered(&self, shared: &NodeShared) -> Result<Option<Headers>, StoreError> {
+        let Some(from) = self.unregistered else { return Ok(None) };
         let bytes = |no: u64| SessionKey(no).encode().to_vec().into();
-        let range = KeyRange { start: bytes(from), end: Some(bytes(self.shared.life_floor())) };
-        let (mut bad, mut page) = (0, Vec::new());
-        let shared = std::sync::Arc::clone(&self.shared);
-        let mut read = 0;
+        let range = KeyRange { start: bytes(from), end: Some(bytes(shared.life_floor())) };
+        let (mut read, mut bad, mut rows) = (0, 0, Vec::new());
         for row in shared.store().rows::<SessionKey>(range).take(ROWS_AT_ONCE) {
             read += 1;
-            page.extend(readable(row, &mut bad)?);
+            rows.extend(readable(row, &mut bad)?);
         }
         shared.parked.add(Counted::Damaged, bad);
-        let last = page.last().map(|(key, _)| key.0);
-        for (key, header) in page {
-            let here = ShardIndex::of(&header.client, self.config.count) == self.config.index;
-            let open = header.state == SessionState::Open && header.open_fragments.is_empty();
-            let told = header.confirmed_in == shared.incarnation;
-            if here && open && !told {
-                if read == ROWS_AT_ONCE {
-                    shared.may_tell_homes.store(false, Ordering::Relaxed);
-                }
-                self.tell_stored(SessionNo(key.0), &header, now)?;
-            }
-        }
-        self.attend.untold = last.filter(|_| read == ROWS_AT_ONCE).map(|last| last + 1);
-        Ok(self.attend.untold.is_some())
+        Ok(Some(Headers { rows, is_full: read == ROWS_AT_ONCE }))
     }
 
-    /// Counts sessions by their clients.
-    fn count(&mut self) -> Result<bool, StoreError> {
-        let Some(range) = self.attend.uncounted.take() else { return Ok(false) };
-        let page = match self.shared.store().scan(Family::Client, &range, NAMES_AT_ONCE) {
-            Ok(page) => page,
-            Err(error) => {
-                self.attend.uncounted = Some(range);
-                return Err(error);
-            }
-        };
-        let mut more = Vec::new();
-        for (key, value) in &page.rows {
-            let (Ok(OpenKey(client)), Some(no)) = (OpenKey::decode(key), number(value)) else {
-                continue;
-            };
-            let here = ShardIndex::of(&client, self.config.count) == self.config.index;
-            let away = !self.sessions.contains_key(&no) && !self.parking.is_gone(no);
-            if here && away {
-                more.push(client);
-            }
-        }
-        let from = page.rest.as_ref().map(|rest| KeyBuf::from_slice(&rest.start));
-        self.parking.counted(&more, from);
-        self.attend.uncounted = page.rest;
-        Ok(self.attend.uncounted.is_some())
+    /// These headers are handled.
+    pub(super) fn advance_unregistered(&mut self, page: &Headers) {
+        self.unregistered = page.rows.last().filter(|_| page.is_full).map(|(key, _)| key.0 + 1);
     }
 
-    /// Compares the clocks.
-    pub(in crate::shard) fn note_clock(&mut self, now: Now) {
-        let Some(seen) = self.attend.seen.replace(now) else { return };
-        let passed = now.mono.since(seen.mono);
-        let leap = now.wall.since(seen.wall).saturating_sub(passed);
-        if leap >= LEAP_MIN && self.attend.leaps.len() < LEAPS_MAX {
-            self.attend.leaps.push((seen.wall, leap));
-            self.turn.life.leaps += 1;
-            self.shared.parked.add(Counted::ClockLeapt, 1);
-            tracing::warn!(seconds = leap.as_secs(), "the wall clock leapt forward");
-        }
-    }
-
-    /// When a connection was lost, by the wall clock as it is now.
-    pub(in crate::shard) fn since(
-        &self,
-        since: UnixMillis,
-        written_in: (Incarnation, u32),
-    ) -> UnixMillis {
-        let (life, leaps) = written_in;
-        // What an earlier life wrote came before every leap of this one.
-        let known = if life == self.shared.incarnation { leaps as usize } else { 0 };
-        let later = self.attend.leaps.iter().skip(known);
-        later.fold(since, |since, (_, leap)| since + *leap)
-    }
-
-    fn arm_attending(&mut self, due: Millis) {
-        if self.attend.armed.is_some_and(|armed| armed <= due) {
-            return;
-        }
-        if let Some(armed) = self.attend.armed.replace(due) {
-            self.timers.remove(&(armed, Timer::Attend));
-        }
-        self.timers.insert((due, Timer::Attend));
+    /// Reads the next clients. After an error the same page is read again.
+    pub(super) fn next_clients(
+        &mut self,
+        store: &dyn Store,
+    ) -> Result<Option<Clients>, StoreError> {
+        let Some(range) = &self.clients else { return Ok(None) };
+        let page = store.scan(Family::Client, range, NAMES_AT_ONCE)?;
+        let rows = page.rows.iter().filter_map(|(key, value)| {
+            let no = SessionNo(OpenRecord::decode(value).ok()?.session_no);
+            Some((OpenKey::decode(key).ok()?.0, no))
+        });
+        let rows = rows.collect();
+        let rest = page.rest.as_ref().map(|rest| KeyBuf::from_slice(&rest.start));
+        self.clients = page.rest;
+        Ok(Some(Clients { rows, rest }))
     }
 }
 
-fn number(value: &[u8]) -> Option<SessionNo> {
-    use verge_storage::Record as _;
-    let record = verge_storage::record::OpenRecord::decode(value).ok()?;
-    Some(SessionNo(record.session_no))
+fn end_of_due(now: Now) -> TimerKey {
+    TimerKey { due: UnixMillis(now.wall.0.saturating_add(1)), session_no: 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_storage::MemoryStore;
+
+    use super::*;
+
+    #[test]
+    fn timer_rows_are_read_from_the_first_when_the_clock_went_back() {
+        let mut scan = Scan::default();
+        let at = |wall| Now { mono: Millis(0), wall: UnixMillis(wall) };
+        assert_eq!(scan.advance_due(None, &MemoryStore::new(), at(5_000)).unwrap(), None);
+        assert_eq!(scan.due(at(6_000)), (end_of_due(at(5_000)), UnixMillis(6_001)));
+        assert_eq!(scan.due(at(4_000)), (FIRST_DUE, UnixMillis(4_001)));
+    }
 }

@@ -161,7 +161,7 @@ impl Shard {
             }
             Some(_) => 1,
             // One more place.
-            None if self.parking.slots.has(no) => 0,
+            None if self.parking.slots().has(no) => 0,
             None => UNKNOWN,
         };
         if cost > *left || self.wide.has(no) {

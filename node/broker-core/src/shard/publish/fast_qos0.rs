@@ -123,7 +123,7 @@ impl Shard {
                 drop_one(&mut self.tally, &self.shared, reason, session, topic);
             }
         }
-        here == locals.len() && topic.matches.remotes.is_empty() && topic.rules.uplinks.is_empty()
+        here == locals.len() && topic.is_local_only()
     }
 }
 

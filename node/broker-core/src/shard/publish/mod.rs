@@ -1,6 +1,7 @@
 //! PUBLISH from a client, and the acknowledgements it is owed (MQTT 5.0, 3.3 and 4.3).
 
 pub(super) mod delayed;
+pub(super) mod delayed_publish;
 pub(super) mod fanout;
 pub(super) mod fast_acked;
 pub(super) mod fast_batch;

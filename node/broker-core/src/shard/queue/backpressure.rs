@@ -120,7 +120,7 @@ impl Shard {
             false => (Slow::Awaited, now.mono + longest),
         };
         self.holds.slow.insert(no, (how, due));
-        self.timers.insert((due, Timer::Slow(no)));
+        self.timers.set(due, Timer::Slow(no));
         self.shared.router.pressure().set(no, how);
         self.free(conn);
     }
@@ -157,7 +157,7 @@ impl Shard {
         if !is_slow {
             self.holds.slow.remove(&no);
             self.holds.owed.remove(&no);
-            self.timers.remove(&(due, Timer::Slow(no)));
+            self.timers.cancel(due, Timer::Slow(no));
             self.shared.router.pressure().clear(no);
             self.relieve(no);
         }
@@ -169,7 +169,7 @@ impl Shard {
         let Some(slow) = self.holds.slow.get_mut(&no) else { return };
         let due = now.mono + GIVEN_UP;
         let before = std::mem::replace(slow, (Slow::GivenUp, due));
-        self.timers.insert((due, Timer::Slow(no)));
+        self.timers.set(due, Timer::Slow(no));
         if before.0 == Slow::Awaited {
             self.shared.router.pressure().set(no, Slow::GivenUp);
             self.relieve(no);

@@ -1,165 +1,179 @@
-//! Messages that have waited too long for a client that is away: their Message Expiry Interval has passed, or
-//! `queue.age_max`.
+//! Schedules the removal of expired messages from the queues of offline sessions.
 //!
-//! A client that is connected is not sent them: they are dropped when they are next. A session without
-//! connection that is owed something is looked at when its first message is due, by a timer of
-//! its own; if it is not in memory it is read. What is dropped later than it could be is so by a
-//! sixteenth of the age. What expires behind many messages that do not is found in their first
-//! thousand.
+//! A message expires by its Message Expiry Interval or by `queue.age_max`. A connected client's
+//! expired messages are dropped when they are next in its queue. An offline session has a timer
+//! for its first message instead, and is loaded when that fires. A message is dropped at most a
+//! sixteenth of `queue.age_max` late. One that expires behind many that do not is found among the
+//! first thousand.
 
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 use verge_model::{Millis, Now, UnixMillis};
-use verge_mqtt_proto::session::OrderKey;
+use verge_mqtt_proto::session::{OrderKey, Outbound};
 
 use crate::shard::api::SessionNo;
-use crate::shard::session::Session;
-use crate::shard::{Shard, Timer};
+use crate::shard::turn::deadline::Due;
+use crate::shard::turn::timers::{Timer, Timers};
 
-/// How soon a session is looked at after it lost its connection: it is in memory then.
-const LOOK_SOON: Duration = Duration::from_secs(1);
+/// The shortest wait for a check. A session that lost its connection is still in memory then.
+const CHECK_SOON: Duration = Duration::from_secs(1);
 
-/// The part of the age after which a session may be looked at again.
-const PART: u32 = 16;
+/// A session is checked at most this many times per `queue.age_max`.
+const CHECKS_PER_AGE: u32 = 16;
 
-/// Most sessions looked at in one turn: each may have to be read.
+/// Most sessions checked in one turn: each may have to be loaded.
 const AT_ONCE: usize = 64;
 
-/// How soon the next as many are.
+/// The pause before the next as many are checked.
 const NEXT: Duration = Duration::from_millis(10);
 
-/// Pages of dead messages that are dropped at once; a page is a few dozen of each class.
-const PAGES: usize = 16;
-
-/// Messages of each lane that are looked at where one has expired that is not among the first. To read as many
-/// takes a millisecond or two.
-const DEEP: usize = 1_024;
-
-/// How soon that is done again for a session, at the earliest.
+/// The shortest time between two deep searches of one queue.
 const DEEP_AGAIN: Duration = Duration::from_secs(60);
 
-/// Sessions with a timer.
-#[derive(Debug, Default)]
-pub(in crate::shard) struct Aging {
-    /// Those that are away and owed something that may be too old some day; each has one timer. No more
-    /// than the shard has sessions.
-    listed: FxHashMap<SessionNo, Millis>,
-    /// How many were looked at in the turn of this moment.
+/// Offline sessions whose messages may expire.
+#[derive(Debug)]
+pub(in crate::shard) struct Expiry {
+    /// `queue.age_max`.
+    age_max: Option<Duration>,
+    /// When each is checked. At most one entry per session.
+    watched: FxHashMap<SessionNo, Due>,
+    /// The time of the latest check, and how many were due at that time.
     turn: (Millis, usize),
 }
 
-impl Shard {
-    /// A session without connection is owed something that came now, and expires then.
-    pub(in crate::shard) fn ages_from_now(
-        &mut self,
-        no: SessionNo,
-        expires: Option<UnixMillis>,
-        now: Now,
-    ) {
-        let age = self.shared.extensions.queues.age_max;
-        self.age_until(no, age.map(|age| now.wall + age), expires, now);
+impl Expiry {
+    pub(in crate::shard) fn new(age_max: Option<Duration>) -> Self {
+        Self { age_max, watched: FxHashMap::default(), turn: Default::default() }
     }
 
-    /// A session has lost its connection, or what it is owed is of an earlier life.
-    pub(in crate::shard) fn ages_soon(&mut self, no: SessionNo, now: Now) {
-        if self.shared.extensions.queues.age_max.is_some() {
-            return self.age_at(no, now.mono + LOOK_SOON);
-        }
-        let expires = self.sessions.get(&no).and_then(first_to_expire);
-        self.age_until(no, None, expires, now);
-    }
-
-    /// A session without connection is owed something since then, of which some expires then.
-    pub(in crate::shard) fn ages_since(
+    /// Watches a session with a message that was queued at `since`, and one that `expires`.
+    pub(in crate::shard) fn watch(
         &mut self,
         no: SessionNo,
         since: UnixMillis,
         expires: Option<UnixMillis>,
         now: Now,
+        timers: &mut Timers,
     ) {
-        let age = self.shared.extensions.queues.age_max;
-        self.age_until(no, age.map(|age| since + age), expires, now);
+        if let Some(due) = self.age_max.map(|age| since + age).into_iter().chain(expires).min() {
+            self.check_by(no, now.mono + due.since(now.wall).max(CHECK_SOON), timers);
+        }
     }
 
-    fn age_until(
+    /// Watches a session that went offline or was found in the store; `queue` if it is in memory.
+    pub(in crate::shard) fn watch_queue(
         &mut self,
         no: SessionNo,
-        old: Option<UnixMillis>,
-        expires: Option<UnixMillis>,
+        queue: Option<&Outbound>,
         now: Now,
+        timers: &mut Timers,
     ) {
-        if let Some(due) = old.into_iter().chain(expires).min() {
-            self.age_at(no, now.mono + due.since(now.wall).max(LOOK_SOON));
+        match self.age_max {
+            Some(_) => self.check_by(no, now.mono + CHECK_SOON, timers),
+            None => self.watch(no, now.wall, queue.and_then(first_to_expire), now, timers),
         }
     }
 
-    /// Looks at a session then, unless it is looked at before.
-    fn age_at(&mut self, no: SessionNo, due: Millis) {
-        let known = self.aging.listed.get(&no).copied();
-        if known.is_some_and(|known| known <= due) {
-            return;
-        }
-        if let Some(later) = self.aging.listed.insert(no, due) {
-            self.timers.remove(&(later, Timer::Aged(no)));
-        }
-        self.timers.insert((due, Timer::Aged(no)));
-    }
-
-    /// A session's oldest message is due, as far as was known.
-    pub(in crate::shard) fn aged_timeout(&mut self, no: SessionNo, now: Now) {
-        self.aging.listed.remove(&no);
-        let age = self.shared.extensions.queues.age_max;
-        let (turn, count) = &mut self.aging.turn;
-        *count = if *turn == now.mono { *count + 1 } else { 1 };
-        *turn = now.mono;
-        // Each of a million that are due together is put off once, not a thousand times.
-        let turns_before = (*count - 1) / AT_ONCE;
+    /// A session's timer fired. False if the check is postponed because too many are due together.
+    pub(super) fn begin_check(&mut self, no: SessionNo, now: Millis, timers: &mut Timers) -> bool {
+        self.watched.remove(&no);
+        let before = if self.turn.0 == now { self.turn.1 } else { 0 };
+        self.turn = (now, before + 1);
+        // Each of a million that are due together is postponed once, not a thousand times.
+        let turns_before = before / AT_ONCE;
         if turns_before > 0 {
-            return self.age_at(no, now.mono + NEXT * turns_before as u32);
+            self.check_by(no, now + NEXT * turns_before as u32, timers);
         }
-        if !self.wakes_for(no, now) {
-            return self.age_at(no, now.mono + age.unwrap_or(DEEP_AGAIN));
+        turns_before == 0
+    }
+
+    /// The session could not be loaded: it is checked again later.
+    pub(super) fn retry(&mut self, no: SessionNo, now: Millis, timers: &mut Timers) {
+        self.check_by(no, now + self.age_max.unwrap_or(DEEP_AGAIN), timers);
+    }
+
+    /// Whether messages expire only by their own intervals, and so in any order.
+    pub(super) fn is_unordered(&self) -> bool {
+        self.age_max.is_none()
+    }
+
+    /// Whether this check may search deep in its queue. Only the first of a turn may; the others
+    /// are postponed.
+    pub(super) fn begin_deep_search(
+        &mut self,
+        no: SessionNo,
+        now: Millis,
+        timers: &mut Timers,
+    ) -> bool {
+        let (_, count) = self.turn;
+        if count > 1 {
+            self.check_by(no, now + NEXT * count as u32, timers);
         }
-        let mut dropped = 0;
-        for _ in 0..PAGES {
-            match self.drop_dead(no, now) {
-                0 => break,
-                count => dropped += count,
-            }
-        }
-        if dropped == 0 && age.is_none() {
-            // It lies deeper. Of those who are due now only the first are looked at so closely.
-            let (_, count) = self.aging.turn;
-            if count > 1 {
-                return self.age_at(no, now.mono + NEXT * count as u32);
-            }
-            dropped = self.drop_dead_of(no, DEEP, now);
-        }
-        self.note_drained(no, now);
-        let Some(session) = self.sessions.get(&no) else { return };
-        if session.conn.is_some() || session.is_sealed() || session.outbound.is_empty() {
-            return;
-        }
-        let firsts = session.outbound.firsts().filter(|entry| !entry.retain);
+        count <= 1
+    }
+
+    /// Schedules the next check of a queue from which `dropped` messages were just removed.
+    pub(super) fn end_check(
+        &mut self,
+        no: SessionNo,
+        queue: &Outbound,
+        dropped: usize,
+        now: Now,
+        timers: &mut Timers,
+    ) {
+        let firsts = queue.firsts().filter(|entry| !entry.retain);
         let first = firsts.map(|entry| entry.message.stamp.wall()).min();
-        let expires = first_to_expire(session).map(|at| at.since(now.wall).max(LOOK_SOON));
-        let left = age.map(|age| {
+        let expires = first_to_expire(queue).map(|at| at.since(now.wall).max(CHECK_SOON));
+        let too_old = self.age_max.map(|age| {
             let left = first.map_or(age, |first| (first + age).since(now.wall));
-            left.clamp((age / PART).max(LOOK_SOON), age.max(LOOK_SOON))
+            left.clamp((age / CHECKS_PER_AGE).max(CHECK_SOON), age.max(CHECK_SOON))
         });
-        let is_more = !session.outbound.is_recalled() && (dropped > 0 || expires.is_some());
-        self.put_away(no);
-        // Of what is not in memory it is not known whether it expires; of the rest some does.
-        let again = left.into_iter().chain(expires).chain(is_more.then_some(DEEP_AGAIN)).min();
-        if let Some(again) = again {
-            self.age_at(no, now.mono + again);
+        // Messages that are only in the store may expire too, if those in memory do.
+        let is_more = !queue.is_recalled() && (dropped > 0 || expires.is_some());
+        let waits = too_old.into_iter().chain(expires).chain(is_more.then_some(DEEP_AGAIN));
+        if let Some(wait) = waits.min() {
+            self.check_by(no, now.mono + wait, timers);
         }
+    }
+
+    fn check_by(&mut self, no: SessionNo, due: Millis, timers: &mut Timers) {
+        timers.rearm(self.watched.entry(no).or_default(), due, Timer::Aged(no));
     }
 }
 
-/// When the first message expires of those that a session is owed, as far as they are in memory.
-fn first_to_expire(session: &Session) -> Option<UnixMillis> {
-    let owed = session.outbound.after(OrderKey::default());
-    owed.filter_map(|(entry, _)| entry.message.expires_at).min()
+/// When the first of a queue's messages in memory expires.
+fn first_to_expire(queue: &Outbound) -> Option<UnixMillis> {
+    queue.after(OrderKey::default()).filter_map(|(entry, _)| entry.message.expires_at).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Now = Now { mono: Millis(0), wall: UnixMillis(100_000) };
+
+    #[test]
+    fn a_session_is_checked_at_the_earlier_of_age_and_expiry() {
+        let (mut expiry, mut timers) =
+            (Expiry::new(Some(Duration::from_secs(60))), Timers::default());
+        expiry.watch(SessionNo(1), UnixMillis(70_000), None, NOW, &mut timers);
+        assert_eq!(timers.next_due(), Some(Millis(30_000)));
+        expiry.watch(SessionNo(1), NOW.wall, Some(UnixMillis(105_000)), NOW, &mut timers);
+        assert_eq!(
+            timers.iter().collect::<Vec<_>>(),
+            [&(Millis(5_000), Timer::Aged(SessionNo(1)))]
+        );
+    }
+
+    #[test]
+    fn checks_beyond_a_turns_share_are_postponed() {
+        let (mut expiry, mut timers) = (Expiry::new(None), Timers::default());
+        let due = (0..2 * AT_ONCE as u64).map(SessionNo);
+        assert_eq!(
+            due.filter(|no| expiry.begin_check(*no, NOW.mono, &mut timers)).count(),
+            AT_ONCE
+        );
+        assert_eq!(timers.next_due(), Some(NOW.mono + NEXT));
+    }
 }

@@ -230,7 +230,7 @@ impl Shard {
             return;
         }
         (full.wait, full.due) = (LOOK_AGAIN, now.mono + LOOK_AGAIN);
-        self.timers.insert((full.due, Timer::Full(no)));
+        self.timers.set(full.due, Timer::Full(no));
         self.shared.router.pressure().set_full(no, policy);
         full.listed = Some(self.shared.last_queue_seq());
     }
@@ -264,7 +264,7 @@ impl Shard {
         };
         full.wait = (full.wait * 2).min(LOOK_AGAIN_MAX);
         (full.due, full.look_at) = (now.mono + full.wait, now.mono + LOOK_AGAIN);
-        self.timers.insert((full.due, Timer::Full(no)));
+        self.timers.set(full.due, Timer::Full(no));
         if self.wakes_for(no, now) && self.sessions.contains_key(&no) {
             self.drop_dead(no, now);
         }
@@ -279,7 +279,7 @@ impl Shard {
             Some(session) => !session.is_sealed() && !session.outbound.is_below_full(),
             None => {
                 full.listed.is_some()
-                    && self.parking.slots.size(no).is_some_and(|size| !is_below(size, max))
+                    && self.parking.slots().size(no).is_some_and(|size| !is_below(size, max))
             }
         };
         if stays {
@@ -287,7 +287,7 @@ impl Shard {
         }
         self.holds.full.remove(&no);
         if full.listed.is_some() {
-            self.timers.remove(&(full.due, Timer::Full(no)));
+            self.timers.cancel(full.due, Timer::Full(no));
             self.shared.router.pressure().clear_full(no);
         }
     }

@@ -147,7 +147,7 @@ impl Shard {
             Err(error) => {
                 // The store has said so to the operator.
                 tracing::debug!(session = no.0, %error, "a queue cannot be read; it is tried again");
-                self.timers.insert((now.mono + UNREAD_AGAIN, Timer::Late(no)));
+                self.timers.set(now.mono + UNREAD_AGAIN, Timer::Late(no));
                 return false;
             }
         };
@@ -185,7 +185,7 @@ impl Shard {
         }
         let lost = now.mono >= late.since + ON_ITS_WAY_MAX;
         if !lost {
-            self.timers.insert((now.mono + AGAIN, Timer::Late(no)));
+            self.timers.set(now.mono + AGAIN, Timer::Late(no));
         }
         lost
     }

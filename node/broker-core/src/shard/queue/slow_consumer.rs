@@ -68,7 +68,7 @@ impl Shard {
                 .is_none_or(|then| bytes > then + GROWTH_BYTES_MAX);
         }
         if ends {
-            self.timers.insert((now.mono, Timer::Hoard(no)));
+            self.timers.set(now.mono, Timer::Hoard(no));
         }
     }
 

@@ -208,7 +208,7 @@ impl Shard {
             Some(Ownership::Sealed(sealed)) => sealed.to == by || is_over && sealed.to < by,
             Some(Ownership::Open) | None => false,
         };
-        let sealed = self.sealed.get(&(client.clone(), log)).copied().filter(is_unwanted);
+        let sealed = self.sealed.get(&(client.clone(), log)).filter(is_unwanted);
         let Some(no) = sealed else { return false };
         self.ended.note(client, by);
         self.end_session(no, Settled::Discarded, now);

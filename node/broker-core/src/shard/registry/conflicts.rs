@@ -24,10 +24,9 @@ impl Shard {
     /// Whether a session that this client wants left here a moment ago, and not for the first time. If so,
     /// gives until when its CONNECT waits.
     fn rival_until(&self, client: &ClientKey, now: Now) -> Option<Millis> {
-        let from = (client.clone(), Claim::default());
-        let logs = self.sealed.range(from..).take_while(|((of, _), _)| of == client);
+        let logs = self.sealed.of_client(client, Claim::default());
         let left: Vec<_> = logs
-            .filter_map(|(_, no)| match &self.sessions.get(no)?.ownership {
+            .filter_map(|no| match &self.sessions.get(&no)?.ownership {
                 Ownership::Sealed(sealed) => Some(now.wall.since(sealed.at)),
                 Ownership::Open => None,
             })
@@ -45,7 +44,7 @@ impl Shard {
     ) -> Option<PendingConnect> {
         let Some(until) = self.rival_until(&pending.client, now) else { return Some(pending) };
         let conn = self.conns.get_mut(&pending.conn)?;
-        self.timers.insert((until, Timer::Rival(conn.id)));
+        self.timers.set(until, Timer::Rival(conn.id));
         conn.auth.get_or_insert_default().wait(pending);
         None
     }

@@ -113,7 +113,7 @@ impl Shard {
         let client = lookup.client().clone();
         self.put_lookup(ticket, lookup);
         let limit = self.config.handover_lookup + LOOKUP_LIMIT;
-        self.timers.insert((now.mono + limit, Timer::Lookup(ticket)));
+        self.timers.set(now.mono + limit, Timer::Lookup(ticket));
         let mail = HubMail::Lookup { shard: self.config.index, ticket, client };
         self.turn.outputs.push_back(Output::Hub(mail));
     }
@@ -159,7 +159,7 @@ impl Shard {
                     // Who knows the session may be in reach in a moment, after a start say.
                     let again = self.number();
                     self.put_lookup(again, Lookup::Again(pending));
-                    self.timers.insert((now.mono + LOOKUP_AGAIN, Timer::Lookup(again)));
+                    self.timers.set(now.mono + LOOKUP_AGAIN, Timer::Lookup(again));
                     return;
                 }
                 if let Some(no) = open {

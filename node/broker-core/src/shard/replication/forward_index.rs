@@ -217,7 +217,7 @@ impl Shard {
     ) -> Result<Vec<QueueRecord>, StoreError> {
         let until = now.mono + INDEX_KEPT;
         if self.waiting.until.replace(until).is_none() {
-            self.timers.insert((until, Timer::Waiting));
+            self.timers.set(until, Timer::Waiting);
         }
         let (mut found, bytes_max) = (Vec::new(), INDEX_BYTES_MAX / usize::from(self.config.count));
         for (class, place) in Class::ALL.into_iter().zip(places) {
@@ -230,7 +230,7 @@ impl Shard {
     /// Gives the indexes up, unless they were used since.
     pub(in crate::shard) fn waiting_timeout(&mut self, now: Now) {
         match self.waiting.until.filter(|until| *until > now.mono) {
-            Some(until) => _ = self.timers.insert((until, Timer::Waiting)),
+            Some(until) => self.timers.set(until, Timer::Waiting),
             None => self.waiting = Waiting::default(),
         }
     }

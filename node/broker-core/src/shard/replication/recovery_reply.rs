@@ -159,7 +159,7 @@ impl Shard {
         let storing = self.gathering.is_storing(&log);
         // What cannot be read may be there.
         let is_own = self.is_open_here(&log).unwrap_or(true) && frame.claim != log.1;
-        if storing || is_own || self.sealed.contains_key(&log) {
+        if storing || is_own || self.sealed.contains(&log) {
             self.gathering.put_off((from, frame.clone(), question.clone()));
         } else {
             self.gathering.later.remove(&(frame.client.clone(), frame.fragment));
@@ -225,7 +225,7 @@ impl Shard {
             copy = Some(found).filter(|copy| !known_places.copied || copy.has_queue());
         }
         let log = (asked.client.clone(), self.log_of(asked.of));
-        if let Some(no) = self.sealed.get(&log).copied() {
+        if let Some(no) = self.sealed.get(&log) {
             // What was gathered before, or was this node's own, is pulled first.
             self.give_again(no, asked.from, asked.claim, now);
             return Ok(());

@@ -80,7 +80,7 @@ impl Shard {
             CopyMail::Pass(buddy) => self.turn.when_durable(Effect::Passed(buddy)),
             CopyMail::Fill(buddy) => {
                 self.filling = Some(Filling { buddy, next: 0 });
-                self.timers.insert((now.mono, Timer::Fill));
+                self.timers.set(now.mono, Timer::Fill);
             }
             CopyMail::Copied(ticket) => {
                 for effect in self.turn.copied(ticket) {
@@ -162,7 +162,7 @@ impl Shard {
                 AGAIN
             }
         };
-        self.timers.insert((now.mono + wait, Timer::Fill));
+        self.timers.set(now.mono + wait, Timer::Fill);
     }
 
     /// Returns where the next part begins; `None`: that was all.

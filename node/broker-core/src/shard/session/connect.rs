@@ -575,9 +575,8 @@ impl Shard {
 
     /// The claim for which the newest log of a client was sealed here.
     pub(in crate::shard) fn sealed_of(&self, client: &ClientKey) -> Option<Claim> {
-        let from = (client.clone(), Claim::default());
-        let logs = self.sealed.range(from..).take_while(|((other, _), _)| other == client);
-        logs.filter_map(|(_, no)| match &self.sessions.get(no)?.ownership {
+        let logs = self.sealed.of_client(client, Claim::default());
+        logs.filter_map(|no| match &self.sessions.get(&no)?.ownership {
             crate::shard::session::Ownership::Sealed(sealed) => Some(sealed.to),
             crate::shard::session::Ownership::Open => None,
         })

@@ -11,6 +11,7 @@ use crate::debts;
 use crate::ledger::Settled;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::connection::Phase;
+use crate::shard::queue::cleanup::Cleanup;
 use crate::shard::session::{Ownership, Sealed, Session};
 use crate::shard::turn::deadline::Due;
 use crate::shard::{Shard, Timer};
@@ -27,13 +28,7 @@ impl Shard {
     pub(in crate::shard) fn arm(&mut self, no: SessionNo) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(due) = session.next_deadline() else { return };
-        if session.armed.at().is_some_and(|armed| armed <= due) {
-            return;
-        }
-        if let Some(armed) = std::mem::replace(&mut session.armed, due.into()).at() {
-            self.timers.remove(&(armed, Timer::Session(no)));
-        }
-        self.timers.insert((due, Timer::Session(no)));
+        self.timers.rearm(&mut session.armed, due, Timer::Session(no));
     }
 
     /// The transport of a connection is gone, or goes: the client did not say DISCONNECT.
@@ -147,7 +142,7 @@ impl Shard {
         self.may_leave_later(no, now);
         self.arm(no);
         if owed {
-            self.ages_soon(no, now);
+            self.watch_expiry(no, now);
         }
     }
 
@@ -163,7 +158,7 @@ impl Shard {
 
     /// Ends a session: nothing of it remains, and every debt is settled.
     pub(in crate::shard) fn end_session(&mut self, no: SessionNo, settled: Settled, now: Now) {
-        let is_long = self.is_long(no);
+        let is_long = self.sessions.get(&no).is_some_and(|it| Cleanup::is_deferred(&it.outbound));
         if !is_long {
             self.recall(no, now);
         }
@@ -204,9 +199,13 @@ impl Shard {
         self.will_over(no, session.client.clone());
         if session.stored.header {
             self.forget_copied(&session.client, session.claim);
-            match is_long {
-                true => self.discard_later(no, rows),
-                false => self.note_gone(no),
+            if is_long {
+                self.parking.note_gone(no);
+                // Set before other shards can see that the header is gone, so they sweep no row.
+                self.shared.discards.lock().insert(no);
+                self.cleanup.push(no, rows);
+            } else {
+                self.note_gone(no);
             }
         }
         self.importing.remove(&no);
@@ -222,16 +221,12 @@ impl Shard {
                     self.register(session.client.clone(), entry);
                 }
             }
-            Ownership::Sealed(_) => {
-                _ = self.sealed.remove(&(session.client.clone(), session.claim))
-            }
+            Ownership::Sealed(_) => self.sealed.remove(&(session.client.clone(), session.claim)),
         }
         if let Some(token) = session.moving.routes_token {
             self.settling.remove(&token);
         }
-        if let Some(armed) = session.armed.at() {
-            self.timers.remove(&(armed, crate::shard::Timer::Session(no)));
-        }
+        self.timers.cancel(session.armed, Timer::Session(no));
     }
 
     /// Something about a session is due.
@@ -314,8 +309,7 @@ impl Shard {
         let Some(session) = self.sessions.get(&no).filter(|session| !session.is_sealed()) else {
             return;
         };
-        let from = (session.client.clone(), Claim::default());
-        let logs = self.sealed.range(from..).take_while(|((of, _), _)| *of == session.client);
+        let logs = self.sealed.of_client(&session.client, Claim::default());
         let is_replaced = |log: &SessionNo| {
             self.sessions.get(log).is_some_and(|log| {
                 // What was gathered of another node's log is closed from the start, and takes nothing that is late.
@@ -328,7 +322,7 @@ impl Shard {
                         .all(|filter| session.subscriptions.contains_key(filter))
             })
         };
-        let mut due: Vec<_> = logs.map(|(_, log)| *log).filter(is_replaced).collect();
+        let mut due: Vec<_> = logs.filter(is_replaced).collect();
         let Some(last) = due.pop() else { return };
         if !due.is_empty() {
             // It stands for them, and takes what is late however old that is.

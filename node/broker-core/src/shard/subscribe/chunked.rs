@@ -63,9 +63,9 @@ impl Shard {
         }
         let Some(conn) = self.conns.get_mut(&via.conn) else { return true };
         conn.replay.paused = true;
-        let waiting = &mut self.pace.filters;
+        let waiting = &mut self.filters;
         if waiting.bytes >= WAITING_BYTES_MAX {
-            self.timers.insert((now.mono + AGAIN, Timer::Replay(via.conn)));
+            self.timers.set(now.mono + AGAIN, Timer::Replay(via.conn));
             return false;
         }
         let left: VecDeque<Request> = requests().map(|it| (it.filter.into(), it.options)).collect();
@@ -77,7 +77,7 @@ impl Shard {
 
     /// Takes some filters of the packet that waits longest, once a turn.
     pub(in crate::shard) fn filters_in_turn(&mut self, filters_max: usize, now: Now) {
-        let Some(mut packet) = self.pace.filters.packets.pop_front() else { return };
+        let Some(mut packet) = self.filters.packets.pop_front() else { return };
         let (conn, count) = (packet.answer.via.conn, packet.left.len().min(filters_max));
         let piece = packet.left.range(..count);
         let piece =
@@ -86,9 +86,9 @@ impl Shard {
         packet.left.drain(..count);
         if let Some(no) = self.session_of(conn).filter(|_| !packet.left.is_empty()) {
             self.put_subscriptions(no, now);
-            return self.pace.filters.packets.push_back(packet);
+            return self.filters.packets.push_back(packet);
         }
-        self.pace.filters.bytes -= packet.bytes;
+        self.filters.bytes -= packet.bytes;
         self.replay_timeout(conn);
         self.answer_filters(packet.answer, now);
     }

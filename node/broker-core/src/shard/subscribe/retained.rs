@@ -66,6 +66,11 @@ pub(in crate::shard) struct Replays {
 }
 
 impl Replays {
+    /// Whether a session can be sent more retained messages.
+    pub(in crate::shard) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
     /// Whether a session is still to be sent some.
     pub(in crate::shard) fn is_for(&self, no: SessionNo) -> bool {
         self.sessions.contains_key(&no)
@@ -149,7 +154,7 @@ impl Shard {
         subscriptions: Vec<(TopicFilter, Subscription)>,
         now: Now,
     ) -> usize {
-        let (replays, is_live) = (&self.pace.replays, self.turn.is_live);
+        let (replays, is_live) = (&self.replays, self.turn.is_live);
         let mut share = Share::of(match is_live {
             // It gets no more by asking again.
             true if replays.is_for(no) => 0,
@@ -159,7 +164,7 @@ impl Shard {
         for (filter, subscription) in subscriptions {
             let of = (filter, tag);
             // Asked for again it begins anew.
-            if let Some(asking) = self.pace.replays.sessions.get_mut(&no) {
+            if let Some(asking) = self.replays.sessions.get_mut(&no) {
                 asking.filters.remove(&of);
             }
             self.replay_filter(no, of, Asked { subscription, after: None }, &mut share, now);
@@ -173,17 +178,17 @@ impl Shard {
     /// Sends to those that have room, once a turn.
     pub(in crate::shard) fn replay_in_turn(&mut self, messages_max: usize, now: Now) {
         let mut share = Share::of(messages_max);
-        for _ in 0..self.pace.replays.ready.len() {
+        for _ in 0..self.replays.ready.len() {
             if share.left == 0 {
                 return;
             }
-            let Some(no) = self.pace.replays.ready.pop_front() else { return };
-            let Some(asking) = self.pace.replays.sessions.get_mut(&no) else { continue };
+            let Some(no) = self.replays.ready.pop_front() else { return };
+            let Some(asking) = self.replays.sessions.get_mut(&no) else { continue };
             asking.is_known = false;
             (share.owed, share.waits) = (0, 0);
             self.replay_some(no, &mut share, now);
             if share.owed > 0
-                && let Some(asking) = self.pace.replays.sessions.get_mut(&no)
+                && let Some(asking) = self.replays.sessions.get_mut(&no)
             {
                 asking.wait = Duration::ZERO;
             }
@@ -193,15 +198,15 @@ impl Shard {
 
     /// A session may have room.
     pub(in crate::shard) fn replay_ready(&mut self, no: SessionNo) {
-        if self.pace.replays.sessions.contains_key(&no) {
-            self.pace.replays.ready.push_back(no);
+        if self.replays.sessions.contains_key(&no) {
+            self.replays.ready.push_back(no);
         }
     }
 
     /// Who subscribes and unsubscribes while it takes no more is not remembered for all of it.
     fn forget_unsubscribed(&mut self, no: SessionNo) {
         let max = self.config.terms.subscriptions_max;
-        let (asking, session) = (self.pace.replays.sessions.get_mut(&no), self.sessions.get(&no));
+        let (asking, session) = (self.replays.sessions.get_mut(&no), self.sessions.get(&no));
         let (Some(asking), Some(session)) = (asking, session) else { return };
         if asking.filters.len() / 2 <= max {
             return;
@@ -217,7 +222,7 @@ impl Shard {
     /// Owes a session more, as far as it has room.
     fn replay_some(&mut self, no: SessionNo, share: &mut Share, now: Now) {
         while share.left > 0 {
-            let asking = self.pace.replays.sessions.get_mut(&no);
+            let asking = self.replays.sessions.get_mut(&no);
             let Some((of, asked)) = asking.and_then(|asking| asking.filters.pop_first()) else {
                 return;
             };
@@ -267,16 +272,16 @@ impl Shard {
     }
 
     fn ask_later(&mut self, no: SessionNo, of: (TopicFilter, StreamTag), asked: Asked) {
-        self.pace.replays.sessions.entry(no).or_default().filters.insert(of, asked);
+        self.replays.sessions.entry(no).or_default().filters.insert(of, asked);
     }
 
     /// Sees to it that a session is sent what is left.
     fn replay_later(&mut self, no: SessionNo, now: Now) {
-        let asking = self.pace.replays.sessions.get(&no).filter(|asking| !asking.is_known);
+        let asking = self.replays.sessions.get(&no).filter(|asking| !asking.is_known);
         let Some(asking) = asking else { return };
         let next = asking.filters.values().next();
         let room = next.map_or(0, |next| self.replay_room(no, next.subscription.qos));
-        let Some(asking) = self.pace.replays.sessions.get_mut(&no) else { return };
+        let Some(asking) = self.replays.sessions.get_mut(&no) else { return };
         let session = self.sessions.get(&no).filter(|session| !session.is_sealed());
         let is_away = session.is_none_or(|session| session.conn.is_none());
         if asking.filters.is_empty() || (is_away && room == 0) {
@@ -284,7 +289,7 @@ impl Shard {
             if !asking.filters.is_empty() {
                 self.shared.counters.retained_replay_cut(1);
             }
-            self.pace.replays.sessions.remove(&no);
+            self.replays.sessions.remove(&no);
             return;
         }
         asking.is_known = true;
@@ -292,10 +297,10 @@ impl Shard {
             // What was just owed counts when it is durable.
             self.turn.when_durable(Effect::Replay(no));
         } else if room > 0 {
-            self.pace.replays.ready.push_back(no);
+            self.replays.ready.push_back(no);
         } else {
             asking.wait = (asking.wait * 2).clamp(LOOK_AGAIN, LOOK_AGAIN_MAX);
-            self.timers.insert((now.mono + asking.wait, Timer::Retained(no)));
+            self.timers.set(now.mono + asking.wait, Timer::Retained(no));
         }
     }
 
@@ -404,7 +409,7 @@ impl Shard {
     /// Panics if more is remembered than may be.
     pub(in crate::shard) fn check_replays(&self) {
         let max = self.config.terms.subscriptions_max;
-        let all = self.pace.replays.sessions.values();
+        let all = self.replays.sessions.values();
         assert!(all.map(|asking| asking.filters.len()).all(|len| len / 2 <= max));
     }
 
@@ -448,7 +453,7 @@ impl Shard {
         (conn.replay.count, conn.replay.paused) = (0, true);
         let pause = (replayed / REPLAYED_PER_MILLI) as u64;
         let due = verge_model::Millis(now.mono.0 + pause);
-        self.timers.insert((due, Timer::Replay(id)));
+        self.timers.set(due, Timer::Replay(id));
     }
 
     /// The pause is over: what the client said meanwhile is read.

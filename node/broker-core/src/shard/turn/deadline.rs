@@ -16,6 +16,12 @@ impl Due {
     }
 }
 
+impl Default for Due {
+    fn default() -> Self {
+        Self::NEVER
+    }
+}
+
 impl From<Option<Millis>> for Due {
     fn from(at: Option<Millis>) -> Self {
         at.map_or(Self::NEVER, Self)

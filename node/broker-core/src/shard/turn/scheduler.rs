@@ -21,8 +21,6 @@ use verge_model::{Millis, Now};
 
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, SessionNo};
-use crate::shard::subscribe::chunked::ManyFilters;
-use crate::shard::subscribe::retained::Replays;
 use crate::shard::turn::{SEARCHED_BESIDE_SPARSE_MAX, SEARCHED_MAX, SETTLED_MAX};
 
 /// Messages that are sent in one turn for those that are behind; each is about a
@@ -84,27 +82,21 @@ pub(in crate::shard) struct Pace {
     turn: Allowance,
     /// Messages that came for them, less half of those that they could be sent since.
     grown: usize,
-    /// Who is still to be sent retained messages.
-    pub(in crate::shard) replays: Replays,
-    /// Whose filters are still to be taken.
-    pub(in crate::shard) filters: ManyFilters,
 }
 
 impl Default for Pace {
     fn default() -> Self {
         let turn = Allowance::TURN;
-        Self {
-            ready: VecDeque::new(),
-            left: turn,
-            grown: 0,
-            turn,
-            replays: Replays::default(),
-            filters: ManyFilters::default(),
-        }
+        Self { ready: VecDeque::new(), left: turn, grown: 0, turn }
     }
 }
 
 impl Pace {
+    /// Whether a session with a backlog can be sent to.
+    pub(in crate::shard) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
     /// A message came for a client that is there, and behind.
     pub(in crate::shard) fn grows(&mut self) {
         self.grown = GROWN_MAX.min(self.grown + 1);
@@ -118,19 +110,6 @@ impl Shard {
     #[must_use]
     pub fn must_keep_up(&self) -> bool {
         self.pace.grown > MESSAGES_A_TURN
-    }
-
-    /// Whether [`handle_more`](Self::handle_more) has something to do: the next turn begins without
-    /// waiting for anything.
-    #[must_use]
-    pub fn has_more(&self) -> bool {
-        let sends = !self.pace.ready.is_empty() || !self.pace.replays.ready.is_empty();
-        sends
-            || !self.ahead.is_empty()
-            || !self.discards.is_empty()
-            || !self.wide.is_empty()
-            || !self.walks.is_empty()
-            || !self.pace.filters.is_empty()
     }
 
     /// Looks whether messages go through the node just now, and says so. Until it looks again, the shard then
@@ -161,7 +140,7 @@ impl Shard {
     pub fn is_behind(&self, conn: ConnId) -> bool {
         let session = self.session_of(conn).and_then(|no| self.sessions.get(&no));
         session.is_none_or(|session| {
-            session.outbound.has_to_catch_up() || self.pace.replays.is_for(session.no)
+            session.outbound.has_to_catch_up() || self.replays.is_for(session.no)
         })
     }
 
@@ -178,8 +157,8 @@ impl Shard {
         std::mem::take(&mut self.turn.backlogged)
     }
 
-    /// Sends to those that are behind, once a turn.
-    pub fn handle_more(&mut self, now: Now) {
+    /// Sends backlogs round-robin, once a turn. Returns how many rows each long job may take.
+    pub(in crate::shard) fn send_backlogs(&mut self, now: Now) -> usize {
         // Each once; who has more is last then.
         for _ in 0..self.pace.ready.len() {
             if self.pace.left.is_spent() {
@@ -199,13 +178,7 @@ impl Shard {
         }
         self.pace.left = self.pace.turn;
         self.pace.grown = self.pace.grown.saturating_sub(self.pace.turn.messages / 2);
-        let rows_max = self.pace.turn.page(MESSAGES_A_TURN);
-        self.replay_in_turn(rows_max, now);
-        self.hand_out_in_turn(rows_max, now);
-        self.read_in_turn(rows_max, now);
-        self.filters_in_turn(rows_max, now);
-        self.discard_in_turn(rows_max);
-        self.walk_in_turn(rows_max, now);
+        self.pace.turn.page(MESSAGES_A_TURN)
     }
 
     /// Sends what is due and allowed to a session's client: at once, or in its turn.

@@ -1,19 +1,11 @@
-//! What is due when.
+//! The shard's timers, ordered by deadline.
 
-use verge_model::{Millis, Now};
+use std::collections::BTreeSet;
 
-use crate::shard::Shard;
+use verge_model::Millis;
+
 use crate::shard::api::{ConnId, SessionNo};
-
-/// Timers that run at once. The sessions of a node that died have theirs in the same moment, by the ten thousand:
-/// other clients are served in between.
-const AT_ONCE_MAX: usize = 256;
-
-/// While messages go through the node: timers that only look, of a microsecond each.
-const BESIDE_OTHERS_MAX: usize = 32;
-
-/// And connections that they end, which with a Will and the socket's end take some twenty.
-const ENDED_BESIDE_OTHERS_MAX: usize = 2;
+use crate::shard::turn::deadline::Due;
 
 /// What a timer stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,52 +50,61 @@ pub(in crate::shard) enum Timer {
     Waiting,
 }
 
-impl Shard {
-    /// Does what is due, or the oldest of it: then [`Shard::poll_timeout`] stays in the past.
-    pub fn handle_timeout(&mut self, now: Now) {
-        let (is_live, conns) = (self.turn.is_live, self.conns.len());
-        for _ in 0..if is_live { BESIDE_OTHERS_MAX } else { AT_ONCE_MAX } {
-            if is_live && self.conns.len() + ENDED_BESIDE_OTHERS_MAX <= conns {
-                break;
-            }
-            let first = self.timers.first().filter(|(due, _)| *due <= now.mono);
-            let Some(&(_, timer)) = first else { break };
-            self.timers.pop_first();
-            match timer {
-                Timer::Connection(conn) => self.connection_timeout(conn, now),
-                Timer::Session(no) => self.session_timeout(no, now),
-                Timer::Lookup(ticket) => self.lookup_timeout(ticket, now),
-                Timer::Delayed => self.delayed_timeout(now),
-                Timer::Replay(conn) => self.replay_timeout(conn),
-                Timer::Repeated(no) => self.repeated_timeout(no, now),
-                Timer::Retained(no) => self.replay_ready(no),
-                Timer::Slow(no) => self.slow_timeout(no, now),
-                Timer::Hoard(no) => self.hoard_timeout(no, now),
-                Timer::Leave => self.leave_timeout(now),
-                Timer::Attend => self.attend_timeout(now),
-                Timer::Late(no) => self.late_timeout(no, now),
-                Timer::Full(no) => self.full_timeout(no, now),
-                Timer::Aged(no) => self.aged_timeout(no, now),
-                Timer::Offer(no) => self.offer_timeout(no, now),
-                Timer::Rival(conn) => self.rival_timeout(conn, now),
-                Timer::Trail(no) => self.give_up_trail(no, now),
-                Timer::Drain => self.drain_timeout(now),
-                Timer::Fill => self.fill_timeout(now),
-                Timer::Restate => self.restate_timeout(now),
-                Timer::Waiting => self.waiting_timeout(now),
-            }
-        }
-        self.mark_late(now);
-        if let Some(recent) = &mut self.planner.recent {
-            recent.handle_timeout(now.mono);
+/// Timers that are set. Whoever may cancel or move one remembers its deadline.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Timers(BTreeSet<(Millis, Timer)>);
+
+impl Timers {
+    /// Sets a timer. The same timer may be set for several deadlines.
+    pub(in crate::shard) fn set(&mut self, due: Millis, timer: Timer) {
+        self.0.insert((due, timer));
+    }
+
+    /// Cancels the timer that was set for `due`, if there is one.
+    pub(in crate::shard) fn cancel(&mut self, due: impl Into<Due>, timer: Timer) {
+        if let Some(due) = due.into().at() {
+            self.0.remove(&(due, timer));
         }
     }
 
-    /// When [`Shard::handle_timeout`] wants to be called.
-    #[must_use]
-    pub fn poll_timeout(&self) -> Option<Millis> {
-        let timer = self.timers.first().map(|(due, _)| *due);
-        let recent = self.planner.recent.as_ref().and_then(|recent| recent.poll_timeout());
-        timer.into_iter().chain(self.turn.marks.poll_timeout()).chain(recent).min()
+    /// Makes a timer fire no later than `due`. `armed` holds its current deadline.
+    #[inline]
+    pub(in crate::shard) fn rearm(&mut self, armed: &mut Due, due: Millis, timer: Timer) {
+        if armed.at().is_none_or(|armed| due < armed) {
+            self.cancel(std::mem::replace(armed, due.into()), timer);
+            self.set(due, timer);
+        }
+    }
+
+    /// Removes the earliest timer, if it is due.
+    pub(in crate::shard) fn pop_due(&mut self, now: Millis) -> Option<Timer> {
+        self.next_due().filter(|due| *due <= now)?;
+        self.0.pop_first().map(|(_, timer)| timer)
+    }
+
+    /// The earliest deadline.
+    pub(in crate::shard) fn next_due(&self) -> Option<Millis> {
+        self.0.first().map(|(due, _)| *due)
+    }
+
+    #[cfg(test)]
+    pub(in crate::shard) fn iter(&self) -> impl Iterator<Item = &(Millis, Timer)> {
+        self.0.iter()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rearming_moves_a_timer_earlier_and_never_later() {
+        let (mut timers, mut armed) = (Timers::default(), Due::NEVER);
+        for due in [20, 30, 10] {
+            timers.rearm(&mut armed, Millis(due), Timer::Drain);
+        }
+        assert_eq!(timers.pop_due(Millis(9)), None);
+        assert_eq!(timers.pop_due(Millis(10)), Some(Timer::Drain));
+        assert_eq!(timers.next_due(), None);
     }
 }

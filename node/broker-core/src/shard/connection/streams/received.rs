@@ -99,7 +99,7 @@ impl Shard {
         }
         let due = now.mono + REPEAT_MAX;
         if self.repeats.0.insert(no, (due, left)).is_none() {
-            self.timers.insert((due, Timer::Repeated(no)));
+            self.timers.set(due, Timer::Repeated(no));
         }
     }
 
@@ -108,7 +108,7 @@ impl Shard {
         if due > now.mono {
             // It has come back again since.
             self.repeats.0.insert(no, (due, left));
-            self.timers.insert((due, Timer::Repeated(no)));
+            self.timers.set(due, Timer::Repeated(no));
             return;
         }
         let Some(session) = self.sessions.get_mut(&no).filter(|it| it.conn.is_some()) else {

@@ -122,7 +122,7 @@ fn a_long_queue_goes_after_its_session_a_page_a_turn() {
             turns += 1;
         }
         bed.turn_once();
-        assert!(turns > OWED / 512 && !bed.shards[0].discards.is_empty(), "{turns} turns");
+        assert!(turns > OWED / 512 && !bed.shards[0].cleanup.is_empty(), "{turns} turns");
         assert_eq!(balance(&mut bed), (0, 0), "it is in nobody's books");
         let left = bed.rows().0;
         assert!(left > 0 && left < OWED, "{left} rows are left");
@@ -131,7 +131,7 @@ fn a_long_queue_goes_after_its_session_a_page_a_turn() {
         bed.settle();
         bed.wait(Duration::from_secs(5));
         assert_eq!((balance(&mut bed), bed.rows()), ((0, 0), (0, 0)));
-        assert!(bed.shards[0].discards.is_empty());
+        assert!(bed.shards[0].cleanup.is_empty());
     }
 }
 

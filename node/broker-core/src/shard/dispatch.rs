@@ -1,0 +1,455 @@
+//! Routes every input of a shard to the subsystem that handles it.
+//!
+//! | input | comes from | routed by |
+//! |---|---|---|
+//! | [`Mail`] | other shards, the hub, the admin API | [`Shard::handle_mail`] |
+//! | [`Event`] | a client's packet | `handle_event` |
+//! | [`Timer`] | the clock | [`Shard::handle_timeout`] |
+//! | [`Job`] | work left from earlier turns | [`Shard::handle_more`] |
+//! | [`Effect`] | the storage writer's result for a batch | `effect_durable`, `effect_failed` |
+//! | [`HandoverFrame`] | another node | `handle_handover` |
+//!
+//! Each is one exhaustive `match`. Start here to find the code that handles an input.
+
+use verge_mesh_proto::handover::{Body, HandoverFrame};
+use verge_model::{Claim, Millis, NodeKey, Now};
+use verge_mqtt_proto::packet::ping::PINGRESP;
+use verge_mqtt_proto::session::Stored;
+use verge_mqtt_proto::{AckKind, Event, ReasonCode};
+use verge_storage::StoreError;
+
+use crate::shard::Shard;
+use crate::shard::api::{HubMail, Mail, Output, SessionNo, Ticket};
+use crate::shard::connection::streams::api::Via;
+use crate::shard::handover::pull_window::Answer;
+use crate::shard::publish::delayed::Delayed;
+use crate::shard::publish::fanout::Asker;
+use crate::shard::replication::sender::{CopyMail, CopySaid};
+use crate::shard::replication::wills::WillMail;
+use crate::shard::session::takeover::Taker;
+use crate::shard::turn::Effect;
+use crate::shard::turn::timers::Timer;
+
+/// Most timers that fire in one turn. The sessions of a failed node time out together, by the ten
+/// thousand, and other clients are served in between.
+const AT_ONCE_MAX: usize = 256;
+
+/// The same while messages pass through the node. Most timers take a microsecond.
+const BESIDE_OTHERS_MAX: usize = 32;
+
+/// Most connections that timers close in such a turn. One takes about 20 µs with its Will.
+const ENDED_BESIDE_OTHERS_MAX: usize = 2;
+
+/// Long work that runs one chunk a turn, so that it does not delay other clients.
+#[derive(Debug, Clone, Copy)]
+enum Job {
+    /// Sends retained messages to new subscriptions.
+    Retained,
+    /// Hands one message to many sessions.
+    Fanout,
+    /// Loads a long queue before its client is served.
+    Preload,
+    /// Applies a SUBSCRIBE or UNSUBSCRIBE with many filters.
+    Filters,
+    /// Deletes the queue of a session that has ended.
+    Cleanup,
+    /// Tells moving sessions that a peer came up or was decommissioned.
+    PeerEvents,
+}
+
+impl Job {
+    /// Every job, in the order in which a turn runs them.
+    const ALL: [Self; 6] = [
+        Self::Retained,
+        Self::Fanout,
+        Self::Preload,
+        Self::Filters,
+        Self::Cleanup,
+        Self::PeerEvents,
+    ];
+}
+
+impl Shard {
+    /// Mail from another shard, the hub or the administrator.
+    pub fn handle_mail(&mut self, mail: Mail, now: Now) {
+        match mail {
+            Mail::Deliver(deliveries) => {
+                self.shared.liveness.note(now.mono);
+                self.take_mailed(deliveries, now);
+            }
+            Mail::Handover { from, frame } => self.handle_handover(from, &frame, now),
+            Mail::LookupHint { ticket, entry } => {
+                self.owner_known(ticket, entry, now);
+            }
+            Mail::LookupAnswer { ticket, entry, answered } => {
+                self.lookup_answered(ticket, entry, answered, now);
+            }
+            Mail::Superseded { client, winner, clean } => {
+                self.superseded(&client, winner, clean, now);
+            }
+            Mail::Trail { from, frame } => self.handle_trail(from, *frame, now),
+            Mail::TakenOver(ended) => {
+                let taker = Taker::Followed(SessionNo(ended.session));
+                self.take_when_heard(&ended.client, taker, now);
+            }
+            Mail::RouteHead { token, head } => self.routed(token, head, now),
+            Mail::Flushed { owner, head } => self.flushed(owner, head, now),
+            Mail::PasswordChecked { conn, verdict } => self.password_checked(conn, verdict, now),
+            Mail::QueueRead(page) => self.queue_read(page, now),
+            Mail::Barrier => self.handle_barrier(now),
+            Mail::LateRoutes => self.make_up(now),
+            Mail::PeerUp(peer) => self.peer_up(peer, now),
+            Mail::PeerDown(peer) => self.peer_down(peer, now),
+            Mail::Will(WillMail::Asked { from, client }) => self.will_asked(from, client),
+            Mail::Will(WillMail::Publish { client, will }) => {
+                self.publish_kept_will(&client, &will, now);
+            }
+            Mail::Copy(mail) => self.handle_copy_mail(mail, now),
+            Mail::Relieved(no) => self.relieved(no),
+            Mail::Publish(messages) => {
+                for message in messages {
+                    self.publish_own(message, now);
+                }
+            }
+            Mail::Query(query, reply) => {
+                self.tally.flush(&self.shared);
+                reply(self.answer(&query, now));
+            }
+            Mail::Kick(client) => self.kick(&client, now),
+            Mail::Drain(plan) => self.set_drain(plan, now),
+            Mail::Forgotten(node) => self.peer_forgotten(node, now),
+            Mail::Shutdown => self.shut_down(now),
+        }
+    }
+
+    /// Does what a client asks for on one of its streams. False if the packet must wait: it is to be
+    /// read again when the client is.
+    pub(in crate::shard) fn handle_event(&mut self, via: Via, event: Event<'_>, now: Now) -> bool {
+        let id = via.conn;
+        match event {
+            Event::Connect(connect) => self.handle_connect(id, &connect, now),
+            Event::Publish(publish) => return self.handle_publish(via, &publish, now),
+            Event::Subscribe(subscribe) => return self.handle_subscribe(via, &subscribe, now),
+            Event::Unsubscribe(unsubscribe) => {
+                return self.handle_unsubscribe(via, &unsubscribe, now);
+            }
+            Event::Pingreq => self.write_raw(via, &PINGRESP),
+            Event::Disconnect(disconnect) => self.handle_disconnect(id, &disconnect, now),
+            Event::Auth(auth) => self.handle_auth(id, &auth, now),
+            Event::Puback { packet_id, reason } => {
+                if let Some(no) = self.session_of(id) {
+                    self.handle_puback(via, no, packet_id, !reason.is_error(), now);
+                }
+            }
+            Event::Pubrec { packet_id, reason } => {
+                if let Some(no) = self.session_of(id) {
+                    self.handle_pubrec(via, no, packet_id, !reason.is_error(), now);
+                }
+            }
+            Event::Pubrel { packet_id, .. } => {
+                if let Some(no) = self.session_of(id) {
+                    self.handle_pubrel(via, no, packet_id);
+                }
+            }
+            Event::Pubcomp { packet_id, .. } => {
+                if let Some(no) = self.session_of(id) {
+                    self.handle_pubcomp(via, no, packet_id, now);
+                }
+            }
+        }
+        true
+    }
+
+    /// Does what is due, or the oldest of it: then [`Shard::poll_timeout`] stays in the past.
+    pub fn handle_timeout(&mut self, now: Now) {
+        let (is_live, conns) = (self.turn.is_live, self.conns.len());
+        for _ in 0..if is_live { BESIDE_OTHERS_MAX } else { AT_ONCE_MAX } {
+            if is_live && self.conns.len() + ENDED_BESIDE_OTHERS_MAX <= conns {
+                break;
+            }
+            let Some(timer) = self.timers.pop_due(now.mono) else { break };
+            match timer {
+                Timer::Connection(conn) => self.connection_timeout(conn, now),
+                Timer::Session(no) => self.session_timeout(no, now),
+                Timer::Lookup(ticket) => self.lookup_timeout(ticket, now),
+                Timer::Delayed => self.delayed_timeout(now),
+                Timer::Replay(conn) => self.replay_timeout(conn),
+                Timer::Repeated(no) => self.repeated_timeout(no, now),
+                Timer::Retained(no) => self.replay_ready(no),
+                Timer::Slow(no) => self.slow_timeout(no, now),
+                Timer::Hoard(no) => self.hoard_timeout(no, now),
+                Timer::Leave => self.leave_timeout(now),
+                Timer::Attend => self.attend_timeout(now),
+                Timer::Late(no) => self.late_timeout(no, now),
+                Timer::Full(no) => self.full_timeout(no, now),
+                Timer::Aged(no) => self.aged_timeout(no, now),
+                Timer::Offer(no) => self.offer_timeout(no, now),
+                Timer::Rival(conn) => self.rival_timeout(conn, now),
+                Timer::Trail(no) => self.give_up_trail(no, now),
+                Timer::Drain => self.drain_timeout(now),
+                Timer::Fill => self.fill_timeout(now),
+                Timer::Restate => self.restate_timeout(now),
+                Timer::Waiting => self.waiting_timeout(now),
+            }
+        }
+        self.mark_late(now);
+        if let Some(recent) = &mut self.planner.recent {
+            recent.handle_timeout(now.mono);
+        }
+    }
+
+    /// When [`Shard::handle_timeout`] wants to be called.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Millis> {
+        let timer = self.timers.next_due();
+        let recent = self.planner.recent.as_ref().and_then(|recent| recent.poll_timeout());
+        timer.into_iter().chain(self.turn.marks.poll_timeout()).chain(recent).min()
+    }
+
+    /// Whether [`handle_more`](Self::handle_more) has work: the next turn then starts without waiting.
+    #[must_use]
+    pub fn has_more(&self) -> bool {
+        self.pace.has_ready() || Job::ALL.into_iter().any(|job| self.is_pending(job))
+    }
+
+    /// Sends backlogs and runs one chunk of each long job. The driver calls it once a turn.
+    pub fn handle_more(&mut self, now: Now) {
+        let rows_max = self.send_backlogs(now);
+        for job in Job::ALL {
+            self.run_chunk(job, rows_max, now);
+        }
+    }
+
+    #[inline]
+    fn is_pending(&self, job: Job) -> bool {
+        match job {
+            Job::Retained => self.replays.has_ready(),
+            Job::Fanout => !self.wide.is_empty(),
+            Job::Preload => !self.ahead.is_empty(),
+            Job::Filters => !self.filters.is_empty(),
+            Job::Cleanup => !self.cleanup.is_empty(),
+            Job::PeerEvents => !self.walks.is_empty(),
+        }
+    }
+
+    #[inline]
+    fn run_chunk(&mut self, job: Job, rows_max: usize, now: Now) {
+        match job {
+            Job::Retained => self.replay_in_turn(rows_max, now),
+            Job::Fanout => self.hand_out_in_turn(rows_max, now),
+            Job::Preload => self.read_in_turn(rows_max, now),
+            Job::Filters => self.filters_in_turn(rows_max, now),
+            Job::Cleanup => {
+                let store = self.shared.store();
+                if let Some(no) = self.cleanup.step(store, &mut self.turn.batch, rows_max) {
+                    self.note_gone(no);
+                }
+            }
+            Job::PeerEvents => self.walk_in_turn(rows_max, now),
+        }
+    }
+
+    /// The batch named by `ticket` is durable at its promise, or was not stored.
+    pub fn handle_commit(&mut self, ticket: Ticket, result: Result<(), StoreError>, now: Now) {
+        // A batch that was lost takes the promises of later ones with it only if they fail too:
+        // each has its own result.
+        if result.is_err() {
+            self.note_unstored();
+            self.rewrite.restart(now.mono, &mut self.timers);
+            self.forget_recent();
+        }
+        let (effects, elsewhere) = self.turn.committed(ticket);
+        match &result {
+            Ok(()) => {
+                for effect in self.keep_promises(ticket, effects, elsewhere) {
+                    self.effect_durable(effect, now);
+                    self.turn.end_cause();
+                }
+            }
+            Err(error) => {
+                for effect in effects {
+                    self.effect_failed(effect, error, now);
+                }
+            }
+        }
+    }
+
+    /// Does what waited for a batch that is now durable.
+    pub(in crate::shard) fn effect_durable(&mut self, effect: Effect, now: Now) {
+        match effect {
+            Effect::Deliver(_, deliveries) | Effect::Redeliver(deliveries) => {
+                self.hand_out(deliveries, now);
+            }
+            Effect::Waits(delayed) => self.delayed.insert(*delayed, &mut self.timers),
+            Effect::Published(delayed) => Delayed::published(&delayed, &self.shared.extensions),
+            Effect::Acknowledge { via, kind, packet_id, reason } => {
+                self.acknowledge(via, kind, packet_id, reason);
+            }
+            Effect::Publish { conn, session, packet_id } => {
+                self.send_stored(conn, session, packet_id, now)
+            }
+            Effect::Release { via, packet_id } => {
+                self.acknowledge(via, AckKind::Pubrel, packet_id, ReasonCode::Success);
+            }
+            Effect::Packet { via, packet } => self.write_raw(via, &packet),
+            Effect::FinishStream(via) => self.finish_stream(via),
+            Effect::Connected { conn, session, session_present } => {
+                self.connected(conn, session, session_present, now);
+            }
+            Effect::Handover { to, frame } => self.send_handover(to, frame),
+            Effect::Vouch(no) => self.vouch(no, now),
+            Effect::Resend(no) => self.resend(no, now),
+            Effect::Trail { to, frame } => {
+                self.turn.outputs.push_back(Output::Hub(HubMail::Trail { to, frame }));
+            }
+            Effect::Registered { client, entry } => {
+                let mail = HubMail::PutRegistry { client, entry };
+                self.turn.outputs.push_back(Output::Hub(mail));
+            }
+            Effect::Claimed { session } => self.claim_stored(session, now),
+            Effect::Barrier => self.answer_behind(Asker::Flush),
+            Effect::MadeUp => self.made_up(true, now),
+            Effect::HeaderStored { session, fragment } => {
+                self.header_stored(session, fragment, now);
+            }
+            Effect::EntriesStored { session, fragment } => {
+                self.entries_stored(session, fragment, now);
+            }
+            Effect::Leave(sessions) => self.leave(sessions, now),
+            Effect::Gone(session) => self.is_over(session),
+            Effect::WillOver(client) => self.forget_will(client),
+            Effect::WillPublished(id) => self.will_published(id),
+            Effect::Passed(buddy) => self.answer_behind(Asker::Copies(buddy)),
+            Effect::Filled(buddy) => self.say_of_copies(CopySaid::Filled(buddy)),
+            Effect::Gathered(gathered) => self.gathered(*gathered, now),
+            Effect::Replay(no) => self.replay_ready(no),
+            Effect::Restated { sessions, failures } => self.restated(&sessions, failures),
+        }
+    }
+
+    /// Takes back what waited for a batch that was not stored: nothing of it may be said.
+    pub(in crate::shard) fn effect_failed(&mut self, effect: Effect, error: &StoreError, now: Now) {
+        match effect {
+            Effect::Deliver(_, deliveries) => self.deliver_unstored(deliveries, now),
+            // Their publishers were told long ago that they are kept.
+            Effect::Redeliver(mut deliveries) => {
+                for (_, delivery) in &mut deliveries {
+                    delivery.stored = Stored::Nowhere;
+                }
+                self.hand_out(deliveries, now);
+            }
+            Effect::Waits(delayed) => {
+                self.shared.extensions.delayed.give_back(delayed.bytes());
+            }
+            Effect::Published(delayed) => self.delayed.retry(*delayed, now.mono, &mut self.timers),
+            Effect::Acknowledge { via, kind, packet_id, .. } => {
+                self.refuse(via, kind, packet_id, now);
+            }
+            // It is stored as it was; what is new is written with all that was not.
+            Effect::Connected { conn, session, session_present: true } => {
+                self.connected(conn, session, true, now);
+            }
+            Effect::Connected { conn, .. } => {
+                self.refuse_connect(conn, ReasonCode::ServerUnavailable, now);
+            }
+            Effect::Packet { via, .. } => {
+                // A SUBACK or UNSUBACK that cannot be given: the client asks again.
+                self.disconnect(via.conn, ReasonCode::ImplementationSpecificError, now);
+            }
+            // Its row may be left, as after a crash; the stream is over all the same.
+            Effect::FinishStream(via) => self.finish_stream(via),
+            Effect::Publish { .. } | Effect::Release { .. } => {
+                // The client is told again when it connects again.
+            }
+            Effect::Leave(sessions) => self.stay(sessions, now),
+            Effect::Replay(no) => self.replay_ready(no),
+            // Its rows are there still, and mean nothing in this life.
+            Effect::Gone(_) | Effect::WillOver(_) | Effect::WillPublished(_) => {}
+            // As every failure, it lets all of them be written again.
+            Effect::Restated { .. } => {}
+            // What was not stored was not promised.
+            Effect::Barrier => self.answer_behind(Asker::Flush),
+            Effect::MadeUp => self.made_up(false, now),
+            Effect::Passed(buddy) => self.answer_behind(Asker::Copies(buddy)),
+            // What was to be said of them is said again.
+            Effect::Filled(buddy) => self.handle_copy_mail(CopyMail::Fill(buddy), now),
+            Effect::Gathered(gathered) => self.not_gathered(&gathered),
+            Effect::EntriesStored { session, fragment } => {
+                tracing::warn!(%error, "entries of an older log were not stored; they come again");
+                self.entries_not_stored(session, fragment, now);
+            }
+            Effect::HeaderStored { session, fragment } => {
+                tracing::warn!(%error, "what a session was elsewhere was not stored; it comes again");
+                self.header_not_stored(session, fragment, now);
+            }
+            // Its homes are told when the session is written again.
+            Effect::Registered { .. } => {}
+            // It is told whenever the log is.
+            Effect::Trail { .. } => {}
+            Effect::Vouch(no) => self.vouch(no, now),
+            Effect::Resend(no) => self.resend(no, now),
+            Effect::Handover { .. } | Effect::Claimed { .. } => {
+                tracing::warn!(%error, "a step of a handover was not stored; it is asked for again");
+            }
+        }
+    }
+
+    /// A handover frame from another node, or from this one.
+    pub(in crate::shard) fn handle_handover(&mut self, from: NodeKey, bytes: &[u8], now: Now) {
+        let frame = match HandoverFrame::decode(bytes) {
+            Ok(frame) => frame,
+            Err(error) => {
+                self.shared.counters.bad_frame(1);
+                return tracing::warn!(peer = %from, %error, "a handover frame was not understood");
+            }
+        };
+        tracing::trace!(peer = %from, ?frame, "handover");
+        let HandoverFrame { client, fragment, claim, body } = frame;
+        let answered = Answer::of(&body).map(|answer| (answer, client.clone()));
+        match body {
+            Body::Takeover if self.is_served_under(&client, fragment) => {
+                self.take_when_heard(&client, Taker::Claim { from, fragment, claim }, now);
+            }
+            Body::Takeover => self.handle_takeover(from, &client, fragment, claim, now),
+            Body::Pull { after } => {
+                let body = Body::Pull { after };
+                let frame = HandoverFrame { client, fragment, claim, body };
+                self.handle_pull(from, frame, after, now);
+            }
+            Body::Routed { head, patient } => {
+                self.handle_routed(&client, fragment, claim, (head, patient), now);
+            }
+            Body::Drained => self.handle_drained(&client, fragment, claim, now),
+            Body::Copy { wants, taken } => {
+                let frame = HandoverFrame { client, fragment, claim, body: Body::Takeover };
+                self.handle_copy_asked(from, frame, (wants, taken), now);
+            }
+            Body::Copied { taken } => self.copy_found(from, &client, (fragment, claim), taken),
+            Body::Sealed(header) => {
+                self.learn_gathered(&client, (header.fragment, claim), now);
+                // The giver names the log it has, whatever was asked for.
+                self.import(&client, header.fragment, claim, now, |import| {
+                    import.handle_sealed(header)
+                });
+            }
+            Body::Refused(refusal)
+                if self.log_refused(&client, (fragment, claim), refusal, now) => {}
+            // Who refuses to claim has no claim to name.
+            Body::Refused(_) if claim == Claim::default() => {
+                self.offer_refused(from, &client, now);
+            }
+            Body::Offer(offer) => self.handle_offer(from, client, fragment, offer, now),
+            Body::Refused(refusal) => self.handle_refused(&client, (fragment, claim), refusal, now),
+            Body::Entries { after, entries, more, closed, closing } => {
+                let closed = self.may_close_import(&client, fragment, closing) && closed;
+                self.import(&client, fragment, claim, now, |import| {
+                    import.handle_entries(after, entries, more, closed, now.mono)
+                });
+            }
+            Body::Nudge => self.handle_nudge(from, &client, fragment, claim, now),
+        }
+        if let Some((answer, client)) = answered {
+            self.answered(answer, client, fragment, now);
+        }
+    }
+}
