@@ -187,7 +187,7 @@ fn take(bucket: &mut Option<Bucket>, count: u64, now: Now) -> bool {
 
 impl Shard {
     /// A refused QoS 2 PUBLISH is new when it comes again.
-    pub(in crate::shard) fn forget_received(&mut self, via: Via, packet_id: PacketId) {
+    pub(super) fn forget_received(&mut self, via: Via, packet_id: PacketId) {
         let no = self.session_of(via.conn);
         if let Some(session) = no.and_then(|no| self.sessions.get_mut(&no)) {
             session.forget_received(via.stream, packet_id);

@@ -19,7 +19,7 @@ pub(in crate::shard) struct Listener {
     pub(in crate::shard) allow_anonymous: bool,
     keep_alive_secs_max: u16,
     /// What the node allows on its connections.
-    pub(in crate::shard) machine: Arc<ConnectionConfig>,
+    pub(super) machine: Arc<ConnectionConfig>,
 }
 
 /// Listeners with connections: as many as are configured, and were before the last reload, each with
@@ -29,7 +29,7 @@ pub(in crate::shard) struct Listeners(Vec<Arc<Listener>>);
 
 impl Listeners {
     /// The same listener, with another promise.
-    pub(in crate::shard) fn promising(&mut self, of: &Listener, promise: Promise) -> Arc<Listener> {
+    pub(super) fn promising(&mut self, of: &Listener, promise: Promise) -> Arc<Listener> {
         let known = self.0.iter().find(|known| {
             known.name == of.name
                 && known.promise == promise

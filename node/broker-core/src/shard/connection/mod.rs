@@ -1,7 +1,7 @@
 //! A connection of the shard: its protocol machine, its output, and who speaks through it.
 
 pub(super) mod buffer_pool;
-pub(super) mod connack;
+mod connack;
 pub(super) mod listener;
 pub(super) mod positions;
 pub(super) mod reason_strings;
@@ -58,7 +58,7 @@ pub(in crate::shard) struct Conn {
     pub(in crate::shard) names: Option<Box<Names>>,
     pub(in crate::shard) out: BytesMut,
     /// What is written between these bytes, if its transport writes several pieces at once.
-    pub(in crate::shard) payloads: Option<Box<Payloads>>,
+    payloads: Option<Box<Payloads>>,
     /// There once the client is accepted, if it takes topic aliases.
     pub(in crate::shard) aliases: Option<Box<OutboundAliases>>,
     pub(in crate::shard) grown: Grown,
@@ -149,7 +149,7 @@ impl Conn {
     }
 
     /// Whether bytes of its further streams would be consumed now.
-    pub(in crate::shard) fn wants_stream_bytes(&self) -> bool {
+    fn wants_stream_bytes(&self) -> bool {
         self.session().is_some() && !self.replay.paused && !self.held && self.rest != Rest::Now
     }
 
@@ -257,7 +257,7 @@ impl Shard {
     }
 
     /// Ends a connection for a reason of its machine: says the farewell, then closes.
-    pub(in crate::shard) fn close_for(&mut self, id: ConnId, reason: &CloseReason, now: Now) {
+    fn close_for(&mut self, id: ConnId, reason: &CloseReason, now: Now) {
         let words = if let CloseCause::Server(code) = reason.cause {
             reason_strings::of_close(code).map(Cow::Borrowed)
         } else {

@@ -50,7 +50,7 @@ impl Positions {
     }
 
     /// A connection ended.
-    pub(in crate::shard) fn forget(&mut self, id: ConnId) {
+    pub(super) fn forget(&mut self, id: ConnId) {
         self.0.remove(&id);
     }
 }

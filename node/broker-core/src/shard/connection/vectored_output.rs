@@ -30,7 +30,7 @@ pub(in crate::shard) fn is_shared(payload: &[u8]) -> bool {
 
 /// Shared payloads in the output of a connection or of a stream, which count for its high mark.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Payloads {
+pub(super) struct Payloads {
     /// Each with the number of own bytes between the one before and itself. Never none.
     queue: VecDeque<(usize, Bytes)>,
     /// Own bytes before the last.
@@ -49,8 +49,8 @@ pub struct Unwritten<'a> {
 /// An output that owns its bytes: that of a data stream, or the last of a connection.
 #[derive(Debug, Default)]
 pub struct Pieces {
-    pub(in crate::shard) own: BytesMut,
-    pub(in crate::shard) payloads: Option<Box<Payloads>>,
+    pub(super) own: BytesMut,
+    pub(super) payloads: Option<Box<Payloads>>,
 }
 
 impl Pieces {
@@ -144,7 +144,7 @@ impl Conn {
     }
 
     /// All that is unwritten.
-    pub(in crate::shard) fn take_output(&mut self) -> Pieces {
+    pub(super) fn take_output(&mut self) -> Pieces {
         Pieces { own: std::mem::take(&mut self.out), payloads: self.payloads.take() }
     }
 

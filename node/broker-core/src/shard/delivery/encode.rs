@@ -33,7 +33,7 @@ pub(in crate::shard) fn undue(
 }
 
 /// Why an entry must not be sent, if it must not.
-pub(in crate::shard) fn unsendable(conn: &Conn, entry: &Entry, now: Now) -> Option<Settled> {
+pub(super) fn unsendable(conn: &Conn, entry: &Entry, now: Now) -> Option<Settled> {
     if entry.message.is_expired(now.wall) {
         Some(Settled::Expired)
     } else if !fits(conn, &entry.message, entry, now) {
@@ -54,7 +54,7 @@ fn fits(conn: &Conn, message: &Message, entry: &Entry, now: Now) -> bool {
     parts.encoded_len(conn.version()) <= limit
 }
 
-pub(in crate::shard) fn parts_of<'a>(
+pub(super) fn parts_of<'a>(
     message: &'a Message,
     entry: &'a Entry,
     packet_id: Option<PacketId>,

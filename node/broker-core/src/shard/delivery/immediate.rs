@@ -10,12 +10,7 @@ use crate::shard::delivery::encode::{first_publish, parts_of, unsendable, write_
 
 impl Shard {
     /// Sends an entry, if nothing is before it and its client takes it now; else gives it back.
-    pub(in crate::shard) fn send_at_once(
-        &mut self,
-        no: SessionNo,
-        entry: Entry,
-        now: Now,
-    ) -> Option<Entry> {
+    pub(super) fn send_at_once(&mut self, no: SessionNo, entry: Entry, now: Now) -> Option<Entry> {
         let Self { sessions, conns, turn, shared, config, tally, spare, .. } = self;
         let Some(session) = sessions.get_mut(&no) else { return Some(entry) };
         session.outbound.tell_time(now.mono);
@@ -61,7 +56,7 @@ impl Shard {
     }
 
     /// A client has acknowledged something: if `more` waits for that, it is sent.
-    pub(in crate::shard) fn owes_less(&mut self, no: SessionNo, more: bool, now: Now) {
+    pub(super) fn owes_less(&mut self, no: SessionNo, more: bool, now: Now) {
         if more {
             self.pump(no, now);
         }

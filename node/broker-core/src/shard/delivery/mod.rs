@@ -1,8 +1,8 @@
 //! Messages owed to sessions of this shard, outward (MQTT 5.0, 4.3, 4.4, 4.9).
 
-pub(super) mod ack_batch;
+mod ack_batch;
 pub(super) mod encode;
-pub(super) mod immediate;
+mod immediate;
 pub(super) mod persist_ids;
 pub(super) mod shared_group;
 

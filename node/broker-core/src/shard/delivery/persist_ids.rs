@@ -37,7 +37,7 @@ pub(in crate::shard) struct Marks {
 impl Marks {
     /// A message is being sent.
     #[inline]
-    pub(in crate::shard) fn await_ack(
+    pub(super) fn await_ack(
         &mut self,
         listed: &mut bool,
         no: SessionNo,

@@ -158,7 +158,7 @@ impl Shard {
 
     /// Whether messages of groups are for other members, if one is connected, since this one's
     /// connection is lost.
-    pub(in crate::shard) fn is_away(&self, no: SessionNo) -> bool {
+    pub(super) fn is_away(&self, no: SessionNo) -> bool {
         let waits = self.shared.router.shared_settings().redeliver == Redeliver::SessionEnd;
         !waits
             && self.sessions.get(&no).is_some_and(|session| {

@@ -13,7 +13,7 @@ use crate::shard::api::SessionNo;
 
 impl Shard {
     /// A node is forgotten: a session that pulls logs from it goes on without.
-    pub(in crate::shard) fn forget_logs(&mut self, no: SessionNo, node: NodeKey, now: Now) {
+    pub(super) fn forget_logs(&mut self, no: SessionNo, node: NodeKey, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
         let of_node = session.moving.fragments.keys().filter(|log| log.node == node);
         for log in of_node.copied().collect::<Vec<Claim>>() {
@@ -22,7 +22,7 @@ impl Shard {
     }
 
     /// Goes on without an older log; if it was to say what the session is, its homes do.
-    pub(in crate::shard) fn forget_log(&mut self, no: SessionNo, log: Claim, now: Now) {
+    pub(super) fn forget_log(&mut self, no: SessionNo, log: Claim, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if !session.moving.fragments.contains_key(&log) || self.search_before_end(no, log, now) {
             return;

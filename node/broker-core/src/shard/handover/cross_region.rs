@@ -14,7 +14,7 @@ const NO_LIFE: verge_model::Incarnation = 0;
 
 impl Shard {
     /// A session has come, and said nothing of its routes yet.
-    pub(in crate::shard) fn note_arrival(&mut self, no: SessionNo, now: Now) {
+    pub(super) fn note_arrival(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
         self.shared.arrivals.note(no);
         let logs = &session.moving.fragments;
@@ -28,7 +28,7 @@ impl Shard {
     }
 
     /// A flush is done, which may be that of a session that came.
-    pub(in crate::shard) fn border_swept(&mut self, head: RouteHead, now: Now) {
+    pub(super) fn border_swept(&mut self, head: RouteHead, now: Now) {
         let no = SessionNo(head.seq);
         if head.incarnation == NO_LIFE && self.sessions.contains_key(&no) {
             self.shared.arrivals.end_crossing(no);
@@ -37,12 +37,12 @@ impl Shard {
     }
 
     /// Whether the older logs of a session must not close yet. Of an open trail a next owner hears from them.
-    pub(in crate::shard) fn keeps_logs_open(&self, no: SessionNo) -> bool {
+    pub(super) fn keeps_logs_open(&self, no: SessionNo) -> bool {
         self.trails.is_open(no) || self.shared.arrivals.crossed_at(no).is_some()
     }
 
     /// Tells them what was withheld for that.
-    pub(in crate::shard) fn say_routed(&mut self, no: SessionNo, now: Now) {
+    pub(super) fn say_routed(&mut self, no: SessionNo, now: Now) {
         let session = self.sessions.get(&no).filter(|session| !session.is_sealed());
         let logs = session.into_iter().flat_map(|session| &session.moving.fragments);
         let withheld: Vec<_> =

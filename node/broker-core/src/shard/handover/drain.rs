@@ -124,7 +124,7 @@ impl Drain {
     }
 
     /// A session was given away.
-    pub(in crate::shard) fn note_moved(&mut self) {
+    pub(super) fn note_moved(&mut self) {
         if let Some(draining) = &mut self.0 {
             draining.moved += 1;
         }
@@ -152,7 +152,7 @@ impl Draining {
 
 impl Shard {
     /// Whether neither clients nor sessions are taken.
-    pub(in crate::shard) fn takes_nobody(&self) -> bool {
+    pub(super) fn takes_nobody(&self) -> bool {
         self.shutting_down || self.drain.is_on()
     }
 
@@ -277,7 +277,7 @@ impl Shard {
 
     /// Whether a session can go to another node now: it outlives its connection, and is not on its
     /// way already.
-    pub(in crate::shard) fn can_be_offered(&self, no: SessionNo) -> bool {
+    pub(super) fn can_be_offered(&self, no: SessionNo) -> bool {
         self.sessions.get(&no).is_some_and(|session| {
             let still = session.moving.claiming.is_none() && session.moving.superseded.is_none();
             let here = !session.is_sealed() && session.pending.is_none();
@@ -286,7 +286,7 @@ impl Shard {
     }
 
     /// The best other node for a client.
-    pub(in crate::shard) fn next_node(
+    pub(super) fn next_node(
         &self,
         client: &ClientKey,
         listener: &str,
@@ -297,7 +297,7 @@ impl Shard {
     }
 
     /// A node did not take a session: another one is asked.
-    pub(in crate::shard) fn offer_failed(&mut self, no: SessionNo, by: NodeKey, now: Now) {
+    pub(super) fn offer_failed(&mut self, no: SessionNo, by: NodeKey, now: Now) {
         self.shared.counters.offer_refused(1);
         let Some(session) = self.sessions.get(&no) else { return };
         let Some(draining) = &mut self.drain.0 else { return };

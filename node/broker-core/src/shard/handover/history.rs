@@ -152,20 +152,14 @@ impl Journal {
     }
 
     /// So many entries were taken.
-    pub(in crate::shard) fn entries(
-        &mut self,
-        session: &Session,
-        fragment: Claim,
-        side: Side,
-        count: usize,
-    ) {
+    pub(super) fn entries(&mut self, session: &Session, fragment: Claim, side: Side, count: usize) {
         if let Some(note) = self.note(session, fragment, side) {
             note.entries += count as u64;
         }
     }
 
     /// All that a log held when it was sealed is here.
-    pub(in crate::shard) fn imported(
+    pub(super) fn imported(
         &mut self,
         session: &Session,
         fragment: Claim,
@@ -181,7 +175,7 @@ impl Journal {
     }
 
     /// A log moves no more.
-    pub(in crate::shard) fn ends(
+    pub(super) fn ends(
         &mut self,
         client: &ClientKey,
         fragment: Claim,
@@ -251,7 +245,7 @@ impl Note {
 
 impl Shard {
     /// What a session claims is asked for.
-    pub(in crate::shard) fn note_claims(&mut self, no: SessionNo, now: Now) {
+    pub(super) fn note_claims(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
         for fragment in session.moving.fragments.keys() {
             let claims = (*fragment, session.claim);
@@ -263,7 +257,7 @@ impl Shard {
     }
 
     /// Looks whether the next few handovers still run. A vehicle that passes is gone before its old log closes.
-    pub(in crate::shard) fn tidy_journal(&mut self, now: Now) {
+    pub(super) fn tidy_journal(&mut self, now: Now) {
         for _ in 0..TIDIED {
             let after = self.journal.tidied.take().map_or(Bound::Unbounded, Bound::Excluded);
             let next = self.journal.running.range((after, Bound::Unbounded)).next();
@@ -280,14 +274,14 @@ impl Shard {
     }
 
     /// So many entries of a log were taken.
-    pub(in crate::shard) fn note_entries(&mut self, no: SessionNo, fragment: Claim, count: usize) {
+    pub(super) fn note_entries(&mut self, no: SessionNo, fragment: Claim, count: usize) {
         if let Some(session) = self.sessions.get(&no) {
             self.journal.entries(session, fragment, Side::Taking, count);
         }
     }
 
     /// All that a log held when it was sealed is here.
-    pub(in crate::shard) fn note_imported(&mut self, no: SessionNo, fragment: Claim, now: Now) {
+    pub(super) fn note_imported(&mut self, no: SessionNo, fragment: Claim, now: Now) {
         if let Some(session) = self.sessions.get(&no) {
             self.journal.imported(session, fragment, &self.shared, now);
         }

@@ -10,7 +10,7 @@ use crate::shard::handover::state::Pace;
 impl Shard {
     /// A log is complete up to where it was sealed. What comes straight from now on may still have to
     /// wait for what the log's owner gets alone.
-    pub(in crate::shard) fn caught_up(&mut self, no: SessionNo, now: Now) {
+    pub(super) fn caught_up(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.hold();
         self.pump(no, now);
@@ -32,7 +32,7 @@ impl Shard {
 
     /// New messages waited long for an older log. As long as that gets on they wait longer, but for
     /// warnings.
-    pub(in crate::shard) fn held_long(&mut self, no: SessionNo, now: Now) {
+    pub(super) fn held_long(&mut self, no: SessionNo, now: Now) {
         let hold = now.mono + self.config.handover_hold;
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let (behind, pace) = (session.is_behind(), session.moving.pace);

@@ -25,7 +25,7 @@ use crate::shared::NodeShared;
 
 impl Shard {
     /// Takes an entry of an older log, or says why it is settled at once.
-    pub(in crate::shard) fn take_entry(
+    pub(super) fn take_entry(
         &mut self,
         no: SessionNo,
         log: Claim,
@@ -179,7 +179,7 @@ impl Shard {
     }
 
     /// An earlier owner says that the client has had these messages. Copies may have come by other ways.
-    pub(in crate::shard) fn take_settled(&mut self, no: SessionNo, settled: &[MessageId]) {
+    pub(super) fn take_settled(&mut self, no: SessionNo, settled: &[MessageId]) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let batch = &mut self.turn.batch;
         let unsent: FxHashMap<_, _> = session.outbound.to_publish_again().collect();
@@ -236,7 +236,7 @@ impl Shard {
 
 /// `late` has its place at the end of the queue. If a log brought later messages of its line before, these go
 /// behind it, with all of their publisher that follows them.
-pub(in crate::shard) fn put_behind(
+pub(super) fn put_behind(
     session: &mut Session,
     late: &Message,
     shared: &NodeShared,

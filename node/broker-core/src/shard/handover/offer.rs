@@ -66,17 +66,17 @@ pub(in crate::shard) struct Offered {
 
 impl Offers {
     /// Whether no more may be offered now.
-    pub(in crate::shard) fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.out.len() >= OFFERED_MAX
     }
 
     /// Whether the session is offered to somebody.
-    pub(in crate::shard) fn contains(&self, no: SessionNo) -> bool {
+    pub(super) fn contains(&self, no: SessionNo) -> bool {
         self.out.contains_key(&no)
     }
 
     /// How many are.
-    pub(in crate::shard) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.out.len()
     }
 }
@@ -84,7 +84,7 @@ impl Offers {
 /// The side that has the session.
 impl Shard {
     /// Offers a session to a node; its client hears of it when that node has claimed it.
-    pub(in crate::shard) fn offer(&mut self, no: SessionNo, next: Next, now: Now) {
+    pub(super) fn offer(&mut self, no: SessionNo, next: Next, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
         let away = session.disconnected_at.at().filter(|_| session.conn.is_none());
         let away = away.map_or(0, |since| now.wall.since(since).as_secs());
@@ -104,11 +104,7 @@ impl Shard {
     }
 
     /// Another node claims a session: where its client is to be told to go, if that node was asked to.
-    pub(in crate::shard) fn claimed_by(
-        &mut self,
-        no: SessionNo,
-        node: NodeKey,
-    ) -> Option<Arc<str>> {
+    pub(super) fn claimed_by(&mut self, no: SessionNo, node: NodeKey) -> Option<Arc<str>> {
         let out = self.offers.out.remove(&no)?;
         self.timers.cancel(out.until, Timer::Offer(no));
         (out.next.node == node).then(|| {
@@ -227,7 +223,7 @@ impl Shard {
 
     /// What a session was that came before its client: its Will is this node's to publish, should the
     /// client not come.
-    pub(in crate::shard) fn take_will(&mut self, no: SessionNo, header: &SealedHeader, now: Now) {
+    pub(super) fn take_will(&mut self, no: SessionNo, header: &SealedHeader, now: Now) {
         let Some(session) = self.sessions.get_mut(&no).filter(|s| s.moving.offered) else { return };
         session.moving.change().offered = false;
         if session.conn.is_some() || session.pending.is_some() {

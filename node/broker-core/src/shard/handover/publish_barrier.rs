@@ -60,7 +60,7 @@ impl Trails {
         !self.0.is_empty()
     }
 
-    pub(in crate::shard) fn is_open(&self, no: SessionNo) -> bool {
+    pub(super) fn is_open(&self, no: SessionNo) -> bool {
         self.0.contains_key(&no)
     }
 
@@ -75,12 +75,12 @@ impl Trails {
 /// The old owner.
 impl Shard {
     /// A session is sealed before it was known what it had been.
-    pub(in crate::shard) fn trail_unknown(&mut self, no: SessionNo, now: Now) {
+    pub(super) fn trail_unknown(&mut self, no: SessionNo, now: Now) {
         self.open_trail(no, now).earlier = true;
     }
 
     /// Tells the next owner of a session of its trail, when all that its client published is in the logs.
-    pub(in crate::shard) fn tell_trail(&mut self, no: SessionNo, client: &ClientKey, to: NodeKey) {
+    pub(super) fn tell_trail(&mut self, no: SessionNo, client: &ClientKey, to: NodeKey) {
         // The logs of one node keep their order.
         if to == self.config.node {
             return;
@@ -126,7 +126,7 @@ impl Shard {
     }
 
     /// Ends the trail of a session, if nobody is left to be heard.
-    pub(in crate::shard) fn watch_trail(&mut self, no: SessionNo, now: Now) {
+    pub(super) fn watch_trail(&mut self, no: SessionNo, now: Now) {
         let (Some(trail), Some(session)) = (self.trails.0.get(&no), self.sessions.get(&no)) else {
             return;
         };
@@ -140,7 +140,7 @@ impl Shard {
     }
 
     /// Who is out of reach is not waited for.
-    pub(in crate::shard) fn trails_lose(&mut self, peer: NodeKey, now: Now) {
+    pub(super) fn trails_lose(&mut self, peer: NodeKey, now: Now) {
         for trail in self.trails.0.values_mut() {
             trail.awaited.retain(|(node, _)| *node != peer);
         }

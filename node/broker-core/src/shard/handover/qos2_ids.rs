@@ -66,7 +66,7 @@ pub(in crate::shard) fn received_of(session: &Session) -> Vec<u16> {
 impl Shard {
     /// The next owner says PUBREC for each id of a log that was just sealed. Under `strict` it is not told
     /// them before this node would have said so itself.
-    pub(in crate::shard) fn await_vouching(&mut self, no: SessionNo) {
+    pub(super) fn await_vouching(&mut self, no: SessionNo) {
         let waits = self.shared.copies.is_strict() && self.turn.is_any_order_held();
         let Some(session) = self.sessions.get_mut(&no).filter(|_| waits) else { return };
         if received_of(session).iter().any(|id| *id != 0)
@@ -89,7 +89,7 @@ impl Shard {
     }
 
     /// A second copy has none of these ids. If the owner that it stood in for was only slow, they are still in time.
-    pub(in crate::shard) fn take_received_after_copy(
+    pub(super) fn take_received_after_copy(
         &mut self,
         no: SessionNo,
         log: Claim,
@@ -108,12 +108,7 @@ impl Shard {
 
     /// The header of `log` came while the session's client is not served. If the one that decides is here now,
     /// its ids are taken, and the client waits only for this batch.
-    pub(in crate::shard) fn take_received(
-        &mut self,
-        no: SessionNo,
-        log: Claim,
-        header: &SealedHeader,
-    ) {
+    pub(super) fn take_received(&mut self, no: SessionNo, log: Claim, header: &SealedHeader) {
         let Self { sessions, sealed, turn, config, .. } = self;
         let Some(session) = sessions.get_mut(&no) else { return };
         if let Some(state) = session.moving.fragment_mut(log) {

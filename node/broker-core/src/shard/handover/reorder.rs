@@ -439,7 +439,7 @@ impl Shard {
     }
 
     /// Lets go what waits for older logs that have all come as far.
-    pub(in crate::shard) fn watch_ahead(&mut self, no: SessionNo, now: Now) {
+    pub(super) fn watch_ahead(&mut self, no: SessionNo, now: Now) {
         let waits = |it: &&Session| !it.moving.straight.ahead.is_empty() && !it.is_sealed();
         let Some(session) = self.sessions.get(&no).filter(waits) else { return };
         let here = self.config.node;

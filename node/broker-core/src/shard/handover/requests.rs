@@ -19,13 +19,7 @@ impl Shard {
     }
 
     /// Whether this may be said to the node of a log now. If not, it is when others were answered.
-    pub(in crate::shard) fn may_ask(
-        &mut self,
-        no: SessionNo,
-        log: Claim,
-        body: &Body,
-        now: Now,
-    ) -> bool {
+    pub(super) fn may_ask(&mut self, no: SessionNo, log: Claim, body: &Body, now: Now) -> bool {
         let Some(session) = self.sessions.get(&no) else { return false };
         let moves = &session.moving;
         let is_caught_up = || moves.fragments.get(&log).is_some_and(|it| it.import.is_caught_up());
@@ -42,7 +36,7 @@ impl Shard {
     }
 
     /// If a log's question waits for its turn, that comes with the answers to others: it needs no timer soon.
-    pub(in crate::shard) fn wait_for_turn(&mut self, no: SessionNo, log: Claim, now: Now) {
+    pub(super) fn wait_for_turn(&mut self, no: SessionNo, log: Claim, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if self.pull_window.is_waiting(&(session.client.clone(), log))
             && let Some(state) = session.moving.fragment_mut(log)

@@ -452,7 +452,7 @@ impl Shard {
     }
 
     /// Sessions whose logs wait for a node, which may have forgotten, or never heard, of them.
-    pub(in crate::shard) fn logs_waiting_for(&self, peer: NodeKey) -> Vec<SessionNo> {
+    pub(super) fn logs_waiting_for(&self, peer: NodeKey) -> Vec<SessionNo> {
         let waits = |session: &Session| match &session.ownership {
             Ownership::Sealed(sealed) => sealed.to.node == peer,
             Ownership::Open => session.moving.superseded.is_some_and(|by| by.node == peer),
@@ -463,7 +463,7 @@ impl Shard {
         due
     }
 
-    pub(in crate::shard) fn sealed_for(
+    pub(super) fn sealed_for(
         &self,
         client: &ClientKey,
         fragment: Claim,

@@ -30,7 +30,7 @@ pub(in crate::shard) const SEEN_BEYOND_LINGER: Duration = Duration::from_secs(10
 
 /// Older logs of a session that may stay open for messages of nodes that are away. The registry
 /// has room for twice as many, and each costs a frame whenever the session moves.
-pub(in crate::shard) const FRAGMENTS_PATIENT: usize = verge_mesh_proto::ENTRY_FRAGMENTS_MAX / 2;
+pub(super) const FRAGMENTS_PATIENT: usize = verge_mesh_proto::ENTRY_FRAGMENTS_MAX / 2;
 
 impl Shard {
     /// Notes whether the source is closing a log segment, and says whether its import may end.
@@ -190,13 +190,7 @@ impl Shard {
         self.arm(no);
     }
 
-    pub(in crate::shard) fn act(
-        &mut self,
-        no: SessionNo,
-        fragment: Claim,
-        actions: Vec<Action>,
-        now: Now,
-    ) {
+    pub(super) fn act(&mut self, no: SessionNo, fragment: Claim, actions: Vec<Action>, now: Now) {
         for action in actions {
             match action {
                 Action::Send(Body::Routed { patient: true, .. }) if self.keeps_logs_open(no) => {}
@@ -230,7 +224,7 @@ impl Shard {
     }
 
     /// The session's claim is stored: now it may be told.
-    pub(in crate::shard) fn claimed(&mut self, no: SessionNo, now: Now) {
+    pub(super) fn claimed(&mut self, no: SessionNo, now: Now) {
         if !Mutation::ClaimNotRegistered.is_on() {
             self.put_registry(no);
         }
@@ -466,7 +460,7 @@ impl Shard {
     }
 
     /// An older log is over.
-    pub(in crate::shard) fn fragment_finished(
+    pub(super) fn fragment_finished(
         &mut self,
         no: SessionNo,
         fragment: Claim,
@@ -545,7 +539,7 @@ impl Shard {
     }
 
     /// A link leads to a node that may hold logs of a session.
-    pub(in crate::shard) fn ask_linked(&mut self, no: SessionNo, peer: NodeKey, now: Now) {
+    pub(super) fn ask_linked(&mut self, no: SessionNo, peer: NodeKey, now: Now) {
         let session = self.sessions.get_mut(&no).filter(|session| !session.is_sealed());
         let Some(moves) = session.and_then(|session| session.moving.kept()) else { return };
         let logs = moves.fragments.iter_mut().filter(|(log, _)| log.node == peer);

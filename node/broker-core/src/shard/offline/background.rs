@@ -34,7 +34,7 @@ const REPLICAS_LAG: Duration = Duration::from_millis(20);
 
 impl Shard {
     /// Starts the scans of what earlier incarnations stored.
-    pub(in crate::shard) fn begin_attending(&mut self, now: Now) {
+    pub(super) fn begin_attending(&mut self, now: Now) {
         self.note_clock(now);
         self.scan.start(self.config.mesh);
         self.parking.counted(&[], Some(KeyBuf::new()));
@@ -44,7 +44,7 @@ impl Shard {
     }
 
     /// A session that is not in memory has a deadline at `due`.
-    pub(in crate::shard) fn attend_by(&mut self, due: UnixMillis, now: Now) {
+    pub(super) fn attend_by(&mut self, due: UnixMillis, now: Now) {
         self.scan.run_by(now.mono + due.since(now.wall).min(EVERY), &mut self.timers);
     }
 
@@ -63,7 +63,7 @@ impl Shard {
     }
 
     /// Records a leap of the wall clock, if there was one.
-    pub(in crate::shard) fn note_clock(&mut self, now: Now) {
+    pub(super) fn note_clock(&mut self, now: Now) {
         if let Some(leap) = self.wall_clock.observe(now) {
             self.turn.life.leaps += 1;
             self.shared.parked.add(Counted::ClockLeapt, 1);
@@ -72,7 +72,7 @@ impl Shard {
     }
 
     /// Translates a stored disconnect time to the present wall clock.
-    pub(in crate::shard) fn since(
+    pub(super) fn since(
         &self,
         since: UnixMillis,
         (incarnation, leaps): (Incarnation, u32),
@@ -226,7 +226,7 @@ impl Shard {
 
     /// Whether a session of an earlier life is nobody's, and its rows are for this shard to sweep: whose they
     /// were is not known, so that shards share them by number.
-    pub(in crate::shard) fn is_left_over(&self, no: SessionNo) -> Result<bool, StoreError> {
+    pub(super) fn is_left_over(&self, no: SessionNo) -> Result<bool, StoreError> {
         let is_ours = no.0 % u64::from(self.config.count) == u64::from(self.config.index.0);
         let may_be = is_ours && no.0 < self.shared.life_floor();
         if !may_be || self.sessions.contains_key(&no) || self.parking.is_gone(no) {

@@ -17,7 +17,7 @@ pub(in crate::shard) struct Known(Spread<u32>);
 
 impl Known {
     /// Whether a client may be among them.
-    pub(in crate::shard) fn may_have(&self, client: &ClientKey) -> bool {
+    pub(super) fn may_have(&self, client: &ClientKey) -> bool {
         if self.0.len() == 0 {
             return false;
         }
@@ -26,18 +26,18 @@ impl Known {
     }
 
     /// One more.
-    pub(in crate::shard) fn insert(&mut self, client: &ClientKey) {
+    pub(super) fn insert(&mut self, client: &ClientKey) {
         self.0.insert(bits(client), |known| spread(*known));
     }
 
     /// One less.
-    pub(in crate::shard) fn remove(&mut self, client: &ClientKey) {
+    pub(super) fn remove(&mut self, client: &ClientKey) {
         let bits = bits(client);
         self.0.remove(spread(bits), |known| *known == bits);
     }
 
     /// How many there are.
-    pub(in crate::shard) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 }

@@ -63,7 +63,7 @@ pub(in crate::shard) struct Parking {
     /// Clients from here on are not counted yet.
     uncounted: Option<KeyBuf>,
     /// What they are owed.
-    pub(in crate::shard) slots: Slots,
+    pub(super) slots: Slots,
 }
 
 impl Parking {
@@ -93,14 +93,14 @@ impl Parking {
     }
 
     /// A session came into memory.
-    pub(in crate::shard) fn woken(&mut self, client: &ClientKey) {
+    pub(super) fn woken(&mut self, client: &ClientKey) {
         if self.is_counted(client) {
             self.known.remove(client);
         }
     }
 
     /// More sessions are known, of clients up to here; `None`: all are.
-    pub(in crate::shard) fn counted(&mut self, more: &[ClientKey], uncounted: Option<KeyBuf>) {
+    pub(super) fn counted(&mut self, more: &[ClientKey], uncounted: Option<KeyBuf>) {
         more.iter().for_each(|client| self.known.insert(client));
         self.uncounted = uncounted;
     }

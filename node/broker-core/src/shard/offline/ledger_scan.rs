@@ -48,7 +48,7 @@ pub(super) struct Counting {
 
 impl LedgerScan {
     /// Whether what earlier lives owed to a session is counted, or was not there.
-    pub(in crate::shard) fn has_passed(&self, no: SessionNo) -> bool {
+    pub(super) fn has_passed(&self, no: SessionNo) -> bool {
         match (&self.from, &self.of) {
             (None, _) => true,
             (Some(_), Some(of)) if of.no == no => of.places.is_none(),
@@ -57,7 +57,7 @@ impl LedgerScan {
     }
 
     /// A session is in memory from now on, and counted there.
-    pub(in crate::shard) fn touched(&mut self, no: SessionNo) {
+    pub(super) fn touched(&mut self, no: SessionNo) {
         if let Some(of) = self.of.as_mut().filter(|of| of.no == no) {
             of.places = None;
         }

@@ -230,7 +230,7 @@ pub(in crate::shard) fn place_of(key: QueueKey, record: &QueueRecord) -> Waiting
 }
 
 /// The queue rows of a session that are of an earlier life, or came from another node.
-pub(in crate::shard) fn queue_before(no: u64, life: u64) -> KeyRange {
+pub(super) fn queue_before(no: u64, life: u64) -> KeyRange {
     let first = QueueKey { session_no: no, lane: LANE_OWN, seq: life }.encode();
     let end = Some(Bytes::copy_from_slice(&first));
     KeyRange { end, ..QueueKey::of(no) }
@@ -268,7 +268,7 @@ pub(in crate::shard) fn damaged(error: &dyn std::fmt::Display, bad: &mut u64) {
 impl Shard {
     /// Deletes the queue of a session that is not in memory: what earlier lives left in it, and what
     /// is noted of it. What is under way to it ends when it comes.
-    pub(in crate::shard) fn discard_queue(&mut self, no: SessionNo) -> Result<(), StoreError> {
+    pub(super) fn discard_queue(&mut self, no: SessionNo) -> Result<(), StoreError> {
         let shared = Arc::clone(&self.shared);
         let (store, mut bad, mut rows) = (shared.store(), 0, Vec::new());
         for row in store.rows::<QueueKey>(queue_before(no.0, shared.first_queue_seq())) {

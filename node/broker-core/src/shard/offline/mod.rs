@@ -1,11 +1,11 @@
-pub(super) mod background;
-pub(super) mod client_filter;
+mod background;
+mod client_filter;
 pub(super) mod evict;
 pub(super) mod ledger_scan;
 pub(super) mod load;
 pub(super) mod preload;
 pub(super) mod queue_summary;
-pub(super) mod resync;
+mod resync;
 pub(super) mod rewrite;
 pub(super) mod scan;
 pub mod startup;

@@ -36,9 +36,9 @@ const WAITING_MAX: usize = 32;
 /// What was read of a queue.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Ahead {
-    pub(in crate::shard) places: Vec<Waiting>,
+    pub(super) places: Vec<Waiting>,
     /// What was not read yet.
-    pub(in crate::shard) rest: Option<KeyRange>,
+    pub(super) rest: Option<KeyRange>,
 }
 
 /// Sessions whose queues are read, the longest waiting first, and what was read so far: no more than there are
@@ -77,7 +77,7 @@ impl Ahead {
     }
 
     /// Reads the next rows; `bad` counts those that are damaged.
-    pub(in crate::shard) fn read_page<S: Store + ?Sized>(
+    pub(super) fn read_page<S: Store + ?Sized>(
         &mut self,
         store: &S,
         rows_max: usize,
@@ -133,7 +133,7 @@ impl ReadAhead {
     }
 
     /// What was read of a session's queue, which is taken into memory now.
-    pub(in crate::shard) fn take(&mut self, no: SessionNo) -> Option<Ahead> {
+    pub(super) fn take(&mut self, no: SessionNo) -> Option<Ahead> {
         self.read.remove(&no)
     }
 }
@@ -171,11 +171,7 @@ impl Shard {
     ///
     /// # Errors
     /// It could not be read.
-    pub(in crate::shard) fn wake_in_turn(
-        &mut self,
-        no: SessionNo,
-        now: Now,
-    ) -> Result<bool, StoreError> {
+    pub(super) fn wake_in_turn(&mut self, no: SessionNo, now: Now) -> Result<bool, StoreError> {
         if !self.begins_long(no)? {
             return self.wake(no, now);
         }

@@ -161,7 +161,7 @@ impl Slots {
     }
 
     /// Where the messages of this life stand in a session's queue; none if nothing is noted of it.
-    pub(in crate::shard) fn noted(&self, no: SessionNo, life: u64) -> Noted {
+    pub(super) fn noted(&self, no: SessionNo, life: u64) -> Noted {
         let slot = self.slots.get(hash(no), |slot| slot.no == no);
         slot.map_or_else(Noted::default, |slot| Noted {
             places: slot.places.clone(),
@@ -171,13 +171,13 @@ impl Slots {
     }
 
     /// Whether those are all of its queue, so that no rows need to be looked for.
-    pub(in crate::shard) fn is_all_noted(&self, no: SessionNo) -> bool {
+    pub(super) fn is_all_noted(&self, no: SessionNo) -> bool {
         let slot = self.slots.get(hash(no), |slot| slot.no == no);
         slot.is_some_and(|slot| !slot.uncounted && !slot.has_earlier)
     }
 
     /// A session leaves memory, and is owed this.
-    pub(in crate::shard) fn insert(&mut self, no: SessionNo, places: &[Waiting], life: u64) {
+    pub(super) fn insert(&mut self, no: SessionNo, places: &[Waiting], life: u64) {
         let mut slot = Slot::new(no);
         places.iter().for_each(|place| slot.push(place, life));
         slot.places.shrink_to_fit();
@@ -204,12 +204,12 @@ impl Slots {
     }
 
     /// Whether only what came in this life is noted of a session.
-    pub(in crate::shard) fn is_uncounted(&self, no: SessionNo) -> bool {
+    pub(super) fn is_uncounted(&self, no: SessionNo) -> bool {
         self.slots.get(hash(no), |slot| slot.no == no).is_some_and(|slot| slot.uncounted)
     }
 
     /// A session comes into memory, or ended; what it was owed.
-    pub(in crate::shard) fn take(&mut self, no: SessionNo) -> Option<Held> {
+    pub(super) fn take(&mut self, no: SessionNo) -> Option<Held> {
         let slot = self.slots.remove(hash(no), |slot| slot.no == no)?;
         let held = held_of(&slot);
         for class in Class::ALL {
@@ -330,7 +330,7 @@ impl Shard {
     }
 
     /// Whether a session that is not in memory is this shard's, and on its way nowhere.
-    pub(in crate::shard) fn rests_here(&self, no: SessionNo) -> Result<bool, StoreError> {
+    pub(super) fn rests_here(&self, no: SessionNo) -> Result<bool, StoreError> {
         let (store, mut bad) = (self.shared.store(), 0);
         let header = readable(store.session(no.0), &mut bad)?.flatten();
         // One that moves is in memory, and one whose header is damaged is nobody's.
@@ -351,7 +351,7 @@ impl Shard {
     }
 
     /// Takes on what an earlier life owed to a session that is not in memory.
-    pub(in crate::shard) fn note_recovered(&mut self, no: SessionNo, places: &[Waiting]) {
+    pub(super) fn note_recovered(&mut self, no: SessionNo, places: &[Waiting]) {
         for place in places {
             self.shared.ledger.open(Opened::Recovered, place.class, 1);
         }
@@ -385,7 +385,7 @@ impl Shard {
     }
 
     /// If the queue of a session is full now, publishers may have to know, by its rules: it is read.
-    pub(in crate::shard) fn note_full_away(&mut self, no: SessionNo, now: Now) {
+    pub(super) fn note_full_away(&mut self, no: SessionNo, now: Now) {
         if !self.holds.rejects {
             return;
         }
@@ -397,7 +397,7 @@ impl Shard {
     }
 
     /// A session that is noted is none: what it was owed is lost.
-    pub(in crate::shard) fn forget_slot(&mut self, no: SessionNo) {
+    pub(super) fn forget_slot(&mut self, no: SessionNo) {
         if let Some(owed) = self.parking.slots.take(no) {
             self.settle_lost(&owed, &Held::default());
         }
@@ -406,7 +406,7 @@ impl Shard {
 
     /// What a session was owed while it was not in memory, and is not any more, is lost: its rows are
     /// damaged.
-    pub(in crate::shard) fn settle_lost(&mut self, owed: &Held, found: &Held) {
+    pub(super) fn settle_lost(&mut self, owed: &Held, found: &Held) {
         for class in Class::ALL {
             let lost = owed.messages[class as usize].saturating_sub(found.messages[class as usize]);
             if lost > 0 {

@@ -40,7 +40,7 @@ impl Rewrite {
     }
 
     /// The timer fired: returns the next sessions to write. A new pass takes them from `stale`.
-    pub(in crate::shard) fn next_chunk(
+    pub(super) fn next_chunk(
         &mut self,
         stale: impl Iterator<Item = SessionNo>,
         now: Millis,

@@ -187,7 +187,10 @@ mod tests {
     fn timer_rows_are_read_from_the_first_when_the_clock_went_back() {
         let mut scan = Scan::default();
         let at = |wall| Now { mono: Millis(0), wall: UnixMillis(wall) };
-        assert_eq!(scan.advance_due(None, &MemoryStore::new(), at(5_000)).unwrap(), None);
+        assert_eq!(
+            scan.advance_due(None, &MemoryStore::new(&"n".parse().unwrap(), 1), at(5_000)).unwrap(),
+            None
+        );
         assert_eq!(scan.due(at(6_000)), (end_of_due(at(5_000)), UnixMillis(6_001)));
         assert_eq!(scan.due(at(4_000)), (FIRST_DUE, UnixMillis(4_001)));
     }

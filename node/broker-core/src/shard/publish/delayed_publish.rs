@@ -35,7 +35,7 @@ impl Shard {
     }
 
     /// A PUBLISH to be published later: acknowledged when it is stored.
-    pub(in crate::shard) fn publish_later(
+    pub(super) fn publish_later(
         &mut self,
         via: Via,
         no: SessionNo,
@@ -72,7 +72,7 @@ impl Shard {
     }
 
     /// A Will to be published later still.
-    pub(in crate::shard) fn publish_will_later(
+    pub(super) fn publish_will_later(
         &mut self,
         publisher: Arc<str>,
         will: &Will,

@@ -68,7 +68,7 @@ impl Wide {
 
     /// Whether what comes for a session has to wait.
     #[inline]
-    pub(in crate::shard) fn has(&self, no: SessionNo) -> bool {
+    pub(super) fn has(&self, no: SessionNo) -> bool {
         !self.debts.is_empty() && self.debts.contains_key(&no)
     }
 

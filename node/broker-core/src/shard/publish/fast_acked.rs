@@ -31,13 +31,13 @@ const LOAN_BYTES_MAX: usize = 4 * 1024;
 const LOAN_NAMES_BYTES_MAX: usize = 256;
 
 /// Whether messages of this publisher are lent to the members of this group.
-pub(in crate::shard) fn may_lend(group: &TopicFilter, publisher: &str) -> bool {
+pub(super) fn may_lend(group: &TopicFilter, publisher: &str) -> bool {
     group.as_str().len() + publisher.len() <= LOAN_NAMES_BYTES_MAX
 }
 
 impl Shard {
     /// Whether nothing of a message above QoS 0 is stored, and it waits for nothing that is.
-    pub(in crate::shard) fn is_passing(
+    pub(super) fn is_passing(
         &self,
         conn: ConnId,
         publisher: SessionNo,
@@ -53,7 +53,7 @@ impl Shard {
     }
 
     /// Acknowledges such a message, and sends it.
-    pub(in crate::shard) fn pass_owed(
+    pub(super) fn pass_owed(
         &mut self,
         via: Via,
         publisher: SessionNo,

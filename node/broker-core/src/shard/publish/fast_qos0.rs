@@ -28,25 +28,20 @@ pub(in crate::shard) struct Frames {
 }
 
 impl Frames {
-    pub(in crate::shard) fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.encoded.iter_mut().flatten().for_each(BytesMut::clear);
         self.payload = None;
     }
 
     /// The one copy of the payload, if it is shared.
     #[inline]
-    pub(in crate::shard) fn shared(&mut self, payload: &[u8]) -> Option<&Bytes> {
+    pub(super) fn shared(&mut self, payload: &[u8]) -> Option<&Bytes> {
         let copy = || Bytes::copy_from_slice(payload);
         is_shared(payload).then(|| &*self.payload.get_or_insert_with(copy))
     }
 
     /// Writes the packet, if the client takes packets of its size.
-    pub(in crate::shard) fn write(
-        &mut self,
-        conn: &mut Conn,
-        class: Class,
-        publish: &Publish<'_>,
-    ) -> bool {
+    pub(super) fn write(&mut self, conn: &mut Conn, class: Class, publish: &Publish<'_>) -> bool {
         conn.grown.note_class(class);
         if let Some(payload) = self.shared(publish.payload) {
             return conn.write_shared(publish, payload);
@@ -71,11 +66,7 @@ impl Frames {
 
 impl Shard {
     /// Sends a QoS 0 message to the sessions of this shard that want it; true if nobody else does.
-    pub(in crate::shard) fn pass_on(
-        &mut self,
-        topic: &Topic,
-        inbound: &InboundPublish<'_>,
-    ) -> bool {
+    pub(super) fn pass_on(&mut self, topic: &Topic, inbound: &InboundPublish<'_>) -> bool {
         let publish = || publish_of(topic, inbound, QoS::AtMostOnce, None);
         let locals = &topic.matches.locals;
         let alike = (locals.len() > 1).then(publish);
@@ -129,7 +120,7 @@ impl Shard {
 
 /// A client's PUBLISH as a subscriber gets it.
 #[inline]
-pub(in crate::shard) fn publish_of<'a>(
+pub(super) fn publish_of<'a>(
     topic: &'a Topic,
     inbound: &InboundPublish<'a>,
     qos: QoS,
@@ -142,7 +133,7 @@ pub(in crate::shard) fn publish_of<'a>(
 
 /// Adds the identifiers of the subscriptions that matched; most have none.
 #[inline]
-pub(in crate::shard) fn identify(publish: &mut Publish<'_>, found: &Match) {
+pub(super) fn identify(publish: &mut Publish<'_>, found: &Match) {
     if !found.subscription_ids.is_empty() {
         publish.properties.subscription_ids.extend_from_slice(&found.subscription_ids);
     }

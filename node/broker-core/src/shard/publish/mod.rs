@@ -1,14 +1,14 @@
 //! PUBLISH from a client, and the acknowledgements it is owed (MQTT 5.0, 3.3 and 4.3).
 
 pub(super) mod delayed;
-pub(super) mod delayed_publish;
+mod delayed_publish;
 pub(super) mod fanout;
-pub(super) mod fast_acked;
-pub(super) mod fast_batch;
+mod fast_acked;
+mod fast_batch;
 pub(super) mod fast_qos0;
 pub(super) mod late_routes;
 pub(super) mod publisher_id;
-pub(super) mod system_events;
+mod system_events;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -199,7 +199,7 @@ impl Shard {
     }
 
     /// A PUBLISH as a message that can be kept; `None` if its publisher has no session any more.
-    pub(in crate::shard) fn message_of(
+    fn message_of(
         &mut self,
         publisher: SessionNo,
         publish: &InboundPublish<'_>,
@@ -223,12 +223,7 @@ impl Shard {
     }
 
     /// How far a PUBLISH goes; with where its client was, if somebody asks for that or may yet.
-    pub(in crate::shard) fn extent_of(
-        &self,
-        id: ConnId,
-        publish: &InboundPublish<'_>,
-        topic: &Topic,
-    ) -> Extent {
+    fn extent_of(&self, id: ConnId, publish: &InboundPublish<'_>, topic: &Topic) -> Extent {
         let scope = topic.rules.scope;
         let asked = publish.retain || topic.matches.positioned || matches!(scope, Scope::Radius(_));
         let asked = asked || self.planner.keeps(topic, publish.qos);
@@ -237,7 +232,7 @@ impl Shard {
     }
 
     /// Hands out what a PUBLISH caused, and acknowledges it.
-    pub(in crate::shard) fn answer_publish(
+    fn answer_publish(
         &mut self,
         via: Via,
         no: SessionNo,
@@ -304,7 +299,7 @@ impl Shard {
     /// Refuses a PUBLISH for what it names. MQTT 3.1.1 knows no such answer: "It MUST either make a
     /// positive acknowledgement, according to the normal QoS rules, or close the Network
     /// Connection" [MQTT-3.3.5-2].
-    pub(in crate::shard) fn refuse_publish(
+    fn refuse_publish(
         &mut self,
         via: Via,
         no: SessionNo,
@@ -376,7 +371,7 @@ impl Shard {
     /// Acknowledges the PUBLISH and hands out its plan's deliveries: at once if nothing about it is
     /// stored and nothing before it waits, else when the batch is durable. A publication
     /// above QoS 0 never passes an earlier one of [its publisher](crate::shard::turn::publish_order).
-    pub(in crate::shard) fn accept(&mut self, plan: Plan, source: Source, stored: bool, now: Now) {
+    fn accept(&mut self, plan: Plan, source: Source, stored: bool, now: Now) {
         let Plan { deliveries, stored: rows, .. } = plan;
         let (ack, behind) = match source {
             Source::Asks(via, kind, packet_id, reason) => {
@@ -406,7 +401,7 @@ impl Shard {
         }
     }
 
-    pub(in crate::shard) fn send_transients(&mut self, plan: &Plan) {
+    fn send_transients(&mut self, plan: &Plan) {
         for (to, class, record) in &plan.transients {
             let mail = HubMail::Transient { to: *to, class: *class, record: record.clone() };
             self.turn.outputs.push_back(Output::Hub(mail));
@@ -466,6 +461,6 @@ pub(in crate::shard) fn expiry_of(publish: &InboundPublish<'_>, now: Now) -> Opt
 
 /// Its properties that are forwarded unaltered.
 #[inline]
-pub(in crate::shard) fn kept_of(publish: &InboundPublish<'_>) -> KeptProperties {
+fn kept_of(publish: &InboundPublish<'_>) -> KeptProperties {
     publish.properties.as_deref().map(KeptProperties::from).unwrap_or_default()
 }

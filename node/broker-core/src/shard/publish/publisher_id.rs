@@ -18,7 +18,7 @@ pub(in crate::shard) struct Authors {
 
 impl Authors {
     /// The author of what a session publishes.
-    pub(in crate::shard) fn of<'a>(&'a mut self, session: &'a Session) -> &'a ClientId {
+    pub(super) fn of<'a>(&'a mut self, session: &'a Session) -> &'a ClientId {
         if session.client.principal.is_empty() {
             return &session.client.client_id;
         }

@@ -126,18 +126,14 @@ impl Shard {
     }
 
     /// Whether a client has left a message unacknowledged for so long. Who is held cannot be heard.
-    pub(in crate::shard) fn is_silent(&self, session: &Session, long: Duration, now: Now) -> bool {
+    pub(super) fn is_silent(&self, session: &Session, long: Duration, now: Now) -> bool {
         let conn = session.conn.and_then(|conn| self.conns.get(&conn));
         session.outbound.unacknowledged_since().is_some_and(|since| since + long <= now.mono)
             && conn.is_some_and(|conn| !conn.held)
     }
 
     /// If a session is awaited: the bytes that it was owed when this was first asked, which are `bytes` now.
-    pub(in crate::shard) fn owed_when_awaited(
-        &mut self,
-        no: SessionNo,
-        bytes: usize,
-    ) -> Option<usize> {
+    pub(super) fn owed_when_awaited(&mut self, no: SessionNo, bytes: usize) -> Option<usize> {
         let is_awaited = matches!(self.holds.slow.get(&no), Some((Slow::Awaited, _)));
         is_awaited.then(|| *self.holds.owed.entry(no).or_insert(bytes))
     }

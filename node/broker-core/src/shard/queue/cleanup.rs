@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn queues_are_deleted_a_page_at_a_time_and_in_order() {
-        let (store, mut batch) = (MemoryStore::new(), Batch::new());
+        let (store, mut batch) = (MemoryStore::new(&"n".parse().unwrap(), 1), Batch::new());
         let rows = |count| (0..count).map(|seq| OrderKey { lane: 0, seq }).collect();
         let mut cleanup = Cleanup::default();
         cleanup.push(SessionNo(1), rows(5));

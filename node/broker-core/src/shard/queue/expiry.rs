@@ -62,7 +62,7 @@ impl Expiry {
     }
 
     /// Watches a session that went offline or was found in the store; `queue` if it is in memory.
-    pub(in crate::shard) fn watch_queue(
+    pub(super) fn watch_queue(
         &mut self,
         no: SessionNo,
         queue: Option<&Outbound>,

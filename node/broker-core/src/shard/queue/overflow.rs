@@ -70,7 +70,7 @@ impl Full {
 }
 
 /// Whether `reject` is among what is configured.
-pub(in crate::shard) fn may_reject(shared: &NodeShared) -> bool {
+pub(super) fn may_reject(shared: &NodeShared) -> bool {
     let extensions = &shared.extensions;
     let topics = shared.rules.rules().iter().filter_map(|rule| rule.queue_policy);
     let sessions = extensions.sessions.0.iter().filter_map(|rule| rule.queue_policy);
@@ -126,17 +126,12 @@ impl Shard {
     }
 
     /// Drops what is dead of what is at hand; how many that were.
-    pub(in crate::shard) fn drop_dead(&mut self, no: SessionNo, now: Now) -> usize {
+    pub(super) fn drop_dead(&mut self, no: SessionNo, now: Now) -> usize {
         self.drop_dead_of(no, AT_HAND, now)
     }
 
     /// The same, of so many of each lane.
-    pub(in crate::shard) fn drop_dead_of(
-        &mut self,
-        no: SessionNo,
-        at_hand: usize,
-        now: Now,
-    ) -> usize {
+    pub(super) fn drop_dead_of(&mut self, no: SessionNo, at_hand: usize, now: Now) -> usize {
         let Some(session) = self.sessions.get(&no) else { return 0 };
         if session.is_sealed() || !session.moving.is_at_rest() {
             return 0;

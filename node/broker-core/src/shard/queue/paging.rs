@@ -54,7 +54,7 @@ pub(in crate::shard) struct Late {
 }
 
 /// What became of a row.
-pub(in crate::shard) enum Found {
+pub(super) enum Found {
     Entry(Entry),
     /// It cannot be read, now or later.
     Lost(String),
@@ -129,13 +129,13 @@ impl Shard {
     }
 
     /// Reads rows into a session's queue; whether some came, or will not come.
-    pub(in crate::shard) fn fetch(&mut self, no: SessionNo, wanted: &Wanted, now: Now) -> bool {
+    pub(super) fn fetch(&mut self, no: SessionNo, wanted: &Wanted, now: Now) -> bool {
         let page = read(self.shared.store(), no, wanted, &mut || ());
         self.take_page(no, wanted, page, now)
     }
 
     /// Takes rows that were read into a session's queue; whether some came, or will not come.
-    pub(in crate::shard) fn take_page(
+    pub(super) fn take_page(
         &mut self,
         no: SessionNo,
         wanted: &Wanted,

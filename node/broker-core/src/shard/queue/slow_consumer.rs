@@ -50,7 +50,7 @@ impl Shard {
 
     /// Whether a client is owed more than there is memory for.
     #[inline]
-    pub(in crate::shard) fn hoards(&self, session: &Session) -> bool {
+    pub(super) fn hoards(&self, session: &Session) -> bool {
         let memory = &self.shared.memory;
         let allowed = || if memory.is_overfull() { HOARD_BYTES_LEAST } else { HOARD_BYTES };
         memory.is_full() && session.conn.is_some() && session.outbound.bytes() >= allowed()

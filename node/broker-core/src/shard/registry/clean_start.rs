@@ -50,7 +50,7 @@ impl Shard {
     }
 
     /// Whether a greater claim may be that of the session which a clean start replaces. It waits for the homes then.
-    pub(in crate::shard) fn may_be_replaced(
+    pub(super) fn may_be_replaced(
         &mut self,
         client: &ClientKey,
         winner: Claim,
@@ -62,7 +62,7 @@ impl Shard {
     }
 
     /// The homes said what was before a clean start: whoever has that must hear of a greater claim.
-    pub(in crate::shard) fn claim_clean(
+    pub(super) fn claim_clean(
         &mut self,
         client: &ClientKey,
         ticket: u64,
@@ -99,7 +99,7 @@ impl Shard {
     }
 
     /// Makes the entry of a session one that replaces `older`.
-    pub(in crate::shard) fn replace(&mut self, no: SessionNo, mut older: RegistryEntry) {
+    pub(super) fn replace(&mut self, no: SessionNo, mut older: RegistryEntry) {
         let Some(session) = self.sessions.get(&no) else { return };
         let (client, first) = (session.client.clone(), session.claim);
         // A session that a power failure took had the same claim, and says other things under it.
@@ -234,7 +234,7 @@ impl Shard {
     }
 
     /// The session has ended at another node, or its client started clean there.
-    pub(in crate::shard) fn discard(&mut self, no: SessionNo, now: Now) {
+    pub(super) fn discard(&mut self, no: SessionNo, now: Now) {
         // A client that is yet to be told anything is after the session that follows.
         let waiting = self.sessions.get_mut(&no).and_then(|session| session.pending.take());
         self.end_connection_here(no, now);

@@ -80,7 +80,7 @@ impl Shard {
     }
 
     /// Claims a session anew, and asks for the log of `told` too.
-    pub(in crate::shard) fn claim_beyond(&mut self, no: SessionNo, told: Claim, now: Now) {
+    pub(super) fn claim_beyond(&mut self, no: SessionNo, told: Claim, now: Now) {
         let wait = now.mono + self.config.handover_unreachable_wait;
         self.recall(no, now);
         let Some(session) = self.sessions.get(&no) else { return };

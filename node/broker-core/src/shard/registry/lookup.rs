@@ -195,7 +195,7 @@ impl Shard {
     }
 
     /// A session was begun whose client may have one in a region that could not be asked.
-    pub(in crate::shard) fn tell_all_regions(&mut self, client: &ClientKey) {
+    pub(super) fn tell_all_regions(&mut self, client: &ClientKey) {
         let Some(no) = self.open_of(client) else { return };
         if let Some(entry) = self.sessions.get_mut(&no).and_then(|session| session.entry.as_mut()) {
             entry.begun_unasked();
@@ -360,7 +360,7 @@ impl Shard {
         }
     }
 
-    pub(in crate::shard) fn ask_again(&mut self, ticket: u64, now: Now) {
+    pub(super) fn ask_again(&mut self, ticket: u64, now: Now) {
         if matches!(self.lookups.get(&ticket), Some(Lookup::Again(_)))
             && let Some(Lookup::Again(pending)) = self.take_lookup(ticket)
         {

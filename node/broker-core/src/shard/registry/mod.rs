@@ -1,5 +1,5 @@
 pub(super) mod clean_start;
-pub(super) mod conflicts;
+mod conflicts;
 pub(super) mod lookup;
 pub(super) mod partition;
 pub(super) mod roaming_token;

@@ -25,9 +25,9 @@ pub const TOKEN: &str = "verge-token";
 #[derive(Debug, Default)]
 pub(crate) struct Unproven {
     /// What the node that was named said before the homes were heard.
-    pub(in crate::shard) refusal: Option<Refusal>,
+    pub(super) refusal: Option<Refusal>,
     /// The earlier owner that the homes know.
-    pub(in crate::shard) instead: Option<Claim>,
+    pub(super) instead: Option<Claim>,
 }
 
 /// The token of a session that is served under this claim.
@@ -47,7 +47,7 @@ pub(in crate::shard) fn parse(client: &ClientKey, token: &str) -> Option<Claim> 
 
 impl Shard {
     /// Claims a session, whose homes are being asked, from the owner that its client names.
-    pub(in crate::shard) fn claim_by_token(&mut self, ticket: u64, owner: Claim, now: Now) {
+    pub(super) fn claim_by_token(&mut self, ticket: u64, owner: Claim, now: Now) {
         if self.peers.contains(&owner.node)
             && let Some(no) =
                 self.owner_known(ticket, Box::new(RegistryEntry::new(owner, false)), now)
@@ -88,7 +88,7 @@ impl Shard {
     }
 
     /// The homes know this owner of a session that was claimed by a token, and no later one elsewhere.
-    pub(in crate::shard) fn check_token(&mut self, no: SessionNo, owner: Option<Claim>, now: Now) {
+    pub(super) fn check_token(&mut self, no: SessionNo, owner: Option<Claim>, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(moves) = session.moving.kept() else { return };
         let (Some(unproven), Some(named)) = (moves.unproven.take(), moves.claiming) else { return };

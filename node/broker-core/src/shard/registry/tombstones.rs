@@ -36,7 +36,7 @@ impl Pointers {
 
     /// The homes know no later owner than this. If the session went to one from here, it has ended and was
     /// forgotten: theirs is another, whose claims began again.
-    pub(in crate::shard) fn forget_beyond(&mut self, client: &ClientKey, owner: Claim) {
+    pub(super) fn forget_beyond(&mut self, client: &ClientKey, owner: Claim) {
         if self.get(client) > Some(owner) {
             self.to.remove(client);
         }
@@ -70,7 +70,7 @@ impl Ended {
         self.claim_of(client).is_some()
     }
 
-    pub(in crate::shard) fn claim_of(&self, client: &ClientKey) -> Option<Claim> {
+    pub(super) fn claim_of(&self, client: &ClientKey) -> Option<Claim> {
         self.clients.get(&client.stable_hash()).copied()
     }
 }

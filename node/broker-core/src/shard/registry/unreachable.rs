@@ -36,7 +36,7 @@ impl Shard {
         }
     }
 
-    pub(in crate::shard) fn refuse_unreachable(&mut self, conn: ConnId, now: Now) {
+    pub(super) fn refuse_unreachable(&mut self, conn: ConnId, now: Now) {
         let reason = ReasonCode::ServerUnavailable;
         self.shared.counters.connect_refused(reason.name());
         self.disconnect_saying(conn, reason, "the nodes that know this session do not answer", now);

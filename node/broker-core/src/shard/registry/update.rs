@@ -44,7 +44,7 @@ pub(crate) struct Replica {
     /// Those of them that are to be recorded even if they do not.
     anew: BTreeSet<TopicFilter>,
     /// Whether the session was served without its last owner, who may have given up what the entry still has.
-    pub(in crate::shard) may_be_stale: bool,
+    pub(super) may_be_stale: bool,
     /// When the homes are told of them at the latest.
     due: Option<Millis>,
 }
@@ -139,7 +139,7 @@ impl Session {
 
 impl Shard {
     /// Tells a session's homes what is stored of it; what the entry lacked is stored first.
-    pub(in crate::shard) fn tell_of(&mut self, no: SessionNo) {
+    pub(super) fn tell_of(&mut self, no: SessionNo) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(before) = session.entry.as_ref().map(|replica| replica.entry()) else { return };
         session.say_all();

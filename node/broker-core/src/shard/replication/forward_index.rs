@@ -62,9 +62,9 @@ struct Index {
 /// Who asks for the messages of which log.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::shard) struct Wanted<'a> {
-    pub(in crate::shard) client: &'a ClientKey,
-    pub(in crate::shard) wants: &'a [SubscriptionEntry],
-    pub(in crate::shard) node: NodeKey,
+    pub(super) client: &'a ClientKey,
+    pub(super) wants: &'a [SubscriptionEntry],
+    pub(super) node: NodeKey,
 }
 
 impl Waiting {
@@ -209,7 +209,7 @@ impl<'a> Wanted<'a> {
 impl Shard {
     /// Messages in this node's logs for a silent one that a session wants which that one had; `places` is
     /// how far they were looked through, by class.
-    pub(in crate::shard) fn waiting_for(
+    pub(super) fn waiting_for(
         &mut self,
         asked: Wanted<'_>,
         places: &mut [u64; Class::ALL.len()],

@@ -56,7 +56,7 @@ struct Places {
 
 /// What the new owner of a session says with its question: the session's subscriptions, and how far the
 /// silent node had taken this one's logs, if that is known.
-pub(in crate::shard) type Question = (Vec<SubscriptionEntry>, Option<Vec<TakenLog>>);
+pub(super) type Question = (Vec<SubscriptionEntry>, Option<Vec<TakenLog>>);
 
 /// A question that waits, and who asked.
 pub(in crate::shard) type Later = (NodeKey, HandoverFrame, Question);

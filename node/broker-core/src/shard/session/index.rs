@@ -29,11 +29,7 @@ impl Open {
     }
 
     /// The session of a client.
-    pub(in crate::shard) fn get(
-        &self,
-        client: &ClientKey,
-        sessions: &Numbers<Session>,
-    ) -> Option<SessionNo> {
+    pub(super) fn get(&self, client: &ClientKey, sessions: &Numbers<Session>) -> Option<SessionNo> {
         let wanted = hash(client);
         let is = |(hash, no): &(u64, SessionNo)| {
             *hash == wanted && sessions.get(no).is_some_and(|session| session.client == *client)

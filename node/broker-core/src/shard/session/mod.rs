@@ -2,10 +2,10 @@
 
 pub(super) mod connect;
 pub(super) mod index;
-pub(super) mod lifecycle;
+mod lifecycle;
 pub(super) mod outbound;
 pub(super) mod records;
-pub(super) mod subscriptions;
+mod subscriptions;
 pub(super) mod takeover;
 
 use std::collections::VecDeque;
@@ -210,7 +210,7 @@ impl Session {
     }
 
     /// The header row, but for what it says of the node's lives.
-    pub(in crate::shard) fn record(&self) -> SessionRecord {
+    fn record(&self) -> SessionRecord {
         let state = match &self.ownership {
             Ownership::Open => SessionState::Open,
             Ownership::Sealed(sealed) => {

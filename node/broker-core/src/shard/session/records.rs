@@ -60,7 +60,7 @@ impl Session {
 
     /// Removes every row of the session. One without a header has none: it ends with its connection, and
     /// the disk never hears of it.
-    pub(in crate::shard) fn delete(&self, batch: &mut Batch) {
+    pub(super) fn delete(&self, batch: &mut Batch) {
         if !self.stored.header {
             return;
         }

@@ -47,7 +47,7 @@ impl ManyFilters {
 
 impl Shard {
     /// Takes the filters of a packet, at once or in turn. False if it must wait.
-    pub(in crate::shard) fn handle_filters<'a, I: Iterator<Item = SubscriptionRequest<'a>>>(
+    pub(super) fn handle_filters<'a, I: Iterator<Item = SubscriptionRequest<'a>>>(
         &mut self,
         mut answer: Answer,
         requests: impl Fn() -> I,

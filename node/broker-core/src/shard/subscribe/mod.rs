@@ -1,6 +1,6 @@
 //! SUBSCRIBE and UNSUBSCRIBE (MQTT 5.0, 3.8 to 3.11).
 
-pub(super) mod auto;
+mod auto;
 pub(super) mod chunked;
 pub(super) mod retained;
 
@@ -42,7 +42,7 @@ const LONG_LEVELS_MAX: usize = 16_384;
 /// The answer to a SUBSCRIBE or UNSUBSCRIBE, as far as its filters were taken.
 #[derive(Debug)]
 pub(in crate::shard) struct Answer {
-    pub(in crate::shard) via: Via,
+    via: Via,
     packet_id: PacketId,
     subscription_id: Option<u32>,
     /// Whether it is a SUBACK.
@@ -98,7 +98,7 @@ impl Shard {
     }
 
     /// Subscribes or unsubscribes some filters of a packet.
-    pub(in crate::shard) fn take_filters<'a>(
+    fn take_filters<'a>(
         &mut self,
         answer: &mut Answer,
         requests: impl Iterator<Item = SubscriptionRequest<'a>>,
@@ -132,7 +132,7 @@ impl Shard {
     }
 
     /// All filters of a packet were taken.
-    pub(in crate::shard) fn answer_filters(&mut self, answer: Answer, now: Now) {
+    fn answer_filters(&mut self, answer: Answer, now: Now) {
         let Answer { via, packet_id, .. } = answer;
         let Some(no) = self.session_of(via.conn) else { return };
         let Some(tag) = self.tag_of(via, no) else { return };
@@ -202,7 +202,7 @@ impl Shard {
     }
 
     /// Adds a subscription to a session; whether it had one to this filter.
-    pub(in crate::shard) fn add_subscription(
+    fn add_subscription(
         &mut self,
         no: SessionNo,
         tag: StreamTag,

@@ -62,7 +62,7 @@ const WAITING_MAX: usize = 10_000;
 pub(in crate::shard) struct Replays {
     sessions: FxHashMap<SessionNo, Asking>,
     /// Those that have room, the longest waiting first.
-    pub(in crate::shard) ready: VecDeque<SessionNo>,
+    pub(super) ready: VecDeque<SessionNo>,
 }
 
 impl Replays {
@@ -147,7 +147,7 @@ impl Replay {
 impl Shard {
     /// Owes a session the retained messages of new subscriptions: the first at once, the others in
     /// turn. Gives how many were owed at once.
-    pub(in crate::shard) fn replay(
+    pub(super) fn replay(
         &mut self,
         no: SessionNo,
         tag: StreamTag,
@@ -443,7 +443,7 @@ impl Shard {
     }
 
     /// Notes that a client was owed retained messages; after many it is not read from for a while.
-    pub(in crate::shard) fn replayed(&mut self, id: ConnId, count: usize, now: Now) {
+    pub(super) fn replayed(&mut self, id: ConnId, count: usize, now: Now) {
         let Some(conn) = self.conns.get_mut(&id).filter(|_| count > 0) else { return };
         let replayed = conn.replay.count as usize + count;
         if replayed < REPLAYED_AT_ONCE_MAX || conn.replay.paused {

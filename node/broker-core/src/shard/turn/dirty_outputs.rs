@@ -36,11 +36,11 @@ pub(in crate::shard) struct Dirty<T> {
 }
 
 impl<T: Copy> Dirty<T> {
-    pub(in crate::shard) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { outputs: Vec::new(), told: 0, earlier: 0 }
     }
 
-    pub(in crate::shard) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.outputs.len() - self.told
     }
 
@@ -57,7 +57,7 @@ impl<T: Copy> Dirty<T> {
 
     /// What grows from now on has another cause.
     #[inline]
-    pub(in crate::shard) fn end_cause(&mut self) {
+    pub(super) fn end_cause(&mut self) {
         let first = std::mem::replace(&mut self.earlier, self.outputs.len());
         if self.earlier - first > SPARSE_OUTPUTS_MAX {
             self.end_wide_cause(first);

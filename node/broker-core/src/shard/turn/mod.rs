@@ -79,10 +79,10 @@ const LEFT: usize = 24;
 
 /// Nodes of the tree of filters that are looked at for one client before others have their turn: a
 /// millisecond. A topic may meet as many as there are, and one read of a socket may bring hundreds of such.
-pub(in crate::shard) const SEARCHED_MAX: usize = 32_768;
+const SEARCHED_MAX: usize = 32_768;
 
 /// As many beside sparse flows: some fifty microseconds.
-pub(in crate::shard) const SEARCHED_BESIDE_SPARSE_MAX: usize = 1_024;
+const SEARCHED_BESIDE_SPARSE_MAX: usize = 1_024;
 
 /// A search counts as so many more: its topic is checked, and what was found is kept.
 const SEARCH: usize = 12;
@@ -236,28 +236,28 @@ pub(in crate::shard) struct Turn {
     /// Debts that clients settled in this turn, and what took as long.
     settled: usize,
     /// How many make the turn full.
-    pub(in crate::shard) settled_max: usize,
+    settled_max: usize,
     /// Debts that may be settled beyond that, since as many came for clients that are there.
     credit: usize,
     /// Messages without rows that this turn queued for clients that are there.
     backlog: usize,
     /// For whom turns became full with them, each once.
-    pub(in crate::shard) backlogged: Vec<ConnId>,
+    backlogged: Vec<ConnId>,
     /// Whether messages went through the node just before this turn.
     pub(in crate::shard) is_live: bool,
     /// What publications of this turn took to find and to serve those who want them, in nodes looked at.
     pub(in crate::shard) searched: usize,
     /// How much of it one client has before others have their turn.
-    pub(in crate::shard) searched_max: usize,
+    searched_max: usize,
     /// How much of that was for retained messages that nobody was sent.
     pub(in crate::shard) unwanted: usize,
     pub(in crate::shard) intake: Intake,
     /// Clients who give the store much to do in this turn.
-    pub(in crate::shard) storing: Vec<ConnId>,
+    storing: Vec<ConnId>,
     /// Bytes of a payload that count as one more message.
     message_bytes: usize,
     /// Streams with bytes that are for the next turn, since this one is full.
-    pub(in crate::shard) next: Vec<Via>,
+    next: Vec<Via>,
     pub(in crate::shard) outputs: VecDeque<Output>,
     pub(in crate::shard) dirty: Dirty<ConnId>,
     pub(in crate::shard) dirty_streams: Dirty<Via>,
@@ -480,7 +480,7 @@ impl Turn {
 
     /// How many rows this turn has, and effects that wait for them.
     #[inline]
-    pub(in crate::shard) fn waiting_count(&self) -> usize {
+    fn waiting_count(&self) -> usize {
         self.batch.len() + self.effects.len()
     }
 

@@ -38,7 +38,7 @@ struct Waiting {
 impl Order {
     /// Something begins to wait.
     #[inline]
-    pub(in crate::shard) fn hold(&mut self, behind: Behind) {
+    pub(super) fn hold(&mut self, behind: Behind) {
         match behind {
             Behind::Publisher(conn) => self.publishers.entry(conn).or_default().count += 1,
             Behind::All => self.all += 1,
@@ -47,7 +47,7 @@ impl Order {
 
     /// It waits no more.
     #[inline]
-    pub(in crate::shard) fn release(&mut self, behind: Behind) {
+    pub(super) fn release(&mut self, behind: Behind) {
         match behind {
             Behind::Publisher(conn) => {
                 let Entry::Occupied(mut waiting) = self.publishers.entry(conn) else { return };
@@ -69,12 +69,12 @@ impl Order {
 
     /// Whether what is published on this connection waits.
     #[inline]
-    pub(in crate::shard) fn holds(&self, conn: ConnId) -> bool {
+    pub(super) fn holds(&self, conn: ConnId) -> bool {
         self.all > 0 || self.publishers.contains_key(&conn)
     }
 
     /// Whether anybody's would.
-    pub(in crate::shard) fn holds_any(&self) -> bool {
+    pub(super) fn holds_any(&self) -> bool {
         self.all > 0 || !self.publishers.is_empty()
     }
 }

@@ -26,7 +26,7 @@ pub(in crate::shard) const ACK: usize = 2;
 pub(in crate::shard) const ROWS: usize = 4;
 
 /// A client says little while it has had fewer packets than so many in a turn.
-pub(in crate::shard) const SPARSE_PACKETS: usize = 4;
+pub(super) const SPARSE_PACKETS: usize = 4;
 
 /// So many bytes of rows in a turn are much for one client: more than a window of 256 small publications makes.
 const STORED_BYTES_MUCH: usize = 128 * 1024;

@@ -29,7 +29,7 @@ pub(in crate::shard) const MESSAGES_A_TURN: usize = 256;
 
 /// Bytes of messages that are sent in one turn to those that are behind: as long as the messages
 /// take, at the speed at which memory is copied several times.
-pub(in crate::shard) const BYTES_A_TURN: usize = 256 * 1024;
+pub(super) const BYTES_A_TURN: usize = 256 * 1024;
 
 /// What part of a turn those who are behind have while others are served: a message that comes meanwhile
 /// waits for some tens of microseconds. To send to them so few at a time costs a quarter more.
@@ -50,7 +50,7 @@ impl Allowance {
     const TURN: Self = Self { messages: MESSAGES_A_TURN, bytes: BYTES_A_TURN };
 
     /// For who keeps up: the client's Receive Maximum bounds it.
-    pub(in crate::shard) const ANY: Self = Self { messages: usize::MAX, bytes: usize::MAX };
+    pub(super) const ANY: Self = Self { messages: usize::MAX, bytes: usize::MAX };
 
     /// Whether there is none left.
     #[inline]
@@ -59,7 +59,7 @@ impl Allowance {
     }
 
     /// How many messages may be read at a time, of so many.
-    pub(in crate::shard) fn page(self, messages_max: usize) -> usize {
+    pub(super) fn page(self, messages_max: usize) -> usize {
         self.messages.clamp(1, messages_max)
     }
 

@@ -33,7 +33,7 @@ pub(in crate::shard) struct SessionStreams {
     /// Maximum of the connection bounds them.
     pub(super) received: BTreeSet<(StreamNo, PacketId)>,
     /// Those of streams that are over; there are no more than packet identifiers.
-    pub(in crate::shard) orphans: BTreeSet<PacketId>,
+    pub(super) orphans: BTreeSet<PacketId>,
     /// The last message taken on, and for which streams: for another one it is not a repetition.
     last_message: Option<MessageId>,
     /// No more than the connection has streams.
