@@ -1,24 +1,23 @@
 //! MQTT 3.1, 3.1.1 and 5.0 without I/O.
 //!
-//! Bytes and time go in, packets and deadlines come out; nothing here opens a socket, reads a clock
-//! or waits. Four layers, each usable without the ones above it:
+//! The caller passes in bytes and the time, and gets back packets and deadlines. Nothing here opens
+//! a socket, reads a clock or blocks. Each layer is usable without those that build on it:
 //!
 //! | module | turns | into |
 //! |---|---|---|
 //! | [`codec`] | bytes | fields: integers, strings, properties, reason codes |
 //! | [`packet`] | fields | the fifteen Control Packets, borrowed from the input buffer |
 //! | [`topic`] | text | Topic Names and Topic Filters that are valid by construction |
-//! | [`connection`] | packets of one Network Connection | events for a Server, and why it must close |
-//! | [`session`] | messages owed and received | steps towards the client, whatever connection serves it |
+//! | [`connection`] | packets of one Network Connection | events for a Server, and reasons to close |
+//! | [`session`] | outbound and inbound messages | delivery steps, independent of any connection |
 //!
-//! Decoding is strict and copies nothing: a [`Publish`] points into the buffer it came from, its
-//! user properties are walked where they lie. Whatever breaks a rule of the standard is a
-//! [`DecodeError`] that names the rule and the reason code to answer with. Rules are cited by the
-//! number MQTT 5.0 gives them; where only the older standard has a rule, the number is preceded by
-//! "3.1.1".
+//! Decoding is strict and zero-copy: a [`Publish`] borrows from the input buffer, and its user
+//! properties are iterated in place. A violation of the standard is a [`DecodeError`] that names
+//! the rule and the reason code to reply with. Rules are cited by their MQTT 5.0 number; a rule
+//! that only the older standard has is prefixed with "3.1.1".
 //!
-//! The same structs encode, for a Server and for a Client, so that what one side wrote the other
-//! side can be shown to read.
+//! The same structs encode packets for both Server and Client, so tests can check that each side
+//! reads what the other writes.
 
 pub mod codec;
 pub mod connection;

@@ -1,4 +1,4 @@
-//! A publication on its way through the broker.
+//! A published message, as the broker routes and queues it.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! What can be wrong with a packet, by rule.
+//! Decoding errors, each naming the rule that the packet breaks.
 
 use thiserror::Error;
 

@@ -1,4 +1,4 @@
-//! From bytes to packets and back.
+//! Decodes and encodes MQTT packets.
 //!
 //! ```text
 //!  byte 1            bytes 2-5            Remaining Length bytes
@@ -8,9 +8,9 @@
 //!  fixed_header        varint            string · property · packet::*
 //! ```
 //!
-//! [`decode`] takes whatever has arrived and yields the first packet, borrowed, with the number of
-//! bytes it took. [`packet_size`] says how many bytes that packet will have as soon as its fixed
-//! header is there, and refuses one that is too large before its body arrives.
+//! [`decode`] returns the first packet in the input, borrowed, and the number of bytes it consumed.
+//! [`packet_size`] returns that packet's size as soon as its fixed header has arrived, and rejects
+//! an oversized packet before its body arrives.
 
 pub mod error;
 pub mod fixed_header;

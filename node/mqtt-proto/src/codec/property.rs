@@ -1,4 +1,4 @@
-//! The standard's table of properties (2.2.2.2), as a table, and the section that holds them.
+//! The standard's table of properties (2.2.2.2), and a packet's property section.
 
 use std::fmt;
 

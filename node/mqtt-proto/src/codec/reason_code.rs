@@ -1,4 +1,4 @@
-//! The standard's table of reason codes (2.4), as a table.
+//! The standard's table of reason codes (2.4).
 
 use crate::packet::PacketType;
 

@@ -1,7 +1,8 @@
-//! Reading fields from a packet's body, and writing them.
+//! Reads and writes the fields of a packet's body.
 //!
-//! A `Reader` never reads past the end of the body and names the field that would. A [`Sink`] is
-//! written to twice: first a [`Measure`], which only counts, then the output buffer.
+//! A `Reader` never reads past the end of the body; its error names the truncated field. Encoding
+//! writes to a [`Sink`] twice: first to a [`Measure`], which only counts bytes, then to the output
+//! buffer.
 
 use bytes::{BufMut, BytesMut};
 use memchr::memchr;

@@ -1,4 +1,4 @@
-//! Variable Byte Integer (1.5.5): seven bits a byte, the eighth says that more follow.
+//! Variable Byte Integer (1.5.5): seven value bits and one continuation bit per byte.
 
 use verge_model::limits::MQTT_REMAINING_LENGTH_MAX;
 

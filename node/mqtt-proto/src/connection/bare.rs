@@ -1,6 +1,6 @@
-//! Packets in the form that nearly all have, read without the decoder's large values.
+//! Fast parsing of the most common (*bare*) packet forms, without the decoder's large values.
 //!
-//! Whatever is not exactly that form is left to the decoder, which says what is wrong with it.
+//! Any other form goes to the full decoder, which also reports errors.
 
 use super::event::{InboundPublish, ResolvedTopic};
 use crate::codec::string::Reader;

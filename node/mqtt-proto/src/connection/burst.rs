@@ -1,7 +1,7 @@
-//! PUBLISH packets to one topic that follow each other, and differ in nothing but packet id and payload.
+//! Bursts: consecutive PUBLISH packets to one topic that differ only in packet id and payload.
 //!
-//! They are in the [bare](super::bare) form and without RETAIN. The topic is checked once, and each packet can be
-//! sent on as it is, with another packet id.
+//! They have the [bare](super::bare) form and no RETAIN flag. The topic is validated once, and each
+//! packet can be forwarded unchanged except for its packet id.
 
 use bytes::BytesMut;
 use verge_model::Millis;

@@ -1,4 +1,4 @@
-//! Why a Network Connection must close, and what the client is told first.
+//! Reasons to close a Network Connection, and the closing packet that the client receives first.
 
 use bytes::BytesMut;
 use thiserror::Error;

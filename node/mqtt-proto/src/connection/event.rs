@@ -1,4 +1,4 @@
-//! What a client did, for whoever owns its session.
+//! Client events that a connection reports to the owner of its session.
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! CONNECT (3.1.4): what the client's first packet settles for the whole connection.
+//! CONNECT (3.1.4): the parameters that the client's first packet sets for the whole connection.
 
 use super::close::{self, CloseCause, Farewell};
 use crate::codec::error::DecodeError;

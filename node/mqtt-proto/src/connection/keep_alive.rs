@@ -1,4 +1,4 @@
-//! Keep Alive (3.1.2.10): the client's longest silence.
+//! Keep Alive (3.1.2.10): the longest time a client may stay silent.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! One Network Connection, as the Server sees it.
+//! The Server's state machine for one Network Connection.
 //!
 //! ```text
 //!                     CONNECT                accept()
@@ -13,18 +13,18 @@
 //!
 //! | input | AwaitingConnect | AwaitingDecision | Connected | Closed |
 //! |---|---|---|---|---|
-//! | CONNECT | event, AwaitingDecision | waits in the buffer | closes, second CONNECT | ignored |
+//! | CONNECT | event, AwaitingDecision | stays buffered | closes, second CONNECT | ignored |
 //! | AUTH | closes, CONNECT expected | event, if CONNECT named its method | the same | ignored |
-//! | other packet of a client | closes, CONNECT expected | waits in the buffer; if a challenge is open, closes, but for DISCONNECT | event | ignored |
-//! | packet of a Server | closes, CONNECT expected | waits in the buffer | closes | ignored |
-//! | broken packet | closes | waits in the buffer | closes | ignored |
-//! | `accept` | caller's mistake | Connected | caller's mistake | nothing |
+//! | other client packet | closes, CONNECT expected | stays buffered; during a challenge, any but DISCONNECT closes | event | ignored |
+//! | Server packet | closes, CONNECT expected | stays buffered | closes | ignored |
+//! | invalid packet | closes | stays buffered | closes | ignored |
+//! | `accept` | caller error | Connected | caller error | nothing |
 //! | `close` | closes | closes, CONNACK | closes, DISCONNECT | closes again, silently |
-//! | timeout | closes | closes, if a challenge is open | closes, keep alive | nothing |
+//! | timeout | closes | closes, during a challenge | closes, keep alive | nothing |
 //!
-//! The machine holds what the standard binds to the Network Connection and not to the Session: the
-//! version, the limits both sides stated, topic aliases, the Receive Maximum and silence. It reads
-//! packets and says why to close; answers are written by whoever owns the session.
+//! The machine holds the state that the standard ties to the Network Connection rather than the
+//! Session: the version, both sides' limits, topic aliases, the Receive Maximum and the Keep Alive
+//! timer. It reads packets and reports why to close. The session's owner writes the replies.
 
 mod bare;
 pub mod burst;

@@ -1,4 +1,4 @@
-//! Receive Maximum (4.9), towards us: how many QoS 1 and 2 messages a client has under way.
+//! Inbound Receive Maximum (4.9): limits the QoS 1 and 2 messages that a client has in flight.
 
 use crate::codec::reason_code::ReasonCode;
 use crate::packet::fields::PacketId;

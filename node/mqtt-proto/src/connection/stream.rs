@@ -1,18 +1,18 @@
-//! Further streams of a connection, where the transport has streams (MQTT over QUIC).
+//! Additional streams of a connection, on transports that have streams (MQTT over QUIC).
 //!
-//! Stream 0, the control stream, is the [`Connection`] itself: it alone carries CONNECT, CONNACK,
-//! DISCONNECT and AUTH. What the standard binds to the Network Connection as a whole holds for all
-//! streams together (the version, packet sizes, silence, the Receive Maximum); a stream has for
-//! itself its topic aliases and, for a data stream, the packet identifiers the client chooses.
+//! Stream 0, the control stream, is the [`Connection`] itself: only it carries CONNECT, CONNACK,
+//! DISCONNECT and AUTH. All streams share the state that the standard ties to the Network
+//! Connection (version, packet sizes, Keep Alive, Receive Maximum). Each stream has its own topic
+//! aliases, and each data stream has its own client-chosen packet identifiers.
 //!
 //! | client sends | data stream | publish stream |
 //! |---|---|---|
 //! | PUBLISH, PUBREL | event | event, in the control stream's scope |
-//! | PUBACK, PUBREC, PUBCOMP | event | the stream is at fault |
-//! | SUBSCRIBE, UNSUBSCRIBE, PINGREQ | event | the stream is at fault |
-//! | any other packet, or a broken one | the stream is at fault | the stream is at fault |
+//! | PUBACK, PUBREC, PUBCOMP | event | stream error |
+//! | SUBSCRIBE, UNSUBSCRIBE, PINGREQ | event | stream error |
+//! | any other packet, or an invalid one | stream error | stream error |
 //!
-//! A fault ends the stream and not the connection.
+//! A stream error ends the stream, not the connection.
 
 use verge_model::Millis;
 

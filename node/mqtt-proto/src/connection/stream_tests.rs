@@ -1,4 +1,4 @@
-//! What streams share with their connection, and what they have for themselves.
+//! Tests of the state that streams share with their connection, and of per-stream state.
 
 use bytes::BytesMut;
 

@@ -1,4 +1,4 @@
-//! Transcripts of a client's bytes and the Server's view of them, and the whole transition table.
+//! Transcript tests from client bytes to Server events, and a test of the whole transition table.
 
 use std::time::Duration;
 

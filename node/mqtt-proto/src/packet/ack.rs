@@ -1,4 +1,4 @@
-//! PUBACK, PUBREC, PUBREL and PUBCOMP (3.4 to 3.7): one form, four meanings.
+//! PUBACK, PUBREC, PUBREL and PUBCOMP (3.4 to 3.7), which share one format.
 
 use bytes::BytesMut;
 

@@ -1,4 +1,4 @@
-//! CONNACK (3.2): the Server's decision about a CONNECT, and what it grants.
+//! CONNACK (3.2): the Server's reply to CONNECT, with the capabilities that it grants.
 
 use super::PacketType;
 use super::ack::decode_reason;

@@ -1,4 +1,4 @@
-//! CONNECT (3.1): who the client is, how it wants to work, and its Will.
+//! CONNECT (3.1): the client's identity, connection options and Will.
 
 use super::PacketType;
 use super::fields::QoS;

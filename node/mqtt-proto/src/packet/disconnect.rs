@@ -1,4 +1,4 @@
-//! DISCONNECT (3.14): the last packet either side sends; before 5.0 only the Client's.
+//! DISCONNECT (3.14): the last packet either side sends. Before 5.0 only the Client sends it.
 
 use super::PacketType;
 use super::ack::decode_reason;

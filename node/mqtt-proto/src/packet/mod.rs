@@ -1,4 +1,4 @@
-//! The fifteen Control Packets (3), borrowed from the buffer they were read from.
+//! The fifteen Control Packets (3), borrowed from the input buffer.
 //!
 //! | packet | from | to | kept in |
 //! |---|---|---|---|
@@ -10,8 +10,8 @@
 //! | PINGREQ, PINGRESP | client, server | | [`ping`] |
 //! | DISCONNECT, AUTH | both | | [`disconnect`], [`auth`] |
 //!
-//! Who may send what is a matter for [`connection`](crate::connection); the codec reads and writes
-//! for both sides.
+//! The codec reads and writes packets for both sides. [`connection`](crate::connection) enforces
+//! which side may send which packet.
 
 pub mod ack;
 pub mod auth;

@@ -1,8 +1,8 @@
-//! PUBLISH (3.3): an Application Message on its way.
+//! PUBLISH (3.3): carries an Application Message.
 //!
-//! [`Publish`] is what was received. [`OwnedPublishProperties`] is the part of it that a Server
-//! forwards unaltered and keeps with the message; [`PublishParts`] puts such a message together
-//! with what differs from receiver to receiver.
+//! [`Publish`] is the received packet. [`OwnedPublishProperties`] holds the properties that a
+//! Server stores with the message and forwards unaltered. [`PublishParts`] combines such a message
+//! with the fields that differ per receiver.
 
 use std::ops::Deref;
 

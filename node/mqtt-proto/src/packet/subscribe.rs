@@ -1,4 +1,4 @@
-//! SUBSCRIBE (3.8): which Topic Filters a client wants, and how.
+//! SUBSCRIBE (3.8): Topic Filters and their subscription options.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! UNSUBSCRIBE (3.10): which Topic Filters a client no longer wants.
+//! UNSUBSCRIBE (3.10): the Topic Filters to unsubscribe from.
 
 use std::fmt;
 

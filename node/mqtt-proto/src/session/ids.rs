@@ -1,8 +1,8 @@
-//! Packet ids of what is in flight, place by place.
+//! Packet ids of the in-flight messages, indexed by position.
 //!
-//! Clients acknowledge in the order they were sent to [MQTT-4.6.0-2], so what is looked for stands
-//! at the front or, just put in, at the back nearly always. Else the ids are searched: by halves
-//! while they ascend as they were given, one by one after imports.
+//! Clients acknowledge messages in the order they received them [MQTT-4.6.0-2], so a lookup nearly
+//! always finds the id at the front or, if it was just added, at the back. Other lookups use binary
+//! search while the ids ascend as assigned, and linear search after an import.
 
 use std::collections::VecDeque;
 

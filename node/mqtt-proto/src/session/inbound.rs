@@ -1,4 +1,4 @@
-//! QoS 2 messages on their way in (MQTT 5.0, 4.3.3, the receiver's side).
+//! Inbound QoS 2 messages (MQTT 5.0, 4.3.3, the receiver's side).
 //!
 //! ```text
 //!            PUBLISH: route it            PUBREL

@@ -1,4 +1,4 @@
-//! What has a packet id and is not settled, in the order of the session.
+//! In-flight deliveries, in session order: those that have a packet id and are not complete.
 
 use std::collections::VecDeque;
 

@@ -1,9 +1,9 @@
-//! What a session owes and is owed, whatever connection serves it (MQTT 5.0, 4.1 and 4.3).
+//! A session's delivery state, independent of any connection (MQTT 5.0, 4.1 and 4.3).
 //!
-//! [`Outbound`] holds the messages owed to the client: queued, and in flight with their packet ids.
-//! [`Inbound`] holds the packet ids of QoS 2 messages received and not yet released.
-//! Both outlive connections, move between nodes, and do no I/O: their owner writes what they
-//! decide to storage before it acts on it.
+//! [`Outbound`] holds the pending deliveries to the client: queued, or in flight with a packet id.
+//! [`Inbound`] holds the packet ids of QoS 2 messages received and not yet released. Both outlive
+//! connections, move between nodes and do no I/O: their owner stores each decision before it acts
+//! on it.
 
 mod ids;
 pub mod inbound;

@@ -1,21 +1,21 @@
-//! Messages owed to a client (MQTT 5.0, 4.3, the sender's side, and 4.9 flow control).
+//! Pending deliveries to a client (MQTT 5.0, 4.3, the sender's side, and 4.9 flow control).
 //!
 //! ```text
 //!  enqueue/import        assign                PUBACK
-//! ───────────────▶ queued ─────▶ published ───────────────────────▶ settled
+//! ───────────────▶ queued ─────▶ published ───────────────────────▶ complete
 //!                                   │  QoS 2: PUBREC        PUBCOMP    ▲
 //!                                   └───────────▶ released ────────────┘
 //! ```
 //!
 //! | state | event | next | the owner then |
 //! |---|---|---|---|
-//! | queued | quota free | published | sends PUBLISH; at QoS 2 it stores the packet id before, at QoS 1 when the PUBACK is late |
-//! | published | PUBACK, QoS 1 | settled | deletes the row |
+//! | queued | quota free | published | sends PUBLISH; stores the packet id first at QoS 2, and at QoS 1 only if the PUBACK is late |
+//! | published | PUBACK, QoS 1 | complete | deletes the row |
 //! | published | PUBREC, QoS 2 | released | stores it, then sends PUBREL |
-//! | published | PUBREC ≥ 0x80 | settled | deletes the row |
-//! | released | PUBREC | released | sends PUBREL again |
-//! | released | PUBCOMP | settled | deletes the row |
-//! | published, released | new connection | same | sends PUBLISH with DUP, or PUBREL, again [MQTT-4.4.0-1] |
+//! | published | PUBREC ≥ 0x80 | complete | deletes the row |
+//! | released | PUBREC | released | resends PUBREL |
+//! | released | PUBCOMP | complete | deletes the row |
+//! | published, released | new connection | same | resends PUBLISH with DUP, or PUBREL [MQTT-4.4.0-1] |
 
 use std::sync::Arc;
 

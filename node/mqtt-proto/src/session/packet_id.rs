@@ -1,4 +1,4 @@
-//! Packet identifiers given by the server.
+//! Allocates the server's packet identifiers.
 
 use verge_model::Epoch;
 

@@ -1,4 +1,4 @@
-//! Which of a connection's streams something belongs to, where the transport has streams.
+//! Identifies one stream of a connection, on transports that have streams.
 
 /// A stream of one of a session's connections, as its session names it.
 ///

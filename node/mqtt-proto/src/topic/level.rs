@@ -1,4 +1,4 @@
-//! The levels between the slashes.
+//! The slash-separated levels of a topic.
 
 use memchr::memchr;
 

@@ -1,4 +1,4 @@
-//! When a filter and a topic meet (4.7.1, 4.7.2).
+//! Matches Topic Filters against Topic Names (4.7.1, 4.7.2).
 
 use super::level::{FilterLevel, Levels};
 use super::share::Share;

@@ -1,9 +1,9 @@
 //! Topic Names and Topic Filters (4.7): text divided into levels by `/`.
 //!
-//! A [`TopicName`](name::TopicName) says where a message is published, a
-//! [`TopicFilter`](filter::TopicFilter) which messages are wanted; either exists only if it is
-//! valid. [`matching::matches`] is the standard's definition of when the two meet; a router that
-//! holds many filters does the same by structure and is tested against it.
+//! A message is published to a [`TopicName`](name::TopicName), and a
+//! [`TopicFilter`](filter::TopicFilter) selects messages. Both are valid by construction.
+//! [`matching::matches`] implements the standard's definition of a match. A router that indexes
+//! many filters is tested against it.
 
 pub mod alias;
 pub mod filter;

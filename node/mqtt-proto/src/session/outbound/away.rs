@@ -1,4 +1,5 @@
-//! Lanes, and what only the store has of them.
+//! Pages a queue's lanes: tracks the entries that are only in the store (*away*), and selects which
+//! to read next.
 
 use verge_model::Class;
 

@@ -1,4 +1,4 @@
-//! What waits in the store is sent in its place, and counts as long as it waits.
+//! Tests that entries left in the store are sent in order, and are counted while they wait.
 
 use std::sync::Arc;
 

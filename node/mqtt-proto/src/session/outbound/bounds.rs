@@ -1,7 +1,7 @@
-//! What is done at the bounds of a queue: what is dead goes first, then the oldest of the least
-//! important, or what just came.
+//! Queue overflow: drops expired messages first, then either the oldest message of the lowest
+//! priority or the new one.
 //!
-//! What is in flight is never taken back: its client has seen it.
+//! In-flight messages are never dropped, because the client has seen them.
 
 use verge_model::Class;
 

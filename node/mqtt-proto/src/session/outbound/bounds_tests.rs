@@ -1,4 +1,4 @@
-//! At its bounds a queue gives up the least important first, and nothing that is in flight.
+//! Tests that a full queue drops the lowest priority first, and never an in-flight message.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a session holds, counted from what it holds: the other side of the books.
+//! Counts a session's queued and in-flight messages from the queue itself, to check the ledger.
 
 use std::ops::AddAssign;
 

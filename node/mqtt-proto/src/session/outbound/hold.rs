@@ -1,4 +1,4 @@
-//! What is not sent yet, since earlier messages may come with older logs of the session.
+//! Holds back deliveries while older log segments of the session may still bring earlier messages.
 
 use verge_model::Class;
 

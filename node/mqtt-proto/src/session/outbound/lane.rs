@@ -1,5 +1,5 @@
-//! What waits to be sent, of one class and one lane: entries in memory, and the places of those that
-//! only the store has.
+//! The queued messages of one class and one lane: entries in memory, followed by the positions
+//! (*places*) of entries that are only in the store.
 //!
 //! ```text
 //!   near: entries            away: places

@@ -1,7 +1,9 @@
-//! What a group has lent to a member whose session ends with its connection (MQTT 5.0, 4.8.2).
+//! Shared-subscription messages sent (*lent*) to a member whose session ends with its connection
+//! (MQTT 5.0, 4.8.2).
 //!
-//! A QoS 1 message that such a member does not acknowledge goes to another one. That is rare, so until then it is
-//! no [`Message`], which has a name, a stamp and five counted references: it is one run of bytes.
+//! The member keeps a copy of each QoS 1 message, which goes to another member if this one leaves
+//! without acknowledging it. That is rare, so the copy is a single byte buffer rather than a
+//! [`Message`], which has an id, a timestamp and five reference-counted fields.
 
 use std::sync::Arc;
 

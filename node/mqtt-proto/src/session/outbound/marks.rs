@@ -1,4 +1,4 @@
-//! Which packet ids the store knows.
+//! Tracks which in-flight packet ids have been stored.
 
 use super::{Entry, InflightState, OrderKey, Outbound};
 use crate::PacketId;

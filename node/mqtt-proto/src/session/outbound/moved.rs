@@ -1,5 +1,7 @@
-//! Entries that go to another owner of the session, or to another member of a group. All of them are
-//! looked for in memory: what only the store has is [recalled](Outbound::any_away) before.
+//! Transfers entries to the session's next owner, or to another member of a shared subscription.
+//!
+//! These methods search memory only: the caller first [loads](Outbound::any_away) the entries that
+//! are only in the store.
 
 use rustc_hash::FxHashSet;
 use smallvec::SmallVec;

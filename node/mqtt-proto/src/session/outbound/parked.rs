@@ -1,4 +1,4 @@
-//! What is left of a queue of which the store has all.
+//! Summarises a fully stored queue, so that its offline session can leave memory.
 
 use verge_model::Class;
 

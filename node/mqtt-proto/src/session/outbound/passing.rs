@@ -1,8 +1,8 @@
-//! Messages that were sent and are kept nowhere.
+//! Transient in-flight messages: sent, but not kept in memory or in the store.
 //!
-//! A session that ends with its connection is never sent a message again, so once a PUBLISH is
-//! written nobody needs what was in it. What is left until the client has acknowledged it is its
-//! packet id, for flow control, and its class, for the books; and of a group's message a [`Loan`].
+//! The broker never resends to a session that ends with its connection, so it needs no message
+//! content once the PUBLISH is written. Until the client acknowledges, it keeps only the packet id
+//! for flow control, the class for the ledger and, for a shared subscription, a [`Loan`].
 
 use std::collections::VecDeque;
 

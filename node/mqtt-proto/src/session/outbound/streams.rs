@@ -1,6 +1,6 @@
-//! What is owed on several streams of one connection.
+//! Pending deliveries on several streams of one connection.
 //!
-//! Order holds within a stream: what waits for one that takes no more lets the others pass.
+//! Order is kept within each stream. A blocked stream does not delay the others.
 
 use crate::PacketId;
 

@@ -1,4 +1,4 @@
-//! What waits for a stream, and what passes it.
+//! Tests which deliveries wait for a blocked stream, and which overtake it.
 
 use super::super::tests::entry;
 use super::*;

@@ -1,4 +1,4 @@
-//! What is owed goes out in order, within bounds, and again after a new connection.
+//! Tests that deliveries go out in order and within limits, and are resent on a new connection.
 
 use bytes::Bytes;
 use verge_model::{Class, Hlc, MessageId, NodeKey};

@@ -1,8 +1,9 @@
-//! How much of a stored queue is in memory.
+//! Limits how many bytes of a stored queue are in memory.
 //!
-//! What is in flight is kept until it is acknowledged, and what is next is read ahead. Counted in messages, both may
-//! be megabytes, for each of the thousands that come back together. So what is read ahead is bounded in bytes too,
-//! and a *thrifty* queue has little of either. It loses nothing by that but time.
+//! A queue keeps in-flight messages until they are acknowledged, and prefetches the next ones. With
+//! limits on message counts alone, both could take megabytes for each of thousands of clients that
+//! reconnect together. Prefetch is therefore also limited in bytes, and while memory is short a
+//! *thrifty* queue has low limits for both. This slows delivery but loses no message.
 
 use super::lane::Lane;
 use super::{Entry, Outbound, Stored};

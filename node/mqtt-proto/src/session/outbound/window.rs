@@ -1,10 +1,11 @@
-//! How much is in flight to a client (MQTT 5.0, 4.9 flow control).
+//! The adaptive in-flight window of a client (MQTT 5.0, 4.9 flow control).
 //!
-//! Nothing more urgent passes what is in flight, and all of it is sent again on the next connection: a
-//! client on a narrow link should have little. One that is quick would wait for a round trip then, and
-//! what comes meanwhile would queue for nothing. So one message at a time is timed. While
-//! acknowledgements come [promptly](PROMPT), a client may have twice as much as it had when they did;
-//! else it has [little](NARROW).
+//! The window times one message at a time. While acknowledgements are [prompt](PROMPT), it allows
+//! twice as many messages as were in flight with the timed one. Otherwise it is [narrow](NARROW).
+//!
+//! A client on a slow link needs a small window: urgent messages cannot overtake those in flight,
+//! and all of those are resent on the next connection. A fast client needs a large one, or it would
+//! wait for round trips while messages queue needlessly.
 
 use std::time::Duration;
 
