@@ -10,7 +10,8 @@ BIN := $(TARGET)/release
 # Packages the build needs: a C and C++ compiler and libclang for RocksDB. HAProxy, Mosquitto and
 # its clients, Python's venv and npm are for tests against other people's programs.
 BUILD_PACKAGES := build-essential pkg-config cmake clang libclang-dev
-TEST_PACKAGES := iproute2 nftables haproxy mosquitto mosquitto-clients python3-venv python3-pip $(if $(shell command -v npm),,nodejs npm) valgrind
+TEST_PACKAGES := iproute2 nftables haproxy mosquitto mosquitto-clients python3-venv python3-pip $(if $(shell command -v npm),,nodejs npm) openssl shellcheck valgrind
+TEST := $(CARGO) test --release --workspace
 DEMO_ARGS ?=
 BENCH_ARGS ?=
 PEERS ?= verge,null,mosquitto,rumqttd
@@ -42,59 +43,63 @@ run: build ## The main job: a mesh on loopback, vehicles driving through it, a r
 	$(BIN)/verge demo $(DEMO_ARGS)
 
 # Programs and tests in one build: the programs' crates follow one another, and would leave a core idle.
-test: test-deps ## Every test.
+test: test-deps ## The short check: one small instance of every kind of test.
 	$(CARGO) build --release --workspace --bins --tests --examples
-	$(CARGO) test --release --workspace
-	VERGE_MESH_NODES=4 $(CARGO) test --release --workspace --test processes mesh::storms::
-	VERGE_REGION_NODES=40 $(CARGO) test --release --workspace --test processes mesh::region::
+	$(TEST)
+	VERGE_REGION_NODES=6 $(TEST) --test processes -- --ignored mesh::region:: mesh::storms::nothing_is_lost_while_sessions_roam
 	$(CARGO) test --manifest-path tests/differential/Cargo.toml --target-dir $(abspath $(TARGET))/differential
 
 conformance: build test-deps ## What the standard says, whole, over each transport; then other people's judges (docs/conformance.md).
-	VERGE_CONFORMANCE=whole $(CARGO) test --release --workspace --test conformance -- --nocapture
+	VERGE_CONFORMANCE=whole $(TEST) --test conformance -- --nocapture
 	python3 tests/conformance/judges/judge.py $(abspath $(BIN)/verge) $(abspath $(TARGET)/judges)
 
 quick: ## The cores' tests, in seconds, without RocksDB.
 	$(CARGO) test -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
 
-soak: build test-deps ## Long tests: hundreds of kills, storms of real nodes, then simulation without end, until interrupted.
-	VERGE_CRASH_KILLS=$${VERGE_CRASH_KILLS:-250} $(CARGO) test --release --workspace --test processes crash:: -- --nocapture
+.PHONY: soak-once
+soak-once: build test-deps ## The large and the timed tests, one at a time, and a whole round of the simulation.
+	$(TEST) --lib --test processes -- --ignored --test-threads 1 --skip abuse:: --skip seaweedfs:: --skip benchmark
+	VERGE_SIM_ROUND=0 $(TEST) --test simulation -- --include-ignored
+
+soak: soak-once ## The same, then hundreds of kills, long storms, and simulation until interrupted.
+	VERGE_CRASH_KILLS=$${VERGE_CRASH_KILLS:-250} $(TEST) --test processes crash:: -- --include-ignored --nocapture
 	$(MAKE) storms
 	@round=1; while :; do \
-		VERGE_SIM_ROUND=$$round $(CARGO) test --release -p verge-simulation -- --nocapture || exit 1; \
+		VERGE_SIM_ROUND=$$round $(TEST) --test simulation -- --include-ignored --nocapture || exit 1; \
 		round=$$((round + 1)); \
 	done
 
 .PHONY: storms
 storms: build test-deps ## 24 nodes in networks of their own to which things happen, for 10 minutes each. VERGE_MESH_NODES, VERGE_MESH_SECS.
 	VERGE_MESH_NODES=$${VERGE_MESH_NODES:-24} VERGE_MESH_SECS=$${VERGE_MESH_SECS:-600} \
-		$(CARGO) test --release --workspace --test processes mesh::storms:: -- --nocapture --test-threads 1
+		$(TEST) --test processes mesh::storms:: -- --include-ignored --nocapture --test-threads 1
 
 .PHONY: mutations mesh-scale
 # Cores only, built once with every deliberate bug in it, beside the other builds.
-mutations: ## Break each rule of the mesh in turn, and see that the simulation notices (docs/simulation.md).
+mutations: ## Break each rule of the mesh in turn, and see that the simulation notices (docs/testing.md).
 	RUSTFLAGS="--cfg mutation" CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_TARGET_DIR=$(abspath $(TARGET))/mutations \
 		$(CARGO) test -p verge-simulation mutations -- --nocapture
 
-mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual time, then 200 real nodes (6 GB), and two with a million sessions that heal: the tables of docs/simulation.md.
+mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual time, then 200 real nodes (6 GB), and two with a million sessions that heal: the tables of docs/testing.md.
 	$(CARGO) run --release -p verge-mesh-proto --example many
-	VERGE_REGION_NODES=$${VERGE_REGION_NODES:-200} $(CARGO) test --release --workspace --test processes mesh::region:: -- --nocapture
+	VERGE_REGION_NODES=$${VERGE_REGION_NODES:-200} $(TEST) --test processes mesh::region:: -- --include-ignored --nocapture
 	VERGE_HEAL_SESSIONS=$${VERGE_HEAL_SESSIONS:-1000000} \
-		$(CARGO) test --release --workspace --test processes mesh::heal:: -- --nocapture --test-threads 1
+		$(TEST) --test processes mesh::heal:: -- --include-ignored --nocapture --test-threads 1
 
 .PHONY: bench bench-abuse bench-micro bench-counts bench-scale
-bench: build ## The same work against Verge, a null broker, Mosquitto and rumqttd; writes docs/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 1.2' for an hour, PEERS=… for others.
-	$(BIN)/verge bench --peers $(PEERS) --page docs/benchmarks.md --svg docs/benchmarks.svg --json $(TARGET)/benchmarks.json $(BENCH_ARGS)
+bench: build ## The same work against Verge, a null broker, Mosquitto and rumqttd; writes target/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 1.2' for an hour, PEERS=… for others.
+	$(BIN)/verge bench --peers $(PEERS) --page $(TARGET)/benchmarks.md --svg $(TARGET)/benchmarks.svg --json $(TARGET)/benchmarks.json $(BENCH_ARGS)
 
-bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the node's memory, and the latency of others (docs/load.md).
-	$(CARGO) test --release --workspace --test processes abuse:: -- --nocapture --test-threads 1
-	VERGE_ABUSE_ELSEWHERE=1 $(CARGO) test --release --workspace --test processes abuse::security_thousands -- --nocapture
-	VERGE_ABUSE_APART=1 $(CARGO) test --release --workspace --test processes abuse:: -- --nocapture --test-threads 1
+bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the node's memory, and the latency of others (docs/performance.md).
+	$(TEST) --test processes abuse:: -- --include-ignored --nocapture --test-threads 1
+	VERGE_ABUSE_ELSEWHERE=1 $(TEST) --test processes abuse::security_thousands -- --include-ignored --nocapture
+	VERGE_ABUSE_APART=1 $(TEST) --test processes abuse:: -- --include-ignored --nocapture --test-threads 1
 
 bench-micro: ## Criterion's measurements of codec, session, router and shard; BENCH=name for some of them.
 	$(CARGO) bench -p verge-mqtt-proto -p verge-broker-core --benches -- $(BENCH)
 
 bench-counts: test-deps ## Write how many instructions the hot path takes now; make test fails if it takes 5 % more.
-	VERGE_COUNTS_UPDATE=1 $(CARGO) test --release --workspace --test counts -- --nocapture
+	VERGE_COUNTS_UPDATE=1 $(TEST) --test counts -- --nocapture
 
 bench-scale: build ## A million sessions and five million subscriptions in one node, without sockets; and the start of a node that a million parked sessions wait in.
 	$(CARGO) run --release -p verge-broker-core --example scale
@@ -116,8 +121,9 @@ fuzz: deps ## Fuzz every entry point for FUZZ_SECONDS each, from the committed c
 fmt: ## Format the code.
 	$(CARGO) fmt --all
 
-lint: ## Format check and lints, as CI runs them.
+lint: test-deps ## Format check and lints, as CI runs them.
 	$(CARGO) fmt --all --check
+	.ci/lint-scripts.sh $(abspath $(TARGET))
 	$(CARGO) clippy --release --workspace --all-targets -- -D warnings
 
 doc: ## Build the documentation of the crates.

@@ -117,6 +117,7 @@ fn security_a_subscriber_that_never_reads_costs_its_queue_and_no_more() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_many_subscribers_that_never_read_share_what_they_may_cost() {
     let site = Site::new();
     let settings = ["queue.output_bytes_high=4194304", "queue.output_bytes_total=33554432"];
@@ -230,6 +231,7 @@ fn security_slow_and_silent_crowds_are_bounded_and_counted() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_thousands_who_connect_at_once_are_served_or_refused() {
     const COUNT: u64 = 20_000;
     let site = Site::new();
@@ -252,6 +254,7 @@ fn security_thousands_who_connect_at_once_are_served_or_refused() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_who_never_ends_its_connect_keeps_nobody_out() {
     let site = Site::new();
     let mut node =
@@ -299,6 +302,7 @@ fn security_who_sends_halves_of_large_packets_ends_at_the_ceiling_of_memory() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_crowds_with_short_halves_of_packets_end_at_the_ceiling_of_memory() {
     for how in ["half-connect", "half-publish"] {
         let site = Site::new();
@@ -316,6 +320,7 @@ fn security_crowds_with_short_halves_of_packets_end_at_the_ceiling_of_memory() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_many_queues_that_nobody_reads_end_at_the_ceiling_of_memory() {
     const DEAF: u16 = 40;
     let site = Site::new();
@@ -423,6 +428,7 @@ fn security_a_session_with_too_many_filters_is_told_and_counted() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_a_flood_of_retained_messages_and_who_asks_for_all_of_them_are_bounded() {
     let site = Site::new();
     let mut node =
@@ -472,6 +478,7 @@ fn security_a_flood_of_retained_messages_and_who_asks_for_all_of_them_are_bounde
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_packets_that_take_longer_than_to_read_them_wait_in_their_socket() {
     use std::io::Write as _;
     let retained = packet(0x31, &[&text("hoard")[..], &[0], b"some bytes"].concat());

@@ -13,6 +13,7 @@ use crate::time::until;
 const V5: ProtocolVersion = ProtocolVersion::V5;
 
 #[test]
+#[ignore = "asserts a duration: make soak"]
 fn a_stored_session_costs_the_same_however_many_have_ended_before() {
     const PART: usize = 700;
     let site = Site::new();

@@ -87,6 +87,7 @@ fn command(node: &Node, topics: impl Iterator<Item = String>) {
 }
 
 #[test]
+#[ignore = "asserts a duration: make soak"]
 fn a_session_of_a_lost_node_costs_its_buddy_the_same_however_much_waits_for_others() {
     const VEHICLES: usize = 150;
     const WAITING: usize = 50_000;

@@ -47,6 +47,7 @@ fn security_half_open_connections_beyond_the_bound_are_refused_and_counted() {
 }
 
 #[test]
+#[ignore = "large: make soak"]
 fn security_thousands_of_silent_connections_to_tls_and_websocket_take_nothing_from_others() {
     let site = Site::new();
     let certificates = Certificates::of(&site, &["localhost"]);

@@ -402,7 +402,13 @@ impl Family {
 
     /// The family of a seed.
     pub(crate) fn of(seed: u64) -> Self {
-        let families = match seed {
+        let families = Self::around(seed);
+        families[(seed % families.len() as u64) as usize]
+    }
+
+    /// The families that the seeds near this one take in turn.
+    pub(crate) fn around(seed: u64) -> &'static [Self] {
+        match seed {
             BROWNOUTS.. => &power::BUFFERED[..],
             OUTAGES.. => &power::FAMILIES[..],
             STRANDED.. => &[Self::FickleAlone],
@@ -426,8 +432,7 @@ impl Family {
             STORMS.. => &[Self::Storm],
             BORDERS.. => &Self::ACROSS[..],
             _ => &Self::ALL[..],
-        };
-        families[(seed % families.len() as u64) as usize]
+        }
     }
 
     /// Whether vehicles ask to be sent to the nearest node.

@@ -1,9 +1,9 @@
 //! Whole nodes under a seeded scheduler: virtual network, disk and clock, real shards and hubs.
 //!
-//! `VERGE_SIM_SEEDS` says how many seeds are run (default 1,600, spread over the families of
-//! [`family`]), and `VERGE_SIM_FROM` the first of them; `VERGE_SIM_SEED` runs one, which is what a
-//! failing seed asks for. A failing seed is shrunk: what is printed is the shortest plan found that
-//! fails in the same way, and its log.
+//! By default a tenth of a round of seeds is run, spread over the families of [`family`];
+//! `VERGE_SIM_ROUND` runs a whole round. `VERGE_SIM_SEEDS` and `VERGE_SIM_FROM` choose how many seeds
+//! and the first of them, and `VERGE_SIM_SEED` replays one. A failing seed is shrunk: the test prints
+//! the shortest plan found that fails in the same way, and its log.
 
 mod client;
 mod diary;

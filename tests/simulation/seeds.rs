@@ -11,65 +11,73 @@ use crate::plan::Plan;
 use crate::scenario::run;
 use crate::shrink::{judge, shrink};
 
-/// Seeds run by default.
+/// Seeds in a round.
 const SEEDS: u64 = 2_000;
 
-/// Seeds with more than one region run by default.
+/// Seeds with more than one region in a round.
 const SEEDS_ACROSS: u64 = 300;
 
-/// Storms run by default.
+/// Storms in a round.
 const SEEDS_OF_STORMS: u64 = 60;
 
-/// Seeds in which sessions move on purpose run by default.
+/// Seeds in which sessions move on purpose in a round.
 const SEEDS_SENT: u64 = 200;
 
-/// Vehicles whose messages come by two ways by default: a third of them are sent as much as in ten other
+/// Vehicles whose messages come by two ways in a round: a third of them are sent as much as in ten other
 /// seeds.
 const SEEDS_FETCHED: u64 = 60;
 
-/// Seeds of groups and of nodes without a link run by default.
+/// Seeds of groups and of nodes without a link in a round.
 const SEEDS_OF_REACH: u64 = 300;
 
-/// Seeds with second copies of sessions run by default.
+/// Seeds with second copies of sessions in a round.
 const SEEDS_OF_COPIES: u64 = 200;
 
-/// Seeds with slow disks run by default.
+/// Seeds with slow disks in a round.
 const SEEDS_OF_SLOW: u64 = 300;
 
-/// Seeds with retained messages run by default.
+/// Seeds with retained messages in a round.
 const SEEDS_OF_SIGNS: u64 = 200;
 
-/// Seeds in which clients subscribe while there is trouble run by default.
+/// Seeds in which clients subscribe while there is trouble in a round.
 const SEEDS_OF_NEWS: u64 = 300;
 
-/// Seeds in which all comes in order on bad paths run by default.
+/// Seeds in which all comes in order on bad paths in a round.
 const SEEDS_OF_ORDER: u64 = 200;
 
-/// Seeds in which nothing may wait long run by default.
+/// Seeds in which nothing may wait long in a round.
 const SEEDS_OF_HASTY: u64 = 100;
 
-/// Rush hours run by default.
+/// Rush hours in a round.
 const SEEDS_OF_RUSH: u64 = 100;
 
-/// Seeds of each kind with busy lanes run by default.
+/// Seeds of each kind with busy lanes in a round.
 const SEEDS_OF_BUSY: u64 = 30;
 
-/// Seeds with fickle vehicles run by default.
+/// Seeds with fickle vehicles in a round.
 const SEEDS_OF_WHIMS: u64 = 300;
 
-/// Seeds of each kind with power failures run by default.
+/// Seeds of each kind with power failures in a round.
 const SEEDS_OF_OUTAGES: u64 = 140;
 
-/// Wide meshes run by default.
+/// Wide meshes in a round.
 const SEEDS_OF_WIDE: u64 = 1;
 
 /// Failing seeds that are shrunk and shown in full.
 const SHOWN: usize = 1;
 
-/// So many seeds from a first one; with `VERGE_SIM_ROUND` those that so many earlier rounds have left.
+/// Without `VERGE_SIM_ROUND`, one seed in so many is run.
+const SAMPLE: u64 = 10;
+
+/// The seeds of a round, of `count` each, from `first` on.
+///
+/// `make soak` sets `VERGE_SIM_ROUND` to 0, 1, 2 and so on. Without it this is a sample of round 0 with
+/// at least one seed of every family.
 fn seeds(first: u64, count: u64) -> Range<u64> {
-    let count = number("VERGE_SIM_SEEDS").unwrap_or(count);
-    let first = first + number("VERGE_SIM_ROUND").unwrap_or(0) * count;
+    let round = number("VERGE_SIM_ROUND");
+    let sample = (count / SAMPLE).max(Family::around(first).len() as u64);
+    let count = number("VERGE_SIM_SEEDS").unwrap_or(if round.is_some() { count } else { sample });
+    let first = first + round.unwrap_or(0) * count;
     first..first + count
 }
 
@@ -231,12 +239,14 @@ fn a_power_failure_takes_only_what_was_buffered() {
 }
 
 #[test]
+#[ignore = "large: make soak"]
 fn every_invariant_holds_among_hundreds_of_nodes() {
     let count = if number("VERGE_SIM_ROUND").is_some() { 10 } else { SEEDS_OF_WIDE };
     holds_unasked(seeds(WIDE, count));
 }
 
 #[test]
+#[ignore = "large: make soak"]
 fn every_invariant_holds_across_the_borders_of_a_country() {
     holds_unasked(seeds(COUNTRY, SEEDS_OF_WIDE));
 }

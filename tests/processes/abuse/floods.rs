@@ -17,6 +17,7 @@ pub(super) fn transient(topic: &str, payload: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_ten_who_send_without_pause_have_their_share() {
     let topics = (0..50_000).flat_map(|number| transient(&format!("nobody/{number}"), b"m"));
     for (what, bytes) in [
@@ -51,6 +52,7 @@ fn security_ten_who_send_without_pause_have_their_share() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_who_makes_rows_without_pause_waits_for_the_writer_so_that_others_need_not() {
     const FLOOD_BYTES: usize = 8 << 20;
     for size in [100, 50_000, 300_000] {
@@ -96,6 +98,7 @@ fn security_a_message_passes_a_flood_that_came_before_it() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_a_crowd_that_vanishes_is_timed_out_and_its_wills_are_published() {
     const COUNT: u64 = 10_000;
     let site = Site::new();
@@ -113,6 +116,7 @@ fn security_a_crowd_that_vanishes_is_timed_out_and_its_wills_are_published() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_a_crowd_that_subscribes_pings_and_leaves_together_is_answered() {
     const COUNT: u64 = 10_000;
     let site = Site::new();

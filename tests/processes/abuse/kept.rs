@@ -13,6 +13,7 @@ use crate::time::until;
 use crate::traffic::{Traffic, shards};
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_removals_of_long_retained_topics_stay_under_the_ceiling_of_memory() {
     beside_traffic("removals of long topics", |node, raw| {
         flood(raw, 20_000, |number| retained(&format!("{number:08000}"), b""));
@@ -33,6 +34,7 @@ fn security_retained_topics_of_many_levels_stay_under_the_ceiling_of_memory() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_stores_that_are_all_full_stay_under_the_ceiling_of_memory() {
     beside_traffic("retained, delayed and queued messages", |node, raw| {
         for number in 0..20 {
@@ -64,6 +66,7 @@ fn security_stores_that_are_all_full_stay_under_the_ceiling_of_memory() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_stored_queues_that_are_not_acknowledged_stay_under_the_ceiling_of_memory() {
     beside_traffic("stored queues that are not acknowledged", |node, raw| {
         let subscriber = |number| {
@@ -91,6 +94,7 @@ fn security_stored_queues_that_are_not_acknowledged_stay_under_the_ceiling_of_me
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_short_queues_of_a_crowd_end_at_the_ceiling_of_memory() {
     beside_traffic("short queues of a crowd", |node, raw| {
         let mut crowd = connected(node, 800);
@@ -108,6 +112,7 @@ fn security_short_queues_of_a_crowd_end_at_the_ceiling_of_memory() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_aliases_of_long_topics_end_at_the_ceiling_of_memory() {
     beside_traffic("aliases of long topics", |node, first| {
         let alias = |id| packet(0x30, &[&text(&"t".repeat(4_000))[..], &[3, 0x23, 0, id]].concat());
@@ -124,6 +129,7 @@ fn security_aliases_of_long_topics_end_at_the_ceiling_of_memory() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_filters_of_many_sessions_end_at_the_ceiling_of_memory() {
     beside_traffic("filters of many sessions", |node, _| {
         let mut crowd = connected(node, 100);

@@ -22,6 +22,7 @@ const CROWD: usize = 400;
 const STREAM_WINDOW: u32 = 64 * 1024;
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_a_message_for_a_few_passes_a_broadcast_that_came_before_it() {
     let site = Site::new();
     let node = site.node("busy").with(["node.shards=1"]).started();
@@ -63,6 +64,7 @@ fn security_a_warning_for_a_crowd_passes_a_broadcast_that_came_before_it() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_nothing_is_dropped_of_an_output_because_it_waits_its_turn() {
     let site = Site::new();
     let node = site.node("busy").with(["node.shards=1", "queue.output_bytes_high=32768"]).started();
@@ -75,6 +77,7 @@ fn security_nothing_is_dropped_of_an_output_because_it_waits_its_turn() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_a_crowd_that_is_sent_all_it_can_read_has_its_share() {
     beside_each_transport("broadcasts", |road, traffic| {
         let node = &road.node;
@@ -88,6 +91,7 @@ fn security_a_crowd_that_is_sent_all_it_can_read_has_its_share() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_a_crowd_over_quic_that_is_sent_all_it_can_read_has_its_share() {
     beside_each_transport("broadcasts over QUIC", |road, traffic| {
         let crowd = Crowd::at(road, STREAM_WINDOW);
@@ -114,6 +118,7 @@ fn security_a_crowd_over_quic_that_is_sent_all_it_can_read_has_its_share() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_a_crowd_with_full_windows_has_its_share() {
     beside_each_transport("full windows", |road, traffic| {
         let own = |number| {
@@ -132,6 +137,7 @@ fn security_a_crowd_with_full_windows_has_its_share() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_a_flood_over_tcp_leaves_the_thread_to_quic_too() {
     beside_each_transport("a flood", |road, traffic| {
         let mut hasty = Raw::connected_as(&road.node, V5, 0, "hasty");

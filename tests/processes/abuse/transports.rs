@@ -75,6 +75,7 @@ fn is_given_up(connection: &Connection) -> bool {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_a_map_for_hundreds_is_one_copy_over_tls_and_websocket() {
     for scheme in ["tls", "ws", "wss"] {
         let mut road = road([]);
@@ -88,6 +89,7 @@ fn security_a_map_for_hundreds_is_one_copy_over_tls_and_websocket() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_a_map_for_hundreds_is_one_copy_over_quic() {
     let mut road = road([]);
     road.node.start();
@@ -113,6 +115,7 @@ fn security_a_map_for_hundreds_is_one_copy_over_quic() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_tls_records_that_nobody_reads_end_at_the_ceiling_of_memory() {
     let mut road = road(CEILING);
     // 64 KiB for each are 128 MiB.
@@ -131,6 +134,7 @@ fn security_halves_of_tls_records_end_at_the_ceiling_of_memory() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_halves_of_packets_on_quic_streams_end_at_the_ceiling_of_memory() {
     let mut road = road(CEILING);
     road.node.start();
@@ -155,6 +159,7 @@ fn security_halves_of_packets_on_quic_streams_end_at_the_ceiling_of_memory() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_quic_streams_before_a_connect_end_at_the_ceiling_of_memory() {
     let mut road = road(CEILING);
     road.node.start();
@@ -181,6 +186,7 @@ fn security_quic_streams_before_a_connect_end_at_the_ceiling_of_memory() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_quic_clients_out_of_coverage_end_at_the_ceiling_of_memory() {
     let mut road = road(CEILING);
     road.node.start();
@@ -198,6 +204,7 @@ fn security_quic_clients_out_of_coverage_end_at_the_ceiling_of_memory() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_quic_streams_that_nobody_reads_share_what_they_may_cost() {
     let mut road = road(["queue.output_bytes_total=33554432"]);
     road.node.start();
@@ -219,6 +226,7 @@ fn security_quic_streams_that_nobody_reads_share_what_they_may_cost() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_bytes_behind_gaps_in_quic_streams_end_at_the_ceiling_of_memory() {
     let mut road = road(["node.memory_bytes_max=83886080"]);
     let mut gaps = road.script("quic_streams", &["gaps"]);

@@ -16,6 +16,7 @@ const MOVES: usize = 30;
 
 /// EMQX gives 0.89 s for CONNECT and SUBSCRIBE with 160 to 200 ms between the nodes of a cluster.
 #[test]
+#[ignore = "asserts a duration: make soak"]
 fn a_session_follows_its_client_between_nodes_that_are_far_apart_in_one_round_trip() {
     let site = Site::new();
     let country = Country::new(&site, 3, []).started();
@@ -55,6 +56,7 @@ fn a_session_follows_its_client_between_nodes_that_are_far_apart_in_one_round_tr
 }
 
 #[test]
+#[ignore = "asserts a duration: make soak"]
 fn a_roaming_token_spares_the_round_trip_to_the_homes() {
     let site = Site::new();
     let country = Country::new(&site, 5, []).started();

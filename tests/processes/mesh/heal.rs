@@ -38,6 +38,7 @@ const QUIET_FOR: Duration = Duration::from_secs(2);
 const AT_ONCE: usize = 100;
 
 #[test]
+#[ignore = "large: make soak"]
 fn a_heal_exchanges_what_has_changed_on_each_side() {
     let site = Site::new();
     let (country, sessions) = populated(&site);

@@ -46,6 +46,7 @@ fn send(office: &mut Client, number: u64, bytes: usize) {
 /// A queue of 100 MB follows its vehicle, and what is sent meanwhile comes behind it, however long that
 /// takes; others at the new node do not notice.
 #[test]
+#[ignore = "large: make soak"]
 fn a_queue_of_a_hundred_megabytes_moves_in_order_while_more_is_sent() {
     let site = Site::new();
     let roomy = ["queue.messages_max=100000", "queue.bytes_max=1000000000"];
@@ -140,6 +141,7 @@ fn a_long_queue_arrives_whole_though_the_nodes_on_its_way_are_killed() {
 /// Vehicles of one node come to the next all at once, as when a road is closed, and each finds its session
 /// and the command that waits there.
 #[test]
+#[ignore = "large: make soak"]
 fn two_thousand_sessions_follow_their_vehicles_at_once() {
     let site = Site::new();
     let a = site.mesh_node("a", "regional", &[]).started();

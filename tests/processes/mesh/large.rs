@@ -23,6 +23,7 @@ fn is_level(node: &Node) -> bool {
 }
 
 #[test]
+#[ignore = "large: make soak"]
 fn who_subscribes_after_a_million_others_gets_messages_of_other_nodes() {
     const FILTERS: u64 = 1_010_000;
     let site = Site::new();
@@ -70,6 +71,7 @@ fn who_subscribes_after_a_million_others_gets_messages_of_other_nodes() {
 }
 
 #[test]
+#[ignore = "large: make soak"]
 fn a_node_joins_a_region_whose_entries_are_more_than_a_lane_holds() {
     const SESSIONS: usize = 1_200;
     let site = Site::new();

@@ -276,6 +276,7 @@ fn behind_nat(site: &Site, name: &str, region: &Node) -> Node {
 }
 
 #[test]
+#[ignore = "asserts a duration: make soak"]
 fn a_warning_passes_ten_thousand_queued_messages_on_a_narrow_path() {
     let site = Site::new();
     let country = Country::new(&site, 2, []).started();
@@ -350,6 +351,7 @@ fn more_qos_0_than_a_path_carries_is_dropped_and_counted_and_holds_nothing_up() 
 }
 
 #[test]
+#[ignore = "asserts a duration: make soak"]
 fn what_waited_on_both_sides_of_a_narrow_path_gets_across() {
     const COUNT: usize = 3_000;
     let site = Site::new();

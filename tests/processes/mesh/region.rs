@@ -1,8 +1,7 @@
-//! A region of many real nodes on loopback: what it costs while nothing happens, and that the trouble of one is
-//! nobody else's.
+//! A region of many real nodes on loopback: its idle traffic, and that only a stalled node is marked down.
 //!
-//! It needs the machine for itself, and so `VERGE_REGION_NODES`: `make test` runs it last with 40, and
-//! `make mesh-scale` with 200.
+//! It needs the machine to itself. `VERGE_REGION_NODES` sets the size: 6 in `make test`, 40 in
+//! `make soak`, 200 in `make mesh-scale`.
 
 use verge_mqtt_proto::QoS;
 
@@ -19,11 +18,10 @@ const IDLE_BYTES_MAX: u64 = 1_400;
 const STANDSTILL: Duration = Duration::from_secs(15);
 
 #[test]
+#[ignore = "needs the machine to itself: make soak"]
 fn many_nodes_say_little_and_give_up_only_who_is_gone() {
-    let Ok(count) = std::env::var("VERGE_REGION_NODES") else {
-        return println!("SKIPPED: a region runs by itself, with VERGE_REGION_NODES");
-    };
-    let count: u64 = count.parse().expect("a number");
+    let count: u64 =
+        std::env::var("VERGE_REGION_NODES").map_or(40, |n| n.parse().expect("a number"));
     let site = Site::new();
     let nodes = region(&site, count);
     // Until the news of the last to come is told.

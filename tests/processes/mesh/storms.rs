@@ -1,8 +1,8 @@
-//! Traffic on a mesh to which things happen.
+//! Traffic on a mesh with bad paths and faults.
 //!
-//! They need the machine for themselves, and so `VERGE_MESH_NODES`: `make test` runs them last, with a few
-//! nodes that have each kind of fault once, and `make storms` with many for long. `VERGE_MESH_SECS` makes a
-//! longer run, and `VERGE_MESH_SEED` replays the moments of one as far as real time allows.
+//! These tests need the machine to themselves. `make test` runs the first one last, with four nodes;
+//! `make soak` runs both with four, and `make storms` with many for long. `VERGE_MESH_NODES` and
+//! `VERGE_MESH_SECS` set the size, and `VERGE_MESH_SEED` replays a run as far as real time allows.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -13,6 +13,9 @@ use super::traffic::{Plan, Stage, run};
 use crate::faults::full::Mount;
 use crate::site::Site;
 use crate::time::{Duration, SOON, millis, now, pause};
+
+/// Nodes by default: enough for each kind of fault.
+const NODES: u64 = 4;
 
 /// Seconds of traffic by default.
 const SECS: u64 = 12;
@@ -59,22 +62,19 @@ fn plan(nodes: usize, seed: u64) -> Plan {
     }
 }
 
-/// Nodes, seconds, and chance, if it is their turn.
-fn measures() -> Option<(usize, Duration, u64)> {
-    let (nodes, secs) = (setting("VERGE_MESH_NODES", 0), setting("VERGE_MESH_SECS", SECS));
-    if nodes == 0 {
-        println!("SKIPPED: storms run by themselves, with VERGE_MESH_NODES");
-        return None;
-    }
+/// Nodes, duration and seed.
+fn measures() -> (usize, Duration, u64) {
+    let (nodes, secs) = (setting("VERGE_MESH_NODES", NODES), setting("VERGE_MESH_SECS", SECS));
     let seed = setting("VERGE_MESH_SEED", 5);
     println!("VERGE_MESH_NODES={nodes} VERGE_MESH_SECS={secs} VERGE_MESH_SEED={seed}");
     let nodes = usize::try_from(nodes).expect("a number of processes");
-    Some((nodes, Duration::from_secs(secs), seed))
+    (nodes, Duration::from_secs(secs), seed)
 }
 
 #[test]
+#[ignore = "needs the machine to itself: make soak"]
 fn nothing_is_lost_while_sessions_roam_on_bad_paths() {
-    let Some((nodes, span, seed)) = measures() else { return };
+    let (nodes, span, seed) = measures();
     let site = Site::new();
     // Nobody is served before it is known what the node before it did, however long that takes: so
     // nothing comes twice either, or out of order.
@@ -108,8 +108,9 @@ fn nothing_is_lost_while_sessions_roam_on_bad_paths() {
 }
 
 #[test]
+#[ignore = "needs the machine to itself: make soak"]
 fn nothing_is_lost_whatever_happens_to_nodes_and_paths() {
-    let Some((nodes, span, seed)) = measures() else { return };
+    let (nodes, span, seed) = measures();
     let site = Site::new();
     let disk = Mount::tmpfs(&site, &Country::name(nodes - 1), 160);
     let mut country = Country::new(&site, nodes, ["storage.write_buffer_bytes=4194304"]).started();

@@ -12,6 +12,7 @@ const CLIENTS: f64 = 2_200.0;
 const BYTES_MAX: f64 = 40.0 * 1024.0;
 
 #[test]
+#[ignore = "large: make soak"]
 fn thousands_of_quic_clients_share_one_socket_and_each_is_served() {
     let site = Site::new();
     let json = site.path("held.json").display().to_string();
