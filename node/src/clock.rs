@@ -1,4 +1,4 @@
-//! The clocks, read here and nowhere else in this crate.
+//! The monotonic and wall clocks. No other module of this crate reads them.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! Room for connections in the system's count and in its table of open files.
+//! File descriptors: raises the open-file limit, and sizes the descriptor table for connections.
 
 use std::fs::File;
 

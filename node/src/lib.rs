@@ -1,8 +1,8 @@
-//! An MQTT broker node for roads: sockets, tasks, HTTP, clock, configuration.
+//! An MQTT broker node for connected vehicles: sockets, tasks, HTTP, clock and configuration.
 //!
-//! A node is one process: shard threads that serve clients, a mesh thread that speaks with other
-//! nodes, one thread that writes to storage, and one for the admin API. What they decide is decided
-//! in [`verge_broker_core`]; here is what gives the decisions sockets, time and a disk.
+//! A node is one process. It has shard threads that serve clients, a mesh thread that talks to
+//! other nodes, a storage writer thread and an admin API thread. [`verge_broker_core`] holds the
+//! broker's logic; this crate drives it with sockets, time and a disk.
 //!
 //! ```text
 //! clients ─▶ listener ─▶ shard 0 … shard N ──mail──▶ mesh ─▶ other nodes, cloud tier
@@ -10,19 +10,19 @@
 //!                          └────────┴──── storage ────┘          admin ◀─ operators
 //! ```
 //!
-//! | module | is |
+//! | module | purpose |
 //! |---|---|
-//! | [`app`] | the composition of a node |
-//! | [`cli`], [`config`] | what the operator says |
-//! | [`listener`], [`shard`] | clients |
-//! | [`mesh`], [`uplink`] | other nodes |
-//! | [`disk`], [`descriptors`] | what is free, and whether it works; how many files may be open |
-//! | [`admin`], [`telemetry`] | what the operator is told |
-//! | [`backup`] | copies of what a node keeps, and nodes from copies |
+//! | [`app`] | assembles a node |
+//! | [`cli`], [`config`] | command line and configuration |
+//! | [`listener`], [`shard`] | client connections |
+//! | [`mesh`], [`uplink`] | links to other nodes and the cloud tier |
+//! | [`disk`], [`descriptors`] | free space and disk health; the open-file limit |
+//! | [`admin`], [`telemetry`] | admin API and logging |
+//! | [`backup`] | backup and restore |
 //! | [`tools`] | an MQTT client, the demo and the benchmark |
 //!
-//! `verge-cloud` uses the parts that are not about MQTT: configuration, clock, log, links, admin
-//! server.
+//! `verge-cloud` reuses the parts that are not about MQTT: configuration, clock, logging, links and
+//! the admin server.
 
 pub mod admin;
 pub mod app;

@@ -1,8 +1,8 @@
-//! The thread that says how the node is: `$SYS` topics, rates of single topics, what was dropped,
-//! and whether the books balance.
+//! The status thread: publishes `$SYS` topics, per-topic rates, drop counts and whether the ledger
+//! balances.
 //!
-//! It asks the shards as the admin API does, and hands what it makes of the answers to one of them
-//! to publish.
+//! It queries the shards as the admin API does, and passes the resulting messages to one shard to
+//! publish.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The log: lines for people or for collectors, on standard error.
+//! Logging to standard error, formatted for people or for log collectors.
 
 mod repeats;
 

@@ -1,4 +1,4 @@
-//! What a store can fail with, and whose fault it is.
+//! Store errors, classified by cause.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Families of rows, by lifetime.
+//! Row families and their lifetimes.
 
 use std::fmt;
 

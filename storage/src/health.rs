@@ -1,18 +1,19 @@
-//! Whether a store takes writes, known to everyone who would ask it to.
+//! Store health: tells every user of a store whether it accepts writes.
 //!
 //! ```text
 //!              free < reserve_bytes            a write fails
 //!   writable ◀────────────────────▶ reserve  ───────────────▶ failed
 //!       ▲     free ≥ 5/4 of it         │                        │
 //!       └──────────────────────────────┴────────────────────────┘
-//!                         the disk works again: the store was opened anew
+//!                         the disk works again: the store was reopened
 //! ```
 //!
-//! In both troubles messages that would have to be stored are refused; with the reserve only those,
-//! so that what ends (settlements, deletions, compactions) still has room.
+//! In both `reserve` and `failed`, the node refuses messages that it would have to store. In
+//! `reserve` it refuses only those, so that completed deliveries, deletions and compactions still
+//! have room.
 //!
-//! Reads that fail are another matter: a sector may be bad of a disk that is well. Whoever needs what
-//! is there waits, or is refused; all others are served.
+//! Read failures are handled separately, because a healthy disk can have a bad sector. Operations
+//! that need the unreadable data wait or are refused; all others proceed.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! Whose a data directory is, and which life of its node this is.
+//! The identity of a data directory: the node that owns it, and that node's incarnation.
 
 use std::path::Path;
 

@@ -1,13 +1,13 @@
-//! What a node keeps: the catalogue of its rows, and the traits of a store that holds them.
+//! A node's persistent data: the catalogue of its rows, and the traits that a store implements.
 //!
-//! Rows are grouped into [families](Family) by lifetime. A row's key is a type in [`key`], whose
-//! byte order is the order in which rows are read; its value is a [`Record`] in [`record`], one
-//! version byte and then postcard. Callers speak in these types: they fill a [`Batch`] and read
-//! through [`StoreRows`]; bytes appear only between this crate and a store.
+//! Rows are grouped into [families](Family) by lifetime. A row's key is a type in [`key`], and rows
+//! are read in key byte order. Its value is a [`Record`] in [`record`]: one version byte, then
+//! postcard. Callers use these types to fill a [`Batch`] and to read through [`StoreRows`]. Raw
+//! bytes appear only between this crate and a store.
 //!
-//! A [`Store`] commits groups of batches atomically, reads rows and bounded pages, and keeps
-//! *logs*: row sequences whose numbers the store itself gives at commit, so that they have no gaps
-//! however many threads fill batches (forward logs to peers, the outbox to the cloud).
+//! A [`Store`] commits groups of batches atomically, reads rows and bounded pages, and keeps *logs*
+//! (forward logs to peers, the outbox to the cloud). The store numbers a log's rows at commit, so a
+//! log has no gaps however many threads fill batches.
 //!
 //! ```text
 //! shard ──Batch──┐                      ┌── memory::MemoryStore   reference, simulation
@@ -15,7 +15,7 @@
 //! hub   ──Batch──┘   group commit       └── verge-storage-rocksdb  disk
 //! ```
 //!
-//! Nothing here does I/O. [`contract`] holds the suite that judges every store.
+//! Nothing here does I/O. [`contract`] is the test suite that every store must pass.
 
 pub mod batch;
 pub mod contract;

@@ -1,9 +1,9 @@
-//! Logs: row sequences whose numbers the store gives.
+//! Logs: row sequences that the store numbers.
 //!
-//! A batch only says *append*; the number is given when the group commits, so the rows of a log are
-//! numbered 1, 2, 3 … without gaps, in commit order, however many threads fill batches and whatever
-//! commits fail. Trimming leaves the last trimmed number in `meta`, in the same commit, so that a
-//! log goes on counting after a restart even when all its rows are gone.
+//! A batch only requests an *append*, and the store assigns the number when the group commits. A
+//! log's rows are therefore numbered 1, 2, 3 … in commit order without gaps, even with many threads
+//! or failed commits. Trimming stores the last trimmed number in `meta` in the same commit, so
+//! numbering continues after a restart even if the log is empty.
 //!
 //! [`LogTable`] does this accounting for every store.
 

@@ -1,7 +1,7 @@
-//! The reference store: ordered maps, and a disk that can be taken away.
+//! The reference store: ordered maps in memory, with a simulated disk.
 //!
-//! What a simulated node survives with is a [`MemoryDisk`], copied out of a running store: after the
-//! process died, all that was committed; after the power failed, what had reached the disk.
+//! A simulated node restarts from a [`MemoryDisk`] copied out of a running store. After a process
+//! crash it holds everything committed; after a power failure, only what had reached the disk.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;

@@ -1,19 +1,18 @@
-//! What the rows of a forward log are called on a link.
+//! Numbers the rows of a forward log on a link.
 //!
-//! A row leaves for its peer when it is committed, which may be long before the disk has it. After a power
-//! failure the store gives its sequence to another row, and the peer would take that for what it has. So the
-//! *number* of a row says in which life of its node it was appended, as Kafka's leader epochs do (KIP-101):
+//! The *number* of a row includes the incarnation (`life`) of the node that appended it, like
+//! Kafka's leader epochs (KIP-101). A node sends a row to its peer at commit, which may be long
+//! before the row is on disk. After a power failure the store reuses the sequence for another row,
+//! which the peer would otherwise discard as a duplicate.
 //!
 //! ```text
 //! number = life × 2³² + sequence
 //!
-//! life 7   1 2 3 4 5 6        the peer has taken up to (7, 6)
-//!                ╳ ╳ ╳        lost with the power
-//! life 8         4 5          (8, 4) and (8, 5) are beyond it; and (7, 6) stands for row 3
-//! ```
+//! life 7 1 2 3 4 5 6 the peer has received up to (7, 6) ╳ ╳ ╳ lost in a power failure life 8 4 5
+//! (8, 4) and (8, 5) are greater; (7, 6) maps to row 3 ```
 //!
-//! Numbers grow from row to row and from life to life, and that is all that a peer relies on. Each start
-//! stores where the last life's rows end, with the boot counter.
+//! A peer relies only on numbers increasing, within and across incarnations. At each start the node
+//! stores, with the boot counter, where the previous incarnation's rows end.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use verge_model::{Incarnation, Mutation};

@@ -1,4 +1,4 @@
-//! What an acknowledgement promises.
+//! Durability levels: what an acknowledgement guarantees.
 
 use std::fmt;
 use std::str::FromStr;

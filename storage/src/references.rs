@@ -1,12 +1,12 @@
-//! How many queue rows name a message, kept in the message's row.
+//! Reference counts: a message's row stores how many queue rows refer to it.
 //!
 //! ```text
 //! version u8 │ references u32, big-endian │ record
 //! ```
 //!
-//! The count stands before the record, where a store can lower it without reading the rest: in
-//! RocksDB it is a merge operand, so that settling a debt reads nothing. A row whose count is zero
-//! is gone; one that never was is not made by lowering it.
+//! The count precedes the record, so a store can decrement it without reading the rest. In RocksDB
+//! the decrement is a merge operand, so completing a delivery needs no read. A row is deleted when
+//! its count reaches zero. Decrementing a missing row does not create it.
 
 use bytes::Bytes;
 

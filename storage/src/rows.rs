@@ -1,4 +1,4 @@
-//! Reading rows as what they are.
+//! Typed reads of rows.
 
 use std::marker::PhantomData;
 use std::vec;

@@ -1,4 +1,4 @@
-//! Who owns a session.
+//! Ownership epochs and claims, which decide the node that owns a session.
 
 use std::fmt;
 

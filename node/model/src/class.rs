@@ -1,4 +1,4 @@
-//! Priority of messages.
+//! Message priority classes.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! Names of clients.
+//! Client identifiers.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Where things are: WGS84 positions, distances, and quadkey tiles.
+//! Geography: WGS84 positions, distances and quadkey tiles.
 
 use std::fmt;
 use std::str::FromStr;

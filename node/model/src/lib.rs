@@ -1,5 +1,5 @@
-//! The words every layer of Verge shares: who a node is, which message this is, when it happened,
-//! where a vehicle drives, and how large anything may grow.
+//! Types shared by every layer of Verge: node and message identifiers, timestamps, positions and
+//! limits.
 //!
 //! Nothing here does I/O, reads a clock or draws a random number.
 

@@ -1,4 +1,4 @@
-//! Bounds that belong to no single component. A component's own bounds stand in its configuration.
+//! Limits that belong to no single component. A component's own limits are in its configuration.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Names of messages.
+//! Message identifiers.
 
 use std::fmt;
 

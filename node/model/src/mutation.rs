@@ -1,9 +1,9 @@
-//! Deliberate bugs, to see that tests notice them.
+//! Deliberate bugs for mutation testing.
 //!
-//! Each is a rule of the mesh that is not kept, at the place in the cores that keeps it. They exist
-//! in builds with `--cfg mutation` only, where one at a time is chosen by [`choose`]; in any other
-//! build [`Mutation::is_on`] is `false` to the compiler, and nothing is left of them. What notices
-//! each, and how soon, is in `docs/simulation.md` (`make mutations`).
+//! Each mutation breaks one rule of the mesh, at the place in the cores that enforces it. Mutations
+//! exist only in builds with `--cfg mutation`, where [`choose`] enables one at a time. In any other
+//! build [`Mutation::is_on`] is a constant `false`, and the compiler removes them.
+//! `docs/testing.md` describes which tests detect each one, and how quickly (`make mutations`).
 
 /// A rule that is not kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

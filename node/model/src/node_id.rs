@@ -1,4 +1,4 @@
-//! Names of nodes.
+//! Node identifiers.
 
 use std::fmt;
 use std::str::FromStr;

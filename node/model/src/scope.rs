@@ -1,4 +1,4 @@
-//! How far a publication goes, and from how far off one is wanted.
+//! Scopes: how far a publication travels, and from how far away a subscription receives.
 
 use std::str::FromStr;
 

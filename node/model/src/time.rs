@@ -1,4 +1,4 @@
-//! Time as an argument.
+//! Time values, which drivers pass to the cores as arguments.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;

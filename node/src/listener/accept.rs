@@ -1,5 +1,5 @@
-//! Accepting: one task per listener, one short-lived task per connection until its shard is known.
-//! Where that is known without a word of the client, there is none.
+//! Accepts connections: one task per listener, and one short-lived task per connection until its
+//! shard is known. A connection needs no task if its shard is known without reading from it.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};

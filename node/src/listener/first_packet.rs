@@ -1,4 +1,4 @@
-//! Which shard a connection belongs to, from the first bytes of its client.
+//! Selects a connection's shard from the client's first bytes.
 
 use std::sync::Arc;
 

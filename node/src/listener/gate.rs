@@ -1,9 +1,9 @@
-//! How many clients may be on their way through a listener: at once, at once from one address, and
-//! in a second.
+//! Admission control for a listener: limits the clients that are connecting in total and per
+//! address, and the CONNECTs per second.
 //!
-//! Whoever is on the way holds a [`Bench`] until its CONNECT is read. A CONNECT beyond the rate is
-//! answered here, so that no shard is burdened with it: 0x9F to a 5.0 client, which is told to try
-//! again, and Server unavailable (0x03) to one of before, for which there is no better word.
+//! A connecting client holds a [`Bench`] until its CONNECT is read. The listener itself refuses a
+//! CONNECT above the rate, so that it costs the shards nothing. A 5.0 client gets 0x9F, which tells
+//! it to retry. An older client gets Server unavailable (0x03), the closest code it has.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};

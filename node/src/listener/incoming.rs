@@ -1,4 +1,5 @@
-//! A listening socket. What it accepts is watched by nobody yet: a shard may take it as it is.
+//! A listening socket. Accepted sockets are not registered with any runtime, so a shard can take
+//! them directly.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,12 +1,16 @@
-//! Where clients connect: listeners, and the way of a connection from its accept to the shard that
-//! serves its client.
+//! Client listeners, which take a connection from accept to the shard that serves its client.
 //!
 //! ```text
 //! listener ─accept─▶ PROXY ─▶ TLS, QUIC ─▶ WebSocket ─▶ CONNECT ─▶ hash(client) ─▶ shard's arrivals
 //! ```
 //!
-//! What the first packet says is only looked at here to find the shard. Whatever it is, the shard
-//! gets all bytes and answers, also what is malformed.
+//! The listener inspects the first packet only to select the shard. The shard receives all bytes
+//! and replies, even to a malformed packet.
+//!
+//! A transport has no buffer, task or runtime registration of its own: the shard polls it when its
+//! epoll reports the socket ready, and reads into its scratch buffer. The listener refuses and
+//! counts clients that do not send CONNECT in time, or that exceed `connecting_max` or
+//! `connections_max`.
 
 mod accept;
 mod first_packet;

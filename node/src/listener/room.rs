@@ -1,7 +1,7 @@
-//! Places for connections: those of a listener, and the files that the process may open.
+//! Connection limits: per listener, and for the files that the process may open.
 //!
-//! A crowd that took the last file would leave the store none for its next log, and the operator none for the
-//! admin API. So clients' sockets have a bound below the system's, over all listeners.
+//! Client sockets of all listeners share a limit below the system's. Otherwise a connection storm
+//! could take the last file descriptor, leaving none for the store's next log or for the admin API.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

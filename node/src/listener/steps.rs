@@ -1,9 +1,9 @@
-//! Handshakes take turns with the shard whose thread they are on.
+//! Interleaves handshakes with the turns of the shard that shares their thread.
 //!
-//! One costs some hundred microseconds, a millisecond with the curves that some clients insist on. When
-//! thousands of vehicles come back at once, or somebody pretends so, the thread would do sixty of them before
-//! it looks at its sockets again, and every message would wait that long. So each step waits until the shard
-//! has had a turn.
+//! Each handshake step waits until the shard has had a turn. A handshake costs a few hundred
+//! microseconds, or a millisecond with the curves that some clients require. In a connection storm
+//! or an attack, the thread would otherwise run sixty of them before it checks its sockets again,
+//! and delay every message by that long.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

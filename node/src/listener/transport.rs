@@ -1,4 +1,4 @@
-//! The bytes of one client: plain, TLS or QUIC, with or without WebSocket, and movable between
+//! A client's byte stream: plain, TLS or QUIC, with or without WebSocket. It can move between
 //! threads.
 
 use std::io::{self, Write};

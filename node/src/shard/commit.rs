@@ -1,4 +1,4 @@
-//! What a shard gives the writer.
+//! Submits a shard's batches to the storage writer.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! A connection as its shard's thread keeps it, and the shard's table of them.
+//! The driver's per-connection state, and the shard's connection table.
 //!
 //! ```text
 //!          arrival                core: Close             written, shut down, peer ended
@@ -7,9 +7,9 @@
 //!                       └──────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! An idle connection owns no buffer: it reads into the shard's scratch buffer and keeps only the
-//! start of a packet whose end has not arrived. It has no task either: those that are to be looked
-//! after are in a queue. Only QUIC's have tasks, since what they wait for wakes tasks.
+//! An idle connection owns no buffer: it reads into the shard's scratch buffer and keeps only an
+//! incomplete packet. It has no task either: connections that need service wait in a queue. Only
+//! QUIC connections have tasks, because quinn signals readiness by waking a task.
 
 use std::collections::VecDeque;
 use std::time::Duration;

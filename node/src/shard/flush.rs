@@ -1,4 +1,4 @@
-//! Writing: which outputs a turn writes, and the slow ends of connections.
+//! Selects and writes a turn's outputs, and finishes closing connections.
 
 use std::io;
 use std::task::{Context, Poll};

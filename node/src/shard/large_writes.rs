@@ -1,9 +1,12 @@
-//! Large outputs are written in turn, so many bytes at a time: a map for two hundred vehicles is tens of
-//! milliseconds of copying into their sockets, and a warning does not wait for that.
+//! Writes large outputs round-robin, within a byte budget per turn.
 //!
-//! Who sent much in the turn that caused them stands in the same line behind them, and is read again when they
-//! are written. Else it would be read faster than its subscribers are written to, and they would lose QoS 0.
-//! For the same reason a turn reads about as much as it may write, and leaves other publishers to the next.
+//! Copying a map into two hundred vehicles' sockets takes tens of milliseconds, and a safety
+//! message must not wait for that.
+//!
+//! A publisher that sent much in the turn that produced these outputs queues behind them, and is
+//! read again once they are written. Otherwise the shard would read it faster than it writes to the
+//! subscribers, and they would lose QoS 0 messages. For the same reason a turn reads about as much
+//! as it may write, and leaves other publishers for the next turn.
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,8 @@
-//! A thread's mailbox: bounded, and one wake per turn however much is put in.
+//! A thread's bounded mailbox, which wakes the thread once per turn however much mail arrives.
 //!
-//! Who finds it full keeps its mail and takes nothing new in until there is room, so nothing is lost
-//! and nothing grows without bound. Completions of commits do not count: there are no more of them
-//! than commits under way, which are bounded where they begin.
+//! A sender that finds it full keeps its mail and takes no new input until there is room, so
+//! nothing is lost and nothing grows without bound. Commit completions do not count towards the
+//! limit: the number of outstanding commits is already bounded where they are submitted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

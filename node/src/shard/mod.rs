@@ -1,19 +1,20 @@
-//! Shards: threads that each own a share of the clients, their connections and their sessions.
+//! Shard threads, each of which owns a share of the clients, their connections and their sessions.
 //!
-//! The decisions are [`verge_broker_core::shard::Shard`]'s; this is the loop that gives it sockets,
-//! mail, time and a storage writer. Within a shard nothing is locked.
+//! [`verge_broker_core::shard::Shard`] holds the logic. This module is the loop that drives it with
+//! sockets, mail, time and a storage writer. A shard uses no locks internally.
 //!
-//! | file | holds |
+//! | file | purpose |
 //! |---|---|
-//! | [`mailbox`] | how threads write to each other |
+//! | [`mailbox`] | messages between threads |
 //! | `turn` | the loop |
-//! | `connection` | the table of connections |
-//! | `ready` | which sockets are ready |
-//! | `sparse` | which of them are read first |
-//! | `reader` | the thread that reads queues |
-//! | `flush` | writing, and closing |
-//! | `lines`, `large` | outputs that wait to be written |
-//! | `owed` | what slow connections are owed together |
+//! | `connection` | the connection table |
+//! | `ready` | socket readiness |
+//! | `read_priority` | which ready sockets are read first |
+//! | `reader` | the thread that reads stored queues |
+//! | `commit` | batches for the storage writer |
+//! | `flush` | writing and closing |
+//! | `write_queues`, `large_writes` | outputs that wait to be written |
+//! | `output_budget` | the shared limit on slow connections' unsent output |
 //! | `streams` | the streams of QUIC connections |
 
 mod commit;

@@ -1,4 +1,4 @@
-//! Waking without a task.
+//! A waker for connections that have no task: it requeues the connection being served.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,14 +1,15 @@
-//! What slow connections are owed, together: many of them must not cost what one may.
+//! Limits the total unsent output of slow connections: as it grows, each may buffer less.
 //!
 //! ```text
-//!  owed together        one connection may be owed
+//!  total unsent         limit per connection
 //!  below half of total  queue.output_bytes_high
-//!  half of total        OUTPUT_BYTES_LOW     so much a client that reads loses no time by
+//!  half of total        OUTPUT_BYTES_LOW     enough not to slow a client that reads
 //!  total                OUTPUT_BYTES_LEAST   a packet or two at a time
 //! ```
 //!
-//! Their sockets hold more. Some may be *deep*, and hold as much as the system lets them: a subscriber that is held
-//! up for a moment loses nothing by it. The others hold what their listener has set.
+//! Kernel socket buffers hold more. Some sockets may be *deep* and buffer as much as the system
+//! allows, so that a briefly stalled subscriber loses nothing. The others use their listener's
+//! buffer size.
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use verge_broker_core::shard::api::ConnId;

@@ -1,7 +1,8 @@
-//! Connections that say little are read before those that say much.
+//! Reads sparse connections before busy ones.
 //!
-//! What a socket holds is not known before it is read, so a connection is judged by its past: by its [`Credit`]. Who has
-//! none, as a crowd that only pings or a client that has not published yet, is read in the order of arrival.
+//! A socket's contents are unknown until it is read, so the shard ranks a connection by its
+//! history, its [`Credit`]. Connections without credit, such as clients that only ping or have not
+//! published yet, are read in arrival order.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! The thread that reads queues for a shard, and may wait for the disk.
+//! The thread that reads stored queues for a shard. It may block on the disk.
 
 use std::io;
 use std::sync::mpsc::{SyncSender, sync_channel};

@@ -1,10 +1,9 @@
-//! Which sockets of a shard are ready: an epoll of its own, which the runtime watches as one
-//! descriptor.
+//! Socket readiness: each shard has its own epoll, which the runtime watches as one descriptor.
 //!
-//! The runtime would keep a registration of 256 bytes and a task of 128 for each socket. Here one
-//! costs nothing beside its descriptor: the kernel is given the connection's [`ConnId`], which never
-//! repeats, so that what is said about a connection that is gone is nobody's. It is told once when
-//! something changes (edge-triggered); what is left of a socket's readiness the socket remembers.
+//! A socket costs only its descriptor here, where the runtime would keep a 256-byte registration
+//! and a 128-byte task. The epoll token is the connection's [`ConnId`], which is never reused, so
+//! an event for a closed connection matches no other. Events are edge-triggered, and each socket
+//! remembers its remaining readiness.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

@@ -1,7 +1,7 @@
-//! The streams of QUIC connections, polled by the task of their connection.
+//! The streams of QUIC connections, polled by their connection's task.
 //!
-//! Streams are read before the control stream: a client that publishes on one of them and then says
-//! DISCONNECT meant this order, even if QUIC promises none.
+//! The control stream is read last. A client that publishes on another stream and then sends
+//! DISCONNECT intends that order, although QUIC does not guarantee it.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};

@@ -1,4 +1,4 @@
-//! One turn of a shard's thread.
+//! One turn of a shard's loop.
 //!
 //! ```text
 //! sockets ready ─▶ each is read into the scratch buffer ─▶ core
@@ -9,9 +9,9 @@
 //!              ─▶ sparse outputs are written, and some of the others
 //! ```
 //!
-//! What the sockets that were read brought is one batch. QUIC connections have tasks of their own,
-//! which read and wake the turn; the runtime runs ready tasks in the order they became ready, so
-//! the turn has theirs as well.
+//! Everything read from the sockets in a turn forms one batch, and the turn writes to each selected
+//! connection once. QUIC connections have their own tasks, which read and then wake the turn. The
+//! runtime runs tasks in the order they became ready, so the batch includes their input too.
 
 mod backoff;
 mod early_flush;

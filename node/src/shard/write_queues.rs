@@ -1,16 +1,16 @@
-//! Outputs that wait to be written, so that sparse flows need not.
+//! Queues bulk and broadcast outputs, so that sparse flows are written without delay.
 //!
 //! ```text
-//!              ┌ sparse ─────────────────────────────▶ at once
-//! an output ───┼ with a warning ─▶ a line ────────────▶ before the other two
-//!   has grown  ├ bulk ───────────▶ a line ─┐
-//!              ├ broadcast ──────▶ a line ─┴─────────▶ a few of each in a turn
-//!              └ of 16 KiB or more ──▶ `large` ──────▶ so many bytes in a turn
+//!              ┌ sparse ─────────────────────────────▶ immediately
+//! an output ───┼ safety message ─▶ queue ────────────▶ before the other two
+//!   has grown  ├ bulk ───────────▶ queue ─┐
+//!              ├ broadcast ──────▶ queue ─┴──────────▶ a few of each per turn
+//!              └ 16 KiB or more ─▶ `large_writes` ───▶ a byte budget per turn
 //! ```
 //!
-//! Sockets are read between turns. What a busy shard has yet to do then stands here, where a warning passes it, and not
-//! in its sockets, where nobody can tell one from the other. An output grows while it waits, so that a longer line
-//! means fewer writes.
+//! Sockets are read between turns. A busy shard's backlog therefore waits here, where a safety
+//! message can overtake it, and not in socket buffers, where messages cannot be told apart. An
+//! output grows while it waits, so a longer queue means fewer writes.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,7 +1,8 @@
-//! A line that repeats without end is written now and then.
+//! Rate-limits repeated log lines.
 //!
-//! A client, a stranger at the mesh's port or a hundred thousand sessions of a lost node can each cause a line many
-//! thousand times a second. That would wear a roadside unit's disk, and push everything else out of its journal.
+//! A client, an unknown host at the mesh port or a hundred thousand sessions of a lost node can
+//! each trigger a line thousands of times a second. Logging them all would wear out a roadside
+//! unit's disk and push everything else out of its journal.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

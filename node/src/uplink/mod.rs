@@ -1,7 +1,7 @@
-//! The node's side of the uplink: outbox rows on their way to the cloud tier.
+//! The node's side of the uplink: sends outbox rows to the cloud tier.
 //!
-//! [`Outlets`] decides; this reads rows, compresses them on a thread that may take its time, and
-//! waits a little so that batches are full when rows trickle in.
+//! [`Outlets`] holds the protocol logic. This module reads rows, compresses them on a thread that
+//! may block, and waits briefly to fill batches when rows arrive slowly.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A long history of everything at once, against the reference store.
+//! Compares a store with the reference store over a long history of mixed operations.
 
 use bytes::Bytes;
 use verge_model::{Class, NodeKey};

@@ -1,4 +1,4 @@
-//! Checks about logs.
+//! Contract checks for logs.
 
 use bytes::Bytes;
 use verge_model::{Class, NodeKey};

@@ -1,4 +1,4 @@
-//! What every store must do, as checks that any store can be put through.
+//! The contract test suite that every store must pass.
 //!
 //! A store's tests implement [`Place`] and call [`run`]:
 //!
@@ -21,7 +21,7 @@
 //! contract::run(|| Box::new(Memory::default()));
 //! ```
 //!
-//! The checks assert, and name what they hold in the panic's message.
+//! A failed check panics with a message that names the violated property.
 
 mod history;
 mod logs;

@@ -1,4 +1,4 @@
-//! Checks about the place: whose it is, and what it keeps.
+//! Contract checks for a store's location: which node owns it, and what persists there.
 
 use bytes::Bytes;
 

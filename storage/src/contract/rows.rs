@@ -1,4 +1,4 @@
-//! Checks about rows.
+//! Contract checks for rows.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;

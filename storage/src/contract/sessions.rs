@@ -1,4 +1,4 @@
-//! Checks about what leads to a session.
+//! Contract checks for finding sessions by client and by due time.
 
 use verge_model::{ClientKey, UnixMillis};
 

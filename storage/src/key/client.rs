@@ -1,11 +1,11 @@
-//! How a [`ClientKey`] is written in a key; the key of `registry`.
+//! The encoding of a [`ClientKey`] within a key. It is also the key of `registry`.
 //!
 //! ```text
 //! principal, each byte 00 as 00 FF │ 00 │ client id
 //! ```
 //!
-//! A client id is UTF-8 and so holds no FF: the first 00 that FF does not follow ends the principal,
-//! and the byte order is that of (principal, client id).
+//! A client id is UTF-8 and so contains no FF. The first 00 not followed by FF therefore ends the
+//! principal, and keys sort by (principal, client id).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! `copied`: which logs of other nodes' sessions are in `copy`.
+//! `copied`: lists the log segments of other nodes' sessions that are replicated in `copy`.
 //!
 //! ```text
 //! origin u64 │ log id u64 │ epoch u64 │ principal, each byte 00 as 00 FF │ 00 │ client id

@@ -1,11 +1,11 @@
-//! `copy`: rows of other nodes' sessions, as they are there.
+//! `copy`: session replicas, which mirror the rows of other nodes' sessions.
 //!
 //! ```text
-//! origin u64 │ log id u64 │ session number u64 │ family u8 │ what follows the number in the row's key
+//! origin u64 │ log id u64 │ session number u64 │ family u8 │ rest of the original key
 //! ```
 //!
-//! The session number is the origin's. A message that several queue rows name at the origin stands in
-//! each of them here.
+//! The session number is the origin's. A message that several queue rows reference at the origin is
+//! stored inline in each of them here.
 
 use verge_model::NodeKey;
 

@@ -1,4 +1,4 @@
-//! `delayed`: messages that are published later, in the order in which they are due.
+//! `delayed`: delayed messages, ordered by due time.
 //!
 //! ```text
 //! due in Unix milliseconds u64 │ message: node u64 │ incarnation u32 │ seq u64

@@ -1,4 +1,4 @@
-//! `forward`: one log per peer and class, of what the peer must still take.
+//! `forward`: one log per peer and class, of messages that the peer has not acknowledged.
 //!
 //! ```text
 //! peer u64 │ class u8 │ seq u64

@@ -1,11 +1,11 @@
-//! `inflight`: which debts of a session have a packet id.
+//! `inflight`: the packet ids of a session's pending deliveries.
 //!
 //! ```text
 //! session number u64 │ lane u8 │ seq u64
 //! ```
 //!
-//! The same key as the debt's in `queue`, so that it is deleted with it. The queue's row holds the
-//! message and is written once; this one is small, and written for every step of a delivery.
+//! The key equals the delivery's key in `queue`, so both rows are deleted together. The queue row
+//! holds the message and is written once. This row is small and is written at each delivery step.
 
 use super::queue::QueueKey;
 use super::{Key, KeyBuf, KeyError, KeyRange, Row};

@@ -1,10 +1,11 @@
-//! `link_in`: how far each log of each origin was taken.
+//! `link_in`: how far this node has received each log of each origin.
 //!
 //! ```text
 //! origin u64 │ log id u64 │ class u8
 //! ```
 //!
-//! The log id is the origin's data directory: one that was wiped numbers its logs from 1 again.
+//! The log id identifies the origin's data directory, because a wiped directory numbers its logs
+//! from 1 again.
 
 use verge_model::{Class, NodeKey};
 

@@ -1,4 +1,4 @@
-//! `message`: messages some queue row names, once each.
+//! `message`: messages that queue rows reference, each stored once.
 //!
 //! ```text
 //! node u64 │ incarnation u32 │ seq u64

@@ -1,4 +1,4 @@
-//! `meta`: what the data directory is, by name.
+//! `meta`: named metadata of the data directory.
 //!
 //! ```text
 //! "format" │ "node" │ "log_id" │ "boots" │ "buddy" │ "migrating"

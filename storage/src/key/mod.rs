@@ -1,8 +1,7 @@
-//! Keys of rows: one file per family with its layout.
+//! Row keys: one file per family, each with its layout.
 //!
-//! Numbers are big-endian and text is last or escaped, so that the byte order of keys is the order
-//! of their fields from left to right. Layouts are promises: one that must change becomes another
-//! family with another number.
+//! Numbers are big-endian and text is last or escaped, so keys sort by their fields from left to
+//! right. Layouts are stable: a change of layout requires a new family with a new number.
 
 mod client;
 mod copied;

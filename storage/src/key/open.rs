@@ -1,10 +1,10 @@
-//! `client`: the session this node owns for a client.
+//! `client`: maps a client to the session that this node owns for it.
 //!
 //! ```text
 //! principal, each byte 00 as 00 FF │ 00 │ client id
 //! ```
 //!
-//! Logs on their way to another node are not named here, and there may be several for one client.
+//! Log segments that are moving to another node are not indexed here; one client may have several.
 
 use verge_model::ClientKey;
 

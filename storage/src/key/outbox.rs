@@ -1,4 +1,4 @@
-//! `outbox`: one log per uplink stream, of what the cloud tier must still take.
+//! `outbox`: one log per uplink stream, of messages that the cloud tier has not acknowledged.
 //!
 //! ```text
 //! stream u16 │ seq u64

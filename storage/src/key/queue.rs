@@ -1,4 +1,4 @@
-//! `queue`: what a session is owed, in the order of delivery.
+//! `queue`: a session's pending deliveries, in delivery order.
 //!
 //! ```text
 //! session number u64 │ lane u8 │ seq u64

@@ -1,4 +1,4 @@
-//! `registry`: entries of the sessions this node is a home of.
+//! `registry`: entries of the sessions for which this node is a registry replica.
 //!
 //! ```text
 //! principal, each byte 00 as 00 FF │ 00 │ client id

@@ -1,4 +1,4 @@
-//! `seen`: messages a session had, by name.
+//! `seen`: ids of the messages that a session has had, for deduplication.
 //!
 //! ```text
 //! session number u64 │ message id: node u64, incarnation u32, seq u64

@@ -1,11 +1,11 @@
-//! `session`: headers of the sessions this node owns, or owned and has sealed.
+//! `session`: headers of the sessions that this node owns, or owned and has sealed.
 //!
 //! ```text
 //! session u64
 //! ```
 //!
-//! Not the client: while a session comes back to a node that has not yet given away its older log
-//! of it, that node holds two for one client.
+//! The key is the session number, not the client. A node holds two sessions for one client when a
+//! session returns before the node has handed over its older log segment.
 
 use super::{Key, KeyBuf, KeyError, Reader, Row};
 use crate::family::Family;

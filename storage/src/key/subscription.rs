@@ -1,4 +1,4 @@
-//! `subscription`: what a session subscribed to.
+//! `subscription`: a session's subscriptions.
 //!
 //! ```text
 //! session number u64 │ filter

@@ -1,4 +1,4 @@
-//! `timer`: when a session without a connection is to be looked at.
+//! `timer`: when an offline session next needs to be loaded.
 //!
 //! ```text
 //! due u64, milliseconds since 1970 │ session number u64

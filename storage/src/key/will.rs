@@ -1,4 +1,4 @@
-//! `will`: Wills that were published, by name.
+//! `will`: message ids of the Wills that were published.
 //!
 //! ```text
 //! message id: node u64, incarnation u32, seq u64

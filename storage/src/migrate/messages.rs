@@ -1,9 +1,9 @@
-//! To format 2: messages count what names them, and packet ids have rows of their own.
+//! Migration to format 2: messages get reference counts, and packet ids get their own rows.
 //!
 //! | format 1 | format 2 |
 //! |---|---|
-//! | a message is gone when no queue row names it, which takes a look at all of them | its row has the number of them |
-//! | a queue row has the packet id of its delivery | the packet id is a row of `inflight` |
+//! | finding unreferenced messages takes a scan of all queue rows | a message's row counts its references |
+//! | a queue row holds the packet id of its delivery | the packet id is a row of `inflight` |
 
 use std::collections::BTreeMap;
 

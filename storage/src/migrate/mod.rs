@@ -1,4 +1,4 @@
-//! From the rows of an earlier format to those of this one, when a store opens.
+//! Migrates rows from an earlier format to the current one when a store opens.
 //!
 //! ```text
 //!   format 1 ──step──▶ format 2 ──step──▶ … ──▶ FORMAT
@@ -8,13 +8,13 @@
 //!            migrating removed               synced
 //! ```
 //!
-//! A step that did not come to its end is begun again at the next open, from its first part: so a
-//! part leaves rows alone that are as it would make them. From the first commit on, an earlier
-//! version refuses the directory as newer, since it would take half of the rows for damaged.
+//! An interrupted step restarts from its first part at the next open, so each part skips rows that
+//! are already migrated. From the first commit on, an earlier version refuses the directory as too
+//! new, because it would treat the migrated rows as damaged.
 //!
-//! A change that a record can bear alone, by a version byte it has not used, needs no step: both
-//! versions are read ([`Record::decode_old`](crate::Record::decode_old)). Steps are for what is
-//! found by its key, or counted over many rows.
+//! A change within one record needs only a new version byte, not a step: both versions are read
+//! ([`Record::decode_old`](crate::Record::decode_old)). Steps are for changes to keys, and for
+//! counts over many rows.
 
 mod messages;
 mod rewrite;

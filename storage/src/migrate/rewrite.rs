@@ -1,4 +1,4 @@
-//! What a part of a migration works with: pages of rows in, batches out.
+//! Helpers for the parts of a migration: read pages of rows, and commit batches.
 
 use std::fmt;
 

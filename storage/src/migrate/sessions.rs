@@ -1,5 +1,5 @@
-//! To format 2: sessions are found by their clients and as they are due, and subscriptions say
-//! whose they are, so that a node starts without a look at its sessions.
+//! Migration to format 2: indexes sessions by client and by due time, and records each
+//! subscription's owner, so that a node starts without reading its sessions.
 
 use std::sync::Arc;
 

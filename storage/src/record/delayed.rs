@@ -1,4 +1,4 @@
-//! A message that is published later.
+//! A delayed message.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! How far a peer's log was taken.
+//! How far this node has received a peer's log.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Marks: rows whose key says nearly all.
+//! Marker records, for rows whose key holds nearly all the information.
 
 use serde::{Deserialize, Serialize};
 use verge_model::UnixMillis;

@@ -1,8 +1,8 @@
-//! Values of rows: a version byte, then postcard.
+//! Row values: a version byte, then postcard.
 //!
-//! postcard writes fields in order and without names, so a record's fields are never reordered,
-//! removed or added to; a change makes a new version, and [`Record::decode_old`] reads the old one.
-//! Each file ends with the golden bytes of its version.
+//! postcard writes fields in order and without names, so never reorder, remove or add a record's
+//! fields. A change needs a new version, and [`Record::decode_old`] reads the old one. Each file
+//! ends with a test of its version's golden bytes.
 
 mod delayed;
 mod inflight;

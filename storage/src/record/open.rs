@@ -1,4 +1,4 @@
-//! Which session is a client's, and whose a timer is.
+//! Index records: the session of a client, and the client hash that assigns a timer to a shard.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! A publication on its way to the cloud tier.
+//! A publication waiting for upload to the cloud tier.
 
 use std::sync::Arc;
 

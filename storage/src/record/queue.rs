@@ -1,4 +1,4 @@
-//! A message owed to a session.
+//! A pending delivery to a session.
 
 use std::sync::Arc;
 

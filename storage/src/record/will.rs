@@ -1,4 +1,4 @@
-//! The will of a session.
+//! The Will of a session.
 
 use std::sync::Arc;
 

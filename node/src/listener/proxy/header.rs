@@ -1,4 +1,4 @@
-//! A whole header of the PROXY protocol, and what it says.
+//! Parses a complete PROXY protocol header.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

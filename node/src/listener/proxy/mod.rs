@@ -1,8 +1,8 @@
-//! The PROXY protocol, versions 1 and 2: what a proxy says about the client behind it before the
-//! first byte of the client (haproxy.org, proxy-protocol.txt).
+//! The PROXY protocol, versions 1 and 2: a header in which a proxy describes its client, sent
+//! before the client's first byte (haproxy.org, proxy-protocol.txt).
 //!
-//! The format is the crate `ppp`'s. Here it is decided whose word counts, how much of it is read
-//! (never a byte of the client), and what follows from it.
+//! The `ppp` crate parses the format. This module decides which proxies are trusted, how much to
+//! read (never a byte of the client's data), and how to apply the header.
 
 mod checksum;
 mod header;

@@ -1,13 +1,13 @@
-//! From a client's first datagram to its CONNECT.
+//! Accepts a QUIC client, from its first datagram to its CONNECT.
 //!
-//! The loop only takes connections and spawns: a client that falls silent anywhere on the way holds
-//! up nobody, and is dropped after `session.connect_timeout`, once for the handshake and once for
-//! the CONNECT.
+//! The loop only accepts connections and spawns tasks, so a client that stalls delays no other. It
+//! is dropped after `session.connect_timeout`, which applies once to the handshake and once to the
+//! CONNECT.
 //!
-//! A client that resumes may send its CONNECT with its first flight (0-RTT), and is served before
-//! the handshake is complete. Nobody else is: until then a client's certificate is not verified.
-//! A certificate remembered from an earlier connection is verified again, since it may have expired
-//! or been revoked meanwhile.
+//! A resuming client may send CONNECT in its first flight (0-RTT), and is served before the
+//! handshake completes. All other clients wait for the handshake, which verifies their
+//! certificates. A certificate remembered from an earlier connection is verified again, because it
+//! may have expired or been revoked since.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;

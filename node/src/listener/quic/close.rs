@@ -1,4 +1,4 @@
-//! Application error codes of CONNECTION_CLOSE, and the words for what quinn says ended a connection.
+//! Application error codes for CONNECTION_CLOSE, and labels for quinn's connection errors.
 
 use quinn::{ConnectionError, VarInt};
 

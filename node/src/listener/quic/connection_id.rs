@@ -1,14 +1,14 @@
-//! Connection ids: what a packet is addressed to, whatever path it takes.
+//! Connection ids, which address a packet to its connection on any network path.
 //!
 //! ```text
 //! | socket, 1 byte | node, 2 bytes, obscured | random, 5 bytes |
 //! ```
 //!
-//! The first byte is for a host that serves one port by several sockets; this node has one, so it
-//! is random. The node's bytes let a neighbour or a load balancer that knows the mesh send a stray
-//! packet home. They are obscured by the random bytes, so that ids of one connection share nothing
-//! that can be seen on the path; they are no secret from whoever knows this rule, and need not be:
-//! the node's address tells as much.
+//! The first byte is reserved for hosts that serve one port with several sockets; this node has one
+//! socket, so the byte is random. The node bytes let a neighbour or a mesh-aware load balancer
+//! route a stray packet to the right node. The random bytes obscure them, so that the ids of one
+//! connection have no visible part in common. Anyone who knows this scheme can recover the node
+//! bytes, which reveal no more than the node's address.
 
 use quinn::{ConnectionId, ConnectionIdGenerator};
 use rand::RngExt;

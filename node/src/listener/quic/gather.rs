@@ -1,9 +1,10 @@
-//! Datagrams that wait in the socket are gathered before their connections answer.
+//! Gathers the datagrams waiting in the socket before their connections respond.
 //!
-//! quinn's endpoint reads for 50 µs, and then lets the connections run. With a hundred clients that is one datagram for
-//! each, and each is answered with a system call or two: a node that is behind gets no cheaper, and stays behind by all
-//! that its socket holds, which is half a second. Over TCP a late read brings more. So it does here, where the endpoint
-//! goes on until the socket is empty, within bounds.
+//! The endpoint reads until the socket is empty, within limits, so that a late read yields a larger
+//! batch, as it does over TCP. By default quinn's endpoint reads for 50 µs and then lets the
+//! connections run. With a hundred clients that is one datagram each, answered with one or two
+//! system calls each. A lagging node would then gain nothing from batching, and would keep lagging
+//! by a full socket buffer, about half a second.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

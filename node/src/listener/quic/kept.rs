@@ -1,5 +1,6 @@
-//! What quinn keeps of a connection: what was written and is not acknowledged, and what came and was not read, since
-//! it is not wanted yet or stands behind a gap. quinn tells neither, so both are estimates.
+//! Estimates the bytes that quinn buffers for a connection: data written but not acknowledged, and
+//! data received but not read, because it is not needed yet or follows a gap. quinn reports
+//! neither.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};

@@ -1,13 +1,13 @@
-//! The node's QUIC secrets, kept in its data directory.
+//! The node's QUIC secrets, stored in its data directory.
 //!
-//! The *reset key* makes stateless reset tokens (RFC 9000 section 10.3): with the same key after a
-//! restart, clients of connections the node has forgotten learn so from its first answer, instead
-//! of waiting out their idle timeout. It must be another one on every node, else a node that
-//! receives a stray packet would end a healthy connection of a neighbour (section 21.11); so the
-//! node's name goes into it, and a data directory that was copied does no harm.
+//! The *reset key* generates stateless reset tokens (RFC 9000 section 10.3). It survives a restart,
+//! so clients of lost connections learn of the loss from the node's first reply instead of waiting
+//! for their idle timeout. The key must differ on every node, or a node that receives a stray
+//! packet would reset a neighbour's healthy connection (section 21.11). It is therefore derived
+//! with the node's name, which also makes a copied data directory safe.
 //!
-//! The *token key* seals address validation tokens, with which a returning client is not limited to
-//! three bytes for one.
+//! The *token key* seals address validation tokens, which exempt a returning client from the
+//! threefold anti-amplification limit.
 
 use std::fs;
 use std::io::{self, Write};

@@ -7,25 +7,25 @@
 //!                                              shard's arrivals: Transport::Quic
 //! ```
 //!
-//! The endpoint, and the task that quinn gives each connection, run on the thread of one shard.
-//! The handles of a connection may be polled from any thread, so the session's shard reads and
-//! writes streams itself; nothing is copied between threads but the packets in quinn's buffers.
+//! The endpoint and quinn's per-connection tasks run on one shard's thread. A connection's handles
+//! can be polled from any thread, so the session's shard reads and writes the streams itself. Only
+//! the packets in quinn's buffers are copied between threads.
 //!
-//! There is no standard of MQTT over QUIC; `docs/quic.md` has the rules of the wire.
+//! MQTT over QUIC has no standard; `docs/quic.md` specifies the wire protocol.
 //!
-//! | file | holds |
+//! | file | purpose |
 //! |---|---|
-//! | [`endpoint`] | the socket and every number QUIC is configured with |
-//! | [`accept`] | from a first datagram to a CONNECT |
-//! | [`transport`] | a connection as its shard sees it |
-//! | [`streams`] | its streams beside the control stream |
-//! | `kept` | what quinn keeps of its bytes |
-//! | `gather` | how much is read of the socket before connections answer |
-//! | `runtime` | how its tasks share the thread |
-//! | [`keys`] | the secrets that survive a restart |
-//! | [`connection_id`] | connection ids that name the node |
+//! | [`endpoint`] | the socket and all QUIC parameters |
+//! | [`accept`] | from the first datagram to CONNECT |
+//! | [`transport`] | the shard's view of a connection |
+//! | [`streams`] | streams other than the control stream |
+//! | `kept` | estimates of the bytes that quinn buffers |
+//! | `gather` | batching of socket reads |
+//! | `runtime` | sharing the thread between quinn's tasks and the shard |
+//! | [`keys`] | secrets that survive a restart |
+//! | [`connection_id`] | connection ids that identify the node |
 //! | [`tickets`] | TLS tickets for resumption and 0-RTT |
-//! | [`close`] | the codes a connection is closed with |
+//! | [`close`] | connection close codes |
 
 pub(super) mod accept;
 pub mod close;

@@ -1,9 +1,11 @@
-//! quinn's tasks share their thread with a shard, and pause for it.
+//! Makes quinn's tasks yield to the shard that shares their thread.
 //!
-//! Each connection has a task that encrypts and sends up to twenty datagrams when it is polled. After a message for
-//! hundreds they are all ready, and tokio polls sixty before it looks at sockets again: milliseconds, in which the
-//! shard's other clients wait. So they work for a slice of time together, and then go on in the order they had. That
-//! the order stays matters: the endpoint's task must queue no more datagrams than it may [gather].
+//! The tasks share one time slice, then pause and resume in their original order. The order
+//! matters: the endpoint's task must not queue more datagrams than it may [gather].
+//!
+//! Each connection's task encrypts and sends up to twenty datagrams per poll. A message for
+//! hundreds of clients makes all their tasks ready, and tokio polls sixty tasks before it checks
+//! sockets again. Without the slice, the shard's other clients would wait for milliseconds.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

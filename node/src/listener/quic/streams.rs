@@ -1,7 +1,7 @@
-//! The streams of a connection beside its control stream.
+//! A connection's streams other than the control stream.
 //!
-//! No stream has a task or a read buffer of its own: the connection's one task polls all of them,
-//! and they are read into the shard's scratch buffer. The broker opens none.
+//! No stream has its own task or read buffer: the connection's task polls them all and reads into
+//! the shard's scratch buffer. The broker never opens a stream.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};

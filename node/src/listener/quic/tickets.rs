@@ -1,12 +1,11 @@
-//! TLS sessions that may be resumed: a bounded store of single-use tickets.
+//! TLS session resumption: a bounded store of single-use tickets.
 //!
-//! rustls takes early data (0-RTT) only with tickets that are kept here and not by the client, and
-//! takes a ticket out when it is used. So the first flight of a client cannot be replayed at this
-//! node; at another node its ticket is unknown, and the client falls back to a full handshake.
-//! Tickets are not shared between nodes for that reason.
+//! rustls accepts early data (0-RTT) only with tickets stored on the server, and removes a ticket
+//! when it is used. A client's first flight therefore cannot be replayed at this node. Nodes do not
+//! share tickets, for the same reason: at another node the client falls back to a full handshake.
 //!
-//! A ticket holds the client's certificate chain, so the store is bounded in bytes too. The oldest
-//! tickets make room. A client whose ticket is gone pays a full handshake, nothing else.
+//! A ticket holds the client's certificate chain, so the store is also bounded in bytes. It evicts
+//! the oldest tickets first. Eviction costs the client only a full handshake.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,9 +1,10 @@
-//! A QUIC connection as its shard sees it: the control stream, the others, and how the whole ends.
+//! The shard's view of a QUIC connection: the control stream, the other streams, and closing.
 //!
-//! What bites in quinn: a `SendStream` that is dropped sends FIN and not RESET, and a connection
-//! that is closed forgets what its streams still had to send. So the end is: FIN, wait for its
-//! acknowledgement, at most [`FIN_WAIT`], then CONNECTION_CLOSE with code 0. A connection that is
-//! dropped before is closed with code 1: its control stream is gone.
+//! To close, the transport sends FIN, waits at most [`FIN_WAIT`] for its acknowledgement, then
+//! sends CONNECTION_CLOSE with code 0. A connection dropped earlier is closed with code 1, which
+//! means that its control stream is gone. Two behaviours of quinn require this: dropping a
+//! `SendStream` sends FIN rather than RESET, and closing a connection discards its streams' unsent
+//! data.
 
 use std::future::Future;
 use std::io;

@@ -1,4 +1,4 @@
-//! What a WebSocket client sends, frame by frame (RFC 6455, section 5), without I/O.
+//! Parses a WebSocket client's frames (RFC 6455, section 5), without I/O.
 //!
 //! ```text
 //!           header whole, data          payload over
@@ -7,9 +7,9 @@
 //!    └───────────────────────▶ Control ──────────────▶ Between, or Ended after a Close
 //! ```
 //!
-//! To MQTT the binary frames of a connection are one run of bytes [MQTT-6.0.0-2], so no message is
-//! ever put together: payload is unmasked where it was read and moved over the headers before it.
-//! What is kept between two reads is the start of a header or of a control frame.
+//! MQTT treats a connection's binary frames as one byte stream [MQTT-6.0.0-2], so the parser never
+//! reassembles messages: it unmasks the payload in place and moves it over the preceding headers.
+//! Between reads it keeps only a partial header or control frame.
 
 use std::io::Cursor;
 

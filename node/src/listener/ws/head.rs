@@ -1,4 +1,4 @@
-//! The HTTP request a WebSocket connection begins with (RFC 6455, section 4.2), and its answers.
+//! The HTTP request that opens a WebSocket connection (RFC 6455, section 4.2), and the responses.
 
 use std::io;
 

@@ -1,14 +1,14 @@
-//! MQTT in WebSocket (RFC 6455; MQTT 5.0 and 3.1.1, section 6): a transport on a TCP or TLS stream.
+//! MQTT over WebSocket (RFC 6455; MQTT 5.0 and 3.1.1, section 6): a transport on TCP or TLS.
 //!
-//! The protocol's formats are the library's (`tungstenite`): frame headers, close codes, the HTTP
-//! exchange. Its connection type keeps a buffer of at least a frame for every client and puts
-//! messages together; here payload stays where it was read, so an idle client costs a few dozen
-//! bytes and a large publication is copied once less.
+//! `tungstenite` provides the formats: frame headers, close codes and the HTTP exchange. Its
+//! connection type is not used, because it buffers at least a frame per client and reassembles
+//! messages. Here the payload stays in the read buffer, so an idle client costs a few dozen bytes
+//! and a large publication needs one copy fewer.
 //!
-//! | file | holds |
+//! | file | purpose |
 //! |---|---|
-//! | `frames` | what a client sends, frame by frame |
-//! | [`head`] | the HTTP request before, and its answers |
+//! | `frames` | parses the client's frames |
+//! | [`head`] | the opening HTTP request and its responses |
 
 mod frames;
 pub(super) mod head;

@@ -1,4 +1,4 @@
-//! The transport against the library's own client, through pipes of any size.
+//! Tests the transport against `tungstenite`'s client, through pipes of any size.
 
 use bytes::{Buf, Bytes};
 use futures_util::{SinkExt, StreamExt};

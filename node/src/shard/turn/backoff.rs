@@ -1,9 +1,9 @@
-//! Rests between the pieces of long work, while others are live.
+//! Pauses between chunks of long work while other clients have live traffic.
 //!
-//! A drained queue keeps more threads busy than the shard's: the store's, and the client's if it is near.
-//! Where there are not processors for all, live messages wait until one is free, which takes milliseconds.
-//! So the shard leaves them time after each piece. The end of a rest tells how a live message fares: if the
-//! thread comes late to it, rests get longer, and else shorter.
+//! Sending a backlog also occupies the store's threads, and the client's if it is on the same host.
+//! When cores are scarce, live messages wait milliseconds for a free one, so the shard pauses after
+//! each chunk. How late the thread wakes from a pause shows the delay that a live message would
+//! see: pauses get longer if it wakes late, and shorter otherwise.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
-//! A turn ends early where a long one would save nothing.
+//! Ends a turn early when a longer one would save no writes.
 //!
-//! All sockets that are ready are read before any is written, so that a subscriber of many publishers costs one
-//! write. Where each publisher has subscribers of its own that saves none, and the first message would only wait
-//! for the last to be read.
+//! A turn normally reads all ready sockets before it writes any, so that a subscriber of many
+//! publishers costs one write. If each publisher has its own subscribers, that saves nothing and
+//! only delays the first message until the last is read.
 
 use verge_broker_core::shard::api::SoFar;
 

@@ -1,5 +1,7 @@
-//! Connections that are about to end are heard out: what has arrived on them is taken first. It may be what the client
-//! acknowledged and published, and the DISCONNECT without which its Will is published.
+//! The final read: processes a connection's pending input before it is closed, as in a takeover.
+//!
+//! That input may hold acknowledgements, publications, and the DISCONNECT that prevents the Will
+//! from being published.
 
 use std::io;
 use std::time::Duration;

@@ -1,9 +1,9 @@
-//! Work without end: clients that send more than a turn takes of one, and crowds that subscribe, ping, leave or time
-//! out together.
+//! Splits unbounded work into chunks: clients that send more than their share of a turn, and storms
+//! of clients that subscribe, ping, disconnect or time out together.
 //!
-//! It is done a piece at a time, and sockets are asked between the pieces, as FQ-CoDel serves sparse flows before
-//! those that have a backlog (RFC 8290, 1.3). There are no rests: a gateway may have that much to say. Where the
-//! others keep the shard busy, this work gets as much time as they took.
+//! The shard polls its sockets between chunks, as FQ-CoDel serves sparse flows before backlogged
+//! ones (RFC 8290, 1.3). There is no backoff, because a gateway may legitimately send that much.
+//! When other clients keep the shard busy, this work gets as much time as they used.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,9 @@
-//! Connections that hold memory while the node has none.
+//! Closes the connections that hold the most memory when the node reaches its memory limit.
 //!
-//! Each buffer has a bound, but not their sum. While memory is full they are added up, and those who hold most are
-//! ended until the rest hold little. What clients leave undone (packets that do not end, output that is not read, long
-//! topics with aliases) and what waits for the node are two sums, so that a gateway with much to say is not ended for the former.
+//! Each buffer has a limit, but their sum does not. While memory is full, the shard adds them up
+//! and closes the largest holders until the rest hold little. It keeps two sums: memory that
+//! clients tie up (incomplete packets, unread output, long aliased topics) and input that waits for
+//! the node. A busy gateway is therefore not closed because of the first.
 
 use std::cmp::Reverse;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Who is looked after in a turn: those that are ready, and then, a little, those whose clients have yet to
-//! catch up with what waited for them.
+//! Selects the connections that a turn serves: first the ready ones, then a small share for clients
+//! that are catching up on a backlog.
 
 use std::task::Context;
 use std::time::Duration;

@@ -1,5 +1,8 @@
-//! Reading: packets are decoded where they were read to. Reads of one connection follow each other in the
-//! shard's scratch buffer while a packet is not whole, and only what is left after the last is copied.
+//! Reads sockets and decodes packets in place.
+//!
+//! While a packet is incomplete, a connection's reads append to the shard's scratch buffer. Only
+//! the bytes left after the last read are copied. A socket is not read faster than its packets are
+//! processed.
 
 use std::io;
 use std::ops::Range;

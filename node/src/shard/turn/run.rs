@@ -1,4 +1,4 @@
-//! The shard's task: turns while there is something to do, and leaves the thread to other tasks between them.
+//! The shard's task: runs turns while there is work, and yields to other tasks between them.
 
 use std::cell::RefCell;
 use std::pin::Pin;
