@@ -5,12 +5,11 @@
 //! ```
 //!
 //! The listener inspects the first packet only to select the shard. The shard receives all bytes
-//! and replies, even to a malformed packet.
+//! and replies, even to a malformed packet. Clients that do not send CONNECT in time, or that
+//! exceed `connecting_max` or `connections_max`, are refused and counted.
 //!
-//! A transport has no buffer, task or runtime registration of its own: the shard polls it when its
-//! epoll reports the socket ready, and reads into its scratch buffer. The listener refuses and
-//! counts clients that do not send CONNECT in time, or that exceed `connecting_max` or
-//! `connections_max`.
+//! A transport over TCP has no read buffer, task or runtime registration of its own: the shard
+//! polls it when its epoll reports the socket ready, and reads into its scratch buffer.
 
 mod accept;
 mod first_packet;

@@ -1,5 +1,5 @@
-//! Queue overflow: drops expired messages first, then either the oldest message of the lowest
-//! priority or the new one.
+//! Queue overflow: first drops messages that have expired or waited too long, then either the
+//! oldest message of the lowest priority or the new one.
 //!
 //! In-flight messages are never dropped, because the client has seen them.
 
