@@ -1,23 +1,26 @@
-//! Sessions that came from other nodes, and from which routes of this node on they are here.
+//! Tracks sessions that moved to this node, and the route operation at which each arrived.
 //!
-//! A node sends a message once to each node that wants it, whoever wants it there. If the two cannot
-//! talk, it may come much later, when a session is here that was elsewhere when the message was
-//! planned. That session was owed it there: it has had it, or it comes with the older log; from here it
-//! would come a second time.
+//! A node forwards a message once to each interested node, however many subscribers it has there.
+//! During a partition the message can be delayed until a session has arrived that was elsewhere
+//! when the message was planned. That session had a pending delivery at its old node: it has
+//! received the message already, or will get it from the older log segment. Delivering it here
+//! would duplicate it.
 //!
-//! So a message says up to which operation its sender had this node's routes
-//! ([`ForwardRecord::routes`](crate::record::ForwardRecord)), and a session that comes is given a mark
-//! among these operations. What was planned before the mark was known is the older log's, which stays
-//! open until every node has said that it knows the mark, and that all it planned before has arrived.
-//! No clock has a part in it.
+//! A forwarded message therefore names the last of this node's route operations that its sender had
+//! applied ([`ForwardRecord::routes`](crate::record::ForwardRecord)), and an arriving session gets
+//! a mark in that sequence. Messages planned before the mark was known belong to the older segment.
+//! The segment stays open until every node has confirmed that it knows the mark and that everything
+//! it planned earlier has arrived. No clock is involved.
 //!
-//! The older log wants what the session brought. What it subscribes to here comes by no other way.
+//! The older segment covers only the subscriptions that the session brought along. Messages for
+//! subscriptions made here have no other path.
 //!
-//! That log may be one of this node, which the session left and came back to. It gets what is late, and
-//! nothing else: all that is new comes to the session itself.
+//! If the session left this node and returned, the older segment may be local. It receives late
+//! messages only; all new ones go to the session itself.
 //!
-//! What crossed a border was planned anew on its way, and says nothing of its first sender's routes. For a session
-//! that crossed one too, stamps decide, until all that was on its way has arrived (`shard/handover/cross_region.rs`).
+//! A cross-region message is planned again on its way and carries nothing about its first sender's
+//! routes. For a session that also changed region, timestamps decide until everything in transit
+//! has arrived (`shard/handover/cross_region.rs`).
 
 use std::collections::VecDeque;
 

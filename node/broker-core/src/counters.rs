@@ -1,4 +1,4 @@
-//! What happened at a node, counted for operators.
+//! A node's event counters for operators.
 
 mod snapshot;
 

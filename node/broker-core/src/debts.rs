@@ -1,10 +1,10 @@
-//! The rows of debts: what stands in the store for a message owed to a session.
+//! The stored rows of pending deliveries (`debt` in the code): messages due to a session.
 //!
-//! | owed to | rows |
+//! | message is due to | rows |
 //! |---|---|
 //! | one session of this node | a queue row that holds the message |
-//! | several | the message once, with their number, and a queue row each that names it |
-//! | a client that was sent it, and at QoS 1 did not soon acknowledge it | beside its queue row, a small one with the packet id |
+//! | several | the message once, with a reference count, and a referring queue row per session |
+//! | a client it was sent to (at QoS 1: if slow to acknowledge) | also a small packet id row |
 
 use std::sync::Arc;
 

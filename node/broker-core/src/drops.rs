@@ -1,10 +1,10 @@
-//! Drops are told: what was dropped since the last time, by reason and class; with one example, if
-//! that is asked for ([`EventKind::Dropped`](crate::extension::EventKind)): ClientIds identify
-//! vehicles.
+//! Reports messages dropped since the last report, by reason and class. A report includes an
+//! example only if configured ([`EventKind::Dropped`](crate::extension::EventKind)), because
+//! ClientIds identify vehicles.
 //!
-//! Counts are those of the books and the counters, so that no drop is left out of them. Who tells
-//! them does so once a second at most for each reason and class, whatever is dropped meanwhile; the
-//! first drop after that leaves its topic and client here as the example.
+//! The counts come from the ledger and the counters, so they include every drop. Each reason and
+//! class is reported at most once a second, however much is dropped. The first drop after a report
+//! records its topic and client here as the next example.
 //!
 //! ```text
 //! $SYS/brokers/<node>/dropped/<reason>/<class>   {"count":17,"total":40,"clientid":…,"topic":…}

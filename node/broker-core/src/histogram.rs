@@ -1,4 +1,4 @@
-//! How long something took, counted in buckets that Prometheus can add up.
+//! Histograms of durations, in buckets that Prometheus can aggregate.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,21 +1,22 @@
-//! The books of what a node owes.
+//! The ledger: a node's delivery accounting.
 //!
-//! A *debt* is one message owed to one session at QoS 1 or 2. Each is opened once and settled once:
+//! A *debt* is a pending delivery: one message due to one session at QoS 1 or 2. Each is opened
+//! once and completed (*settled*) once:
 //!
 //! ```text
 //!   recovered from disk ──┐                    ┌── delivered: acknowledged by the client
 //!   accepted by this node ┼──▶  held  ────────▶┼── expired, dropped with a reason
 //!   imported in a handover┘                    ├── handed over, discarded with its session
-//!                                              └── redelivered, or had by another way already
+//!                                              └── redelivered, or received by another path
 //! ```
 //!
-//! So at any quiet moment, for each class of messages, `opened = settled + held`, where *held* is
-//! counted independently, from the sessions themselves. A [balance](LedgerSnapshot::balance) other
-//! than 0 is a bug: a message was lost without a word, or counted twice. [`watch`] looks for one.
+//! Whenever the node is idle, `opened = settled + held` for each message class, where *held* is
+//! counted independently from the sessions themselves. A [balance](LedgerSnapshot::balance) other
+//! than 0 is a bug: a message was lost silently or counted twice. [`watch`] checks for this.
 //!
-//! Between two nodes, what the old owner of a session settles as *handed over* the new one opened
-//! as *imported*, and settled at once as *had already* if it had come by another way: over a mesh
-//! whose nodes all live, `imported = handed over` as soon as nothing is on its way.
+//! In a handover, the deliveries that the old owner completes as *handed over* are opened by the
+//! new owner as *imported*. It completes them immediately as *had already* if they came by another
+//! path. In a mesh with all nodes alive, `imported = handed over` once nothing is in transit.
 
 mod metrics;
 pub mod watch;

@@ -1,8 +1,9 @@
 //! The broker without I/O.
 //!
-//! A node is a few [shards](shard::Shard), each with its share of sessions and connections, and one
-//! [hub](hub::Hub), which speaks for the node in the mesh. Both turn inputs into rows to store,
-//! bytes to write and mail to each other; nothing here opens a socket, reads a clock or waits.
+//! A node consists of a few [shards](shard::Shard), each with a share of the sessions and
+//! connections, and one [hub](hub::Hub), which represents the node in the mesh. Both turn inputs
+//! into rows to store, bytes to write and mail to each other. Nothing here opens a socket, reads a
+//! clock or blocks.
 //!
 //! ```text
 //!  connections ──▶ Shard ──mail──▶ Shard ──▶ connections
@@ -12,9 +13,9 @@
 //!  links ─────────▶ Hub (MeshCore) ──────────▶ links
 //! ```
 //!
-//! What a PUBLISH causes is decided in one place, the [`planner`]; it fills the batch of whoever
-//! accepted the message with the rows of every debt, on whatever shard, so that an acknowledgement
-//! never speaks for more than is durable.
+//! The [`planner`] alone decides the effects of a PUBLISH. It adds the rows of every pending
+//! delivery, for all shards, to the batch of the shard or hub that accepted the message, so that an
+//! acknowledgement never covers more than is durable.
 
 pub mod arrivals;
 pub mod authn;

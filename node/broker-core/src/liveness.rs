@@ -1,8 +1,10 @@
-//! Whether messages go through the node just now. If so, long work is done in small pieces, on every shard:
-//! they share its processors.
+//! Detects live traffic on the node. While there is some, every shard does long work in small
+//! chunks, because the shards share the node's processors. Long work includes connection storms,
+//! long SUBSCRIBEs, floods of short ones or of unwanted retained messages, and backlogs.
 //!
-//! The next message is expected as the last ones came. After a burst that is a moment, so that the queue it filled is
-//! drained at full speed; between the messages of one vehicle that sends ten a second the node stays live.
+//! The next message is expected at the pace of the last ones. After a burst the node stays live
+//! only briefly, so the backlog that the burst left is sent at full speed. One vehicle that sends
+//! ten messages a second keeps the node live throughout.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,9 +1,10 @@
-//! Whether the node has memory for more clients.
+//! Decides whether the node has memory for more clients.
 //!
-//! Outputs and caches have bounds of their own. What grows with what clients ask for, connections,
-//! subscriptions, packets that come in pieces and queues that nobody reads, ends here: when its memory is *full* a
-//! node refuses or ends those, and goes on serving the others. That is some way below the ceiling, since what is under
-//! way by then still comes. Before that it is *short*: what can wait on the disk then does.
+//! Outputs and caches have their own limits. This module limits what grows with client demand:
+//! connections, subscriptions, partly received packets and unread queues. When memory is *full*,
+//! the node refuses or ends those and keeps serving the rest. That threshold is somewhat below the
+//! memory limit (`node.memory_bytes_max`), because data in transit still arrives. At a lower
+//! threshold memory is *short*: whatever can wait on disk stays there.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

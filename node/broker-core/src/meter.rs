@@ -1,4 +1,4 @@
-//! How much comes in a time: a token bucket.
+//! A token bucket for rate limits.
 
 use verge_model::Millis;
 

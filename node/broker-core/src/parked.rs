@@ -1,4 +1,4 @@
-//! What happened to sessions on their way out of memory and back, for operators.
+//! Counters of offline sessions evicted from memory and loaded again, for operators.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,8 +1,8 @@
-//! Where nodes are, and where messages were published.
+//! The geographic positions of nodes and publications.
 //!
-//! A publication's position is, in this order: what its PUBLISH says in the user property
-//! [`POSITION`]; what its client last said so; where the node it was published at stands. Messages
-//! without any of these have none.
+//! A publication's position is the first that exists of: the user property [`POSITION`] of its
+//! PUBLISH, the last position its client gave that way, and the position of the node it was
+//! published at. Otherwise it has none.
 
 mod next;
 

@@ -1,9 +1,14 @@
-//! From one message to everything it causes at this node.
+//! Plans everything that one message causes at this node.
+//!
+//! The planner asks the router for the topic's recipients: sessions on any shard, other nodes and
+//! shared-subscription groups. It adds to the turn's batch the message, a queue row per durable
+//! session, a record in each node's forward log, the received packet id (QoS 2), the retained
+//! message and the outbox entry of an uplink.
 //!
 //! A message is accepted once, where its PUBLISH arrived or a peer forwarded it to, and the plan
-//! covers all shards: the rows of every debt, whatever shard serves the session, stand in the
-//! acceptor's batch, so that they are durable together or not at all. That is what makes an
-//! acknowledgement honest.
+//! covers all shards. The rows of every pending delivery go into the acceptor's batch, whichever
+//! shard serves the session. They become durable together or not at all, so one acknowledgement
+//! covers them all.
 
 mod late;
 

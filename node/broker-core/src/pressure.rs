@@ -1,21 +1,21 @@
-//! Sessions that do not keep up, known to all shards of a node.
+//! Backpressure: the list of lagging sessions that all shards of a node share.
 //!
 //! ```text
-//!                 half of its queue is full                  a quarter, or its connection is lost
+//!                 half of its queue is full                a quarter, or its connection is lost
 //!  (not listed) ─────────────────────────────▶ awaited ─────────────────────────────▶ (not listed)
 //!                                                 │  too long                              ▲
 //!                                                 └──────────▶ given up ───────────────────┘
 //!                                                                       a quarter, and a while later
 //! ```
 //!
-//! While a session is awaited, who publishes much to it above QoS 0 is not read from: what is acknowledged
-//! then finds room, and nothing is dropped for want of it. One that is given up is waited for no
-//! longer: its queue fills to its bound, and what is beyond is dropped and counted. One that has been silent
-//! too long already is given up at once. Groups of shared subscriptions go past both, as long as another
-//! member has room.
+//! While a session is *awaited*, shards pause reading from clients that publish heavily to it above
+//! QoS 0, so that acknowledged messages find room and none is dropped. Publishers no longer wait
+//! for a session that is *given up*: its queue fills to the limit, and the excess is dropped and
+//! counted. A session that has already been silent too long is given up immediately.
+//! Shared-subscription groups skip members in either state while another member has room.
 //!
-//! Beside them stand sessions whose queue is full, where that is a reason to refuse a PUBLISH
-//! ([`QueuePolicy::Reject`]): connected, parked, or not in memory.
+//! The list also holds sessions whose full queue causes a PUBLISH to be refused
+//! ([`QueuePolicy::Reject`]), whether they are connected, offline or evicted from memory.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 

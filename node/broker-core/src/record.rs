@@ -1,4 +1,4 @@
-//! Between the broker's types and the records that are stored and forwarded.
+//! Converts between the broker's types and the records that are stored and forwarded.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! What all shards and the hub of a node have in common.
+//! State shared by the hub and all shards of a node, including the router, retained messages, the
+//! ledger, counters and topic rules.
 
 use std::fmt;
 use std::sync::Arc;

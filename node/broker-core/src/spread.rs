@@ -1,10 +1,11 @@
-//! Hash tables for a million things, of which each knows its own key.
+//! Hash tables for a million values that contain their own keys.
 //!
-//! A table that doubles moves all it holds, and then is half empty. [`Spread`] is many small ones:
-//! each doubles by itself, which takes a fraction of a millisecond, and not all of them are half
-//! empty at once. A slot holds the value alone; a key that the value knows is not kept twice.
+//! A single table moves all its entries when it doubles, and is then half empty. [`Spread`]
+//! consists of many small tables. Each doubles independently, in a fraction of a millisecond, and
+//! they are not all half empty at once. A slot holds only the value, so the key is not stored
+//! twice.
 //!
-//! [`Numbers`] are boxed values that know their number, found by it.
+//! [`Numbers`] holds boxed values that contain their own number, indexed by that number.
 
 use std::fmt;
 use std::hash::BuildHasher;

@@ -1,8 +1,8 @@
-//! The `$SYS` topics: a node's state for whoever has only an MQTT client.
+//! The `$SYS` topics, which expose a node's state to MQTT clients.
 //!
-//! Under `$SYS/broker` the names are Mosquitto's where Mosquitto has one, under
-//! `$SYS/brokers/<node>` EMQX's, since tools know them. Values are of this node alone and are not
-//! sent to others.
+//! For compatibility with existing tools, names under `$SYS/broker` follow Mosquitto where it has
+//! one, and names under `$SYS/brokers/<node>` follow EMQX. Values describe this node only and are
+//! not forwarded to other nodes.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! What a thread knows of the topics it lately saw: the topic's rules, and who gets its messages.
+//! A per-thread cache of recent topics, with each topic's rules and recipients.
 //!
-//! Publishers repeat their topics. An answer of the router holds until a subscription changes, so
-//! it is asked again only when its [generation](crate::router::Router::generation) has moved on, or
-//! when the answer varies with the publisher or with what a group remembers.
+//! Publishers repeat their topics, and a router result stays valid until a subscription changes.
+//! The router is asked again only when its [generation](crate::router::Router::generation) has
+//! advanced, or when the result depends on the publisher or on a group's state.
 
 use std::fmt;
 

@@ -1,9 +1,9 @@
-//! Wills that were published, by name.
+//! Deduplicates published Wills by their identifier.
 //!
-//! Where the node of a client is thought to be dead, another publishes the client's Will; it may have
-//! been published already, or be again, by a node that could not be asked. So each node remembers the
-//! names, also on disk, and a Will comes once. What a node was only told to be published by another it
-//! does not publish itself, and takes when it comes.
+//! When a client's node is presumed dead, another node publishes the client's Will. An unreachable
+//! node may have published it already, or may do so later. Each node therefore records the
+//! identifiers, in memory and on disk, and delivers a Will once. If a node has only been told that
+//! another published a Will, it does not publish that Will itself, but accepts it when it arrives.
 
 use std::collections::{BTreeSet, VecDeque};
 

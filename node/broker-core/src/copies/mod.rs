@@ -1,16 +1,16 @@
-//! Second copies of this node's sessions: the rows of each batch that are about sessions go to the
-//! node's *buddy*, too.
+//! Session replicas (`session.copies = 2`): the session rows of each batch are also sent to the
+//! node's backup node (`buddy` in the code).
 //!
 //! ```text
-//! shard or hub                                      buddy
-//!   batch: rows of sessions ──▶ the same batch       │
+//! shard or hub                                   backup node
+//!   batch: session rows ──────▶ the same batch       │
 //!                               appends them to the  │
-//!                               log for the buddy ──▶│ family `copy`: the same rows, by their origin
+//!                               backup node's log ──▶│ family `copy`: the same rows, by origin
 //! ```
 //!
-//! The log is numbered at commit, so that the buddy changes its rows in the order in which they changed
-//! here. What it means that they are there is told by [`hub::copies`](crate::hub): who is buddy, when
-//! it has all, and what waits for it.
+//! The log is numbered at commit, so the backup node applies changes in the order in which they
+//! were made here. [`hub::copies`](crate::hub) chooses the backup node, and tracks when its
+//! replicas are complete and what waits for them.
 
 pub mod record;
 

@@ -1,11 +1,11 @@
-//! What a node tells its buddy of its sessions' rows.
+//! The record that carries changes of session rows to the backup node.
 //!
 //! ```text
 //! 1 │ changes: kind u8 │ family u8 │ length u32 │ key │ length u32 │ value, where there is one
 //! ```
 //!
-//! A message that several queue rows name goes before the first of them, once in each record. The buddy
-//! puts it into each of the rows: it counts no references for others.
+//! A message that several queue rows refer to precedes the first of them, once per record. The
+//! backup node copies it into each row, because it keeps no reference counts for other nodes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Counts at one moment, and as metrics.
+//! A snapshot of the counters, and its conversion to metrics.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What extensions did, for operators.
+//! Counters of the extensions, for operators.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,4 +1,4 @@
-//! `$delayed/<seconds>/<topic>`: published later.
+//! Delayed publishing: `$delayed/<seconds>/<topic>`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What clients do, as messages: `$SYS/brokers/<node>/clients/<clientid>/<event>`.
+//! Client events, published to `$SYS/brokers/<node>/clients/<clientid>/<event>`.
 
 use std::sync::Arc;
 

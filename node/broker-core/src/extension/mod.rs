@@ -1,16 +1,16 @@
-//! What the standard does not have and users of other brokers expect.
+//! Features outside the MQTT standard that users of other brokers expect.
 //!
-//! | file | what |
+//! | file | feature |
 //! |---|---|
-//! | [`rewrite`] | topics and filters that become others |
+//! | [`rewrite`] | rewriting of topics and filters |
 //! | [`auto_subscribe`] | subscriptions every client gets |
 //! | [`exclusive`] | `$exclusive/<filter>`: one subscriber at a time |
-//! | [`delayed`] | `$delayed/<seconds>/<topic>`: published later |
-//! | [`events`] | what clients do, as messages |
-//! | [`topic_metrics`] | counts of single topics |
-//! | [`session_rule`] | what is promised, by whose session it is |
+//! | [`delayed`] | `$delayed/<seconds>/<topic>`: delayed publishing |
+//! | [`events`] | client events as messages |
+//! | [`topic_metrics`] | per-topic counters |
+//! | [`session_rule`] | per-session durability level |
 //!
-//! Each costs one branch where it is not used.
+//! An unused extension costs one branch.
 
 pub mod auto_subscribe;
 pub mod counts;

@@ -1,7 +1,7 @@
-//! `[queue]`: what is done when a session's queue is full, and how long a message may wait in it.
+//! `[queue]`: the policy for a full session queue, and how long a message may stay queued.
 //!
-//! Whose queue it is, and what came last, decide together: a rule for the topic of the message goes
-//! before one for the session, and that before `queue.policy`.
+//! The policy depends on both the session and the newest message: a rule for the message's topic
+//! takes precedence over a session rule, and a session rule over `queue.policy`.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,7 +1,7 @@
-//! Topics that are rewritten: what a client names is not where it goes.
+//! Rewrites the topics and filters that clients name.
 //!
-//! The first rule whose filter matches decides; it rewrites if its regular expression matches too.
-//! A result that is no topic, or no filter, is not used: what the client named stays, and is
+//! The first rule whose filter matches is chosen, and applies if its regular expression matches
+//! too. If the result is not a valid topic or filter, the original is kept and the failure is
 //! counted.
 
 use regex_lite::{Regex, RegexBuilder};

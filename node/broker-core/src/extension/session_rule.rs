@@ -1,8 +1,7 @@
-//! `[[sessions]]`: what an acknowledgement promises, and what a full queue does, by whose session it
-//! is.
+//! `[[sessions]]`: per-session durability level and full-queue policy.
 //!
-//! Patterns are of whole names: `*` stands for any text, also none, and `?` for one character. Of
-//! each the first rule that matches and says something of it decides.
+//! Patterns match whole names: `*` matches any text, including none, and `?` one character. Each
+//! setting is taken from the first matching rule that sets it.
 
 use std::sync::Arc;
 

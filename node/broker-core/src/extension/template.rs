@@ -1,4 +1,4 @@
-//! Topics and filters with places for what is known of a client.
+//! Topic and filter templates with placeholders for client attributes.
 
 /// Who a template is filled in for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

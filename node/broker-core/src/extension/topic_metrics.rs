@@ -1,4 +1,4 @@
-//! Counts of single topics, for whoever registered them.
+//! Counters for individually registered topics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

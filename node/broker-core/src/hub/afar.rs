@@ -1,12 +1,12 @@
-//! Messages that other nodes send: for sessions of this one, or on their way between regions.
+//! Handles messages from other nodes: delivers them locally or relays them between regions.
 //!
-//! | what it says of itself | and comes from | goes to |
+//! | message is marked | comes from | goes to |
 //! |---|---|---|
-//! | nothing | any node | sessions here |
-//! | it crosses regions | a node of this region | other regions that want it |
-//! | it crosses regions | a node of another region | sessions here, and nodes of this region |
+//! | unmarked | any node | local sessions |
+//! | cross-region | a node of this region | other interested regions |
+//! | cross-region | a node of another region | local sessions, and nodes of this region |
 //!
-//! So it crosses once, and no message goes in a circle, whatever routes say.
+//! A message therefore crosses between regions once and cannot loop, whatever the routes say.
 
 use bytes::Bytes;
 use verge_mesh_proto::{NodeInfo, RouteHead};

@@ -1,4 +1,4 @@
-//! What comes out of a [`Hub`](super::Hub).
+//! The outputs of a [`Hub`](super::Hub).
 
 use std::net::SocketAddr;
 

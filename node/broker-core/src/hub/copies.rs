@@ -1,18 +1,20 @@
-//! Who has second copies of this node's sessions.
+//! Chooses and fills the backup node (`buddy`), which holds this node's session replicas.
 //!
 //! ```text
-//!  nobody ──chosen──▶ beginning ─────────▶ passing ──────────────▶ filling ────────────▶ whole
-//!            the buddy forgets what   what was planned     each shard says what     the buddy has it
-//!            it had; once that is in  before is in its     its sessions are
-//!            its log, all that is     sessions
-//!            written goes there
+//!  none ──chosen──▶ beginning ───────────▶ passing ─────────────▶ filling ───────────▶ whole
+//!           the backup node drops    earlier plans reach    each shard sends     the backup node
+//!           its old replicas; once   their sessions         its sessions         has everything
+//!           that is in its log,
+//!           all writes go there
 //! ```
 //!
-//! A buddy that is found dead is replaced, if there is another node, and that one is told all from the
-//! beginning. What waits for copies waits for the new one to have them. A buddy that is merely cut off
-//! stays, and so does one whose node starts again: its log resumes, unless either has lost some of it.
+//! A backup node that is declared dead is replaced if another node exists, and the replacement is
+//! sent everything from the start. Whatever waits for replication then waits for the replacement. A
+//! backup node that is only partitioned, or that restarts, keeps its role: its log resumes unless
+//! either side has lost part of it.
 //!
-//! Peers that are not, or not any more, are told once in each life that they have nothing of this node.
+//! Every other peer, including a former backup node, is told once per incarnation that it holds no
+//! replicas of this node.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

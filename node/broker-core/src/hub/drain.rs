@@ -1,4 +1,4 @@
-//! What the mesh core says becomes mail for shards, rows of the turn's batch, or work for the driver.
+//! Turns the mesh core's outputs into mail for shards, rows of the turn's batch, or driver work.
 
 use std::sync::atomic::Ordering;
 

@@ -1,13 +1,15 @@
-//! What comes from other nodes for clients that are there, and is stored nowhere: it goes at once.
+//! Delivers forwarded messages to transient sessions without waiting for storage.
 //!
-//! | a forwarded message | its deliveries | the rows |
+//! | forwarded message for | is delivered | rows are written |
 //! |---|---|---|
-//! | for sessions that are stored | when it is durable | at once |
-//! | for others, up to QoS 1 | at once | its place in the log of its origin, which may wait for more |
-//! | for others, at QoS 2 | when its place is durable: it would come again after a crash | at once |
+//! | stored sessions | once it is durable | immediately |
+//! | transient sessions, up to QoS 1 | immediately | only its log position, which may be batched |
+//! | transient sessions, at QoS 2 | once its log position is durable | immediately |
 //!
-//! A session that is not stored ends with its node's process. What was given to it and comes again, since
-//! its place was not stored, is for nobody who had it. Nothing overtakes what waits.
+//! The log position is the message's place in its origin's log. If a crash loses it, the message is
+//! forwarded again, which is why QoS 2 waits. A transient session ends with its node's process, so
+//! the repeat never reaches a session that had the message; a client that has reconnected may
+//! receive it again. No message overtakes one that is waiting.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Who asks where a session is, and what is answered.
+//! Session lookups: tracks who asked for a session's owner, and answers them.
 
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::{LinkKind, LookupAnswer};

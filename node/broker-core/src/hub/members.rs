@@ -1,4 +1,4 @@
-//! What the threads of a node know of other nodes.
+//! The view of other nodes that a node's threads share.
 
 use verge_mesh_proto::{LinkKind, NodeInfo, Service};
 use verge_model::{NodeKey, Now, Point};

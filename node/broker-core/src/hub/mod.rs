@@ -1,12 +1,12 @@
-//! The hub: a node's voice in the mesh, without I/O.
+//! The hub: represents a node in the mesh, without I/O.
 //!
-//! It drives a [`MeshCore`] and stands between it and the shards: what a peer forwards becomes
-//! deliveries of this node, what shards ask becomes frames for peers. Its driver turns as a
-//! shard's does: inputs, [`Hub::end_turn`], then [`Hub::poll_output`] until it is empty.
+//! It drives a [`MeshCore`] and connects it to the shards: messages that peers forward become local
+//! deliveries, and shards' requests become frames for peers. Its driver (`node/src/mesh`) runs
+//! turns as a shard's does: inputs, [`Hub::end_turn`], then [`Hub::poll_output`] until it is empty.
 //!
-//! A forwarded message is planned like a published one. Its rows and the place in the link's log
-//! it came from stand in one batch, so that a link is exactly-once whatever crashes; custody is
-//! granted when that batch is durable.
+//! A forwarded message is planned like a published one. Its rows and its position in the link's log
+//! are written in one batch, so a link is exactly-once across any crash. The hub takes custody,
+//! which lets the sender trim its log, when that batch is durable.
 
 mod afar;
 pub mod api;

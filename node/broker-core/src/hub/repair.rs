@@ -1,12 +1,12 @@
-//! Retained messages that meet: a node that joins later, was down or was cut off learns what others
-//! keep, and what they removed (`verge_mesh_proto::crdt::retained`).
+//! Repairs retained messages: a node that joined late, was down or was partitioned learns the
+//! values and removals of its peers (`verge_mesh_proto::crdt::retained`).
 //!
-//! Begun on each link-up by the node with the smaller key, and once a period with the next few of
-//! its peers. What is learnt is not delivered to those who are subscribed already: it reached, or
-//! reaches, them as a publication.
+//! The node with the smaller key starts a repair whenever a link comes up. Each node also starts
+//! one every 30 seconds with its next few peers. Repaired values are not delivered to existing
+//! subscribers, who received or will receive them as publications.
 //!
-//! Who lacks much learns it from one peer, and not from each. Who has no room for what it is given compares so seldom
-//! that this is little in a second.
+//! A node that lacks many values fetches them from one peer only. A node that has no room for the
+//! values it receives backs off, so that little bandwidth is wasted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Hubs that are linked and cut, and the retained messages they keep.
+//! Tests of retained message repair between hubs that are linked and partitioned.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

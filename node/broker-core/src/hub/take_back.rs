@@ -1,17 +1,17 @@
-//! Messages of shared subscriptions that were given to a node which then died.
+//! Reassigns shared-subscription messages that were assigned to a node which then died.
 //!
-//! They stand in the log for it, and it has not taken custody of them. When the mesh says that the node
-//! is dead, the log is read: each such message goes to another member who is connected, or whose node is
-//! in reach, and its row is rewritten without the group, in one batch. What is for the node's other
-//! subscribers stays. So does what nobody else can have; as soon as its group has somebody, the log is
-//! read again.
+//! These messages are in the node's forward log, and it has not taken custody of them. When the
+//! mesh declares the node dead, the hub reads the log. Each such message goes to another member
+//! that is connected or whose node is reachable, and the same batch rewrites its row without the
+//! group. Messages for the node's other subscribers stay. So do messages that no member can take;
+//! the log is read again as soon as their group has one.
 //!
-//! What had left for the node may have arrived, and wait there for a member that comes back. At QoS 1
-//! it goes to another all the same: at least once. At QoS 2 it stays, as the standard has it for a
-//! member to which sending has begun [MQTT-4.8.2-4].
+//! A message already sent to the node may have arrived, and wait there for a member to return. At
+//! QoS 1 it is reassigned anyway (at least once). At QoS 2 it stays, as the standard requires once
+//! sending to a member has begun [MQTT-4.8.2-4].
 //!
-//! A node may be back at any moment. It is sent nothing of its log until the rows that were rewritten are
-//! durable: it would be sent what another member has.
+//! The node may return at any moment. Its log is not sent until the rewritten rows are durable, or
+//! it would receive messages that another member has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a hub does before and between its inputs.
+//! Tests of a hub's behaviour before and between inputs.
 
 use std::sync::Arc;
 

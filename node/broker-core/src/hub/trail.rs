@@ -1,15 +1,17 @@
-//! Which publishers have messages in this node's logs, for the new owner of a session that has moved.
+//! The hub's side of the publish barrier (`trail` in the code): tracks which publishers have
+//! messages in this node's logs, so that the new owner of a moved session can wait for them.
 //!
 //! ```text
-//!  old owner                      new owner                     carrier between regions
-//!     │ Open, then Sealed ──────────▶ │ what the client publishes waits
-//!     │ custody at all in reach       │
+//!  old owner                       new owner                        cross-region relay
+//!     │ Open, then Sealed ──────────▶ │ the client's publishes wait     │
+//!     │ reachable peers take custody  │                                 │
 //!     │ Passed(carriers) ───────────▶ │ Ask ──────────────────────────▶ │
 //!     │                               │ ◀─────────────── Passed(carriers)
-//!     │                               │ it waits no longer
+//!     │                               │ the publishes proceed
 //! ```
 //!
-//! Of a client that has nothing on its way nothing is said. The new owner's side is `shard/handover/publish_barrier.rs`.
+//! Nothing is sent for a client that has no message in transit. The new owner's side is
+//! `shard/handover/publish_barrier.rs`.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;

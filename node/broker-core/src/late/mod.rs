@@ -1,9 +1,9 @@
-//! Routes that come late, and the messages that were accepted without them.
+//! Backfills messages that were accepted before a late route arrived.
 //!
-//! A client subscribes at a node that is cut off. What others accept meanwhile is planned without its route.
-//! So each shard keeps in memory what it lately accepted above QoS 0 ([`recent`]); when a route comes that
-//! is older than some of it, what matches and did not go to that node is *made up for*: it is appended to
-//! the node's log as if it had waited there.
+//! When a client subscribes at a partitioned node, other nodes plan their messages without its
+//! route. Each shard therefore keeps recently accepted QoS 1 and 2 messages in memory ([`recent`]).
+//! When a route arrives that is older than some of them, the matching messages that did not go to
+//! that node are appended to its log, as if they had waited there.
 //!
 //! ```text
 //! hub ── LateRoutes ──▶ Notices, and the router, in one step
@@ -11,7 +11,8 @@
 //! shard ── accepts ──▶ Recent ── what matches ──▶ forward log
 //! ```
 //!
-//! The shard that accepted a message makes up for it, so that its publisher's next does not pass it.
+//! The shard that accepted a message backfills it, so that the publisher's next message cannot
+//! overtake it.
 
 pub(crate) mod recent;
 

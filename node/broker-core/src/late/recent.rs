@@ -1,4 +1,4 @@
-//! What a shard lately accepted, and how far it is made up for.
+//! A shard's recently accepted messages, and the progress of their backfill.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The books as metrics: each count by class, so that a sum over classes is the node's.
+//! The ledger as metrics. Each count is labelled by class; the sum over classes is the node's.
 
 use verge_model::Class;
 

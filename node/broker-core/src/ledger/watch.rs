@@ -1,12 +1,12 @@
-//! Looks at the books now and then, and says when they do not balance.
+//! Samples the ledger periodically and reports an imbalance.
 //!
-//! Counters are read while messages flow, so a single look proves nothing. A *quiet* look is one
-//! before and after which the books say the same; an imbalance that several quiet looks in a row
-//! find, each the same, is one.
+//! The counters are read while messages flow, so one sample proves nothing. A sample is *quiet* if
+//! the ledger reads the same before and after it. An imbalance is reported when several consecutive
+//! quiet samples find the same one.
 //!
-//! | the look | the watch then |
+//! | sample | resulting state |
 //! |---|---|
-//! | not quiet | as before |
+//! | not quiet | unchanged |
 //! | quiet, balanced | balanced |
 //! | quiet, off by `n` for the [`LOOKS`]th time | off by `n` |
 

@@ -1,4 +1,4 @@
-//! Where a client goes that is to leave this node.
+//! Chooses the next node for a client that is to leave this one.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Plans for routes that come after their messages ([`late`](crate::late)).
+//! Plans the backfill for routes that arrive after their messages ([`late`](crate::late)).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Which values there are, for other nodes to compare with theirs.
+//! An index of retained values, for comparison with other nodes.
 
 use std::collections::BTreeMap;
 

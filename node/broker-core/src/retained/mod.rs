@@ -1,8 +1,8 @@
-//! Retained messages (MQTT 5.0, 3.3.1.3): the last message of a topic, for who comes later.
+//! Retained messages (MQTT 5.0, 3.3.1.3): the last message of a topic, kept for later subscribers.
 //!
-//! Every node of the mesh keeps them, and any may set them. The greatest (stamp, node) of a topic
-//! wins, so that nodes agree whatever order the values come in. A removal is such a value too: a
-//! *tombstone*, kept until no older value can be on its way any more.
+//! Every node of the mesh keeps them, and any node may set them. The greatest (stamp, node) of a
+//! topic wins, so nodes converge in whatever order values arrive. A removal is a value too: a
+//! *tombstone*, kept until no older value can still be in transit.
 //!
 //! ```text
 //!              set                  Message Expiry Interval ends

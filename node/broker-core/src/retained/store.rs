@@ -1,4 +1,4 @@
-//! Values by topic, and what is to be done with them when.
+//! Retained values by topic, and their expiry deadlines.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;

@@ -1,4 +1,4 @@
-//! Everyone who wants one filter.
+//! All recipients of one filter.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! Filters without wildcards: they match the topic that is the same text.
+//! Filters without wildcards, which match only the identical topic.
 //!
-//! In a mesh most of them are wanted by one other node and nobody else: those are [`Soles`].
+//! In a mesh, most have a single remote node as their only recipient; [`Soles`] stores those.
 
 use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! A group whose members take turns among themselves, as a plan keeps it: whose turn it is changes
-//! with every message, who they are does not.
+//! A shared-subscription group that rotates among its local members, as cached in a plan: the
+//! chosen member changes with every message, but the member list does not.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

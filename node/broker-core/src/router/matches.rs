@@ -1,4 +1,4 @@
-//! Everyone who gets one message.
+//! All recipients of one message.
 
 use std::sync::Arc;
 

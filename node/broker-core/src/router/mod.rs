@@ -1,27 +1,26 @@
-//! Who wants which topic.
+//! Matches topics to their recipients.
 //!
-//! One [`Router`] serves all shards of a node. It holds the subscriptions of the node's own
-//! sessions and the routes of other nodes, and answers one question: who is to get a message
-//! published to this topic?
+//! One [`Router`] serves all shards of a node. It holds the subscriptions of local sessions and the
+//! routes of other nodes, and returns the recipients of a message published to a topic.
 //!
 //! | part | holds | cost of a change | cost of a match |
 //! |---|---|---|---|
-//! | [`exact`] | filters without wildcards | one hash look-up | one hash look-up |
-//! | [`trie`] | filters with `+` or `#` | the filter's levels | the topic's levels and the `+` on the way |
+//! | [`exact`] | filters without wildcards | one hash lookup | one hash lookup |
+//! | [`trie`] | filters with `+` or `#` | the filter's levels | the topic's levels and each `+` |
 //! | [`shared`] | `$share/<group>/<filter>` | a search among its groups | one member per group |
 //! | [`remote`] | the filters of other nodes | as a subscription | one entry per node |
 //!
-//! Filters may begin with one of the first two prefixes, then with one of the others:
+//! A filter may begin with one of the first two prefixes below, then with one of the others:
 //!
 //! - `$share/<group>/<filter>`: one member of the group gets each message (MQTT 5.0, 4.8.2). A
-//!   group spans the mesh: the node that accepts a message gives it to a member of its own or sends
-//!   it to one node that has members, by the group's [`strategy`].
-//! - `$exclusive/<filter>`, first: as the filter behind it. That it has one subscriber at a time is
-//!   seen to where it is subscribed to.
-//! - `$local/<filter>`: only what is published at this node. Other nodes are not told.
-//! - `$region/<filter>`: only what is published in this node's region.
-//! - `$geo/<lat>,<lon>,<metres>/<filter>`: only what is published within that circle. Nodes tell each
-//!   other the whole text, so that a message without a subscriber in reach is not sent.
+//!   group spans the mesh: the node that accepts a message delivers it to a local member or
+//!   forwards it to one node that has members, according to the group's [`strategy`].
+//! - `$exclusive/<filter>`, in first position: matches as `<filter>` does. The limit of one
+//!   subscriber at a time is enforced when a client subscribes.
+//! - `$local/<filter>`: only messages published at this node. The route is not advertised.
+//! - `$region/<filter>`: only messages published in this node's region.
+//! - `$geo/<lat>,<lon>,<metres>/<filter>`: only messages published within that circle. Nodes
+//!   advertise the whole text, so a message with no subscriber in range is not forwarded.
 
 pub mod entry;
 pub mod exact;

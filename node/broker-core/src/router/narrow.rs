@@ -1,4 +1,5 @@
-//! Subscriptions that want only what was published nearby.
+//! Scoped subscriptions (`$local`, `$region`, `$geo`), which match only nearby publications. A
+//! subscription's scope is part of its filter; a publication's scope comes from a topic rule.
 
 use std::cell::OnceCell;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Filters that ask where a message was published.
+//! Tests of scoped filters.
 
 use verge_model::Point;
 use verge_mqtt_proto::QoS;

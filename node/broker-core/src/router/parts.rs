@@ -1,4 +1,4 @@
-//! What the prefixes of a filter say.
+//! Parses the prefixes of a filter.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What is known of the other nodes whose routes stand among the filters.
+//! The state of the remote nodes whose routes are in the router.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,16 +1,19 @@
-//! A group of shared subscriptions (MQTT 5.0, 4.8.2): each message for one member.
+//! A shared-subscription group (MQTT 5.0, 4.8.2): each message goes to one member.
 //!
-//! Candidates stand in tiers, and a tier is asked only when those before it are empty:
+//! Candidates are ranked in tiers. A tier is used only when all earlier ones are empty:
 //!
-//! | strategy | 1 | 2 | 3 | 4 | 5 |
-//! |---|---|---|---|---|---|
-//! | local-first | members here, connected | nodes in reach | regions in reach | members here, away | who is out of reach |
-//! | any other | members here, connected, and nodes in reach | regions in reach | members here, away | who is out of reach | |
+//! | tier | local-first strategy | any other strategy |
+//! |---|---|---|
+//! | 1 | connected local members | connected local members and reachable nodes |
+//! | 2 | reachable nodes | reachable regions |
+//! | 3 | reachable regions | offline local members |
+//! | 4 | offline local members | unreachable candidates |
+//! | 5 | unreachable candidates | |
 //!
-//! Nodes tell each other that they have members, not how many or who, so another node counts as
-//! one candidate; it chooses among its own members when the message reaches it. The hash strategies
-//! weigh candidates (rendezvous hashing), so that every node chooses the same member for a key and
-//! a member that comes or goes moves no other's keys.
+//! Nodes advertise that they have members, not how many or which. A remote node therefore counts as
+//! one candidate, and chooses among its own members when the message reaches it. The hash
+//! strategies use rendezvous hashing, so every node chooses the same member for a key, and a member
+//! that joins or leaves moves no other member's keys.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -1,8 +1,9 @@
-//! Filters that one other node wants and nobody else: a vehicle's own, at all nodes of its region but one.
+//! Compact storage for filters whose only recipient is one remote node. A vehicle's own filter is
+//! of this kind at every node of its region except the one that serves it.
 //!
-//! There are a million of them, so each is a row in a run of bytes, and a place of four bytes in a table: no pointer,
-//! and no allocation that is rounded up. As in [`Spread`](crate::spread::Spread) they are in many parts, of which each
-//! grows, and closes its gaps, by itself.
+//! There can be a million, so each is a row in a byte array plus a four-byte table slot, with no
+//! pointer and no rounded-up allocation. As in [`Spread`](crate::spread::Spread), they are split
+//! into many parts, each of which grows and compacts independently.
 
 use hashbrown::HashTable;
 use verge_model::NodeKey;

@@ -1,4 +1,4 @@
-//! How groups of shared subscriptions choose, as configured.
+//! The configurable strategies by which shared-subscription groups choose a member.
 
 use std::fmt;
 use std::str::FromStr;

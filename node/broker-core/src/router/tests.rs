@@ -1,4 +1,4 @@
-//! What the router answers, as transcripts, and against the standard's definition of a match.
+//! Router tests: transcripts, and comparison with the standard's definition of a match.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;

@@ -1,11 +1,11 @@
-//! Text by levels: filters that meet a topic, or topics that meet a filter.
+//! A trie of topic levels: finds the filters that match a topic, or the topics that match a filter.
 //!
-//! Each level of a filter or topic is one step down. `+` and `#` have places of their own in a
-//! node, so that the filters that match a topic are found by walking the topic: at each node the
-//! child of that level, and the child for `+`; a `#` on the way matches whatever follows.
+//! Each level of a filter or topic is one step down. A node has separate slots for `+` and `#`.
+//! Matching walks the topic and follows, at each node, the child for that level and the child for
+//! `+`; a `#` on the path matches whatever follows.
 //!
 //! ```text
-//!            root                 a/b/c     meets  a → b → c, a → + → c, a → #
+//!            root                 a/b/c     matchesa → b → c, a → + → c, a → #
 //!             │a
 //!             ●───# "a/#"
 //!          b╱   ╲+
@@ -14,18 +14,16 @@
 //!     "a/b/c"   "a/+/c"
 //! ```
 //!
-//! The ways down are one hash table, by node and level; nodes lie side by side, one to a cache line.
-//! So a step costs the same however many children a node has, and a node with one child costs no
-//! table of its own.
+//! All edges are in one hash table, keyed by node and level. Nodes are contiguous, one per cache
+//! line. A step therefore costs the same however many children a node has, and a node with one
+//! child needs no table of its own.
 //!
-//! A path that shares no more than its beginning with others ends in one node, which keeps all that
-//! follows as text: `a/b/c` beside `a/x/y/z` is `a`, `b/c` and `x/y/z`. It is unfolded when another
-//! path goes the same way.
+//! A path's unshared suffix is compressed into one node, which keeps it as text: `a/b/c` and
+//! `a/x/y/z` are stored as `a`, `b/c` and `x/y/z`. The node is split when another path shares it.
 //!
-//! Topics that meet a filter are walked ([`walk`]) in an order that lets a walk go on later.
+//! The topics that match a filter are visited ([`walk`]) in an order that lets a walk resume later.
 //!
-//! Walks use a stack of their own, so that no text, however many levels it has, runs out of the
-//! thread's.
+//! Walks use an explicit stack, so no number of levels can overflow the thread's stack.
 
 mod nodes;
 pub mod walk;

@@ -1,8 +1,8 @@
-//! What an operator says about topics: class, promise, scope, uplink, and what full queues do.
+//! Topic rules: the class, durability level, scope, uplink and full-queue policy that an operator
+//! configures for topics.
 //!
-//! Rules are tried in the order they are written. Each field is decided by the first rule that
-//! matches the topic and says something about that field, so a rule for one topic can stand before
-//! a rule for all and change a single thing.
+//! Rules are tried in the order they are written. Each field is taken from the first matching rule
+//! that sets it, so a rule for one topic can precede a catch-all rule and override a single field.
 
 mod scope;
 mod well_known;

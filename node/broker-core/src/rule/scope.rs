@@ -1,4 +1,4 @@
-//! How far publications go.
+//! The scope of publications: how far they are forwarded.
 
 use std::fmt;
 use std::str::FromStr;

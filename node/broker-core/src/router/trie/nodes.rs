@@ -1,4 +1,4 @@
-//! The nodes of a trie, side by side.
+//! Contiguous storage for the nodes of a trie.
 
 use std::ops::{Index, IndexMut};
 

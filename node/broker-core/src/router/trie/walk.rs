@@ -1,7 +1,7 @@
-//! Topics that a filter wants, one after the other.
+//! Iterates over the topics that match a filter.
 //!
-//! Children are visited in the order of their list. New ones come first there, and what changes keeps its
-//! place: so a walk can end after any path, and another go on behind it.
+//! Children are visited in list order. New children are inserted at the front and changed ones keep
+//! their position, so a walk can stop after any path and another can resume from there.
 
 use std::ops::ControlFlow;
 
