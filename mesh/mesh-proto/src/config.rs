@@ -1,4 +1,4 @@
-//! What a node tells the mesh core about itself.
+//! The configuration that a node passes to the mesh core.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! What one turn causes: outputs in order, one batch, and frames that wait for a commit.
+//! The effects of one turn: ordered outputs, one batch, and frames that wait for a commit.
 //!
-//! The parts of the core write here, so that none of them needs to know the others. It also knows
-//! which links are up, since a frame for a link that is not is no frame at all.
+//! The parts of the core write here, so none needs to know the others. This module also tracks
+//! which links are up, because a frame for a link that is down is dropped.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

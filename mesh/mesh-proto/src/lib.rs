@@ -1,24 +1,25 @@
 //! The mesh without I/O: membership, replication, forwarding, and the frames that carry them.
 //!
-//! Nodes of a region form a full mesh. Two connections join each pair: *fast* for what is urgent
-//! or small, *bulk* for what may take its time. On them travel:
+//! The nodes of a region form a full mesh. Two connections join each pair: *fast* for urgent or
+//! small traffic, and *bulk* for traffic that can wait. They carry:
 //!
-//! | what | how | promise |
+//! | traffic | mechanism | guarantee |
 //! |---|---|---|
-//! | membership | SWIM in datagrams ([`membership`]) | every node learns who is there, and who is not any more |
+//! | membership | SWIM in datagrams ([`membership`]) | every node learns of joins and departures |
 //! | routes | one operation log per origin, pushed to all ([`crdt::routes`]) | a replica equals its origin's log up to its head |
-//! | session registry | state-based CRDTs on three homes ([`crdt::sessions`]) | homes converge; greatest claim wins |
-//! | Wills | kept by two homes each, asked about, then published ([`wills`]) | once, though the node of the client is dead |
-//! | what regions want | the union of their routes, among regional nodes ([`regions`]) | as routes |
-//! | messages | one log per peer and class ([`forward`]) | exactly once and in order, over reconnects and crashes |
-//! | handover, uplink | opaque frames | delivered at most once; their protocols are elsewhere |
+//! | session registry | state-based CRDTs on three replicas ([`crdt::sessions`]) | replicas converge; the greatest epoch wins |
+//! | Wills | two registry replicas keep, verify, then publish each ([`wills`]) | delivered once, even if the client's node dies |
+//! | cross-region routes | regional nodes exchange unions ([`regions`]) | as for routes |
+//! | messages | one log per peer and class ([`forward`]) | exactly once and in order, across reconnects and crashes |
+//! | handover, uplink | opaque frames | at most once; their protocols are separate |
 //!
-//! [`MeshCore`] is what a node drives. Inputs are `handle_*`, plain verbs are commands, and
-//! [`MeshCore::poll_output`] says what to do next. It reads no clock, draws no randomness but from
-//! the seed it is given, and so a whole mesh runs in one thread of a test (`harness`).
+//! A node drives a [`MeshCore`]. Inputs are `handle_*`, plain verbs are commands, and
+//! [`MeshCore::poll_output`] returns the next action. The core reads no clock and draws randomness
+//! only from its seed, so a test can run a whole mesh in one thread (`harness`).
 //!
-//! What it is not: a transport (frames are handed over whole, in order, per lane), a store (it
-//! asks for batches to be persisted), and a router (it reports which node wants which filter).
+//! This crate is not a transport (it exchanges whole frames, in order per stream, or *lane*), a
+//! store (it asks for batches to be persisted) or a router (it reports which node wants which
+//! filter).
 
 pub mod config;
 pub mod core;

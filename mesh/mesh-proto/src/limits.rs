@@ -1,4 +1,4 @@
-//! Bounds of the mesh, and where their numbers come from.
+//! The limits of the mesh, and the reasons for their values.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the core asks of its driver, and tells the node.
+//! The core's outputs: requests to its driver and events for the node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a core begins with after a restart.
+//! The stored state from which a core starts after a restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

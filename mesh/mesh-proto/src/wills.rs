@@ -1,24 +1,25 @@
-//! The Wills of clients whose node dies.
+//! Publishes the Wills of clients whose node has died.
 //!
 //! ```text
-//! owner                    two homes of the session              everyone
-//!   |--Keep(will, name)------->|
+//! owner                    two registry replicas                 all nodes
+//!   |--Keep(will, id)--------->|
 //!   |<-Kept--------------------|
-//!   ✝                          | SWIM: dead; its delay and a grace pass
+//!   ✝                          | SWIM: dead; Will Delay and a grace period pass
 //!                              |--Ask(clients)------------------>|
-//!                              |<-Held (client is here)----------|  then it is over
-//!                              | published under its name
-//!                              |--Published(names)-------------->|  nor will they
+//!                              |<-Held (client is here)----------|  the Will is cancelled
+//!                              | publishes it under its id
+//!                              |--Published(ids)---------------->|  no other node publishes it
 //! ```
 //!
-//! A Will has its name ([`MessageId::WILL`]) from its owner before anybody publishes it. Whoever
-//! publishes or receives it remembers the name, so that it is published twice, by keepers that cannot
-//! talk to each other or by a node that was thought to be dead, and yet comes once. A Will that was
-//! published is over for its owner, too (`[MQTT-3.1.2-10]`).
+//! The owner assigns a Will its identifier ([`MessageId::WILL`]) at CONNECT, and every node that
+//! publishes or receives the Will records it. A Will is therefore delivered once even if it is
+//! published twice, by partitioned replicas or by a node wrongly presumed dead. Once it is
+//! published, its owner discards it too (`[MQTT-3.1.2-10]`).
 //!
-//! What is kept is in memory: an owner tells it anew on each link, and that it is lost needs three nodes
-//! to die within some seconds. An owner that was killed and is back at once has lost its clients all the
-//! same: what it had told in its earlier life is treated as that of a dead node.
+//! The replicas keep Wills in memory, and the owner resends them on each new link. Losing a Will
+//! takes three nodes dying within a few seconds. An owner that is killed and restarts immediately
+//! has still lost its clients, so the Wills of its previous incarnation are treated as a dead
+//! node's.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,12 +1,12 @@
-//! Retained messages that meet: what two nodes say to each other to find out where they differ.
+//! The repair protocol for retained messages, by which two nodes find where they differ.
 //!
-//! The greatest (stamp, node) of a topic wins, a removal like any other value, so values need no
-//! order; a node that was away needs only to be given those it lacks. They are summed up in digests
-//! by the hash of their topics, as the entries of the session registry are:
+//! The greatest (stamp, node) of a topic wins, and a removal is a value like any other. Values
+//! therefore need no ordering, and a returning node needs only those it lacks. Like session
+//! registry entries, they are summarised in digests by the hash of their topics, in 65,536 buckets:
 //!
 //! ```text
 //! smaller key                                       greater key
-//!   |--Root (one digest)--------------------------------->|  equal: that was all
+//!   |--Root (one digest)--------------------------------->|  equal: finished
 //!   |<-Groups (256)---------------------------------------|
 //!   |--Buckets (256, of some differing groups)----------->|
 //!   |<-Keys (topic's hash and version, per bucket)--------|
@@ -15,8 +15,8 @@
 //!   |<-Groups (from the next group)-----------------------|  until the end
 //! ```
 //!
-//! No state is carried from frame to frame, so that a link may end anywhere in between. The table
-//! itself is the node's: [`Digests`] sums it up, and the node answers.
+//! The exchange keeps no state between frames, so a link may end at any point. The node owns the
+//! table and answers the frames; [`Digests`] summarises it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

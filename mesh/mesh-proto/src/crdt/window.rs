@@ -1,4 +1,5 @@
-//! What a peer was sent over a lane and has not acknowledged, so that a sender can stop before the lane is full.
+//! Tracks what a peer has not acknowledged on a link's stream, so that the sender can stop before
+//! the stream is full.
 
 use std::collections::VecDeque;
 

@@ -1,14 +1,14 @@
-//! What a region is owed, on its way to a node that carries it there.
+//! Moves messages pending for a region to the relay (`carrier` in the code) that forwards them.
 //!
 //! ```text
-//! log of the region  ──Output::Carry──▶ one batch: appended to the log of the node that carries it,
-//!                                                  and gone from the region's
+//! region's log ──Output::Carry──▶ one batch: appended to the relay's log,
+//!                                            and removed from the region's
 //! ```
 //!
-//! So a message stands in one log at any time: it may go by any of the nodes that speak for the
-//! region, until it stands in the log of one of them, and from then on by that one alone. That is
-//! what makes it come once, whoever dies: a node that is gone keeps at most
-//! [`CARRIED_MAX`] messages of a class waiting, and all others go by the next.
+//! A message is therefore in exactly one log at any time. While in the region's log it may go
+//! through any of the region's relays; once in a relay's log it goes through that relay only. So it
+//! arrives once, whichever node dies. A dead relay holds up at most [`CARRIED_MAX`] messages per
+//! class, and the rest go through the next relay.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

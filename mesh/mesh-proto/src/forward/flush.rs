@@ -1,9 +1,9 @@
-//! When nothing that was planned without an owner's routes can still arrive.
+//! Determines when every message planned without a new owner's routes has arrived.
 //!
-//! A session moved from this node to another, its *owner*. A peer plans each message by the routes
-//! it has; what it planned before it had the owner's is owed to this node alone, and waits in its
-//! log for as long as no link leads here. So this node asks, and each peer answers with what stays
-//! true:
+//! A session has moved from this node to another, its *owner*. A peer plans each message with the
+//! routes it has. Messages it planned before it had the owner's routes are addressed to this node
+//! alone, and wait in its log while no link leads here. So this node keeps the session's routes and
+//! asks every peer, whose answer stays true from then on:
 //!
 //! ```text
 //! node that asks                          every node that shares sessions, up or down
@@ -15,8 +15,9 @@
 //! ```
 //!
 //! An owner is *flushed up to a head* when every node has answered with at least that head. One
-//! answer serves all sessions of the owners that are waited for; a peer is asked again only while its last
-//! answer does not cover one of them. It says nothing of other nodes: each of hundreds would speak of hundreds.
+//! answer serves all sessions of the awaited owners, and a peer is asked again only while its last
+//! answer does not cover one of them. An answer omits all other nodes; otherwise each of hundreds
+//! of nodes would report on hundreds.
 
 use std::collections::BTreeMap;
 

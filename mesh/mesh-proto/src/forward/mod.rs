@@ -1,18 +1,18 @@
-//! Messages from node to node: one log per peer and class, each message once and in order.
+//! Forwards messages between nodes, exactly once and in order, with one log per peer and class.
 //!
 //! ```text
 //! accepting node                                  node that wants the message
 //!   commit appends row n ──forward_appended
-//!   │ window ──────────────Forward n────────────▶ n > handed? hand it on  ──Output::Forwarded
+//!   │ window ──────────────Forward n────────────▶ n is new? pass it on  ──Output::Forwarded
 //!   │                                             commit(rows it caused, link_in = n)
 //!   trim rows ≤ n ◀────────ForwardAck n────────── custody(n)
 //! ```
 //!
-//! The sender's log and the receiver's `link_in` row are on disk; everything here can be lost. On
-//! each link the receiver greets with what is durable there and the sender goes on after it; the
-//! receiver hands on nothing twice in one life ([`receiver`]), and after a crash what it had handed
-//! on but not committed comes again. The sender keeps little in memory ([`sender`]): what does not
-//! fit is read from the log when its turn comes.
+//! The sender's log and the receiver's `link_in` row are on disk; all state in this module can be
+//! lost. On each new link the receiver's handshake gives its durable position, and the sender
+//! resumes after it. The receiver passes nothing on twice within one incarnation ([`receiver`]);
+//! after a crash, messages it had passed on but not committed are sent again. The sender keeps
+//! little in memory ([`sender`]) and reads the rest from the log when needed.
 
 pub(crate) mod carry;
 pub(crate) mod flush;

@@ -1,4 +1,4 @@
-//! What was taken from each origin's logs.
+//! The receiving side: this node's position in each origin's logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

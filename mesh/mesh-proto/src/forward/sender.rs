@@ -1,4 +1,4 @@
-//! What peers must still take.
+//! The sending side: messages of which peers have not yet taken custody.
 //!
 //! ```text
 //!        acked        sent          cursor                 last
@@ -8,10 +8,10 @@
 //!                      ≤ FORWARD_BACKLOG_BYTES
 //! ```
 //!
-//! Invariant: `acked <= sent < cursor <= last + 1`, and the backlog holds rows in order, all of
-//! `sent < row < cursor` that still exist.
+//! Invariant: `acked <= sent < cursor <= last + 1`, and the backlog holds, in order, every existing
+//! row with `sent < row < cursor`.
 //!
-//! All these are sequences of the store. What a peer is sent, and says, are [numbers](Numbering).
+//! These are all sequences of the store. Frames to and from a peer use [numbers](Numbering).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,18 +1,20 @@
-//! When nothing can still enter this region that was meant for a session which has left it (ADR 0053).
+//! Determines when no message for a session that left this region can still enter it. See
+//! `docs/design/sessions.md#between-regions`.
 //!
-//! A message for another region is planned anew at each of its links, and so are routes told: by regional nodes.
-//! To *sweep* a node is to wait until what it has to tell and to carry has gone one link further. So:
+//! A cross-region message is planned again at each hop, and routes also travel hop by hop, through
+//! regional nodes. To *sweep* a node is to wait until the routes and messages it has to pass on
+//! have gone one hop further:
 //!
-//! | step | every regional node sweeps | then |
+//! | step | every regional node sweeps | afterwards |
 //! |---|---|---|
 //! | 1 | its region | the new owner's region knows its routes |
-//! | 2 | itself | regional nodes of other regions do |
-//! | 3 | itself | all do |
-//! | 4 | its region | what was planned before is at regional nodes |
-//! | 5 | itself | it has crossed its border |
+//! | 2 | itself | regional nodes of other regions know them |
+//! | 3 | itself | all nodes know them |
+//! | 4 | its region | messages planned earlier are at regional nodes |
+//! | 5 | itself | those messages have crossed between regions |
 //!
-//! A [flush](super::flush) brings it the last link. One sweep serves all who asked before it began. Nothing of it
-//! is stored: who waits asks again on each new link.
+//! A [flush](super::flush) covers the last hop. One sweep serves all requests made before it began.
+//! No sweep state is stored: a waiting node asks again on each new link.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,4 +1,4 @@
-//! The new owner's side of one fragment.
+//! The target's (new owner's) side of the handover of one log segment (`fragment` in the code).
 //!
 //! ```text
 //!            Sealed           all of the header's entries      closed           Drained sent
@@ -7,15 +7,15 @@
 //!    └─┘ no answer       └──── Pull again ──────────┘
 //! ```
 //!
-//! | state | event | then |
+//! | state | event | result |
 //! |---|---|---|
 //! | asking | timer | Takeover again, at growing intervals |
 //! | asking | Sealed | the caller makes the header durable, then `header_durable` → pulling |
-//! | asking | Refused Unknown | finished: the fragment has ended |
-//! | asking, pulling | Refused Lost | [`Action::Lost`]: the giver's disk has gone |
-//! | asking | Refused Superseded | the caller claims anew or steps down |
-//! | pulling, following | Entries after our cursor | the caller makes them durable, then `entries_durable` |
-//! | pulling, following | Entries after another cursor | ignored: an answer to an older question |
+//! | asking | Refused Unknown | finished: the segment has ended |
+//! | asking, pulling | Refused Lost | [`Action::Lost`]: the source has lost its disk |
+//! | asking | Refused Superseded | the caller claims again or steps down |
+//! | pulling, following | Entries after our cursor | caller stores durably, then `entries_durable` |
+//! | pulling, following | Entries after another cursor | ignored: a reply to an older request |
 //! | following | timer, Nudge | Pull |
 //! | following | Entries closed, none left | finished, Drained |
 

@@ -1,9 +1,10 @@
-//! How a session follows its vehicle from one node to the next.
+//! The handover protocol, which moves a session from one node to the next.
 //!
-//! A session is a set of *fragments*: single-writer logs `L(epoch, node)`, one for each owner it
-//! has had. The newest claim owns the session; it pulls every older fragment that is still open,
-//! and a fragment ends only when all of it is durable at its puller (Apache BookKeeper's logs and
-//! fences, with claims in place of a coordinator).
+//! A session is a set of log segments (*fragments* in the code): single-writer logs
+//! `L(epoch, node)`, one for each owner it has had. The newest ownership epoch (*claim*) owns the
+//! session and pulls every older segment that is still open. A segment ends only when all of it is
+//! durable at the node that pulls it. This follows Apache BookKeeper's logs and fences, with epochs
+//! in place of a coordinator.
 //!
 //! ```text
 //!  new owner B                                   old owner A
@@ -14,17 +15,17 @@
 //!      │ ◀───────────── Entries(…, more, closed)    │
 //!      │  entries durable; Pull(after) …            │
 //!      │ ◀───────────── Nudge                       │  a late message came
-//!      │  Routed(head)  ──────────────────────────▶ │  after the linger, and when all that any node
+//!      │  Routed(head)  ──────────────────────────▶ │  after the linger, once all that any node
 //!      │                                            │  planned without B's routes has arrived:
 //!      │ ◀───────────── Entries(closed)             │  no route leads here any more
 //!      │  Drained  ───────────────────────────────▶ │  forgets the session
 //! ```
 //!
-//! Every frame may be lost, doubled or late; B asks again until it is answered, and A answers the
-//! same question the same way.
+//! Any frame may be lost, duplicated or delayed. B repeats a request until it is answered, and A
+//! always gives the same answer to the same request.
 //!
-//! [`frame`] is what travels; [`Import`] is B's side for one fragment. A's side has no state of its
-//! own beyond the sealed session.
+//! [`frame`] defines the frames, and [`Import`] is B's side for one segment. A's side has no state
+//! beyond the sealed session.
 
 pub mod frame;
 pub mod import;

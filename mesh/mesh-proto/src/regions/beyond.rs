@@ -1,8 +1,8 @@
-//! What is wanted beyond a region, in few enough words for its smallest node.
+//! Summarises the filters wanted outside a region, compactly enough for its smallest node.
 //!
-//! Filters are told as they are while there are at most [`BEYOND_FILTERS_MAX`]. If there are more,
-//! they are cut after so many levels that they fit: `cmd/v1/brake` and `cmd/v2/brake` become `cmd/#`.
-//! Then some messages reach the regional node that nobody wants, and end there; none is missed.
+//! Up to [`BEYOND_FILTERS_MAX`] filters are advertised unchanged. If there are more, they are
+//! truncated to a depth at which they fit: `cmd/v1/brake` and `cmd/v2/brake` become `cmd/#`. Some
+//! unwanted messages then reach the regional node and are discarded there, but none is missed.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,12 +1,12 @@
-//! A set of filters, told to others without those that another of the set covers.
+//! A set of filters that advertises only those that no other filter in the set covers.
 //!
-//! `a/#` covers `a`, `a/b` and `a/+`: who is sent what matches it is sent what matches them. Filters
-//! are counted, since several nodes may want the same. What changes of the set that is told is said
-//! with each change.
+//! `a/#` covers `a`, `a/b` and `a/+`: it matches every topic that they match. Filters are
+//! reference-counted, because several nodes may want the same one. Each change reports its effect
+//! on the advertised set.
 //!
-//! Filters that begin with `$` stand for themselves: the name of a group is its whole text, circles
-//! are for whoever plans the message, and no wildcard matches a topic that begins so
-//! [MQTT-4.7.2-1]. So do filters of more than [`LEVELS_MAX`] levels, which hardly anybody writes.
+//! Filters that begin with `$` are always advertised unchanged: a group is identified by its whole
+//! text, circles are evaluated by the node that plans the message, and no wildcard matches a topic
+//! that begins with `$` [MQTT-4.7.2-1]. So are the rare filters of more than [`LEVELS_MAX`] levels.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

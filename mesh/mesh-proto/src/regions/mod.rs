@@ -1,10 +1,10 @@
-//! What regions want of each other.
+//! Routes between regions.
 //!
-//! Within a region every node knows every route. Between regions only `regional` nodes exchange, and
-//! what they exchange is the union of what their region wants ([`cover`]). To the others of its own
-//! region a regional node tells, in at most [`BEYOND_FILTERS_MAX`](crate::BEYOND_FILTERS_MAX)
-//! filters, what is wanted beyond the region ([`beyond`]): so what a roadside unit keeps is bounded
-//! by its region and not by the world.
+//! Within a region every node knows every route. Between regions only `regional` nodes exchange
+//! routes, as the union of their region's filters ([`cover`]). To the rest of its region, a
+//! regional node advertises the filters wanted elsewhere ([`beyond`]), in at most
+//! [`BEYOND_FILTERS_MAX`](crate::BEYOND_FILTERS_MAX) filters. A roadside unit's state is therefore
+//! bounded by the size of its region, not of the whole mesh.
 //!
 //! ```text
 //!         region A                                    region B
@@ -13,12 +13,13 @@
 //!   └──message───────┘  └── to one of B's regional nodes, and on to B's nodes that want it
 //! ```
 //!
-//! A region is written as a [`NodeKey`] that no node has ([`region_key`]), and all that is beyond
-//! one's own as [`BEYOND`]: for routes and for the logs of what a region is owed, it is as a node.
-//! Which node carries a log on is chosen when it is sent ([`ways`], [`forward::Carries`](crate::forward)).
+//! Routes and forward logs treat a region as a node. It is represented by a [`NodeKey`] that no
+//! node has ([`region_key`]), and everything outside the local region by [`BEYOND`]. The relay for
+//! a region's log is chosen at send time ([`ways`], [`forward::Carries`](crate::forward)).
 //!
-//! Who wants to know asks for it, with how far it is: a node of an earlier version neither asks nor
-//! answers. Operations, snapshots and acknowledgements are those of [`crdt::routes`](crate::crdt).
+//! A node requests these routes and states its position; a node of an earlier version neither asks
+//! nor answers. Operations, snapshots and acknowledgements are those of
+//! [`crdt::routes`](crate::crdt).
 
 mod beyond;
 mod cover;

@@ -1,8 +1,9 @@
-//! What a regional node tells others of many filters, and how far each has it.
+//! The filter summary that a regional node advertises, and each peer's progress through it.
 //!
-//! A summary begins with all that is wanted when somebody first asks. That may be a million filters, which take
-//! seconds, and the thread that sums them up also answers SWIM and forwards messages: so they are taken some at a
-//! time. Nobody is told anything until all are in, since what is told replaces what was known.
+//! A summary starts from all filters wanted at the time of the first request. A million filters
+//! take seconds, and the same thread also answers SWIM and forwards messages, so they are added in
+//! chunks. Nothing is advertised until all are added, because a summary replaces what the peer knew
+//! before.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

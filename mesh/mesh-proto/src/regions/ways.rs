@@ -1,18 +1,18 @@
-//! By whom a region is reached.
+//! Chooses the relay (`carrier` in the code) through which a region is reached.
 //!
-//! Of the nodes that speak for a region one carries what the region is owed, for as long as it is
-//! linked. What it was given last may not have arrived when its link ends, and what went by another
-//! would overtake it. So all but warnings wait for it, for at most [`WAY_PATIENCE`]: most links come
-//! again within that time, if not straight, then by way of a common peer.
+//! One of a region's relays carries its messages for as long as it is linked. When the link ends,
+//! the last messages may not have arrived, and messages through another relay would overtake them.
+//! All classes except safety messages therefore wait for the same relay, for at most
+//! [`WAY_PATIENCE`]. Most links return within that time, directly or through a common peer.
 //!
 //! ```text
-//! carrier is linked ──link ends──▶ what follows waits ──linked again──▶ goes on by the same
-//!        ▲                                 │
-//!        └── by the next ◀──WAY_PATIENCE───┘
+//! relay is linked ──link ends──▶ later messages wait ──linked again──▶ same relay continues
+//!        ▲                                │
+//!        └── next relay ◀──WAY_PATIENCE───┘
 //! ```
 //!
-//! A carrier that is reached by way of others alone is left for one with a link of its own, once what
-//! it was given had time to arrive.
+//! A relay that is reachable only through other nodes is replaced by one with a direct link, once
+//! its messages have had time to arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
-//! Uplink: a node's outbox on its way to the cloud tier, exactly once.
+//! Uplink: sends a node's outbox to the cloud tier, exactly once.
 //!
-//! Publications selected by an uplink rule are rows of a log, the *outbox*, numbered without gaps
-//! and never renumbered. The sink stores rows and the number of the last one, the *watermark*, in
-//! one atomic step. Everything between is therefore free to fail and to repeat itself: a row is in
-//! the table exactly when the watermark says so.
+//! Publications selected by an uplink rule are appended, in the batch of their PUBLISH, to a log
+//! called the *outbox*. Its rows are numbered without gaps and never renumbered. The sink stores
+//! rows and the number of the last one, the *watermark*, in one atomic step. Every step in between
+//! may therefore fail or repeat: a row is in the table exactly when the watermark covers it.
 //!
 //! ```text
 //! node                                             cloud
@@ -16,12 +16,12 @@
 //!  │  trims the outbox up to the least Ack of all cloud peers
 //! ```
 //!
-//! A batch says which range of the log it covers; a row the node dropped by its own bounds is
-//! simply not among the batch's rows. The range need not be the same when it is sent again: the
-//! receiver skips what it has, and the sink skips what its watermark covers.
+//! A batch names the range of the log that it covers, and omits rows that the node dropped at its
+//! own limits. A resent range may differ from the original: the receiver skips what it has, and the
+//! sink skips what its watermark covers.
 //!
-//! [`Sender`] serves one cloud peer, [`Outlets`] all of them, [`Receiver`] all nodes. Rows are
-//! encoded by [`encode_rows`]; compressing is the driver's matter.
+//! [`Sender`] serves one cloud peer, [`Outlets`] all of them, and [`Receiver`] all nodes. Rows are
+//! encoded by [`encode_rows`]; the driver compresses them.
 
 pub mod frame;
 pub mod outlets;

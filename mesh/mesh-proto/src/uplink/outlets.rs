@@ -1,4 +1,4 @@
-//! The node's side towards all cloud peers: one sender each, and one decision on trimming.
+//! The node's side for all cloud peers: one sender each, and a single trim position.
 
 use std::collections::{BTreeMap, VecDeque};
 

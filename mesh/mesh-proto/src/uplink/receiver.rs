@@ -1,4 +1,4 @@
-//! The cloud's side: all logs of all nodes, on their way into one sink.
+//! The cloud's side: receives the logs of all nodes into one sink.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

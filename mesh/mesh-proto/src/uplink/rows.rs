@@ -1,6 +1,6 @@
-//! Rows of a batch: one after the other, each its sequence and its outbox record, in postcard.
+//! The rows of a batch: consecutive pairs of sequence and outbox record, in postcard.
 //!
-//! The record keeps its own version byte, so a node forwards what it stored without reading it.
+//! The record keeps its own version byte, so a node forwards stored records without decoding them.
 
 use serde::{Serialize, Serializer};
 use verge_storage::Record;

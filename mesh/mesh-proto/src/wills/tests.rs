@@ -1,4 +1,4 @@
-//! Transcripts of owners and keepers.
+//! Transcripts of Will owners and the registry replicas that keep their Wills.
 
 use bytes::Bytes;
 use verge_model::Claim;

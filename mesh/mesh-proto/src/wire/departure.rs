@@ -1,4 +1,4 @@
-//! Word of nodes that will not come back, or have.
+//! Notices that a node was decommissioned, or has rejoined.
 
 use serde::{Deserialize, Serialize};
 use verge_model::NodeId;

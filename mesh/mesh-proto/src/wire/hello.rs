@@ -1,4 +1,5 @@
-//! The greeting: the first frame on each link, in both directions.
+//! The handshake: the first frame on each link, in both directions. It names the node, its
+//! incarnation and its position in the peer's logs.
 
 use serde::{Deserialize, Serialize};
 use verge_model::{Class, Incarnation};

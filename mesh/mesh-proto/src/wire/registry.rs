@@ -1,5 +1,4 @@
-//! Frames about the entries of sessions: what their homes are told and asked, and how two homes find
-//! where they differ.
+//! Frames of the session registry: updates and lookups sent to replicas, and repair between them.
 
 use std::collections::BTreeMap;
 

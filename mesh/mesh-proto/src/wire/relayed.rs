@@ -1,4 +1,4 @@
-//! What two nodes without a link say to each other by way of a third.
+//! Frames that two nodes without a direct link exchange through a third node.
 //!
 //! ```text
 //! from u64 │ to u64 │ link u64 │ word u8 │ bytes

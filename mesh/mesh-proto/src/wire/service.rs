@@ -1,4 +1,4 @@
-//! How a node serves, as it tells the others.
+//! The service state that a node advertises: whether it accepts clients, and how many it has.
 
 use serde::{Deserialize, Serialize};
 

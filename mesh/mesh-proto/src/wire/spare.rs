@@ -1,6 +1,7 @@
-//! Frames that need not arrive. Every other frame of a lane must, or its link end.
+//! Frames that may be dropped, such as QoS 0 messages and frames that are repeated anyway. Every
+//! other frame of a stream must arrive, or its link must close.
 //!
-//! Whoever passes frames on for two nodes without a link decides the same way.
+//! A node that relays frames between two unlinked nodes applies the same rules.
 
 use super::frame::{
     BEGUN, BUCKET_KEYS, BUCKET_TAGS, HANDOVER, LOOKUP_ASK, LOOKUP_REPLY, REGISTRY_FORGET, RELAYED,

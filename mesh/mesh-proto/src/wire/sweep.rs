@@ -1,4 +1,5 @@
-//! Sweeps: all that is on its way between regions is to arrive (ADR 0053).
+//! Frames of a sweep, which waits for everything in transit between regions to arrive. See
+//! `docs/design/sessions.md#between-regions`.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! The trail of a client: what it published at nodes that it has left, and is still on its way.
+//! Frames of the publish barrier (`trail` in the code), which waits for messages that a client
+//! published at earlier nodes and that are still in transit.
 
 use serde::{Deserialize, Serialize};
 use verge_model::{ClientKey, NodeKey};

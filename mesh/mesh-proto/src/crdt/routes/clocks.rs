@@ -1,10 +1,10 @@
-//! Since when another node wants a filter, by this node's clock.
+//! Estimates, on this node's clock, since when another node has wanted a filter.
 //!
-//! Wall clocks may differ by minutes, and an age that is written into a frame does not grow while the frame
-//! waits in a link. So a route names a moment of its origin's monotonic clock. Whatever names a moment was
-//! sent no earlier, so the least difference between its arrival and that moment is the offset of the two
-//! clocks and the quickest way between the nodes, as with the base delay of LEDBAT (RFC 6817). That says
-//! when a route *would have been here*, had nothing held it up.
+//! Wall clocks may differ by minutes, and an age written into a frame does not grow while the frame
+//! waits in a link. A route therefore carries a reading of its origin's monotonic clock. A frame is
+//! never sent before the reading it carries, so the smallest difference between arrival and reading
+//! is the clock offset plus the minimum path delay, like the base delay of LEDBAT (RFC 6817).
+//! Adding it to a route's reading gives the time the route *would have arrived* without delays.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,21 +1,22 @@
-//! Which node wants which filter.
+//! Replicated routes: which node wants which filter.
 //!
-//! Each node writes its own routes only: an *origin's* operations are numbered 1, 2, 3 … in each of
-//! its lives, and an operation's dot is (life, number). A removal names the dot it takes back.
-//! Operations are pushed to every peer of the region, and acknowledged when durable there. A peer
-//! that missed more than the log holds gets a snapshot, in chunks.
+//! Each node writes only its own routes. An *origin* numbers its operations 1, 2, 3 … in each
+//! incarnation, and an operation's dot is (incarnation, number). A removal names the dot it
+//! cancels. Operations are pushed to every peer of the region, which applies them in order and
+//! acknowledges them once durable. A peer that missed more than the log holds gets a snapshot, in
+//! chunks.
 //!
 //! ```text
 //! own::OwnRoutes  ──RouteOps / RouteChunk──▶  replica::Replicas  ──▶ Output::RemoteRoutes
 //!                 ◀──RouteAck / RouteResync──
 //! ```
 //!
-//! A snapshot may be made while operations go on: every row carries its dot, and the operations
-//! after the snapshot's head, which follow it, put right what changed while it was made.
+//! A snapshot may be taken while operations continue. Every row carries its dot, and the operations
+//! after the snapshot's head follow it and correct whatever changed meanwhile.
 //!
-//! A replica is kept, in memory and on disk, while its origin is down: what is published meanwhile
-//! waits for it in the forward log. A route says since when it is wanted, so that a node that hears of
-//! it late can make up for that ([`clocks`]).
+//! A replica stays in memory and on disk while its origin is down, so messages published meanwhile
+//! wait in the forward log. A route records since when it is wanted, so a node that learns of it
+//! late can backfill ([`clocks`]).
 
 mod clocks;
 mod overflow;

@@ -1,11 +1,13 @@
-//! Filters that an origin wants beyond those it may tell.
+//! Widens an origin's filters when it has more than it may advertise.
 //!
-//! A peer keeps at most [`ROUTES_PER_ORIGIN_MAX`] routes of one origin. Near that bound a new filter is told by a
-//! *cover*, which wants all that it wants: `cmd/#` stands for `cmd/obu-1/brake`, and `#` when covers become many
-//! too. Then messages come that nobody wants, and end here; none is missed. A cover goes with the last filter that
-//! it stands for.
+//! A peer keeps at most [`ROUTES_PER_ORIGIN_MAX`] routes per origin. Near that limit a new filter
+//! is advertised as a *cover*, a wider filter that matches everything it matches: `cmd/#` for
+//! `cmd/obu-1/brake`, and `#` when there are too many covers as well. Unwanted messages then arrive
+//! and are discarded here, but none is missed. A cover is removed with the last filter it stands
+//! for.
 //!
-//! A group of a shared subscription is named by its whole text and has no cover: the last places are for them.
+//! A shared-subscription group is identified by its whole text and has no cover, so the last route
+//! slots are reserved for groups.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

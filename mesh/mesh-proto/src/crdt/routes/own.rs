@@ -1,4 +1,5 @@
-//! This node's routes, and how far each peer has them.
+//! This node's routes, and each peer's progress through them. The operation log is trimmed once all
+//! peers have acknowledged it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;

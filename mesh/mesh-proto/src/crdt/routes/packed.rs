@@ -1,11 +1,12 @@
-//! An origin's filters in order, in few bytes.
+//! Compact, sorted storage for an origin's filters.
 //!
-//! Every node of a region has the routes of all others, and most are a vehicle's own: a million texts that differ in
-//! their ends. So they are *front-coded* (Witten, Moffat and Bell, *Managing Gigabytes*, 4.1): in blocks, whose rows
-//! say how many bytes they share with the row before, the rest of their text, and the sequence of their addition.
+//! Every node of a region holds the routes of all the others. Most belong to a single vehicle: a
+//! million strings that differ only at the end. They are therefore *front-coded* (Witten, Moffat
+//! and Bell, *Managing Gigabytes*, 4.1) in blocks. Each row holds the length of the prefix shared
+//! with the previous row, the remaining text, and the sequence number of its addition.
 //!
 //! ```text
-//! "cmd/obu-17/x" → (12, "", 5) (9, "8/x", 9) (8, "20/x", 6)        cmd/obu-17/x, cmd/obu-18/x, cmd/obu-20/x
+//! "cmd/obu-17/x" → (12, "", 5) (9, "8/x", 9) (8, "20/x", 6)            cmd/obu-17/x,cmd/obu-18/x, cmd/obu-20/x
 //! ```
 
 use std::collections::BTreeMap;

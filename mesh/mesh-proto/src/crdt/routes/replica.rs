@@ -1,4 +1,4 @@
-//! What other nodes want.
+//! Replicas of other nodes' routes. A gap in an origin's operations triggers a resync.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,12 +1,13 @@
-//! A snapshot that is not complete.
+//! A partly received route snapshot.
 //!
-//! Its filters come in order, so each chunk is compared with what is known between its first filter and its last.
-//! Most of a large snapshot is applied as it comes. Two things wait for its end:
+//! Filters arrive in order, so each chunk is compared with the known routes between its first and
+//! last filter. Most of a large snapshot is applied as it arrives. Two things wait for the end:
 //!
-//! - the first [`LATE_ROUTES_MAX`] new routes, which the router must get together with the word that they are late;
-//! - removals, since what takes the place of a route may come in a later chunk.
+//! - the first [`LATE_ROUTES_MAX`] new routes, which the router must get together with the notice
+//!   that they are late;
+//! - removals, because a route's replacement may come in a later chunk.
 //!
-//! One that breaks off leaves routes that were wanted a moment ago under the old head, and is made anew.
+//! An interrupted snapshot leaves recently valid routes under the old head, and is restarted.
 
 use std::sync::Arc;
 

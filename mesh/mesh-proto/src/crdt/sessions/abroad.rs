@@ -1,13 +1,14 @@
-//! Sessions that cross regions.
+//! Registry entries of sessions that cross regions.
 //!
-//! An entry is kept by homes of its owner's region. Those of other regions in which the session has a
-//! log, or lately had one, are told as well: there its client may come back. And for a client that no
-//! home of its region knows, or that is known to be elsewhere, a home of every other region is asked.
+//! An entry is kept by registry replicas in its owner's region. It is also sent to the replicas of
+//! other regions where the session has, or recently had, a log segment, because the client may
+//! return there. If no replica in this region knows a client, or the client is known to be
+//! elsewhere, one replica in every other region is asked.
 //!
-//! A session that was begun while some region could not be asked is told to all.
+//! A session that began while some region could not be asked is announced to all regions.
 //!
-//! Only regional nodes are homes for other regions, unless they greet with an earlier version, which knows of no
-//! sessions elsewhere.
+//! Only regional nodes serve as replicas for other regions, and not those whose handshake shows an
+//! earlier version without cross-region sessions.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,13 @@
-//! Entries that a home lacks go to it in portions.
+//! Sends a registry replica its missing entries in chunks.
 //!
-//! When a link comes up or homes change, a peer may lack tens of thousands. Sent at once they would be more than
-//! its lane holds, which ends the link, and the next link would begin with the same. So a portion follows when the
-//! last put of the one before is acknowledged, and handovers pass between portions. What is put meanwhile goes
-//! at once, unless the home has yet to acknowledge much of that kind: then it follows in a portion, as it is by then.
-//! So a client that changes its session faster than a link carries it costs the link no more than that.
+//! When a link comes up or the replica set changes, a peer may lack tens of thousands of entries.
+//! Sending them at once would overflow the link's stream and close the link, and the next link
+//! would fail the same way. So each chunk waits until the last put of the previous one is
+//! acknowledged, and handovers pass between chunks.
+//!
+//! New puts are sent immediately unless many such puts to that replica are unacknowledged. In that
+//! case the entry follows in a chunk, in its latest state. This bounds the link traffic of a client
+//! that changes its session faster than the link can carry.
 
 use std::collections::BTreeMap;
 

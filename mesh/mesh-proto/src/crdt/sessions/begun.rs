@@ -1,17 +1,18 @@
-//! Where clients are whose sessions nobody keeps.
+//! Tracks which node serves a client with a transient session.
 //!
-//! A session that ends with its connection has no entry. Its homes are told when it begins, and remember
-//! where, for as long as there is room. When its client begins another at another node, the first hears
-//! of it and ends the connection it still has, as a single node does [MQTT-3.1.4-3].
+//! A session that ends with its connection has no registry entry. Its registry replicas are told
+//! when it begins, and remember the node while they have room. When the client begins a session at
+//! another node, the first node is notified and closes the old connection, as a single broker would
+//! [MQTT-3.1.4-3].
 //!
 //! ```text
-//! node of the client         each home
+//! node of the client         each replica
 //!   |--Begun------------------>|  --TakenOver--> the node where the client began its last session
 //! ```
 //!
-//! Of several homes the first in reach speaks: where a client connects to two nodes at once, one of its
-//! connections stays. It is in memory only: a home that starts again, or is a new one, is told by the
-//! others what they remember.
+//! Only the first reachable replica sends the notice, so that one connection survives when a client
+//! connects to two nodes at once. This state is in memory only: a new or restarted replica learns
+//! it from the others.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
-//! Entries of sessions that have ended are dropped at all their homes.
+//! Removes the entries of ended sessions from all their registry replicas.
 //!
-//! The first home of each sees to it, once a period, while all homes are there and nothing is on its way. A fleet's
-//! sessions may all expire in one night, and each takes some microseconds: so it goes a portion at a time. A home
-//! that is not told gives the entry back with the next repair, and is told again.
+//! An entry's first replica does this once a period, while all replicas are up and nothing is in
+//! transit. A fleet's sessions may all expire in one night and each takes a few microseconds, so
+//! the work is done in chunks. A replica that misses the removal restores the entry in the next
+//! repair, and is told again.
 
 use std::ops::Bound;
 use std::time::Duration;

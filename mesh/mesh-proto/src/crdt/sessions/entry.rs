@@ -1,4 +1,5 @@
-//! The registry entry of one session.
+//! The registry entry of one session: its owner (the greatest ownership epoch wins, never a clock),
+//! its subscriptions (an add-wins set) and its open log segments.
 
 mod encoding;
 

@@ -1,11 +1,11 @@
-//! What a home answers of a session whose first entry may be on its way.
+//! Answers lookups for a session whose first registry entry may still be in transit.
 //!
-//! A client is served before the homes of its new session have its entry, and may be at the next node sooner than
-//! that. But its first node has asked those homes for it. So a home asks the node that did so last, unless
-//! it has that node's claim:
+//! A client is served before the registry replicas have its new session's entry, and may reach the
+//! next node before they do. But its first node has already asked those replicas about it. A
+//! replica therefore asks the node that asked it last, unless it already has that node's claim:
 //!
 //! ```text
-//! first node              home               next node
+//! first node              replica            next node
 //!   |--LookupAsk---------->|                    |
 //!   |<-LookupReply: none---|                    |
 //!   | CONNACK              |<----------LookupAsk|
@@ -13,7 +13,8 @@
 //!   |--LookupReply: entry->|--LookupReply------>|
 //! ```
 //!
-//! The first node keeps the entry until this home has it, and a lane keeps order: one of the two knows it.
+//! The first node keeps the entry until this replica has it, and a link's stream is ordered, so one
+//! of the two knows the entry.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Which nodes keep which entries.
+//! Chooses the registry replicas (`homes`) of each entry: three nodes by rendezvous hash, regional
+//! nodes first.
 
 use smallvec::SmallVec;
 use verge_model::NodeKey;

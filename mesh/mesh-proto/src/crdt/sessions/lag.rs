@@ -1,4 +1,4 @@
-//! How far the homes are behind, for the operator.
+//! Reports how far the registry replicas lag, for operators.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Asking all homes of a session what they know.
+//! Looks a session up at all of its registry replicas.
 
 use std::collections::BTreeMap;
 

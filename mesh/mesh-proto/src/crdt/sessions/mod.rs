@@ -1,27 +1,29 @@
-//! The session registry: who owns a session, what it subscribes to, and which logs of it exist.
+//! The session registry: each session's owner, subscriptions and log segments.
 //!
-//! An entry is put by the owner and kept by the session's *homes*, [`HOMES`](crate::HOMES) nodes of
-//! the region. Entries are merged, never replaced, so homes need no coordinator: after any exchange
-//! they agree, and the greatest claim owns the session.
+//! The owner writes an entry to the session's registry replicas (*homes* in the code), which are
+//! [`HOMES`](crate::HOMES) nodes of the region. Entries are merged, never replaced, so replicas
+//! need no coordinator: they agree after any exchange, and the greatest ownership epoch (*claim*)
+//! owns the session.
 //!
-//! | file | idea |
+//! | file | purpose |
 //! |---|---|
-//! | `abroad` | homes in other regions |
-//! | `begun` | sessions that nobody keeps, and clients that went elsewhere |
+//! | `abroad` | replicas in other regions |
+//! | `begun` | transient sessions, and clients that moved to another node |
 //! | `entry` | the CRDT of one session, its merge and its canonical bytes |
-//! | `homes` | which nodes keep it |
-//! | `table` | entries in order of their hash, with digests by bucket and group |
-//! | `rows` | what a table holds, packed |
-//! | `stored` | what a node begins with |
+//! | `homes` | choosing an entry's replicas |
+//! | `table` | entries in hash order, with digests by bucket and group |
+//! | `rows` | packed storage for a table |
+//! | `stored` | loading entries at startup |
 //! | `registry` | putting, acknowledging, superseding |
-//! | `backlog` | what a home lacks, in portions |
-//! | `ended` | dropping the entries of sessions that have ended |
-//! | `lag` | how far homes are behind |
-//! | `lookup` | asking all homes |
-//! | `first` | what a home answers while the first entry is on its way |
-//! | `remind` | telling a node with another disk which sessions it had |
-//! | `repair` | comparing two homes' tables and exchanging what differs |
-//! | `tags` | the same in fewer bytes, where much differs |
+//! | `backlog` | sending missing entries in chunks |
+//! | `ended` | removing the entries of ended sessions |
+//! | `lag` | how far replicas lag |
+//! | `lookup` | asking all replicas |
+//! | `first` | answering while the first entry is in transit |
+//! | `remind` | telling a node with a replaced disk which sessions it had |
+//! | `repair` | comparing two replicas' tables and exchanging the differences |
+//! | `tags` | a more compact repair for large differences |
+//! | `untold` | notifying owners that lost a session while unreachable |
 
 mod abroad;
 mod backlog;

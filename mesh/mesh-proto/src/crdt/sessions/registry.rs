@@ -1,16 +1,16 @@
-//! Putting entries at their homes.
+//! Writes entries to their registry replicas.
 //!
 //! ```text
-//! putter                      each home
+//! writer                      each replica
 //!   | merge, commit              |
 //!   |--RegistryPut-------------->| merge, commit
 //!   |<-RegistryAck (winner)------|            --Superseded--> the owner that lost
 //! ```
 //!
-//! The putter keeps the entry, on disk too, until every home has acknowledged it, so that a claim is
-//! not lost with a link or a process. A node that is no home of it any more keeps an entry likewise
-//! until the new homes have it. When very many wait for a home that is away, further ones wait for the linked
-//! homes only: from those it learns them by repair.
+//! The writer keeps the entry, in memory and on disk, until every replica has acknowledged it, so a
+//! lost link or process cannot lose a claim. A node that stops being an entry's replica likewise
+//! keeps it until the new replicas have it. When very many entries wait for an unreachable replica,
+//! further ones wait only for the linked replicas; the unreachable one learns them later by repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

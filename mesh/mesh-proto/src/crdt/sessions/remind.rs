@@ -1,15 +1,15 @@
-//! A node that comes back with another disk does not know which sessions it had. Their homes do, and tell
-//! it.
+//! Tells a node that returns with a replaced disk which sessions it owned. The node no longer knows
+//! them, but their registry replicas do.
 //!
 //! ```text
-//! home                                the node, with another log id
+//! replica                             the node, with another log id
 //!   |<-Hello--------------------------|
-//!   |--Offer (session, its claim)---->|  claims the session anew, as if its client had come and was
-//!   |<-RegistryPut--------------------|  gone again: from then on messages are planned for it
+//!   |--Offer (session, its claim)---->|  claims the session again, as if its client had connected
+//!   |<-RegistryPut--------------------|  and left; messages are planned for it from then on
 //! ```
 //!
-//! The first of a session's homes speaks first; whatever the node has not claimed by then, all do. A session
-//! of which it never hears is claimed when its client comes.
+//! A session's first replica offers it first. All replicas then offer whatever the node has not yet
+//! claimed. A session that is never offered is claimed when its client connects.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

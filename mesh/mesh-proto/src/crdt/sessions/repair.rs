@@ -1,4 +1,4 @@
-//! Two homes compare what they have, and exchange what differs.
+//! Two registry replicas compare their tables and exchange the differences.
 //!
 //! ```text
 //! smaller key                                greater key
@@ -10,11 +10,11 @@
 //!   |--GroupDigests (from the next group)------>|   until the end
 //! ```
 //!
-//! Where many buckets of a group differ, [`tags`](super::tags) stand for keys and wants.
+//! When many buckets of a group differ, [`tags`](super::tags) replace keys and wants.
 //!
-//! Equal registries exchange one frame of some 4 kB. Begun on each link-up and once a period; it
-//! carries no state from frame to frame, so that a link may end anywhere in between, and a full lane may leave
-//! out keys and entries ([`may_be_left_out`](crate::wire::may_be_left_out)).
+//! Equal registries exchange one frame of about 4 kB. A repair starts whenever a link comes up, and
+//! once a period. It keeps no state between frames, so a link may end at any point, and a full
+//! stream may omit keys and entries ([`may_be_left_out`](crate::wire::may_be_left_out)).
 
 use std::collections::{BTreeMap, BTreeSet};
 

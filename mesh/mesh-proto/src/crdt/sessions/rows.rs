@@ -1,6 +1,7 @@
-//! The rows of a table, in order, packed into pieces.
+//! The rows of a table, sorted and packed into chunks.
 //!
-//! A home holds a million rows of a hundred bytes. Each in memory of its own would take a fifth more.
+//! A registry replica holds a million rows of about a hundred bytes. Allocating each separately
+//! would take a fifth more memory.
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;

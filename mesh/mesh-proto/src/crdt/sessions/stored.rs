@@ -1,7 +1,7 @@
-//! The entries that a node begins with.
+//! Loads registry entries at startup.
 //!
-//! A home reads a million before it serves. So they are packed as they are read, none is made a value of its own,
-//! and all of it can be done on a thread beside the rest of a start.
+//! A registry replica reads a million entries before it serves. They are packed as they are read,
+//! without building a value for each, and the load can run on its own thread during startup.
 
 use std::collections::BTreeSet;
 

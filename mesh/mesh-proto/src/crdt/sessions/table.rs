@@ -1,4 +1,4 @@
-//! Entries in the order of their clients' hashes, with digests.
+//! Entries sorted by the hash of their client, with digests.
 //!
 //! ```text
 //! hash of the client   gg bb .. .. .. .. .. ..
@@ -6,8 +6,8 @@
 //!                         bucket (256 in each group)
 //! ```
 //!
-//! A bucket's digest is the exclusive or of its entries' digests, a group's that of its buckets':
-//! both follow each change at once, and equal content has equal digests whatever the history.
+//! A bucket's digest is the XOR of its entries' digests, and a group's is the XOR of its buckets'.
+//! Both are updated with each change, and equal content has equal digests whatever its history.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A [`repair`](super::repair) in which much differs names entries by four bytes.
+//! Identifies entries by four-byte tags in a [`repair`](super::repair) with many differences.
 //!
 //! ```text
 //! smaller key                                   greater key
@@ -8,8 +8,9 @@
 //!   |--RepairEntries------------------------------>|
 //! ```
 //!
-//! Of a million sessions a bucket holds fifteen, so that their keys and digests were most of a repair. One in 250
-//! million differing entries has the tag of another in its bucket, and waits for the next repair, with another salt.
+//! With a million sessions a bucket holds fifteen entries, whose keys and digests would make up
+//! most of a repair. One in 250 million differing entries collides with another tag in its bucket,
+//! and waits for the next repair, which uses another salt.
 
 use std::collections::{BTreeMap, BTreeSet};
 

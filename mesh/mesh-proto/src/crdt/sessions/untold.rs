@@ -1,7 +1,8 @@
-//! Owners that lost a session while they had no link.
+//! Notifies owners that lost a session while they had no link.
 //!
-//! Whoever takes a session over asks its old owner until that answers. Who starts clean does not, and the old owner
-//! would keep the session, its routes and all that comes for it until it expires. So its homes tell it when it is back.
+//! A node that takes a session over asks the old owner until it answers. A clean start does not, so
+//! the old owner would keep the session, its routes and its messages until the session expires. The
+//! registry replicas therefore tell the old owner when it returns.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,5 @@
-//! The bytes of a registry entry: equal entries have equal ones, and no others are accepted.
+//! The canonical encoding of a registry entry: equal entries encode to equal bytes, and decoding
+//! accepts no other form.
 
 use std::collections::BTreeMap;
 
