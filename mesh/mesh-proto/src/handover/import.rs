@@ -10,7 +10,7 @@
 //! | state | event | result |
 //! |---|---|---|
 //! | asking | timer | Takeover again, at growing intervals |
-//! | asking | Sealed | the caller makes the header durable, then `header_durable` → pulling |
+//! | asking | Sealed | caller makes the header durable, then `header_durable` → pulling |
 //! | asking | Refused Unknown | finished: the segment has ended |
 //! | asking, pulling | Refused Lost | [`Action::Lost`]: the source has lost its disk |
 //! | asking | Refused Superseded | the caller claims again or steps down |

@@ -5,7 +5,7 @@
 //! `+`; a `#` on the path matches whatever follows.
 //!
 //! ```text
-//!            root                 a/b/c     matchesa → b → c, a → + → c, a → #
+//!            root                 a/b/c     matches  a → b → c, a → + → c, a → #
 //!             │a
 //!             ●───# "a/#"
 //!          b╱   ╲+

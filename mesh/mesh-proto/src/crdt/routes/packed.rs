@@ -6,7 +6,8 @@
 //! with the previous row, the remaining text, and the sequence number of its addition.
 //!
 //! ```text
-//! "cmd/obu-17/x" → (12, "", 5) (9, "8/x", 9) (8, "20/x", 6)            cmd/obu-17/x,cmd/obu-18/x, cmd/obu-20/x
+//! "cmd/obu-17/x" → (12, "", 5) (9, "8/x", 9) (8, "20/x", 6)
+//! decodes to cmd/obu-17/x, cmd/obu-18/x, cmd/obu-20/x
 //! ```
 
 use std::collections::BTreeMap;
