@@ -1,4 +1,4 @@
-//! What an administrator may ask a shard, and is told.
+//! Queries from the admin API, and the shard's replies.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! What goes into a [`Shard`](crate::shard::Shard) and what comes out of it.
+//! The inputs, outputs and configuration of a [`Shard`](crate::shard::Shard).
 
 use std::net::SocketAddr;
 use std::sync::Arc;

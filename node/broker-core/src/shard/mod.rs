@@ -1,55 +1,56 @@
-//! A shard: a share of the node's sessions and their connections, without I/O.
+//! A shard: one share of the node's sessions and their connections, without I/O.
 //!
-//! A client belongs to one shard of a node, by hash; within a shard nothing is locked. The driver
-//! owns sockets, clocks and threads, and turns in this order:
+//! A client belongs to one shard of a node, chosen by hash. Nothing is locked within a shard.
 //!
-//! 1. inputs: `handle_open`, `handle_bytes`, `handle_closed`, `handle_writable`, `handle_mail`,
-//!    `handle_commit`, `handle_heard`, `handle_timeout`, and `handle_stream_…` for further [`streams`];
-//! 2. [`Shard::handle_more`] if it [has more](Shard::has_more), and [`Shard::end_turn`], which closes the turn's batch;
+//! # Call order
+//!
+//! The driver (`node/src/shard`) owns the sockets, clocks and threads. One pass of its loop is a
+//! *turn*, in which it calls:
+//!
+//! 1. the inputs: `handle_open`, `handle_bytes`, `handle_closed`, `handle_writable`, `handle_mail`,
+//!    `handle_commit`, `handle_heard`, `handle_timeout`, and `handle_stream_…` for data
+//!    [`streams`];
+//! 2. [`Shard::handle_more`] if [`Shard::has_more`], then [`Shard::end_turn`], which closes the
+//!    turn's storage batch;
 //! 3. [`Shard::poll_output`] until it is empty;
-//! 4. [`Shard::poll_dirty`] until it is empty: write these connections' outputs; a driver whose
-//!    connections have streams, [`Shard::poll_dirty_stream`] too.
+//! 4. [`Shard::poll_dirty`] until it is empty, writing the output of each connection it names. A
+//!    driver whose connections have streams also calls [`Shard::poll_dirty_stream`].
 //!
-//! What must not be said before something is durable (acknowledgements, CONNACK, PUBREL, answers to
-//! other nodes) is an [`Effect`](turn::Effect) of the batch, and happens in
-//! [`Shard::handle_commit`].
+//! Anything that must wait for a durable write (an acknowledgement, CONNACK, PUBREL, a reply to
+//! another node) is an [`Effect`](turn::Effect) of the batch, and runs in [`Shard::handle_commit`].
 //!
-//! | file | holds |
+//! # Subsystems
+//!
+//! | folder | responsibility |
 //! |---|---|
-//! | [`api`] | inputs, outputs, configuration |
-//! | `turn` | the batch under way, its effects, and what waits for a commit |
-//! | `connection` | a connection, and its events |
-//! | `authenticate` | who the client is |
-//! | `intake` | how many of its packets are taken at once |
-//! | `dirty` | outputs that have grown, and which of them should go first |
-//! | `connect`, `takeover` | CONNECT: new, resumed, taken over, or sought at other nodes |
-//! | `seek` | asking a session's homes who owns it |
-//! | `admit` | whether a PUBLISH is within what was granted |
-//! | `publish` | PUBLISH and its acknowledgements, inward |
-//! | `pass`, `passing` | what nobody keeps, inward and outward at once |
-//! | `deliver`, `at_once`, `outgoing`, `owed` | messages owed, outward |
-//! | `away`, `pace`, `marks` | what only the store has of them, how much of it is sent in a turn, and packet ids |
-//! | `hold` | publishers that wait for a subscriber's queue |
-//! | `full`, `aged` | what is done when a queue is full, and with what waited too long |
-//! | `replay` | how much is replayed to new subscriptions |
-//! | `redeliver` | what a member of a shared subscription leaves to the others |
-//! | `subscribe`, `subscriptions`, `asked` | SUBSCRIBE, UNSUBSCRIBE; filters and topics with prefixes |
-//! | `auto_subscribe`, `delayed`, `own` | what goes beyond the standard |
-//! | [`streams`] | further streams of a connection: MQTT over QUIC |
-//! | `open`, `listener` | sessions by client; what connections of a listener share |
-//! | `rows`, `park`, `known`, `slot`, `load`, `ahead`, `attend`, `recount` | sessions out of memory, what is left, back, long queues, what is due meanwhile, and what earlier lives owed |
-//! | [`restore`] | what is read before a node serves |
-//! | `lifecycle` | the end of connections and sessions, Wills, timers |
-//! | `last_words` | Wills that outlive the node of their client |
-//! | `replica` | what a session's homes are told, and when |
-//! | [`copying`], `gathered`, `rescue` | second copies: of this node's sessions, of other nodes' sessions that are asked for, and asking |
-//! | `claimant`, `giver`, `received`, `rivals`, `moving` | the two sides of a handover, nodes that claim one session at once, and what a session keeps of it |
-//! | `pulls`, `walks` | many sessions that wait for one node: how much it is asked, and how they hear of it |
-//! | `straight` | the order of what comes to a new owner by two ways |
-//! | `offer`, `drain`, `steer` | sessions that move before their clients, a node that is emptied, vehicles that leave |
-//! | [`terms`] | what clients are granted |
-//! | `words` | reasons in words |
-//! | `view` | answers to the administrator |
+//! | `turn` | the storage batch and its effects, timers, work budgets |
+//! | `connection` | per-connection state and output, QUIC streams |
+//! | `session` | a session from CONNECT to its end |
+//! | `access` | authentication, capabilities, topic resolution |
+//! | `publish` | inbound messages |
+//! | `subscribe` | SUBSCRIBE, UNSUBSCRIBE, retained messages for new subscriptions |
+//! | `delivery` | outbound messages and their acknowledgements |
+//! | `queue` | queue limits, backpressure, paging |
+//! | `offline` | sessions that are only in the store |
+//! | `registry` | which node owns a session |
+//! | `handover` | moving a session between nodes |
+//! | `replication` | surviving the loss of a node |
+//!
+//! Beside them, [`api`] defines the inputs, outputs and configuration, `dispatch` routes each input
+//! to its subsystem, and `admin` answers the admin API.
+//!
+//! # Rules
+//!
+//! - Any subsystem may use the fields `config`, `shared`, `turn`, `timers`, `conns`, `sessions`,
+//!   `tally`, `spare` and `planner`. Reach any other field through its owner's methods. Some code
+//!   still uses such fields directly: do not add to it.
+//! - `pub(super)` means "this folder". `pub(in crate::shard)` marks an entry point for other
+//!   subsystems: keep these few.
+//! - Calls between subsystems are direct and may be cyclic. There is no bus, `dyn` or lock. Work
+//!   that must wait for the disk is an `Effect`.
+//! - Write new code as a *component*: a struct that owns its state, takes what else it needs as
+//!   arguments and can be tested without a `Shard`. `queue::cleanup::Cleanup` is an example. The
+//!   hot path stays in `impl Shard`.
 
 mod access;
 mod admin;
@@ -132,105 +133,147 @@ use crate::spread::Numbers;
 
 /// A share of the node's sessions.
 pub struct Shard {
+    // Owned by the root.
+    /// This shard's settings.
     config: ShardConfig,
+    /// State shared by all threads: router, retained messages, ledger, counters.
     shared: Arc<NodeShared>,
-    planner: Planner,
-    frames: Frames,
-    authors: Authors,
-    spare: Spare,
-    tally: Tally,
-    conns: Numbers<Conn>,
-    positions: Positions,
-    steering: Steering,
-    sessions: Numbers<Session>,
-    /// The session this node owns for a client, if any.
-    open: Open,
-    listeners: Listeners,
-    /// Logs on their way out, by client and the claim they were written under.
-    sealed: SealedLogs,
-    /// Those that wait until their owner is flushed up to a head, among some that did.
-    flushing: BTreeSet<(NodeKey, RouteHead, SessionNo)>,
-    /// Where clients went whose logs have gone too.
-    pointers: Pointers,
-    /// Whose sessions ended a short time ago.
-    ended: Ended,
-    /// Sessions that may not be stored as they are.
-    rewrite: Rewrite,
-    /// Sessions with older logs to pull.
-    importing: BTreeSet<SessionNo>,
-    /// What is pulled for them.
-    pull_window: PullWindow,
-    /// How far they have heard of nodes that came and went.
-    walks: Walks,
-    /// Clients whose earlier messages are on their way from other nodes.
-    trails: Trails,
-    /// Sessions that leave memory, and those that are not in it.
-    parking: Parking,
-    /// How far it looked after those.
-    scan: Scan,
-    wall_clock: WallClock,
-    /// How far it counted what earlier lives owed.
-    ledger_scan: LedgerScan,
-    /// Queues that are read before their clients are served.
-    ahead: ReadAhead,
-    /// Pages that are read for those who are behind.
-    reads: Reads,
-    /// Queues of sessions that ended.
-    cleanup: Cleanup,
-    /// Debts that wait for their turn.
-    wide: Wide,
-    /// What is owed to routes that came late.
-    making_up: MakingUp,
+
+    // Owned by `turn`.
+    /// The open batch, its effects, and the outputs for the driver.
     turn: Turn,
+    /// All timers, ordered by deadline.
     timers: Timers,
-    /// Connections that wait for the hub to find an owner.
-    lookups: BTreeMap<u64, Lookup>,
-    /// Those of clients that are not served before the answer: one a client.
-    seeking: FxHashMap<ClientKey, u64>,
-    takeovers: session::takeover::Takeovers,
-    /// Clean starts that wait for theirs.
-    starts: FxHashMap<ClientKey, registry::clean_start::Start>,
-    /// Sessions that other nodes were asked to claim.
-    offers: Offers,
-    /// Whether the shard is being emptied.
-    drain: Drain,
-    /// Sessions that wait for the hub to say how far their routes are.
-    settling: BTreeMap<u64, SessionNo>,
-    /// Wills that other nodes were told to keep, by name.
-    wills_told: FxHashMap<SessionNo, MessageId>,
-    /// Messages that are published later.
-    delayed: Delayed,
-    /// Who does not keep up, and who waits.
-    holds: Holds,
-    /// Who may be owed what is too old.
-    expiry: Expiry,
-    /// Sessions with a row that was not there when it was looked for: no more than are in memory, and
-    /// each for as long as it is.
-    late: BTreeMap<SessionNo, Late>,
-    /// How far a new buddy of this node was told of the shard's sessions.
-    filling: Option<Filling>,
-    /// What this shard has gathered, or is gathering, of sessions of nodes that are dead.
-    gathering: Gathering,
-    /// What waits for them, by topic.
-    waiting: replication::forward_index::Waiting,
-    /// Handovers, for the operator.
-    journal: Journal,
-    /// Who is behind.
+    /// Lagging sessions, served round-robin.
     pace: Pace,
-    /// New subscriptions that are still to be sent retained messages.
+    /// This turn's counts, not yet added to the shared counters.
+    tally: Tally,
+    /// The next number that the shard hands out.
+    next_number: u64,
+    /// Whether the node is shutting down.
+    shutting_down: bool,
+
+    // Owned by `connection`.
+    /// The open connections.
+    conns: Numbers<Conn>,
+    /// Settings shared by the connections of each listener.
+    listeners: Listeners,
+    /// Output buffers that no connection is using.
+    spare: Spare,
+    /// The last position that each connected client reported.
+    positions: Positions,
+    /// Sessions whose clients may still resend their in-flight messages.
+    repeats: Repeats,
+
+    // Owned by `session`.
+    /// The sessions in memory, open or sealed.
+    sessions: Numbers<Session>,
+    /// The session that this node owns for each client.
+    open: Open,
+    /// Takeovers that wait for the final read of the old connection.
+    takeovers: session::takeover::Takeovers,
+    /// Makes assigned ClientIds unpredictable.
+    seed: u64,
+
+    // Owned by `publish`.
+    /// Finds a message's recipients and writes its rows.
+    planner: Planner,
+    /// The current PUBLISH, encoded once for many subscribers.
+    frames: Frames,
+    /// Cached publisher names, for No Local.
+    authors: Authors,
+    /// Deliveries of a wide fan-out that are handed out in chunks.
+    wide: Wide,
+    /// Delayed messages that are not yet due.
+    delayed: Delayed,
+    /// The rate limit of client events.
+    events: EventBudget,
+    /// Backfill for routes that arrived late.
+    making_up: MakingUp,
+
+    // Owned by `subscribe`.
+    /// New subscriptions with retained messages still to send.
     replays: Replays,
     /// Long SUBSCRIBE and UNSUBSCRIBE packets that are being applied.
     filters: ManyFilters,
-    /// Who should send again what it has in flight.
-    repeats: Repeats,
-    /// Events of clients in this second.
-    events: EventBudget,
-    next_number: u64,
-    /// Nodes a link leads to.
-    peers: BTreeSet<NodeKey>,
+
+    // Owned by `queue`.
+    /// Backpressure: slow subscribers and the publishers paused for them.
+    holds: Holds,
+    /// Offline sessions whose queues may hold expired messages.
+    expiry: Expiry,
+    /// Sessions with a queue row that was missing when read. An entry lasts only while its session
+    /// is in memory.
+    late: BTreeMap<SessionNo, Late>,
+    /// Queue pages being prefetched for lagging sessions.
+    reads: Reads,
+    /// Queues of ended sessions that are being deleted.
+    cleanup: Cleanup,
+
+    // Owned by `offline`.
+    /// Sessions that are evicted or waiting for eviction.
+    parking: Parking,
+    /// Progress of the background scans over evicted sessions.
+    scan: Scan,
+    /// Forward leaps of the wall clock.
+    wall_clock: WallClock,
+    /// Progress of rebuilding the ledger after a restart.
+    ledger_scan: LedgerScan,
+    /// Long queues being preloaded before their clients are served.
+    ahead: ReadAhead,
+    /// Sessions to write again after a failed batch.
+    rewrite: Rewrite,
+
+    // Owned by `registry`.
+    /// Connections that wait for the hub to find a session's owner.
+    lookups: BTreeMap<u64, Lookup>,
+    /// The lookup that each unserved client waits for, at most one per client.
+    seeking: FxHashMap<ClientKey, u64>,
+    /// Clean starts that wait for the registry replicas to reply.
+    starts: FxHashMap<ClientKey, registry::clean_start::Start>,
+    /// The new owners of sessions that were handed over completely.
+    pointers: Pointers,
+    /// Sessions that ended recently.
+    ended: Ended,
+    /// The nodes that are unreachable.
     apart: registry::partition::Apart,
-    shutting_down: bool,
-    seed: u64,
+
+    // Owned by `handover`.
+    /// Sealed log segments being handed over, by client and ownership epoch.
+    sealed: SealedLogs,
+    /// Sealed segments that wait for a flush up to their new owner's route head. May include some
+    /// that no longer wait.
+    flushing: BTreeSet<(NodeKey, RouteHead, SessionNo)>,
+    /// Sessions with older log segments to pull.
+    importing: BTreeSet<SessionNo>,
+    /// Sessions that wait for the hub to report their route head, by request token.
+    settling: BTreeMap<u64, SessionNo>,
+    /// Outstanding and waiting requests for log segments.
+    pull_window: PullWindow,
+    /// Progress of applying link and membership changes to moving sessions.
+    walks: Walks,
+    /// Publish barriers: clients whose earlier messages are still on other nodes.
+    trails: Trails,
+    /// The nodes to which this node has a link.
+    peers: BTreeSet<NodeKey>,
+    /// Sessions that other nodes were asked to claim.
+    offers: Offers,
+    /// Progress of draining this shard.
+    drain: Drain,
+    /// Clients that asked to be redirected to the nearest node.
+    steering: Steering,
+    /// Running and recent handovers, for the operator.
+    journal: Journal,
+
+    // Owned by `replication`.
+    /// Progress of sending this shard's sessions to a new backup node.
+    filling: Option<Filling>,
+    /// Data of dead nodes' sessions, gathered for their new owners.
+    gathering: Gathering,
+    /// Messages in forward logs for silent nodes, by topic.
+    waiting: replication::forward_index::Waiting,
+    /// The message id of each Will that other nodes were asked to keep.
+    wills_told: FxHashMap<SessionNo, MessageId>,
 }
 
 impl Shard {

@@ -1,17 +1,17 @@
-//! Who a client is, before it is served (MQTT 5.0, 3.1.4 and 4.12).
+//! Authenticates a client before it is served (MQTT 5.0, 3.1.4 and 4.12).
 //!
 //! ```text
-//!           certificate, or nobody and that is allowed
-//!  CONNECT ───────────────────────────────────────────────────────────▶ placed
-//!     │ User Name ──▶ password on its way to a thread ──▶ right ──────▶
+//!           certificate, or anonymous where that is allowed
+//!  CONNECT ───────────────────────────────────────────────────────────▶ accepted
+//!     │ User Name ──▶ password checked on a thread ─────▶ right ──────▶
 //!     │                                                   wrong ──▶ refused, 0x86
-//!     │ SCRAM-SHA-256 ──▶ AUTH 0x18 ──▶ AUTH of the client ──▶ proof ─▶
+//!     │ SCRAM-SHA-256 ──▶ AUTH 0x18 ──▶ the client's AUTH ───▶ proof ─▶
 //!     ▼                                                   none ───▶ refused, 0x87
 //!  refused: 0x8C another method · 0x86, 0x87 no credentials
 //! ```
 //!
-//! A served client may prove itself again at any time; its other packets go on meanwhile. The
-//! principal stays: it is named in CONNECT, and decides shard and session.
+//! A connected client may re-authenticate at any time, and the shard handles its other packets
+//! meanwhile. The principal cannot change: CONNECT names it, and it selects the shard and session.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a node grants its clients beyond what every MQTT server must (MQTT 5.0, 3.2.2.3).
+//! The limits and optional features that a node grants its clients (MQTT 5.0, 3.2.2.3).
 
 use std::sync::Arc;
 use std::time::Duration;

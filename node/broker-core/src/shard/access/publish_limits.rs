@@ -1,4 +1,4 @@
-//! Whether a PUBLISH is within what its client was granted (MQTT 5.0, 3.2.2.3, 4.13).
+//! Checks a PUBLISH against its client's capabilities (MQTT 5.0, 3.2.2.3, 4.13).
 
 use std::sync::Arc;
 

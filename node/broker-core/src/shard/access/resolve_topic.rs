@@ -1,4 +1,4 @@
-//! From what a client names to what it gets: filters and topics with prefixes, and rewritten ones.
+//! Resolves the topics and filters that a client names: parses prefixes and applies rewrites.
 
 use std::borrow::Cow;
 

@@ -1,5 +1,5 @@
-//! Memory for output, lent to connections that have something to write: most have nothing, and own
-//! no buffer then.
+//! A pool of output buffers. A connection borrows one only while it has something to write, so idle
+//! connections hold none.
 
 use bytes::BytesMut;
 

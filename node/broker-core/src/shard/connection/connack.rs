@@ -1,8 +1,8 @@
-//! CONNACK to a client that takes small packets only.
+//! Fits CONNACK into a client's small Maximum Packet Size.
 //!
-//! A packet that is larger than the client's Maximum Packet Size must not be sent [MQTT-3.1.2-24],
-//! and no other may be sent before CONNACK [MQTT-3.2.0-1]. So what a client can do without is left
-//! out, and one that cannot be told even the rest is refused.
+//! The server must not send a packet above that size [MQTT-3.1.2-24], nor any other packet before
+//! CONNACK [MQTT-3.2.0-1]. The shard omits what the client can do without, and refuses the client
+//! if the rest still does not fit.
 
 use verge_model::Now;
 use verge_mqtt_proto::{Connack, ReasonCode};

@@ -1,4 +1,4 @@
-//! What the connections of one listener have in common, kept once for all of them.
+//! Settings that all connections of a listener share, stored once.
 
 use std::sync::Arc;
 

@@ -1,4 +1,18 @@
-//! A connection of the shard: its protocol machine, its output, and who speaks through it.
+//! Per-connection state: the protocol machine, the output buffer and the client's identity.
+//!
+//! Owns the `Shard` fields `conns`, `listeners`, `spare`, `positions` and `repeats`. The driver
+//! calls it for output and stream I/O. `dispatch` and every other subsystem except `replication`
+//! call it, mostly to acknowledge a packet, mark output or disconnect a client.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `buffer_pool` | output buffers, lent to connections while they write |
+//! | `connack` | fits CONNACK into a small Maximum Packet Size |
+//! | `listener` | settings shared by the connections of a listener |
+//! | `positions` | the last position that each client reported |
+//! | `reason_strings` | human-readable texts for reason codes |
+//! | `streams/` | data streams of MQTT over QUIC |
+//! | `vectored_output` | large payloads shared between outputs |
 
 pub(super) mod buffer_pool;
 mod connack;

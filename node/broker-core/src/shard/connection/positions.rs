@@ -1,4 +1,4 @@
-//! Where clients last said they are.
+//! The last position that each client reported.
 
 use rustc_hash::FxHashMap;
 use verge_model::Point;

@@ -1,8 +1,8 @@
-//! What clients are told in words: reason strings, for the person who looks at a log.
+//! Reason strings: explanations for the person who reads a client's log.
 //!
-//! They are for reading only; a client acts on reason codes. Those of CONNACK and DISCONNECT are
-//! always given; those of other packets only to a client that wants problem information
-//! [MQTT-3.1.2-29]. All are left out where the packet would be larger than the client accepts.
+//! Clients act on reason codes, not on these texts. CONNACK and DISCONNECT always carry one. Other
+//! packets do so only if the client requests problem information [MQTT-3.1.2-29]. A string is
+//! omitted if it would make the packet larger than the client accepts.
 
 use verge_mqtt_proto::{ReasonCode, TopicFilter};
 

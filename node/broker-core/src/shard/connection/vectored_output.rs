@@ -1,5 +1,5 @@
-//! Output in pieces: a large payload is not copied for each subscriber, but written from where it is by a
-//! vectored write, between the connection's own bytes.
+//! Vectored output: subscribers share one copy of a large payload, which a vectored write places
+//! between each connection's own bytes.
 //!
 //! ```text
 //! own bytes:  PUBACK │ head of PUBLISH │         │ head of PUBLISH │         │ PINGRESP

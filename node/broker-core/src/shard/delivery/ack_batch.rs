@@ -1,7 +1,9 @@
-//! Acknowledgements of what [nobody keeps](crate::shard::publish::fast_acked), a run of them at a time.
+//! Handles consecutive acknowledgements of [transient messages](crate::shard::publish::fast_acked)
+//! as one run.
 //!
-//! Three of four packets at QoS 2 are acknowledgements of four bytes, and clients that are busy send them back to
-//! back. For a run, connection and session are looked up once, and what waits for room is sent once.
+//! At QoS 2, three packets in four are four-byte acknowledgements, and busy clients send them back
+//! to back. For each run the shard looks up the connection and session once, and sends the messages
+//! that waited for room once.
 
 use verge_model::Now;
 use verge_mqtt_proto::{AckKind, BareAck};

@@ -1,4 +1,4 @@
-//! Messages as they are written to a client, and those that must not be.
+//! Encodes messages for a client, and identifies those that must not be sent to it.
 
 use bytes::Bytes;
 use verge_model::{Class, Mutation, Now};

@@ -1,5 +1,5 @@
-//! A message for a session that waits for nothing: it is given its packet id and sent without a
-//! place in the queue. And the other end: one that was acknowledged, with nothing behind it.
+//! Shortcuts for a session without a backlog: assigns a packet id and sends a message without
+//! queueing it, and completes an acknowledged message that has nothing behind it.
 
 use verge_model::Now;
 use verge_mqtt_proto::session::Entry;

@@ -1,4 +1,18 @@
-//! Messages owed to sessions of this shard, outward (MQTT 5.0, 4.3, 4.4, 4.9).
+//! Outbound messages: sends pending deliveries to this shard's sessions and handles their
+//! acknowledgements (MQTT 5.0, 4.3, 4.4, 4.9).
+//!
+//! Owns no `Shard` fields: queues belong to their sessions. Called by `publish` with new
+//! deliveries, `subscribe` with retained messages, `turn` to send backlogs, and `dispatch` with
+//! acknowledgements and commits. `connection`, `session`, `queue` and `handover` call it to
+//! complete or reassign deliveries and to store packet ids.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `ack_batch` | handles a run of acknowledgements at once |
+//! | `encode` | encodes a message for a client |
+//! | `immediate` | bypasses the queue of a session without a backlog |
+//! | `persist_ids` | stores QoS 1 packet ids when acknowledgements are late |
+//! | `shared_group` | reassigns messages within a shared subscription |
 
 mod ack_batch;
 pub(super) mod encode;

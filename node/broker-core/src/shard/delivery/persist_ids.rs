@@ -1,13 +1,14 @@
-//! The packet ids of QoS 1 messages in the store.
+//! Stores the packet ids of in-flight QoS 1 messages.
 //!
-//! A client that was sent a message at QoS 1, and comes back, is sent it again under the same packet
-//! id and as a DUP [MQTT-4.4.0-1, MQTT-3.3.1-1]; after a restart the row of the packet id says so. Most
-//! messages are acknowledged some milliseconds after they were sent. Their row would be written and
-//! deleted for nothing, which costs more than all else about them; so it is written when the acknowledgement
-//! is late, or the connection lost. Should the node end before, without a word, a message comes again as if for
-//! the first time: at QoS 1 it may come twice.
+//! A client that reconnects gets an unacknowledged QoS 1 message again, with the same packet id and
+//! DUP set [MQTT-4.4.0-1, MQTT-3.3.1-1]. After a restart, that needs the packet id's row. Most
+//! messages are acknowledged within milliseconds, and writing and deleting the row would cost more
+//! than all their other handling. The shard therefore writes it only when the acknowledgement is
+//! late or the connection is lost. If the node crashes before that, it resends the message as a new
+//! one, which QoS 1 allows.
 //!
-//! At QoS 2 the row comes before the message (`deliver`).
+//! At QoS 2 the row is stored before the message is sent (see
+//! [`delivery`](crate::shard::delivery)).
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,15 +1,15 @@
-//! What a member of a shared subscription leaves to the others (MQTT 5.0, 4.8.2).
+//! Reassigns a member's messages to the rest of its shared subscription (MQTT 5.0, 4.8.2).
 //!
 //! | the member | what goes to another | if there is no other |
 //! |---|---|---|
-//! | unsubscribes | what was not sent | it stays with the member |
-//! | has unsubscribed after a move | what still comes to its older logs | it stays with the member |
-//! | ends its session | what was not sent, and QoS 1 not acknowledged | it is gone with the session |
-//! | loses its connection, if so configured | the same, if another is connected | it waits for the member |
+//! | unsubscribes | unsent messages | they stay with the member |
+//! | has unsubscribed after a move | what still reaches its older log segments | the same |
+//! | ends its session | unsent messages, unacknowledged QoS 1 | they end with the session |
+//! | loses its connection, if configured | the same, if another is connected | they wait for it |
 //!
-//! A QoS 2 message that was sent goes to nobody else [MQTT-4.8.2-4, MQTT-4.8.2-5], nor does one that
-//! a member refused [MQTT-4.8.2-6]. The rows of the old debt go and those of the new one come in one
-//! batch.
+//! A QoS 2 message that was sent is never reassigned [MQTT-4.8.2-4, MQTT-4.8.2-5], nor is one that
+//! a member refused [MQTT-4.8.2-6]. One batch deletes the rows of the old delivery and writes those
+//! of the new one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

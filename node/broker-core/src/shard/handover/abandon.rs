@@ -1,10 +1,10 @@
-//! Logs of nodes that will not come back.
+//! Gives up log segments on nodes that will not return.
 //!
-//! A session whose older log is at such a node goes on without it: what only that log held is lost to
-//! it, and the log is counted, since nobody knows how much that was. Where sessions have second copies,
-//! others are asked for that first ([`rescue`](crate::shard::replication::recovery_request)). Should the node come back with its
-//! disk, it reminds the session's owner of its log as it would of any ([`giver`](crate::shard::handover::source)), and what
-//! it holds comes late.
+//! The session continues without the segment and loses what only that segment held. The shard
+//! counts segments, because the number of lost messages is unknown. With session replicas, it first
+//! [asks other nodes](crate::shard::replication::recovery_request) for the data. If the node does
+//! return with its disk, it reminds the owner of the segment as any
+//! [source](crate::shard::handover::source) does, and the messages arrive late.
 
 use verge_model::{Claim, NodeKey, Now};
 

@@ -1,7 +1,9 @@
-//! A session that comes from another region may overtake copies of messages that it has had there (ADR 0053).
+//! Prevents duplicates when a session from another region overtakes copies of messages that it
+//! already received there (`docs/design/sessions.md#between-regions`).
 //!
-//! So what other regions accepted before it came is left to its older logs ([`arrivals`](crate::arrivals)), until
-//! all regions are swept. Only then may those logs close: a clock that is behind costs a detour, and no message.
+//! Messages that other regions accepted before the session arrived are left to its older log
+//! segments ([`arrivals`](crate::arrivals)) until all regions are swept. Only then may those
+//! segments close, so a slow clock causes a detour but loses no message.
 
 use verge_mesh_proto::RouteHead;
 use verge_model::{Mutation, Now};

@@ -1,10 +1,11 @@
-//! A node that is emptied: its clients and sessions go to other nodes, little by little.
+//! Drains a node: gradually moves its clients and sessions to other nodes.
 //!
-//! Connected clients come first, spread evenly over a time, so that nobody is stormed; then the
-//! sessions of clients that are away, as fast as other nodes take them. A session is offered before its
-//! client is told ([`offer`](crate::shard::handover::offer)); a client whose session ends with its connection is told at
-//! once. Who connects meanwhile is sent to another node. What nobody takes stays where it is: served
-//! while this node runs, on disk when it does not, and fetched by whom its client comes to.
+//! Connected clients go first, spread evenly over a period to avoid a connection storm. Offline
+//! sessions follow as fast as other nodes accept them. The shard
+//! [offers](crate::shard::handover::offer) a session before it redirects the client, but redirects
+//! at once if the session ends with its connection. It also redirects clients that connect
+//! meanwhile. A session that no node accepts stays here: it is served while this node runs, remains
+//! on disk otherwise, and is pulled by the node that its client next connects to.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! Handovers that run, and the last ones that ended: for the operator.
+//! Running and recently finished handovers, for the operator.
 //!
-//! Nothing here decides anything. What a shard's two sides of a handover do is noted as it happens;
-//! that a session or its log ended meanwhile is found out when somebody looks, and by and by as others begin.
+//! This module only records and decides nothing. Source and target note each step as it happens.
+//! That a session or its log segment has ended is detected lazily: on a query, and gradually as
+//! other handovers begin.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;

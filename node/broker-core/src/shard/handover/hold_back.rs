@@ -1,4 +1,4 @@
-//! Newer messages that wait for older logs of their session, and for how long
+//! Delays a session's new messages, for a limited time, until its older log segments arrive
 //! ([`Session::hold`](crate::shard::session::Session::hold)).
 
 use verge_model::Now;

@@ -1,4 +1,4 @@
-//! Entries of an older log, as they come to the new owner.
+//! Merges the entries of an older log segment into the session at the target.
 
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;

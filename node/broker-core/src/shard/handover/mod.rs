@@ -1,3 +1,36 @@
+//! Moves a session from its old owner, the *source*, to its new owner, the *target*.
+//!
+//! A session's data under one ownership epoch is a *log segment*. The target claims a greater
+//! epoch, the source seals its segment, and the target pulls it. `docs/design/sessions.md` has the
+//! design.
+//!
+//! Owns the `Shard` fields `sealed`, `flushing`, `importing`, `settling`, `pull_window`, `walks`,
+//! `trails`, `peers`, `offers`, `drain`, `steering` and `journal`. Called by `dispatch` with other
+//! nodes' frames, timers and commits; by `session`, `registry`, `offline` and `replication` to
+//! start or answer a claim; by `publish`, `delivery` and `connection` to keep message order; by
+//! `admin` for its views; and by `Shard::end_turn` to steer clients.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `target` | the new owner: claim, request, import |
+//! | `source` | the old owner: seal, send, delete |
+//! | `state` | a session's state while it moves |
+//! | `sealed` | the index of sealed segments |
+//! | `requests` | sends segment requests within the pull window |
+//! | `pull_window` | limits concurrent requests to one node |
+//! | `merge` | merges pulled entries into the session |
+//! | `qos2_ids` | transfers unreleased inbound QoS 2 packet ids |
+//! | `reorder` | orders messages that arrive by several paths |
+//! | `hold_back` | delays new messages until older segments arrive |
+//! | `publish_barrier` | delays a moved client's publications behind its earlier ones |
+//! | `cross_region` | prevents duplicates after a move between regions |
+//! | `peer_events` | applies link and membership changes to moving sessions |
+//! | `abandon` | gives up segments on decommissioned nodes |
+//! | `offer` | moves a session ahead of its client |
+//! | `drain` | moves all clients and sessions off this node |
+//! | `steer` | redirects vehicles to the nearest node |
+//! | `history` | running and recent handovers, for the operator |
+
 mod abandon;
 mod cross_region;
 pub(super) mod drain;

@@ -1,19 +1,18 @@
-//! Sessions that are offered to another node before their clients are sent there.
+//! Offers a session to another node before redirecting its client there.
 //!
 //! ```text
-//!  has the session                              takes it before its client comes
-//!     │ ── Offer ──────────────────────────────▶ │  asks its homes, claims it, and stores that: as if
-//!     │                                          │  the client had come and was gone again
+//!  source                                       target, before the client arrives
+//!     │ ── Offer ──────────────────────────────▶ │  asks the registry, claims, stores the claim:
+//!     │                                          │  as if the client had connected and left
 //!     │ ◀───────────────────────────── Takeover ─┤
-//!     │  seals; tells the client where to go     │
-//!     │ ── Sealed, Entries … ──────────────────▶ │  has it, parked: the client is served at once
+//!     │  seals; redirects the client             │
+//!     │ ── Sealed, Entries … ──────────────────▶ │  holds it offline; serves the client at once
 //! ```
 //!
-//! From the claim on this is a handover like any other, of a client that changed its mind. So whatever
-//! the client does instead of going there (it stays away, comes back, goes to a third node) is what
-//! clients do anyway, and the session is served by whom it comes to. Until the claim comes the client
-//! is served here as if nothing had been said, and no offer is ever taken back: a node that claims is
-//! answered, however late.
+//! From the claim on, this is an ordinary handover. The client may stay away, return or go to a
+//! third node, as any client may, and the node it connects to serves the session. Until the claim
+//! arrives, the source serves the client as usual. An offer is never withdrawn: the source answers
+//! a claim however late it comes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! What a link that comes up, or a node that is forgotten, means for each session that moves.
+//! Applies a new link or a decommissioned node to each session that is moving.
 //!
-//! A hundred thousand of them may wait for one node, and each takes some microseconds. So they are walked a piece
-//! at a time, with other clients in between; the first piece at once.
+//! A hundred thousand sessions may wait for one node, and each takes a few microseconds. The shard
+//! processes them in chunks, the first immediately, and serves other clients in between.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;

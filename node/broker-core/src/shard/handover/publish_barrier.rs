@@ -1,13 +1,13 @@
-//! What a client publishes at its new node waits for its *trail*: what it published at the nodes it has left,
-//! and these have yet to forward (`hub/trail.rs`). So it does not overtake itself [MQTT-4.6.0-6].
+//! Delays a moved client's publications until its previous nodes have forwarded its earlier ones
+//! (its *trail*, see `hub/trail.rs`). This keeps the publisher's order [MQTT-4.6.0-6].
 //!
-//! | while a trail is open | |
+//! | while the barrier is up | result |
 //! |---|---|
-//! | PUBLISH above QoS 0 | is set aside, neither accepted nor acknowledged |
-//! | PUBLISH at QoS 0, of class `safety`, or for this node only; other packets | go on |
-//! | DISCONNECT, or more than is set aside | the client is not read from |
-//! | the connection is lost | what was set aside is forgotten: the client sends it again |
-//! | `handover.hold` has passed | all goes on, and that is counted |
+//! | PUBLISH above QoS 0 | set aside, neither accepted nor acknowledged |
+//! | PUBLISH at QoS 0, of class `safety` or for this node only; other packets | handled as usual |
+//! | DISCONNECT, or more than can be set aside | the shard stops reading the client |
+//! | the connection is lost | what was set aside is discarded; the client resends it |
+//! | `handover.hold` has passed | everything proceeds, and the timeout is counted |
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
-//! How much one node is asked about older logs at once.
+//! Limits how many requests for log segments are outstanding at one node.
 //!
-//! When a node goes down, comes back, or a road is closed, thousands of sessions want their logs in the same
-//! second. All answers together would fill the link: it would end, and everything that waits on it would begin
-//! again. So a few are asked for, and with each that comes, the next. A header that a client waits for is never
-//! held back.
+//! When a node fails or returns, or a road closes, thousands of sessions need their segments in the
+//! same second. All replies at once would overflow the link, close it and restart everything that
+//! waits on it. The target therefore requests a few, and one more with each reply. It never delays
+//! the request for a header that a client is waiting for.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,8 +1,9 @@
-//! Packet ids of QoS 2 messages that a client sent and has not released, on their way from owner to owner.
+//! Transfers the packet ids of a client's unreleased QoS 2 publications between owners.
 //!
-//! Whoever serves a client must have them from the node that served it last: with one too few a message is
-//! taken twice, with one too many the next under that id is swallowed [MQTT-4.3.3-10]. That need not be the
-//! last owner, whom the client may have left before CONNACK. Such an owner says so, and the one before decides.
+//! The target needs the ids from the node that served the client last. With one missing it accepts
+//! a message twice, and with one too many it drops the next message under that id [MQTT-4.3.3-10].
+//! That node need not be the last owner, which the client may have left before CONNACK. Such an
+//! owner reports this, and the ids of the owner before it apply.
 
 use verge_mesh_proto::handover::SealedHeader;
 use verge_model::{Claim, Mutation, Now};

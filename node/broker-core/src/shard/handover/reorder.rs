@@ -1,27 +1,30 @@
-//! What comes straight to a session's new owner, beside what comes by way of the old one.
+//! Orders messages that reach the target directly against those that come through the source.
 //!
 //! ```text
-//!              ┌── 4 ── 5 ── 6 ──▶ old owner ── its log ──┐
+//!              ┌── 4 ── 5 ── 6 ──▶ source ── its segment ─┐
 //!  accepts ────┤                                          ▼
-//!              └───────── 5 ── 6 ──────────────────▶ new owner
+//!              └───────── 5 ── 6 ─────────────────────▶ target
 //! ```
 //!
-//! Until a node knows the new owner's routes it sends to the old owner only (4), then to both (5, 6).
-//! So whatever went to the old owner alone was accepted before the first message that comes straight.
-//! That one is *ahead*: it waits until the old owner's log has come as far; and what of the log is older
-//! goes before it, however late it comes. Both ways keep the order of a *line*, which is what one publisher
-//! sent in one class at one node, so the first message of a line decides for all that follow.
+//! Until a node knows the target's routes it sends only to the source (4), and then to both (5, 6).
+//! Anything sent only to the source was therefore accepted before the first direct message. That
+//! message is *ahead*: it waits until the source's log segment has caught up with it, and older
+//! messages of the segment go before it however late they arrive. Both paths keep the order of a
+//! *line* (one publisher's messages of one class at one node), so the first message of a line
+//! decides for all that follow.
 //!
-//! A session may move on while a message is ahead. Its log then says so, and the next owner has three *ways* or
-//! more, each of which holds some stretch of the line. The message waits until (ADR 0052)
+//! A session may move again while a message is ahead. Its segment records that, and the next owner
+//! has three or more paths (*ways* in the code), each with a part of the line. The message waits
+//! until (`docs/design/sessions.md#towards-the-subscriber`):
 //!
-//! - any way brings it and does not say so: what is before it has come by that way; or
-//! - every way has come as far, or has ended: nothing that is before it can come any more.
+//! - any path brings it without marking it as ahead, so its predecessors came by that path; or
+//! - every path has caught up or ended, so no predecessor can still arrive.
 //!
-//! A log that is not subscribed to the message's topic is no way for it. The first message that it is one for is ahead
-//! again.
+//! A segment that is not subscribed to the message's topic is not a path for it. The first message
+//! for which it is a path is ahead again.
 //!
-//! A log that its session came back to gets nothing new (ADR 0044): the next way by the same node goes on with it.
+//! A segment gets no new messages once its session has returned to that node: the next path through
+//! the node continues it (`docs/design/sessions.md#returning-to-a-node`).
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;

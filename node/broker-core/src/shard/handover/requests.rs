@@ -1,5 +1,6 @@
 //! Sends a target's requests for log segments within the
-//! [`PullWindow`](crate::shard::handover::pull_window::PullWindow), and the next ones when answers arrive.
+//! [`PullWindow`](crate::shard::handover::pull_window::PullWindow), and the next ones when answers
+//! arrive.
 
 use verge_mesh_proto::handover::Body;
 use verge_model::{Claim, ClientKey, NodeKey, Now};

@@ -1,7 +1,12 @@
-//! The old owner's side of a handover: seal, give, forget.
+//! The old owner's side of a handover: seals the log segment, sends it and deletes it.
 //!
-//! The state is the session's [`Ownership`]: open, sealed, closed, gone. Every question is answered
-//! the same way however often it is asked.
+//! The state is the session's [`Ownership`]: open, sealed, closed, gone. Requests are idempotent: a
+//! repeated request gets the same answer.
+//!
+//! The source keeps the session's routes until every node of the region, including those that are
+//! unreachable or down, confirms that all it planned before it knew the target's routes has
+//! arrived. A node that returns with an empty or outdated disk reports the session as lost, and the
+//! target continues without the segment.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a session keeps while it moves between nodes, in a box: most sessions stay where they are.
+//! A session's state while it moves between nodes. It is boxed, because most sessions never move.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;

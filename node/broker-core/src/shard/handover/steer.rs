@@ -1,9 +1,10 @@
-//! Vehicles are sent to the node they are nearest to.
+//! Redirects vehicles to the nearest node.
 //!
-//! A client that says where it is ([`POSITION`](crate::places::POSITION)) and asks for it
-//! ([`STEERED`]) is told when another node has been nearer for a while, by more than a margin. That node
-//! has claimed its session by then ([`offer`](crate::shard::handover::offer)), so that its CONNECT there waits for nobody.
-//! A client that comes back all the same is left alone for a while: it knows its radio.
+//! A client that reports its position ([`POSITION`](crate::places::POSITION)) and opts in
+//! ([`STEERED`]) is redirected once another node has been nearer, by more than a margin, for some
+//! time. That node has claimed the session by then ([`offer`](crate::shard::handover::offer)), so
+//! the CONNECT there does not wait. A client that returns anyway is left alone for a while, since
+//! it knows its radio conditions best.
 
 use std::time::Duration;
 

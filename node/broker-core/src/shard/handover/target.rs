@@ -1,7 +1,9 @@
-//! The new owner's side of a handover: claim, ask, import.
+//! The new owner's side of a handover: claims the session, then requests and imports its data.
 //!
-//! What to ask when is decided by [`Import`], one for each older log; here its decisions meet the
-//! session, its rows and the client that waits.
+//! One [`Import`] for each older log segment decides what to request and when. This module applies
+//! those decisions to the session, its rows and the waiting client. The target answers CONNECT once
+//! the sealed header is durable, then pulls in-flight messages, under their packet ids, before
+//! queued ones.
 
 use std::time::Duration;
 

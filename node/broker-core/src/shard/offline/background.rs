@@ -1,9 +1,9 @@
 //! Background work for sessions that are only in the store.
 //!
 //! One timer drives the [`Scan`](crate::shard::offline::scan::Scan) and then the
-//! [`LedgerScan`](crate::shard::offline::ledger_scan::LedgerScan). Sessions that are due are loaded,
-//! and then expire or publish their Wills like any other. After a start the shard also updates the
-//! registry replicas of its sessions, because a replica may know a later owner.
+//! [`LedgerScan`](crate::shard::offline::ledger_scan::LedgerScan). Sessions that are due are
+//! loaded, and then expire or publish their Wills like any other. After a start the shard also
+//! updates the registry replicas of its sessions, because a replica may know a later owner.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,8 +1,8 @@
-//! Which clients have a session that is on disk only: a CONNECT of any other need not ask the store,
-//! which costs it more than all else.
+//! Records which clients have a session that is only in the store. The CONNECT of any other client
+//! skips the store lookup, which would be its largest cost.
 //!
-//! Kept are 32 bits of a hash of each, some eight bytes a session with what a table leaves empty. Two
-//! clients with the same bits are asked for once too often.
+//! The filter keeps a 32-bit hash per client, about eight bytes a session with the table's free
+//! slots. A collision costs one needless lookup.
 
 use std::hash::BuildHasher as _;
 

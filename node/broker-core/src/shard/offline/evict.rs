@@ -1,13 +1,13 @@
-//! Sessions leave memory some seconds after their connections.
+//! Evicts a session from memory a few seconds after its connection ends.
 //!
 //! ```text
-//!  connected ──connection lost──▶ parked in memory ──park_after──▶ all it wrote is stored? ──▶ on disk
-//!      ▲                                │    ▲                              │ touched meanwhile      │
-//!      └──────────── CONNECT ───────────┘    └──────────────────────────────┴──────── touched ──────┘
+//!  connected ──connection lost──▶ offline in memory ──park_after──▶ all rows stored? ──▶ on disk
+//!      ▲                                │    ▲                            │ used meanwhile  │
+//!      └──────────── CONNECT ───────────┘    └────────────────────────────┴───── loaded ────┘
 //! ```
 //!
-//! What is left in memory of a session on disk is its place in the router. Only a session leaves of which
-//! the disk says all: nothing is on its way between nodes, nothing is remembered for a moment, and no
+//! An evicted session keeps its entries in the router. The shard evicts a session only if the store
+//! describes it completely: nothing is moving between nodes, it has no short-lived state, and no
 //! batch of the shard failed while it was in memory.
 
 use std::collections::VecDeque;

@@ -7,9 +7,10 @@
 //!            summary of no 3       in memory: counted when it was loaded
 //! ```
 //!
-//! Each session gets back its [queue summary](crate::shard::offline::queue_summary), so the shard knows
-//! again whether its queue is full and when its oldest message expires. Rows without a session are
-//! [swept](crate::shard::queue::cleanup). [`background`](crate::shard::offline::background) drives the scan.
+//! Each session gets back its [queue summary](crate::shard::offline::queue_summary), so the shard
+//! knows again whether its queue is full and when its oldest message expires. Rows without a
+//! session are [swept](crate::shard::queue::cleanup).
+//! [`background`](crate::shard::offline::background) drives the scan.
 
 use bytes::Bytes;
 use verge_model::UnixMillis;

@@ -1,10 +1,10 @@
-//! Sessions from the store back into memory, one by one, when they are touched.
+//! Loads sessions from the store on demand, one at a time.
 //!
-//! A session is touched by its client, or by its number: a connection, a message for it, another
-//! node's question, or something that is due. Reading is a look-up of its number, a look-up of its
-//! header, and a bounded scan for each kind of its rows; it happens on the shard's thread, which waits
-//! for the disk if the rows are not in the store's memory. A row that is damaged is counted, reported and left
-//! out; if the disk cannot be read the session is not known to be there or not, and who asked is told so.
+//! A connection, a message, another node's request or a timer loads a session, by client or by
+//! session number. Loading takes a lookup of the number, a lookup of the header and a bounded scan
+//! for each kind of row. It runs on the shard's thread, which waits for the disk if the rows are
+//! not cached. A damaged row is counted, reported and skipped. If the disk cannot be read, the
+//! caller is told that it is unknown whether the session exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,17 +1,17 @@
-//! Long queues of earlier lives are read before their clients are served, a page in each turn.
+//! Reads a long queue from an earlier incarnation, one page a turn, before its client is served.
 //!
 //! ```text
-//!  CONNECT ──▶ a page holds all that earlier lives left ──▶ read with the session, served
+//!  CONNECT ──▶ the old rows fit in one page ──▶ read with the session, served
 //!     │
-//!     └──▶ there is more: the client waits; a page a turn ──▶ the rest is read ──▶ served
+//!     └──▶ there are more: the client waits; a page a turn ──▶ the rest is read ──▶ served
 //! ```
 //!
-//! Sessions that are due, because they expire say, are read in the same way.
+//! Sessions that are due, for example to expire, are read in the same way.
 //!
-//! After a restart clients come back to queues of a hundred thousand rows, a tenth of a second's reading
-//! each. Rows of earlier lives do not change while their session is not in memory, so that pages read at
-//! different times fit together. Whoever needs the session at once, for a timer say, reads the rest at
-//! once.
+//! After a restart, clients may return to queues of a hundred thousand rows, which take a tenth of
+//! a second each to read. Rows from earlier incarnations do not change while their session is out
+//! of memory, so pages read at different times are consistent. A caller that needs the session
+//! immediately, such as a timer, reads the rest at once.
 
 use std::collections::VecDeque;
 

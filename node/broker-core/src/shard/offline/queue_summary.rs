@@ -1,11 +1,12 @@
-//! What is left in memory of a session on disk that is owed something: how much, and where the
-//! messages of this life of the node stand in its queue.
+//! The summary (*slot* in the code) that stays in memory for an evicted session with pending
+//! deliveries: their amount, and the queue positions of the messages from this incarnation.
 //!
-//! A message for such a session is one more place in its slot. Only what needs more than that brings
-//! the session back: a full queue, which has a policy, or a group, which has other members. A session of which
-//! nobody heard since the start has no slot until its rows are [counted](crate::shard::offline::ledger_scan), or the first
-//! message for it counts them. If there are many, it leaves them to be counted in turn: until then the slot says
-//! only what came since, and the queue may be fuller than it may.
+//! A new message only adds a position to the summary. The shard loads the session only if it needs
+//! more: to apply the policy of a full queue, or for a shared subscription with other members.
+//! After a start, a session has no summary until the
+//! [ledger scan](crate::shard::offline::ledger_scan) or its first new message counts its rows. If
+//! there are many, that message leaves them to be counted in chunks. Until then the summary covers
+//! only new messages, and the queue may exceed its limit.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -2,9 +2,9 @@
 //!
 //! | scan | reads | runs |
 //! |---|---|---|
-//! | due | timer rows up to now | when one is due, and every second because the wall clock can leap |
+//! | due | timer rows up to now | when one is due, and each second: the wall clock can leap |
 //! | connected | sessions that were connected when the node stopped | once after a start |
-//! | unregistered | session headers, to update their registry replicas | once after a start, in a mesh |
+//! | unregistered | session headers, to update the registry | once after a start, in a mesh |
 //! | clients | client names, for the [filter](crate::shard::offline::client_filter) and the count | once after a start |
 //!
 //! [`background`](crate::shard::offline::background) acts on what they return.

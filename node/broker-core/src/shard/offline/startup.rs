@@ -1,15 +1,15 @@
-//! What a node reads before it serves.
+//! Reads what a node needs before it serves.
 //!
-//! | read | why not later |
+//! | read | why it cannot wait |
 //! |---|---|
-//! | subscriptions | messages are planned for them ([`routes`]) |
-//! | sessions on their way between nodes | another node waits, and nobody here will touch them |
-//! | retained messages | a SUBSCRIBE wants those that match |
-//! | messages that are published later | they have their time |
+//! | subscriptions | the planner routes messages by them ([`routes`]) |
+//! | sessions in a handover | another node is waiting, and nothing here would load them |
+//! | retained messages | a SUBSCRIBE needs those that match |
+//! | delayed messages | they are due at a set time |
 //!
-//! Other sessions are read when they are touched. So a start takes as long as there are
-//! subscriptions and retained messages, whatever is owed to sessions. A damaged row is reported and
-//! left out; it does not stop the node.
+//! Other sessions are loaded on demand. Start-up time therefore depends on the number of
+//! subscriptions and retained messages, not on queue lengths. A damaged row is reported and
+//! skipped, and does not stop the node.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Messages that are published later: `$delayed/<seconds>/<topic>`.
+//! Holds delayed messages: `$delayed/<seconds>/<topic>`.
 //!
 //! ```text
 //!  PUBLISH ──▶ row stored ──▶ acknowledged, waits ──due──▶ planned, row deleted ──▶ published
@@ -6,9 +6,9 @@
 //!                                  └──────────a while───────────┘
 //! ```
 //!
-//! The batch that deletes the row is the one that holds every debt of the publication, so that it
-//! happens once whatever crashes. At QoS 0 there is no row: such a message waits in memory and ends
-//! with the process. Messages stay at the node that accepted them, wherever their clients go.
+//! One batch deletes the row and writes all of the message's pending deliveries, so it is published
+//! once even across a crash. A QoS 0 message has no row: it waits in memory and is lost when the
+//! process ends. Delayed messages stay on the node that accepted them, even if their client moves.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

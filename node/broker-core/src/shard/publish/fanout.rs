@@ -1,16 +1,17 @@
-//! A message for many sessions is handed out in parts.
+//! Hands a message to many sessions in chunks.
 //!
 //! ```text
-//!   PUBLISH ─▶ rows of all its debts, one batch ─▶ PUBACK
-//!                                              └─▶ the first sessions, at once
-//!                                                  the others: a part in each turn
+//!   PUBLISH ─▶ rows of all deliveries, one batch ─▶ PUBACK
+//!                                               └─▶ the first sessions, at once
+//!                                                   the others: a chunk in each turn
 //! ```
 //!
-//! To take on a debt of a session that nobody touched since the start is some reads, and a notice for fifty
-//! thousand parked vehicles took most of a second, in which nobody else was served. So it waits here for
-//! its turn; its rows are in the store already. Clients that are connected never wait. A session's messages
-//! keep their order: what comes for one that is owed something here waits behind it, or takes it along. Who
-//! asks whether all that was planned is with its sessions is answered when what came before is.
+//! Adding a delivery to a session that has not been loaded since the start takes several reads. For
+//! fifty thousand offline vehicles, that would block the shard for most of a second. Such
+//! deliveries wait here, with their rows already stored. Connected clients never wait. Each
+//! session's order is kept: a later message either waits behind the earlier one or takes it along.
+//! A query whether all planned messages have reached their sessions is answered once those before
+//! it have.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

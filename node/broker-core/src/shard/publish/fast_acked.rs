@@ -1,10 +1,10 @@
-//! Messages above QoS 0 that nobody keeps: from the publisher's packet straight into its subscribers'
-//! output, as [`pass`](crate::shard::publish::fast_qos0) does at QoS 0.
+//! Fast path for transient QoS 1 and 2 messages: writes from the publisher's packet directly to the
+//! subscribers' output, as [`fast_qos0`](crate::shard::publish::fast_qos0) does at QoS 0.
 //!
-//! What is in flight to a session that ends with its connection is never sent again. So such a
-//! session needs the packet id of a message, and nothing else of it
-//! (`mqtt-proto/src/session/outbound/passing.rs`). A group's member holds a copy at QoS 1, which is another
-//! member's if it leaves. Who cannot be sent to at once is owed the message as always.
+//! A session that ends with its connection never resends, so it keeps only a message's packet id
+//! (`mqtt-proto/src/session/outbound/passing.rs`). A member of a shared subscription keeps a copy
+//! at QoS 1, which goes to another member if it leaves. A subscriber that cannot take the message
+//! immediately gets an ordinary pending delivery.
 
 use std::sync::Arc;
 

@@ -1,9 +1,10 @@
-//! A [`Burst`] of messages that nobody keeps, taken as one.
+//! Fast path for a [`Burst`] of transient messages, handled as one.
 //!
-//! Whether a message needs more than to be [passed on](crate::shard::publish::fast_acked) depends on its connection, its topic and its
-//! subscribers, which are the same for all of a burst: that is asked once. A burst is taken only as far as everybody
-//! can be sent it now, so that nothing of it is queued, dropped or refused. All else is left to
-//! [`handle_publish`](Shard::handle_publish), and clients cannot tell which way a message took.
+//! Whether a message qualifies for the [fast path](crate::shard::publish::fast_acked) depends on
+//! its connection, topic and subscribers. These are the same throughout a burst, so the shard
+//! checks once. It takes only as much of the burst as every subscriber can receive now, so nothing
+//! is queued, dropped or refused. The rest goes to [`handle_publish`](Shard::handle_publish).
+//! Clients cannot tell which path a message took.
 
 use verge_model::{Class, Now};
 use verge_mqtt_proto::session::{Lent, Loan, OrderKey, Receipt};

@@ -1,5 +1,5 @@
-//! QoS 0 between clients of one shard: from the publisher's packet straight into its subscribers'
-//! output. Nobody keeps such a message, so it has no name, no stamp and no copy of its own.
+//! Fast path for QoS 0 between clients of one shard: writes from the publisher's packet directly to
+//! the subscribers' output. The message is transient, so it gets no id, timestamp or copy.
 
 use bytes::{Bytes, BytesMut};
 use verge_model::Class;

@@ -1,5 +1,5 @@
-//! A shard makes up for routes that came late ([`late`](crate::late)): a batch at a time, with its clients in
-//! between.
+//! Backfills messages for routes that arrived late ([`late`](crate::late)), one batch at a time,
+//! serving clients in between.
 
 use verge_model::Now;
 

@@ -1,4 +1,22 @@
-//! PUBLISH from a client, and the acknowledgements it is owed (MQTT 5.0, 3.3 and 4.3).
+//! Inbound messages: accepts a client's PUBLISH and acknowledges it (MQTT 5.0, 3.3 and 4.3).
+//!
+//! Owns the `Shard` fields `planner`, `frames`, `authors`, `wide`, `delayed`, `events` and
+//! `making_up`. Called by `dispatch` with packets, commits and timers, by `turn` with bursts, and
+//! by `handover` when a publish barrier lifts. `session` and `replication` call it to publish
+//! Wills; `session`, `connection` and `subscribe` to publish client events; `access` and
+//! `subscribe` to hand out deliveries.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `fast_qos0` | fast path for QoS 0 within the shard |
+//! | `fast_acked` | fast path for transient QoS 1 and 2 messages |
+//! | `fast_batch` | fast path for a burst of transient messages |
+//! | `fanout` | hands a message to many sessions in chunks |
+//! | `delayed` | the schedule and rows of delayed messages |
+//! | `delayed_publish` | accepts and publishes delayed messages |
+//! | `late_routes` | backfills messages for routes that arrived late |
+//! | `publisher_id` | identifies a message's publisher for No Local |
+//! | `system_events` | the node's own status and event messages |
 
 pub(super) mod delayed;
 mod delayed_publish;

@@ -1,8 +1,8 @@
-//! Who messages are by.
+//! Identifies the publisher of a message.
 //!
-//! Users may have the same ClientId, and each has a session of that name of its own. So a message
-//! carries the name of its publisher's session as one text, [`ClientKey::author`], and No Local
-//! keeps a message from the session that published it [MQTT-3.8.3-3] and from no other.
+//! Different users may use the same ClientId, each with a separate session. A message therefore
+//! carries the full name of its publisher's session as one string, [`ClientKey::author`], and No
+//! Local withholds it from that session only [MQTT-3.8.3-3].
 
 use verge_model::ClientId;
 

@@ -1,7 +1,7 @@
-//! What the node itself publishes: its state, and what its clients do.
+//! Messages that the node itself publishes: its status and its clients' events.
 //!
-//! Such messages are for subscribers of this node: no other node is sent them, and no disk keeps
-//! them. A node that starts publishes its state anew.
+//! They go only to subscribers on this node, and are neither forwarded nor stored. A node publishes
+//! its status again when it starts.
 
 use std::sync::Arc;
 

@@ -1,14 +1,14 @@
-//! Publishers are slowed by not reading their sockets while a subscriber's queue has little room
+//! Slows publishers by not reading their sockets while a subscriber's queue is short of room
 //! ([`Pressure`](crate::pressure::Pressure)).
 //!
-//! The shard of the subscriber says when its queue is half full and when it has room again; the
-//! shard of a publisher sees that with the next PUBLISH, and reads neither this nor more of its client
-//! until it is told. A client whose own queue is half full is not held, since its acknowledgements come by
-//! the same connection: so no circle of clients waits for itself. Nor does a message of class
-//! `safety` hold anybody.
+//! The subscriber's shard signals when the queue is half full and when it has room again. The
+//! publisher's shard sees the signal at the next PUBLISH, and reads neither that packet nor any
+//! later one until it is notified. A client whose own queue is half full is never paused, because
+//! its acknowledgements use the same connection. This prevents a cycle of clients from deadlocking.
+//! A message of class `safety` never pauses its publisher.
 //!
-//! Nobody waits for a subscriber that has been silent for as long as they would; and who says little goes on for a
-//! while, since it is not what fills the queue.
+//! Publishers do not wait for a subscriber that has already been silent for as long as they would
+//! wait. A low-rate publisher continues for a while, since it is not what fills the queue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

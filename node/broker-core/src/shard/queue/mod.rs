@@ -1,3 +1,20 @@
+//! Keeps sessions' queues within their limits, and pages them in from the store.
+//!
+//! Owns the `Shard` fields `holds`, `expiry`, `late`, `reads` and `cleanup`. Called by `delivery`
+//! and `turn` as queues fill and empty, by `publish` and `connection` for backpressure, by
+//! `session`, `offline`, `registry` and `handover` to page a queue in or out, and by `dispatch`
+//! with timers and pages. The driver calls it when memory is full.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `overflow` | the policies for a full queue |
+//! | `expiry` | schedules the removal of expired messages |
+//! | `backpressure` | pauses publishers while a subscriber's queue fills |
+//! | `slow_consumer` | disconnects slow consumers when memory is full |
+//! | `paging` | keeps only the head of a queue in memory |
+//! | `prefetch` | reads the next page on another thread |
+//! | `cleanup` | deletes the queue rows of ended sessions |
+
 pub(super) mod backpressure;
 pub(super) mod cleanup;
 pub(super) mod expiry;

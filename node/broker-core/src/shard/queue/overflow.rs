@@ -1,23 +1,23 @@
-//! What is done when a session's queue is full ([`QueuePolicy`]).
+//! Applies the [`QueuePolicy`] when a session's queue is full.
 //!
 //! ```text
-//!                 fits                 a bound is reached
-//!  a delivery ───────────▶ queued   ──────────────────────▶ what is dead makes room: expired, too old
-//!                                                             │ nothing is, of what is at hand
-//!            ┌────────────────────────────────────────────────┼─────────────────────────┐
-//!            ▼ drop-newest                                    ▼ drop-oldest             ▼ reject
-//!     it is dropped              the oldest of the least important    the session is listed: PUBLISH
-//!                                is dropped, if it is no more         that is for it is refused by
-//!                                important than what comes            every shard, until there is room
+//!                 fits                 a limit is reached
+//!  a delivery ───────────▶ queued   ──────────────────────▶ expired and too old messages make room
+//!                                                             │ none at hand
+//!            ┌──────────────────────────────┬─────────────────┴──────────────┐
+//!            ▼ drop-newest                  ▼ drop-oldest                    ▼ reject
+//!     it is dropped        the oldest of the least important   the session is listed: every
+//!                          is dropped, unless it is more       shard refuses a PUBLISH for it
+//!                          important than the new one          until there is room
 //! ```
 //!
-//! *At hand* is what is in memory, and a page of what only the store has. It is looked at once a
-//! second at most. Logs that are on their way to another node, or from one, are left as they are: what
-//! does not fit is dropped.
+//! *At hand* means the messages in memory and one page of those in the store. The shard checks them
+//! at most once a second. It does not change log segments that are moving to or from another node:
+//! a message that does not fit there is dropped.
 //!
-//! Under `reject` what was planned before the session was listed is taken beyond the bound, since its
-//! publisher has its acknowledgement. What has no publisher to be told (Wills, delayed messages, those
-//! of other nodes) is dropped as it comes.
+//! Under `reject`, messages planned before the session was listed are queued beyond the limit,
+//! because their publishers have been acknowledged. Messages without a publisher to refuse (Wills,
+//! delayed messages, messages from other nodes) are dropped on arrival.
 
 use std::time::Duration;
 

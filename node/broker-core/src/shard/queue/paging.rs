@@ -1,10 +1,10 @@
-//! What only the store has of a session's queue, and how it comes back.
+//! Pages a session's queue between memory and the store.
 //!
-//! A session keeps in memory what its client is about to be sent. The rest are places; their rows
-//! are read a page at a time, for the client [on another thread](crate::shard::queue::prefetch)
-//! ([`Outbound`](verge_mqtt_proto::session::Outbound)). A row is there when its delivery is taken
-//! on, unless its promise is `memory`: then it may still be on its way to the store, and is looked
-//! for again.
+//! A session keeps in memory the messages that it is about to send, and only the positions of the
+//! rest ([`Outbound`](verge_mqtt_proto::session::Outbound)). Their rows are read a page at a time,
+//! on [another thread](crate::shard::queue::prefetch) when they are for the client. A row exists by
+//! the time its delivery is queued, except at durability level `memory`: there it may still be on
+//! its way to the store, and the shard retries the read.
 
 use std::sync::Arc;
 use std::time::Duration;

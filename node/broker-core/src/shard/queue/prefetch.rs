@@ -1,17 +1,18 @@
-//! What a client is sent next of a long queue is read on another thread.
+//! Reads the next page of a long queue on another thread.
 //!
-//! A disk may take a hundred milliseconds for a page, behind what else is written to it. A shard serves
-//! its other clients meanwhile, and is given the page before the client was sent all of the last one.
+//! A disk that is busy writing may take a hundred milliseconds for a page. The shard serves other
+//! clients meanwhile, and receives the page before it has sent all of the previous one.
 //!
 //! ```text
-//!             wants a page            a thread that may wait
-//!  catches up ────────────▶ ReadQueue ──────────────────────▶ QueueRead ──▶ is sent to in its turn
+//!             needs a page            a thread that may block
+//!  lagging ───────────────▶ ReadQueue ──────────────────────▶ QueueRead ──▶ sent round-robin
 //!      ▲                                                                         │
 //!      └─────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! What is read may have been settled, or moved, meanwhile: only entries that are still away are taken
-//! back. Whoever needs a queue at once, to give it to another node say, reads it on the shard's thread.
+//! Entries may be completed or moved during the read, so the shard takes back only those that are
+//! still paged out. A caller that needs a queue immediately, such as a handover, reads it on the
+//! shard's thread.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,12 +1,15 @@
-//! Subscribers that do not take what they are owed, while the node's [memory](crate::memory) is full.
+//! Deals with slow consumers while the node's [memory](crate::memory) is full.
 //!
-//! Each queue has a bound, but not their sum: forty clients that never read would hold forty queues. So while memory
-//! is full, a client may be owed [little](HOARD_BYTES).
+//! Each queue has a limit but their sum has none: forty clients that never read would hold forty
+//! full queues. While memory is full, a client may therefore have only [a little](HOARD_BYTES)
+//! pending. Beyond that:
 //!
-//! - One that has been [silent](SILENCE) is disconnected with 0x97. A session that outlives its connection loses
+//! - A client that has been [silent](SILENCE) is disconnected with 0x97. A persistent session loses
 //!   nothing by that, and leaves memory.
-//! - Any other whose queue is only in memory is [awaited](crate::shard::queue::backpressure) as if that were half full. It is disconnected
-//!   when it is given up, or when its queue [grows](GROWTH_BYTES_MAX) by what nobody can be held for.
+//! - Any other client whose queue is only in memory causes
+//!   [backpressure](crate::shard::queue::backpressure) as if the queue were half full. It is
+//!   disconnected when publishers stop waiting for it, or when its queue [grows](GROWTH_BYTES_MAX)
+//!   by messages whose publishers cannot be paused.
 
 use std::time::Duration;
 

@@ -1,18 +1,19 @@
-//! A client of a mesh that starts clean, or whose session has ended: nothing of the older one may come back.
+//! Ensures that nothing of an older session returns after a client of a mesh sets Clean Start, or
+//! after its session ends.
 //!
-//! Who starts clean is served at once, under a claim that may be less than that of its older session. Its homes are
-//! asked meanwhile, and their answer makes it the greatest:
+//! The shard accepts such a client immediately, under an ownership epoch that may be lower than the
+//! older session's. When the registry replicas reply, it raises the epoch above all they report:
 //!
 //! ```text
-//! CONNECT ──▶ served ──▶ the homes answer ──▶ a claim beyond all that they know ──▶ the older owner discards
-//!             │                  ▲            (an ended one, if the client has left)
+//! CONNECT ──▶ served ──▶ replicas reply ──▶ an epoch above all they know ──▶ old owner discards
+//!             │                  ▲          (marked as ended if the client has left)
 //!             └─ greater claims, ┘
 //!                and a CONNECT without Clean Start, wait
 //! ```
 //!
-//! Only logs that the homes named are done away with: those were there before. Of any other nobody can tell whether
-//! it is the earlier or the later, so the two become one session and nothing of either is lost. No node discards a log
-//! but on the word of an owner, or of the homes, that names it.
+//! Only the log segments that the replicas named are discarded, because those are known to be
+//! older. Any other segment may be older or newer, so the two are merged into one session and
+//! nothing is lost. A node discards a segment only when an owner or the replicas name it.
 
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::Refusal;

@@ -1,4 +1,5 @@
-//! Other nodes' claims on a session that this node has claimed too, and clients that fight for one ClientId.
+//! Resolves other nodes' claims on a session that this node has also claimed, and handles clients
+//! that compete for one ClientId.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Who owns a session: asking its homes before a client is served, and hearing their answers.
+//! Asks a session's registry replicas who owns it before the client is served, and handles their
+//! replies.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
-//! What a client does with its session while some node cannot be heard.
+//! Protects what a client does with its session while some node is unreachable.
 //!
-//! The client may have started clean at that node a moment ago. When the two can talk again, that does away with the
-//! logs that it knew of, and with what was subscribed to under them. So what follows a CONNECT is written under a claim
-//! of which it cannot have known.
+//! The client may just have set Clean Start at that node. When the partition heals, that discards
+//! the log segments the node knew of, with the subscriptions made under them. The shard therefore
+//! writes everything after a CONNECT under an ownership epoch that the other node cannot have
+//! known.
 
 use std::collections::BTreeSet;
 

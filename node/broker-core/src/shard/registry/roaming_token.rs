@@ -1,14 +1,15 @@
-//! The roaming token: a client says who had its session, and that node is asked beside the session's homes.
+//! The roaming token: a client names the previous owner of its session, and the shard asks that
+//! node in parallel with the registry replicas.
 //!
-//! A token is a hint and no credential. It names a log of the session of whoever proved to be the client,
-//! and nothing follows from it unless that log's node, or the homes, bear it out:
+//! A token is a hint, not a credential. It names a log segment of the authenticated client's own
+//! session, and has no effect unless the segment's node or the replicas confirm it:
 //!
-//! | the node it names | the homes know | then |
+//! | the named node | the replicas know | result |
 //! |---|---|---|
-//! | gives the log | no later owner | the client is served, after one round trip |
+//! | sends the segment | no later owner | the client is served after one round trip |
 //! | anything | that owner, or a later one | as without a token |
-//! | has no such log | an earlier owner | the session is claimed from that one |
-//! | has no such log, or is silent | nobody | a new session |
+//! | has no such segment | an earlier owner | the session is claimed from that owner |
+//! | has no such segment, or is silent | no owner | a new session |
 
 use verge_mesh_proto::RegistryEntry;
 use verge_mesh_proto::handover::Refusal;

@@ -1,4 +1,4 @@
-//! What a shard remembers of sessions that it has no more, for those who ask for them.
+//! Remembers sessions that have moved away or ended, to answer later requests for them.
 
 use std::collections::VecDeque;
 

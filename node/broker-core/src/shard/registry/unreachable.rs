@@ -1,4 +1,5 @@
-//! A client wants its session, and nobody who has it answers.
+//! Handles a CONNECT when no node that holds the session answers. The shard serves the client from
+//! the subscriptions in the registry, or does as `handover.unreachable` says.
 
 use serde::{Deserialize, Serialize};
 use verge_model::Now;

@@ -1,10 +1,10 @@
-//! What the homes of a session are told of it, and when.
+//! Sends a session's entry to its registry replicas, and decides when.
 //!
-//! A put carries the whole entry: its owner, its logs, its subscriptions. A session with many
-//! subscriptions that makes one more does not put them all for that: it puts them when a good part
-//! has changed, or when the change has waited for as long as there are many. So a SUBSCRIBE costs the
-//! same however many came before, and the homes hear of it soon. Who takes the session over hears of
-//! all from the session's own node, and its rows are stored before SUBACK in any case.
+//! An update carries the whole entry: owner, log segments and subscriptions. A session with many
+//! subscriptions does not send one for each change. It waits until a good share has changed, or for
+//! a time proportional to their number. The cost of a SUBSCRIBE thus stays constant, and the
+//! replicas still learn of it soon. A new owner gets all subscriptions from the old owner, and
+//! their rows are always stored before SUBACK.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};

@@ -1,7 +1,8 @@
-//! Messages that wait in this node's logs for a silent one, found by their topics.
+//! Indexes by topic the messages in this node's forward logs for a silent node.
 //!
-//! When a node dies, each of its sessions asks what waits for it (`gathered`), several times. So a log is read
-//! once, into an index, and a question costs what it finds.
+//! When a node dies, each of its sessions asks several times for its messages
+//! ([`recovery_reply`](crate::shard::replication::recovery_reply)). The shard reads each log once
+//! into an index, so that a request costs only as much as it finds.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};

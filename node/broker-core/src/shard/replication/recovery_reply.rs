@@ -1,12 +1,12 @@
-//! What this node has of a session whose node does not answer, for the session's new owner.
+//! Gives a session's new owner what this node has of it when the old owner does not answer.
 //!
-//! There are two kinds of it: the second copy, if this node is the buddy of the silent one; and messages
-//! that this node accepted for that one, which wait in its log. Both are gathered into a log of this
-//! node's own, sealed for the new owner, who pulls it as any other. That log is named by the epoch of the
-//! silent node's claim and this node.
+//! This node may have the session replica, if it is the silent node's backup node, and messages
+//! that wait in its forward log for that node. It gathers both into a log segment of its own and
+//! seals it for the new owner, which pulls it like any other. The segment is named by the silent
+//! node's ownership epoch and this node.
 //!
-//! Nothing is fenced: a node that is silent and not dead goes on telling its buddy what it does, and what
-//! comes after this log was gathered is there when the new owner asks again.
+//! There is no fencing. A node that is silent but alive keeps updating its backup node, and the new
+//! owner gets those later changes when it asks again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;

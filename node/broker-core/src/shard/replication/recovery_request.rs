@@ -1,23 +1,23 @@
-//! Asking other nodes for what they have of a log whose own node does not answer.
+//! Asks other nodes for what they have of a log segment whose node does not answer.
 //!
 //! ```text
-//!  new owner                  the dead node's buddy            another node
+//!  new owner                  the dead node's backup           another node
 //!     │ Copy ─────────────────────▶│                                │
-//!     │ Copy ──────────────────────┼───────────────────────────────▶│ says nothing yet
-//!     │◀──────── Copied(taken) ────│ how far the dead one had       │
-//!     │◀──────── Sealed(header) ───│ taken others' logs for it      │
+//!     │ Copy ──────────────────────┼───────────────────────────────▶│ no reply yet
+//!     │◀──────── Copied(taken) ────│ how far the dead node had      │
+//!     │◀──────── Sealed(header) ───│ read others' forward logs      │
 //!     │ Copy(taken) ───────────────┼───────────────────────────────▶│ messages that wait for the
 //!     │◀───────────────────────────┼──────────── Sealed(header) ────│ dead node, beyond that
 //!     │ Pull … Drained, with both, as with an old owner             │
 //! ```
 //!
-//! The buddy speaks first, since only it knows what the dead node had taken: that its client may have had
-//! already. If no buddy speaks, the others are asked all the same, a little later, and a message may come
-//! twice.
+//! The backup node replies first, because only it knows which messages the dead node had taken and
+//! may have delivered. If no backup node replies, the new owner asks the others a little later
+//! anyway, and a message may arrive twice.
 //!
-//! What a node accepts before it knows the new owner's routes goes into its log for the dead one. So it is
-//! asked several times, and again when it was out of reach. Should the old owner answer one day, its log
-//! is pulled as well; what came before is known by its `MessageId`.
+//! Until a node knows the new owner's routes, it appends messages to its forward log for the dead
+//! node. The new owner therefore asks it several times, and again after it was unreachable. If the
+//! old owner ever answers, its segment is pulled too, and duplicates are recognised by `MessageId`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

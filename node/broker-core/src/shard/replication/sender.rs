@@ -1,9 +1,9 @@
-//! Second copies of this shard's sessions: telling the node's buddy what they are, and waiting for it.
+//! Sends replicas of this shard's sessions to the backup node, and waits for its confirmation.
 //!
-//! What changes goes there by itself ([`copies`](crate::copies)). A new buddy is told what there was
-//! before, session by session: of one in memory what the shard knows, since rows of it may be about to
-//! change; of one that is not, what is stored. Queue rows are written once, so that those that stand for
-//! a debt are as they are stored.
+//! Changes are replicated automatically ([`copies`](crate::copies)). A new backup node also gets
+//! the existing state, session by session: from memory for a loaded session, whose rows may be
+//! about to change, and from the store otherwise. Queue rows are written only once, so the stored
+//! row of a pending delivery is always current.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Wills that other nodes keep, and those this node is to publish for a node that is dead.
+//! Replicates Wills to other nodes, and publishes those of a dead node.
 //!
-//! The homes of a session are told its Will when its client is connected, and that it is over when
-//! what ended it is stored. See [`verge_mesh_proto::wills`].
+//! The shard sends a Will to the session's registry replicas when the client connects, and
+//! withdraws it once the event that ended it is stored. See [`verge_mesh_proto::wills`].
 
 use verge_mesh_proto::KeptWill;
 use verge_model::{ClientKey, MessageId, NodeKey, Now};

@@ -1,15 +1,16 @@
-//! CONNECT (MQTT 5.0, 3.1 and 3.2): new, resumed, taken over, or sought at other nodes.
+//! Handles CONNECT (MQTT 5.0, 3.1 and 3.2): creates, resumes or takes over a session, or looks for
+//! it on other nodes.
 //!
-//! | clean start | session here | then |
+//! | Clean Start | session here | result |
 //! |---|---|---|
-//! | 1 | any | it is discarded; a new one; an older one elsewhere hears of it later |
+//! | 1 | any | replaced by a new one; an older one elsewhere is notified later |
 //! | 0 | open | resumed |
-//! | 0 | open, first since a start | its homes are asked whether it was served elsewhere meanwhile |
+//! | 0 | open, first use since a start | the registry is asked whether another node served it |
 //! | 0 | handed over | claimed back from the node that has it |
-//! | 0 | none, no mesh | a new one |
-//! | 0 | none, mesh | its homes are asked; an owner hands it over, else a new one |
+//! | 0 | none, no mesh | a new session |
+//! | 0 | none, mesh | the registry is asked; an owner hands it over, else a new session |
 //!
-//! Only those that ask wait, and never longer than the configuration says.
+//! A client waits only in the cases that ask another node, and never longer than configured.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! The session this node owns for a client.
+//! Finds the session that this node owns for a client.
 //!
-//! A session knows its client, whose names are long: here is only a hash of them, and the session's
-//! number.
+//! Client names are long and the session already stores them, so the index holds only a hash and
+//! the session number.
 
 use std::hash::BuildHasher;
 

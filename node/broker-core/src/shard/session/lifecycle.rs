@@ -1,4 +1,4 @@
-//! The end of connections and sessions, Wills, and what is due when.
+//! Ends connections and sessions, publishes Wills and sets the timers for both.
 
 use std::time::Duration;
 

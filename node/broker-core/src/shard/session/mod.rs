@@ -1,4 +1,20 @@
-//! A session of this node, with or without a connection.
+//! A session of this node, connected or not, from CONNECT to its end.
+//!
+//! Owns the `Shard` fields `sessions`, `open`, `takeovers` and `seed`. Called by `dispatch` with
+//! CONNECT, DISCONNECT, timers and commits, by `access` after authentication, by `connection` when
+//! a connection ends, and by the driver after a final read. `registry`, `handover`, `offline` and
+//! `replication` call it to find, start or end a session; `publish`, `subscribe` and `delivery` for
+//! a session's durability level.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `connect` | CONNECT: creates, resumes or looks up a session |
+//! | `takeover` | the final read of a connection that is being replaced |
+//! | `lifecycle` | the end of connections and sessions, Wills, timers |
+//! | `index` | finds a session by client |
+//! | `subscriptions` | a session's subscriptions, by filter |
+//! | `outbound` | a session's pending deliveries |
+//! | `records` | the header, client and timer rows |
 
 pub(super) mod connect;
 pub(super) mod index;

@@ -1,5 +1,5 @@
-//! What a session owes its client, in a box that is made with the first debt: most idle sessions owe
-//! nothing, and never did.
+//! A session's pending deliveries, in a box that is allocated with the first one. Most idle
+//! sessions never have any.
 
 use std::ops::{Deref, DerefMut};
 

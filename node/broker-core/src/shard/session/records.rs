@@ -1,9 +1,8 @@
-//! The rows that lead to a session: its header, its client's, and its timer's.
+//! The rows by which a session is found: its header, client row and timer row.
 //!
-//! A session that is not in memory is found by its client
-//! ([`Family::Client`](verge_storage::Family::Client)), and when something about it is due
-//! ([`Family::Timer`](verge_storage::Family::Timer)). Both rows follow from the header, and are
-//! written in its batches.
+//! The shard finds an evicted session by client ([`Family::Client`](verge_storage::Family::Client))
+//! or by due time ([`Family::Timer`](verge_storage::Family::Timer)). Both rows derive from the
+//! header and are written in the same batch.
 
 use verge_model::Incarnation;
 use verge_storage::Batch;

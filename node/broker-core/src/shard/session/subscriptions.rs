@@ -1,7 +1,7 @@
 //! The subscriptions of a session, by filter.
 //!
-//! Most sessions have a handful: a list of just their size. Longer lists become trees, so that one
-//! more subscription costs the same however many there are.
+//! Most sessions have a handful, kept in a list of exactly that size. A longer list becomes a tree,
+//! so that adding a subscription stays cheap however many there are.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

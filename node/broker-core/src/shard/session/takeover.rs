@@ -1,8 +1,10 @@
-//! A connection whose client has made another, here or at another node, is heard out before it is ended.
+//! Reads a connection one final time before a newer connection of its client, here or at another
+//! node, replaces it.
 //!
-//! A client that publishes, says DISCONNECT and connects again has said these things in order, but on two connections,
-//! and nothing makes a driver read them so. If the second took over at once [MQTT-3.1.4-3], what has arrived on the
-//! first would be lost, and a Will published that was withdrawn [MQTT-3.14.4-3].
+//! A client may publish, send DISCONNECT and reconnect. It does so in order, but on two
+//! connections, which the driver may read in any order. An immediate takeover [MQTT-3.1.4-3] would
+//! lose what has arrived on the first connection and publish a Will that was withdrawn
+//! [MQTT-3.14.4-3].
 
 use std::collections::VecDeque;
 

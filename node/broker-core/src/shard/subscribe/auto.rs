@@ -1,4 +1,4 @@
-//! Subscriptions that every client gets when it is connected.
+//! Automatic subscriptions, which every client gets when it connects.
 
 use verge_model::Now;
 use verge_mqtt_proto::RetainHandling;

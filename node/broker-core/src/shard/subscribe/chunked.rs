@@ -1,8 +1,11 @@
-//! A SUBSCRIBE or UNSUBSCRIBE of many filters is taken in turn while messages go through the node: one packet
-//! may hold a hundred thousand, a tenth of a second's work. Its client is not read from until it is answered.
+//! Applies a SUBSCRIBE or UNSUBSCRIBE with many filters in chunks while the node has live traffic.
 //!
-//! Messages for the first filters may come before the SUBACK, as the standard allows (3.8.4). If the connection
-//! ends before, those that were taken stay, as if the SUBACK had been lost, and the others are not taken.
+//! One packet may hold a hundred thousand filters, a tenth of a second's work. The shard does not
+//! read from the client until it has answered.
+//!
+//! Messages for the first filters may arrive before SUBACK, as the standard allows (3.8.4). If the
+//! connection ends first, the filters already applied stay, as if SUBACK had been lost, and the
+//! rest are discarded.
 
 use std::collections::VecDeque;
 use std::time::Duration;

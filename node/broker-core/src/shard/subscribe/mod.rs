@@ -1,4 +1,15 @@
 //! SUBSCRIBE and UNSUBSCRIBE (MQTT 5.0, 3.8 to 3.11).
+//!
+//! Owns the `Shard` fields `replays` and `filters`. Called by `dispatch` with packets, jobs and
+//! commits, by `session` for automatic subscriptions, and by `Shard::handle_writable` to resume
+//! retained messages. `connection`, `session`, `offline` and `handover` call it to add or remove
+//! router entries.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `auto` | subscriptions that every client gets on connecting |
+//! | `chunked` | applies a packet with many filters in chunks |
+//! | `retained` | sends retained messages to new subscriptions |
 
 mod auto;
 pub(super) mod chunked;

@@ -1,15 +1,15 @@
-//! Retained messages for new subscriptions [MQTT-3.3.1-9]: all of them, however many, and a SUBSCRIBE
-//! of some bytes does not keep a shard from its other clients.
+//! Sends all matching retained messages to a new subscription [MQTT-3.3.1-9], in chunks, so that a
+//! small SUBSCRIBE cannot block the shard's other clients.
 //!
 //! ```text
-//!  SUBSCRIBE ──▶ the first thousand ──▶ more? ──▶ in turn: a few hundred ──▶ more? ─┐
+//!  SUBSCRIBE ──▶ the first thousand ──▶ more? ──▶ a few hundred a turn ────▶ more? ─┐
 //!                                                  ▲                                │
 //!                       room again, or durable ────┴──── no room, or not durable ◀──┘
 //! ```
 //!
-//! What a filter wants is read page by page, behind the topic where the last page ended. A message that
-//! changes meanwhile is sent as it comes, and once more if its page is still to come: as it is then, so
-//! that an old one never comes last.
+//! The shard reads matches page by page, resuming after the last topic of the previous page. A
+//! message that changes meanwhile is delivered live. If its page is still to come it is sent again,
+//! with its value at that time, so an old value never arrives last.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What a turn counts often, counted here first: one step of a shared counter a turn, not one a
-//! message.
+//! Accumulates frequent counts locally, so that each shared counter is updated once a turn instead
+//! of once a message.
 
 use std::mem::take;
 

@@ -1,4 +1,4 @@
-//! A moment at which something is due, or never, in one word.
+//! An optional deadline, stored in one word.
 
 use verge_model::{Millis, UnixMillis};
 

@@ -1,9 +1,9 @@
-//! Outputs that have grown, and the [`Flow`] that each is part of.
+//! Tracks the outputs that have new bytes, and the [`Flow`] of each.
 //!
-//! To write to a socket takes fifty times as long as to put a message into its output, so that on a busy shard it is
-//! writes that wait. The driver lets the shortest work go first, and is told here which that is: by how many packets an
-//! output was given, and by how many others grew for the same *cause*, which is one read of a client, one effect of a
-//! commit, or one message in the mail.
+//! A socket write takes fifty times as long as appending a message to an output, so writes are what
+//! waits on a busy shard. The driver does the shortest work first. This module classifies an output
+//! by how many packets it got and by how many other outputs grew for the same *cause*: one read
+//! from a client, one effect of a commit, or one message in the mail.
 
 use verge_model::Class;
 

@@ -1,4 +1,20 @@
-//! The batch under way, and what waits for batches to become durable.
+//! The turn: its storage batch, the effects that wait for a commit, timers and work budgets.
+//!
+//! Owns the `Shard` fields `turn`, `timers`, `pace`, `tally`, `next_number` and `shutting_down`.
+//! The driver calls it to pass in bytes and to learn which outputs to write. Every subsystem adds
+//! rows, effects or outputs to `turn`. `dispatch` calls it to send backlogs, and `connection`,
+//! `session`, `delivery`, `queue`, `handover` and `replication` call `pump` to send from a
+//! session's queue.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `read_budget` | limits the packets taken from one client in a turn |
+//! | `scheduler` | sends backlogs round-robin |
+//! | `dirty_outputs` | outputs to write, and their priority |
+//! | `publish_order` | keeps each publisher's order across commits |
+//! | `timers` | the shard's timers, ordered by deadline |
+//! | `deadline` | an optional deadline in one word |
+//! | `counters` | per-turn counts, added to the shared counters once |
 
 pub(super) mod counters;
 pub(super) mod deadline;

@@ -1,9 +1,10 @@
-//! Whose publications wait behind what is being stored [MQTT-4.6.0-2, MQTT-4.6.0-6].
+//! Decides which publications must wait for a commit to keep order [MQTT-4.6.0-2, MQTT-4.6.0-6].
 //!
-//! A message that has no rows needs no disk, but it does not pass an earlier one of its publisher, nor does its
-//! acknowledgement. Between publishers there is no order, so a warning does not wait for the flush of somebody
-//! else's telemetry. Everybody waits behind what is no present client's: retained messages that a new subscription is
-//! owed, and what a connection left that has ended, whose client may be back.
+//! A message without rows needs no disk, but neither it nor its acknowledgement may overtake an
+//! earlier message of the same publisher. There is no order between publishers, so a safety message
+//! does not wait for another client's telemetry to be flushed. All publishers wait behind writes
+//! that belong to no connected client: retained messages for a new subscription, and messages from
+//! an ended connection, whose client may have reconnected.
 
 use std::collections::hash_map::Entry;
 

@@ -1,9 +1,10 @@
-//! How many packets of one client are taken at once.
+//! Limits how many packets of one client the shard handles in a turn.
 //!
-//! One read of a socket may bring thirty thousand, and they are milliseconds of work whatever they are. So a client has
-//! a *piece* of some tens of microseconds in a turn, and then *rests* until the next. What it has left is the driver's
-//! to keep and to offer again, after the others. If its piece waits for the store the driver is
-//! [told](crate::shard::api::Output::Storing), since that may be slower than the shard.
+//! One socket read may bring thirty thousand packets, which is milliseconds of work whatever they
+//! are. A client therefore gets a chunk (*piece* in the code) of some tens of microseconds, and
+//! then backs off (*rests*) until the next turn. The driver keeps the remaining bytes and offers
+//! them again after the other clients. If the chunk waits for the store, which may be slower than
+//! the shard, the shard [tells the driver](crate::shard::api::Output::Storing).
 
 use verge_model::Now;
 use verge_mqtt_proto::codec::fixed_header::FixedHeader;

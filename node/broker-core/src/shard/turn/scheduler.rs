@@ -1,18 +1,18 @@
-//! How much of what waited in queues is sent in one turn.
+//! Limits how much backlog the shard sends in one turn.
 //!
-//! A session whose client comes back, or is slow, has messages in the store. To send as many as the
-//! client takes is a few hundred microseconds' work, and there may be thousands of such sessions: live
-//! messages would wait for all of them. So those that are behind
-//! ([`Outbound::is_behind`](verge_mqtt_proto::session::Outbound::is_behind)) are sent
-//! to in turn, the longest waiting first, a bounded amount a turn; what comes from sockets is read in
-//! between. A session that keeps up is sent to at once, and never waits here. What their clients
-//! acknowledge is bounded in the same way ([`SETTLED_MAX`](crate::shard::turn::SETTLED_MAX)).
+//! A session whose client is slow or has reconnected has messages in the store. Sending as many as
+//! the client accepts takes a few hundred microseconds, and with thousands of such sessions live
+//! messages would wait for all of them. The shard therefore serves lagging sessions
+//! ([`Outbound::is_behind`](verge_mqtt_proto::session::Outbound::is_behind)) round-robin, longest
+//! waiting first, a bounded amount each turn, and reads sockets in between. A session that keeps up
+//! is served immediately and never waits here. Lagging clients' acknowledgements are bounded in the
+//! same way ([`SETTLED_MAX`](crate::shard::turn::SETTLED_MAX)).
 //!
 //! ```text
 //!   CONNECT, PUBACK,
-//!   a page was read ──▶ ready: no 7, no 3, no 12 …       send, ask for a page ──▶ has more ─┐
-//!                              ▲                                                         │
-//!                              └─────────────────────────────────────────────────────────┘
+//!   a page was read ──▶ ready: no 7, no 3, no 12 … ──▶ send, ask for a page ──▶ has more ─┐
+//!                              ▲                                                          │
+//!                              └──────────────────────────────────────────────────────────┘
 //! ```
 
 use std::collections::VecDeque;

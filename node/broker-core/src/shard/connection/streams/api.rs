@@ -1,4 +1,4 @@
-//! The words of a connection's streams.
+//! Identifiers, end states and error codes of a connection's streams.
 
 use verge_mqtt_proto::ReasonCode;
 pub use verge_mqtt_proto::StreamKind;

@@ -1,4 +1,4 @@
-//! What is owed on several streams of one connection.
+//! Sends pending deliveries on several streams of one connection.
 
 use bytes::BytesMut;
 use verge_model::{Class, Now};

@@ -1,6 +1,7 @@
-//! From the pieces in which streams are read to the packets that a shard takes.
+//! Reassembles packets from the chunks in which streams are read.
 //!
-//! A driver reads every stream into one buffer. What the shard leaves of a piece is kept here until the next.
+//! The driver reads every stream into one buffer. Bytes that the shard does not consume are kept
+//! here until the next chunk arrives.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,10 @@
-//! A stream that fails while its connection goes on: the node has reset it, or its client with an error.
+//! Handles a stream that fails while its connection stays up: the node reset it, or the client did
+//! with an error.
 //!
-//! Nobody has said that its messages are not wanted, and their publishers were told that they are kept. So a session
-//! that outlives connections outlives streams in the same way: the stream's subscriptions are detached, and what was
-//! in flight on it is sent again on the control stream, under the same packet identifiers [MQTT-4.4.0-1].
+//! The client has not declined the stream's messages, and their publishers have been acknowledged.
+//! A persistent session therefore survives a lost stream as it does a lost connection: the shard
+//! detaches the stream's subscriptions and resends its in-flight messages on the control stream,
+//! with the same packet identifiers [MQTT-4.4.0-1].
 
 use verge_model::Now;
 use verge_mqtt_proto::ReasonCode;

@@ -1,31 +1,36 @@
-//! Further streams of a connection: MQTT over QUIC.
+//! Data streams of a connection: MQTT over QUIC.
 //!
-//! A connection has one control stream, which is all that TCP, TLS and WebSocket have; over QUIC
-//! its client may open more. What comes on a stream is answered on it, what a subscription of a
-//! stream matches is delivered on it, and each stream has its own packet identifiers towards us.
-//! All streams serve one session.
+//! Every connection has one control stream, the only stream of TCP, TLS and WebSocket. A QUIC
+//! client may open more. The shard answers a packet on the stream it came on, and delivers a
+//! subscription's messages on the stream where it was made, which the subscription records as a
+//! *tag*. Each stream has its own inbound packet identifiers. All streams serve one session.
 //!
 //! ```text
-//!  open ──▶ read (from CONNACK on) ──▶ FIN of the client: what is owed is written ──▶ FIN
+//!  open ──▶ read (after CONNACK) ──▶ client's FIN: pending output is written ──▶ FIN
 //!               │
-//!               └── RESET of the client, or its fault: gone at once
+//!               └── client's RESET or protocol error: closed at once
 //! ```
 //!
-//! | ends | its subscriptions | what is owed on it | QoS 2 identifiers received on it |
+//! | what ends | its subscriptions | its pending deliveries | its received QoS 2 identifiers |
 //! |---|---|---|---|
-//! | the stream, by FIN or code 0, or of a session that ends with its connection | dropped | dropped | kept, for a repetition of the PUBLISH |
-//! | the stream otherwise, or the connection; the session stays | detached: the control stream's until taken over | sent on the control stream | kept |
+//! | the stream, normally | dropped | dropped | kept, for a repeated PUBLISH |
+//! | the stream otherwise, or the connection | detached | sent on the control stream | kept |
 //! | the session | dropped | dropped | dropped |
 //!
-//! | file | holds |
+//! A stream ends *normally* by FIN or code 0, or in any way if its session ends with the
+//! connection. In the second row the session stays, and a *detached* subscription belongs to the
+//! control stream until another stream takes it over.
+//!
+//! | file | responsibility |
 //! |---|---|
-//! | [`api`] | stream numbers, ends, codes |
-//! | [`framing`] | what was read of streams and is no whole packet yet |
-//! | `session` | what a session keeps of streams |
-//! | `subscribe` | SUBSCRIBE and UNSUBSCRIBE on streams, and detached subscriptions |
-//! | `lost` | what survives a stream that failed |
-//! | `deliver` | what is owed on several streams |
-//! | `received` | QoS 2 identifiers by stream |
+//! | [`api`] | stream numbers, end states, error codes |
+//! | [`framing`] | incomplete packets read from streams |
+//! | `session` | a session's stream state |
+//! | `subscribe` | SUBSCRIBE and UNSUBSCRIBE on streams, detached subscriptions |
+//! | `lost` | what survives a failed stream |
+//! | `deliver` | pending deliveries on several streams |
+//! | `received` | inbound QoS 2 identifiers by stream |
+//! | `shares` | each stream's share of the Receive Maximum |
 
 pub mod api;
 mod deliver;

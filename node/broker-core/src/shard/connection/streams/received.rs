@@ -1,8 +1,8 @@
-//! QoS 2 identifiers received, by the stream whose they are.
+//! Inbound QoS 2 packet identifiers, by stream.
 //!
-//! A client chooses packet identifiers for each stream, so that one may be under way on several.
-//! Those of a stream that is over are *orphans*: a client that repeats such a PUBLISH, with DUP, on
-//! another stream is answered PUBREC, and the message is not routed again [MQTT-4.3.3-10].
+//! A client chooses identifiers per stream, so one may be in flight on several. The identifiers of
+//! an ended stream are *orphans*. If the client repeats such a PUBLISH with DUP on another stream,
+//! the shard answers PUBREC and does not route the message again [MQTT-4.3.3-10].
 
 use std::time::Duration;
 

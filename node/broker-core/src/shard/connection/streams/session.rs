@@ -1,4 +1,4 @@
-//! What a session keeps of the streams of its connections.
+//! The state that a session keeps about the streams of its connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
-//! How much of a client's Receive Maximum one of its data streams may hold.
+//! Limits the share of a client's Receive Maximum that one data stream may use.
 //!
-//! The Receive Maximum is of the whole connection. A client that reads a data stream and does not
-//! acknowledge what came there would hold it all, and stop its other streams. So a data stream may
-//! hold half of what the others leave it: however many of them stall, the next finds some room, down
-//! to the last message. The control stream may hold everything.
+//! The Receive Maximum covers the whole connection, so a client that does not acknowledge on one
+//! data stream could stall all the others. A data stream may therefore use half of what the others
+//! leave. However many stall, the next still has room, down to the last message. The control stream
+//! may use all of it.
 
 use smallvec::SmallVec;
 

@@ -1,15 +1,16 @@
 //! SUBSCRIBE and UNSUBSCRIBE on streams.
 //!
-//! Subscriptions are per stream: a filter subscribed to on two streams is delivered on both. When
-//! the connection is lost and the session stays, those of its streams are *detached*: they go on as
-//! the control stream's, and the stream that subscribes to the same filter again takes one over.
+//! Subscriptions are per stream: a filter subscribed to on two streams is delivered on both. When a
+//! session outlives its connection, the streams' subscriptions are *detached*. They continue on the
+//! control stream until a stream subscribes to the same filter and takes one over.
 //!
 //! | UNSUBSCRIBE on | removes |
 //! |---|---|
 //! | a data stream | that stream's subscription |
 //! | the control stream | its own or a detached one; if there is none, that of every stream |
 //!
-//! The last is for clients that subscribe on streams and unsubscribe on the control stream.
+//! The last case serves clients that subscribe on data streams and unsubscribe on the control
+//! stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 
