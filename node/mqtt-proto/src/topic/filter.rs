@@ -40,6 +40,13 @@ impl TopicFilter {
         Ok(Self(text.into()))
     }
 
+    /// Whether a text breaks the syntax that every MQTT version has: it is empty, or misplaces a
+    /// wildcard. This broker's limits and the rules of `$share/` are not part of that.
+    #[must_use]
+    pub fn is_malformed(text: &str) -> bool {
+        text.is_empty() || check_wildcards(text).is_err()
+    }
+
     /// The whole text, as it was subscribed to.
     #[must_use]
     pub fn as_str(&self) -> &str {

@@ -276,6 +276,8 @@ impl Shard {
             settle_row(session, &entry, now, &mut turn.batch);
             turn.settled();
             turn.intake.was_due();
+        } else {
+            return self.unexpected_ack(via, no, (AckKind::Puback, packet_id), false, now);
         }
         let more = session.outbound.may_send();
         self.owes_less(no, more, now);
@@ -292,8 +294,7 @@ impl Shard {
         let Self { sessions, conns, shared, tally, .. } = self;
         let Some(session) = sessions.get_mut(&no) else { return };
         if !acknowledges(session, conns, via, packet_id) {
-            let reason = ReasonCode::PacketIdentifierNotFound;
-            return self.acknowledge(via, AckKind::Pubrel, packet_id, reason);
+            return self.unexpected_ack(via, no, (AckKind::Pubrec, packet_id), success, now);
         }
         session.outbound.tell_time(now.mono);
         if session.outbound.is_passing(packet_id) {
@@ -302,13 +303,14 @@ impl Shard {
                 let more = session.outbound.may_send();
                 return self.owes_less(no, more, now);
             }
-            let reason = match session.outbound.passed_half(packet_id) {
-                true => ReasonCode::Success,
-                false => ReasonCode::PacketIdentifierNotFound,
+            return match success && session.outbound.passed_half(packet_id) {
+                true => self.acknowledge(via, AckKind::Pubrel, packet_id, ReasonCode::Success),
+                false => self.unexpected_ack(via, no, (AckKind::Pubrec, packet_id), success, now),
             };
-            return self.acknowledge(via, AckKind::Pubrel, packet_id, reason);
         }
         match session.outbound.handle_pubrec(packet_id, success) {
+            // The client contradicts its earlier PUBREC, whose PUBREL is on its way.
+            Received::Release if !success => {}
             Received::Release => {
                 let found = session.outbound.inflight(packet_id);
                 let stored = |found: &&Inflight| {
@@ -335,8 +337,7 @@ impl Shard {
                 self.note_drained(no, now);
             }
             Received::Unknown => {
-                let reason = ReasonCode::PacketIdentifierNotFound;
-                self.acknowledge(via, AckKind::Pubrel, packet_id, reason);
+                self.unexpected_ack(via, no, (AckKind::Pubrec, packet_id), success, now)
             }
         }
     }
@@ -362,9 +363,34 @@ impl Shard {
             settle_row(session, &entry, now, &mut turn.batch);
             turn.settled();
             turn.intake.was_due();
+        } else {
+            return self.unexpected_ack(via, no, (AckKind::Pubcomp, packet_id), false, now);
         }
         let more = session.outbound.may_send();
         self.owes_less(no, more, now);
+    }
+
+    /// Handles an acknowledgement that completes nothing.
+    ///
+    /// Before MQTT 5.0 the wrong kind for a message in flight is a protocol violation and closes the
+    /// connection [3.1.1 MQTT-4.8.0-1]. Otherwise only a successful PUBREC is answered
+    /// [MQTT-4.3.3-4], so that the client can release the packet id.
+    #[cold]
+    fn unexpected_ack(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        (kind, packet_id): (AckKind, PacketId),
+        success: bool,
+        now: Now,
+    ) {
+        let Some(session) = self.sessions.get(&no) else { return };
+        let is_v3 = self.conns.get(&via.conn).is_some_and(|conn| !conn.version().is_v5());
+        if is_v3 && session.outbound.is_mismatched(packet_id, kind) {
+            self.disconnect(via.conn, ReasonCode::ProtocolError, now);
+        } else if kind == AckKind::Pubrec && success {
+            self.acknowledge(via, AckKind::Pubrel, packet_id, ReasonCode::PacketIdentifierNotFound);
+        }
     }
 
     /// Ends a debt, and with it its row.

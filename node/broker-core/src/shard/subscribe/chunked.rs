@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use verge_model::Now;
-use verge_mqtt_proto::{SubscriptionOptions, SubscriptionRequest};
+use verge_mqtt_proto::{ReasonCode, SubscriptionOptions, SubscriptionRequest, TopicFilter};
 
 use crate::shard::subscribe::Answer;
 use crate::shard::{Shard, Timer};
@@ -57,6 +57,13 @@ impl Shard {
         now: Now,
     ) -> bool {
         let via = answer.via;
+        // MQTT 5.0 refuses such a filter with a reason code. Earlier versions must close the
+        // connection, and no filter of the packet takes effect [3.1.1 MQTT-4.8.0-1].
+        let is_v3 = self.conns.get(&via.conn).is_some_and(|conn| !conn.version().is_v5());
+        if is_v3 && requests().any(|request| TopicFilter::is_malformed(request.filter)) {
+            self.disconnect(via.conn, ReasonCode::TopicFilterInvalid, now);
+            return true;
+        }
         // Another stream may end while its packet waits.
         let may_wait = self.turn.is_live && via.stream.is_control();
         if !may_wait || requests().nth(AT_ONCE_MAX).is_none() {

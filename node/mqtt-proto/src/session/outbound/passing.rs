@@ -139,6 +139,22 @@ impl Outbound {
         true
     }
 
+    /// Whether a message in flight under this packet id cannot be answered by such a packet: it
+    /// has the other QoS, or gets PUBCOMP before PUBREC. A repeated PUBREC is no mismatch.
+    #[must_use]
+    pub fn is_mismatched(&self, id: PacketId, kind: AckKind) -> bool {
+        let passing = self.passing.ids.place(id).map(|place| self.passing.messages[place]);
+        let kept = self.inflight(id).filter(|inflight| inflight.sent);
+        let found =
+            passing.map(|it| (it.qos, it.state)).or(kept.map(|it| (it.entry.qos, it.state)));
+        found.is_some_and(|(qos, state)| match kind {
+            AckKind::Puback => qos != QoS::AtLeastOnce,
+            AckKind::Pubrec => qos != QoS::ExactlyOnce,
+            AckKind::Pubcomp => state != InflightState::Released,
+            AckKind::Pubrel => false,
+        })
+    }
+
     /// The message that was just given this packet id was not sent.
     pub fn unpass(&mut self, id: PacketId) {
         if let Some(place) = self.passing.ids.place(id) {
