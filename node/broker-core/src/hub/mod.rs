@@ -29,6 +29,7 @@ use bytes::Bytes;
 use verge_mesh_proto::Ticket as CoreTicket;
 use verge_mesh_proto::{Lane, LinkKind, MeshCore};
 use verge_model::{Class, ClientKey, MessageId, Millis, Mutation, NodeId, NodeKey, Now};
+use verge_mqtt_proto::topic::share::SHARE_PREFIX;
 use verge_storage::{Batch, LogKey, Promise, StoreError};
 
 pub use self::api::HubOutput;
@@ -42,6 +43,7 @@ use self::trail::Trails;
 use crate::copies::Elsewhere;
 use crate::ledger::Qos0Drop;
 use crate::planner::{Deliveries, Planner};
+use crate::router::presence::Presence;
 use crate::shard::api::{Delivery, HubMail, Mail, ShardIndex, Ticket, WillSaid};
 use crate::shared::NodeShared;
 
@@ -151,6 +153,10 @@ impl Hub {
             this.set_reachable(member.node_id.key(), false);
         }
         this.restore_buddy();
+        let groups = this.core.own_routes().filter(|route| route.starts_with(SHARE_PREFIX));
+        for group in groups.map(str::to_owned).collect::<Vec<_>>() {
+            this.announce_presence(&group, Now::default());
+        }
         // Nothing a core says before its first input depends on the time.
         this.drain(Now::default());
         this
@@ -235,6 +241,9 @@ impl Hub {
                     self.core.add_route(filter.shared_text(), now);
                 } else {
                     self.core.remove_route(filter.as_str());
+                }
+                if filter.share().is_some() {
+                    self.announce_presence(filter.as_str(), now);
                 }
             }
             HubMail::PutRegistry { client, entry } => {
@@ -439,6 +448,18 @@ impl Hub {
     #[must_use]
     pub fn core(&self) -> &MeshCore {
         &self.core
+    }
+
+    /// Brings a group's [marker](crate::router::presence) up to date.
+    fn announce_presence(&mut self, group: &str, now: Now) {
+        let presence = self.shared.router.presence(group);
+        if let Some(marker) = presence.and_then(|presence| presence.marker(group)) {
+            self.core.add_route(marker, now);
+        }
+        let outdated = Presence::ALL.into_iter().filter(|other| Some(*other) != presence);
+        for marker in outdated.filter_map(|other| other.marker(group)) {
+            self.core.remove_route(&marker);
+        }
     }
 
     /// Sends a message that nobody keeps: now or never.

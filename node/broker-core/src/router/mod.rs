@@ -28,6 +28,7 @@ pub mod group_turns;
 pub mod matches;
 pub mod narrow;
 pub mod parts;
+pub mod presence;
 pub mod remote;
 pub mod shared;
 mod soles;
@@ -61,6 +62,7 @@ use self::matches::Sources;
 pub use self::matches::{ForwardTargets, Match, Matches, Origin, RemoteMatch};
 use self::narrow::Whence;
 use self::parts::FilterParts;
+use self::presence::Presence;
 use self::remote::RemoteNodes;
 pub use self::remote::RemoteOutcome;
 use self::shared::{Ask, Chosen, Whom};
@@ -309,6 +311,15 @@ impl Router {
         found.is_some_and(|group| group.is_awake(&table.remotes))
     }
 
+    /// Whether a member of a group, named by its whole filter, is connected here. `None` if the
+    /// group has no member here, or takes only this node's publications.
+    #[must_use]
+    pub fn presence(&self, group: &str) -> Option<Presence> {
+        let parts = FilterParts::of(group);
+        let table = self.table.read();
+        table.entry(parts.filter)?.group(parts.text).filter(|it| !it.is_local())?.presence()
+    }
+
     /// Takes note of what another node wants, and then of what it wants no more. Applying a change twice is
     /// the same as once. A long one is seen in parts.
     pub fn set_remote<S: RouteText>(
@@ -536,6 +547,10 @@ impl Table {
 
     /// Whether the route was taken: it is a filter, and not for its own node only.
     fn add_remote(&mut self, node: NodeKey, text: Arc<str>, settings: &SharedSettings) -> bool {
+        if let Some((presence, group)) = Presence::parse(&text) {
+            self.remotes.add_marker(node, presence, group);
+            return true;
+        }
         let Ok(filter) = TopicFilter::try_from(text) else { return false };
         let parts = FilterParts::of(filter.as_str());
         if parts.is_local() {
@@ -550,6 +565,9 @@ impl Table {
     }
 
     fn remove_remote(&mut self, node: NodeKey, text: &str) {
+        if let Some((presence, group)) = Presence::parse(text) {
+            return self.remotes.remove_marker(node, presence, group);
+        }
         let parts = FilterParts::of(text);
         self.update(parts.filter, |entry| entry.remove_remote(&parts, node));
     }

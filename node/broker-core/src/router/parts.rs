@@ -6,6 +6,7 @@ use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::topic::share::{SHARE_PREFIX, Share};
 
 use super::narrow::Narrow;
+use super::presence::MARKER_FILTER;
 
 /// Before a filter for what is published at this node only.
 pub const LOCAL_PREFIX: &str = "$local/";
@@ -70,6 +71,9 @@ impl<'a> FilterParts<'a> {
         let prefixes =
             [LOCAL_PREFIX, REGION_PREFIX, GEO_PREFIX, EXCLUSIVE_PREFIX, SHARE_PREFIX, "$queue/"];
         let nested = self.shared || self.exclusive || self.narrow != Narrow::Anywhere;
+        if self.shared && self.filter.starts_with(MARKER_FILTER) {
+            return false;
+        }
         match first {
             // Taken apart, it would be no part of the filter any more.
             LOCAL_PREFIX | REGION_PREFIX | GEO_PREFIX => false,

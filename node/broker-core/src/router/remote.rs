@@ -2,8 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rustc_hash::FxHashMap;
 use verge_mesh_proto::RouteHead;
 use verge_model::NodeKey;
+
+use super::presence::Presence;
+
+/// How likely a node or region is to deliver a group's message now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// It is reachable, and a member is connected there as far as is known.
+    Online,
+    /// It is reachable, and all members there are offline.
+    Offline,
+    /// No link leads there.
+    Unreachable,
+}
 
 /// What became of routes a node announced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -35,6 +49,8 @@ pub struct RemoteNodes {
     unreachable: BTreeSet<NodeKey>,
     /// Those that are no nodes but regions, or all that is beyond this one's.
     regions: BTreeSet<NodeKey>,
+    /// [Markers](super::presence) by group, sorted by node. Bounded like all routes.
+    markers: FxHashMap<Box<str>, Vec<(NodeKey, Presence)>>,
 }
 
 impl RemoteNodes {
@@ -55,6 +71,36 @@ impl RemoteNodes {
             self.unreachable.remove(&node);
         } else {
             self.unreachable.insert(node);
+        }
+    }
+
+    /// Takes note of a node's marker for a group.
+    pub(super) fn add_marker(&mut self, node: NodeKey, presence: Presence, group: &str) {
+        let markers = self.markers.entry(group.into()).or_default();
+        if let Err(place) = markers.binary_search(&(node, presence)) {
+            markers.insert(place, (node, presence));
+        }
+    }
+
+    /// Forgets a node's marker for a group.
+    pub(super) fn remove_marker(&mut self, node: NodeKey, presence: Presence, group: &str) {
+        let Some(markers) = self.markers.get_mut(group) else { return };
+        markers.retain(|marker| *marker != (node, presence));
+        if markers.is_empty() {
+            self.markers.remove(group);
+        }
+    }
+
+    /// The standing of a node that has members of a group.
+    pub(super) fn standing(&self, node: NodeKey, group: &str) -> Standing {
+        let markers = self.markers.get(group).map_or(&[][..], Vec::as_slice);
+        let says = |presence| markers.binary_search(&(node, presence)).is_ok();
+        if !self.is_reachable(node) {
+            Standing::Unreachable
+        } else if says(Presence::Offline) && !says(Presence::Online) {
+            Standing::Offline
+        } else {
+            Standing::Online
         }
     }
 

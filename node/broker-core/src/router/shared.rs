@@ -27,7 +27,8 @@ use super::Subscriber;
 use super::group_turns::{GroupTurns, chance};
 use super::matches::Match;
 use super::narrow::{Narrow, Whence};
-use super::remote::RemoteNodes;
+use super::presence::Presence;
+use super::remote::{RemoteNodes, Standing};
 use super::strategy::{ShareStrategy, SharedSettings, mixed, text_hash};
 use super::subscribers::{Subscribers, Who, who};
 use crate::pressure::Pressure;
@@ -121,17 +122,18 @@ enum Stuck {
 struct Tier {
     /// Which members: connected ones, those that are away, or none.
     members: Option<bool>,
-    /// Which nodes: those in reach, those that are not, or none.
-    nodes: Option<bool>,
-    /// Which regions.
-    regions: Option<bool>,
+    /// Which nodes, if any.
+    nodes: Option<Standing>,
+    /// Which regions, if any.
+    regions: Option<Standing>,
 }
 
 impl Tier {
     const NOBODY: Self = Self { members: None, nodes: None, regions: None };
 
     fn is_asleep(&self) -> bool {
-        [self.members, self.nodes, self.regions].contains(&Some(false))
+        let mut others = self.nodes.into_iter().chain(self.regions);
+        self.members == Some(false) || others.any(|standing| standing != Standing::Online)
     }
 }
 
@@ -204,29 +206,42 @@ impl Group {
         !self.members.is_empty()
     }
 
+    /// Whether a member of this node is connected; `None` if it has none.
+    pub(super) fn presence(&self) -> Option<Presence> {
+        let presence = if self.online > 0 { Presence::Online } else { Presence::Offline };
+        self.has_members().then_some(presence)
+    }
+
     /// Who gets a message.
     #[must_use]
     pub fn choose(&self, ask: &Ask<'_>) -> Option<Chosen<'_>> {
         let Whom { members, nodes, regions } = ask.whom;
         let (here, away) = (members.then_some(true), members.then_some(false));
-        let near = |reach| nodes.then_some(reach);
-        let far = |reach| regions.then_some(reach);
+        let near = |standing| nodes.then_some(standing);
+        let far = |standing| regions.then_some(standing);
         let first = match self.strategy {
-            ShareStrategy::LocalFirst => {
-                [Tier { members: here, ..Tier::NOBODY }, Tier { nodes: near(true), ..Tier::NOBODY }]
-            }
+            ShareStrategy::LocalFirst => [
+                Tier { members: here, ..Tier::NOBODY },
+                Tier { nodes: near(Standing::Online), ..Tier::NOBODY },
+            ],
             ShareStrategy::RoundRobin
             | ShareStrategy::Random
             | ShareStrategy::Sticky
             | ShareStrategy::HashClient
             | ShareStrategy::HashTopic => {
-                [Tier { members: here, nodes: near(true), regions: None }, Tier::NOBODY]
+                [Tier { members: here, nodes: near(Standing::Online), regions: None }, Tier::NOBODY]
             }
         };
         let then = [
-            Tier { regions: far(true), ..Tier::NOBODY },
+            Tier { regions: far(Standing::Online), ..Tier::NOBODY },
             Tier { members: away, ..Tier::NOBODY },
-            Tier { nodes: near(false), regions: far(false), members: None },
+            Tier { nodes: near(Standing::Offline), ..Tier::NOBODY },
+            Tier { regions: far(Standing::Offline), ..Tier::NOBODY },
+            Tier {
+                nodes: near(Standing::Unreachable),
+                regions: far(Standing::Unreachable),
+                members: None,
+            },
         ];
         let tiers = first.into_iter().chain(then);
         tiers.filter(|tier| !(ask.awake && tier.is_asleep())).find_map(|tier| self.pick(tier, ask))
@@ -278,10 +293,11 @@ impl Group {
         }
     }
 
-    /// Whether a member here is connected, or another node with members is in reach.
+    /// Whether a member here is connected, or one at a reachable node.
     #[must_use]
     pub fn is_awake(&self, nodes: &RemoteNodes) -> bool {
-        self.online > 0 || self.remotes.iter().any(|node| nodes.is_reachable(*node))
+        let is_online = |node: &NodeKey| nodes.standing(*node, self.name()) == Standing::Online;
+        self.online > 0 || self.remotes.iter().any(is_online)
     }
 
     /// Whether nobody in the mesh is in the group.
@@ -377,7 +393,8 @@ impl Group {
     ) -> impl Iterator<Item = NodeKey> + use<'a> {
         let wanted = move |node: &NodeKey| {
             let kind = if ask.nodes.is_region(*node) { tier.regions } else { tier.nodes };
-            kind == Some(ask.nodes.is_reachable(*node)) && !ask.not.contains(node)
+            kind.is_some_and(|kind| kind == ask.nodes.standing(*node, self.name()))
+                && !ask.not.contains(node)
         };
         self.remotes.iter().copied().filter(wanted)
     }

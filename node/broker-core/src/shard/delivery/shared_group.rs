@@ -171,10 +171,9 @@ impl Shard {
 
     /// A session that goes on has lost its connection.
     pub(in crate::shard) fn member_away(&mut self, no: SessionNo, now: Now) {
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        let router = &self.shared.router;
-        router.set_online(no, session.groups(), false);
-        let waits = router.shared_settings().redeliver == Redeliver::SessionEnd;
+        self.set_online(no, false);
+        let Some(session) = self.sessions.get(&no) else { return };
+        let waits = self.shared.router.shared_settings().redeliver == Redeliver::SessionEnd;
         // Copies of what is merged may still come, and would be taken for new ones.
         if waits || session.moving.seen.until.is_some() || !session.moving.fragments.is_empty() {
             return;

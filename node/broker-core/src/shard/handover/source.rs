@@ -147,7 +147,7 @@ impl Shard {
         self.mark_all(no);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.outbound.disconnected();
-        self.shared.router.set_online(no, session.groups(), false);
+        self.set_online(no, false);
         self.detach_streams(no);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if let Some(moves) = session.moving.kept() {

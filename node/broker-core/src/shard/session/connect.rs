@@ -499,7 +499,7 @@ impl Shard {
         if !session.moving.fragments.is_empty() {
             self.journal.served(session, &self.shared, now);
         }
-        self.shared.router.set_online(no, session.groups(), true);
+        self.set_online(no, true);
         self.shared.counters.connect_accepted(1);
         self.mark_dirty(id);
         self.arm_connection(id, now);

@@ -314,7 +314,9 @@ impl Shard {
             let _taken = self.shared.extensions.exclusive.claim(sole, no);
         }
         let outcome = self.shared.router.subscribe(filter, subscriber);
-        if let Some(route) = outcome.advertise.filter(|_| self.config.mesh) {
+        if let Some(route) =
+            outcome.advertise.or_else(|| group(filter)).filter(|_| self.config.mesh)
+        {
             self.turn.outputs.push_back(Output::Hub(HubMail::AddRoute(route)));
         }
     }
@@ -330,8 +332,18 @@ impl Shard {
             self.shared.extensions.exclusive.release(sole, no);
         }
         let outcome = self.shared.router.unsubscribe(filter, no, tag);
-        if let Some(route) = outcome.withdraw.filter(|_| self.config.mesh) {
+        if let Some(route) = outcome.withdraw.or_else(|| group(filter)).filter(|_| self.config.mesh)
+        {
             self.turn.outputs.push_back(Output::Hub(HubMail::RemoveRoute(route)));
+        }
+    }
+
+    /// Tells the groups of a session, here and at other nodes, whether its client is connected.
+    pub(in crate::shard) fn set_online(&mut self, no: SessionNo, online: bool) {
+        let Some(session) = self.sessions.get(&no) else { return };
+        self.shared.router.set_online(no, session.groups(), online);
+        for group in session.groups().filter(|_| self.config.mesh) {
+            self.turn.outputs.push_back(Output::Hub(HubMail::AddRoute(group.clone())));
         }
     }
 
@@ -420,4 +432,10 @@ impl Shard {
             self.write_raw(via, &packet);
         }
     }
+}
+
+/// The filter, if it names a group. The hub checks a group's
+/// [presence](crate::router::presence) after every change of a member, not only the first and last.
+fn group(filter: &TopicFilter) -> Option<TopicFilter> {
+    filter.share().map(|_| filter.clone())
 }
