@@ -75,6 +75,7 @@ pub struct Counters {
     forwarded: AtomicU64,
     forward_received: AtomicU64,
     duplicates_suppressed: AtomicU64,
+    retained_superseded: AtomicU64,
     uplink_selected: AtomicU64,
     refused_storage: AtomicU64,
     handovers_started: AtomicU64,
@@ -137,6 +138,11 @@ impl Counters {
     /// Messages reached a session that had them already.
     pub fn duplicate_suppressed(&self, count: usize) {
         add(&self.duplicates_suppressed, count);
+    }
+
+    /// Retained messages from other nodes came after a newer value of their topic.
+    pub fn retained_superseded(&self, count: usize) {
+        add(&self.retained_superseded, count);
     }
 
     /// Messages were put into the outbox.
@@ -292,6 +298,7 @@ impl Counters {
             forwarded: read(&self.forwarded),
             forward_received: read(&self.forward_received),
             duplicates_suppressed: read(&self.duplicates_suppressed),
+            retained_superseded: read(&self.retained_superseded),
             uplink_selected: read(&self.uplink_selected),
             refused_storage: read(&self.refused_storage),
             handovers_started: read(&self.handovers_started),
@@ -362,6 +369,7 @@ mod tests {
         counters.forwarded(4);
         counters.forward_received(5);
         counters.duplicate_suppressed(6);
+        counters.retained_superseded(61);
         counters.uplink_selected(7);
         counters.refused_storage(8);
         counters.handover_started(9);
@@ -418,6 +426,7 @@ mod tests {
             ("forward_sent_messages_total", vec![], 4),
             ("forward_received_messages_total", vec![], 5),
             ("messages_duplicates_suppressed_total", vec![], 6),
+            ("retained_superseded_messages_total", vec![], 61),
             ("uplink_selected_messages_total", vec![], 7),
             ("storage_refused_deliveries_total", vec![], 8),
             ("handover_started_sessions_total", vec![], 9),

@@ -11,6 +11,7 @@
 //! covers them all.
 
 mod late;
+mod retained;
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use verge_mqtt_proto::session::Stored;
 use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::Batch;
 use verge_storage::key::LANE_OWN;
-use verge_storage::record::{OutboxRecord, RetainedRecord};
+use verge_storage::record::{MessageRecord, OutboxRecord};
 
 use crate::debts::{put_delivery, put_message};
 use crate::late::recent::Recent;
@@ -30,7 +31,7 @@ use crate::places::Places;
 use crate::record::{ForwardRecord, message_to_record};
 use crate::retained::RetainedValue;
 use crate::router::narrow::Whence;
-use crate::router::{ForwardTargets, GroupMember, Match, Matches, Origin, RemoteMatch};
+use crate::router::{Audience, ForwardTargets, GroupMember, Match, Matches, Origin, RemoteMatch};
 use crate::rule::{RuleOutcome, Scope};
 use crate::shard::api::{Delivery, ShardIndex};
 use crate::shared::NodeShared;
@@ -141,13 +142,28 @@ impl Planner {
         now: Now,
         batch: &mut Batch,
     ) -> Plan {
+        self.plan_forwarded(message, origin, extent, false, now, batch)
+    }
+
+    /// As [`plan_from`](Self::plan_from). `again`: it was planned before, and that was not stored.
+    pub(crate) fn plan_forwarded(
+        &mut self,
+        message: &Arc<Message>,
+        origin: Origin<'_>,
+        extent: Extent,
+        again: bool,
+        now: Now,
+        batch: &mut Batch,
+    ) -> Plan {
         let name = message.topic.as_str();
-        let places = &self.shared.places;
-        let in_region = || places.in_region(message.id.node);
-        let position = || places.position_of_message(message, extent.position);
-        let (whence, publisher) = (Whence::new(&in_region, &position), &message.publisher);
-        self.shared.router.matches_from(name, origin, publisher, &whence, &mut self.matches);
-        let mut plan = self.plan_matches(&self.matches, message, extent, None, now, batch);
+        let stored = if message.retain {
+            self.retain_and_match(message, origin, extent, again, now, batch)
+        } else {
+            self.find(message, message.id.node, origin, extent, Audience::All);
+            false
+        };
+        let mut plan = self.plan_matches(&self.matches, message, None, now, batch);
+        plan.stored |= stored;
         match origin {
             Origin::Here => {}
             Origin::Node => {
@@ -161,6 +177,26 @@ impl Planner {
             }
         }
         plan
+    }
+
+    /// Finds who gets a message that `node` accepted, into `self.matches`.
+    fn find(
+        &mut self,
+        message: &Message,
+        node: NodeKey,
+        origin: Origin<'_>,
+        extent: Extent,
+        audience: Audience,
+    ) {
+        let places = &self.shared.places;
+        let in_region = || places.in_region(node);
+        let known = || extent.position.or_else(|| places.position_of(node));
+        let position = || places.position_of_message(message, known());
+        let whence = Whence::new(&in_region, &position);
+        let (topic, publisher) = (message.topic.as_str(), &message.publisher);
+        self.matches.audience = audience;
+        self.shared.router.matches_from(topic, origin, publisher, &whence, &mut self.matches);
+        self.matches.audience = Audience::All;
     }
 
     /// What a message to this topic causes, published where `client` says; to be given back with
@@ -195,7 +231,16 @@ impl Planner {
         now: Now,
         batch: &mut Batch,
     ) -> Plan {
-        let mut plan = self.plan_matches(&topic.matches, message, extent, served, now, batch);
+        let stored = message.retain && self.retain(message, extent, now, batch);
+        // A client of another shard may have subscribed, and been sent the old value, since `topic`
+        // was matched.
+        let matched_again = (message.retain && !topic.is_current(&self.shared)).then(|| {
+            let client = || self.shared.places.position_of_message(message, extent.position);
+            self.topics.take(message.topic.as_str(), &message.publisher, client, &self.shared)
+        });
+        let topic = matched_again.as_deref().unwrap_or(topic);
+        let mut plan = self.plan_matches(&topic.matches, message, served, now, batch);
+        plan.stored |= stored;
         if self.keeps(topic, message.qos) {
             plan.stored |= self.keep_recent(topic, message, extent, now, batch);
         }
@@ -221,14 +266,14 @@ impl Planner {
     pub(crate) fn plan_own(&mut self, message: &Arc<Message>, now: Now, batch: &mut Batch) -> Plan {
         let mut plan = Plan::default();
         let (topic, publisher) = (message.topic.as_str(), &message.publisher);
-        self.shared.router.matches(topic, Origin::Node, publisher, &mut self.matches);
-        plan.recipients = self.matches.locals.len();
         if message.retain {
             let (stamp, node, name) = (message.stamp, message.id.node, &message.topic);
             let (message, extent) = (Some(Arc::clone(message)), Extent::default());
             let value = RetainedValue { stamp, node, message, extent };
             self.shared.retained.apply(name, value);
         }
+        self.shared.router.matches(topic, Origin::Node, publisher, &mut self.matches);
+        plan.recipients = self.matches.locals.len();
         self.deliver(self.matches.locals.iter(), message, now, batch, &mut plan);
         plan
     }
@@ -237,16 +282,12 @@ impl Planner {
         &self,
         matches: &Matches,
         message: &Arc<Message>,
-        extent: Extent,
         served: Option<ShardIndex>,
         now: Now,
         batch: &mut Batch,
     ) -> Plan {
         let mut plan =
             Plan { recipients: matches.locals.len() + matches.remotes.len(), ..Plan::default() };
-        if message.retain {
-            plan.stored |= self.retain(message, extent, now, batch);
-        }
         let locals = matches.locals.iter().filter(|found| Some(found.shard) != served);
         self.deliver(locals, message, now, batch, &mut plan);
         plan
@@ -364,7 +405,8 @@ impl Planner {
                 let targets = ForwardTargets { plain: false, groups, hops };
                 let record = ForwardRecord {
                     targets,
-                    message: message_to_record(message),
+                    // The value has been spread within its scope by the node that accepted it.
+                    message: MessageRecord { retain: false, ..message_to_record(message) },
                     extent: Extent::default(),
                     crosses: matches!(member, GroupMember::Region(_)),
                     // Whoever has members there may have it.
@@ -419,33 +461,6 @@ impl Planner {
         }
     }
 
-    /// Every peer keeps retained messages, whether or not somebody there listens now.
-    fn spread_retained(
-        &self,
-        matches: &Matches,
-        message: &Arc<Message>,
-        extent: Extent,
-        batch: &mut Batch,
-        plan: &mut Plan,
-    ) {
-        if !message.retain {
-            return;
-        }
-        let within = self.within(message, extent);
-        let record = ForwardRecord {
-            targets: ForwardTargets::default(),
-            message: message_to_record(message),
-            extent,
-            crosses: false,
-            routes: None,
-        };
-        for node in self.shared.peers().iter().filter(|node| within.holds(**node, false)) {
-            if matches.remotes.iter().all(|remote| remote.node != *node) {
-                self.send(*node, message, &record, batch, plan);
-            }
-        }
-    }
-
     fn send(
         &self,
         node: NodeKey,
@@ -477,34 +492,6 @@ impl Planner {
             },
         };
         Within { places, area }
-    }
-
-    /// Keeps a retained message, or removes it if the payload is empty [MQTT-3.3.1-6]; false if a
-    /// later one is kept already.
-    fn retain(&self, message: &Arc<Message>, extent: Extent, now: Now, batch: &mut Batch) -> bool {
-        let retained = &self.shared.retained;
-        if message.id.node != self.shared.node && retained.is_ahead(message.stamp, now.wall) {
-            // It is learnt from whoever keeps it, when this node's clock is there.
-            return false;
-        }
-        self.shared.note_stamp(message.stamp);
-        let kept = (!message.payload.is_empty()).then(|| Arc::clone(message));
-        let (stamp, node) = (message.stamp, message.id.node);
-        let value = RetainedValue { stamp, node, message: kept, extent };
-        let record = RetainedRecord {
-            stamp,
-            node,
-            extent,
-            message: value.message.as_deref().map(message_to_record),
-        };
-        // A client that is told whether its message is kept was told by what was set already.
-        let changed = retained.holds(&message.topic, &value)
-            || (!retained.lacks_memory_for(message, &self.shared.memory)
-                && retained.apply(&message.topic, value));
-        if changed {
-            batch.put_retained(message.topic.as_str(), &record);
-        }
-        changed
     }
 }
 

@@ -38,6 +38,11 @@ pub(crate) struct Topic {
 }
 
 impl Topic {
+    /// Whether no subscription or route has changed since it was matched.
+    pub(crate) fn is_current(&self, shared: &NodeShared) -> bool {
+        self.generation == Some(shared.router.generation())
+    }
+
     /// Whether only sessions of this node receive the topic's messages: a condition of the fast paths.
     #[inline]
     pub(crate) fn is_local_only(&self) -> bool {

@@ -22,6 +22,8 @@ pub struct CountersSnapshot {
     pub forward_received: u64,
     /// Messages that reached a session again.
     pub duplicates_suppressed: u64,
+    /// See [`Counters::retained_superseded`](super::Counters::retained_superseded).
+    pub retained_superseded: u64,
     /// Messages put into the outbox.
     pub uplink_selected: u64,
     /// Deliveries given up since storage did not take them.
@@ -172,6 +174,11 @@ impl CountersSnapshot {
                 "messages_duplicates_suppressed_total",
                 "Messages that reached a session again and were left out",
                 self.duplicates_suppressed,
+            ),
+            (
+                "retained_superseded_messages_total",
+                "Retained messages from other nodes that were not delivered because a newer value came first",
+                self.retained_superseded,
             ),
             (
                 "uplink_selected_messages_total",

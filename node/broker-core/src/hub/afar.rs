@@ -32,7 +32,7 @@ impl Hub {
         if class == Class::Copies {
             self.accept_copy(CopiedLog { origin, log_id }, record);
         } else {
-            let plan = self.plan_from_afar(origin, record, now);
+            let plan = self.plan_from_afar(origin, record, again, now);
             self.deliver_from_afar(plan.deliveries, again);
             for (to, class, record) in plan.transients {
                 self.send_transient(to, class, record);
@@ -50,7 +50,7 @@ impl Hub {
 
     /// Delivers a message that nobody keeps.
     pub(super) fn accept_transient(&mut self, from: NodeKey, record: &[u8], now: Now) {
-        let plan = self.plan_from_afar(from, record, now);
+        let plan = self.plan_from_afar(from, record, false, now);
         for (to, class, record) in plan.transients {
             self.send_transient(to, class, record);
         }
@@ -59,7 +59,7 @@ impl Hub {
 
     /// Plans what another node sent. What makes no sense causes nothing: it will be no better for
     /// being sent again.
-    fn plan_from_afar(&mut self, from: NodeKey, record: &[u8], now: Now) -> Plan {
+    fn plan_from_afar(&mut self, from: NodeKey, record: &[u8], again: bool, now: Now) -> Plan {
         self.shared.counters.forward_received(1);
         let row = self.shared.next_message_id();
         let decoded = ForwardRecord::decode(record).and_then(|record| {
@@ -73,6 +73,7 @@ impl Hub {
                 return Plan::default();
             }
         };
+        self.deferred.note_forwarded(message.id.node, message.stamp, now.mono);
         let region = |info: &NodeInfo| info.region == self.core.own().region;
         let origin = match (crosses, self.core.info(from).is_some_and(region)) {
             (false, _) => Origin::Forwarded(&targets),
@@ -85,7 +86,8 @@ impl Hub {
             self.shared.counters.duplicate_suppressed(1);
             return Plan::default();
         }
-        let mut plan = self.planner.plan_from(&message, origin, extent, now, &mut self.batch);
+        let mut plan =
+            self.planner.plan_forwarded(&message, origin, extent, again, now, &mut self.batch);
         if !Mutation::LateCopiesTaken.is_on() {
             self.leave_to_older_logs(&mut plan, routes, now);
         }
@@ -97,7 +99,12 @@ impl Hub {
 
     /// Takes out of a plan whom the message was owed elsewhere, as far as its sender knew; or gives it to
     /// the log that the session left here.
-    fn leave_to_older_logs(&mut self, plan: &mut Plan, known: Option<RouteHead>, now: Now) {
+    pub(super) fn leave_to_older_logs(
+        &mut self,
+        plan: &mut Plan,
+        known: Option<RouteHead>,
+        now: Now,
+    ) {
         let Self { shared, batch, .. } = self;
         if shared.arrivals.is_empty() {
             return;

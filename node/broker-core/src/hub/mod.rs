@@ -11,7 +11,9 @@
 mod afar;
 pub mod api;
 mod copies;
+mod deferred;
 mod drain;
+mod learn;
 mod live;
 mod lookup;
 mod members;
@@ -35,6 +37,7 @@ use verge_storage::{Batch, LogKey, Promise, StoreError};
 pub use self::api::HubOutput;
 use self::copies::Buddy;
 pub use self::copies::BuddyView;
+use self::deferred::Deferred;
 use self::live::Live;
 use self::lookup::Asker;
 use self::repair::Repair;
@@ -72,6 +75,7 @@ pub struct Hub {
     /// Who asked the core, by the number the core was given.
     asked: BTreeMap<u64, Asker>,
     repair: Repair,
+    deferred: Deferred,
     taken_back: TakenBack,
     buddy: Buddy,
     live: Live,
@@ -139,6 +143,7 @@ impl Hub {
             next_number: 1,
             asked: BTreeMap::new(),
             repair: Repair::default(),
+            deferred: Deferred::default(),
             taken_back: TakenBack::default(),
             buddy: Buddy::default(),
             live: Live::default(),
@@ -399,6 +404,7 @@ impl Hub {
     pub fn handle_timeout(&mut self, now: Now) {
         self.core.handle_timeout(now);
         self.repair_timeout(now);
+        self.take_deferred(now);
         self.take_back_timeout(now);
         self.watch_buddy(now);
         self.drain(now);
@@ -409,7 +415,11 @@ impl Hub {
     pub fn poll_timeout(&self) -> Millis {
         let own = self.repair.poll_timeout().min(self.taken_back.poll_timeout());
         let own = own.min(self.buddy.poll_timeout());
-        let own = self.places_due().map_or(own, |due| due.min(own));
+        let own = self
+            .places_due()
+            .into_iter()
+            .chain(self.deferred.poll_timeout())
+            .fold(own, Millis::min);
         self.core.poll_timeout().min(own)
     }
 

@@ -21,8 +21,9 @@ use verge_mqtt_proto::TopicName;
 use verge_storage::record::{Record, RetainedRecord};
 
 use super::Hub;
+use super::deferred::Found;
 use crate::record::{message_from_record, message_to_record};
-use crate::retained::{Learnt, RetainedValue, With};
+use crate::retained::{RetainedValue, With};
 
 /// Most peers compared with in one period. One frame of some 60 bytes each, if nothing differs:
 /// 16 bytes a second, however many nodes there are. What one node learns the next learns from it.
@@ -85,7 +86,7 @@ impl Repair {
         }
     }
 
-    fn note_no_room(&mut self, bytes: usize, now: Millis) {
+    pub(super) fn note_no_room(&mut self, bytes: usize, now: Millis) {
         let rest = REST_A_BYTE.saturating_mul(u32::try_from(bytes).unwrap_or(u32::MAX));
         self.rests_until = (self.rests_until.max(now) + rest).min(now + REST_MAX);
     }
@@ -270,17 +271,7 @@ impl Hub {
         }
         let (stamp, node, extent) = (record.stamp, record.node, record.extent);
         let value = RetainedValue { stamp, node, message: message.map(Into::into), extent };
-        match self.shared.retained.learn(&topic, value, sent.due, now.wall) {
-            Learnt::Taken => {
-                self.shared.note_stamp(record.stamp);
-                self.batch.put_retained(topic.as_str(), &record);
-            }
-            // What is ahead is offered again, until this node's clock is there.
-            Learnt::Ahead | Learnt::Known => {}
-            Learnt::Full => {
-                self.repair.note_no_room(sent.topic.len() + sent.record.len(), now.mono)
-            }
-        }
+        self.take_found(Found { topic, value, due: sent.due }, now);
     }
 
     fn send_groups(&mut self, peer: NodeKey, from: u8) {

@@ -20,6 +20,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 
+use std::cmp;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -218,6 +219,25 @@ impl Retained {
         let store = self.store.read();
         let known = store.get(topic.as_str());
         known.is_some_and(|known| (known.stamp, known.node) == (value.stamp, value.node))
+    }
+
+    /// How a version, by stamp and node, compares with the value that is kept for a topic.
+    pub(crate) fn compare(&self, topic: &str, version: (Hlc, NodeKey)) -> cmp::Ordering {
+        let store = self.store.read();
+        store
+            .get(topic)
+            .map_or(cmp::Ordering::Greater, |kept| version.cmp(&(kept.stamp, kept.node)))
+    }
+
+    /// Notes whether this version of a topic, if it is still kept, has been withheld from
+    /// subscriptions that want no retained messages.
+    pub(crate) fn set_partial(&self, topic: &str, version: (Hlc, NodeKey), is_partial: bool) {
+        self.store.write().set_partial(topic, version, is_partial);
+    }
+
+    /// What [`set_partial`](Self::set_partial) noted of the value that is kept.
+    pub(crate) fn is_partial(&self, topic: &str) -> bool {
+        self.store.read().is_partial(topic)
     }
 
     /// Sets what another node has for a topic, if it is later than what is known. A removal that is

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use verge_model::UnixMillis;
+use verge_model::{Hlc, NodeKey, UnixMillis};
 use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::message::Message;
 
@@ -50,6 +50,8 @@ struct Slot {
     value: RetainedValue,
     /// When the message expires, or the tombstone has served.
     due: Option<UnixMillis>,
+    /// See [`Retained::set_partial`](super::Retained::set_partial).
+    is_partial: bool,
 }
 
 impl Store {
@@ -59,6 +61,17 @@ impl Store {
 
     pub(super) fn get_due(&self, topic: &str) -> Option<(RetainedValue, Option<UnixMillis>)> {
         self.slots.get(topic).map(|slot| (slot.value.clone(), slot.due))
+    }
+
+    pub(super) fn is_partial(&self, topic: &str) -> bool {
+        self.slots.get(topic).is_some_and(|slot| slot.is_partial)
+    }
+
+    pub(super) fn set_partial(&mut self, topic: &str, version: (Hlc, NodeKey), is_partial: bool) {
+        let slot = self.slots.get_mut(topic);
+        if let Some(slot) = slot.filter(|slot| (slot.value.stamp, slot.value.node) == version) {
+            slot.is_partial = is_partial;
+        }
     }
 
     pub(super) fn index(&self) -> Option<&Index> {
@@ -79,7 +92,7 @@ impl Store {
         let Some(slot) = self.slots.get(topic) else { return };
         if slot.value.message.is_none() && due.is_some() && due != slot.due {
             let value = slot.value.clone();
-            self.replace(topic, Slot { value, due });
+            self.replace(topic, Slot { value, due, is_partial: slot.is_partial });
         }
     }
 
@@ -89,7 +102,7 @@ impl Store {
             Some(message) => message.expires_at,
             None => Some(value.stamp.wall() + tombstone_ttl),
         };
-        self.replace(topic, Slot { value, due });
+        self.replace(topic, Slot { value, due, is_partial: false });
     }
 
     /// Makes tombstones of messages that have expired, at most `limit`.
@@ -102,7 +115,7 @@ impl Store {
             let value = self.get(&topic).expect("what expires is there");
             // The stamp stays, so that a value older than the expired one does not take its place.
             let value = RetainedValue { message: None, ..value.clone() };
-            self.replace(&topic, Slot { value, due: Some(at + tombstone_ttl) });
+            self.replace(&topic, Slot { value, due: Some(at + tombstone_ttl), is_partial: false });
         }
     }
 

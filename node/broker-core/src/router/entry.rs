@@ -526,7 +526,8 @@ fn collect_list(list: &[Subscriber], publisher: &ClientId, out: &mut Matches) ->
     let before = out.locals.len();
     for subscriber in list {
         out.varies |= subscriber.options.no_local;
-        if !(subscriber.options.no_local && subscriber.client.as_deref() == Some(publisher)) {
+        let is_own = subscriber.options.no_local && subscriber.client.as_deref() == Some(publisher);
+        if !is_own && out.audience.includes(subscriber) {
             out.add_local(subscriber);
         }
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use verge_model::NodeKey;
 use verge_mqtt_proto::session::StreamTag;
-use verge_mqtt_proto::{QoS, TopicFilter};
+use verge_mqtt_proto::{QoS, RetainHandling, TopicFilter};
 
 use super::Subscriber;
 use super::group_turns::GroupTurns;
@@ -26,6 +26,33 @@ pub enum Origin<'a> {
     Leaving(&'a ForwardTargets),
     /// It comes from another region, for these of this one.
     Entering(&'a ForwardTargets),
+}
+
+/// Which subscriptions outside groups get a message, by their Retain Handling.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Audience {
+    /// All of them.
+    #[default]
+    All,
+    /// Those that are sent retained messages when they subscribe.
+    WithRetained,
+    /// Those that asked not to be.
+    WithoutRetained,
+    /// None of them.
+    Nobody,
+}
+
+impl Audience {
+    #[inline]
+    pub(super) fn includes(self, subscriber: &Subscriber) -> bool {
+        let wants_retained = || subscriber.options.retain_handling != RetainHandling::DoNotSend;
+        match self {
+            Self::All => true,
+            Self::WithRetained => wants_retained(),
+            Self::WithoutRetained => !wants_retained(),
+            Self::Nobody => false,
+        }
+    }
 }
 
 /// Whom a forwarded message is for, at the node it is sent to. It travels with the message.
@@ -99,6 +126,8 @@ pub struct Matches {
     pub positioned: bool,
     /// What it took: nodes of the tree of filters that were looked at.
     pub steps: usize,
+    /// Whom a search looks for. It is set before the search, and not cleared by it.
+    pub(crate) audience: Audience,
 }
 
 impl Matches {

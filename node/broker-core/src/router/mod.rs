@@ -58,6 +58,7 @@ use crate::shard::api::{SessionNo, ShardIndex};
 
 use self::entry::Entry;
 use self::exact::ExactFilters;
+pub(crate) use self::matches::Audience;
 use self::matches::Sources;
 pub use self::matches::{ForwardTargets, Match, Matches, Origin, RemoteMatch};
 use self::narrow::Whence;

@@ -280,6 +280,7 @@ impl Shard {
             Effect::Deliver(_, deliveries) | Effect::Redeliver(deliveries) => {
                 self.hand_out(deliveries, now);
             }
+            Effect::Replayed(delivery) => self.send_replayed(delivery, now),
             Effect::Waits(delayed) => self.delayed.insert(*delayed, &mut self.timers),
             Effect::Published(delayed) => Delayed::published(&delayed, &self.shared.extensions),
             Effect::Acknowledge { via, kind, packet_id, reason } => {
@@ -331,6 +332,12 @@ impl Shard {
     pub(in crate::shard) fn effect_failed(&mut self, effect: Effect, error: &StoreError, now: Now) {
         match effect {
             Effect::Deliver(_, deliveries) => self.deliver_unstored(deliveries, now),
+            Effect::Replayed(delivery) => {
+                self.deliver_unstored(
+                    std::iter::once((self.config.index, delivery)).collect(),
+                    now,
+                );
+            }
             // Their publishers were told long ago that they are kept.
             Effect::Redeliver(mut deliveries) => {
                 for (_, delivery) in &mut deliveries {

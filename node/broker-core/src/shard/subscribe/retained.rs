@@ -22,13 +22,12 @@ use verge_mqtt_proto::session::{Stored, StreamTag, Subscription};
 use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::key::LANE_OWN;
 
-use crate::debts::put_delivery;
+use crate::debts::{delete_delivery, put_delivery};
 use crate::retained::{Page, RetainedValue};
 use crate::router::narrow::{Narrow, Whence};
 use crate::router::parts::FilterParts;
 use crate::shard::api::{ConnId, Delivery, Output, SessionNo};
 use crate::shard::turn::Effect;
-use crate::shard::turn::publish_order::Behind;
 use crate::shard::{Shard, Timer};
 
 /// Retained messages sent at once for a SUBSCRIBE, whatever its filters. A client that was owed so many
@@ -398,12 +397,30 @@ impl Shard {
         };
         put_delivery(&delivery, LANE_OWN, now, &mut self.turn.batch);
         // It follows the SUBACK, whatever that waits for.
-        let deliveries = std::iter::once((self.config.index, delivery)).collect();
         if self.turn.is_waiting() {
-            self.turn.when_durable(Effect::Deliver(Behind::All, deliveries));
+            self.turn.when_durable(Effect::Replayed(delivery));
         } else {
-            self.hand_out(deliveries, now);
+            self.hand_out(std::iter::once((self.config.index, delivery)).collect(), now);
         }
+    }
+
+    /// Hands out a retained message that waited for its SUBACK.
+    ///
+    /// If another client has replaced it meanwhile, it is dropped: the new value came after the
+    /// subscription, so it is sent as a publication, and may have been sent already.
+    pub(in crate::shard) fn send_replayed(&mut self, delivery: Delivery, now: Now) {
+        let kept = self.shared.retained.get(delivery.message.topic.as_str());
+        let newer = kept.filter(|kept| kept.stamp > delivery.message.stamp);
+        // This client's own publications wait behind its SUBACK, and so keep their order.
+        let own = || self.sessions.get(&delivery.session).map(|session| session.client.author());
+        let is_overtaken = newer.is_some_and(|newer| match newer.message {
+            Some(message) => Some(&message.publisher) != own().as_ref(),
+            None => newer.node != self.shared.node,
+        });
+        if is_overtaken {
+            return delete_delivery(&delivery, &mut self.turn.batch);
+        }
+        self.hand_out(std::iter::once((self.config.index, delivery)).collect(), now);
     }
 
     /// Panics if more is remembered than may be.

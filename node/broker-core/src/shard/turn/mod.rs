@@ -118,6 +118,8 @@ pub(in crate::shard) const UNWANTED_AT_ONCE: usize = 8;
 pub(in crate::shard) enum Effect {
     /// Hand out the deliveries of a plan.
     Deliver(Behind, Deliveries),
+    /// Hand out a retained message for a new subscription.
+    Replayed(Delivery),
     /// Hand out what groups took from one member for another.
     Redeliver(Deliveries),
     /// Let a message wait that is published later.
@@ -197,7 +199,9 @@ impl Effect {
         match self {
             Self::Deliver(behind, _) => Some(*behind),
             Self::Acknowledge { via, .. } => Some(Behind::Publisher(via.conn)),
-            Self::Redeliver(_) | Self::Waits(_) | Self::Published(_) => Some(Behind::All),
+            Self::Replayed(_) | Self::Redeliver(_) | Self::Waits(_) | Self::Published(_) => {
+                Some(Behind::All)
+            }
             Self::Publish { .. }
             | Self::Packet { .. }
             | Self::FinishStream(_)

@@ -1,0 +1,93 @@
+//! Keeps the retained values that repair finds, and sends them to this node's subscribers.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use verge_mesh_proto::RouteHead;
+use verge_model::Now;
+use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::{KeptProperties, QoS};
+use verge_storage::record::RetainedRecord;
+
+use super::Hub;
+use super::deferred::Found;
+use crate::record::message_to_record;
+use crate::retained::Learnt;
+
+/// Most deferred values that are taken in one turn.
+const TAKEN_AT_ONCE: usize = 256;
+
+impl Hub {
+    /// Takes a value that a peer keeps: at once, or [later](super::deferred) if it has subscribers.
+    pub(super) fn take_found(&mut self, found: Found, now: Now) {
+        let version = (found.value.stamp, found.value.node);
+        let is_news =
+            self.shared.retained.compare(found.topic.as_str(), version) == Ordering::Greater;
+        if !is_news || !self.planner.is_subscribed(&self.publication_of(&found, now), &found.value)
+        {
+            return self.keep_found(&found, now);
+        }
+        self.deferred.push(found, now.mono);
+        self.take_deferred(now);
+    }
+
+    /// Takes the deferred values that are due.
+    pub(super) fn take_deferred(&mut self, now: Now) {
+        for _ in 0..TAKEN_AT_ONCE {
+            let Some(found) = self.deferred.pop_due(now.mono) else { return };
+            self.keep_found(&found, now);
+        }
+    }
+
+    fn keep_found(&mut self, found: &Found, now: Now) {
+        let Found { topic, value, due } = found;
+        let before = self.shared.retained.get(topic.as_str()).and_then(|kept| kept.message);
+        match self.shared.retained.learn(topic, value.clone(), *due, now.wall) {
+            Learnt::Taken => {}
+            // What is ahead is offered again, until this node's clock is there.
+            Learnt::Ahead | Learnt::Known => return,
+            Learnt::Full => return self.repair.note_no_room(found.bytes(), now.mono),
+        }
+        self.shared.note_stamp(value.stamp);
+        let message = value.message.as_deref().map(message_to_record);
+        let record =
+            RetainedRecord { stamp: value.stamp, node: value.node, message, extent: value.extent };
+        self.batch.put_retained(topic.as_str(), &record);
+
+        let message = Arc::new(self.publication_of(found, now));
+        let is_change = match before {
+            // Two nodes may have published one Will, with different stamps.
+            Some(before) => before.id != message.id,
+            None => !message.payload.is_empty(),
+        };
+        if is_change {
+            let mut plan = self.planner.plan_learnt(&message, value, now, &mut self.batch);
+            // A session that is moving here gets the value from the node that it leaves.
+            self.leave_to_older_logs(&mut plan, Some(RouteHead::default()), now);
+            self.deliver_from_afar(plan.deliveries, false);
+        }
+    }
+
+    /// The publication that tells subscribers of a value. It is empty for a removal.
+    fn publication_of(&self, found: &Found, now: Now) -> Message {
+        let row = Some(Box::new(self.shared.next_message_id()));
+        match found.value.message.as_deref().filter(|message| !message.is_expired(now.wall)) {
+            Some(message) => Message { row, ..message.clone() },
+            // A removal is replicated without the message that caused it.
+            None => Message {
+                id: self.shared.next_will_id(),
+                publisher: Arc::default(),
+                stamp: found.value.stamp,
+                expires_at: None,
+                topic: found.topic.clone(),
+                qos: QoS::AtLeastOnce,
+                retain: true,
+                class: self.shared.rules.for_topic(found.topic.as_str()).class,
+                properties: KeptProperties::default(),
+                payload: Bytes::new(),
+                row,
+            },
+        }
+    }
+}
