@@ -273,6 +273,10 @@ pub const WILL_GRACE: Duration = Duration::from_secs(5);
 /// How long the second keeper waits for the first.
 pub const WILL_RANK_WAIT: Duration = Duration::from_secs(3);
 
+/// How much longer a node that has restarted waits with the Wills of its own lost clients while it
+/// reaches none of their keepers. The clients may be connected behind a backhaul that is not up yet.
+pub const WILL_ISOLATED_WAIT: Duration = Duration::from_secs(60);
+
 /// How long other nodes have to say that a client is with them.
 pub const WILL_ASK_WAIT: Duration = Duration::from_secs(1);
 

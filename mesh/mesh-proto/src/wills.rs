@@ -29,8 +29,8 @@ use verge_model::{ClientKey, Incarnation, MessageId, Millis, NodeKey};
 
 use crate::effects::Effects;
 use crate::limits::{
-    WILL_ASK_WAIT, WILL_FRAME_BYTES, WILL_GRACE, WILL_KEEPERS, WILL_RANK_WAIT, WILL_WATCH_PERIOD,
-    WILLS_ASKED_AT_ONCE, WILLS_KEPT_BYTES_MAX, WILLS_PUBLISHED_KEPT,
+    WILL_ASK_WAIT, WILL_FRAME_BYTES, WILL_GRACE, WILL_ISOLATED_WAIT, WILL_KEEPERS, WILL_RANK_WAIT,
+    WILL_WATCH_PERIOD, WILLS_ASKED_AT_ONCE, WILLS_KEPT_BYTES_MAX, WILLS_PUBLISHED_KEPT,
 };
 use crate::output::{Lane, LinkKind, Output};
 use crate::wire::{Frame, KeptWill, WillsFrame};
@@ -99,7 +99,10 @@ impl Wills {
     /// Sets the Will of a client of this node.
     pub(crate) fn keep(&mut self, client: ClientKey, will: Option<KeptWill>, keepers: &Keepers) {
         match will {
-            Some(will) => drop(self.own.insert(client.clone(), will)),
+            Some(will) => {
+                self.withdraw(&client, Some(will.id));
+                self.own.insert(client.clone(), will);
+            }
             None if self.own.remove(&client).is_none() => return,
             None => {}
         }
@@ -114,6 +117,31 @@ impl Wills {
                 telling.unsaid.retain(|client| self.own.contains_key(client));
             }
         }
+    }
+
+    /// Keeps the Will of a client that this node, `own`, lost when it stopped.
+    pub(crate) fn recover(&mut self, own: NodeKey, client: ClientKey, will: KeptWill) {
+        let bytes = size(&client, &will);
+        if self.bytes + bytes > WILLS_KEPT_BYTES_MAX {
+            self.refused += 1;
+            return;
+        }
+        self.bytes += bytes;
+        let lost = &mut self.kept.entry((own, true)).or_default().wills;
+        if let Some(older) = lost.insert(client.clone(), Kept { will, asked_until: None }) {
+            self.bytes -= size(&client, &older.will);
+        }
+    }
+
+    /// Whether a client of this node has a Will.
+    pub(crate) fn has_own(&self, client: &ClientKey) -> bool {
+        self.own.contains_key(client)
+    }
+
+    /// The nodes for which this one keeps a Will of the client.
+    pub(crate) fn owners_of(&self, client: &ClientKey) -> impl Iterator<Item = NodeKey> {
+        let owners = self.kept.iter().filter(|(_, owner)| owner.wills.contains_key(client));
+        owners.filter_map(|((node, is_earlier), _)| (!is_earlier).then_some(*node))
     }
 
     /// A peer greeted: it is told all it is to keep, and which Wills of its own are over.
@@ -217,7 +245,7 @@ impl Wills {
             }
             WillsFrame::Held { clients } => {
                 for client in &clients {
-                    self.drop_kept(client);
+                    self.withdraw(client, None);
                 }
             }
             WillsFrame::Published { ids } => {
@@ -273,10 +301,13 @@ impl Wills {
                 if kept.asked_until.is_some() || base > now || due.len() >= WILLS_ASKED_AT_ONCE {
                     continue;
                 }
-                let up: Keepers =
-                    keepers(client, *node).into_iter().filter(|k| alive(*k)).collect();
+                let all = keepers(client, *node);
+                let up: Keepers = all.iter().copied().filter(|keeper| alive(*keeper)).collect();
                 let rank = up.iter().position(|keeper| *keeper == own).unwrap_or(up.len());
-                let wait = WILL_RANK_WAIT * u32::try_from(rank).unwrap_or(1);
+                let wait = match *node == own && up.is_empty() && !all.is_empty() {
+                    true => WILL_ISOLATED_WAIT,
+                    false => WILL_RANK_WAIT * u32::try_from(rank).unwrap_or(1),
+                };
                 if base + wait <= now {
                     due.push((client.clone(), kept.will.clone()));
                 }
@@ -319,14 +350,25 @@ impl Wills {
         }
     }
 
-    /// A client is with another node, or its Will is over.
-    pub(crate) fn drop_kept(&mut self, client: &ClientKey) {
-        let dead = self.kept.iter_mut().filter(|(life, owner)| life.1 || owner.down_at.is_some());
-        for (_, owner) in dead {
-            if let Some(kept) = owner.wills.remove(client) {
-                self.bytes -= size(client, &kept.will);
-            }
+    /// A client of a dead node is connected again: its Will is void, unless it is the `current` one.
+    ///
+    /// The name is remembered like that of a published Will. The dead node is told it when it returns,
+    /// so that it does not publish its stored copy.
+    pub(crate) fn withdraw(&mut self, client: &ClientKey, current: Option<MessageId>) {
+        for id in self.drop_kept(client).into_iter().filter(|id| Some(*id) != current) {
+            self.note(id);
         }
+    }
+
+    /// Drops the client's Wills that are kept for dead nodes, and returns their names.
+    fn drop_kept(&mut self, client: &ClientKey) -> Vec<MessageId> {
+        let dead = self.kept.iter_mut().filter(|(life, owner)| life.1 || owner.down_at.is_some());
+        let dropped = dead.filter_map(|(_, owner)| owner.wills.remove(client));
+        let name = |kept: Kept| {
+            self.bytes -= size(client, &kept.will);
+            kept.will.id
+        };
+        dropped.map(name).collect()
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Millis> {
@@ -397,7 +439,7 @@ impl Wills {
             }
             let Some(will) = will else { continue };
             // It is connected: whoever is dead does not have it.
-            self.drop_kept(&client);
+            self.withdraw(&client, Some(will.id));
             if self.known.contains(&will.id) {
                 over.push(will.id);
                 continue;

@@ -288,6 +288,23 @@ impl MeshCore {
         self.settle();
     }
 
+    /// Takes the stored Will of a client that this node lost when it stopped. It is published like that
+    /// of a dead node's client, unless a peer has published it or the client is connected again.
+    pub fn recover_will(&mut self, client: ClientKey, will: KeptWill) {
+        self.wills.recover(self.own.key(), client, will);
+    }
+
+    /// Whether a client of this node has a Will that is not over.
+    #[must_use]
+    pub fn has_will(&self, client: &ClientKey) -> bool {
+        self.wills.has_own(client)
+    }
+
+    /// The nodes for which this one keeps a Will of the client.
+    pub fn will_owners(&self, client: &ClientKey) -> impl Iterator<Item = NodeKey> {
+        self.wills.owners_of(client)
+    }
+
     /// The client of [`Output::WillAsked`](crate::Output::WillAsked) is here.
     pub fn will_held(&mut self, to: NodeKey, client: ClientKey) {
         let held = Frame::Wills(WillsFrame::Held { clients: vec![client] });

@@ -360,7 +360,7 @@ impl MeshCore {
                 entry.owner_claim() > will.claim && entry.owner_node() != will.claim.node
             });
             if later {
-                wills.drop_kept(client);
+                wills.withdraw(client, None);
             }
             !later
         });

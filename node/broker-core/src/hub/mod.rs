@@ -281,6 +281,9 @@ impl Hub {
             HubMail::Will(WillSaid::Keep { client, will }) => {
                 self.core.keep_will(client, will.map(|will| *will));
             }
+            HubMail::Will(WillSaid::Recovered { client, will }) => {
+                self.core.recover_will(client, *will)
+            }
             HubMail::Copy(said) => self.handle_copy_mail(said),
             HubMail::Will(WillSaid::Held { to, client }) => self.core.will_held(to, client),
             HubMail::Will(WillSaid::Published(id)) => self.core.will_published(id),

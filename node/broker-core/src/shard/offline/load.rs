@@ -424,7 +424,13 @@ impl Shard {
         session.leave.failures = self.parking.failures();
         session.subscriptions = subscriptions.into_iter().collect();
         session.set_detached(on_streams);
-        session.entry = self.restored_entry(&record, &session);
+        // A session that ends with its connection is not in the registry.
+        let is_for_will = self.config.mesh
+            && !sealed
+            && !session.is_durable()
+            && record.subscription_clock.is_empty()
+            && session.will.as_ref().is_some_and(|will| will.id.is_some());
+        session.entry = self.restored_entry(&record, &session).filter(|_| !is_for_will);
         // Until the header of a log said what the session is, the entry knows more than the rows; and
         // what was gathered of another node's session has no rows of subscriptions.
         let gathered = record.protocol_version == SessionRecord::GATHERED;
@@ -524,7 +530,10 @@ impl Shard {
             self.recall(no, now);
             self.note_recalled(no, &restored.over, now);
         }
-        self.tell_will(no);
+        match is_for_will {
+            true => self.recover_will(no, now),
+            false => self.tell_will(no),
+        }
         self.may_leave_later(no, now);
         if owes {
             self.watch_expiry(no, now);

@@ -3,7 +3,9 @@
 //! The shard sends a Will to the session's registry replicas when the client connects, and
 //! withdraws it once the event that ended it is stored. See [`verge_mesh_proto::wills`].
 
-use verge_mesh_proto::KeptWill;
+use std::time::Duration;
+
+use verge_mesh_proto::{KeptWill, WILL_ISOLATED_WAIT};
 use verge_model::{ClientKey, MessageId, NodeKey, Now};
 use verge_mqtt_proto::session::Will;
 
@@ -11,7 +13,12 @@ use crate::ledger::Settled;
 use crate::record::{will_from_record, will_to_record};
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo};
+use crate::shard::session::Session;
 use crate::shard::turn::Effect;
+use crate::shard::turn::deadline::Due;
+
+/// How long a recovered Will stays stored: longer than the hub takes to decide on it.
+const RECOVERED_WITHIN: Duration = WILL_ISOLATED_WAIT.saturating_add(Duration::from_secs(30));
 
 /// What a shard is asked about Wills of other nodes' clients.
 #[derive(Debug)]
@@ -42,6 +49,13 @@ pub enum WillSaid {
         /// Its Will.
         will: Option<Box<KeptWill>>,
     },
+    /// This node has restarted, and found the Will of a session that ended with its connection.
+    Recovered {
+        /// The client.
+        client: ClientKey,
+        /// Its Will.
+        will: Box<KeptWill>,
+    },
     /// The client of [`WillMail::Asked`] is here.
     Held {
         /// Who asked.
@@ -54,12 +68,24 @@ pub enum WillSaid {
 }
 
 impl Shard {
-    /// Stores a session that ends with its connection for the sake of its Will, which is due if the node is
-    /// killed. In a mesh others keep it.
+    /// Stores a session that ends with its connection for the sake of its Will, which is due if the node
+    /// is killed. Other nodes keep it too, but only in memory, and they may fail at the same time.
     pub(in crate::shard) fn keep_last_words(&mut self, no: SessionNo) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        if session.will.is_some() && !session.is_durable() && !self.config.mesh {
+        if session.will.is_some() && !session.is_durable() {
             self.turn.put_session(session);
+        }
+    }
+
+    /// Gives the hub the Will of a session that was stored for its Will only. The hub asks the mesh
+    /// whether it is still due; the session keeps the row until then.
+    pub(in crate::shard) fn recover_will(&mut self, no: SessionNo, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.will_due = Due::NEVER;
+        session.expires_due = (now.mono + RECOVERED_WITHIN).into();
+        if let Some(will) = kept_will(session) {
+            let said = WillSaid::Recovered { client: session.client.clone(), will };
+            self.turn.outputs.push_back(Output::Hub(HubMail::Will(said)));
         }
     }
 
@@ -83,22 +109,13 @@ impl Shard {
         }
         let Some(session) = self.sessions.get(&no) else { return };
         let will = session.will.as_deref().filter(|_| !session.is_sealed());
-        let Some((will, id)) = will.and_then(|will| Some((will, will.id?))) else {
+        let Some(id) = will.and_then(|will| will.id) else {
             return self.will_over(no, session.client.clone());
         };
-        if self.wills_told.get(&no) == Some(&id) {
-            return;
+        if self.wills_told.insert(no, id) != Some(id) {
+            let said = WillSaid::Keep { client: session.client.clone(), will: kept_will(session) };
+            self.turn.outputs.push_back(Output::Hub(HubMail::Will(said)));
         }
-        let kept = KeptWill {
-            id,
-            claim: session.claim,
-            delay_secs: will.delay_secs.min(session.expiry_secs.unwrap_or(u32::MAX)),
-            will: will_to_record(will),
-        };
-        let client = session.client.clone();
-        self.wills_told.insert(no, id);
-        let mail = HubMail::Will(WillSaid::Keep { client, will: Some(Box::new(kept)) });
-        self.turn.outputs.push_back(Output::Hub(mail));
     }
 
     /// The Will of a session is over; others hear of it when that is stored.
@@ -157,6 +174,12 @@ impl Shard {
             Ok(will) => Will { id: Some(kept.id), ..will },
             Err(error) => return tracing::warn!(%error, "a Will of a dead node was not read"),
         };
+        // If this node recovered the Will, its row goes in the batch that publishes it.
+        let is_recovered =
+            |no: &SessionNo| self.sessions.get(no).is_some_and(|it| it.entry.is_none());
+        if let Some(no) = self.open_of(client).filter(is_recovered) {
+            self.ended_with_its_node(no, now);
+        }
         if self.shared.wills.is_published(kept.id) {
             return;
         }
@@ -174,4 +197,15 @@ impl Shard {
         let session = self.open_of(client).and_then(|no| self.sessions.get(&no));
         session.is_some_and(|session| session.conn.is_some() || session.pending.is_some())
     }
+}
+
+/// A session's Will as other nodes keep it.
+fn kept_will(session: &Session) -> Option<Box<KeptWill>> {
+    let will = session.will.as_deref()?;
+    Some(Box::new(KeptWill {
+        id: will.id?,
+        claim: session.claim,
+        delay_secs: will.delay_secs.min(session.expiry_secs.unwrap_or(u32::MAX)),
+        will: will_to_record(will),
+    }))
 }

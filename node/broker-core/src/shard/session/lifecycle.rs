@@ -12,6 +12,7 @@ use crate::ledger::Settled;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::connection::Phase;
 use crate::shard::queue::cleanup::Cleanup;
+use crate::shard::session::records::Stored;
 use crate::shard::session::{Ownership, Sealed, Session};
 use crate::shard::turn::deadline::Due;
 use crate::shard::{Shard, Timer};
@@ -99,7 +100,11 @@ impl Shard {
             // "the Session ends when the Network Connection is closed" (3.1.2.11.2), and with it
             // its Will is due.
             match session.will.take() {
-                Some(_) if left => drop(self.wills_told.remove(&no)),
+                Some(_) if left => {
+                    self.wills_told.remove(&no);
+                    // Its row stays for the next start, in case the other nodes stop too.
+                    session.stored = Stored::default();
+                }
                 Some(will) => {
                     let publisher = session.client.author();
                     self.publish_will(publisher, &will, now);
