@@ -97,6 +97,7 @@ pub(super) fn shard(
             publisher_hold_max: queue.publisher_hold_max.0.0,
             steering: steering(&config.steering),
             unreachable: handover.unreachable,
+            takeover_will: handover.will,
             late_window: LateWindow {
                 age_max: config.mesh.late_routes_age_max.0.0,
                 bytes_max: config.mesh.late_routes_bytes_max,

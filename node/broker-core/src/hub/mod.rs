@@ -43,6 +43,7 @@ use self::lookup::Asker;
 use self::repair::Repair;
 use self::take_back::TakenBack;
 use self::trail::Trails;
+pub(crate) use self::trail::WILL_HOPS;
 use crate::copies::Elsewhere;
 use crate::ledger::Qos0Drop;
 use crate::planner::{Deliveries, Planner};
@@ -279,6 +280,7 @@ impl Hub {
                 self.core.send_handover(to, frame);
             }
             HubMail::Will(WillSaid::Keep { client, will }) => {
+                self.will_ended(&client, now);
                 self.core.keep_will(client, will.map(|will| *will));
             }
             HubMail::Will(WillSaid::Recovered { client, will }) => {

@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
+use std::ops::Range;
 use std::time::Duration;
 
 use rustc_hash::{FxBuildHasher, FxHashMap};
@@ -37,6 +38,19 @@ const CARRIED_FOR: Duration = Duration::from_secs(10);
 /// Most askers that wait for one log: two seconds of a thousand handovers. More are answered at once.
 const ASKERS_MAX: usize = 2_048;
 
+/// The hops of a question for the Will of a connection that a new session replaces, as far as each
+/// names further nodes to ask.
+///
+/// | hop | asks | which names |
+/// |---|---|---|
+/// | 128 | the new node itself | the client's registry replicas |
+/// | 129 | those | the node whose Will they keep |
+/// | 130 | that node, which answers when the Will has left it | its relays |
+/// | 131, 132 | relays | the next relay |
+///
+/// A node that does not know these numbers answers as to any other question.
+pub(crate) const WILL_HOPS: Range<u8> = 128..132;
+
 /// Whose log, and of which class.
 type LogName = (NodeKey, Class);
 
@@ -47,6 +61,8 @@ pub(super) struct Trails {
     /// Who waits for a log, by the sequence that is to pass and the order of their coming.
     askers: BTreeMap<LogName, BTreeMap<(u64, u64), Asker>>,
     asked: u64,
+    /// Who waits for the Will of a client of this node: the latest asker for each.
+    will_askers: FxHashMap<ClientKey, Asker>,
 }
 
 /// The last message of each publisher in one log.
@@ -136,10 +152,25 @@ impl Hub {
     pub(super) fn hear_of_trail(&mut self, from: NodeKey, frame: TrailFrame, now: Now) {
         if frame.word == TrailWord::Ask {
             let TrailFrame { client, hops, .. } = frame;
-            return self.answer_when_passed(Asker { node: from, client, hops }, now);
+            let asker = Asker { node: from, client, hops };
+            if WILL_HOPS.contains(&hops)
+                && from != self.shared.node
+                && self.core.has_will(&asker.client)
+            {
+                self.trails.will_askers.insert(asker.client.clone(), asker);
+                return;
+            }
+            return self.answer_when_passed(asker, now);
         }
         let (to, frame) = (self.shard_of(&frame.client), Box::new(frame));
         self.outputs.push_back(HubOutput::Mail { to, mail: Mail::Trail { from, frame } });
+    }
+
+    /// The Will that a client of this node had is in the logs, or is void.
+    pub(super) fn will_ended(&mut self, client: &ClientKey, now: Now) {
+        if let Some(asker) = self.trails.will_askers.remove(client) {
+            self.answer_when_passed(asker, now);
+        }
     }
 
     /// Goes on with those whose log has come as far, or is out of reach.
@@ -176,7 +207,14 @@ impl Hub {
             self.shared.counters.order_given_up(1);
         }
         let Asker { node, client, hops } = asker;
-        let word = TrailWord::Passed { carriers: self.carriers(&client, now) };
+        let mut carriers = self.carriers(&client, now);
+        if hops == WILL_HOPS.start {
+            carriers.extend(self.core.homes_of(&client).iter().filter(|home| **home != node));
+        }
+        if hops == WILL_HOPS.start || hops == WILL_HOPS.start + 1 {
+            carriers.extend(self.core.will_owners(&client).filter(|owner| *owner != node));
+        }
+        let word = TrailWord::Passed { carriers };
         let frame = TrailFrame { client, hops, word };
         match node == self.shared.node {
             true => self.hear_of_trail(node, frame, now),

@@ -18,7 +18,7 @@ use verge_storage::Batch;
 use verge_storage::promise::Promise;
 
 use crate::authn::{PasswordCheck, PasswordVerdict};
-pub use crate::shard::access::capabilities::Terms;
+pub use crate::shard::access::capabilities::{TakeoverWill, Terms};
 pub use crate::shard::admin::{
     Answer, ClientView, DelayedView, HolderView, Query, SessionView, ShardCounts, SubscriptionView,
 };

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use verge_model::limits::MQTT_STRING_BYTES_MAX;
 use verge_mqtt_proto::{ConnackProperties, Connect, ReasonCode, TopicFilter};
 
@@ -50,6 +51,20 @@ pub struct Terms {
     pub late_window: LateWindow,
     /// What becomes of a client whose session is at a node that does not answer.
     pub unreachable: Unreachable,
+    /// What becomes of the Will of a connection that another node takes over.
+    pub takeover_will: TakeoverWill,
+}
+
+/// What becomes of the Will of a connection that another node takes over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TakeoverWill {
+    /// It is not published: the client is alive and has only moved.
+    #[default]
+    Suppress,
+    /// It is published, as after a takeover within one node [MQTT-3.1.2-8]. The client's publications
+    /// at its new node wait for it.
+    Publish,
 }
 
 impl Default for Terms {
@@ -71,12 +86,18 @@ impl Default for Terms {
             publisher_hold_max: Duration::ZERO,
             steering: None,
             unreachable: Unreachable::Wait,
+            takeover_will: TakeoverWill::Suppress,
             late_window: LateWindow::default(),
         }
     }
 }
 
 impl Terms {
+    /// Whether a takeover by another node publishes the Will.
+    pub(in crate::shard) fn publishes_will_on_takeover(&self) -> bool {
+        self.takeover_will == TakeoverWill::Publish
+    }
+
     /// Why a CONNECT asks for more than is granted. [MQTT-3.2.2-13] Before 5.0 a client cannot be
     /// told, and its Will is published with what is granted.
     pub(in crate::shard) fn refuses_will(&self, connect: &Connect<'_>) -> Option<ReasonCode> {

@@ -19,6 +19,7 @@ use verge_mqtt_proto::{
     decode,
 };
 
+use crate::hub::WILL_HOPS;
 use crate::rule::Scope;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::streams::api::{StreamEnd, Via};
@@ -95,6 +96,15 @@ impl Shard {
 
 /// The new owner.
 impl Shard {
+    /// Lets the publications of a new session wait for the Will of its client's last connection, if
+    /// that is still open at another node. This node's hub names the nodes to ask.
+    pub(in crate::shard) fn await_will(&mut self, no: SessionNo, client: ClientKey, now: Now) {
+        let to = self.config.node;
+        self.open_trail(no, now).wait_for(to, WILL_HOPS.start);
+        let frame = Box::new(TrailFrame { client, hops: WILL_HOPS.start, word: TrailWord::Ask });
+        self.turn.outputs.push_back(Output::Hub(HubMail::Trail { to, frame }));
+    }
+
     pub(in crate::shard) fn handle_trail(&mut self, from: NodeKey, frame: TrailFrame, now: Now) {
         let TrailFrame { client, hops, word } = frame;
         let Some(no) = self.open_of(&client) else { return };
@@ -109,7 +119,8 @@ impl Shard {
             TrailWord::Passed { carriers } => {
                 let Some(trail) = self.trails.0.get_mut(&no) else { return };
                 trail.awaited.retain(|awaited| *awaited != (from, hops));
-                let goes_on = hops < HOPS_MAX && !Mutation::CarriersNotAsked.is_on();
+                let goes_on = (hops < HOPS_MAX || WILL_HOPS.contains(&hops))
+                    && !Mutation::CarriersNotAsked.is_on();
                 let in_reach =
                     |node: &NodeKey| *node == self.config.node || self.peers.contains(node);
                 for to in carriers.into_iter().filter(|node| goes_on && in_reach(node)) {
@@ -166,7 +177,9 @@ impl Shard {
         publish: &InboundPublish<'_>,
         now: Now,
     ) -> Option<bool> {
-        let trail = self.trails.0.get(&no).filter(|_| publish.qos != QoS::AtMostOnce)?;
+        let waits =
+            publish.qos != QoS::AtMostOnce || self.config.terms.publishes_will_on_takeover();
+        let trail = self.trails.0.get(&no).filter(|_| waits)?;
         let rules = self.shared.rules.for_topic(publish.topic.as_str());
         if rules.class == Class::Safety
             || rules.scope == Scope::Node

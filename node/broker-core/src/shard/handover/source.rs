@@ -188,7 +188,9 @@ impl Shard {
         self.give_again(no, from, claim, now);
     }
 
-    /// Ends the connection of a session that another node serves now. Its Will moves along.
+    /// Ends the connection of a session that another node serves now. Its Will moves along, unless
+    /// it is published: never for a planned move, which has a `reference`, nor within its delay
+    /// [MQTT-3.1.3-9].
     fn end_for_takeover(
         &mut self,
         no: SessionNo,
@@ -196,6 +198,7 @@ impl Shard {
         reference: Option<&str>,
         now: Now,
     ) {
+        let was_served = self.sessions.get(&no).is_some_and(|session| session.conn == Some(conn));
         let will = self.sessions.get_mut(&no).and_then(|session| session.will.take());
         if let Some(session) = self.sessions.get_mut(&no) {
             // Neither parked nor ended by what follows.
@@ -206,8 +209,13 @@ impl Shard {
             Some(reference) => self.send_to(conn, reference, now),
             None => self.disconnect(conn, ReasonCode::SessionTakenOver, now),
         }
-        if let Some(session) = self.sessions.get_mut(&no) {
-            session.will = will;
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.will = will;
+        let is_due =
+            was_served && reference.is_none() && self.config.terms.publishes_will_on_takeover();
+        if let Some(will) = session.will.take_if(|will| is_due && will.delay_secs == 0) {
+            let publisher = session.client.author();
+            self.publish_will(publisher, &will, now);
         }
     }
 

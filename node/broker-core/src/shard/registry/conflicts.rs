@@ -198,11 +198,12 @@ impl Shard {
         }
     }
 
-    /// Ends the connection of a session whose client is at another node. That is alive, so its Will is
-    /// not due: published now, it could come after what the client says there.
+    /// Ends the connection of a session whose client is at another node.
     pub(in crate::shard) fn end_connection_here(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        session.will = None;
+        if !self.config.terms.publishes_will_on_takeover() {
+            session.will = None;
+        }
         self.take_over_here(no, now);
     }
 }

@@ -364,6 +364,9 @@ impl Shard {
             if claim.epoch > 1 && session.is_durable() {
                 self.turn.change_owner();
             }
+            if self.config.terms.publishes_will_on_takeover() {
+                self.await_will(no, session.client.clone(), now);
+            }
             let begun = SessionName { client: session.client.clone(), session: no.0 };
             self.turn.outputs.push_back(Output::Hub(HubMail::Begun(begun)));
         }
