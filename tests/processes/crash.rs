@@ -11,11 +11,15 @@
 //! | [`brief`]: messages and sessions that expire | expired messages do not come, expired sessions are gone |
 //! | [`space`]: the store when all is settled | nothing is left of what nobody is owed |
 //!
+//! [`backups`] runs the same clients and checks while the node is backed up and restored.
+//!
 //! `VERGE_CRASH_SEED` replays the moments of a failing run as far as real time allows;
 //! `VERGE_CRASH_KILLS` makes a longer one.
 
+mod backups;
 mod brief;
 mod group;
+mod gate;
 mod kept;
 mod later;
 mod space;
@@ -74,6 +78,16 @@ impl Phase {
     }
 }
 
+/// Stops the clients when a check panics, so that the test fails instead of waiting for them.
+struct StopOnDrop<'a>(&'a Phase);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.finish.store(true, Ordering::Release);
+        self.0.end.store(true, Ordering::Release);
+    }
+}
+
 /// How a subscriber is away.
 #[derive(Clone, Copy, PartialEq)]
 enum Absence {
@@ -91,18 +105,34 @@ fn no_acknowledged_message_is_lost_or_doubled_by_sigkill() {
     let seed = number("VERGE_CRASH_SEED").unwrap_or(7);
     let kills = number("VERGE_CRASH_KILLS").unwrap_or(KILLS);
     println!("VERGE_CRASH_SEED={seed} VERGE_CRASH_KILLS={kills}");
-    let mut rng = StdRng::seed_from_u64(seed);
-    let mut child = || StdRng::seed_from_u64(rng.random());
     let site = Site::new();
+    let mut node = mortal(&site);
+    let at = node.mqtt;
+    check_traffic(&site, &mut node, at, seed, |node, rng| kill_again_and_again(node, kills, rng));
+}
+
+/// Starts the node under test.
+fn mortal(site: &Site) -> Node {
     // Small memtables, so that restarts happen in every state of the store's files.
-    let mut node = site.node("mortal").with([
+    let node = site.node("mortal").with([
         "storage.write_buffer_bytes=262144",
         "queue.messages_max=1000000",
         "queue.bytes_max=1073741824",
     ]);
-    node.start();
-    let at = node.mqtt;
+    node.started()
+}
 
+/// Runs all clients against `at` while `disturb` runs, then checks what they received and what
+/// the store still holds.
+fn check_traffic(
+    site: &Site,
+    node: &mut Node,
+    at: SocketAddr,
+    seed: u64,
+    disturb: impl FnOnce(&mut Node, StdRng),
+) {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut child = || StdRng::seed_from_u64(rng.random());
     let mut subscribers = Vec::new();
     for (name, qos) in [("s1", QoS::AtLeastOnce), ("s2", QoS::ExactlyOnce)] {
         let client = |what: &str| Client::v5(&format!("{name}-{what}"));
@@ -119,6 +149,7 @@ fn no_acknowledged_message_is_lost_or_doubled_by_sigkill() {
     let phase = Phase::default();
     let phase = &phase;
     thread::scope(|scope| {
+        let _stop = StopOnDrop(phase);
         let mut members = group::members(at);
         let publishers: Vec<ScopedJoinHandle<'_, (String, u64)>> = (0..4)
             .map(|index| {
@@ -145,7 +176,7 @@ fn no_acknowledged_message_is_lost_or_doubled_by_sigkill() {
         });
 
         let moments = child();
-        kill_again_and_again(&mut node, kills, moments);
+        disturb(node, moments);
         phase.finish.store(true, Ordering::Release);
         let sent: Sent =
             publishers.into_iter().map(|thread| thread.join().expect("a publisher")).collect();

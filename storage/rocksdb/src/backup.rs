@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
+use rocksdb::WriteOptions;
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{DB, Options, WriteOptions};
 use verge_model::{Incarnation, NodeId};
 use verge_storage::key::MetaKey;
 use verge_storage::{Family, Key, StoreError};
 
 use crate::error;
-use crate::open::family;
+use crate::open::{Config, Opening, family};
 use crate::store::RocksStore;
 
 impl RocksStore {
@@ -33,17 +33,17 @@ impl RocksStore {
 /// It is no directory of `node`, or the disk's.
 pub fn renew(dir: &Path, node: &NodeId, boots: Incarnation, log_id: u64) -> Result<(), StoreError> {
     let damaged = |detail: &str| StoreError::Damaged { dir: dir.into(), detail: detail.into() };
-    let names = DB::list_cf(&Options::default(), dir).map_err(|error| error::open(&error, dir))?;
-    if !names.iter().any(|name| name == Family::Meta.name()) {
-        return Err(damaged("it is no store of a node"));
+    let opening = Opening::new(&Config::new(dir));
+    if !opening.family_names()?.iter().any(|name| name == Family::Meta.name()) {
+        return Err(damaged("it is not a Verge store"));
     }
-    let db =
-        DB::open_cf(&Options::default(), dir, names).map_err(|error| error::open(&error, dir))?;
+    opening.refuse_unknown_families()?;
+    let db = opening.open_quiet()?;
     let meta = family(&db, Family::Meta);
     let key = MetaKey::Node.encode();
     let found = db.get_cf(meta, &key).map_err(|error| error::read(&error, Family::Meta, &key))?;
     if found.as_deref() != Some(node.as_str().as_bytes()) {
-        return Err(damaged("it is not of the node that its manifest names"));
+        return Err(damaged("it belongs to a different node than its manifest names"));
     }
     let mut batch = rocksdb::WriteBatch::default();
     batch.put_cf(meta, MetaKey::Boots.encode(), boots.to_be_bytes());

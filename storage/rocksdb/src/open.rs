@@ -77,8 +77,8 @@ impl RocksStore {
         let dir = &config.dir;
         fs::create_dir_all(dir).map_err(|error| error::create(&error, dir))?;
         room::give_up(dir).map_err(|error| error::create(&error, dir))?;
-        refuse_unknown_families(dir)?;
         let opening = Opening::new(config);
+        opening.refuse_unknown_families()?;
         let db = opening.open()?;
         let get = |key: &[u8]| get_meta(&db, key);
         let boot = identity::boot(dir, node_id, (new_log_id, config.first_life), get)?;
@@ -103,7 +103,8 @@ fn migrate_rows(store: &RocksStore, dir: &Path, from: u32) -> Result<(), StoreEr
     Ok(())
 }
 
-/// How a directory is opened, also when it is opened anew.
+/// The options of a database. Start, recovery, salvage and restore all take theirs from here:
+/// without the merge operator, RocksDB cannot replay the write-ahead log or read `message` rows.
 pub(crate) struct Opening {
     pub(crate) config: Config,
     /// Holds the statistics too, which so go on.
@@ -112,7 +113,7 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
-    fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         let cache = column_family::cache(config.block_cache_bytes);
         Self { config: config.clone(), options: options(config), cache }
     }
@@ -147,6 +148,41 @@ impl Opening {
         let dir = &self.config.dir;
         DB::open_cf_descriptors_read_only(&self.options, dir, self.families(true), false)
             .map_err(|error| error::open(&error, dir))
+    }
+
+    /// The names of the column families in the directory.
+    pub(crate) fn family_names(&self) -> Result<Vec<String>, StoreError> {
+        let dir = &self.config.dir;
+        DB::list_cf(&self.options, dir).map_err(|error| error::open(&error, dir))
+    }
+
+    /// Refuses a directory with a column family that this version does not know. Either a newer
+    /// version wrote it, which its format number shows, or it is not a Verge store.
+    pub(crate) fn refuse_unknown_families(&self) -> Result<(), StoreError> {
+        let dir = &self.config.dir;
+        if !dir.join("CURRENT").exists() {
+            return Ok(());
+        }
+        let names = self.family_names()?;
+        let unknown = names
+            .iter()
+            .find(|name| *name != column_family::DEFAULT && Family::from_name(name).is_none());
+        let Some(unknown) = unknown else { return Ok(()) };
+        let mut readable = self.families(true);
+        readable.retain(|of| [column_family::DEFAULT, Family::Meta.name()].contains(&of.name()));
+        let db = DB::open_cf_descriptors_read_only(&self.options, dir, readable, false)
+            .map_err(|error| error::open(&error, dir))?;
+        let format = get_meta(&db, &MetaKey::Format.encode())?;
+        let format = format.and_then(|format| Some(u32::from_be_bytes((*format).try_into().ok()?)));
+        match format {
+            Some(found) if found > identity::FORMAT => {
+                Err(StoreError::NewerVersion { dir: dir.into(), found, known: identity::FORMAT })
+            }
+            Some(_) | None => Err(StoreError::Damaged {
+                dir: dir.into(),
+                detail: format!("it has a column family '{unknown}' that no version of Verge writes"),
+            }),
+        }
     }
 
     /// How a family lies on the disk.
@@ -190,33 +226,6 @@ fn options(config: &Config) -> Options {
     options.set_keep_log_file_num(LOG_FILES_MAX);
     options.set_max_log_file_size(LOG_FILE_BYTES_MAX);
     options
-}
-
-/// RocksDB opens a directory only if every family in it is named. One that has others was written
-/// by a newer version, which its format says, or is not a store of ours.
-fn refuse_unknown_families(dir: &Path) -> Result<(), StoreError> {
-    if !dir.join("CURRENT").exists() {
-        return Ok(());
-    }
-    let names = DB::list_cf(&Options::default(), dir).map_err(|error| error::open(&error, dir))?;
-    let unknown = names
-        .iter()
-        .find(|name| *name != column_family::DEFAULT && Family::from_name(name).is_none());
-    let Some(unknown) = unknown else { return Ok(()) };
-    let readable = [column_family::DEFAULT, Family::Meta.name()];
-    let db = DB::open_cf_for_read_only(&Options::default(), dir, readable, false)
-        .map_err(|error| error::open(&error, dir))?;
-    let format = get_meta(&db, &MetaKey::Format.encode())?;
-    let format = format.and_then(|format| Some(u32::from_be_bytes((*format).try_into().ok()?)));
-    match format {
-        Some(found) if found > identity::FORMAT => {
-            Err(StoreError::NewerVersion { dir: dir.into(), found, known: identity::FORMAT })
-        }
-        Some(_) | None => Err(StoreError::Damaged {
-            dir: dir.into(),
-            detail: format!("it has a column family '{unknown}' that no version of Verge writes"),
-        }),
-    }
 }
 
 fn get_meta(db: &DB, key: &[u8]) -> Result<Option<bytes::Bytes>, StoreError> {

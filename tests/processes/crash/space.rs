@@ -22,7 +22,7 @@ pub(super) fn nothing_is_left(dir: &Path, node: &str) -> String {
     format!("rows that are left: {}; {} bytes of files", some.join(", "), bytes(dir))
 }
 
-fn rows(store: &RocksStore, family: Family) -> usize {
+pub(super) fn rows(store: &RocksStore, family: Family) -> usize {
     let (mut rest, mut count) = (Some(KeyRange::all()), 0);
     while let Some(range) = rest {
         let page = store.scan(family, &range, usize::MAX).expect("rows can be read");
