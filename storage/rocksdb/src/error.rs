@@ -66,6 +66,7 @@ fn says(detail: &str, words: &[&str]) -> bool {
     words.iter().any(|word| detail.contains(word))
 }
 
-fn one_line(text: &str) -> String {
+/// Replaces each run of white space with one space.
+pub(crate) fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }

@@ -29,13 +29,22 @@ const DIR: &str = "salvage";
 
 /// The family and the path of the damaged file that an error names.
 pub(crate) fn damaged(db: &DB, detail: &str) -> Option<(Family, PathBuf)> {
-    let path =
-        detail.split_whitespace().find(|word| word.trim_end_matches(':').ends_with(".sst"))?;
-    let path = PathBuf::from(path.trim_end_matches(':'));
-    let name = path.file_name()?.to_str()?;
+    let name = table_name(detail, db.path())?;
     let files = db.live_files().ok()?;
     let file = files.iter().find(|file| file.name.trim_start_matches('/') == name)?;
-    Some((Family::from_name(&file.column_family_name)?, path))
+    Some((Family::from_name(&file.column_family_name)?, db.path().join(name)))
+}
+
+/// The first table file name in an error, such as `000012.sst`. RocksDB does not quote paths, so
+/// the directory cannot be parsed out of the text: it is known, and removed before the search.
+fn table_name(detail: &str, dir: &Path) -> Option<String> {
+    let dir = error::one_line(&format!("{}/", dir.to_string_lossy().trim_end_matches('/')));
+    let detail = detail.replace(&dir, "/");
+    let is_table = |word: &&str| {
+        word.strip_suffix(".sst").is_some_and(|number| number.parse::<u64>().is_ok())
+    };
+    let words = detail.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
+    words.map(|word| word.trim_end_matches('.')).find(is_table).map(str::to_owned)
 }
 
 /// Writes a family anew without the damaged file.
@@ -207,4 +216,19 @@ fn has_rows(db: &DB, of: Family) -> bool {
 
 fn rows_file(dir: &Path, of: Family) -> PathBuf {
     dir.join(format!("{of}.sst"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_name_is_found_whatever_the_directory_is_called() {
+        for dir in ["/d", "/d/", ".", "0", "/my  data\t(2)", "/a: b\n", "/7.sst/x 8.sst", "/größe"] {
+            let said = format!("Corruption: block checksum mismatch in {dir}/000012.sst offset 0");
+            let name = table_name(&error::one_line(&said), Path::new(dir));
+            assert_eq!(name.as_deref(), Some("000012.sst"), "{dir:?}");
+        }
+        assert_eq!(table_name("IO error: /7.sst/000004.log: failed", Path::new("/7.sst")), None);
+    }
 }

@@ -77,7 +77,8 @@ fn rows_of_other_files_are_kept_though_nothing_in_a_damaged_block_can_be_told() 
 
 fn salvages(packs: bool, damage: fn(&mut [u8])) {
     let row = |number| row(number, packs);
-    let dir = TempDir::new().unwrap();
+    // RocksDB's errors contain this path, unquoted.
+    let dir = TempDir::with_prefix("my  data: größe (7.sst) ").unwrap();
     let store = open(dir.path());
     let mut next = 0;
     for _ in 0..300 {
