@@ -85,7 +85,7 @@ fn a_backup_taken_while_messages_flow_has_all_that_was_acknowledged() {
     let said = output_of(&mut site.verge(["restore", &from, "--data-dir", &to]));
     assert!(said.starts_with("restored node 'kept' as of "), "{said}");
     let full = refusal_of(&mut site.verge(["restore", &from, "--data-dir", &to]), 2);
-    assert!(full.contains("is there already and is not empty"), "{full}");
+    assert!(full.contains("already exists and is not empty"), "{full}");
     let restored = site.node("kept").started();
     let life = restored.get("/api/v1/node")["incarnation"].as_u64();
     assert!(life.is_some_and(|life| life > before + 4_096), "no number is given twice: {life:?}");

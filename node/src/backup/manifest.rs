@@ -197,7 +197,7 @@ pub(super) mod tests {
         let said = Manifest::parse(Path::new("/b"), &newer.text()).unwrap_err().to_string();
         assert!(said.contains("has version 2"), "{said}");
         let said = Manifest::parse(Path::new("/b"), b"{}").unwrap_err().to_string();
-        assert!(said.starts_with("/b is no whole backup: "), "{said}");
+        assert!(said.starts_with("/b is not a complete backup: "), "{said}");
     }
 
     #[test]

@@ -90,7 +90,7 @@ mod tests {
         assert!(said.contains("verge-backup.json"), "{said}");
         fs::write(from.join("verge-backup.json"), manifest(Vec::new()).text()).unwrap();
         let said = restore(&from, &target, 1, UnixMillis(5)).unwrap_err().to_string();
-        assert!(said.contains("is there already and is not empty"), "{said}");
+        assert!(said.contains("already exists and is not empty"), "{said}");
         fs::remove_file(target.join("mine")).unwrap();
         // A backup without files is no store; nothing of the attempt is left.
         restore(&from, &target, 1, UnixMillis(5)).unwrap_err();
