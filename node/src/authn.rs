@@ -3,19 +3,23 @@
 //! A password costs milliseconds; a shard serves all its clients meanwhile. What waits is bounded:
 //! beyond it a client is told to come back (Server busy).
 
+mod salt_secret;
+pub(crate) mod users_file;
+
 use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::Builder;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use verge_broker_core::authn::users::{Users, UsersError};
 use verge_broker_core::authn::{Authn, PasswordCheck, PasswordVerdict};
 
+pub use self::salt_secret::load_salt_secret;
+pub use self::users_file::{UsersFileError, read_users};
 use crate::clock::Clock;
 
 /// Threads that check passwords: a storm of clients leaves the other cores to those that are served.
@@ -24,49 +28,8 @@ const THREADS: usize = 2;
 /// Passwords that wait to be checked: what the threads do in the time a CONNECT may take.
 const QUEUE_MAX: usize = 1_024;
 
-/// Largest file of users that is read: a million users of two hundred bytes.
-const FILE_BYTES_MAX: u64 = 256 << 20;
-
 /// How soon a changed file of users counts.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-
-/// Why there are no users: one line for the operator.
-#[derive(Debug, thiserror::Error)]
-pub enum UsersFileError {
-    /// The file cannot be read.
-    #[error("auth.users_file = {path:?}: {source}: `verge passwd` makes one")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// A line is wrong.
-    #[error("auth.users_file = {path:?}: {source}")]
-    Line {
-        /// The file.
-        path: PathBuf,
-        /// Where, and what.
-        source: UsersError,
-    },
-}
-
-/// Reads a file of users.
-///
-/// # Errors
-/// It cannot be read, or a line is wrong.
-pub fn read_users(path: &Path) -> Result<Users, UsersFileError> {
-    let failed = |source| UsersFileError::Read { path: path.to_owned(), source };
-    let about = fs::metadata(path).map_err(failed)?;
-    if about.len() > FILE_BYTES_MAX {
-        return Err(failed(io::Error::other("the file is too large")));
-    }
-    if about.permissions().mode() & 0o077 != 0 {
-        tracing::warn!(path = %path.display(), "others can read the file of users; chmod 600 it");
-    }
-    let text = fs::read_to_string(path).map_err(failed)?;
-    Users::parse(&text).map_err(|source| UsersFileError::Line { path: path.to_owned(), source })
-}
 
 /// A password to check, and who wants to know.
 struct Job {
@@ -132,30 +95,18 @@ fn look_after(path: &Path, authn: &Authn, ended: &Receiver<()>) {
         seen = changed;
         match read_users(path) {
             Ok(users) => {
-                tracing::info!(users = users.len(), "users read anew");
+                tracing::info!(users = users.len(), "users file reloaded");
                 authn.replace(users);
             }
-            Err(error) => tracing::error!(%error, "users stay as they were"),
+            Err(error) => {
+                tracing::error!(%error, "users file not reloaded; the previous users stay in effect")
+            }
         }
     }
 }
 
-fn changed_at(path: &Path) -> Option<(SystemTime, u64)> {
+/// What changes when a file is written, replaced, or given another owner or mode.
+fn changed_at(path: &Path) -> Option<(u64, u64, i64, i64)> {
     let about = fs::metadata(path).ok()?;
-    Some((about.modified().ok()?, about.len()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_file_that_cannot_be_used_is_named_in_one_line() {
-        let said = read_users(Path::new("/nowhere/users")).unwrap_err().to_string();
-        assert!(said.starts_with("auth.users_file = \"/nowhere/users\": No such file"), "{said}");
-        let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(file.path(), "a:b\n").unwrap();
-        let said = read_users(file.path()).unwrap_err().to_string();
-        assert!(said.ends_with(": line 1: not NAME:VERIFIER"), "{said}");
-    }
+    Some((about.ino(), about.len(), about.ctime(), about.ctime_nsec()))
 }

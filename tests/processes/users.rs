@@ -1,5 +1,7 @@
 //! Users with passwords: `verge passwd`, User Name and Password, and SCRAM.
 
+mod file;
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
@@ -13,6 +15,7 @@ use verge_mqtt_proto::{
     Auth, Connect, ConnectProperties, DecodeLimits, Packet, ProtocolVersion, ReasonCode, decode,
 };
 
+use crate::client::{bytes_of, connect};
 use crate::node::Node;
 use crate::programs::{Running, installed, output_of, refusal_of, run};
 use crate::site::Site;
@@ -107,7 +110,7 @@ fn a_file_of_users_that_cannot_be_used_is_named() {
     let said = start("broken");
     assert!(said.contains("auth.users_file") && said.contains("line 1"), "{said}");
     let said = refusal_of(&mut site.verge(["passwd", "users", "a\u{7}"]), 2);
-    assert!(said.contains("no user name"), "{said}");
+    assert!(said.contains("not a valid user name"), "{said}");
     let said = refusal_of(&mut site.verge(["passwd", "users", "a"]), 2);
     assert!(said.contains("the password is empty"), "{said}");
 }
@@ -123,6 +126,36 @@ fn security_a_client_that_publishes_too_fast_is_told_and_counted() {
     command.args(args).args(["--repeat", "50", "--repeat-delay", "0.001"]);
     run(&mut command);
     until("it was counted", || node.closed_for("server") > 0);
+}
+
+#[test]
+fn an_empty_user_name_counts_as_none() {
+    let site = Site::new();
+    passwd(&site, "operator", "secret");
+    let open = site.node("open").with(["auth.users_file=users", "auth.allow_anonymous=always"]);
+    let (open, closed) = (open.started(), node(&site).started());
+    for version in [ProtocolVersion::V4, ProtocolVersion::V5] {
+        // CONNACK's flags and reason code.
+        let connack = |node: &Node, username: Option<&str>, password: Option<&[u8]>| {
+            let id = format!("sensor-{version:?}");
+            let packet = Connect { username, password, ..connect(&id, version, false) };
+            let mut stream = TcpStream::connect(node.mqtt).expect("the node listens");
+            stream.set_read_timeout(Some(SOON)).expect("a timeout can be set");
+            stream.write_all(&bytes_of(&packet, version)).expect("the node reads");
+            let mut bytes = std::io::BufReader::new(stream).bytes().map(Result::unwrap);
+            assert_eq!(bytes.next(), Some(0x20), "CONNACK");
+            assert!(bytes.any(|byte| byte < 0x80), "the Remaining Length ends");
+            (bytes.next().unwrap(), bytes.next().unwrap())
+        };
+        assert_eq!(connack(&open, None, None), (0, 0));
+        let refused = connack(&closed, None, None);
+        assert_ne!(refused.1, 0);
+        for password in [None, Some(&b""[..])] {
+            assert_eq!(connack(&open, Some(""), password), (1, 0), "the same session");
+            assert_eq!(connack(&closed, Some(""), password), refused);
+        }
+        assert_ne!(connack(&open, Some(""), Some(&b"secret"[..])).1, 0);
+    }
 }
 
 fn node(site: &Site) -> Node {
@@ -150,6 +183,31 @@ fn publishes(node: &Node, version: &str, credentials: &[&str]) -> bool {
 /// Connects by SCRAM; the reason of CONNACK.
 fn scram(node: &Node, user: &str, password: &str) -> ReasonCode {
     let bare = format!("n={user},r=rOprNGfwEbeRWgbNEkqO");
+    let (mut stream, challenge) = challenge(node, &bare);
+    let last = client_final(password, &bare, challenge.as_bytes());
+    let auth = Auth {
+        authentication_method: Some(METHOD),
+        authentication_data: Some(last.as_bytes()),
+        ..Auth::new(ReasonCode::ContinueAuthentication)
+    };
+    send(&mut stream, &Packet::Auth(auth));
+    receive(&mut stream, |packet| {
+        let Packet::Connack(connack) = packet else { panic!("no CONNACK but {packet:?}") };
+        let proof = connack.properties.authentication_data;
+        let is_proved = proof.is_some_and(|data| data.starts_with(b"v="));
+        assert_eq!(is_proved, connack.reason == ReasonCode::Success);
+        connack.reason
+    })
+}
+
+/// The salt and iteration count that a node shows for a user.
+fn salting(node: &Node, user: &str) -> String {
+    let (_, challenge) = challenge(node, &format!("n={user},r=x"));
+    challenge.split_once(',').expect("the nonce comes first").1.to_owned()
+}
+
+/// Begins a SCRAM exchange; the connection and the server's first message.
+fn challenge(node: &Node, bare: &str) -> (TcpStream, String) {
     let first = format!("n,,{bare}");
     let mut stream = TcpStream::connect(node.mqtt).expect("the node listens");
     stream.set_read_timeout(Some(SOON)).expect("a timeout can be set");
@@ -170,27 +228,12 @@ fn scram(node: &Node, user: &str, password: &str) -> ReasonCode {
         properties,
     };
     send(&mut stream, &Packet::Connect(connect));
-    let mut input = Vec::new();
-    let (size, last) = receive(&mut stream, &mut input, |packet| {
+    let challenge = receive(&mut stream, |packet| {
         let Packet::Auth(auth) = packet else { panic!("no challenge but {packet:?}") };
         assert_eq!(auth.reason, ReasonCode::ContinueAuthentication);
-        client_final(password, &bare, auth.authentication_data.expect("a challenge"))
+        String::from_utf8_lossy(auth.authentication_data.expect("a challenge")).into_owned()
     });
-    input.drain(..size);
-    let auth = Auth {
-        authentication_method: Some(METHOD),
-        authentication_data: Some(last.as_bytes()),
-        ..Auth::new(ReasonCode::ContinueAuthentication)
-    };
-    send(&mut stream, &Packet::Auth(auth));
-    let (_, reason) = receive(&mut stream, &mut input, |packet| {
-        let Packet::Connack(connack) = packet else { panic!("no CONNACK but {packet:?}") };
-        let proof = connack.properties.authentication_data;
-        let is_proved = proof.is_some_and(|data| data.starts_with(b"v="));
-        assert_eq!(is_proved, connack.reason == ReasonCode::Success);
-        connack.reason
-    });
-    reason
+    (stream, challenge)
 }
 
 fn send(stream: &mut TcpStream, packet: &Packet<'_>) {
@@ -199,16 +242,13 @@ fn send(stream: &mut TcpStream, packet: &Packet<'_>) {
     stream.write_all(&out).expect("the node reads");
 }
 
-/// What `look` makes of the next packet, and the packet's size.
-fn receive<T>(
-    stream: &mut TcpStream,
-    input: &mut Vec<u8>,
-    look: impl Fn(&Packet<'_>) -> T,
-) -> (usize, T) {
+/// What `look` makes of the next packet, which must be the only one under way.
+fn receive<T>(stream: &mut TcpStream, look: impl Fn(&Packet<'_>) -> T) -> T {
+    let mut input = Vec::new();
     loop {
-        let decoded = decode(input, ProtocolVersion::V5, &DecodeLimits::default());
-        if let Some((packet, size)) = decoded.expect("the node writes valid packets") {
-            return (size, look(&packet));
+        let decoded = decode(&input, ProtocolVersion::V5, &DecodeLimits::default());
+        if let Some((packet, _)) = decoded.expect("the node writes valid packets") {
+            return look(&packet);
         }
         let mut piece = [0; 1_024];
         let count = stream.read(&mut piece).expect("the node answers");

@@ -1,50 +1,68 @@
-//! `verge passwd`: users of a node, in a file without passwords.
+//! `verge passwd`: adds, changes and deletes users in a users file.
 
-use std::fs;
-use std::io::{self, BufRead, IsTerminal, Write};
-use std::path::{Path, PathBuf};
+mod update;
+
+use std::io::{self, BufRead, IsTerminal, Read};
+use std::path::PathBuf;
 
 use clap::Args;
+use verge_broker_core::authn::name::UserName;
 use verge_broker_core::authn::users::{self, Users};
 use verge_broker_core::authn::verifier::{ITERATIONS_DEFAULT, SALT_BYTES, Verifier};
 
 use super::Failure;
-use crate::authn::read_users;
 
-/// Longest password, in bytes: what a CONNECT has room for.
+/// Longest password, in bytes: the limit of a CONNECT field.
 const PASSWORD_BYTES_MAX: usize = 65_535;
 
 /// Arguments of `verge passwd`.
 #[derive(Debug, Args)]
 pub struct PasswdArgs {
-    /// The file; made if it is not there, readable by its owner only
+    /// The users file; created with mode 600 if it does not exist
     file: PathBuf,
-    /// The user: added, or given another password
+    /// The user to add, change or delete
     user: String,
-    /// How often the hash is taken; more makes guessing, and connecting, slower
+    /// PBKDF2 iterations; more slow down both password guessing and connecting
     #[arg(long, value_name = "N", default_value_t = ITERATIONS_DEFAULT)]
     iterations: u32,
+    /// Delete the user
+    #[arg(long, short = 'D', conflicts_with = "iterations")]
+    delete: bool,
 }
 
-/// Reads a password and puts the user into the file.
+/// Sets a user's password, or deletes the user.
 ///
 /// # Errors
-/// What is in the way.
+/// The name, password or file is invalid, or the file cannot be written.
 pub fn run(args: &PasswdArgs) -> Result<(), Failure> {
-    let name = users::prepare(&args.user)
-        .ok_or_else(|| Failure::setup(format!("{:?} is no user name (RFC 4013)", args.user)))?;
-    let mut users = match fs::exists(&args.file) {
-        Ok(true) => read_users(&args.file).map_err(Failure::setup)?,
-        Ok(false) => Users::default(),
-        Err(error) => return Err(Failure::setup(format!("{}: {error}", args.file.display()))),
-    };
+    let name = users::prepare(&args.user).ok_or_else(|| {
+        Failure::setup(format!("{:?} is not a valid user name (RFC 4013)", args.user))
+    })?;
+    // Prompting and hashing come first, so that the file is locked only briefly.
+    let verifier = if args.delete { None } else { Some(read_verifier(args.iterations)?) };
+    update::update(&args.file, |text| edit(text, &name, verifier.as_ref())).map_err(|failure| {
+        Failure { line: format!("{}: {}", args.file.display(), failure.line), ..failure }
+    })
+}
+
+/// The file's text with the user set, or deleted if there is no verifier.
+fn edit(text: &str, name: &UserName, verifier: Option<&Verifier>) -> Result<String, Failure> {
+    let before = Users::parse(text).map_err(Failure::setup)?;
+    if verifier.is_none() && before.get(name).is_none() {
+        return Err(Failure::setup(format!("no such user: {:?}", name.as_str())));
+    }
+    // A file in use gets no secret: that would change the salts of unknown users.
+    if before.is_empty() && !before.has_salt_secret() {
+        let text = users::with_salt_secret(text, &rand::random());
+        return Ok(users::with_user(&text, name, verifier));
+    }
+    Ok(users::with_user(text, name, verifier))
+}
+
+fn read_verifier(iterations: u32) -> Result<Verifier, Failure> {
     let password = read_password().map_err(Failure::setup)?;
     let salt: [u8; SALT_BYTES] = rand::random();
-    let verifier = Verifier::of_password(password.as_bytes(), &salt, args.iterations)
-        .map_err(Failure::setup)?;
-    users.put(name, verifier);
-    write(&args.file, &users.to_text())
-        .map_err(|error| Failure::failed(format!("{}: {error}", args.file.display())))
+    Verifier::of_password(password.as_bytes(), &salt, iterations).map_err(Failure::setup)
 }
 
 /// Asks twice at a terminal; else takes the first line of standard input.
@@ -58,7 +76,8 @@ fn read_password() -> Result<String, String> {
         password
     } else {
         let mut line = String::new();
-        io::stdin().lock().read_line(&mut line).map_err(|error| error.to_string())?;
+        let mut input = io::stdin().lock().take(2 * PASSWORD_BYTES_MAX as u64);
+        input.read_line(&mut line).map_err(|error| format!("cannot read the password: {error}"))?;
         let end = line.trim_end_matches(['\r', '\n']).len();
         line.truncate(end);
         line
@@ -68,15 +87,4 @@ fn read_password() -> Result<String, String> {
         1..=PASSWORD_BYTES_MAX => Ok(password),
         _ => Err(format!("the password has more than {PASSWORD_BYTES_MAX} bytes")),
     }
-}
-
-/// Replaces the file at once: a node that reads it sees the old or the new one.
-fn write(path: &Path, text: &str) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let mut file = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new(".")))?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().sync_all()?;
-    // A temporary file is its owner's only, and stays so.
-    file.persist(path)?;
-    Ok(())
 }

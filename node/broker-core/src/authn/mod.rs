@@ -22,8 +22,8 @@ pub mod scram_client;
 pub mod users;
 pub mod verifier;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
@@ -45,9 +45,10 @@ const NONCE_BYTES: usize = 18;
 pub struct Authn {
     /// A lock, since the file may be read anew; it is taken for CONNECT only.
     users: RwLock<Arc<Users>>,
-    /// What nonces, and salts of users that do not exist, are derived from. Never leaves the
-    /// process.
+    /// The source of nonces and cache keys. It is new at every start, so nonces never repeat.
     secret: hmac::Key,
+    /// The source of unknown users' salts when the users file has no salt secret.
+    salt_secret: OnceLock<hmac::Key>,
     nonces: AtomicU64,
     /// A lock held for one look-up.
     cache: Mutex<Cache>,
@@ -92,9 +93,17 @@ impl Authn {
         Self {
             users: RwLock::new(Arc::new(users)),
             secret: hmac::Key::new(hmac::HMAC_SHA256, secret),
+            salt_secret: OnceLock::new(),
             nonces: AtomicU64::new(0),
             cache: Mutex::default(),
         }
+    }
+
+    /// Sets the node's own salt secret, which applies while the users file has none. It must
+    /// outlive restarts: a salt that changes shows a client that the user is unknown. Only the
+    /// first call has an effect.
+    pub fn set_salt_secret(&self, secret: &[u8; KEY_BYTES]) {
+        self.salt_secret.get_or_init(|| hmac::Key::new(hmac::HMAC_SHA256, secret));
     }
 
     /// Takes other users from now on; nothing found about the earlier ones counts.
@@ -143,7 +152,7 @@ impl Authn {
     fn verifier(&self, name: &UserName) -> (Arc<Verifier>, bool) {
         let users = Arc::clone(&self.users.read());
         // Derived either way, so that both take the same time.
-        let salt = self.derive("salt", name.as_str().as_bytes());
+        let salt = self.mock_salt(&users, name);
         let key = self.derive("key", name.as_str().as_bytes());
         if let Some(verifier) = users.get(name) {
             return (Arc::clone(verifier), true);
@@ -157,6 +166,15 @@ impl Authn {
             server_key: stored_key,
         };
         (Arc::new(verifier), false)
+    }
+
+    /// The salt shown for an unknown user. It depends on no verifier, so it is unaffected by other
+    /// users and gives a client nothing to test passwords against.
+    fn mock_salt(&self, users: &Users, name: &UserName) -> hmac::Tag {
+        let of_file =
+            users.salt_secret().map(|text| hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes()));
+        let key = of_file.as_ref().or(self.salt_secret.get()).unwrap_or(&self.secret);
+        hmac::sign(key, format!("salt\0{name}").as_bytes())
     }
 
     fn fingerprint(&self, check: &PasswordCheck) -> [u8; KEY_BYTES] {
@@ -177,6 +195,14 @@ impl Authn {
         context.update(from);
         context.sign()
     }
+}
+
+/// The User Name and Password of a CONNECT. Clients with blank settings send empty fields, so an
+/// empty name counts as none, and so does an empty password without a name.
+#[must_use]
+pub fn credentials<'a>(connect: &Connect<'a>) -> (Option<&'a str>, Option<&'a [u8]>) {
+    let name = connect.username.filter(|name| !name.is_empty());
+    (name, connect.password.filter(|password| name.is_some() || !password.is_empty()))
 }
 
 /// Who a CONNECT says its client is, before any proof: by certificate, by SCRAM, by User Name if
@@ -257,6 +283,31 @@ mod tests {
         assert_eq!(salt("ghost"), salt("ghost"), "the same salt each time");
         assert_ne!(salt("ghost")[0], salt("ghost2")[0]);
         assert_eq!(salt("ghost")[1], salt("a")[1], "as many iterations");
+    }
+
+    #[test]
+    fn security_the_salt_of_an_unknown_user_outlives_restarts_and_added_users() {
+        let challenge = |text: &str, process: u8, node: u8| {
+            let authn = Authn::new(Users::parse(text).unwrap(), &[process; KEY_BYTES]);
+            authn.set_salt_secret(&[node; KEY_BYTES]);
+            let (_, message) = authn.begin(b"n,,n=ghost,r=n").unwrap();
+            let (nonce, salting) = message.split_once(',').unwrap();
+            (nonce.to_owned(), salting.to_owned())
+        };
+        let with = |text: &str, name: &str, iterations: u32| {
+            let verifier = Verifier::of_password(b"x", b"salt", iterations).unwrap();
+            users::with_user(text, &users::prepare(name).unwrap(), Some(&verifier))
+        };
+        let plain = with("", "m", ITERATIONS_MIN);
+        let shared = users::with_salt_secret(&plain, &[9; KEY_BYTES]);
+        for text in [&plain, &shared] {
+            let before = challenge(text, 1, 5);
+            let after = challenge(&with(text, "a", ITERATIONS_MIN + 1), 2, 5);
+            assert_eq!(before.1, after.1);
+            assert_ne!(before.0, after.0, "nonces differ between starts");
+        }
+        assert_eq!(challenge(&shared, 1, 5).1, challenge(&shared, 2, 6).1, "at another node");
+        assert_ne!(challenge(&plain, 1, 5).1, challenge(&plain, 1, 6).1, "it needs a secret");
     }
 
     #[test]

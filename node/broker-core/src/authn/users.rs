@@ -1,23 +1,39 @@
-//! The file of users: a name and a verifier a line.
+//! The users file: one name and verifier per line.
 //!
 //! ```text
 //! # made by `verge passwd FILE USER`
+//! # salt-secret: 3q2+7w…
 //! car-17:SCRAM-SHA-256$20000:c2FsdA==$StoredKey…:ServerKey…
 //! ```
+//!
+//! The salts of unknown users are derived from the salt secret. It is a comment so that every
+//! version can read the file.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use thiserror::Error;
 
 use super::name::{self, UserName};
-use super::verifier::{ITERATIONS_DEFAULT, SCHEME, Verifier, VerifierError};
+use super::verifier::{ITERATIONS_DEFAULT, KEY_BYTES, SCHEME, Verifier, VerifierError};
 
 /// Most users of a file: some hundred megabytes of memory. Larger fleets have certificates.
 const USERS_MAX: usize = 1_000_000;
 
-/// A line that is no user.
+/// The first line of a new file.
+const HEADING: &str = "# made by `verge passwd FILE USER`";
+
+/// The start of the comment that holds the salt secret.
+const SALT_SECRET: &str = "# salt-secret:";
+
+/// Shortest salt secret, in bytes of text. A client could guess a shorter one.
+const SALT_SECRET_BYTES_MIN: usize = 16;
+
+/// An invalid line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("line {line}: {cause}")]
 pub struct UsersError {
@@ -31,67 +47,78 @@ pub struct UsersError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum LineError {
     /// Its form.
-    #[error("not NAME:VERIFIER")]
+    #[error("expected NAME:SCRAM-SHA-256$…: add users with `verge passwd`")]
     Form,
     /// The name before the verifier.
-    #[error("not a user name (RFC 4013)")]
+    #[error("invalid user name (RFC 4013)")]
     Name,
     /// The verifier.
     #[error("{0}")]
     Verifier(#[from] VerifierError),
     /// The name stands above already.
-    #[error("the user is there twice")]
+    #[error("duplicate user: remove one of its lines")]
     Twice,
     /// More than are kept.
     #[error("more than {USERS_MAX} users")]
     TooMany,
 }
 
-/// The users there are.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Users(BTreeMap<UserName, Arc<Verifier>>);
+/// The contents of a users file.
+#[derive(Clone, PartialEq, Eq, Default)]
+pub struct Users {
+    verifiers: BTreeMap<UserName, Arc<Verifier>>,
+    /// The iteration count of the first user that was added.
+    iterations: Option<u32>,
+    salt_secret: Option<Box<str>>,
+}
 
 impl Users {
-    /// Reads a file's text.
+    /// Parses a file's text.
     ///
     /// # Errors
-    /// The first line that is no user.
+    /// The first invalid line.
     pub fn parse(text: &str) -> Result<Self, UsersError> {
         let mut users = Self::default();
-        for (index, line) in text.lines().enumerate() {
-            let line = line.trim_end();
-            if !line.is_empty() && !line.starts_with('#') {
-                users.add(line).map_err(|cause| UsersError { line: index + 1, cause })?;
-            }
+        for (index, (line, _)) in lines(text).enumerate() {
+            users.add(&content(line)).map_err(|cause| UsersError { line: index + 1, cause })?;
         }
         Ok(users)
     }
 
     fn add(&mut self, line: &str) -> Result<(), LineError> {
-        // A name may have a colon; a verifier has no scheme inside.
-        let at = line.rfind(&format!(":{SCHEME}")).ok_or(LineError::Form)?;
-        let (name, verifier) = (&line[..at], &line[at + 1..]);
-        let name = prepare(name).ok_or(LineError::Name)?;
+        let Some((name, verifier)) = entry(line)? else {
+            let secret = line.trim_start().strip_prefix(SALT_SECRET).map(str::trim);
+            if self.salt_secret.is_none() {
+                let secret = secret.filter(|secret| secret.len() >= SALT_SECRET_BYTES_MIN);
+                self.salt_secret = secret.map(Box::from);
+            }
+            return Ok(());
+        };
         let verifier = verifier.parse::<Verifier>()?;
-        if self.0.len() == USERS_MAX {
+        if self.verifiers.len() == USERS_MAX {
             return Err(LineError::TooMany);
         }
-        match self.0.insert(name, Arc::new(verifier)) {
-            None => Ok(()),
-            Some(_) => Err(LineError::Twice),
+        if self.verifiers.contains_key(&name) {
+            return Err(LineError::Twice);
         }
+        self.put(name, verifier);
+        Ok(())
     }
 
-    /// Puts a user, in place of one with the same name.
+    /// Adds a user, or replaces the one with the same name.
     pub fn put(&mut self, name: UserName, verifier: Verifier) {
-        self.0.insert(name, Arc::new(verifier));
+        self.iterations.get_or_insert(verifier.iterations.get());
+        self.verifiers.insert(name, Arc::new(verifier));
     }
 
-    /// The file's text, users in order.
+    /// The text of a file with these users, sorted by name.
     #[must_use]
     pub fn to_text(&self) -> String {
-        let mut text = String::from("# made by `verge passwd FILE USER`\n");
-        for (name, verifier) in &self.0 {
+        let mut text = format!("{HEADING}\n");
+        if let Some(secret) = &self.salt_secret {
+            let _ = writeln!(text, "{SALT_SECRET} {secret}");
+        }
+        for (name, verifier) in &self.verifiers {
             let _ = writeln!(text, "{name}:{verifier}");
         }
         text
@@ -100,25 +127,126 @@ impl Users {
     /// The verifier of a user.
     #[must_use]
     pub fn get(&self, name: &UserName) -> Option<&Arc<Verifier>> {
-        self.0.get(name)
+        self.verifiers.get(name)
     }
 
     /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.verifiers.len()
     }
 
     /// Whether there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.verifiers.is_empty()
     }
 
-    /// The iterations of a user, for those that do not exist.
-    pub(super) fn iterations(&self) -> u32 {
-        self.0.values().next().map_or(ITERATIONS_DEFAULT, |verifier| verifier.iterations.get())
+    /// Whether the file has a salt secret.
+    #[must_use]
+    pub fn has_salt_secret(&self) -> bool {
+        self.salt_secret.is_some()
     }
+
+    /// The first name that starts or ends with a space, which is usually an editing mistake.
+    #[must_use]
+    pub fn padded_name(&self) -> Option<&UserName> {
+        self.verifiers.keys().find(|name| name.as_str().trim() != name.as_str())
+    }
+
+    pub(super) fn salt_secret(&self) -> Option<&str> {
+        self.salt_secret.as_deref()
+    }
+
+    /// The iteration count shown for unknown users. Appending a user does not change it.
+    pub(super) fn iterations(&self) -> u32 {
+        self.iterations.unwrap_or(ITERATIONS_DEFAULT)
+    }
+}
+
+impl fmt::Debug for Users {
+    /// Omits the salt secret.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Users").field("verifiers", &self.verifiers).finish_non_exhaustive()
+    }
+}
+
+/// Returns `text` with the user's line replaced or appended, or removed if `verifier` is `None`.
+/// All other lines are unchanged.
+#[must_use]
+pub fn with_user(text: &str, name: &UserName, verifier: Option<&Verifier>) -> String {
+    let mut new_line = verifier.map(|verifier| format!("{name}:{verifier}"));
+    let mut out = String::with_capacity(text.len());
+    for (line, end) in lines(text) {
+        if !matches!(entry(&content(line)), Ok(Some((found, _))) if found == *name) {
+            out.extend([line, end]);
+        } else if let Some(new_line) = new_line.take() {
+            out.extend([new_line.as_str(), end]);
+        }
+    }
+    if let Some(new_line) = new_line {
+        push_line(&mut out, &new_line);
+    }
+    out
+}
+
+/// Returns `text` with a salt secret appended, under a heading if `text` is empty.
+#[must_use]
+pub fn with_salt_secret(text: &str, secret: &[u8; KEY_BYTES]) -> String {
+    let mut out = text.to_owned();
+    if out.is_empty() {
+        push_line(&mut out, HEADING);
+    }
+    push_line(&mut out, &format!("{SALT_SECRET} {}", BASE64.encode(secret)));
+    out
+}
+
+/// Appends a line, with the line ending that `text` uses first.
+fn push_line(text: &mut String, line: &str) {
+    let end = lines(text).map(|(_, end)| end).find(|end| !end.is_empty()).unwrap_or("\n");
+    let end = end.to_owned();
+    if !text.is_empty() && !text.ends_with(['\n', '\r']) {
+        text.push_str(&end);
+    }
+    text.extend([line, end.as_str()]);
+}
+
+/// Each line and its ending: LF, CRLF, CR, or nothing at the end of the text.
+fn lines(mut text: &str) -> impl Iterator<Item = (&str, &str)> {
+    std::iter::from_fn(move || {
+        if text.is_empty() {
+            return None;
+        }
+        let (line, rest) = text.split_at(text.find(['\n', '\r']).unwrap_or(text.len()));
+        let end_bytes = if rest.starts_with("\r\n") { 2 } else { rest.len().min(1) };
+        let (end, rest) = rest.split_at(end_bytes);
+        text = rest;
+        Some((line, end))
+    })
+}
+
+/// A line without what editors and spreadsheets add: a byte order mark, trailing white space and
+/// separators, and quotes around the whole line. A verifier ends with none of these.
+fn content(line: &str) -> Cow<'_, str> {
+    let line = line.trim_start_matches('\u{feff}');
+    let line = line.trim_end_matches(|c: char| c.is_whitespace() || matches!(c, ',' | ';'));
+    match line.strip_prefix('"').and_then(|line| line.strip_suffix('"')) {
+        Some(quoted) => Cow::Owned(quoted.replace("\"\"", "\"")),
+        None => Cow::Borrowed(line),
+    }
+}
+
+/// The name and verifier text of a line; `None` for a blank line or comment.
+fn entry(line: &str) -> Result<Option<(UserName, &str)>, LineError> {
+    if line.is_empty() || line.starts_with('#') {
+        return Ok(None);
+    }
+    // A name may contain a colon; a verifier contains its scheme only once.
+    let Some(at) = line.rfind(&format!(":{SCHEME}")) else {
+        return if line.trim_start().starts_with('#') { Ok(None) } else { Err(LineError::Form) };
+    };
+    let name = prepare(&line[..at]).ok_or(LineError::Name)?;
+    Ok(Some((name, &line[at + 1..])))
 }
 
 /// A name that a file can hold: a line that begins with `#` is a comment.
@@ -156,5 +284,42 @@ mod tests {
             assert_eq!(Users::parse(&text), Err(UsersError { line, cause }), "{text}");
         }
         assert_eq!(prepare("#x"), None);
+    }
+
+    #[test]
+    fn lines_are_read_as_editors_and_spreadsheets_save_them() {
+        let v = verifier("x");
+        for text in [
+            format!("# c\r\na,b:{v}\r\n"),
+            format!("# c\ra,b:{v}"),
+            format!("  # c\n \t\n\u{feff}a,b:{v} \n"),
+            format!("\"# c, d\",\n\"a,b:{v}\",\n,\n"),
+        ] {
+            let users = Users::parse(&text).unwrap();
+            assert_eq!(users.to_text(), format!("{HEADING}\na,b:{v}\n"), "{text:?}");
+        }
+        assert_eq!(Users::parse("#\r\n\rx").unwrap_err().line, 3);
+    }
+
+    #[test]
+    fn an_edit_changes_one_line() {
+        let (old, new) = (verifier("old"), verifier("new"));
+        let text = format!("# fleet\r\nb:{old}\r\n\r\n#a:{old}\r\nb:c:{old}");
+        let (a, b) = (prepare("a").unwrap(), prepare("b").unwrap());
+        let replaced = format!("# fleet\r\nb:{new}\r\n\r\n#a:{old}\r\nb:c:{old}");
+        assert_eq!(with_user(&text, &b, Some(&new)), replaced);
+        assert_eq!(with_user(&text, &a, Some(&new)), format!("{text}\r\na:{new}\r\n"));
+        assert_eq!(with_user(&text, &b, None), format!("# fleet\r\n\r\n#a:{old}\r\nb:c:{old}"));
+    }
+
+    #[test]
+    fn security_a_short_salt_secret_is_ignored_and_none_is_logged() {
+        assert!(!Users::parse("# salt-secret: todo").unwrap().has_salt_secret());
+        let users = Users::parse(&with_salt_secret("", &[0; KEY_BYTES])).unwrap();
+        assert!(users.has_salt_secret() && !format!("{users:?}").contains("AAAA"));
+    }
+
+    fn verifier(password: &str) -> Verifier {
+        Verifier::of_password(password.as_bytes(), b"s", ITERATIONS_MIN).unwrap()
     }
 }
