@@ -33,6 +33,20 @@ fn a_short_run_keeps_every_promise_though_a_node_is_killed_and_a_link_cut() {
 }
 
 #[test]
+fn spreadsheet_exports_are_read_and_a_bad_cell_is_named() {
+    let site = Site::new();
+    let trace = "\u{feff}T\tVehicle\tLat\tLon\tSpeed\tHeading\r\n0\tv0\t48,1\t11,5\t0\t90\r\n";
+    let trace: Vec<u8> = trace.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(site.path("trace.txt"), trace).unwrap();
+    let units = b"sep=;\r\nRSU;Lat;Lon;Stra\xdfe\r\na;48,1;11,5\r\nb;48,1\xb0;11,5\r\n";
+    std::fs::write(site.path("units.csv"), units).unwrap();
+    // The trace is read first.
+    let mut demo = site.verge(["demo", "--trace", "trace.txt", "--rsus", "units.csv"]);
+    let said = Running::spawn(&mut demo).complaint();
+    assert!(said.contains("units.csv: line 4: lat '48,1°' is not a number"), "{said}");
+}
+
+#[test]
 fn what_a_run_has_started_ends_with_it() {
     let site = Site::new();
     let demo = Running::spawn(&mut demo(&site, &[]));

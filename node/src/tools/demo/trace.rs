@@ -1,16 +1,19 @@
-//! Reading traces of traffic and lists of roadside units.
+//! Reads traffic traces and lists of roadside units.
 //!
-//! A trace is a CSV of `t,vehicle,lat,lon,speed,heading` ordered by `t`, plain or gzip; a list of
-//! roadside units is a CSV whose first three columns are id, latitude and longitude.
+//! A trace is a CSV of `t,vehicle,lat,lon,speed,heading` ordered by `t`; a list of roadside units
+//! is a CSV of `id,lat,lon`. Both may be gzipped, and are read as spreadsheets save them.
+
+mod sites;
+mod table;
+mod text;
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use flate2::bufread::MultiGzDecoder;
-use serde::Deserialize;
 use verge_model::{LatLon, NodeId};
+
+pub use self::sites::load_sites;
+use self::table::{Candidate, Head, Table, shown};
 
 /// Most vehicles of one trace: each is a client with a socket of its own.
 pub const VEHICLES_MAX: usize = 100_000;
@@ -19,8 +22,16 @@ pub const ROWS_MAX: usize = 50_000_000;
 /// Most roadside units of one list: each is a process on this machine.
 pub const RSUS_MAX: usize = 250;
 
-/// The first two bytes of every gzip file. (RFC 1952, 2.3.1)
-const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+/// Names of the latitude and longitude columns.
+const LAT: &[&str] = &["lat", "latitude"];
+const LON: &[&str] = &["lon", "longitude", "lng", "long"];
+
+/// The columns of a trace, each with its names.
+const COLUMNS: [&[&str]; 6] = [&["t"], &["vehicle"], LAT, LON, &["speed"], &["heading"]];
+
+/// The message for a row that is wider than the header.
+const EXTRA_CELLS: &str = "the row has more cells than the header: if its numbers have decimal \
+                           commas, quote them or separate the columns with semicolons";
 
 /// Where a vehicle is at one moment.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -91,67 +102,55 @@ pub enum TraceError {
     },
 }
 
-#[derive(Deserialize)]
-struct TraceRecord<'a> {
-    t: f64,
-    vehicle: &'a str,
-    lat: f64,
-    lon: f64,
-    speed: f32,
-    heading: f32,
-}
-
 impl Trace {
     /// Reads a trace: rows up to `until_ms`, of the first `vehicles_max` vehicles.
     ///
     /// # Errors
     /// The file cannot be read, or a line is wrong.
     pub fn load(path: &Path, vehicles_max: usize, until_ms: u32) -> Result<Self, TraceError> {
-        let mut reader = csv::Reader::from_reader(open(path)?);
-        let headers = reader.headers().map_err(|error| csv_error(path, &error))?.clone();
-        for wanted in ["t", "vehicle", "lat", "lon", "speed", "heading"] {
-            if !headers.iter().any(|header| header == wanted) {
-                let detail =
-                    format!("no column '{wanted}'; a trace has t,vehicle,lat,lon,speed,heading");
-                return Err(TraceError::Content { path: path.to_owned(), detail });
-            }
-        }
+        let content = |detail: String| TraceError::Content { path: path.to_owned(), detail };
+        let head = Head::open(path)?;
+        let candidates = head.candidates();
+        let (header, columns) = find_header(&candidates).map_err(content)?;
+        let mut table = head.table(header);
+        table.advance()?;
+        let width = table.width();
         let mut tracks: Vec<Track> = Vec::new();
         let mut index: BTreeMap<String, usize> = BTreeMap::new();
-        let mut record = csv::StringRecord::new();
         let mut rows = 0;
         let (mut previous_ms, vehicles_max) = (0, vehicles_max.min(VEHICLES_MAX));
-        while reader.read_record(&mut record).map_err(|error| csv_error(path, &error))? {
-            let line = record.position().map_or(0, csv::Position::line);
-            let wrong = |detail: String| TraceError::Line { path: path.to_owned(), line, detail };
-            let fields: TraceRecord<'_> =
-                record.deserialize(Some(&headers)).map_err(|error| csv_error(path, &error))?;
-            let row = fields.row().map_err(wrong)?;
+        while table.advance()? {
+            if table.has_cells_from(width) {
+                return Err(table.error(EXTRA_CELLS.to_owned()));
+            }
+            let row = read_row(&table, columns).map_err(|detail| table.error(detail))?;
+            let vehicle = table.cell(columns[1]);
+            check_vehicle(&vehicle).map_err(|detail| table.error(detail))?;
             if row.at_ms < previous_ms {
-                return Err(wrong("t goes back; rows are ordered by t".to_owned()));
+                return Err(table.error("t decreases: sort the rows by t".to_owned()));
             }
             previous_ms = row.at_ms;
             if row.at_ms > until_ms {
                 break;
             }
-            let track = match index.get(fields.vehicle) {
+            let track = match index.get(&*vehicle) {
                 Some(&track) => track,
                 None if tracks.len() == vehicles_max => continue,
                 None => {
-                    index.insert(fields.vehicle.to_owned(), tracks.len());
-                    tracks.push(Track { vehicle: fields.vehicle.to_owned(), rows: Vec::new() });
+                    index.insert(vehicle.to_string(), tracks.len());
+                    tracks.push(Track { vehicle: vehicle.into_owned(), rows: Vec::new() });
                     tracks.len() - 1
                 }
             };
             rows += 1;
             if rows > ROWS_MAX {
-                return Err(wrong(format!("more than {ROWS_MAX} rows; take fewer with --seconds")));
+                let detail = format!("more than {ROWS_MAX} rows: replay fewer with --seconds");
+                return Err(table.error(detail));
             }
             tracks[track].rows.push(row);
         }
         if tracks.is_empty() {
-            let detail = "holds no vehicle".to_owned();
-            return Err(TraceError::Content { path: path.to_owned(), detail });
+            return Err(content("no vehicles below the header".to_owned()));
         }
         Ok(Self { tracks })
     }
@@ -168,74 +167,61 @@ impl Trace {
     }
 }
 
-impl TraceRecord<'_> {
-    fn row(&self) -> Result<Row, String> {
-        let at_ms = (self.t * 1000.0).round();
-        if !(0.0..=f64::from(u32::MAX)).contains(&at_ms) {
-            return Err(format!("t {} is not a time in seconds", self.t));
+/// The first line that names the most of [`COLUMNS`], and where each of them is.
+fn find_header(candidates: &[Candidate]) -> Result<(&Candidate, [usize; 6]), String> {
+    let missing =
+        |name: &str| format!("no column '{name}'; a trace has t,vehicle,lat,lon,speed,heading");
+    let unnamed = |line: &&Candidate| {
+        COLUMNS.into_iter().filter(|names| line.column(names).is_none()).count()
+    };
+    let header = candidates.iter().min_by_key(unnamed).ok_or_else(|| missing("t"))?;
+    let mut columns = [0; 6];
+    for (column, names) in columns.iter_mut().zip(COLUMNS) {
+        *column = header.column(names).ok_or_else(|| missing(names[0]))?;
+        if header.is_repeated(*column) {
+            return Err(format!("two columns are named '{}': remove one", names[0]));
         }
-        let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
-        if self.vehicle.is_empty() || self.vehicle.len() > 23 || !self.vehicle.chars().all(fits) {
-            return Err(format!(
-                "vehicle '{}' cannot be a client id (1 to 23 letters, digits, '.', '_', '-')",
-                self.vehicle
-            ));
-        }
-        Ok(Row {
-            at_ms: at_ms as u32,
-            position: LatLon::new(self.lat, self.lon)?,
-            speed: self.speed,
-            heading: self.heading,
-        })
     }
+    Ok((header, columns))
 }
 
-/// Reads a list of roadside units.
-///
-/// # Errors
-/// The file cannot be read, a line is wrong, or a name stands twice.
-pub fn load_sites(path: &Path) -> Result<Vec<Site>, TraceError> {
-    let mut reader = csv::ReaderBuilder::new().flexible(true).from_reader(open(path)?);
-    let mut sites: Vec<Site> = Vec::new();
-    for record in reader.records() {
-        let record = record.map_err(|error| csv_error(path, &error))?;
-        let line = record.position().map_or(0, csv::Position::line);
-        let wrong = |detail: String| TraceError::Line { path: path.to_owned(), line, detail };
-        let (Some(id), Some(lat), Some(lon)) = (record.get(0), record.get(1), record.get(2)) else {
-            return Err(wrong("a roadside unit has id,lat,lon".to_owned()));
-        };
-        let id: NodeId = id.trim().parse().map_err(|error| wrong(format!("'{id}': {error}")))?;
-        let position = format!("{lat},{lon}").parse().map_err(wrong)?;
-        if sites.iter().any(|site| site.id == id) {
-            return Err(wrong(format!("'{id}' stands twice")));
-        }
-        if sites.len() == RSUS_MAX {
-            return Err(wrong(format!("more than {RSUS_MAX} roadside units")));
-        }
-        sites.push(Site { id, position });
+fn read_row(row: &Table, [t, _, lat, lon, speed, heading]: [usize; 6]) -> Result<Row, String> {
+    let secs = row.number(t, "t")?;
+    check_grouping(&row.cell(t), |mark| [lat, lon].iter().any(|at| row.cell(*at).contains(mark)))?;
+    let at_ms = (secs * 1000.0).round();
+    if !(0.0..=f64::from(u32::MAX)).contains(&at_ms) {
+        return Err(format!("t {secs} is out of range: count seconds from the start of the trace"));
     }
-    if sites.is_empty() {
-        let detail = "holds no roadside unit".to_owned();
-        return Err(TraceError::Content { path: path.to_owned(), detail });
-    }
-    Ok(sites)
+    Ok(Row {
+        at_ms: at_ms as u32,
+        position: LatLon::new(row.number(lat, "lat")?, row.number(lon, "lon")?)?,
+        speed: row.number(speed, "speed")? as f32,
+        heading: row.number(heading, "heading")? as f32,
+    })
 }
 
-fn open(path: &Path) -> Result<Box<dyn Read>, TraceError> {
-    let failed = |source| TraceError::Read { path: path.to_owned(), source };
-    let mut file = BufReader::new(File::open(path).map_err(failed)?);
-    let is_gzip = file.fill_buf().map_err(failed)?.starts_with(&GZIP_MAGIC);
-    Ok(if is_gzip { Box::new(MultiGzDecoder::new(file)) } else { Box::new(file) })
+/// Refuses a time such as `1,234` unless the row's position shows that its mark is the decimal
+/// mark. The other columns never reach a thousand, so they are not ambiguous.
+fn check_grouping(t: &str, position_has: impl Fn(char) -> bool) -> Result<(), String> {
+    let Some((whole, rest)) = t.split_once(['.', ',']) else { return Ok(()) };
+    let is_group = rest.len() == 3 && rest.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_group || !(1..=3).contains(&whole.len()) || whole.starts_with('0') {
+        return Ok(());
+    }
+    let (mark, other) = if t.contains(',') { (',', '.') } else { ('.', ',') };
+    if position_has(mark) || (mark == '.' && !position_has(other)) {
+        return Ok(());
+    }
+    Err(format!("t '{t}' is ambiguous: write {whole}{rest} or {whole}{other}{rest}"))
 }
 
-fn csv_error(path: &Path, error: &csv::Error) -> TraceError {
-    let path = path.to_owned();
-    match error.position() {
-        Some(position) => {
-            TraceError::Line { path, line: position.line(), detail: error.to_string() }
-        }
-        None => TraceError::Content { path, detail: error.to_string() },
+fn check_vehicle(name: &str) -> Result<(), String> {
+    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
+    if (1..=23).contains(&name.len()) && name.chars().all(fits) {
+        return Ok(());
     }
+    let rule = "1 to 23 ASCII letters, digits, '.', '_', '-'";
+    Err(format!("vehicle {} cannot be a client id ({rule})", shown(name)))
 }
 
 #[cfg(test)]
@@ -283,17 +269,43 @@ mod tests {
     }
 
     #[test]
+    fn a_trace_is_read_as_spreadsheets_save_it() {
+        // Longer than one chunk of the file.
+        let rows: String = (1..3_000).map(|t| format!("{t}.125,a,48.105,11.5,1.5,90\n")).collect();
+        let plain = format!("{HEAD}{rows}");
+        let wanted = load(&plain).unwrap();
+        assert_eq!(wanted.end_ms(), 2_999_125);
+        let german = plain.replace(',', ";").replace('.', ",").replace('\n', "\r\n");
+        for text in [
+            format!("\u{feff}{german}"),
+            format!("sep=;\r\nFahrten März;;\r\n;;\r\n{german};;;;;\r\n"),
+            plain.replace(',', "\t").replace('\n', "\t\r"),
+            plain.replace(',', " , ").replace("lat", "Latitude").replace("speed", "SPEED"),
+        ] {
+            assert!(load(&text).unwrap() == wanted, "{}", &text[..60]);
+        }
+        let utf16 = format!("\u{feff}{german}");
+        let utf16: Vec<u8> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert!(load(utf16).unwrap() == wanted);
+    }
+
+    #[test]
     fn what_is_wrong_is_named_with_its_line() {
         let cases = [
             ("", "no column 't'"),
-            (HEAD, "holds no vehicle"),
+            (HEAD, "no vehicles"),
             ("t,vehicle,lat,lon,speed\n", "no column 'heading'"),
             (&format!("{HEAD}0,a,98.1,11.5,1,90\n"), "line 2: latitude 98.1"),
             (&format!("{HEAD}0,a b,48.1,11.5,1,90\n"), "line 2: vehicle 'a b'"),
             (&format!("{HEAD}-1,a,48.1,11.5,1,90\n"), "line 2: t -1"),
-            (&format!("{HEAD}1,a,48,11,1,90\n0,a,48,11,1,90\n"), "line 3: t goes back"),
+            (&format!("{HEAD}1,a,48,11,1,90\n0,a,48,11,1,90\n"), "line 3: t decreases"),
             (&format!("{HEAD}0,a,48,11,1,90\n1,a,48\n"), "line 3"),
-            (&format!("{HEAD}0,a,north,11,1,90\n"), "line 2"),
+            (&format!("{HEAD}0,a,north,11,1,90\n"), "line 2: lat 'north' is not a number"),
+            (&format!("{HEAD}0,a,48,11,NaN,90\n"), "line 2: speed 'NaN'"),
+            (&format!("{HEAD}0,a,48,1,11,5,1,90\n"), "line 2: the row has more cells"),
+            (&format!("{HEAD}\"1,234\",a,48.1,11,1,90\n"), "ambiguous: write 1234 or 1.234"),
+            (&format!("{HEAD}1.234,a,\"48,1\",11,1,90\n"), "ambiguous: write 1234 or 1,234"),
+            (&format!("Title\r\n{HEAD}\r\n,,\r\n#N/A,a,48,11,1,90"), "line 5: t '#N/A'"),
         ];
         for (text, wanted) in cases {
             let error = load(text).unwrap_err().to_string();
@@ -305,9 +317,9 @@ mod tests {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../edge-configs/traces").join(name)
     }
 
-    fn load(text: &str) -> Result<Trace, TraceError> {
+    fn load(bytes: impl AsRef<[u8]>) -> Result<Trace, TraceError> {
         let mut file = tempfile::NamedTempFile::new().unwrap();
-        file.write_all(text.as_bytes()).unwrap();
+        file.write_all(bytes.as_ref()).unwrap();
         Trace::load(file.path(), usize::MAX, u32::MAX)
     }
 }
