@@ -14,9 +14,6 @@ pub use self::shares::{CEILING_BYTES_LEAST, Shares};
 /// How often it is looked at, at least.
 pub const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Bytes of a page of `/proc/self/statm`; the same on every machine that is supported.
-const PAGE_BYTES: u64 = 4_096;
-
 const MIB: u64 = 1024 * 1024;
 
 /// The ceiling: as configured, or three quarters of what the machine, or the process's control group, has.
@@ -42,29 +39,41 @@ pub fn look(memory: &Memory) {
     }
 }
 
-/// Bytes of this process that are resident, as `ps` shows them.
-fn used() -> Option<u64> {
-    let text = fs::read_to_string("/proc/self/statm").ok()?;
-    Some(text.split_whitespace().nth(1)?.parse::<u64>().ok()? * PAGE_BYTES)
+/// The resident bytes of this process. `status` counts KiB, so the page size does not matter.
+pub(crate) fn used() -> Option<u64> {
+    kib_field(&fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")
 }
 
-/// Bytes there are for this process; 0 if the system does not say.
+/// The bytes available to this process; 0 if the system does not say.
 fn of_machine() -> u64 {
     let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kib = total.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-    let machine = kib.unwrap_or(0) * 1024;
+    let machine = kib_field(&text, "MemTotal:").unwrap_or(0);
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     of_group(Path::new("/sys/fs/cgroup"), &groups).map_or(machine, |group| group.min(machine))
 }
 
-/// The least that a control group of version 2, or one above it, allows.
+/// The bytes in a line such as `VmRSS:   1234 kB`.
+fn kib_field(text: &str, name: &str) -> Option<u64> {
+    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
+    rest.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
+/// The lowest memory limit of the process's control group and its ancestors, in version 1 or 2.
 fn of_group(root: &Path, groups: &str) -> Option<u64> {
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
-    let allowed = |group: &Path| {
-        fs::read_to_string(root.join(group).join("memory.max")).ok()?.trim().parse::<u64>().ok()
+    let limit = |line: &str| {
+        let (controllers, own) = line.split_once(':')?.1.split_once(":/")?;
+        let file = match controllers {
+            "" => "memory.max",
+            _ if controllers.split(',').any(|name| name == "memory") => "memory.limit_in_bytes",
+            _ => return None,
+        };
+        let allowed = |group: &Path| {
+            let text = fs::read_to_string(root.join(controllers).join(group).join(file)).ok()?;
+            text.trim().parse::<u64>().ok()
+        };
+        Path::new(own).ancestors().filter_map(allowed).min()
     };
-    Path::new(own).ancestors().filter_map(allowed).min()
+    groups.lines().filter_map(limit).min()
 }
 
 #[cfg(test)]
@@ -85,6 +94,21 @@ mod tests {
         fs::write(inner.join("memory.max"), "268435456\n").unwrap();
         assert_eq!(of_group(root.path(), groups), Some(256 * MIB));
         assert_eq!(of_group(root.path(), "0::/\n"), None);
+    }
+
+    #[test]
+    fn a_limit_of_version_1_counts() {
+        let root = tempfile::tempdir().unwrap();
+        let own = root.path().join("memory/my unit");
+        fs::create_dir_all(&own).unwrap();
+        fs::write(own.join("memory.limit_in_bytes"), "268435456\n").unwrap();
+        assert_eq!(of_group(root.path(), "5:cpu:/\n4:memory:/my unit\n0::/\n"), Some(256 * MIB));
+    }
+
+    #[test]
+    fn resident_memory_is_read_in_kib() {
+        let status = "VmHWM:\t    9000 kB\nVmRSS:\t    2048 kB\n";
+        assert_eq!(kib_field(status, "VmRSS:"), Some(2 * MIB));
     }
 
     #[test]

@@ -2,9 +2,6 @@
 
 use std::fs;
 
-/// Clock ticks a second in `/proc/PID/stat`; Linux shows 100 whatever the kernel's own rate.
-const TICKS_PER_SEC: f64 = 100.0;
-
 /// What some processes have used until now.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Usage {
@@ -71,7 +68,7 @@ pub(super) fn stolen_secs() -> f64 {
 /// The first line of `/proc/stat`, in seconds. (proc_stat(5))
 fn machine(stat: &str) -> [f64; 8] {
     let mut fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
-    [(); 8].map(|()| fields.next().and_then(|it| it.parse().ok()).unwrap_or(0.0) / TICKS_PER_SEC)
+    [(); 8].map(|()| fields.next().and_then(|it| it.parse().ok()).unwrap_or(0.0) / ticks_per_sec())
 }
 
 /// A line such as `VmRSS:   1234 kB` of `/proc/PID/status`.
@@ -87,7 +84,7 @@ fn cpu_secs(pid: u32) -> f64 {
     // The second field, the name in parentheses, may hold spaces and parentheses.
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let ticks = after_name.split_whitespace().skip(11).take(2);
-    ticks.filter_map(|field| field.parse::<f64>().ok()).sum::<f64>() / TICKS_PER_SEC
+    ticks.filter_map(|field| field.parse::<f64>().ok()).sum::<f64>() / ticks_per_sec()
 }
 
 /// Seconds on a core and seconds on a run queue of all threads, from
@@ -104,6 +101,10 @@ fn schedule(pid: u32) -> Option<(f64, f64)> {
         }
     }
     sum
+}
+
+fn ticks_per_sec() -> f64 {
+    rustix::param::clock_ticks_per_second() as f64
 }
 
 fn read(path: &str) -> String {
@@ -125,6 +126,7 @@ mod tests {
     #[test]
     fn the_machines_ticks_are_seconds() {
         let secs = machine("cpu  100 200 300 400 500 600 700 850 0 0\ncpu0 1 2 3 4 5 6 7 8 0 0\n");
-        assert_eq!(secs.map(|secs| (secs * 10.0) as u64), [10, 20, 30, 40, 50, 60, 70, 85]);
+        let ticks = secs.map(|secs| (secs * ticks_per_sec()).round() as u64);
+        assert_eq!(ticks, [100, 200, 300, 400, 500, 600, 700, 850]);
     }
 }

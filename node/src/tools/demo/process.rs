@@ -21,8 +21,6 @@ const READY: &str = "ready ";
 const TAIL_LINES: usize = 12;
 /// Bytes at the end of a log in which those lines are looked for.
 const TAIL_BYTES: u64 = 8 << 10;
-/// Clock ticks a second in `/proc/<pid>/stat`; Linux shows 100 whatever the kernel's own rate.
-const TICKS_PER_SEC: f64 = 100.0;
 
 /// How a node is started.
 #[derive(Debug, Clone)]
@@ -246,7 +244,8 @@ fn cpu_secs(stat: &str) -> f64 {
     // The second field, the name in parentheses, may hold spaces and parentheses.
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let ticks = after_name.split_whitespace().skip(11).take(2);
-    ticks.filter_map(|field| field.parse::<f64>().ok()).sum::<f64>() / TICKS_PER_SEC
+    ticks.filter_map(|field| field.parse::<f64>().ok()).sum::<f64>()
+        / rustix::param::clock_ticks_per_second() as f64
 }
 
 #[cfg(test)]
@@ -258,7 +257,7 @@ mod tests {
         assert_eq!(peak_bytes("Name:\tverge\nVmHWM:\t   20480 kB\nVmRSS:\t 1 kB\n"), 20_480 * 1024);
         assert_eq!(peak_bytes(""), 0);
         let stat = "12 (a) b) S 1 12 12 0 -1 4194560 100 0 0 0 150 50 0 0 20 0 4 0 99 1 1";
-        assert_eq!(cpu_secs(stat), 2.0);
+        assert_eq!(cpu_secs(stat), 200.0 / rustix::param::clock_ticks_per_second() as f64);
         assert!(usage_of(std::process::id()).rss_peak_bytes > 0);
     }
 
