@@ -368,6 +368,7 @@ pub(crate) fn agent() -> ureq::Agent {
     let config = ureq::Agent::config_builder()
         .timeout_global(Some(ANSWER_WITHIN))
         .http_status_as_error(false)
+        .proxy(None)
         .build();
     config.into()
 }

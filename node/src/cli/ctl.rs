@@ -1,4 +1,4 @@
-//! `verge ctl`: questions to a running node, as tables or JSON.
+//! `verge ctl`: queries and controls a running node through its admin API.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use crate::config::profile::ADMIN_PORT;
 /// Longest wait for an answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longest wait for a node to be forgotten: its links may have to end first.
+/// Timeout of `forget-node`, which may wait for links to close.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Largest answer that is read.
@@ -28,16 +28,16 @@ const COLUMN_CHARS_MAX: usize = 60;
 #[derive(Debug, Args)]
 pub struct CtlArgs {
     /// Address of the node's admin HTTP API
-    #[arg(long, global = true, value_name = "A:P", env = "VERGE_ADMIN",
+    #[arg(long, global = true, value_name = "ADDRESS:PORT", env = "VERGE_ADMIN",
         default_value_t = SocketAddr::from(([127, 0, 0, 1], ADMIN_PORT)))]
     admin: SocketAddr,
     /// Print the API's JSON
     #[arg(long, global = true)]
     json: bool,
-    /// Page of a list, from 1
+    /// Page of a list, starting at 1
     #[arg(long, global = true, default_value_t = 1)]
     page: usize,
-    /// Entries of a page
+    /// Entries per page
     #[arg(long, global = true, default_value_t = 100)]
     limit: usize,
     #[command(subcommand)]
@@ -48,13 +48,13 @@ pub struct CtlArgs {
 #[derive(Debug, Args)]
 pub struct BackupArgs {
     /// Address of the node's admin HTTP API
-    #[arg(long, value_name = "A:P", env = "VERGE_ADMIN",
+    #[arg(long, value_name = "ADDRESS:PORT", env = "VERGE_ADMIN",
         default_value_t = SocketAddr::from(([127, 0, 0, 1], ADMIN_PORT)))]
     admin: SocketAddr,
     /// Print the manifest
     #[arg(long)]
     json: bool,
-    /// The directory, on the node's machine; it must not be there, or be empty
+    /// Backup directory on the node's machine; must be new or empty
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
@@ -68,51 +68,51 @@ pub fn run_backup(args: BackupArgs) -> Result<(), Failure> {
     run(&CtlArgs { admin, json, page: 1, limit: 1, command: CtlCommand::Backup { dir } })
 }
 
-/// What to ask or tell.
+/// The subcommands of `verge ctl`.
 #[derive(Debug, Subcommand)]
 pub enum CtlCommand {
-    /// Nodes of the mesh: their state, the links to them, how far they are behind, what is kept for them
+    /// List mesh nodes with their state, links, lag and queued messages
     Nodes,
-    /// Connected clients
+    /// List connected clients
     Clients,
-    /// Sessions of this node, connected or parked; or one, wherever in the mesh it is
+    /// List this node's sessions, connected or offline, or locate one session in the mesh
     Sessions {
         /// A client, as `client` or `principal/client`
         client: Option<String>,
     },
-    /// Sessions on their way to this node or from it, and the last ones that were
+    /// List running and recent session handovers to and from this node
     Handovers,
-    /// Subscriptions of this node's sessions
+    /// List the subscriptions of this node's sessions
     Subscriptions,
-    /// Filters this node and others want
+    /// List topic filters and the nodes that subscribe to them
     Routes,
-    /// Retained messages
+    /// List retained messages
     Retained,
-    /// What was owed, settled, and is held, by class; and who holds the most
+    /// Show total, completed and pending deliveries by class, and the largest queues
     Ledger {
-        /// Of all nodes of the mesh that answer, added up
+        /// Sum over all mesh nodes that respond
         #[arg(long)]
         mesh: bool,
     },
-    /// What lies on the disk: families, logs, free space, what was written
+    /// Show disk usage by column family, logs, free space and write counters
     Storage,
-    /// Copy all that the node keeps into a new directory, while it serves
+    /// Back up the node's data while it runs
     Backup {
-        /// The directory, on the node's machine; it must not be there, or be empty
+        /// Backup directory on the node's machine; must be new or empty
         dir: PathBuf,
     },
-    /// Give clients and sessions to other nodes, then end the node
+    /// Move clients and sessions to other nodes, then stop the node
     Drain(DrainArgs),
-    /// Give up a node that is down and will not come back: its logs, routes and what waits for it
+    /// Decommission a node that is down for good, dropping its logs, routes and queued messages
     ForgetNode {
-        /// The node's name
+        /// The node's id
         node: String,
     },
-    /// Read the configuration again: listeners and certificates take effect, clients stay
+    /// Reload the configuration; listener and certificate changes apply, and clients stay connected
     Reload,
-    /// End a client's connection
+    /// Disconnect a client
     Kick {
-        /// The client's id
+        /// The client id
         client: String,
     },
 }
@@ -137,7 +137,7 @@ const SESSIONS: Columns = &[
     ("QUEUED", "queued"),
     ("INFLIGHT", "inflight"),
     ("EXPIRY", "session_expiry_secs"),
-    ("FRAGMENTS", "open_fragments"),
+    ("SEGMENTS", "open_fragments"),
 ];
 const SUBSCRIPTIONS: Columns = &[("CLIENT", "client"), ("FILTER", "filter"), ("QOS", "qos")];
 const ROUTES: Columns = &[("FILTER", "filter"), ("NODE", "node")];
@@ -148,10 +148,10 @@ const RETAINED: Columns = &[
     ("PUBLISHED AT", "published_at"),
 ];
 
-/// Asks, and prints the answer.
+/// Sends the request and prints the response.
 ///
 /// # Errors
-/// No answer, or the node's refusal, in one line.
+/// The node does not respond, or refuses the request.
 pub fn run(args: &CtlArgs) -> Result<(), Failure> {
     let page = format!("?page={}&limit={}", args.page, args.limit);
     let list = |what: &str| get(args, &format!("/api/v1/{what}{page}"));
@@ -175,7 +175,7 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
         CtlCommand::Drain(options) => return drain::run(args, options),
         CtlCommand::ForgetNode { node } => {
             let path = format!("/api/v1/members/{}", escaped(node));
-            let answer = agent(Some(FORGET_TIMEOUT)).delete(url(args, &path)).call();
+            let answer = agent(args, Some(FORGET_TIMEOUT)).delete(url(args, &path)).call();
             (read(args, answer)?, &[] as Columns)
         }
         CtlCommand::Reload => (post(args, "/api/v1/reload")?, &[] as Columns),
@@ -215,37 +215,44 @@ impl CtlArgs {
 }
 
 pub(super) fn delete(args: &CtlArgs, path: &str) -> Result<Value, Failure> {
-    read(args, agent(Some(TIMEOUT)).delete(url(args, path)).call())
+    read(args, agent(args, Some(TIMEOUT)).delete(url(args, path)).call())
 }
 
 pub(super) fn get(args: &CtlArgs, path: &str) -> Result<Value, Failure> {
-    read(args, agent(Some(TIMEOUT)).get(url(args, path)).call())
+    read(args, agent(args, Some(TIMEOUT)).get(url(args, path)).call())
 }
 
 pub(super) fn post(args: &CtlArgs, path: &str) -> Result<Value, Failure> {
-    read(args, agent(Some(TIMEOUT)).post(url(args, path)).send_empty())
+    read(args, agent(args, Some(TIMEOUT)).post(url(args, path)).send_empty())
 }
 
-/// Asks for a backup. How long that takes is the disk's business. Without its files' names, which are
-/// in the manifest.
+/// Requests a backup, without a timeout. Unless JSON is wanted, the list of files becomes a count.
 fn backup(args: &CtlArgs, dir: &Path) -> Result<Value, Failure> {
     let dir = std::path::absolute(dir)
         .map_err(|error| Failure::setup(format!("{}: {error}", dir.display())))?;
+    let dir = dir.to_str().ok_or_else(|| {
+        Failure::setup(format!("{}: a backup's path must be valid UTF-8", dir.display()))
+    })?;
     let body = json!({ "dir": dir });
-    let sent = agent(None).post(url(args, "/api/v1/backup")).send_json(body);
+    let sent = agent(args, None).post(url(args, "/api/v1/backup")).send_json(body);
     let mut manifest = read(args, sent)?;
     if let Some(manifest) = manifest.as_object_mut().filter(|_| !args.json) {
-        let files = manifest["files"].as_array().map_or(0, Vec::len);
+        let files = manifest.get("files").and_then(Value::as_array).map_or(0, Vec::len);
         manifest.insert("files".to_owned(), files.into());
         manifest.insert("dir".to_owned(), json!(dir));
     }
     Ok(manifest)
 }
 
-fn agent(timeout: Option<Duration>) -> ureq::Agent {
+/// An HTTP client. It uses the environment's proxy only for another machine: a proxy would take a
+/// loopback address for its own.
+fn agent(args: &CtlArgs, timeout: Option<Duration>) -> ureq::Agent {
+    let ip = args.admin.ip().to_canonical();
+    let is_local = ip.is_loopback() || ip.is_unspecified();
     let config = ureq::Agent::config_builder()
+        .proxy(if is_local { None } else { ureq::Proxy::try_from_env() })
         .timeout_global(timeout)
-        // A refusal has a body that says why.
+        // An error response has a body that gives the reason.
         .http_status_as_error(false)
         .build();
     config.into()

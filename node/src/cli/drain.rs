@@ -1,4 +1,4 @@
-//! `verge ctl drain`: a node gives its clients and sessions to others, and says how far it is.
+//! `verge ctl drain`: moves a node's clients and sessions to other nodes and shows progress.
 
 use std::thread;
 use std::time::Duration;
@@ -9,21 +9,21 @@ use serde_json::Value;
 use super::ctl::{CtlArgs, delete, get, post};
 use super::{Failure, print_ignoring_closed_pipe};
 
-/// How often the node is asked how far it is.
+/// How often progress is polled.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// Options of `verge ctl drain`.
 #[derive(Debug, Args)]
 pub struct DrainArgs {
-    /// Let the node run on when it is empty; other nodes send it no clients until --undo
+    /// Keep the node running once drained; it is sent no clients until --undo
     #[arg(long)]
     stay: bool,
-    /// Let a node that was emptied with --stay take clients again
+    /// Let a node that was drained with --stay accept clients again
     #[arg(long, conflicts_with = "stay")]
     undo: bool,
 }
 
-/// Asks for it, and shows how it goes until the node is empty or has ended.
+/// Starts the drain and prints progress until the node is empty or has stopped.
 ///
 /// # Errors
 /// The node does not answer, or refuses.
@@ -38,16 +38,16 @@ pub(super) fn run(args: &CtlArgs, drain: &DrainArgs) -> Result<(), Failure> {
         let text = match (args.is_json(), &begun["draining"]) {
             (true, _) => format!("{begun}\n"),
             (false, Value::Bool(false)) => "the node takes clients\n".to_owned(),
-            (false, _) => "the node goes down: this cannot be taken back\n".to_owned(),
+            (false, _) => "the node is shutting down; this cannot be undone\n".to_owned(),
         };
         print_ignoring_closed_pipe(&text);
         return Ok(());
     }
     let mut said = String::new();
     loop {
-        // A node that is to end does, and answers no more.
+        // Without --stay the node stops, and so no longer responds.
         let Ok(answer) = get(args, PATH) else {
-            print_ignoring_closed_pipe("the node has ended\n");
+            print_ignoring_closed_pipe("the node has stopped\n");
             return Ok(());
         };
         let line = line(&answer);
@@ -70,7 +70,7 @@ fn wait() {
 fn line(answer: &Value) -> String {
     let count = |field: &str| answer[field].as_u64().unwrap_or_default();
     let left = format!(
-        "{} clients and {} sessions left, {} moved, {} queues on their way",
+        "{} clients and {} sessions left, {} moved, {} queues in transfer",
         count("connected"),
         count("sessions"),
         count("moved"),
@@ -78,7 +78,7 @@ fn line(answer: &Value) -> String {
     );
     match (&answer["empty"], &answer["alone"]) {
         (Value::Bool(true), _) => format!("{left}: the node is empty\n"),
-        (_, Value::Bool(true)) => format!("{left}: no other node takes clients now\n"),
+        (_, Value::Bool(true)) => format!("{left}: no other node accepts clients\n"),
         _ => format!("{left}\n"),
     }
 }
@@ -93,8 +93,8 @@ mod tests {
     fn a_line_says_what_is_left_and_why_nothing_moves() {
         let answer = json!({"connected": 2, "sessions": 5, "moved": 1, "leaving": 0,
             "empty": false, "alone": true});
-        let wanted = "2 clients and 5 sessions left, 1 moved, 0 queues on their way: no other node \
-            takes clients now\n";
+        let wanted = "2 clients and 5 sessions left, 1 moved, 0 queues in transfer: no other node \
+            accepts clients\n";
         assert_eq!(line(&answer), wanted);
     }
 }

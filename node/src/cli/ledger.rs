@@ -1,4 +1,4 @@
-//! `verge ctl ledger`: the books as tables.
+//! `verge ctl ledger`: delivery accounting as tables.
 
 use std::fmt::Write;
 
@@ -7,7 +7,7 @@ use verge_model::Class;
 
 use super::ctl::{Columns, cell, table};
 
-/// Rows of the table of books: title, and where an answer has it.
+/// Rows of the ledger table: the title, and the JSON pointer of the value.
 const ROWS: &[(&str, &str)] = &[
     ("opened.recovered", "/opened/recovered"),
     ("opened.accepted", "/opened/accepted"),
@@ -46,9 +46,9 @@ const UNANSWERED: Columns = &[("NO ANSWER FROM", "node_id"), ("REASON", "reason"
 
 /// The answer, of a node or of the mesh, as text.
 pub(super) fn text(answer: &Value) -> String {
-    let mut out = books(answer);
+    let mut out = by_class(answer);
     if let Some(off_by) = answer["imbalance"].as_i64() {
-        let _ = writeln!(out, "\nWARNING: the books are off by {off_by}, and stay so");
+        let _ = writeln!(out, "\nWARNING: the ledger has a persistent imbalance of {off_by}");
     }
     let moving = &answer["handover"];
     if moving.is_object() {
@@ -83,7 +83,7 @@ pub(super) fn text(answer: &Value) -> String {
 }
 
 /// A row for each way to open and settle, a column for each class and one for all.
-fn books(answer: &Value) -> String {
+fn by_class(answer: &Value) -> String {
     let mut rows: Vec<(String, String)> =
         ROWS.iter().map(|(title, at)| ((*title).to_owned(), (*at).to_owned())).collect();
     let reasons = answer["settled"]["dropped"].as_object().into_iter().flat_map(|map| map.keys());
@@ -96,9 +96,9 @@ fn books(answer: &Value) -> String {
     let titles = Class::ALL.map(Class::as_str).into_iter().chain(["total"]);
     let mut lines = vec![std::iter::once("").chain(titles).map(str::to_owned).collect::<Vec<_>>()];
     for (title, at) in rows {
-        let books = Class::ALL.into_iter().map(|class| &answer["classes"][class.as_str()]);
-        let number = |books: &Value| books.pointer(&at).map_or_else(|| "-".to_owned(), cell);
-        let numbers = books.chain([answer]).map(number);
+        let ledger = Class::ALL.into_iter().map(|class| &answer["classes"][class.as_str()]);
+        let number = |ledger: &Value| ledger.pointer(&at).map_or_else(|| "-".to_owned(), cell);
+        let numbers = ledger.chain([answer]).map(number);
         lines.push(std::iter::once(title).chain(numbers).collect());
     }
     let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max();
@@ -121,16 +121,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn books_stand_in_columns_by_class() {
-        let books = |held: u64| {
+    fn the_ledger_has_a_column_for_each_class() {
+        let ledger = |held: u64| {
             json!({
                 "opened": {"recovered": 0, "accepted": 5, "imported": 0, "total": 5},
                 "settled": {"delivered": 3, "dropped": {"queue_full": 1}, "total": 4},
                 "held": held, "held_bytes": 10, "balance": 0,
             })
         };
-        let mut answer = books(1);
-        answer["classes"] = json!({"safety": books(1), "bulk": books(0)});
+        let mut answer = ledger(1);
+        answer["classes"] = json!({"safety": ledger(1), "bulk": ledger(0)});
         answer["imbalance"] = json!(-2);
         answer["waiting"] = json!({"forward_messages": 7});
         answer["holders"] = json!({"by_messages": [{"client": "v", "messages": 1}]});
@@ -140,7 +140,7 @@ mod tests {
             "opened.accepted                  5        -          -     5      5",
             "settled.dropped.queue_full       1        -          -     1      1",
             "held                             1        -          -     0      1",
-            "WARNING: the books are off by -2, and stay so",
+            "WARNING: the ledger has a persistent imbalance of -2",
             "waiting.forward  7",
             "v       -     -      -         1         -",
         ] {

@@ -13,7 +13,7 @@ pub(super) const NODES: Columns = &[
     ("REGION", "region"),
     ("STATE", "state"),
     ("SINCE", "since"),
-    ("LIFE", "incarnation"),
+    ("INCARNATION", "incarnation"),
     ("POSITION", "position"),
     ("MESH", "mesh_addr"),
     ("FAST", "fast"),
@@ -39,15 +39,15 @@ pub(super) const HANDOVERS: Columns = &[
     ("EPOCH", "epoch"),
 ];
 
-const HOMES: Columns = &[("HOME", "node"), ("STATE", "state")];
-const FRAGMENTS: Columns = &[("LOG AT", "node"), ("EPOCH", "epoch")];
+const HOMES: Columns = &[("REGISTRY REPLICA", "node"), ("STATE", "state")];
+const FRAGMENTS: Columns = &[("SEGMENT AT", "node"), ("EPOCH", "epoch")];
 const HERE: Columns = &[
     ("HERE", "state"),
     ("EPOCH", "epoch"),
     ("SUBSCRIPTIONS", "subscriptions"),
     ("QUEUED", "queued"),
     ("INFLIGHT", "inflight"),
-    ("FRAGMENTS", "open_fragments"),
+    ("SEGMENTS", "open_fragments"),
 ];
 
 /// Nodes, with links, lag and custody in a few words each.
@@ -144,18 +144,18 @@ pub(super) fn session(answer: &Value) -> String {
         lines.push(("epoch", cell(&owner["epoch"])));
         lines.push(("admin", cell(&owner["admin"])));
     } else {
-        lines.push(("owner", "not known to its homes".to_owned()));
+        lines.push(("owner", "unknown to the registry".to_owned()));
     }
     lines.push(("subscriptions", cell(&answer["subscriptions"])));
     let copy = &answer["copy"];
     if copy.is_object() {
-        let how = if copy["whole"] == json!(true) { "" } else { ", being made" };
+        let how = if copy["whole"] == json!(true) { "" } else { ", syncing" };
         let (node, state, behind) =
             (cell(&copy["node"]), cell(&copy["state"]), cell(&copy["behind"]));
-        lines.push(("second copy", format!("{node}, {state}, {behind} changes behind{how}")));
+        lines.push(("replica", format!("{node}, {state}, {behind} changes behind{how}")));
     }
     if answer["complete"] == json!(false) {
-        lines.push(("homes", "not all answered".to_owned()));
+        lines.push(("registry", "not all replicas responded".to_owned()));
     }
     let mut out = String::new();
     for (name, text) in lines {
@@ -197,23 +197,23 @@ mod tests {
     }
 
     #[test]
-    fn a_second_copy_is_told_with_how_far_it_is() {
+    fn a_session_replica_is_shown_with_its_lag() {
         let text = session(&json!({
             "client": "v", "owner": null, "subscriptions": [], "complete": true, "homes": [],
             "fragments": [], "here": [],
             "copy": {"node": "k", "state": "alive", "whole": false, "behind": 7},
         }));
-        assert!(text.contains("second copy    k, alive, 7 changes behind, being made\n"), "{text}");
+        assert!(text.contains("replica        k, alive, 7 changes behind, syncing\n"), "{text}");
     }
 
     #[test]
-    fn a_session_that_no_home_knows_says_so() {
+    fn a_session_unknown_to_the_registry_is_shown_as_such() {
         let text = session(&json!({
             "client": "v", "owner": null, "subscriptions": [], "complete": false,
             "homes": [{"node": "a", "state": "down"}], "fragments": [], "here": [],
         }));
-        let wanted = "client         v\nowner          not known to its homes\nsubscriptions  \n\
-            homes          not all answered\n\nHOME  STATE\na     down\n";
+        let wanted = "client         v\nowner          unknown to the registry\nsubscriptions  \n\
+            registry       not all replicas responded\n\nREGISTRY REPLICA  STATE\na                 down\n";
         assert_eq!(text, wanted);
     }
 }

@@ -1,7 +1,7 @@
 //! The command line.
 //!
-//! Every failure is one line on standard error. Exit status 2 says that what was asked cannot be
-//! done as things are set up (a flag, a file, a port), 1 that it was tried and failed.
+//! Every failure is one line on standard error. Exit status 2 means a setup error (a flag, a file,
+//! a port); 1 means that the command ran and failed.
 
 pub mod ctl;
 mod drain;
@@ -22,13 +22,13 @@ use clap::{Parser, Subcommand};
 use crate::config::{self, Loader};
 use crate::tools::{bench, client, demo};
 
-/// The status of a command that cannot be done as things are set up.
+/// The exit status of a setup error.
 pub const EXIT_SETUP: u8 = 2;
 
-/// The status of a command that was tried and failed.
+/// The exit status of a command that ran and failed.
 pub const EXIT_FAILED: u8 = 1;
 
-/// An MQTT broker for roads: nodes that serve alone and together, sessions that follow vehicles.
+/// An MQTT broker for connected vehicles that runs alone or as a mesh with session handover.
 #[derive(Debug, Parser)]
 #[command(name = "verge", version, propagate_version = true)]
 pub struct Cli {
@@ -42,29 +42,29 @@ pub struct Cli {
 pub enum Command {
     /// Run a node
     Run(run::RunArgs),
-    /// Vehicles drive past nodes on this machine, and a report says what became of every message
+    /// Replay vehicle traffic against a local mesh and report on every message
     Demo(demo::DemoArgs),
-    /// Parse and explain a configuration
+    /// Validate a configuration file and print its settings
     Check {
-        /// The configuration
+        /// The configuration file
         file: PathBuf,
     },
-    /// Certificates for a mesh, its nodes, servers and clients; for trials
+    /// Create trial certificates for mesh nodes, servers and clients
     #[command(subcommand)]
     Pki(pki::PkiCommand),
-    /// Add a user to a file for auth.users_file, or give one another password
+    /// Add, change or delete a user in the file for auth.users_file
     Passwd(passwd::PasswdArgs),
-    /// Ask a running node, or tell it something
+    /// Query or control a running node
     Ctl(ctl::CtlArgs),
-    /// Copy all that a running node keeps into a new directory, while it serves
+    /// Back up a node's data while it runs
     Backup(ctl::BackupArgs),
-    /// Make a data directory of a backup
+    /// Restore a backup into a new data directory
     Restore(storage::RestoreArgs),
-    /// The same work against this broker and others, compared
+    /// Benchmark Verge and other brokers with the same workloads
     Bench(Box<bench::BenchArgs>),
     /// Publish a message
     Pub(client::command::PubArgs),
-    /// Subscribe, and print what comes
+    /// Subscribe and print received messages
     Sub(client::command::SubArgs),
 }
 
@@ -118,7 +118,9 @@ pub fn check(file: &std::path::Path) -> Result<(), Failure> {
 pub fn wait_for(command: impl Future<Output = ExitCode>) -> ExitCode {
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(command),
-        Err(error) => Failure::setup(format!("no reactor: {error}")).report("verge"),
+        Err(error) => {
+            Failure::setup(format!("cannot start the async runtime: {error}")).report("verge")
+        }
     }
 }
 
@@ -175,6 +177,8 @@ mod tests {
             "pki revoke certs/rsu-1.pem --ca ca",
             "passwd users car-7",
             "passwd users car-7 --iterations 50000",
+            "passwd --delete users car-7",
+            "passwd -D users car-7",
             "ctl nodes",
             "ctl --admin 127.0.0.1:1 ledger --json",
             "ctl sessions --page 2 --limit 10",

@@ -58,18 +58,18 @@ pub(super) fn text(answer: &Value) -> String {
 /// Options of `verge restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The backup
+    /// The backup directory
     #[arg(value_name = "FROM")]
     from: PathBuf,
-    /// The new data directory; it must not be there, or be empty
+    /// The data directory to fill; must be new or empty
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
 }
 
-/// Restores a backup, and says which node it is.
+/// Restores a backup and prints which node it belongs to.
 ///
 /// # Errors
-/// It is no whole backup, the directory is not empty, or the disk's; one line.
+/// The backup is incomplete, the directory is not empty, or the disk failed.
 pub fn run_restore(args: &RestoreArgs) -> Result<(), Failure> {
     let now = clock::wall();
     let restored =
@@ -83,9 +83,8 @@ fn restored_text(restored: &Restored, dir: &Path) -> String {
     let (node, files, bytes) = (&manifest.node_id, manifest.files.len(), manifest.bytes);
     format!(
         "restored node '{node}' as of {} ({files} files, {bytes} bytes, format {}) into {}\n\
-         its next start is life {next_incarnation}, with new logs to other nodes; the node that was \
-         backed up must not run again\n\
-         what clients, nodes or the cloud tier took from it after the backup may come to them again\n",
+         it starts as incarnation {next_incarnation}; do not start the original data directory again\n\
+         messages delivered after the backup may reach clients, nodes or the cloud tier again\n",
         manifest.taken_at,
         manifest.format,
         dir.display()
