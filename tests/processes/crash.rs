@@ -18,8 +18,8 @@
 
 mod backups;
 mod brief;
-mod group;
 mod gate;
+mod group;
 mod kept;
 mod later;
 mod space;

@@ -180,7 +180,9 @@ impl Opening {
             }
             Some(_) | None => Err(StoreError::Damaged {
                 dir: dir.into(),
-                detail: format!("it has a column family '{unknown}' that no version of Verge writes"),
+                detail: format!(
+                    "it has a column family '{unknown}' that no version of Verge writes"
+                ),
             }),
         }
     }

@@ -40,9 +40,8 @@ pub(crate) fn damaged(db: &DB, detail: &str) -> Option<(Family, PathBuf)> {
 fn table_name(detail: &str, dir: &Path) -> Option<String> {
     let dir = error::one_line(&format!("{}/", dir.to_string_lossy().trim_end_matches('/')));
     let detail = detail.replace(&dir, "/");
-    let is_table = |word: &&str| {
-        word.strip_suffix(".sst").is_some_and(|number| number.parse::<u64>().is_ok())
-    };
+    let is_table =
+        |word: &&str| word.strip_suffix(".sst").is_some_and(|number| number.parse::<u64>().is_ok());
     let words = detail.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
     words.map(|word| word.trim_end_matches('.')).find(is_table).map(str::to_owned)
 }
@@ -224,7 +223,8 @@ mod tests {
 
     #[test]
     fn the_table_name_is_found_whatever_the_directory_is_called() {
-        for dir in ["/d", "/d/", ".", "0", "/my  data\t(2)", "/a: b\n", "/7.sst/x 8.sst", "/größe"] {
+        for dir in ["/d", "/d/", ".", "0", "/my  data\t(2)", "/a: b\n", "/7.sst/x 8.sst", "/größe"]
+        {
             let said = format!("Corruption: block checksum mismatch in {dir}/000012.sst offset 0");
             let name = table_name(&error::one_line(&said), Path::new(dir));
             assert_eq!(name.as_deref(), Some("000012.sst"), "{dir:?}");
