@@ -24,8 +24,16 @@ use crate::mesh::links::{IdentitySetupError, identity_anew};
 pub(super) const OPENINGS_MAX: usize = 256;
 
 /// Keys that a reload takes over; `tls.` stands for all of its section.
-const TAKEN_OVER: &[&str] =
-    &["listeners", "tls.", "auth.allow_anonymous", "mesh.cert", "mesh.key", "mesh.ca", "mesh.crl"];
+const TAKEN_OVER: &[&str] = &[
+    "listeners",
+    "tls.",
+    "auth.allow_anonymous",
+    "mesh.cert",
+    "mesh.key",
+    "mesh.key_passphrase_file",
+    "mesh.ca",
+    "mesh.crl",
+];
 
 /// Reads the configuration again, from where it was read at the start.
 pub type Source = Box<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;

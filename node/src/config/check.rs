@@ -9,7 +9,7 @@ use verge_mqtt_proto::topic::filter::TopicFilter;
 
 use super::error::ConfigError;
 use super::extensions;
-use super::sections::{ClientCertificate, Config, CopiesPromise, MeshSection};
+use super::sections::{ClientCertificate, Config, CopiesPromise, LakeSection, MeshSection};
 use super::text::{Scheme, Span};
 use crate::memory::CEILING_BYTES_LEAST;
 
@@ -42,6 +42,7 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
     numbers(config)?;
     listeners(config)?;
     filters(config)?;
+    lake(&config.lake)?;
     extensions::check(config)?;
     mesh(&config.mesh)
 }
@@ -208,6 +209,16 @@ fn filters(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
+fn lake(lake: &LakeSection) -> Result<(), ConfigError> {
+    if lake.retention.0.0.is_some_and(|age| age.is_zero()) {
+        return wrong("lake.retention = \"0s\" would delete every row: set an age, or never");
+    }
+    if lake.upkeep_interval.0.0.is_zero() {
+        return wrong("lake.upkeep_interval = \"0s\": at least 1ms");
+    }
+    Ok(())
+}
+
 fn mesh(mesh: &MeshSection) -> Result<(), ConfigError> {
     if !mesh.is_on() {
         return Ok(());
@@ -331,6 +342,9 @@ mod tests {
             (&["queue.age_max=0s"], "queue.age_max = \"0s\": at least 1 s, or never"),
             (&["queue.publisher_hold_max=0s"], ""),
             (&["queue.publisher_hold_max=11s"], "queue.publisher_hold_max = \"11s\": at most 10 s"),
+            (&["lake.retention=0s"], "lake.retention = \"0s\" would delete every row"),
+            (&["lake.upkeep_interval=0s"], "lake.upkeep_interval = \"0s\": at least 1ms"),
+            (&["lake.retention=30d", "lake.vacuum_after=0s", "handover.will=publish"], ""),
             (&["storage.gather=100ms"], ""),
             (&["storage.gather=2s"], "storage.gather = \"2s\": at most 100 ms"),
             (&["storage.write_buffer_bytes=1"], "storage.write_buffer_bytes = 1: at least"),

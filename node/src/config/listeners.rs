@@ -84,6 +84,8 @@ pub struct TlsSection {
     pub cert: Option<PathBuf>,
     /// Its private key, PEM.
     pub key: Option<PathBuf>,
+    /// File whose first line is the passphrase of that key.
+    pub key_passphrase_file: Option<PathBuf>,
     /// Authorities whose client certificates are accepted, PEM.
     pub client_ca: Option<PathBuf>,
     /// Revoked client certificates, PEM.
@@ -104,6 +106,8 @@ pub struct CertificateSection {
     pub cert: PathBuf,
     /// Its private key, PEM.
     pub key: PathBuf,
+    /// File whose first line is the passphrase of that key.
+    pub key_passphrase_file: Option<PathBuf>,
 }
 
 /// Whether clients show a certificate.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use verge_broker_core::extension::QueuePolicy;
 use verge_broker_core::router::{Redeliver, ShareStrategy};
-use verge_broker_core::shard::api::Unreachable;
+use verge_broker_core::shard::api::{TakeoverWill, Unreachable};
 use verge_model::limits::MQTT_STRING_BYTES_MAX;
 use verge_model::{NodeId, Role};
 use verge_storage::Promise;
@@ -52,6 +52,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
         tls: TlsSection {
             cert: None,
             key: None,
+            key_passphrase_file: None,
             client_ca: None,
             client_crl: None,
             client_certificate: ClientCertificate::None,
@@ -118,6 +119,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             unreachable: Unreachable::Wait,
             linger: secs(30),
             imports_max: pick(1_024, 4_096),
+            will: TakeoverWill::Suppress,
         },
         steering: SteeringSection { enabled: false, margin_m: 50, dwell: secs(2), rest: secs(60) },
         mesh: MeshSection {
@@ -128,6 +130,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             dev: false,
             cert: None,
             key: None,
+            key_passphrase_file: None,
             ca: None,
             crl: None,
             wire_max: verge_mesh_proto::WIRE_VERSION,
@@ -160,6 +163,10 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             dir: "./verge-lake".to_owned(),
             commit_interval: secs(1),
             commit_rows_max: 100_000,
+            retention: Text(SpanOrNever(None)),
+            vacuum_after: secs(3_600),
+            log_retention: secs(3_600),
+            upkeep_interval: secs(10),
         },
         admin: AdminSection { listen: SocketAddr::from((Ipv4Addr::LOCALHOST, ADMIN_PORT)) },
         log: LogSection { format: LogFormat::Text, level: "info".to_owned() },

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use verge_broker_core::copies::Copying;
 use verge_broker_core::extension::QueuePolicy;
 use verge_broker_core::rule::Scope;
-use verge_broker_core::shard::api::Unreachable;
+use verge_broker_core::shard::api::{TakeoverWill, Unreachable};
 use verge_model::{Class, LatLon, NodeId, Role};
 use verge_storage::Promise;
 use verge_storage_rocksdb::Profile;
@@ -246,6 +246,9 @@ pub struct HandoverSection {
     pub linger: Text<Span>,
     /// Most imports at once.
     pub imports_max: usize,
+    /// Whether the Will of a connection that another node takes over is published.
+    #[serde(default)]
+    pub will: TakeoverWill,
 }
 
 /// `[steering]`
@@ -280,6 +283,8 @@ pub struct MeshSection {
     pub cert: Option<PathBuf>,
     /// Its private key, PEM.
     pub key: Option<PathBuf>,
+    /// File whose first line is the passphrase of that key.
+    pub key_passphrase_file: Option<PathBuf>,
     /// The mesh's authority, PEM.
     pub ca: Option<PathBuf>,
     /// Revoked mesh certificates, PEM.
@@ -419,6 +424,14 @@ pub struct LakeSection {
     pub commit_interval: Text<Span>,
     /// Rows with which a commit does not wait longer.
     pub commit_rows_max: usize,
+    /// Age after which rows are deleted.
+    pub retention: Text<SpanOrNever>,
+    /// How long a replaced data file stays for readers.
+    pub vacuum_after: Text<Span>,
+    /// How long old Delta log entries stay.
+    pub log_retention: Text<Span>,
+    /// How often compaction, vacuum and log trimming are considered.
+    pub upkeep_interval: Text<Span>,
 }
 
 /// `[admin]`
@@ -464,7 +477,8 @@ pub(super) fn list_items() -> BTreeMap<&'static str, serde_json::Value> {
     let listener = serde_json::json!({"url": "", "promise": null, "connections_max": 0,
         "connecting_max": 0, "connecting_per_address_max": 0, "connect_rate_max": 0,
         "proxy_protocol": false, "proxy_trusted": []});
-    let certificate = serde_json::json!({"names": [], "cert": "", "key": ""});
+    let certificate = serde_json::json!({"names": [], "cert": "", "key": "",
+        "key_passphrase_file": null});
     let topic = serde_json::json!({"filter": "", "class": null, "scope": null, "promise": null,
         "queue_policy": null});
     let session = serde_json::json!({"clients": null, "users": null, "promise": null,
