@@ -23,18 +23,6 @@ use crate::mesh::links::{IdentitySetupError, identity_anew};
 /// Listeners that wait for their shard's thread to serve them; far more than a node has.
 pub(super) const OPENINGS_MAX: usize = 256;
 
-/// Keys that a reload takes over; `tls.` stands for all of its section.
-const TAKEN_OVER: &[&str] = &[
-    "listeners",
-    "tls.",
-    "auth.allow_anonymous",
-    "mesh.cert",
-    "mesh.key",
-    "mesh.key_passphrase_file",
-    "mesh.ca",
-    "mesh.crl",
-];
-
 /// Reads the configuration again, from where it was read at the start.
 pub type Source = Box<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;
 
@@ -193,11 +181,9 @@ impl State {
 
     fn reload(&mut self, wanted: Config, doors: &Doors) -> Result<Reloaded, ReloadError> {
         let (taken, waiting): (Vec<String>, Vec<String>) =
-            config::differences(&self.config, &wanted).into_iter().partition(|key| {
-                TAKEN_OVER
-                    .iter()
-                    .any(|known| key == known || (known.ends_with('.') && key.starts_with(known)))
-            });
+            config::differences(&self.config, &wanted)
+                .into_iter()
+                .partition(|key| config::is_reloaded(key));
         let mut done = Reloaded {
             changed: Vec::new(),
             waiting: waiting.iter().map(|key| format!("{key}: from the next start on")).collect(),

@@ -10,37 +10,37 @@ use crate::config::{self, CommandLine, ConfigError, Loaded, Loader, Source};
 /// Options of `verge run`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct RunArgs {
-    /// Configuration; without one, anonymous clients of this machine are served
+    /// Configuration file; without one, the node serves anonymous clients on loopback
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Name of the node in the mesh
+    /// Node name in the mesh
     #[arg(long, value_name = "NAME")]
     pub node_id: Option<String>,
     /// Profile of defaults: rsu or regional
     #[arg(long, value_name = "ROLE")]
     pub role: Option<String>,
-    /// Directory of everything the node keeps
+    /// Directory for all persistent state
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// Where clients connect: tcp://A:P, tls://A:P, ws://A:P/PATH or wss://A:P/PATH; again for more
+    /// Client listener: tcp:// (mqtt://), tls:// (mqtts://), quic://, ws:// or wss://; repeatable
     #[arg(long, value_name = "URL")]
     pub listen: Vec<String>,
-    /// UDP address for links of other nodes
-    #[arg(long, value_name = "A:P")]
+    /// UDP address for links from other nodes
+    #[arg(long, value_name = "HOST:PORT")]
     pub mesh_listen: Option<String>,
-    /// A node to join the mesh by; again for more
-    #[arg(long, value_name = "A:P")]
+    /// Seed node, by IP address or host name; repeatable
+    #[arg(long, value_name = "HOST:PORT")]
     pub join: Vec<String>,
     /// Address of the admin HTTP API
-    #[arg(long, value_name = "A:P")]
+    #[arg(long, value_name = "HOST:PORT")]
     pub admin: Option<String>,
-    /// Where the node stands
+    /// Node location in degrees
     #[arg(long, value_name = "LAT,LON", allow_hyphen_values = true)]
     pub position: Option<String>,
     /// The node's region
     #[arg(long, value_name = "NAME")]
     pub region: Option<String>,
-    /// Any setting; again for more
+    /// Set any configuration key; repeatable
     #[arg(long, value_name = "section.key=VALUE")]
     pub set: Vec<String>,
 }

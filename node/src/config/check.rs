@@ -12,6 +12,7 @@ use super::extensions;
 use super::sections::{ClientCertificate, Config, CopiesPromise, LakeSection, MeshSection};
 use super::text::{Scheme, Span};
 use crate::memory::CEILING_BYTES_LEAST;
+use crate::mesh::names::JOIN_NAMES_MAX;
 
 /// Most shards; far beyond any machine this runs on.
 const SHARDS_MAX: u16 = 256;
@@ -58,7 +59,7 @@ fn numbers(config: &Config) -> Result<(), ConfigError> {
     }
     if (1..CEILING_BYTES_LEAST).contains(&config.node.memory_bytes_max) {
         return wrong(format!(
-            "node.memory_bytes_max = {}: at least {CEILING_BYTES_LEAST}, or 0 for 3/4 of the machine's",
+            "node.memory_bytes_max = {}: at least {CEILING_BYTES_LEAST}, or 0 for 3/4 of RAM",
             config.node.memory_bytes_max
         ));
     }
@@ -66,10 +67,10 @@ fn numbers(config: &Config) -> Result<(), ConfigError> {
         return wrong(format!("session.copies = {}: 1 or 2", session.copies));
     }
     if session.copies_promise == CopiesPromise::Strict && session.copies < 2 {
-        return wrong("session.copies_promise = \"strict\": it needs session.copies = 2");
+        return wrong("session.copies_promise = \"strict\" requires session.copies = 2");
     }
     if session.copies > 1 && !config.mesh.is_on() {
-        return wrong("session.copies = 2: there is no other node; set mesh.listen");
+        return wrong("session.copies = 2 requires a mesh: set mesh.listen or mesh.join");
     }
     if session.client_id_bytes_max < CLIENT_ID_BYTES_LEAST {
         return wrong(format!(
@@ -114,9 +115,7 @@ fn numbers(config: &Config) -> Result<(), ConfigError> {
         ));
     }
     if config.mesh.forget_after.0.0.is_some_and(|after| after.is_zero()) {
-        return wrong(
-            "mesh.forget_after = \"0s\": longer than any repair takes, or never".to_owned(),
-        );
+        return wrong("mesh.forget_after = \"0s\": set a time longer than any outage, or never");
     }
     let gather = config.storage.gather();
     if gather > GATHER_MOST {
@@ -136,7 +135,7 @@ fn numbers(config: &Config) -> Result<(), ConfigError> {
         && TopicName::parse(text).is_err()
     {
         return wrong(format!(
-            "session.response_information = {text:?}: not the beginning of a topic name"
+            "session.response_information = {text:?}: not a valid topic name prefix"
         ));
     }
     let packet = session.packet_bytes_max;
@@ -158,7 +157,7 @@ fn listeners(config: &Config) -> Result<(), ConfigError> {
     for listener in &config.listeners {
         let url = &listener.url.0;
         if listener.proxy_protocol && url.scheme == Scheme::Quic {
-            return wrong(format!("listener {url}: proxy_protocol is for listeners on TCP"));
+            return wrong(format!("listener {url}: proxy_protocol requires a TCP listener"));
         }
         if listener.connecting_max == 0 || listener.connections_max == 0 {
             return wrong(format!(
@@ -193,7 +192,7 @@ fn listeners(config: &Config) -> Result<(), ConfigError> {
         }
     }
     if tls.client_certificate != ClientCertificate::None && tls.client_ca.is_none() {
-        return wrong("tls.client_certificate: set tls.client_ca to the authorities of clients");
+        return wrong("tls.client_certificate: set tls.client_ca to the CA of client certificates");
     }
     Ok(())
 }
@@ -226,11 +225,15 @@ fn mesh(mesh: &MeshSection) -> Result<(), ConfigError> {
     let known = verge_mesh_proto::WIRE_VERSION_MIN..=verge_mesh_proto::WIRE_VERSION;
     if !known.contains(&mesh.wire_max) {
         return wrong(format!(
-            "mesh.wire_max = {}: this release speaks versions {} to {}",
+            "mesh.wire_max = {}: this release supports versions {} to {}",
             mesh.wire_max,
             known.start(),
             known.end()
         ));
+    }
+    let names = mesh.join_names.len();
+    if names > JOIN_NAMES_MAX {
+        return wrong(format!("mesh.join: {names} host names, at most {JOIN_NAMES_MAX}"));
     }
     let loopback = |addr: &SocketAddr| addr.ip().is_loopback();
     if mesh.dev {
@@ -251,10 +254,9 @@ fn mesh(mesh: &MeshSection) -> Result<(), ConfigError> {
             ));
         }
     }
+    let is_advertised = mesh.advertise.is_some() || mesh.advertise_name.is_some();
     match mesh.listen {
-        Some(listen)
-            if listen.ip().is_unspecified() && mesh.advertise.is_none() && !mesh.dials_only =>
-        {
+        Some(listen) if listen.ip().is_unspecified() && !is_advertised && !mesh.dials_only => {
             wrong(format!(
                 "mesh.listen = {listen} does not tell peers where to reach this node: set \
                  mesh.advertise, or mesh.dials_only = true behind a NAT"
@@ -311,11 +313,11 @@ mod tests {
             ("listeners", listener(tcp, "connect_rate_max", json!("fast")), "listeners[0]"),
             ("listeners", listener(tcp, "connecting_per_address_max", json!(0)), ""),
             ("listeners", listener(tcp, "connecting_per_address_max", json!(-1)), "listeners[0]"),
-            ("listeners", listener(tcp, "proxy_protocol", json!("yes")), "listeners[0]"),
+            ("listeners", listener(tcp, "proxy_protocol", json!("maybe")), "listeners[0]"),
             (
                 "listeners",
                 listener(quic, "proxy_protocol", json!(true)),
-                "proxy_protocol is for listeners on TCP",
+                "proxy_protocol requires a TCP listener",
             ),
         ] {
             let said = said(key, item);
@@ -338,7 +340,7 @@ mod tests {
             (&["session.qos_max=3"], "session.qos_max = 3"),
             (&["session.response_information=a/#"], "session.response_information = \"a/#\": not"),
             (&["queue.messages_max=0"], "queue.messages_max = 0: at least 1"),
-            (&["mesh.forget_after=0s"], "longer than any repair takes, or never"),
+            (&["mesh.forget_after=0s"], "longer than any outage, or never"),
             (&["queue.age_max=0s"], "queue.age_max = \"0s\": at least 1 s, or never"),
             (&["queue.publisher_hold_max=0s"], ""),
             (&["queue.publisher_hold_max=11s"], "queue.publisher_hold_max = \"11s\": at most 10 s"),
@@ -358,7 +360,7 @@ mod tests {
             (&["mesh.listen=127.0.0.1:0", "mesh.dev=true", "mesh.wire_max=1"], ""),
             (
                 &["mesh.listen=127.0.0.1:0", "mesh.dev=true", "mesh.wire_max=9"],
-                "mesh.wire_max = 9: this release speaks versions 1 to 2",
+                "mesh.wire_max = 9: this release supports versions 1 to 2",
             ),
             (&["mesh.listen=192.0.2.1:7883", "mesh.dev=true"], "192.0.2.1:7883 is not"),
             (&["mesh.join=192.0.2.1:7883", "mesh.dev=true"], "192.0.2.1:7883 is not"),
@@ -366,6 +368,17 @@ mod tests {
                 &["mesh.listen=0.0.0.0:7883", "mesh.cert=a", "mesh.key=b", "mesh.ca=c"],
                 "set mesh.advertise",
             ),
+            (
+                &[
+                    "mesh.listen=0.0.0.0:1",
+                    "mesh.advertise=n:1",
+                    "mesh.cert=a",
+                    "mesh.key=b",
+                    "mesh.ca=c",
+                ],
+                "",
+            ),
+            (&["mesh.join=seed:7883"], "the mesh needs mesh.cert"),
         ];
         for (settings, wanted) in transcript {
             let said = complaint(settings);

@@ -29,7 +29,9 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     for ShareGroupSection { group, filter, .. } in groups {
         let filter = filter.as_deref().unwrap_or("#");
         if group.contains('/') {
-            return wrong(format!("share_groups: group \"{group}\": a ShareName has no '/'"));
+            return wrong(format!(
+                "share_groups: group \"{group}\": a ShareName must not contain '/'"
+            ));
         }
         if let Err(error) = TopicFilter::parse(&format!("$share/{group}/{filter}")) {
             return wrong(format!("share_groups: group \"{group}\", filter \"{filter}\": {error}"));
@@ -104,20 +106,20 @@ pub(crate) fn session_rules(config: &Config) -> Result<SessionRules, ConfigError
         let queue_policy = section.queue_policy.map(|policy| policy.0);
         let said = match (promise, queue_policy) {
             (None, None) => {
-                let text = "sessions: a rule without promise and queue_policy says nothing";
+                let text = "sessions: a rule must set promise or queue_policy";
                 return Err(ConfigError::Conflict(text.to_owned()));
             }
             (Some(promise), _) => format!("promise \"{promise}\""),
             (None, Some(policy)) => format!("queue_policy \"{policy}\""),
         };
         if section.clients.is_none() && section.users.is_none() {
-            let text = format!("sessions: {said}: clients or users are missing");
+            let text = format!("sessions: {said}: the rule must set clients or users");
             return Err(ConfigError::Conflict(text));
         }
         if let (Some(users), Some(policy)) = (&section.users, queue_policy) {
-            // Whose queue fills is mostly away, and has no User Name then.
+            // A queue mostly fills while its session is offline, and has no User Name.
             let text = format!(
-                "sessions: queue_policy \"{policy}\" of users \"{users}\": it is by clients only"
+                "sessions: queue_policy \"{policy}\" of users \"{users}\": match by clients instead"
             );
             return Err(ConfigError::Conflict(text));
         }
@@ -164,7 +166,9 @@ pub(crate) fn auto_subscriptions(config: &Config) -> Result<Vec<AutoSubscription
             return Err(at("not a topic filter".to_owned()));
         };
         if section.no_local && parsed.share().is_some() {
-            return Err(at("no_local is not for shared subscriptions [MQTT-3.8.3-4]".to_owned()));
+            return Err(at(
+                "no_local is not allowed on shared subscriptions [MQTT-3.8.3-4]".to_owned()
+            ));
         }
         out.push(auto);
     }
@@ -317,14 +321,14 @@ mod tests {
     fn shared_subscriptions_are_configured_and_errors_name_their_key() {
         let said = complaint(&["shared.strategy=fair"], &[]);
         assert!(
-            said.contains("shared.strategy") && said.contains("'fair' is no strategy"),
+            said.contains("shared.strategy") && said.contains("expected one of local-first"),
             "{said}"
         );
         let said = complaint(&["shared.redeliver=never"], &[]);
         assert!(said.contains("shared.redeliver") && said.contains("session-end"), "{said}");
         let groups = json!([{"group": "g/h", "strategy": "sticky"}]);
         let said = complaint(&[], &[("share_groups", groups)]);
-        assert!(said.starts_with("share_groups: group \"g/h\": a ShareName has no"), "{said}");
+        assert!(said.starts_with("share_groups: group \"g/h\": a ShareName must not"), "{said}");
         let groups = json!([{"group": "g+", "strategy": "sticky"}]);
         let said = complaint(&[], &[("share_groups", groups)]);
         assert!(said.starts_with("share_groups: group \"g+\""), "{said}");
@@ -376,16 +380,16 @@ mod tests {
         let with = |rules: serde_json::Value| complaint(&[], &[("sessions", rules)]);
         assert_eq!(with(json!([{"clients": "car-*", "promise": "synced"}])), "");
         let said = with(json!([{"promise": "synced"}]));
-        assert_eq!(said, "sessions: promise \"synced\": clients or users are missing");
+        assert_eq!(said, "sessions: promise \"synced\": the rule must set clients or users");
         assert_eq!(with(json!([{"clients": "car-*", "queue_policy": "drop-oldest"}])), "");
         let said = with(json!([{"clients": "car-*"}]));
-        assert_eq!(said, "sessions: a rule without promise and queue_policy says nothing");
+        assert_eq!(said, "sessions: a rule must set promise or queue_policy");
         let said = with(json!([{"queue_policy": "reject"}]));
-        assert_eq!(said, "sessions: queue_policy \"reject\": clients or users are missing");
+        assert_eq!(said, "sessions: queue_policy \"reject\": the rule must set clients or users");
         let said = with(json!([{"users": "u", "queue_policy": "reject"}]));
-        assert!(said.ends_with("of users \"u\": it is by clients only"), "{said}");
+        assert!(said.ends_with("of users \"u\": match by clients instead"), "{said}");
         let said = with(json!([{"clients": "c", "queue_policy": "drop"}]));
-        assert!(said.contains("'drop' is no policy; write one of drop-newest"), "{said}");
+        assert!(said.contains("expected one of drop-newest"), "{said}");
         let said = with(json!([{"users": "u", "promise": "soon"}]));
         assert!(said.contains("sessions") && said.contains("soon"), "{said}");
         let said = with(vec![json!({"users": "u", "promise": "memory"}); 65].into());
@@ -399,11 +403,11 @@ mod tests {
     #[test]
     fn policies_of_queues_are_checked_and_explained() {
         let said = complaint(&["queue.policy=oldest"], &[]);
-        assert!(said.contains("queue.policy") && said.contains("'oldest' is no policy"), "{said}");
+        assert!(said.contains("queue.policy") && said.contains("one of drop-newest"), "{said}");
         let said = complaint(&["queue.age_max=soon"], &[]);
         assert!(said.contains("queue.age_max") && said.contains("or never"), "{said}");
         let said = complaint(&[], &[("topics", json!([{"filter": "#", "queue_policy": "all"}]))]);
-        assert!(said.contains("topics") && said.contains("'all' is no policy"), "{said}");
+        assert!(said.contains("topics") && said.contains("one of drop-newest"), "{said}");
         let mut loader = Loader::new();
         loader.set("queue.policy=reject").unwrap();
         loader.set("queue.age_max=2h").unwrap();

@@ -1,19 +1,18 @@
-//! How a configuration comes together: role profile, file, environment, command line; the later
-//! wins. Each value is checked by itself, so that an error names the place it was written at.
+//! Merges role profile, file, environment and command line; a later source wins. Each value is
+//! checked on its own, so that an error names the place where it was written.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use serde_json::{Map, Value};
 use verge_model::{NodeId, Role};
 
 use super::error::{ConfigError, Source};
-use super::profile;
-use super::sections::{
-    AutoSubscribeSection, CertificateSection, Config, ListenerSection, RewriteSection,
-    SessionRuleSection, ShareGroupSection, TopicSection, list_items,
-};
+use super::keys::{Kind, kind};
+use super::sections::Config;
+use super::{profile, tables, typed};
 
 /// Largest configuration file that is read.
 const CONFIG_FILE_BYTES_MAX: u64 = 4 << 20;
@@ -102,10 +101,7 @@ impl Loader {
     /// The file cannot be read or is not TOML.
     pub fn file(&mut self, path: &Path) -> Result<(), ConfigError> {
         let failed = |source| ConfigError::Read { path: path.to_owned(), source };
-        if fs::metadata(path).map_err(failed)?.len() > CONFIG_FILE_BYTES_MAX {
-            return Err(failed(std::io::Error::other("the file is too large")));
-        }
-        let text = fs::read_to_string(path).map_err(failed)?;
+        let text = read_text(path).map_err(failed)?;
         let table: toml::Table = toml::from_str(&text).map_err(|error: toml::de::Error| {
             let before = error.span().map_or(0, |span| span.start).min(text.len());
             ConfigError::Syntax {
@@ -116,10 +112,13 @@ impl Loader {
         })?;
         for (section, value) in table {
             let place = || Source::File(path.to_owned());
-            if let toml::Value::Table(keys) = value {
+            // `[listeners]` in place of `[[listeners]]` is a list of one entry.
+            let is_entry = kind(&section) == Some(Kind::Tables)
+                && value.as_table().is_some_and(|keys| !keys.is_empty());
+            if let Some(keys) = value.as_table().filter(|_| !is_entry) {
                 for (key, value) in keys {
-                    let key = format!("{section}.{key}");
-                    self.settings.push(Setting { place: place(), key, value: json(value) });
+                    let (key, value) = (format!("{section}.{key}"), json(value.clone()));
+                    self.settings.push(Setting { place: place(), key, value });
                 }
             } else {
                 self.settings.push(Setting { place: place(), key: section, value: json(value) });
@@ -194,83 +193,45 @@ fn last<T: serde::de::DeserializeOwned>(settings: &[Setting], key: &str) -> Opti
     serde_json::from_value(setting.value.clone()).ok()
 }
 
-/// The setting in the shape its key wants, if it is a key and the value fits.
-fn checked(setting: Setting, defaults: &Value) -> Result<Setting, ConfigError> {
-    let Setting { place, key, value } = setting;
-    let Some(default) = at(defaults, &key) else {
-        let known = keys(defaults);
-        return Err(unknown(place, key, known));
-    };
-    let written = display(&value);
-    let value = match value.as_str() {
-        // Texts come from the environment and `--set`, whatever the key wants.
-        Some(text) if place_is_text(&place) => shaped(text, default),
-        Some(_) | None => value,
-    };
-    let value = match list_items().get(key.as_str()) {
-        Some(item) => checked_list(&place, &key, value, item)?,
-        None => value,
-    };
-    let mut alone = defaults.clone();
-    *at_mut(&mut alone, &key) = value.clone();
-    match serde_json::from_value::<Config>(alone) {
-        Ok(_) => Ok(Setting { place, key, value }),
-        Err(error) => Err(ConfigError::Value { place, key, value: written, detail: plain(&error) }),
+/// The text of a file in UTF-8 or UTF-16.
+fn read_text(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(CONFIG_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > CONFIG_FILE_BYTES_MAX {
+        let limit = CONFIG_FILE_BYTES_MAX >> 20;
+        return Err(io::Error::other(format!("the file is too large: the limit is {limit} MiB")));
     }
+    let text = verge_model::text::decode(&bytes).map_err(io::Error::other)?;
+    Ok(text.into_owned())
 }
 
-/// The items of a list of tables; an item that is a text stands for its first key.
-fn checked_list(
-    place: &Source,
-    key: &str,
-    value: Value,
-    known: &Value,
-) -> Result<Value, ConfigError> {
-    let Value::Array(items) = value else {
-        let detail = format!("wants a list: write [[{key}]] before each entry");
-        let value = display(&value);
-        return Err(ConfigError::Value {
-            place: place.clone(),
-            key: key.to_owned(),
-            value,
-            detail,
-        });
+/// The setting with its value in the form that its key reads, if the key exists and the value fits.
+fn checked(setting: Setting, defaults: &Value) -> Result<Setting, ConfigError> {
+    let Setting { place, key, value } = setting;
+    let Some(kind) = at(defaults, &key).and(kind(&key)) else {
+        return Err(unknown(place, key, keys(defaults)));
     };
-    let mut out = Vec::with_capacity(items.len());
-    for (index, item) in items.into_iter().enumerate() {
-        let item = match item.as_str() {
-            Some(url) if key == "listeners" => serde_json::json!({ "url": url }),
-            Some(_) | None => item,
-        };
-        if let Value::Object(fields) = &item {
-            let missing = fields.keys().find(|field| known.get(field.as_str()).is_none());
-            if let Some(field) = missing {
-                let known = keys(known).into_iter().map(|name| format!("{key}.{name}")).collect();
-                return Err(unknown(place.clone(), format!("{key}.{field}"), known));
-            }
-        }
-        let fits = match key {
-            "listeners" => serde_json::from_value::<ListenerSection>(item.clone()).map(drop),
-            "share_groups" => serde_json::from_value::<ShareGroupSection>(item.clone()).map(drop),
-            "tls.certificates" => {
-                serde_json::from_value::<CertificateSection>(item.clone()).map(drop)
-            }
-            "sessions" => serde_json::from_value::<SessionRuleSection>(item.clone()).map(drop),
-            "rewrite" => serde_json::from_value::<RewriteSection>(item.clone()).map(drop),
-            "auto_subscribe" => {
-                serde_json::from_value::<AutoSubscribeSection>(item.clone()).map(drop)
-            }
-            _ => serde_json::from_value::<TopicSection>(item.clone()).map(drop),
-        };
-        fits.map_err(|error| ConfigError::Value {
-            place: place.clone(),
-            key: format!("{key}[{index}]"),
-            value: display(&item),
-            detail: plain(&error),
-        })?;
-        out.push(item);
+    let written = display(&value);
+    let is_list = matches!(kind, Kind::List(_) | Kind::Tables);
+    let value = match value.as_str() {
+        Some(text) if is_list && place_is_text(&place) => list_of_text(text, kind),
+        Some(_) | None => value,
+    };
+    if kind == Kind::Tables {
+        let value = tables::checked(&place, &key, value)?;
+        return Ok(Setting { place, key, value });
     }
-    Ok(Value::Array(out))
+    let alone = |value: Value| {
+        let mut probe = defaults.clone();
+        *at_mut(&mut probe, &key) = value;
+        serde_json::from_value::<Config>(probe).map(drop)
+    };
+    let value = typed::normalise(&key, kind, value);
+    if let Err(error) = alone(value.clone()) {
+        let detail = typed::complaint(kind, &value, &error, |other| alone(other).is_ok());
+        return Err(ConfigError::Value { place, key, value: written, detail });
+    }
+    Ok(Setting { place, key, value })
 }
 
 fn place_is_text(place: &Source) -> bool {
@@ -280,27 +241,20 @@ fn place_is_text(place: &Source) -> bool {
     }
 }
 
-/// A text as the kind of value its key's default is. What does not fit stays a text, so that the
-/// error quotes it.
-fn shaped(text: &str, default: &Value) -> Value {
-    let as_text = || Value::String(text.to_owned());
-    match default {
-        Value::Bool(_) => text.parse().map_or_else(|_| as_text(), Value::Bool),
-        Value::Number(_) => text.parse::<u64>().map_or_else(|_| as_text(), Value::from),
-        Value::Array(_) => {
-            let table = text.trim_start().starts_with('[').then(|| format!("list = {text}"));
-            let parsed = table.and_then(|table| toml::from_str::<toml::Table>(&table).ok());
-            match parsed.and_then(|mut table| table.remove("list")) {
-                Some(list) => json(list),
-                None if text.is_empty() => Value::Array(Vec::new()),
-                None => text.split(',').map(|item| Value::from(item.trim())).collect(),
-            }
-        }
-        Value::Null | Value::String(_) | Value::Object(_) => as_text(),
+/// A list from the environment or `--set`: TOML, or items separated by commas.
+fn list_of_text(text: &str, kind: Kind) -> Value {
+    let first = text.trim_start().chars().next();
+    let is_toml = first == Some('[') || (first == Some('{') && kind == Kind::Tables);
+    let table = is_toml.then(|| format!("list = {text}"));
+    let parsed = table.and_then(|table| toml::from_str::<toml::Table>(&table).ok());
+    match parsed.and_then(|mut table| table.remove("list")) {
+        Some(list) => json(list),
+        None if text.is_empty() => Value::Array(Vec::new()),
+        None => text.split(',').map(|item| Value::from(item.trim())).collect(),
     }
 }
 
-fn unknown(place: Source, key: String, known: Vec<String>) -> ConfigError {
+pub(super) fn unknown(place: Source, key: String, known: Vec<String>) -> ConfigError {
     let nearest = known.into_iter().min_by_key(|candidate| unlikeness(&key, candidate));
     ConfigError::UnknownKey { place, key, nearest: nearest.unwrap_or_default() }
 }
@@ -354,18 +308,13 @@ pub(super) fn display(value: &Value) -> String {
     if value.is_null() { "not set".to_owned() } else { value.to_string() }
 }
 
-/// Serde's words without its position, which is one in a tree nobody wrote.
-fn plain(error: &serde_json::Error) -> String {
-    let text = error.to_string();
-    let end = text.rfind(" at line ").unwrap_or(text.len());
-    text[..end].replace('\n', " ")
-}
-
 fn json(value: toml::Value) -> Value {
     match value {
         toml::Value::String(text) => Value::String(text),
         toml::Value::Integer(number) => Value::from(number),
-        toml::Value::Float(number) => Value::from(number),
+        toml::Value::Float(number) if number.is_finite() => Value::from(number),
+        // JSON would turn `inf` and `nan` into null, which means "not set".
+        toml::Value::Float(number) => Value::String(number.to_string()),
         toml::Value::Boolean(flag) => Value::Bool(flag),
         toml::Value::Datetime(stamp) => Value::String(stamp.to_string()),
         toml::Value::Array(items) => items.into_iter().map(json).collect(),

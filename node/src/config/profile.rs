@@ -124,8 +124,11 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
         steering: SteeringSection { enabled: false, margin_m: 50, dwell: secs(2), rest: secs(60) },
         mesh: MeshSection {
             listen: None,
+            listen_name: None,
             advertise: None,
+            advertise_name: None,
             join: Vec::new(),
+            join_names: Vec::new(),
             dials_only: false,
             dev: false,
             cert: None,
@@ -168,7 +171,10 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             log_retention: secs(3_600),
             upkeep_interval: secs(10),
         },
-        admin: AdminSection { listen: SocketAddr::from((Ipv4Addr::LOCALHOST, ADMIN_PORT)) },
+        admin: AdminSection {
+            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, ADMIN_PORT)),
+            listen_name: None,
+        },
         log: LogSection { format: LogFormat::Text, level: "info".to_owned() },
         shutdown: ShutdownSection { deadline: secs(10), server_reference: None },
     }

@@ -1,7 +1,6 @@
 //! The sections of a configuration file and their types. Defaults by role are in `profile`, what
-//! each key means is in `explain`.
+//! each key means is in `keys`.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,6 +16,7 @@ use verge_model::{Class, LatLon, NodeId, Role};
 use verge_storage::Promise;
 use verge_storage_rocksdb::Profile;
 
+pub use super::addresses::{AdminSection, MeshSection};
 pub use super::extensions::{
     AutoSubscribeSection, DelayedSection, EventsSection, RetainedSection, RewriteSection,
     SessionRuleSection, ShareGroupSection, SharedSection, SysSection, TopicMetricsSection,
@@ -265,48 +265,6 @@ pub struct SteeringSection {
     pub rest: Text<Span>,
 }
 
-/// `[mesh]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct MeshSection {
-    /// UDP address for links of other nodes.
-    pub listen: Option<SocketAddr>,
-    /// The address at which peers reach this node.
-    pub advertise: Option<SocketAddr>,
-    /// Nodes to join by.
-    pub join: Vec<SocketAddr>,
-    /// Peers cannot dial this node; it dials them.
-    pub dials_only: bool,
-    /// Nodes of one user on loopback share an authority made on first use.
-    pub dev: bool,
-    /// This node's mesh certificate, PEM.
-    pub cert: Option<PathBuf>,
-    /// Its private key, PEM.
-    pub key: Option<PathBuf>,
-    /// File whose first line is the passphrase of that key.
-    pub key_passphrase_file: Option<PathBuf>,
-    /// The mesh's authority, PEM.
-    pub ca: Option<PathBuf>,
-    /// Revoked mesh certificates, PEM.
-    pub crl: Option<PathBuf>,
-    /// The highest version of the mesh's wire that is spoken.
-    pub wire_max: u16,
-    /// For how long accepted messages are kept for subscriptions of which this node hears late.
-    pub late_routes_age_max: Text<Span>,
-    /// Memory for them.
-    pub late_routes_bytes_max: usize,
-    /// How long another node may be away before it is forgotten.
-    pub forget_after: Text<SpanOrNever>,
-}
-
-impl MeshSection {
-    /// Whether this node talks to others at all.
-    #[must_use]
-    pub fn is_on(&self) -> bool {
-        self.listen.is_some() || !self.join.is_empty()
-    }
-}
-
 /// `[storage]`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -434,14 +392,6 @@ pub struct LakeSection {
     pub upkeep_interval: Text<Span>,
 }
 
-/// `[admin]`
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct AdminSection {
-    /// Address of the HTTP API.
-    pub listen: SocketAddr,
-}
-
 /// `[log]`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -470,34 +420,6 @@ pub struct ShutdownSection {
     pub deadline: Text<Span>,
     /// Where clients are sent.
     pub server_reference: Option<String>,
-}
-
-/// Items of lists of tables, by section: the keys each may have.
-pub(super) fn list_items() -> BTreeMap<&'static str, serde_json::Value> {
-    let listener = serde_json::json!({"url": "", "promise": null, "connections_max": 0,
-        "connecting_max": 0, "connecting_per_address_max": 0, "connect_rate_max": 0,
-        "proxy_protocol": false, "proxy_trusted": []});
-    let certificate = serde_json::json!({"names": [], "cert": "", "key": "",
-        "key_passphrase_file": null});
-    let topic = serde_json::json!({"filter": "", "class": null, "scope": null, "promise": null,
-        "queue_policy": null});
-    let session = serde_json::json!({"clients": null, "users": null, "promise": null,
-        "queue_policy": null});
-    let group = serde_json::json!({"group": "", "filter": null, "strategy": ""});
-    let rewrite = serde_json::json!({"action": "", "filter": "", "regex": "", "destination": ""});
-    let auto = serde_json::json!({
-        "filter": "", "qos": 0, "no_local": false, "retain_as_published": false,
-        "retain_handling": 0,
-    });
-    BTreeMap::from([
-        ("listeners", listener),
-        ("tls.certificates", certificate),
-        ("topics", topic),
-        ("sessions", session),
-        ("share_groups", group),
-        ("rewrite", rewrite),
-        ("auto_subscribe", auto),
-    ])
 }
 
 #[cfg(test)]

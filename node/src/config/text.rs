@@ -38,7 +38,7 @@ where
     type Value = Text<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text in quotes")
+        f.write_str("text in quotes")
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Text<T>, E> {
@@ -46,7 +46,7 @@ where
     }
 }
 
-/// A length of time: `300ms`, `2s`, `10m`, `1h`, `7d`.
+/// A length of time in whole milliseconds: `300ms`, `1h30m`, `1.5 days`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(pub Duration);
 
@@ -58,13 +58,50 @@ impl FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wanted = || format!("'{text}' is not a duration; write 300ms, 2s, 10m, 1h or 7d");
-        let digits = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wanted)?;
-        let (number, unit) = text.split_at(digits);
-        let number: u64 = number.parse().map_err(|_| wanted())?;
-        let (_, millis) = UNITS.into_iter().find(|(name, _)| *name == unit).ok_or_else(wanted)?;
-        number.checked_mul(millis).map(|ms| Self(Duration::from_millis(ms))).ok_or_else(wanted)
+        if text == "0" {
+            return Ok(Self(Duration::ZERO));
+        }
+        if !text.is_empty() && text.chars().all(is_numeric) {
+            return Err(format!(
+                "'{text}' is not a duration: it needs a unit, as in {text}s or {text}ms"
+            ));
+        }
+        let fits = |span: &Duration| {
+            span.subsec_nanos().is_multiple_of(1_000_000) && u64::try_from(span.as_millis()).is_ok()
+        };
+        sum_of_parts(text).filter(fits).map(Self).ok_or_else(|| {
+            format!("'{text}' is not a duration; write 300ms, 2s, 10m, 1h30m or 7 days")
+        })
     }
+}
+
+fn is_numeric(c: char) -> bool {
+    c.is_ascii_digit() || c == '.'
+}
+
+/// Adds up pairs of a number and a unit. `humantime` gets one pair at a time, because it would read
+/// `1 30m` as 130 minutes.
+fn sum_of_parts(text: &str) -> Option<Duration> {
+    let mut rest = text.trim();
+    let mut total = None;
+    while !rest.is_empty() {
+        let (number, after) = rest.split_at(rest.find(|c: char| !is_numeric(c))?);
+        let after = after.trim_start();
+        let end = after.find(|c: char| !c.is_alphabetic()).unwrap_or(after.len());
+        let (unit, after) = after.split_at(end);
+        // `M` is minutes to some programs and months to others. Only `1H30M` leaves no doubt.
+        if unit.is_empty() || (unit == "M" && !text.contains(['H', 'S'])) {
+            return None;
+        }
+        let part = match unit.to_lowercase().as_str() {
+            "ms" | "millisecond" | "milliseconds" => Duration::from_millis(number.parse().ok()?),
+            unit => humantime::parse_duration(&format!("{number}{unit}")).ok()?,
+        };
+        total = Some(part.checked_add(total.unwrap_or_default())?);
+        let after = after.trim_start_matches([' ', ',']);
+        rest = after.strip_prefix("and ").unwrap_or(after);
+    }
+    total
 }
 
 impl fmt::Display for Span {
@@ -95,7 +132,7 @@ impl FromStr for SpanOrNever {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text == "never" {
+        if ["never", "infinity", "unlimited"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
             return Ok(Self(None));
         }
         let span: Span = text.parse().map_err(|error: String| format!("{error}, or never"))?;
@@ -128,14 +165,38 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    /// Every scheme and how it is written.
-    const ALL: [(Self, &str); 5] = [
+    /// Every scheme by each of its names; the first name is the one that is printed.
+    const ALL: [(Self, &str); 10] = [
         (Self::Tcp, "tcp"),
         (Self::Tls, "tls"),
         (Self::Quic, "quic"),
         (Self::Ws, "ws"),
         (Self::Wss, "wss"),
+        (Self::Tcp, "mqtt"),
+        (Self::Tls, "mqtts"),
+        (Self::Tls, "ssl"),
+        (Self::Tls, "mqtt+ssl"),
+        (Self::Tls, "tcps"),
     ];
+
+    /// The scheme that is written as `name` before `://`, in any letter case.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        let known = Self::ALL.into_iter().find(|(_, known)| known.eq_ignore_ascii_case(name));
+        known.map(|(scheme, _)| scheme)
+    }
+
+    /// The port of a URL that names none. WebSocket uses those of HTTP (RFC 6455, section 3).
+    #[must_use]
+    pub fn default_port(self) -> u16 {
+        match self {
+            Self::Tcp => 1_883,
+            Self::Tls => 8_883,
+            Self::Quic => crate::listener::quic::PORT,
+            Self::Ws => 80,
+            Self::Wss => 443,
+        }
+    }
 
     /// As it is written before `://`.
     #[must_use]
@@ -188,22 +249,26 @@ impl FromStr for ListenerUrl {
             )
         };
         let (scheme, rest) = text.split_once("://").ok_or_else(wanted)?;
-        let known = Scheme::ALL.into_iter().find(|(_, name)| *name == scheme);
-        let (scheme, _) = known.ok_or_else(wanted)?;
+        let scheme = Scheme::from_name(scheme).ok_or_else(wanted)?;
         let (authority, path) = match rest.find('/') {
             Some(slash) if scheme.has_path() => rest.split_at(slash),
             None if scheme.has_path() => (rest, WS_PATH),
-            Some(_) | None => (rest, ""),
+            Some(_) | None => (rest.strip_suffix('/').unwrap_or(rest), ""),
+        };
+        let authority = if authority.contains(':') && !authority.ends_with(']') {
+            authority.to_owned()
+        } else {
+            format!("{authority}:{}", scheme.default_port())
         };
         let (host, port) = authority.rsplit_once(':').ok_or_else(wanted)?;
-        if host.is_empty() || port.parse::<u16>().is_err() {
+        if host.is_empty() || host.contains(['/', '@']) || port.parse::<u16>().is_err() {
             return Err(wanted());
         }
         // Anything else has to be escaped where a client asks for it.
         if !path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte)) {
             return Err(wanted());
         }
-        Ok(Self { scheme, authority: authority.to_owned(), path: path.to_owned() })
+        Ok(Self { scheme, authority, path: path.to_owned() })
     }
 }
 
@@ -259,7 +324,20 @@ mod tests {
             assert_eq!(text.parse::<Span>().unwrap().to_string(), text);
         }
         assert_eq!("60s".parse::<Span>().unwrap().to_string(), "1m");
-        for text in ["", "5", "s", "2 s", "-1s", "1.5s", "99999999999999999999d", "2w"] {
+        for (typed, plain) in [
+            ("1h30m", "90m"),
+            ("1H30M", "90m"),
+            ("1 hour and 30 minutes", "90m"),
+            ("1 day, 12 hours", "36h"),
+            ("1.5s", "1500ms"),
+            ("250 Milliseconds", "250ms"),
+            ("2w", "14d"),
+            ("0", "0s"),
+        ] {
+            assert_eq!(typed.parse::<Span>().unwrap().to_string(), plain);
+        }
+        let long = "18446744073709551615s 1000ms";
+        for text in ["", "5", "s", "-1s", "1h30", "1 30m", "1,5s", "5M", "1us", long] {
             assert!(text.parse::<Span>().unwrap_err().contains("not a duration"), "{text}");
         }
         assert_eq!("never".parse(), Ok(SpanOrNever(None)));
@@ -286,18 +364,21 @@ mod tests {
         {
             assert_eq!(text.parse::<ListenerUrl>().unwrap().to_string(), text);
         }
-        for text in ["127.0.0.1:1883", "tcp://127.0.0.1", "tcp://:1883", "tcp://h:99999", "x://h:1"]
-        {
+        for text in ["127.0.0.1:1883", "tcp://", "tcp://:1883", "tcp://h:99999", "x://h:1"] {
             assert!(text.parse::<ListenerUrl>().unwrap_err().contains("not a listener"), "{text}");
         }
         for (text, wanted) in [
             ("ws://127.0.0.1:80", "ws://127.0.0.1:80/mqtt"),
             ("wss://[::]:443/broker/mqtt", "wss://[::]:443/broker/mqtt"),
             ("ws://localhost:0/", "ws://localhost:0/"),
+            ("mqtt://0.0.0.0", "tcp://0.0.0.0:1883"),
+            ("MQTTS://[::]/", "tls://[::]:8883"),
+            ("ssl://edge.example:1", "tls://edge.example:1"),
+            ("WS://h/Mqtt", "ws://h:80/Mqtt"),
         ] {
             assert_eq!(text.parse::<ListenerUrl>().unwrap().to_string(), wanted);
         }
-        for text in ["ws://h:1/a b", "ws://h:1/a?b", "tcp://h:1/mqtt", "ws://h/mqtt"] {
+        for text in ["ws://h:1/a b", "ws://h:1/a?b", "tcp://h:1/mqtt", "tcp://h/mqtt"] {
             assert!(text.parse::<ListenerUrl>().unwrap_err().contains("not a listener"), "{text}");
         }
     }

@@ -1,3 +1,4 @@
+use std::fs;
 use std::time::Duration;
 
 use verge_model::Role;
@@ -114,29 +115,44 @@ fn texts_of_the_command_line_take_the_shape_of_their_key() {
 #[test]
 fn a_value_that_does_not_fit_is_quoted_with_its_place() {
     for (setting, wanted) in [
-        ("mesh.dev=yes", "--set: mesh.dev = \"yes\": "),
-        ("handover.hold=2", "'2' is not a duration; write 300ms, 2s, 10m, 1h or 7d"),
-        ("node.role=rus", "unknown variant `rus`, expected one of `rsu`, `regional`, `cloud`"),
+        ("mesh.dev=maybe", "--set: mesh.dev = \"maybe\": expected true or false"),
+        ("handover.hold=2", "'2' is not a duration: it needs a unit, as in 2s or 2ms"),
+        ("node.role=rus", "expected one of rsu, regional, cloud"),
         ("node.position=91,0", "latitude 91 is not between -90 and 90"),
         ("session.receive_maximum=70000", "session.receive_maximum = \"70000\": "),
         ("listeners=sctp://127.0.0.1:80", "'sctp://127.0.0.1:80' is not a listener"),
         ("admin.listen=nowhere", "admin.listen = \"nowhere\": "),
         ("node.id=-x", "node.id = \"-x\": a node id holds letters"),
-        ("storage.promise=fsync", "'fsync' is not a promise"),
-        (
-            "storage.profile=disk",
-            "'disk' is not a storage profile; profiles are flash, ssd and server, or auto",
-        ),
+        ("storage.promise=fsync", "expected one of memory, buffered, synced"),
+        ("storage.profile=disk", "expected one of auto, flash, ssd, server"),
         ("storage.reserve_bytes=-1", "storage.reserve_bytes"),
     ] {
         let said = loaded(&[setting]).unwrap_err().to_string();
         assert!(said.contains(wanted) && !said.contains('\n'), "{said}");
     }
-    let said = file("[mesh]\njoin = \"127.0.0.1:1\"\n").unwrap_err().to_string();
-    assert!(said.contains(".toml: mesh.join = \"127.0.0.1:1\": "), "{said}");
+    let said = file("[mesh]\njoin = \"127.0.0.1\"\n").unwrap_err().to_string();
+    assert!(said.contains(".toml: mesh.join = \"127.0.0.1\": "), "{said}");
     let said = file("[mesh]\njoin = [\n").unwrap_err().to_string();
     assert!(said.contains(".toml: line ") && said.contains("not TOML"), "{said}");
     assert!(loaded(&["mesh.dev"]).unwrap_err().to_string().starts_with("--set mesh.dev: write"));
+}
+
+#[test]
+fn a_file_may_have_a_byte_order_mark_or_be_utf_16() {
+    let text = "\u{feff}[node]\r\nregion = \"münchen\"\r\n";
+    let load = |bytes: Vec<u8>| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), bytes).unwrap();
+        let mut loader = Loader::new();
+        loader.file(file.path()).map(|()| loader.finish(Role::Rsu).unwrap().config.node.region)
+    };
+    let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let big: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+    for bytes in [text.as_bytes().to_vec(), little, big] {
+        assert_eq!(load(bytes).unwrap(), "münchen");
+    }
+    let said = load(b"[node]\nregion = \"m\xFCnchen\"".to_vec()).unwrap_err().to_string();
+    assert!(said.contains("line 2 is not valid UTF-8"), "{said}");
 }
 
 #[test]

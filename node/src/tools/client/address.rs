@@ -4,7 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::listener::quic::PORT as PORT_QUIC;
+use crate::config::text::Scheme as ListenerScheme;
 
 /// How a server is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -44,14 +44,6 @@ pub struct Address {
     pub path: String,
 }
 
-/// The port registered for MQTT.
-const PORT_TCP: u16 = 1883;
-/// The port registered for MQTT over TLS.
-const PORT_TLS: u16 = 8883;
-/// The ports of HTTP and HTTPS, which are those of WebSocket (RFC 6455, section 3).
-const PORT_WS: u16 = 80;
-/// See [`PORT_WS`].
-const PORT_WSS: u16 = 443;
 /// What WebSocket servers of MQTT are commonly asked for.
 const PATH: &str = "/mqtt";
 
@@ -66,13 +58,13 @@ impl FromStr for Address {
             )
         };
         let (scheme, rest) = text.split_once("://").unwrap_or(("tcp", text));
-        let (scheme, default_port) = match scheme {
-            "tcp" | "mqtt" => (Scheme::Tcp, PORT_TCP),
-            "tls" | "mqtts" | "ssl" => (Scheme::Tls, PORT_TLS),
-            "quic" => (Scheme::Quic, PORT_QUIC),
-            "ws" => (Scheme::Ws, PORT_WS),
-            "wss" => (Scheme::Wss, PORT_WSS),
-            _ => return Err(wanted()),
+        let named = ListenerScheme::from_name(scheme).ok_or_else(wanted)?;
+        let scheme = match named {
+            ListenerScheme::Tcp => Scheme::Tcp,
+            ListenerScheme::Tls => Scheme::Tls,
+            ListenerScheme::Quic => Scheme::Quic,
+            ListenerScheme::Ws => Scheme::Ws,
+            ListenerScheme::Wss => Scheme::Wss,
         };
         let (rest, path) = match rest.find('/') {
             Some(slash) if scheme.has_path() => rest.split_at(slash),
@@ -84,7 +76,7 @@ impl FromStr for Address {
         }
         let (host, port) = split_port(rest).ok_or_else(wanted)?;
         let port = match port {
-            None => default_port,
+            None => named.default_port(),
             Some(digits) => digits.parse().map_err(|_| wanted())?,
         };
         if host.is_empty() || host.contains(|c: char| c.is_whitespace() || c == '/') {
@@ -139,6 +131,7 @@ mod tests {
             ("tcp://127.0.0.1:1884", "tcp://127.0.0.1:1884"),
             ("tls://edge.example", "tls://edge.example:8883"),
             ("mqtt://localhost/", "tcp://localhost:1883"),
+            ("SSL://edge.example", "tls://edge.example:8883"),
             ("localhost:1", "tcp://localhost:1"),
             ("mqtts://[::1]", "tls://[::1]:8883"),
             ("tcp://[::1]:7", "tcp://[::1]:7"),

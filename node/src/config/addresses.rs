@@ -1,0 +1,202 @@
+//! The sections whose addresses may be host names: `[mesh]` and `[admin]`.
+//!
+//! One key holds either an IP address or a name. The sections keep the two in separate fields,
+//! and convert from and to the written form when they are read or printed.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::endpoint::{Endpoint, HostName};
+use super::text::{Span, SpanOrNever, Text};
+
+/// `[mesh]`
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "WrittenMesh", into = "WrittenMesh")]
+pub struct MeshSection {
+    /// UDP address for links from other nodes.
+    pub listen: Option<SocketAddr>,
+    /// `mesh.listen`, if it is a name. [`crate::mesh::names::resolve_own`] sets `listen` from it.
+    pub listen_name: Option<HostName>,
+    /// The address that peers dial to reach this node.
+    pub advertise: Option<SocketAddr>,
+    /// `mesh.advertise`, if it is a name. `advertise` then holds its address at startup, if any.
+    pub advertise_name: Option<HostName>,
+    /// Seed nodes given by IP address.
+    pub join: Vec<SocketAddr>,
+    /// Seed nodes given by name.
+    pub join_names: Vec<HostName>,
+    /// Peers cannot dial this node; it dials them.
+    pub dials_only: bool,
+    /// Nodes of one user on loopback share a CA that is created on first use.
+    pub dev: bool,
+    /// This node's mesh certificate.
+    pub cert: Option<PathBuf>,
+    /// Its private key.
+    pub key: Option<PathBuf>,
+    /// File whose first line is the passphrase of that key.
+    pub key_passphrase_file: Option<PathBuf>,
+    /// The CA certificate of the mesh.
+    pub ca: Option<PathBuf>,
+    /// The revocation list for mesh certificates.
+    pub crl: Option<PathBuf>,
+    /// The highest mesh protocol version to use.
+    pub wire_max: u16,
+    /// How long accepted messages are kept to backfill subscriptions that this node learns late.
+    pub late_routes_age_max: Text<Span>,
+    /// Memory for those messages.
+    pub late_routes_bytes_max: usize,
+    /// How long another node may be absent before it is decommissioned.
+    pub forget_after: Text<SpanOrNever>,
+}
+
+impl MeshSection {
+    /// Whether this node is part of a mesh.
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        self.listen.is_some() || self.listen_name.is_some() || self.seeds() > 0
+    }
+
+    /// The number of entries in `mesh.join`.
+    pub(super) fn seeds(&self) -> usize {
+        self.join.len() + self.join_names.len()
+    }
+
+    /// `mesh.listen` as it was written.
+    pub(super) fn written_listen(&self) -> Option<Endpoint> {
+        written(self.listen_name.clone(), self.listen)
+    }
+}
+
+/// `[admin]`
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "WrittenAdmin", into = "WrittenAdmin")]
+pub struct AdminSection {
+    /// Address of the HTTP API. For a name, it is loopback until
+    /// [`crate::mesh::names::resolve_own`] sets it.
+    pub listen: SocketAddr,
+    /// `admin.listen`, if it is a name.
+    pub listen_name: Option<HostName>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WrittenMesh {
+    listen: Option<Text<Endpoint>>,
+    advertise: Option<Text<Endpoint>>,
+    join: Vec<Text<Endpoint>>,
+    dials_only: bool,
+    dev: bool,
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+    key_passphrase_file: Option<PathBuf>,
+    ca: Option<PathBuf>,
+    crl: Option<PathBuf>,
+    wire_max: u16,
+    late_routes_age_max: Text<Span>,
+    late_routes_bytes_max: usize,
+    forget_after: Text<SpanOrNever>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WrittenAdmin {
+    listen: Text<Endpoint>,
+}
+
+/// A name takes precedence over the address that it resolved to.
+fn written(name: Option<HostName>, addr: Option<SocketAddr>) -> Option<Endpoint> {
+    name.map(Endpoint::Name).or(addr.map(Endpoint::Addr))
+}
+
+impl From<WrittenMesh> for MeshSection {
+    fn from(mesh: WrittenMesh) -> Self {
+        Self {
+            listen: mesh.listen.as_ref().and_then(|listen| listen.0.addr()),
+            listen_name: mesh.listen.as_ref().and_then(|listen| listen.0.name()),
+            advertise: mesh.advertise.as_ref().and_then(|advertise| advertise.0.addr()),
+            advertise_name: mesh.advertise.as_ref().and_then(|advertise| advertise.0.name()),
+            join: mesh.join.iter().filter_map(|seed| seed.0.addr()).collect(),
+            join_names: mesh.join.iter().filter_map(|seed| seed.0.name()).collect(),
+            dials_only: mesh.dials_only,
+            dev: mesh.dev,
+            cert: mesh.cert,
+            key: mesh.key,
+            key_passphrase_file: mesh.key_passphrase_file,
+            ca: mesh.ca,
+            crl: mesh.crl,
+            wire_max: mesh.wire_max,
+            late_routes_age_max: mesh.late_routes_age_max,
+            late_routes_bytes_max: mesh.late_routes_bytes_max,
+            forget_after: mesh.forget_after,
+        }
+    }
+}
+
+impl From<MeshSection> for WrittenMesh {
+    fn from(mesh: MeshSection) -> Self {
+        let addrs = mesh.join.into_iter().map(Endpoint::Addr);
+        let names = mesh.join_names.into_iter().map(Endpoint::Name);
+        Self {
+            listen: written(mesh.listen_name, mesh.listen).map(Text),
+            advertise: written(mesh.advertise_name, mesh.advertise).map(Text),
+            join: addrs.chain(names).map(Text).collect(),
+            dials_only: mesh.dials_only,
+            dev: mesh.dev,
+            cert: mesh.cert,
+            key: mesh.key,
+            key_passphrase_file: mesh.key_passphrase_file,
+            ca: mesh.ca,
+            crl: mesh.crl,
+            wire_max: mesh.wire_max,
+            late_routes_age_max: mesh.late_routes_age_max,
+            late_routes_bytes_max: mesh.late_routes_bytes_max,
+            forget_after: mesh.forget_after,
+        }
+    }
+}
+
+impl From<WrittenAdmin> for AdminSection {
+    fn from(admin: WrittenAdmin) -> Self {
+        match admin.listen.0 {
+            Endpoint::Addr(listen) => Self { listen, listen_name: None },
+            Endpoint::Name(name) => {
+                let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, name.port));
+                Self { listen, listen_name: Some(name) }
+            }
+        }
+    }
+}
+
+impl From<AdminSection> for WrittenAdmin {
+    fn from(admin: AdminSection) -> Self {
+        let listen = admin.listen_name.map_or(Endpoint::Addr(admin.listen), Endpoint::Name);
+        Self { listen: Text(listen) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_model::Role;
+
+    use crate::config::{Loader, differences, explain};
+
+    #[test]
+    fn names_are_printed_and_compared_as_written() {
+        let mut loader = Loader::new();
+        for setting in ["mesh.join=seed:1,127.0.0.1:2", "mesh.advertise=me:3", "admin.listen=me:4"]
+        {
+            loader.set(setting).unwrap();
+        }
+        let loaded = loader.finish(Role::Rsu).unwrap();
+        let text = explain(&loaded);
+        for line in [r#"join = ["127.0.0.1:2","seed:1"]"#, r#"advertise = "me:3""#, r#""me:4""#] {
+            assert!(text.contains(line), "{text}");
+        }
+        let mut resolved = loaded.config.clone();
+        resolved.mesh.advertise = Some("127.0.0.1:3".parse().unwrap());
+        resolved.admin.listen = "127.0.0.2:4".parse().unwrap();
+        assert_eq!(differences(&resolved, &loaded.config), Vec::<String>::new());
+    }
+}
