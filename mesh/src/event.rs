@@ -60,7 +60,8 @@ pub enum LinkEvent {
         /// The datagram.
         bytes: Bytes,
     },
-    /// A dial reached a node that has a link already, and that one stays.
+    /// A dial reached a node and made no new link. Either the node has a link already, or another
+    /// node was expected; in that case this follows [`LinkEvent::DialFailed`].
     DialAnswered {
         /// The node found there.
         peer: NodeId,

@@ -43,6 +43,7 @@ use crate::config::{Config, ConfigError};
 use crate::listener::quic::keys::KeyError;
 use crate::listener::{Arrival, Doorman, ListenError, Listener, Room};
 use crate::mesh::links::{IdentitySetupError, links_config};
+use crate::mesh::names::resolve_own;
 use crate::mesh::view::MeshView;
 use crate::mesh::{HubMailbox, MeshError, MeshSetup};
 use crate::shard::{self, ARRIVALS_MAX, Mailboxes, ShardMail, ShardMailbox, ShardSetup};
@@ -88,7 +89,7 @@ pub enum StartError {
     /// The file of users.
     #[error(transparent)]
     Users(#[from] UsersFileError),
-    /// An extension.
+    /// An extension, or a host name to listen on.
     #[error(transparent)]
     Extensions(#[from] ConfigError),
     /// A topic rule.
@@ -133,6 +134,7 @@ impl Node {
     /// # Errors
     /// What is in the way, in one line.
     pub fn start(config: Config, source: Source, give_back: fn()) -> Result<Self, StartError> {
+        let config = resolve_own(config)?;
         let clock = Clock::start();
         let open_files_max = descriptors::prepare(config.sockets_max());
         let id = &config.node.id;
@@ -225,7 +227,7 @@ impl Node {
             view: Arc::clone(&view),
             alarm: alarm.clone(),
         };
-        let (thread, links) = crate::mesh::spawn(mesh)?;
+        let (thread, links) = crate::mesh::spawn_resolving(mesh, Some(config.mesh.clone()))?;
         let mesh_addr = links.as_ref().map(Links::local_addr);
         threads.mesh = Some(thread);
         // Not before everything that may be in the way: a refusal is one line.

@@ -60,6 +60,15 @@ impl MeshConfig {
     }
 }
 
+/// The addresses that a node's host names resolve to. They change while the node runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Addresses {
+    /// Every seed address. Replaces [`MeshConfig::join`].
+    pub join: Vec<SocketAddr>,
+    /// Replaces [`MeshConfig::advertise`]; `None` keeps the current address.
+    pub advertise: Option<SocketAddr>,
+}
+
 /// What a node says about itself in its Hello; kept by every node it ever greeted.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct NodeInfo {

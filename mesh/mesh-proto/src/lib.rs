@@ -38,7 +38,7 @@ mod harness;
 mod limits;
 mod persist;
 
-pub use crate::config::{MeshConfig, NodeInfo};
+pub use crate::config::{Addresses, MeshConfig, NodeInfo};
 pub use crate::core::{Counters, LogPlace, MeshCore, PeerSnapshot};
 pub use crate::crdt::sessions::{
     EntryError, FragmentState, Owner, RegistryEntry, StoredEntries, SubscriptionEntry,

@@ -103,7 +103,14 @@ pub(super) async fn dial(
     match outcome {
         Ok(Met::Linked) => {}
         Ok(Met::Answered(peer)) => shared.tell(LinkEvent::DialAnswered { peer, addr }).await,
-        Err(failure) => shared.tell(failure.event(addr)).await,
+        Err(failure) => {
+            let other = failure.node.clone().filter(|found| expect.is_some_and(|it| it != *found));
+            shared.tell(failure.event(addr)).await;
+            // Addresses get reused: the node may want to link with the one that answered.
+            if let Some(peer) = other {
+                shared.tell(LinkEvent::DialAnswered { peer, addr }).await;
+            }
+        }
     }
 }
 

@@ -16,12 +16,14 @@ use verge_broker_core::hub::{Hub, HubOutput};
 use verge_broker_core::shard::api::Ticket;
 use verge_broker_core::shared::NodeShared;
 use verge_mesh::{LinkEvent, LinkEvents, LinkKind, LinkStats, Links};
+use verge_mesh_proto::Addresses;
 use verge_mesh_proto::membership::TWINS;
 use verge_model::{Class, ClientKey, Millis, NodeId, NodeKey, Now, Role};
 use verge_storage::{Batch, LogKey, Promise, Store, StoreError};
 use verge_storage_rocksdb::{Refused, RefusedReason, WriterHandle};
 
 use super::links::{core_kind, core_lane, kind_of, lane_of};
+use super::names::NameWatch;
 use super::to_shards::ToShards;
 use super::view::{MeshView, Seen};
 use super::{Found, HubDone, HubItem, HubMailbox};
@@ -66,6 +68,7 @@ pub(super) struct Parts {
     pub(super) hub: Hub,
     pub(super) shared: Arc<NodeShared>,
     pub(super) links: Option<(Links, LinkEvents)>,
+    pub(super) names: NameWatch,
     pub(super) clock: Clock,
     pub(super) writer: WriterHandle,
     pub(super) store: Arc<dyn Store>,
@@ -81,6 +84,7 @@ pub(super) struct Driver {
     shared: Arc<NodeShared>,
     links: Option<Links>,
     events: Option<LinkEvents>,
+    names: NameWatch,
     clock: Clock,
     writer: WriterHandle,
     store: Arc<dyn Store>,
@@ -116,6 +120,7 @@ struct Commit {
 
 /// What ended a wait.
 enum Woken {
+    Addresses(Addresses),
     Mail,
     Link(Option<LinkEvent>),
     Rows(RowsRead),
@@ -124,8 +129,19 @@ enum Woken {
 
 impl Driver {
     pub(super) fn new(parts: Parts) -> Self {
-        let Parts { hub, shared, links, clock, writer, store, mailboxes, mut uplink, rows, view } =
-            parts;
+        let Parts {
+            hub,
+            shared,
+            links,
+            names,
+            clock,
+            writer,
+            store,
+            mailboxes,
+            mut uplink,
+            rows,
+            view,
+        } = parts;
         let (links, events) = links.unzip();
         for member in hub.core().members() {
             if member.info.is_some_and(|info| info.role == Role::Cloud) {
@@ -137,6 +153,7 @@ impl Driver {
             shared,
             links,
             events,
+            names,
             clock,
             writer,
             store,
@@ -208,6 +225,7 @@ impl Driver {
         };
         tokio::select! {
             biased;
+            addresses = self.names.changed() => Woken::Addresses(addresses),
             () = mail => Woken::Mail,
             event = event => Woken::Link(event),
             Some(rows) = self.rows.recv() => Woken::Rows(rows),
@@ -217,6 +235,10 @@ impl Driver {
 
     fn take(&mut self, woken: Woken, now: Now) {
         match woken {
+            Woken::Addresses(addresses) => {
+                self.hub.set_addresses(&addresses, now);
+                self.view_is_old();
+            }
             Woken::Mail => self.take_mail(now),
             Woken::Link(None) => self.events = None,
             Woken::Link(Some(event)) if self.to_shards.is_full() => self.handle_event(event, now),
@@ -341,6 +363,11 @@ impl Driver {
             }
             LinkEvent::DialFailed { addr, kind, node, reason } => {
                 tracing::debug!(%addr, ?kind, ?node, reason, "dial failed");
+                self.names.refresh();
+                // The name of all nodes also resolves to this one, which is no fault.
+                if let Some(own) = node.filter(|node| *node == self.hub.core().own().node_id) {
+                    self.hub.handle_dial_answered(&own, addr, now);
+                }
             }
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Shared with `verge-cloud`, which joins the mesh by the same configuration.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
 use verge_mesh::pki::{self, PkiError};
@@ -79,22 +79,34 @@ fn identity(section: &MeshSection, node: &NodeId) -> Result<MeshIdentity, Identi
     Ok(MeshIdentity::load(node, &files)?)
 }
 
-/// Where links are listened on: as configured, or at any port of the family that is dialled.
+/// The address of the mesh socket: `mesh.listen`, or an ephemeral port that can reach the seeds.
 #[must_use]
 pub fn listen_addr(section: &MeshSection) -> SocketAddr {
-    let dialled = section.join.first().map(SocketAddr::ip);
-    section.listen.unwrap_or_else(|| match dialled {
+    if let Some(listen) = section.listen {
+        return listen;
+    }
+    let any_v4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+    let any_v6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
+    if !section.dev && section.join_names.iter().any(|name| name.host != "localhost") {
+        // A name may resolve to either family, and an IPv6 socket reaches both.
+        return if UdpSocket::bind(any_v6).is_ok() { any_v6 } else { any_v4 };
+    }
+    match section.join.first().map(SocketAddr::ip) {
         Some(ip) if ip.is_loopback() => SocketAddr::new(ip, 0),
-        Some(ip) if ip.is_ipv6() => (Ipv6Addr::UNSPECIFIED, 0).into(),
-        Some(_) | None => (Ipv4Addr::UNSPECIFIED, 0).into(),
-    })
+        Some(ip) if ip.is_ipv6() => any_v6,
+        None if !section.join_names.is_empty() => (Ipv4Addr::LOCALHOST, 0).into(),
+        Some(_) | None => any_v4,
+    }
 }
 
-/// What peers are told: where to reach this node, and whether they can.
+/// The address that peers are told at startup, and whether they cannot dial this node.
+///
+/// A node whose advertised name does not resolve yet can be dialled once it does.
 #[must_use]
 pub fn advertised(section: &MeshSection, bound: SocketAddr) -> (SocketAddr, bool) {
     let addr = section.advertise.unwrap_or(bound);
-    (addr, section.dials_only || addr.ip().is_unspecified())
+    let has_no_address = addr.ip().is_unspecified() && section.advertise_name.is_none();
+    (addr, section.dials_only || has_no_address)
 }
 
 /// The core's lane as the links name it.

@@ -6,6 +6,7 @@
 //! | file | holds |
 //! |---|---|
 //! | [`links`] | from configuration to links |
+//! | [`names`] | host names and their current addresses |
 //! | `driver` | the loop |
 //! | `to_shards` | mail that waits for shards, and shards that are stuck |
 //! | [`peers`] | links, lag and custody as the admin API shows them |
@@ -13,6 +14,7 @@
 
 mod driver;
 pub mod links;
+pub mod names;
 pub mod peers;
 mod to_shards;
 pub mod view;
@@ -38,10 +40,11 @@ use verge_storage::{LogKey, Store, StoreError};
 use verge_storage_rocksdb::WriterHandle;
 
 use self::driver::Driver;
+use self::names::NameWatch;
 use self::view::MeshView;
 use crate::app::Alarm;
 use crate::clock::Clock;
-use crate::config::sections::UplinkSection;
+use crate::config::sections::{MeshSection, UplinkSection};
 use crate::shard::mailbox::{HUB_MAIL_MAX, Mailbox, Weigh};
 use crate::shard::{Mailboxes, on_this_thread};
 use crate::uplink::Uplink;
@@ -189,11 +192,22 @@ pub enum MeshError {
 /// # Errors
 /// The address is taken, or the system gives no thread.
 pub fn spawn(setup: MeshSetup) -> Result<(JoinHandle<()>, Option<Links>), MeshError> {
+    spawn_resolving(setup, None)
+}
+
+/// As [`spawn`], and the thread follows the host names in `names`.
+///
+/// # Errors
+/// As [`spawn`].
+pub fn spawn_resolving(
+    setup: MeshSetup,
+    names: Option<MeshSection>,
+) -> Result<(JoinHandle<()>, Option<Links>), MeshError> {
     let (started, start) = sync_channel(1);
     let thread = Builder::new().name("mesh".into()).spawn(move || {
         let _alarm = setup.alarm.clone();
         on_this_thread(async move {
-            match begin(setup) {
+            match begin(setup, names) {
                 Ok((driver, links)) => {
                     let _ = started.send(Ok(links));
                     driver.run().await;
@@ -215,16 +229,22 @@ pub fn spawn(setup: MeshSetup) -> Result<(JoinHandle<()>, Option<Links>), MeshEr
     }
 }
 
-fn begin(setup: MeshSetup) -> Result<(Driver, Option<Links>), MeshError> {
+fn begin(
+    setup: MeshSetup,
+    names: Option<MeshSection>,
+) -> Result<(Driver, Option<Links>), MeshError> {
     let links = setup.links.map(Links::bind).transpose()?;
     let commands = links.as_ref().map(|(links, _)| links.clone());
     let addr = commands.as_ref().map(Links::local_addr);
     let (uplink, rows) = Uplink::new(setup.uplink, Arc::clone(&setup.store))?;
     let hub = (setup.hub)(addr);
+    let names = names.zip(addr).map(|(section, bound)| NameWatch::start(&section, bound));
+    let names = names.transpose()?.unwrap_or_default();
     let parts = driver::Parts {
         hub,
         shared: setup.shared,
         links,
+        names,
         clock: setup.clock,
         writer: setup.writer,
         store: setup.store,

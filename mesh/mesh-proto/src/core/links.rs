@@ -11,7 +11,7 @@ use crate::membership::TWINS;
 use crate::output::{Lane, LinkKind, Output};
 use crate::regions::region_key;
 use crate::wire::{Frame, Hello};
-use crate::{CLOCK_PERIOD, MEMBERS_MAX, NodeInfo, WIRE_ABROAD, WIRE_VERSION_MIN};
+use crate::{Addresses, CLOCK_PERIOD, MEMBERS_MAX, NodeInfo, WIRE_ABROAD, WIRE_VERSION_MIN};
 
 impl MeshCore {
     /// A link is there. `peer` is who the certificate says it is, `addr` where it was dialled or
@@ -40,7 +40,7 @@ impl MeshCore {
         let hello = Hello {
             version: WIRE_VERSION_MIN,
             version_max: self.version_max,
-            info: self.own.clone(),
+            info: NodeInfo { mesh_addr: self.first_addr, ..self.own.clone() },
             routes: self.replicas.head(peer),
             received: self.receivers.greeting(peer),
             known_incarnation: self.membership.known_incarnation(peer),
@@ -48,10 +48,18 @@ impl MeshCore {
         Frame::Hello(hello).encode()
     }
 
-    /// The dial of a join address reached a node that is linked already, and the new connection was
-    /// given up for the old one.
+    /// A dial of `addr` reached `peer` and made no new link: the peer is linked already, or another
+    /// node was expected there. A member without a link is then dialled at that address.
     pub fn handle_dial_answered(&mut self, peer: &NodeId, addr: SocketAddr) {
         self.membership.attached(peer, addr);
+        self.membership.found_at(peer, addr, &mut self.fx);
+    }
+
+    /// This node's host names resolve to other addresses. Established links stay.
+    pub fn set_addresses(&mut self, addresses: &Addresses, now: Now) {
+        self.own.mesh_addr = addresses.advertise.unwrap_or(self.own.mesh_addr);
+        self.membership.set_addresses(addresses, now.mono, &mut self.fx);
+        self.settle();
     }
 
     /// The peer's greeting: the first frame on each link, to be handed over before any lane's.

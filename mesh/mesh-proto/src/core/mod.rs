@@ -52,6 +52,8 @@ use crate::wire::Service;
 /// One node's part of the mesh. See the [crate] for what it does and [`Output`] for what it asks.
 pub struct MeshCore {
     own: NodeInfo,
+    /// The address that this node started with. Every handshake of this incarnation carries it.
+    first_addr: SocketAddr,
     lookup_timeout: std::time::Duration,
     /// The same, or longer where links are slow.
     lookup_wait: std::time::Duration,
@@ -152,6 +154,7 @@ impl MeshCore {
         let mut this = Self {
             regions: Regions::new(&own, membership.infos()),
             membership,
+            first_addr: own.mesh_addr,
             own_routes: OwnRoutes::new(config.incarnation, Speaks::Node),
             replicas: Replicas::default(),
             registry: Registry::new(key).in_life(config.incarnation),

@@ -106,8 +106,9 @@ impl Membership {
             self.dialer.drop_target(Target::Join(addr));
             return;
         };
-        if join.node == Some(self.own.key()) {
-            self.dialer.drop_target(Target::Join(addr));
+        // This node answered there itself. Another may have the address by the next attempt.
+        if join.node.take_if(|node| *node == self.own.key()).is_some() {
+            self.dialer.rest(Target::Join(addr), now);
             return;
         }
         let linked = |node: &NodeKey| fx.link(*node, LinkKind::Fast) != LinkState::Down;

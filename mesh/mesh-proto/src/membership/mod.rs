@@ -14,6 +14,7 @@
 //! Known members are on disk, so that a node that restarts without its join addresses finds its
 //! mesh again, and so that a session's homes do not depend on who happens to be up.
 
+mod addresses;
 mod departed;
 mod dialer;
 mod hearsay;
@@ -237,13 +238,14 @@ impl Membership {
             let turn = departed.returns(key);
             Member { turn, ..Member::new(info.node_id.clone(), info.mesh_addr, None) }
         });
-        let changed = member.info.as_ref() != Some(info) || member.addr != info.mesh_addr;
+        let addr = member.addr_after(info);
+        let changed = member.info.as_ref() != Some(info) || member.addr != addr;
         if member.info.as_ref().is_some_and(|before| before.incarnation != info.incarnation) {
             // A node that was emptied serves again when it has started again.
             member.service = None;
         }
         member.info = Some(info.clone());
-        member.addr = info.mesh_addr;
+        member.addr = addr;
         if changed {
             member.persist(fx);
         }
@@ -487,11 +489,16 @@ impl Membership {
                 self.members.entry(key).or_insert(member)
             }
         };
-        if member.addr != identity.addr {
+        let has_moved = member.addr != identity.addr;
+        if has_moved {
             member.addr = identity.addr;
             member.persist(fx);
         }
         member.identity = Some(identity);
+        if has_moved {
+            // The backoff of the old address does not apply to the new one.
+            self.drop_targets(key);
+        }
         self.want_links(key, now, fx);
     }
 

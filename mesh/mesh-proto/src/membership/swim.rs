@@ -1,6 +1,7 @@
 //! foca with a queue of timers, and nothing it could wait for.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
@@ -147,6 +148,15 @@ impl Swim {
             return;
         }
         let next = Identity { incarnation: incarnation.saturating_add(1), ..own.clone() };
+        let result = self.foca.change_identity(next, &mut self.runtime);
+        self.takes_part = false;
+        self.after(result, now);
+    }
+
+    /// Takes a new identity with another address, which members learn by gossip.
+    pub(crate) fn move_to(&mut self, addr: SocketAddr, now: Millis) {
+        let own = self.foca.identity();
+        let next = Identity { addr, renewal: own.renewal.saturating_add(1), ..own.clone() };
         let result = self.foca.change_identity(next, &mut self.runtime);
         self.takes_part = false;
         self.after(result, now);

@@ -43,6 +43,7 @@ async fn another_node_than_expected_is_refused() {
     let (found, reason) = refused(&mut a, &mut b, Some("c")).await;
     assert_eq!(found, Some(node("b")));
     assert_eq!(reason, "node 'c' was expected there, node 'b' answers");
+    assert_eq!(a.next().await, LinkEvent::DialAnswered { peer: node("b"), addr: b.addr() });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
