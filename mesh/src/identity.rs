@@ -14,14 +14,21 @@ use verge_mesh_proto::WIRE_VERSION;
 use verge_model::NodeId;
 
 use crate::peer::{self, PeerCertError};
-use crate::pem::{self, PemError};
+use crate::pem::expiry::Expiry;
+use crate::pem::{KeyPair, KeyPairFiles, Passphrase, PemError, Setting, SettingError, Trust};
 use crate::pki::MESH_NAME;
-use crate::tls;
+use crate::{clock, tls};
+
+const CERT: &str = "mesh.cert";
+const KEY: &str = "mesh.key";
+const PASSPHRASE: &str = "mesh.key_passphrase_file";
+const CA: &str = "mesh.ca";
+const CRL: &str = "mesh.crl";
 
 /// The files of a node's identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdentityFiles {
-    /// The node's certificate, followed by intermediates if there are any.
+    /// The node's certificate, and intermediates if there are any, in any order.
     pub cert: PathBuf,
     /// Its private key.
     pub key: PathBuf,
@@ -40,6 +47,7 @@ pub struct MeshIdentity {
     pub(crate) key: PrivateKeyDer<'static>,
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) crls: Vec<CertificateRevocationListDer<'static>>,
+    pub(crate) expiries: Vec<Expiry>,
     /// End of the certificate's validity, seconds since 1970.
     pub not_after: i64,
 }
@@ -103,6 +111,14 @@ pub enum IdentityError {
         /// The error about its content.
         source: Box<IdentityError>,
     },
+    /// The configuration key spoken of by one of the other errors.
+    #[error("{setting}: {source}")]
+    Setting {
+        /// The key, such as `mesh.cert`.
+        setting: &'static str,
+        /// The error about its file.
+        source: Box<IdentityError>,
+    },
 }
 
 impl MeshIdentity {
@@ -111,23 +127,43 @@ impl MeshIdentity {
     /// # Errors
     /// A file is missing or unusable, or the certificate is not one of this node in this mesh.
     pub fn load(node_id: &NodeId, files: &IdentityFiles) -> Result<Self, IdentityError> {
-        let named = |source: PemError| {
+        Self::load_configured(node_id, files, None).map_err(|error| {
+            if let IdentityError::Setting { source, .. } = error { *source } else { error }
+        })
+    }
+
+    /// As [`load`](Self::load), for the files of the `[mesh]` section: the key may be encrypted,
+    /// and every error is an [`IdentityError::Setting`].
+    ///
+    /// # Errors
+    /// As [`load`](Self::load); or the passphrase is missing or wrong.
+    pub fn load_configured(
+        node_id: &NodeId,
+        files: &IdentityFiles,
+        key_passphrase_file: Option<&Path>,
+    ) -> Result<Self, IdentityError> {
+        let named = |SettingError { setting, source }: SettingError| {
             let node = node_id.clone();
-            if source.is_not_found() {
+            let error = if source.is_not_found() && [CERT, KEY, CA].contains(&setting) {
                 IdentityError::Absent { node, source }
             } else {
                 IdentityError::Unusable { node, source }
-            }
+            };
+            in_setting(setting, error)
         };
-        let chain = pem::read_certs(&files.cert).map_err(named)?;
-        let key = pem::read_key(&files.key).map_err(named)?;
-        let roots = pem::read_certs(&files.ca).map_err(named)?;
-        let crls = match &files.crl {
-            Some(path) => pem::read_crls(path).map_err(named)?,
-            None => Vec::new(),
+        let own = KeyPairFiles {
+            cert: Setting { name: CERT, path: &files.cert },
+            key: Setting { name: KEY, path: &files.key },
+            passphrase: Passphrase { name: PASSPHRASE, path: key_passphrase_file },
         };
-        Self::new(node_id.clone(), chain, key, roots, crls)
-            .map_err(|source| in_file(&files.cert, source))
+        let own = KeyPair::load(&own).map_err(named)?;
+        let crl = files.crl.as_deref().map(|path| Setting { name: CRL, path });
+        let trust = Trust::load(Setting { name: CA, path: &files.ca }, crl).map_err(named)?;
+        let chain = own.certified.cert.clone();
+        let mut identity = Self::new(node_id.clone(), chain, own.key, trust.certs, trust.crls)
+            .map_err(|source| in_setting(CERT, in_file(&files.cert, source)))?;
+        identity.expiries = [own.expiries, trust.expiries].concat();
+        Ok(identity)
     }
 
     /// Checks parts that are in memory already.
@@ -147,19 +183,23 @@ impl MeshIdentity {
         if subject.node != node_id {
             return Err(IdentityError::Subject { node: node_id, subject: subject.node });
         }
+        let mut expiries = Expiry::of(unnamed(CERT), &chain);
+        expiries.extend(Expiry::of(unnamed(CA), &roots));
         let mut store = RootCertStore::empty();
         for root in roots {
             let failed = |error| refused(format!("the authority's certificate: {error}"));
             store.add(root).map_err(failed)?;
         }
         let roots = Arc::new(store);
-        check_chain(&chain, &roots, &crls).map_err(|error| refused(explain(&error, &node_id)))?;
-        let identity = Self { node_id, chain, key, roots, crls, not_after: subject.not_after };
+        check_chain(&chain, &roots, &crls)
+            .map_err(|error| refused(explain(&error, &chain, &node_id)))?;
+        let identity =
+            Self { node_id, chain, key, roots, crls, expiries, not_after: subject.not_after };
         // Building a configuration compares certificate and key.
         match tls::server_config(&identity, WIRE_VERSION) {
             Ok(_) => Ok(identity),
             Err(error) => Err(IdentityError::Refused {
-                detail: explain(&error, &identity.node_id),
+                detail: explain(&error, &identity.chain, &identity.node_id),
                 node: identity.node_id,
             }),
         }
@@ -174,6 +214,7 @@ impl Clone for MeshIdentity {
             key: self.key.clone_key(),
             roots: Arc::clone(&self.roots),
             crls: self.crls.clone(),
+            expiries: self.expiries.clone(),
             not_after: self.not_after,
         }
     }
@@ -209,17 +250,30 @@ pub(crate) fn check_chain(
     clippy::wildcard_enum_match_arm,
     reason = "rustls may add errors; its text serves for them"
 )]
-fn explain(error: &rustls::Error, node: &NodeId) -> String {
-    use CertificateError::{BadSignature, Expired, ExpiredContext, Revoked, UnknownIssuer};
+fn explain(error: &rustls::Error, chain: &[CertificateDer<'_>], node: &NodeId) -> String {
+    use CertificateError::{
+        BadSignature, Expired, ExpiredContext, InvalidPurpose, InvalidPurposeContext, NotValidYet,
+        NotValidYetContext, Revoked, UnknownIssuer, UnknownRevocationStatus,
+    };
     let again = format!("make one with `verge pki issue node {node}`");
     match error {
         rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. }) => {
-            format!("it has expired; {again}")
+            let cause = invalid_now(chain).unwrap_or_else(|| "it has expired".to_owned());
+            format!("{cause}; {again}")
+        }
+        rustls::Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. }) => {
+            invalid_now(chain).unwrap_or_else(|| "it is not yet valid".to_owned())
+        }
+        rustls::Error::InvalidCertificate(InvalidPurpose | InvalidPurposeContext { .. }) => {
+            format!("its extended key usage must allow serverAuth and clientAuth; {again}")
+        }
+        rustls::Error::InvalidCertificate(UnknownRevocationStatus) => {
+            format!("{CRL} lacks the revocation list of one of its issuers")
         }
         rustls::Error::InvalidCertificate(Revoked) => format!("it is revoked; {again}"),
         rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
             "it was not issued by the configured mesh authority; configure the authority that \
-             issued it"
+             issued it, or add the missing intermediate certificate"
                 .to_owned()
         }
         rustls::Error::InconsistentKeys(_) => {
@@ -228,6 +282,28 @@ fn explain(error: &rustls::Error, node: &NodeId) -> String {
         }
         other => other.to_string(),
     }
+}
+
+/// The first certificate of a chain that is not valid now, and why.
+fn invalid_now(chain: &[CertificateDer<'_>]) -> Option<String> {
+    let now = clock::now().unix_timestamp();
+    chain.iter().enumerate().find_map(|(at, cert)| {
+        let expiry = Expiry::of(unnamed(CERT), std::slice::from_ref(cert)).pop()?;
+        let problem = expiry.problem(now).filter(|_| !expiry.is_valid_at(now))?;
+        Some(match at {
+            0 => format!("it {problem}"),
+            _ => format!("its issuer '{}' {problem}", expiry.subject),
+        })
+    })
+}
+
+/// A setting whose certificates are not from a file.
+fn unnamed(name: &'static str) -> Setting<'static> {
+    Setting { name, path: Path::new("") }
+}
+
+fn in_setting(setting: &'static str, source: IdentityError) -> IdentityError {
+    IdentityError::Setting { setting, source: Box::new(source) }
 }
 
 fn in_file(path: &Path, source: IdentityError) -> IdentityError {
@@ -299,6 +375,34 @@ mod tests {
 
         pki::revoke(&dir.path().join("ca"), &good.cert).unwrap();
         assert!(error("rsu-1", &good).contains("it is revoked"));
+    }
+
+    #[test]
+    fn files_in_any_order_load_and_errors_name_their_setting() {
+        let dir = tempfile::tempdir().unwrap();
+        let good = issued(dir.path(), "rsu-1");
+        let parts = [&good.ca, &good.key, &good.cert].map(|it| std::fs::read(it).unwrap());
+        let all = dir.path().join("all.pem");
+        std::fs::write(&all, parts.concat()).unwrap();
+        let load =
+            |files: &IdentityFiles| MeshIdentity::load_configured(&node("rsu-1"), files, None);
+
+        let identity =
+            load(&IdentityFiles { cert: all.clone(), key: all, ..good.clone() }).unwrap();
+        let settings: Vec<_> = identity.expiries.iter().map(|it| it.setting).collect();
+        assert_eq!(settings, [CERT, CERT, CA]);
+        for (files, setting) in [
+            (IdentityFiles { cert: good.key.clone(), ..good.clone() }, CERT),
+            (IdentityFiles { key: good.cert.clone(), ..good.clone() }, KEY),
+            (IdentityFiles { ca: good.key.clone(), ..good.clone() }, CA),
+            (IdentityFiles { crl: Some(good.ca.clone()), ..good.clone() }, CRL),
+        ] {
+            let text = load(&files).unwrap_err().to_string();
+            assert!(
+                text.starts_with(&format!("{setting}: ")) && text.contains("holds a"),
+                "{text}"
+            );
+        }
     }
 
     #[test]

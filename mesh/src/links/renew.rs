@@ -10,6 +10,8 @@
 //! of which may take as long as it likes: every node believes both, every node shows a certificate
 //! of the new one, every node believes the new one only.
 
+use std::sync::Arc;
+
 use rustls::pki_types::CertificateDer;
 
 use super::{Links, client_config, server_config};
@@ -17,6 +19,7 @@ use crate::LinkKind;
 use crate::close::CloseCode;
 use crate::config::LinksConfig;
 use crate::identity::{self, IdentityError, MeshIdentity};
+use crate::pem::expiry::{self, Expiry, ExpirySource};
 
 /// An identity, and how it dials.
 pub(super) struct Current {
@@ -36,8 +39,24 @@ impl Current {
 }
 
 impl Links {
+    /// The validity of this node's chain and of the authorities that are in use.
+    #[must_use]
+    pub fn expiries(&self) -> Vec<Expiry> {
+        self.shared.current().identity.expiries.clone()
+    }
+
+    /// Gives [`expiries`](Self::expiries) without keeping the links open; none once they are gone.
+    #[must_use]
+    pub fn expiry_source(&self) -> ExpirySource {
+        let shared = Arc::downgrade(&self.shared);
+        Arc::new(move || {
+            shared.upgrade().map(|shared| Self { shared }.expiries()).unwrap_or_default()
+        })
+    }
+
     /// From now on connections are made with another certificate, authority or list of revocations.
     /// Links to nodes that are not believed any more are closed; how many these were is returned.
+    /// Certificates that expire soon are logged.
     ///
     /// # Errors
     /// It is another node's identity, or cannot be used for TLS; nothing has changed.
@@ -54,7 +73,8 @@ impl Links {
         let server = server_config(&shared.config, &identity).map_err(refused)?;
         let current = Current::new(&shared.config, identity).map_err(refused)?;
         let (roots, crls) = (current.identity.roots.clone(), current.identity.crls.clone());
-        *shared.current.write() = std::sync::Arc::new(current);
+        expiry::warn(&current.identity.expiries);
+        *shared.current.write() = Arc::new(current);
         shared.endpoint.set_server_config(Some(server));
         let live = shared.table.lock().live();
         let mut closed = 0;

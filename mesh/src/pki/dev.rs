@@ -7,7 +7,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use verge_model::NodeId;
 
-use super::{Authority, Paths, PkiError, Validity, files, init_ca, node_params, sign};
+use super::{Authority, CaFolder, Paths, PkiError, Validity, files, init_ca, node_params, sign};
 use crate::identity::MeshIdentity;
 
 /// Longer than any development node runs; a restart makes a new certificate.
@@ -47,7 +47,7 @@ pub fn dev_ca(home: &Path) -> Result<PathBuf, PkiError> {
 /// As [`dev_ca`].
 pub fn dev_identity(home: &Path, node: &NodeId) -> Result<MeshIdentity, PkiError> {
     let dir = dev_ca(home)?;
-    let authority = Authority::open(&dir)?;
+    let authority = Authority::open(CaFolder::new(&dir))?;
     let mut params = node_params(node)?;
     let validity = Validity::days(DEV_VALIDITY_DAYS);
     let (cert, key, _) = sign(&authority, "node", node.as_str().to_owned(), &mut params, validity)?;
@@ -55,8 +55,6 @@ pub fn dev_identity(home: &Path, node: &NodeId) -> Result<MeshIdentity, PkiError
         |what: &str| PkiError::NoAuthority { path: dir.clone(), detail: format!("bad {what}") };
     let chain = CertificateDer::from_pem_slice(cert.as_bytes()).map_err(|_| unusable("leaf"))?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| unusable("leaf key"))?;
-    let root = CertificateDer::from_pem_slice(authority.cert_pem.as_bytes())
-        .map_err(|_| unusable("ca.pem"))?;
-    MeshIdentity::new(node.clone(), vec![chain], key, vec![root], Vec::new())
+    MeshIdentity::new(node.clone(), vec![chain], key, authority.certs, Vec::new())
         .map_err(|error| PkiError::NoAuthority { path: dir.clone(), detail: error.to_string() })
 }

@@ -5,6 +5,7 @@
 //! Production meshes may use their own PKI; what a node's certificate must hold is stated at
 //! [`issue_node`].
 
+mod authority;
 mod dev;
 mod files;
 mod index;
@@ -16,15 +17,16 @@ use std::time::Duration;
 
 use rcgen::string::Ia5String;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    RevokedCertParams, SanType, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyPair, KeyUsagePurpose, SanType, SerialNumber,
 };
 use time::OffsetDateTime;
 use verge_model::NodeId;
 
+pub use authority::CaFolder;
 pub use dev::{dev_ca, dev_identity};
 
+use self::authority::{Authority, Paths};
 use crate::clock;
 use crate::pem::{self, PemError};
 
@@ -121,7 +123,7 @@ pub enum PkiError {
         /// The authority's folder.
         ca: PathBuf,
     },
-    /// A PEM file cannot be used.
+    /// A certificate or key file cannot be used.
     #[error(transparent)]
     Pem(#[from] PemError),
     /// The folder holds no usable authority.
@@ -165,7 +167,7 @@ pub fn init_ca(dir: &Path) -> Result<(), PkiError> {
     files::write_new(&paths.key, files::KEY_MODE, &key.serialize_pem())?;
     files::write_new(&paths.cert, files::PUBLIC_MODE, &cert.pem())?;
     files::write_new(&paths.index, files::KEY_MODE, "")?;
-    let authority = Authority::open(dir)?;
+    let authority = Authority::open(CaFolder::new(dir))?;
     files::write_new(&paths.crl, files::PUBLIC_MODE, &authority.crl(&[])?)
 }
 
@@ -180,7 +182,7 @@ pub fn issue_node(
     validity: Validity,
     out_dir: &Path,
 ) -> Result<Issued, PkiError> {
-    issue(ca_dir, "node", node_params(node)?, validity, out_dir)
+    CaFolder::new(ca_dir).issue_node(node, validity, out_dir)
 }
 
 /// Issues a certificate for TLS listeners, valid for DNS names and IP addresses; the first is its
@@ -194,22 +196,7 @@ pub fn issue_server(
     validity: Validity,
     out_dir: &Path,
 ) -> Result<Issued, PkiError> {
-    let refused = |name: &str, detail| Err(PkiError::Name { name: name.to_owned(), detail });
-    let Some(first) = names.first() else { return refused("", "a server needs at least one name") };
-    let mut params = named(first, &[ExtendedKeyUsagePurpose::ServerAuth])?;
-    for name in names {
-        if name.eq_ignore_ascii_case(MESH_NAME) {
-            return refused(name, "this name is for nodes");
-        }
-        params.subject_alt_names.push(match name.parse::<IpAddr>() {
-            Ok(address) => SanType::IpAddress(address),
-            Err(_) => match rustls::pki_types::DnsName::try_from(name.as_str()) {
-                Ok(_) => SanType::DnsName(ia5(name)?),
-                Err(_) => return refused(name, "it is neither a DNS name nor an IP address"),
-            },
-        });
-    }
-    issue(ca_dir, "server", params, validity, out_dir)
+    CaFolder::new(ca_dir).issue_server(names, validity, out_dir)
 }
 
 /// Issues a client's certificate, for vehicles and applications. It is no node: it lacks
@@ -223,8 +210,7 @@ pub fn issue_client(
     validity: Validity,
     out_dir: &Path,
 ) -> Result<Issued, PkiError> {
-    let params = named(common_name, &[ExtendedKeyUsagePurpose::ClientAuth])?;
-    issue(ca_dir, "client", params, validity, out_dir)
+    CaFolder::new(ca_dir).issue_client(common_name, validity, out_dir)
 }
 
 /// Revokes a certificate of this authority and writes `crl.pem` anew; returns the list's path.
@@ -233,93 +219,17 @@ pub fn issue_client(
 /// # Errors
 /// The certificate is not of this authority, or a file cannot be read or written.
 pub fn revoke(ca_dir: &Path, cert_pem: &Path) -> Result<PathBuf, PkiError> {
-    let authority = Authority::open(ca_dir)?;
-    let _lock = files::lock(&authority.paths.lock)?;
-    let not_ours = || PkiError::NotIssued { cert: cert_pem.to_owned(), ca: ca_dir.to_owned() };
-    let chain = pem::read_certs(cert_pem)?;
-    let (_, cert) = chain
-        .first()
-        .and_then(|der| x509_parser::parse_x509_certificate(der).ok())
-        .ok_or_else(not_ours)?;
-    let serial = hex(cert.raw_serial());
-    let mut entries = index::load(&authority.paths.index)?;
-    let entry = entries.iter_mut().find(|entry| entry.serial == serial).ok_or_else(not_ours)?;
-    entry.revoked_at.get_or_insert(clock::now().unix_timestamp());
-    // The list first: a crash between the two leaves the certificate refused, not forgotten.
-    files::replace(&authority.paths.crl, files::PUBLIC_MODE, &authority.crl(&entries)?)?;
-    index::store(&authority.paths.index, &entries)?;
-    Ok(authority.paths.crl)
-}
-
-struct Paths {
-    cert: PathBuf,
-    key: PathBuf,
-    index: PathBuf,
-    crl: PathBuf,
-    lock: PathBuf,
-}
-
-impl Paths {
-    fn of(dir: &Path) -> Self {
-        Self {
-            cert: dir.join("ca.pem"),
-            key: dir.join("ca.key"),
-            index: dir.join("index.tsv"),
-            crl: dir.join("crl.pem"),
-            lock: dir.join("lock"),
-        }
-    }
-}
-
-struct Authority {
-    paths: Paths,
-    cert_pem: String,
-    issuer: Issuer<'static, KeyPair>,
-}
-
-impl Authority {
-    fn open(dir: &Path) -> Result<Self, PkiError> {
-        let none = |detail: String| PkiError::NoAuthority { path: dir.to_owned(), detail };
-        let paths = Paths::of(dir);
-        let cert_pem = files::read(&paths.cert).map_err(|error| none(error.to_string()))?;
-        let key_pem = files::read(&paths.key).map_err(|error| none(error.to_string()))?;
-        let key = KeyPair::from_pem(&key_pem).map_err(|error| none(format!("ca.key: {error}")))?;
-        let issuer = Issuer::from_ca_cert_pem(&cert_pem, key)
-            .map_err(|error| none(format!("ca.pem: {error}")))?;
-        Ok(Self { paths, cert_pem, issuer })
-    }
-
-    fn crl(&self, entries: &[index::Entry]) -> Result<String, PkiError> {
-        let now = clock::now();
-        let revoked = entries.iter().filter_map(|entry| Some((entry, entry.revoked_at?)));
-        let revoked_certs: Vec<_> = revoked
-            .map(|(entry, at)| RevokedCertParams {
-                serial_number: SerialNumber::from(unhex(&entry.serial)),
-                revocation_time: OffsetDateTime::from_unix_timestamp(at).unwrap_or(now),
-                reason_code: None,
-                invalidity_date: None,
-            })
-            .collect();
-        let params = CertificateRevocationListParams {
-            this_update: now - BACKDATE,
-            next_update: now + CRL_VALIDITY,
-            crl_number: SerialNumber::from(revoked_certs.len() as u64 + 1),
-            issuing_distribution_point: None,
-            revoked_certs,
-            key_identifier_method: KeyIdMethod::Sha256,
-        };
-        Ok(params.signed_by(&self.issuer)?.pem()?)
-    }
+    CaFolder::new(ca_dir).revoke(cert_pem)
 }
 
 fn issue(
-    ca_dir: &Path,
+    ca: CaFolder<'_>,
     kind: &str,
     mut params: CertificateParams,
     validity: Validity,
     out_dir: &Path,
 ) -> Result<Issued, PkiError> {
-    let authority = Authority::open(ca_dir)?;
+    let authority = Authority::open(ca)?;
     let _lock = files::lock(&authority.paths.lock)?;
     let name = common_name_of(&params);
     files::ensure_private_dir(out_dir)?;
@@ -331,8 +241,9 @@ fn issue(
     };
     files::refuse_existing(&issued.cert)?;
     files::refuse_existing(&issued.key)?;
-    match files::write_new(&issued.ca, files::PUBLIC_MODE, &authority.cert_pem) {
-        Err(PkiError::Exists { .. }) if files::read(&issued.ca)? == authority.cert_pem => {}
+    match files::write_new(&issued.ca, files::PUBLIC_MODE, &authority.certs_pem()) {
+        Err(PkiError::Exists { .. })
+            if pem::read_certs(&issued.ca).is_ok_and(|certs| certs == authority.certs) => {}
         other => other?,
     }
 
@@ -373,6 +284,25 @@ fn node_params(node: &NodeId) -> Result<CertificateParams, PkiError> {
     let mut params = named(node.as_str(), &[ClientAuth, ServerAuth])?;
     for name in [MESH_NAME, node.as_str()] {
         params.subject_alt_names.push(SanType::DnsName(ia5(name)?));
+    }
+    Ok(params)
+}
+
+fn server_params(names: &[String]) -> Result<CertificateParams, PkiError> {
+    let refused = |name: &str, detail| Err(PkiError::Name { name: name.to_owned(), detail });
+    let Some(first) = names.first() else { return refused("", "a server needs at least one name") };
+    let mut params = named(first, &[ExtendedKeyUsagePurpose::ServerAuth])?;
+    for name in names {
+        if name.eq_ignore_ascii_case(MESH_NAME) {
+            return refused(name, "this name is for nodes");
+        }
+        params.subject_alt_names.push(match name.parse::<IpAddr>() {
+            Ok(address) => SanType::IpAddress(address),
+            Err(_) => match rustls::pki_types::DnsName::try_from(name.as_str()) {
+                Ok(_) => SanType::DnsName(ia5(name)?),
+                Err(_) => return refused(name, "it is neither a DNS name nor an IP address"),
+            },
+        });
     }
     Ok(params)
 }

@@ -96,6 +96,33 @@ fn a_revoked_certificate_is_in_the_list_once() {
 }
 
 #[test]
+fn an_authority_from_openssl_issues_with_its_passphrase() {
+    let dir = tempfile::tempdir().unwrap();
+    let (ca, out) = (dir.path().join("ca"), dir.path().join("out"));
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/pem/testdata");
+    init_ca(&ca).unwrap();
+    let cert = pem::read_certs(&fixtures.join("ec.crt")).unwrap();
+    fs::write(ca.join("ca.pem"), &cert[0]).unwrap();
+    let mismatch = issue_client(&ca, "car", Validity::days(1), &out).unwrap_err();
+    assert!(mismatch.to_string().contains("matches no certificate"), "{mismatch}");
+
+    fs::copy(fixtures.join("legacy-aes256.key"), ca.join("ca.key")).unwrap();
+    let locked = issue_client(&ca, "car", Validity::days(1), &out).unwrap_err();
+    assert!(locked.to_string().contains("set --key-passphrase-file"), "{locked}");
+
+    let passphrase = dir.path().join("passphrase");
+    fs::write(&passphrase, "secret\n").unwrap();
+    let folder = CaFolder { dir: &ca, key_passphrase_file: Some(passphrase.as_path()) };
+    let issued = folder.issue_client("car", Validity::days(1), &out).unwrap();
+    assert_eq!(pem::read_certs(&issued.ca).unwrap(), cert);
+
+    let chain = dir.path().join("chain.pem");
+    fs::write(&chain, [&issued.ca, &issued.cert].map(|it| fs::read(it).unwrap()).concat()).unwrap();
+    folder.revoke(&chain).unwrap();
+    assert!(index::load(&ca.join("index.tsv")).unwrap()[0].revoked_at.is_some());
+}
+
+#[test]
 fn certificates_issued_at_once_are_all_in_the_index() {
     const AT_ONCE: usize = 6;
     let dir = tempfile::tempdir().unwrap();
