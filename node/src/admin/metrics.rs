@@ -1,9 +1,11 @@
 //! `GET /metrics`: Prometheus's text format.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 use std::fs;
 
 use verge_broker_core::counters::Metric;
+use verge_mesh::pem::expiry::Expiry;
 use verge_storage_rocksdb::Courtesy;
 
 /// What every metric's name begins with.
@@ -58,6 +60,34 @@ pub fn text(counters: &[Metric], gauges: &[Gauge]) -> String {
     out
 }
 
+/// The text of `verge_certificate_expiry_timestamp_seconds`; empty without certificates.
+#[must_use]
+pub fn certificates(expiries: &[Expiry]) -> String {
+    // Prometheus refuses a series that appears twice, as for two names that share a file.
+    let mut samples = BTreeMap::<String, i64>::new();
+    for expiry in expiries {
+        let file = expiry.file.display().to_string();
+        let labels = [
+            ("setting", expiry.setting),
+            ("file", file.as_str()),
+            ("subject", expiry.subject.as_str()),
+            ("serial", expiry.serial.as_str()),
+        ];
+        let earliest = samples.entry(Labels(&labels).to_string()).or_insert(expiry.not_after);
+        *earliest = expiry.not_after.min(*earliest);
+    }
+    let mut out = String::new();
+    let name = "certificate_expiry_timestamp_seconds";
+    if !samples.is_empty() {
+        let help = "When a configured certificate expires, in seconds since 1970";
+        let _ = writeln!(out, "# HELP {PREFIX}{name} {help}\n# TYPE {PREFIX}{name} gauge");
+    }
+    for (labels, not_after) in samples {
+        let _ = writeln!(out, "{PREFIX}{name}{labels} {not_after}");
+    }
+    out
+}
+
 /// Metrics every Prometheus client has, under their usual names.
 fn process(out: &mut String) {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -105,6 +135,23 @@ mod tests {
     fn labels_are_escaped() {
         let labels = Labels(&[("node", "a\\b\n"), ("lane", "\"ä")]).to_string();
         assert_eq!(labels, r#"{node="a\\b\n",lane="\"ä"}"#);
+    }
+
+    #[test]
+    fn a_certificate_has_one_sample() {
+        let expiry = Expiry {
+            setting: "tls.cert",
+            file: "a.pem".into(),
+            subject: "CN=\"a\"".to_owned(),
+            serial: "07".to_owned(),
+            not_after: 9,
+            not_before: 1,
+        };
+        let text = certificates(&[expiry.clone(), expiry]);
+        let samples: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        let labels = r#"{setting="tls.cert",file="a.pem",subject="CN=\"a\"",serial="07"}"#;
+        assert_eq!(samples, [format!("verge_certificate_expiry_timestamp_seconds{labels} 9")]);
+        assert_eq!(certificates(&[]), "");
     }
 
     #[test]

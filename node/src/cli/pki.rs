@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Subcommand, ValueEnum};
-use verge_mesh::pki::{self, Validity};
+use verge_mesh::pki::{self, CaFolder, Validity};
 use verge_model::NodeId;
 
 use super::Failure;
@@ -33,6 +33,9 @@ pub enum PkiCommand {
         /// Days it is valid
         #[arg(long, value_name = "N")]
         days: Option<u32>,
+        /// File whose first line is the passphrase of the authority's key, if that is encrypted
+        #[arg(long, value_name = "FILE")]
+        key_passphrase_file: Option<PathBuf>,
     },
     /// Revoke a certificate and write the list of revocations anew
     Revoke {
@@ -41,6 +44,9 @@ pub enum PkiCommand {
         /// Folder of the authority
         #[arg(long, value_name = "DIR", default_value = "verge-ca")]
         ca: PathBuf,
+        /// File whose first line is the passphrase of the authority's key, if that is encrypted
+        #[arg(long, value_name = "FILE")]
+        key_passphrase_file: Option<PathBuf>,
     },
 }
 
@@ -66,23 +72,25 @@ pub fn run(command: &PkiCommand) -> Result<(), Failure> {
             println!("certificate authority in {}", ca.display());
             println!("next: verge pki issue node NAME --ca {}", ca.display());
         }
-        PkiCommand::Issue { kind, names, ca, out, days } => {
+        PkiCommand::Issue { kind, names, ca, out, days, key_passphrase_file } => {
+            let ca = CaFolder { dir: ca, key_passphrase_file: key_passphrase_file.as_deref() };
             let validity = days.map_or_else(Validity::default, Validity::days);
             let issued = match kind {
                 Kind::Node => {
                     let node: NodeId = only(names)?.parse().map_err(Failure::setup)?;
-                    pki::issue_node(ca, &node, validity, out)
+                    ca.issue_node(&node, validity, out)
                 }
-                Kind::Server => pki::issue_server(ca, names, validity, out),
-                Kind::Client => pki::issue_client(ca, only(names)?, validity, out),
+                Kind::Server => ca.issue_server(names, validity, out),
+                Kind::Client => ca.issue_client(only(names)?, validity, out),
             }
             .map_err(Failure::setup)?;
             println!("certificate  {}", issued.cert.display());
             println!("private key  {}", issued.key.display());
             println!("authority    {}", issued.ca.display());
         }
-        PkiCommand::Revoke { cert, ca } => {
-            let list = pki::revoke(ca, cert).map_err(Failure::setup)?;
+        PkiCommand::Revoke { cert, ca, key_passphrase_file } => {
+            let ca = CaFolder { dir: ca, key_passphrase_file: key_passphrase_file.as_deref() };
+            let list = ca.revoke(cert).map_err(Failure::setup)?;
             println!("revoked; give nodes the list {}", list.display());
         }
     }

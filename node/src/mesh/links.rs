@@ -76,7 +76,7 @@ fn identity(section: &MeshSection, node: &NodeId) -> Result<MeshIdentity, Identi
         ca: needed(&section.ca, "mesh.ca")?,
         crl: section.crl.clone(),
     };
-    Ok(MeshIdentity::load(node, &files)?)
+    Ok(MeshIdentity::load_configured(node, &files, section.key_passphrase_file.as_deref())?)
 }
 
 /// Where links are listened on: as configured, or at any port of the family that is dialled.

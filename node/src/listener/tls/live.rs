@@ -16,8 +16,9 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ProducesTickets, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
+use verge_mesh::pem::expiry::Expiry;
 
-use super::{TlsError, certified, client_verifier, provider};
+use super::{TlsError, client_verifier, default_key_pair, named_key_pair, provider};
 use crate::config::sections::{ClientCertificate, TlsSection};
 
 /// Tickets given with each handshake: a client opens one connection at a time.
@@ -31,6 +32,8 @@ pub struct Material {
     clients: Option<Arc<dyn ClientCertVerifier>>,
     /// Seals tickets, with a key that is made anew every few hours.
     tickets: Arc<dyn ProducesTickets>,
+    /// The validity of all chains and of the clients' authorities.
+    expiries: Vec<Expiry>,
 }
 
 impl Material {
@@ -39,15 +42,18 @@ impl Material {
     /// # Errors
     /// One is missing or wrong.
     pub fn load(section: &TlsSection) -> Result<Self, TlsError> {
-        let certificates = ByName::load(section)?;
+        let mut expiries = Vec::new();
+        let certificates = ByName::load(section, &mut expiries)?;
         let clients = match section.client_certificate {
             ClientCertificate::None => None,
             ClientCertificate::Optional | ClientCertificate::Required => {
-                Some(client_verifier(section, provider())?)
+                let (verifier, authorities) = client_verifier(section)?;
+                expiries.extend(authorities);
+                Some(verifier)
             }
         };
         let tickets = rustls::crypto::ring::Ticketer::new().map_err(TlsError::Crypto)?;
-        Ok(Self { certificates, clients, tickets })
+        Ok(Self { certificates, clients, tickets, expiries })
     }
 }
 
@@ -68,6 +74,12 @@ impl Live {
     /// What serves from the next handshake on.
     pub fn replace(&self, material: Material) {
         self.now.store(Arc::new(material));
+    }
+
+    /// The validity of the certificates that are in use.
+    #[must_use]
+    pub fn expiries(&self) -> Vec<Expiry> {
+        self.now.load().expiries.clone()
     }
 
     /// A configuration whose certificates and judge of clients are always the present ones; without
@@ -114,18 +126,19 @@ struct ByName<T> {
 }
 
 impl ByName<Arc<CertifiedKey>> {
-    fn load(section: &TlsSection) -> Result<Self, TlsError> {
-        let keys = ("tls.cert", "tls.key");
-        let default = certified(section.cert.as_deref(), section.key.as_deref(), keys)?;
+    /// Reads all chains and keys, and adds their validity to `expiries`.
+    fn load(section: &TlsSection, expiries: &mut Vec<Expiry>) -> Result<Self, TlsError> {
+        let default = default_key_pair(section)?;
+        expiries.extend(default.expiries);
         let mut named = BTreeMap::new();
         for entry in &section.certificates {
-            let keys = ("tls.certificates.cert", "tls.certificates.key");
-            let key = certified(Some(&entry.cert), Some(&entry.key), keys)?;
+            let pair = named_key_pair(entry, section)?;
+            expiries.extend(pair.expiries);
             for name in &entry.names {
-                named.insert(name.to_ascii_lowercase(), Arc::clone(&key));
+                named.insert(name.to_ascii_lowercase(), Arc::clone(&pair.certified));
             }
         }
-        Ok(Self { default, named })
+        Ok(Self { default: default.certified, named })
     }
 }
 

@@ -1,4 +1,4 @@
-//! TLS of client listeners: certificates from PEM files, client certificates if asked for.
+//! TLS of client listeners: certificates from files, client certificates if asked for.
 
 pub mod live;
 pub(super) mod stream;
@@ -6,15 +6,15 @@ pub(super) mod stream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::CommonState;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::sign::CertifiedKey;
-use rustls::{CommonState, RootCertStore};
-use verge_mesh::pem::{self, PemError};
+use verge_mesh::pem::expiry::Expiry;
+use verge_mesh::pem::{KeyPair, KeyPairFiles, Passphrase, PemError, Setting, SettingError, Trust};
 
-use crate::config::sections::{ClientCertificate, TlsSection};
+use crate::config::sections::{CertificateSection, ClientCertificate, TlsSection};
 
 /// Why the listeners' TLS cannot be set up: one line for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +33,7 @@ pub enum TlsError {
         /// What is wrong with it.
         source: PemError,
     },
-    /// The files do not go together.
+    /// Kept for programs that name it. A key that does not match is reported as [`Self::Pem`].
     #[error("{} = {}: {source}: check that {} belongs to it", keys.0, cert.display(), keys.1)]
     Mismatch {
         /// The keys that name certificate and private key.
@@ -56,18 +56,40 @@ pub enum TlsError {
     Crypto(rustls::Error),
 }
 
-/// The certificate chain and key of two files, which `keys` name.
-fn certified(
-    cert: Option<&Path>,
-    key: Option<&Path>,
-    keys: (&'static str, &'static str),
-) -> Result<Arc<CertifiedKey>, TlsError> {
-    let cert = needed(cert, keys.0)?;
-    let chain = pem::read_certs(cert).map_err(|source| pem_error(keys.0, source))?;
-    let key = pem::read_key(needed(key, keys.1)?).map_err(|source| pem_error(keys.1, source))?;
-    CertifiedKey::from_der(chain, key, &provider())
-        .map(Arc::new)
-        .map_err(|source| TlsError::Mismatch { keys, cert: cert.to_owned(), source })
+impl From<SettingError> for TlsError {
+    fn from(error: SettingError) -> Self {
+        Self::Pem { key: error.setting, source: error.source }
+    }
+}
+
+/// The chain and key for clients that ask for no configured name.
+fn default_key_pair(section: &TlsSection) -> Result<KeyPair, TlsError> {
+    let files = KeyPairFiles {
+        cert: needed(section.cert.as_deref(), "tls.cert")?,
+        key: needed(section.key.as_deref(), "tls.key")?,
+        passphrase: default_passphrase(section),
+    };
+    Ok(KeyPair::load(&files)?)
+}
+
+/// The chain and key of an entry. Without a passphrase file of its own it uses the section's.
+fn named_key_pair(entry: &CertificateSection, section: &TlsSection) -> Result<KeyPair, TlsError> {
+    let path = entry.key_passphrase_file.as_deref();
+    let passphrase = if path.is_none() && section.key_passphrase_file.is_some() {
+        default_passphrase(section)
+    } else {
+        Passphrase { name: "tls.certificates.key_passphrase_file", path }
+    };
+    let files = KeyPairFiles {
+        cert: Setting { name: "tls.certificates.cert", path: &entry.cert },
+        key: Setting { name: "tls.certificates.key", path: &entry.key },
+        passphrase,
+    };
+    Ok(KeyPair::load(&files)?)
+}
+
+fn default_passphrase(section: &TlsSection) -> Passphrase<'_> {
+    Passphrase { name: "tls.key_passphrase_file", path: section.key_passphrase_file.as_deref() }
 }
 
 /// The cryptography of all listeners.
@@ -75,33 +97,26 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
+/// The verifier of client certificates, and the validity of its authorities.
 fn client_verifier(
     section: &TlsSection,
-    provider: Arc<rustls::crypto::CryptoProvider>,
-) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+) -> Result<(Arc<dyn ClientCertVerifier>, Vec<Expiry>), TlsError> {
     let ca = needed(section.client_ca.as_deref(), "tls.client_ca")?;
-    let wrong = |detail: String| TlsError::Clients { ca: ca.to_owned(), detail };
-    let mut roots = RootCertStore::empty();
-    for cert in pem::read_certs(ca).map_err(|source| pem_error("tls.client_ca", source))? {
-        roots.add(cert).map_err(|error| wrong(error.to_string()))?;
-    }
-    let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-    if let Some(crl) = &section.client_crl {
-        let crls = pem::read_crls(crl).map_err(|source| pem_error("tls.client_crl", source))?;
-        builder = builder.with_crls(crls);
-    }
+    let crl = section.client_crl.as_deref().map(|path| Setting { name: "tls.client_crl", path });
+    let trust = Trust::load(ca, crl)?;
+    let mut builder =
+        WebPkiClientVerifier::builder_with_provider(trust.roots, provider()).with_crls(trust.crls);
     if section.client_certificate == ClientCertificate::Optional {
         builder = builder.allow_unauthenticated();
     }
-    builder.build().map_err(|error| wrong(error.to_string()))
+    let verifier = builder
+        .build()
+        .map_err(|error| TlsError::Clients { ca: ca.path.to_owned(), detail: error.to_string() })?;
+    Ok((verifier, trust.expiries))
 }
 
-fn needed<'a>(path: Option<&'a Path>, key: &'static str) -> Result<&'a Path, TlsError> {
-    path.ok_or(TlsError::NotSet { key })
-}
-
-fn pem_error(key: &'static str, source: PemError) -> TlsError {
-    TlsError::Pem { key, source }
+fn needed<'a>(path: Option<&'a Path>, key: &'static str) -> Result<Setting<'a>, TlsError> {
+    path.map(|path| Setting { name: key, path }).ok_or(TlsError::NotSet { key })
 }
 
 /// The common name of the certificate a client proved to have.

@@ -1,23 +1,28 @@
-//! Whom a client trusts, and who it says it is.
+//! The TLS configuration of a client: the servers it trusts, and its own certificate.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
+};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use verge_mesh::pem::version1::Version1;
+use verge_mesh::pem::{self, KeyPair, KeyPairFiles, Passphrase, Setting};
 
 /// Where Debian, and what is made from it, keeps the authorities it trusts.
 const SYSTEM_CA: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// What a client's TLS is made from.
+/// What a client's TLS is made from. The files are PEM or DER.
 #[derive(Debug, Clone, Default)]
 pub struct TlsOptions {
-    /// PEM file of the authorities to trust; the system's if absent.
+    /// The file of the authorities to trust; the system's if absent.
     pub ca: Option<PathBuf>,
-    /// PEM files of this client's certificate chain and its private key.
+    /// The files of this client's certificate chain and its private key.
     pub identity: Option<(PathBuf, PathBuf)>,
     /// Trust any server. For trials on one's own machine.
     pub insecure: bool,
@@ -29,68 +34,97 @@ impl TlsOptions {
     /// # Errors
     /// A file cannot be read or used; the message names it.
     pub fn client_config(&self) -> Result<Arc<ClientConfig>, String> {
+        self.client_config_with_passphrase(None)
+    }
+
+    /// As [`client_config`](Self::client_config), for a key that may be encrypted.
+    ///
+    /// # Errors
+    /// As there; or the passphrase is missing or wrong.
+    pub fn client_config_with_passphrase(
+        &self,
+        key_passphrase_file: Option<&Path>,
+    ) -> Result<Arc<ClientConfig>, String> {
         let provider = Arc::new(ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| format!("TLS cannot be used: {error}"))?;
-        let builder = if self.insecure {
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(TrustAnyone(provider)))
+        let trusted = if self.insecure {
+            None
         } else {
-            builder.with_root_certificates(self.roots()?)
+            let roots = Arc::new(self.roots()?);
+            let version3 = WebPkiServerVerifier::builder_with_provider(
+                Arc::clone(&roots),
+                Arc::clone(&provider),
+            )
+            .build()
+            .map_err(|error| format!("TLS cannot be used: {error}"))?;
+            Some(Trusted { roots, version3 })
         };
-        let config = match &self.identity {
-            None => builder.with_no_client_auth(),
-            Some((cert, key)) => {
-                let chain = read_certs(cert)?;
-                let key_der = PrivateKeyDer::from_pem_file(key)
-                    .map_err(|error| format!("{}: {error}", key.display()))?;
-                builder
-                    .with_client_auth_cert(chain, key_der)
-                    .map_err(|error| format!("{}: {error}", cert.display()))?
-            }
+        let verifier = Verifier { trusted, algorithms: provider.signature_verification_algorithms };
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| format!("TLS cannot be used: {error}"))?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        let Some((cert, key)) = &self.identity else {
+            return Ok(Arc::new(builder.with_no_client_auth()));
         };
-        Ok(Arc::new(config))
+        let files = KeyPairFiles {
+            cert: Setting { name: "--cert", path: cert },
+            key: Setting { name: "--key", path: key },
+            passphrase: Passphrase { name: "--key-passphrase-file", path: key_passphrase_file },
+        };
+        let own = KeyPair::load(&files).map_err(|error| error.to_string())?;
+        let own = Arc::new(SingleCertAndKey::from(own.certified));
+        Ok(Arc::new(builder.with_client_cert_resolver(own)))
     }
 
     fn roots(&self) -> Result<RootCertStore, String> {
-        let mut roots = RootCertStore::empty();
+        let explain = |cause: String| match self.ca {
+            Some(_) => format!("--ca: {cause}"),
+            None => format!("{cause}; name the authority to trust with --ca FILE"),
+        };
         let path = self.ca.as_deref().unwrap_or(Path::new(SYSTEM_CA));
-        let certs = read_certs(path).map_err(|error| match self.ca {
-            Some(_) => error,
-            None => format!("{error}; name the authority to trust with --ca FILE"),
-        })?;
+        let certs = pem::read_certs(path).map_err(|error| explain(error.to_string()))?;
+        let mut roots = RootCertStore::empty();
         let (added, _) = roots.add_parsable_certificates(certs);
         if added == 0 {
-            return Err(format!("{}: holds no usable certificate", path.display()));
+            return Err(explain(format!("{}: holds no usable certificate", path.display())));
         }
         Ok(roots)
     }
 }
 
-fn read_certs(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let failed = |error| format!("{}: {error}", path.display());
-    let certs = CertificateDer::pem_file_iter(path).map_err(failed)?;
-    let certs: Vec<_> = certs.collect::<Result<_, _>>().map_err(failed)?;
-    if certs.is_empty() {
-        return Err(format!("{}: holds no certificate", path.display()));
-    }
-    Ok(certs)
+/// Verifies server certificates of X.509 version 3 with rustls, and of version 1 with [`Version1`].
+#[derive(Debug)]
+struct Verifier {
+    /// `None` accepts every certificate whose key the server can prove to hold.
+    trusted: Option<Trusted>,
+    algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Accepts every certificate whose key the server can prove to hold.
 #[derive(Debug)]
-struct TrustAnyone(Arc<CryptoProvider>);
+struct Trusted {
+    roots: Arc<RootCertStore>,
+    version3: Arc<WebPkiServerVerifier>,
+}
 
-impl ServerCertVerifier for TrustAnyone {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
+        cert: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
+        let Some(Trusted { roots, version3 }) = &self.trusted else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        match Version1::parse(cert) {
+            Some(cert) => cert
+                .verify_server(name, roots, &self.algorithms, now)
+                .map(|()| ServerCertVerified::assertion()),
+            None => version3.verify_server_cert(cert, intermediates, name, ocsp_response, now),
+        }
     }
 
     fn verify_tls12_signature(
@@ -99,7 +133,10 @@ impl ServerCertVerifier for TrustAnyone {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, signed, &self.0.signature_verification_algorithms)
+        match Version1::parse(cert) {
+            Some(cert) => cert.verify_tls12_signature(message, signed, &self.algorithms),
+            None => verify_tls12_signature(message, cert, signed, &self.algorithms),
+        }
     }
 
     fn verify_tls13_signature(
@@ -108,10 +145,13 @@ impl ServerCertVerifier for TrustAnyone {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, signed, &self.0.signature_verification_algorithms)
+        match Version1::parse(cert) {
+            Some(cert) => cert.verify_tls13_signature(message, signed, &self.algorithms),
+            None => verify_tls13_signature(message, cert, signed, &self.algorithms),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }
