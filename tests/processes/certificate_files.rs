@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::certificates::Certificates;
-use crate::node::{Node, linked};
+use crate::node::Node;
 use crate::ports;
 use crate::programs::{installed, output_of, refusal_of, run};
 use crate::site::Site;
@@ -136,7 +136,10 @@ fn node_and_cloud_link_with_encrypted_keys_and_report_their_expiry() {
     };
     let rsu = certified(site.mesh_node("rsu-1", "rsu", &[]));
     let cloud = certified(site.cloud("cloud", &[&rsu]));
-    linked(&[&rsu, &cloud]);
+    until("they are linked", || {
+        let members = rsu.list("members");
+        members.iter().any(|member| member["node_id"] == "cloud" && member["linked"] == true)
+    });
     for node in [&rsu, &cloud] {
         until("the start warns", || warnings(node) == 1);
         let own = node.metric(EXPIRY, "setting=\"mesh.cert\"");
