@@ -99,7 +99,7 @@ fn pem_sections(text: &str) -> Vec<Section> {
     sections
 }
 
-/// Whether a BEGIN marker after this text starts a section. One in a comment or a sentence does not.
+/// Whether a BEGIN marker after this text starts a section, unlike one in a comment or prose.
 fn begins_section(before: &str) -> bool {
     let line = before.rsplit(['\n', '\r']).next().unwrap_or_default();
     let line = line.trim_end_matches(|c: char| c.is_whitespace() || c == '"' || c == '\'');

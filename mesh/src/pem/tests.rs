@@ -1,4 +1,4 @@
-//! The reader against files from OpenSSL (`testdata/make.sh`), as editors and operators change them.
+//! The reader against files from OpenSSL (`testdata/make.sh`), as editors change them.
 
 use std::fs;
 use std::time::Duration;

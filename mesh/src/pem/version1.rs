@@ -1,8 +1,8 @@
 //! Verifies X.509 version 1 server certificates for clients; rustls verifies only version 3.
 //!
-//! `openssl x509 -req` without extensions writes version 1 up to OpenSSL 3.1. Such a certificate has
-//! no alternative names, so the host is compared with its common name, as OpenSSL does. Its issuer
-//! must itself be trusted: no path through intermediates is built.
+//! `openssl x509 -req` without extensions writes version 1 up to OpenSSL 3.1. Such a certificate
+//! has no alternative names, so the host is compared with its common name, as OpenSSL does. Its
+//! issuer must itself be trusted: no path through intermediates is built.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -49,7 +49,7 @@ impl<'a> Version1<'a> {
         algorithms: &WebPkiSupportedAlgorithms,
         now: UnixTime,
     ) -> Result<(), Error> {
-        // Name constraints are not evaluated here, so an authority that has some cannot vouch.
+        // Name constraints are not evaluated here, so an authority that has some is skipped.
         let is_trusted = roots.roots.iter().any(|root| {
             let usable = algorithms
                 .all
