@@ -14,14 +14,21 @@ use verge_mesh_proto::WIRE_VERSION;
 use verge_model::NodeId;
 
 use crate::peer::{self, PeerCertError};
-use crate::pem::{self, PemError};
+use crate::pem::expiry::Expiry;
+use crate::pem::{KeyPair, KeyPairFiles, Passphrase, PemError, Setting, SettingError, Trust};
 use crate::pki::MESH_NAME;
-use crate::tls;
+use crate::{clock, tls};
+
+const CERT: &str = "mesh.cert";
+const KEY: &str = "mesh.key";
+const PASSPHRASE: &str = "mesh.key_passphrase_file";
+const CA: &str = "mesh.ca";
+const CRL: &str = "mesh.crl";
 
 /// The files of a node's identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdentityFiles {
-    /// The node's certificate, followed by intermediates if there are any.
+    /// The node's certificate, and intermediates if there are any, in any order.
     pub cert: PathBuf,
     /// Its private key.
     pub key: PathBuf,
@@ -40,6 +47,7 @@ pub struct MeshIdentity {
     pub(crate) key: PrivateKeyDer<'static>,
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) crls: Vec<CertificateRevocationListDer<'static>>,
+    pub(crate) expiries: Vec<Expiry>,
     /// End of the certificate's validity, seconds since 1970.
     pub not_after: i64,
 }
@@ -103,6 +111,14 @@ pub enum IdentityError {
         /// The error about its content.
         source: Box<IdentityError>,
     },
+    /// The configuration key spoken of by one of the other errors.
+    #[error("{setting}: {source}")]
+    Setting {
+        /// The key, such as `mesh.cert`.
+        setting: &'static str,
+        /// The error about its file.
+        source: Box<IdentityError>,
+    },
 }
 
 impl MeshIdentity {
@@ -111,23 +127,43 @@ impl MeshIdentity {
     /// # Errors
     /// A file is missing or unusable, or the certificate is not one of this node in this mesh.
     pub fn load(node_id: &NodeId, files: &IdentityFiles) -> Result<Self, IdentityError> {
-        let named = |source: PemError| {
+        Self::load_configured(node_id, files, None).map_err(|error| {
+            if let IdentityError::Setting { source, .. } = error { *source } else { error }
+        })
+    }
+
+    /// As [`load`](Self::load), for the files of the `[mesh]` section: the key may be encrypted,
+    /// and every error is an [`IdentityError::Setting`].
+    ///
+    /// # Errors
+    /// As [`load`](Self::load); or the passphrase is missing or wrong.
+    pub fn load_configured(
+        node_id: &NodeId,
+        files: &IdentityFiles,
+        key_passphrase_file: Option<&Path>,
+    ) -> Result<Self, IdentityError> {
+        let named = |SettingError { setting, source }: SettingError| {
             let node = node_id.clone();
-            if source.is_not_found() {
+            let error = if source.is_not_found() && [CERT, KEY, CA].contains(&setting) {
                 IdentityError::Absent { node, source }
             } else {
                 IdentityError::Unusable { node, source }
-            }
+            };
+            in_setting(setting, error)
         };
-        let chain = pem::read_certs(&files.cert).map_err(named)?;
-        let key = pem::read_key(&files.key).map_err(named)?;
-        let roots = pem::read_certs(&files.ca).map_err(named)?;
-        let crls = match &files.crl {
-            Some(path) => pem::read_crls(path).map_err(named)?,
-            None => Vec::new(),
+        let own = KeyPairFiles {
+            cert: Setting { name: CERT, path: &files.cert },
+            key: Setting { name: KEY, path: &files.key },
+            passphrase: Passphrase { name: PASSPHRASE, path: key_passphrase_file },
         };
-        Self::new(node_id.clone(), chain, key, roots, crls)
-            .map_err(|source| in_file(&files.cert, source))
+        let own = KeyPair::load(&own).map_err(named)?;
+        let crl = files.crl.as_deref().map(|path| Setting { name: CRL, path });
+        let trust = Trust::load(Setting { name: CA, path: &files.ca }, crl).map_err(named)?;
+        let chain = own.certified.cert.clone();
+        let mut identity = Self::new(node_id.clone(), chain, own.key, trust.certs, trust.crls)
+            .map_err(|source| in_setting(CERT, in_file(&files.cert, source)))?;
+        identity.expiries = [own.expiries, trust.expiries].concat();
+        Ok(identity)
     }
 
     /// Checks parts that are in memory already.
@@ -147,19 +183,23 @@ impl MeshIdentity {
         if subject.node != node_id {
             return Err(IdentityError::Subject { node: node_id, subject: subject.node });
         }
+        let mut expiries = Expiry::of(unnamed(CERT), &chain);
+        expiries.extend(Expiry::of(unnamed(CA), &roots));
         let mut store = RootCertStore::empty();
         for root in roots {
             let failed = |error| refused(format!("the authority's certificate: {error}"));
             store.add(root).map_err(failed)?;
         }
         let roots = Arc::new(store);
-        check_chain(&chain, &roots, &crls).map_err(|error| refused(explain(&error, &node_id)))?;
-        let identity = Self { node_id, chain, key, roots, crls, not_after: subject.not_after };
+        check_chain(&chain, &roots, &crls)
+            .map_err(|error| refused(explain(&error, &chain, &node_id)))?;
+        let identity =
+            Self { node_id, chain, key, roots, crls, expiries, not_after: subject.not_after };
         // Building a configuration compares certificate and key.
         match tls::server_config(&identity, WIRE_VERSION) {
             Ok(_) => Ok(identity),
             Err(error) => Err(IdentityError::Refused {
-                detail: explain(&error, &identity.node_id),
+                detail: explain(&error, &identity.chain, &identity.node_id),
                 node: identity.node_id,
             }),
         }
@@ -174,6 +214,7 @@ impl Clone for MeshIdentity {
             key: self.key.clone_key(),
             roots: Arc::clone(&self.roots),
             crls: self.crls.clone(),
+            expiries: self.expiries.clone(),
             not_after: self.not_after,
         }
     }
@@ -209,17 +250,30 @@ pub(crate) fn check_chain(
     clippy::wildcard_enum_match_arm,
     reason = "rustls may add errors; its text serves for them"
 )]
-fn explain(error: &rustls::Error, node: &NodeId) -> String {
-    use CertificateError::{BadSignature, Expired, ExpiredContext, Revoked, UnknownIssuer};
+fn explain(error: &rustls::Error, chain: &[CertificateDer<'_>], node: &NodeId) -> String {
+    use CertificateError::{
+        BadSignature, Expired, ExpiredContext, InvalidPurpose, InvalidPurposeContext, NotValidYet,
+        NotValidYetContext, Revoked, UnknownIssuer, UnknownRevocationStatus,
+    };
     let again = format!("make one with `verge pki issue node {node}`");
     match error {
         rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. }) => {
-            format!("it has expired; {again}")
+            let cause = invalid_now(chain).unwrap_or_else(|| "it has expired".to_owned());
+            format!("{cause}; {again}")
+        }
+        rustls::Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. }) => {
+            invalid_now(chain).unwrap_or_else(|| "it is not yet valid".to_owned())
+        }
+        rustls::Error::InvalidCertificate(InvalidPurpose | InvalidPurposeContext { .. }) => {
+            format!("its extended key usage must allow serverAuth and clientAuth; {again}")
+        }
+        rustls::Error::InvalidCertificate(UnknownRevocationStatus) => {
+            format!("{CRL} lacks the revocation list of one of its issuers")
         }
         rustls::Error::InvalidCertificate(Revoked) => format!("it is revoked; {again}"),
         rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
             "it was not issued by the configured mesh authority; configure the authority that \
-             issued it"
+             issued it, or add the missing intermediate certificate"
                 .to_owned()
         }
         rustls::Error::InconsistentKeys(_) => {
@@ -230,85 +284,31 @@ fn explain(error: &rustls::Error, node: &NodeId) -> String {
     }
 }
 
+/// The first certificate of a chain that is not valid now, and why.
+fn invalid_now(chain: &[CertificateDer<'_>]) -> Option<String> {
+    let now = clock::now().unix_timestamp();
+    chain.iter().enumerate().find_map(|(at, cert)| {
+        let expiry = Expiry::of(unnamed(CERT), std::slice::from_ref(cert)).pop()?;
+        let problem = expiry.problem(now).filter(|_| !expiry.is_valid_at(now))?;
+        Some(match at {
+            0 => format!("it {problem}"),
+            _ => format!("its issuer '{}' {problem}", expiry.subject),
+        })
+    })
+}
+
+/// A setting whose certificates are not from a file.
+fn unnamed(name: &'static str) -> Setting<'static> {
+    Setting { name, path: Path::new("") }
+}
+
+fn in_setting(setting: &'static str, source: IdentityError) -> IdentityError {
+    IdentityError::Setting { setting, source: Box::new(source) }
+}
+
 fn in_file(path: &Path, source: IdentityError) -> IdentityError {
     IdentityError::In { path: path.to_owned(), source: Box::new(source) }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::pki::{self, Validity};
-
-    fn node(name: &str) -> NodeId {
-        name.parse().unwrap()
-    }
-
-    fn issued(dir: &Path, name: &str) -> IdentityFiles {
-        let ca = dir.join("ca");
-        if !ca.exists() {
-            pki::init_ca(&ca).unwrap();
-        }
-        let out = pki::issue_node(&ca, &node(name), Validity::default(), &dir.join("out")).unwrap();
-        IdentityFiles { cert: out.cert, key: out.key, ca: out.ca, crl: Some(ca.join("crl.pem")) }
-    }
-
-    fn error(name: &str, files: &IdentityFiles) -> String {
-        MeshIdentity::load(&node(name), files).unwrap_err().to_string()
-    }
-
-    #[test]
-    fn an_issued_certificate_loads_whatever_the_node_is_called() {
-        let dir = tempfile::tempdir().unwrap();
-        for name in ["rsu-1", "7", "edge.bavaria_2", "a..b", "ca", "X."] {
-            let identity = MeshIdentity::load(&node(name), &issued(dir.path(), name)).unwrap();
-            assert_eq!(identity.node_id.as_str(), name);
-        }
-    }
-
-    #[test]
-    fn another_nodes_certificate_is_an_error_that_names_both() {
-        let dir = tempfile::tempdir().unwrap();
-        let text = error("rsu-2", &issued(dir.path(), "rsu-1"));
-        assert!(text.contains("'rsu-1'") && text.contains("'rsu-2'"), "{text}");
-        assert!(text.contains("verge pki issue node rsu-2") && !text.contains('\n'), "{text}");
-    }
-
-    #[test]
-    fn a_missing_file_is_an_error_that_names_the_command() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut files = issued(dir.path(), "rsu-1");
-        files.key = dir.path().join("nowhere.key");
-        let text = error("rsu-1", &files);
-        assert!(
-            text.contains("nowhere.key") && text.contains("verge pki issue node rsu-1"),
-            "{text}"
-        );
-    }
-
-    #[test]
-    fn an_authority_key_or_list_that_does_not_fit_is_told() {
-        let dir = tempfile::tempdir().unwrap();
-        let other = tempfile::tempdir().unwrap();
-        let good = issued(dir.path(), "rsu-1");
-        let foreign = issued(other.path(), "rsu-1");
-
-        let wrong_ca = IdentityFiles { ca: foreign.ca, crl: None, ..good.clone() };
-        assert!(error("rsu-1", &wrong_ca).contains("not issued by the configured mesh authority"));
-        let wrong_key = IdentityFiles { key: foreign.key, ..good.clone() };
-        assert!(error("rsu-1", &wrong_key).contains("private key is not the certificate's"));
-
-        pki::revoke(&dir.path().join("ca"), &good.cert).unwrap();
-        assert!(error("rsu-1", &good).contains("it is revoked"));
-    }
-
-    #[test]
-    fn security_a_vehicles_certificate_is_no_node() {
-        let dir = tempfile::tempdir().unwrap();
-        let good = issued(dir.path(), "rsu-1");
-        let out = dir.path().join("vehicles");
-        let vehicle =
-            pki::issue_client(&dir.path().join("ca"), "rsu-1", Validity::default(), &out).unwrap();
-        let files = IdentityFiles { cert: vehicle.cert, key: vehicle.key, ..good };
-        assert!(error("rsu-1", &files).contains("not a node's certificate"));
-    }
-}
+mod tests;

@@ -76,7 +76,7 @@ fn identity(section: &MeshSection, node: &NodeId) -> Result<MeshIdentity, Identi
         ca: needed(&section.ca, "mesh.ca")?,
         crl: section.crl.clone(),
     };
-    Ok(MeshIdentity::load(node, &files)?)
+    Ok(MeshIdentity::load_configured(node, &files, section.key_passphrase_file.as_deref())?)
 }
 
 /// The address of the mesh socket: `mesh.listen`, or an ephemeral port that can reach the seeds.
