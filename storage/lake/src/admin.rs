@@ -3,7 +3,7 @@
 //! | path | answer |
 //! |---|---|
 //! | `/healthz` | 200 while the process runs |
-//! | `/readyz` | 200 once tables can be written and links made, 503 while ending |
+//! | `/readyz` | 200 once tables can be written and links made, 503 while commits fail and while ending |
 //! | `/metrics` | Prometheus text |
 //! | `/api/v1/node` | this node |
 //! | `/api/v1/members?page=1&limit=100` | the mesh |
@@ -19,6 +19,7 @@ use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use verge::clock::instant;
 
 use crate::status::{MemberView, NodeView, Status, UplinkView};
 
@@ -86,10 +87,13 @@ fn router(state: AdminState) -> Router {
 }
 
 async fn readyz(State(state): State<AdminState>) -> impl IntoResponse {
-    if *state.ready.borrow() {
-        (StatusCode::OK, "ready\n")
-    } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "not ready\n")
+    if !*state.ready.borrow() {
+        return (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned());
+    }
+    let problem = state.status.borrow().counters.health.problem(instant());
+    match problem {
+        Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {problem}\n")),
+        None => (StatusCode::OK, "ready\n".to_owned()),
     }
 }
 

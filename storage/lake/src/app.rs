@@ -4,13 +4,15 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use tokio::sync::watch;
 use verge::clock::{Clock, wall};
 use verge::config::Config;
 use verge::descriptors;
-use verge_mesh::{IdentityFiles, Links, LinksConfig, MeshIdentity, pki};
-use verge_mesh_proto::uplink::{DEFAULT_STREAM_NAME, ReceiverConfig};
+use verge::mesh::links::identity_anew;
+use verge_mesh::{Links, LinksConfig, MeshIdentity, pki};
+use verge_mesh_proto::uplink::DEFAULT_STREAM_NAME;
 use verge_mesh_proto::{MeshConfig, MeshCore, Restored};
 use verge_model::NodeId;
 use verge_storage::Store;
@@ -22,11 +24,16 @@ use crate::delta::DeltaSink;
 use crate::lake::Lake;
 use crate::member::Member;
 use crate::receive;
+use crate::reload::Reloader;
 use crate::status::{NodeView, Status};
-use crate::uplinks::{Uplinks, UplinksError};
+use crate::upkeep::Upkeep;
+use crate::uplinks::{Uplinks, UplinksError, receiver_config};
 
 /// Submissions waiting for the storage writer; the journal has one under way at a time.
 const WRITER_QUEUE: usize = 16;
+
+/// How long shutdown waits for a step of upkeep. Cutting one off is as safe as a kill.
+const UPKEEP_STOP_WAIT: Duration = Duration::from_secs(2);
 
 /// A process that is ready.
 pub struct App {
@@ -37,6 +44,11 @@ pub struct App {
     uplinks: Uplinks,
     ready: watch::Sender<bool>,
     writer: JoinHandle<()>,
+    reloader: Reloader,
+    /// Ends the two tasks below.
+    stop_tasks: watch::Sender<bool>,
+    upkeep: tokio::task::JoinHandle<()>,
+    disk_watch: tokio::task::JoinHandle<()>,
 }
 
 impl App {
@@ -77,20 +89,42 @@ impl App {
         let node = NodeView::of(&core_config.info(), lake.to_string());
         let core = MeshCore::new(core_config, restored, clock.now(), rand::random());
         let store = Arc::new(store);
-        tokio::spawn(look_after(Arc::downgrade(&store)));
+        let (stop_tasks, tasks_stopped) = watch::channel(false);
+        let disk_watch = tokio::spawn(look_after(Arc::downgrade(&store), tasks_stopped.clone()));
+        let (lake_settings, settings) = watch::channel(config.lake.clone());
+        let reloader =
+            Reloader { started_with: config.clone(), links: links.clone(), lake: lake_settings };
         let (handle, writer) = Writer::spawn(store, WRITER_QUEUE);
         let member = Member::new(core, links, events, handle, clock);
         let (status, _) = watch::channel(Status::default());
         let (ready, ready_reader) = watch::channel(true);
-        let receiver = ReceiverConfig {
-            commit_interval: config.lake.commit_interval.0.0,
-            commit_rows_max: config.lake.commit_rows_max.max(1) as u64,
-            ..ReceiverConfig::default()
-        };
-        let uplinks = Uplinks::new(member, receiver, receive::spawn(sink), clock, node, status);
+        let tables = sink.share_with_upkeep();
+        let sink = receive::spawn(sink);
+        let upkeep = Upkeep::new(tables, Arc::clone(&sink.counters), tasks_stopped);
+        let upkeep = tokio::spawn(upkeep.run(settings.clone()));
+        let receiver = receiver_config(&config.lake);
+        let uplinks = Uplinks::new(member, receiver, sink, clock, node, status).following(settings);
         let state = AdminState { status: uplinks.status_reader(), ready: ready_reader };
         tokio::spawn(admin::serve(admin_listener, state));
-        Ok(Self { node_id, mesh, admin, config, uplinks, ready, writer })
+        Ok(Self {
+            node_id,
+            mesh,
+            admin,
+            config,
+            uplinks,
+            ready,
+            writer,
+            reloader,
+            stop_tasks,
+            upkeep,
+            disk_watch,
+        })
+    }
+
+    /// A handle that applies a new configuration while this runs.
+    #[must_use]
+    pub fn reloader(&self) -> Reloader {
+        self.reloader.clone()
     }
 
     /// The line that says so.
@@ -105,13 +139,18 @@ impl App {
     /// # Errors
     /// Something failed that only a restart mends.
     pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), UplinksError> {
-        let Self { config, uplinks, ready, writer, .. } = self;
+        let Self { config, uplinks, ready, writer, stop_tasks, upkeep, disk_watch, .. } = self;
         let mut stopped = stop.clone();
         tokio::spawn(async move {
             let _ = stopped.wait_for(|stop| *stop).await;
             ready.send_replace(false);
         });
         let outcome = uplinks.run(stop, config.shutdown.deadline.0.0).await;
+        stop_tasks.send_replace(true);
+        let _ = disk_watch.await;
+        if tokio::time::timeout(UPKEEP_STOP_WAIT, upkeep).await.is_err() {
+            tracing::info!("upkeep was interrupted; it resumes at the next start");
+        }
         // The writer ends when its last handle went with the member: what waits is written.
         let _ = tokio::task::spawn_blocking(move || writer.join()).await;
         outcome
@@ -119,10 +158,13 @@ impl App {
 }
 
 /// Looks after the disk for as long as the store is open.
-async fn look_after(store: Weak<RocksStore>) {
+async fn look_after(store: Weak<RocksStore>, mut stop: watch::Receiver<bool>) {
     let mut looks = tokio::time::interval(verge::disk::LOOK_EVERY);
     loop {
-        looks.tick().await;
+        tokio::select! {
+            _ = looks.tick() => {}
+            _ = stop.changed() => return,
+        }
         let Some(store) = store.upgrade() else { return };
         // A panic is in the log, and the next look is another.
         let _ = tokio::task::spawn_blocking(move || store.look_after()).await;
@@ -147,27 +189,12 @@ fn links_config(config: &Config, node_id: &NodeId) -> Result<LinksConfig, String
 
 fn identity(config: &Config, node_id: &NodeId) -> Result<MeshIdentity, String> {
     let mesh = &config.mesh;
-    if mesh.dev {
-        let home = std::env::var_os("HOME").map(PathBuf::from);
-        let home =
-            home.ok_or("mesh.dev=true keeps its authority in the home directory: set HOME")?;
-        return pki::dev_identity(&home, node_id).map_err(|e| e.to_string());
+    if let Some(identity) = identity_anew(mesh, node_id).map_err(|e| e.to_string())? {
+        return Ok(identity);
     }
-    let file = |key: &str, path: &Option<PathBuf>| {
-        path.clone().ok_or_else(|| {
-            format!(
-                "the mesh needs {key}: make certificates with `verge pki init` and `verge pki \
-                     issue node {node_id}`"
-            )
-        })
-    };
-    let files = IdentityFiles {
-        cert: file("mesh.cert", &mesh.cert)?,
-        key: file("mesh.key", &mesh.key)?,
-        ca: file("mesh.ca", &mesh.ca)?,
-        crl: mesh.crl.clone(),
-    };
-    MeshIdentity::load(node_id, &files).map_err(|e| e.to_string())
+    let home = std::env::var_os("HOME").map(PathBuf::from);
+    let home = home.ok_or("mesh.dev=true keeps its authority in the home directory: set HOME")?;
+    pki::dev_identity(&home, node_id).map_err(|e| e.to_string())
 }
 
 fn mesh_config(config: &Config, listening: SocketAddr, store: &RocksStore) -> MeshConfig {

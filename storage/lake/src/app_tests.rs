@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval, sleep, timeout};
 use verge::config::Loader;
+use verge_mesh::IdentityFiles;
 use verge_mesh_proto::uplink::{
     ENCODING_ZSTD_ROWS, EncodedRows, Frame, Outlets, SenderOutput, StreamConfig, StreamKey,
     encode_rows,

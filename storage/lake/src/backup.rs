@@ -8,7 +8,10 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use futures::StreamExt;
 use object_store::path::Path as Key;
-use object_store::{Error as ObjectError, ObjectStore, ObjectStoreExt, PutPayload, WriteMultipart};
+use object_store::{
+    Error as ObjectError, ObjectStore, ObjectStoreExt, ObjectStoreScheme, PutPayload,
+    WriteMultipart,
+};
 use tokio::fs::{self, File};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use url::Url;
@@ -16,6 +19,7 @@ use verge::backup::manifest::{FileEntry, MANIFEST};
 use verge::backup::{BackupError, Manifest, Partial};
 
 use crate::bucket;
+use crate::disk::{self, Disk};
 use crate::lake::one_line;
 
 /// Bytes of one part of a large file: what a store takes at once.
@@ -41,8 +45,8 @@ pub struct PutArgs {
     pub dir: PathBuf,
     /// Where to: s3://bucket/name or file:///directory/name
     ///
-    /// Credentials, region and endpoint of a bucket are where AWS's own tools look for them, such
-    /// as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
+    /// A bucket is reached with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
+    /// AWS_ENDPOINT_URL, or with the role of the container or machine. Profiles are not read.
     #[arg(value_name = "URL")]
     pub url: String,
 }
@@ -101,6 +105,8 @@ struct Place<'a> {
     url: &'a str,
     store: Box<dyn ObjectStore>,
     prefix: Key,
+    /// For `file://`, the directories that gain an entry when the place is created.
+    parents: Vec<PathBuf>,
 }
 
 impl<'a> Place<'a> {
@@ -108,9 +114,20 @@ impl<'a> Place<'a> {
         let unreachable =
             |detail: String| CopyError::Url { url: url.to_owned(), detail: one_line(&detail) };
         let parsed = Url::parse(url).map_err(|error| unreachable(error.to_string()))?;
+        let (scheme, prefix) =
+            ObjectStoreScheme::parse(&parsed).map_err(|error| unreachable(error.to_string()))?;
+        if scheme == ObjectStoreScheme::Local {
+            let dir = Path::new("/").join(prefix.to_string());
+            let missing = dir.ancestors().take_while(|dir| !dir.exists());
+            let parents = missing.filter_map(Path::parent).map(Path::to_path_buf).collect();
+            return Ok(Self { url, store: Box::new(Disk::default()), prefix, parents });
+        }
+        if scheme != ObjectStoreScheme::AmazonS3 {
+            return Err(unreachable("use s3://bucket/name or file:///directory/name".to_owned()));
+        }
         let (store, prefix) =
             bucket::open(&parsed).map_err(|error| unreachable(error.to_string()))?;
-        Ok(Self { url, store, prefix })
+        Ok(Self { url, store, prefix, parents: Vec::new() })
     }
 
     fn key(&self, name: &str) -> Key {
@@ -192,6 +209,7 @@ async fn put(args: &PutArgs) -> Result<String, CopyError> {
     }
     let text = PutPayload::from(manifest.text());
     place.store.put(&place.key(MANIFEST), text).await.map_err(place.failed())?;
+    disk::sync(place.parents.clone()).await.map_err(place.failed())?;
     Ok(said(&manifest, &dir.display().to_string(), url))
 }
 
@@ -212,6 +230,7 @@ async fn get(args: &GetArgs) -> Result<String, CopyError> {
     }
     let path = partial.dir().join(MANIFEST);
     fs::write(&path, text).await.map_err(io(&path))?;
+    File::open(&path).await.map_err(io(&path))?.sync_all().await.map_err(io(&path))?;
     partial.finish()?;
     Ok(said(&manifest, url, &dir.display().to_string()))
 }
@@ -222,4 +241,26 @@ fn said(manifest: &Manifest, from: &str, to: &str) -> String {
     format!(
         "backup of node '{node_id}' as of {taken_at}: {files} files, {bytes} bytes, from {from} to {to}\n"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_that_keeps_nothing_is_refused() {
+        for url in ["memory://", "memory:///backups/a", "gs://bucket/a"] {
+            let error = Place::open(url).err().unwrap().to_string();
+            assert!(error.contains("is no place for a backup"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_parent_of_every_new_directory_is_synced() {
+        let dir = tempfile::tempdir().unwrap();
+        let url = Url::from_file_path(dir.path().join("a b/c/d")).unwrap();
+        let parents = Place::open(url.as_str()).unwrap().parents;
+        let expected = [dir.path().join("a b/c"), dir.path().join("a b"), dir.path().to_owned()];
+        assert_eq!(parents, expected);
+    }
 }

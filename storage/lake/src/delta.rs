@@ -12,132 +12,54 @@
 //! Files of a commit that failed stay unreferenced in the directory until the table is vacuumed.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use deltalake::errors::DeltaTableError;
-use deltalake::kernel::transaction::{CommitBuilder, CommitProperties, TransactionError};
-use deltalake::kernel::{Action, Add, Transaction};
-use deltalake::operations::create::CreateBuilder;
-use deltalake::parquet::basic::{Compression, ZstdLevel};
-use deltalake::parquet::file::properties::WriterProperties;
-use deltalake::protocol::{DeltaOperation, SaveMode};
-use deltalake::writer::{DeltaWriter, RecordBatchWriter};
-use deltalake::{DeltaTable, TableProperty};
 use verge_mesh_proto::uplink::StreamKey;
 use verge_model::NodeId;
 
-use crate::lake::{Lake, one_line};
-use crate::schema::{PARTITION_COLUMN, TableBuilder, delta_columns};
+use crate::bucket;
+use crate::lake::Lake;
+use crate::schema::TableBuilder;
 use crate::sink::{Mark, Sink, SinkError, StreamRows};
-
-/// Commits after which the log is summed up in a checkpoint.
-const CHECKPOINT_INTERVAL: &str = "100";
-
-/// Columns whose least and greatest value are kept for each file; payloads would fill the log.
-const STATISTICS_COLUMNS: &str =
-    "origin,log_id,seq,published_at,client_id,topic,qos,lat,lon,speed,heading";
-
-/// How often a commit is tried anew when other writers were faster.
-const CONFLICTS_MAX: u32 = 8;
-
-/// Tables kept open; beyond it the first is closed and read anew when needed.
-const TABLES_MAX: usize = 64;
+use crate::table::TableError;
+use crate::tables::{CONFLICTS_MAX, Tables};
 
 /// Delta tables in one directory.
 pub struct DeltaSink {
-    lake: Lake,
-    tables: BTreeMap<String, Table>,
-}
-
-/// A table as of our last commit or load, and what we know of its watermarks as of then.
-struct Table {
-    table: DeltaTable,
-    marks: BTreeMap<String, u64>,
-}
-
-/// Why one attempt to commit ended.
-enum Attempt {
-    /// Another commit came first.
-    Conflict,
-    /// Anything else.
-    Failed(String),
+    tables: Arc<Tables>,
+    /// Whether upkeep writes the checkpoints. Otherwise commits do.
+    has_upkeep: bool,
 }
 
 impl DeltaSink {
-    /// A sink for the tables of a lake.
+    /// A sink for the tables of a lake. It writes checkpoints, but does not compact or vacuum:
+    /// [`App`](crate::app::App) adds that.
     #[must_use]
     pub fn new(lake: Lake) -> Self {
-        Self { lake, tables: BTreeMap::new() }
+        Self { tables: Arc::new(Tables::new(lake)), has_upkeep: false }
     }
 
     /// Makes sure the table exists, so that it can be queried before its first row.
     ///
     /// # Errors
-    /// The directory cannot be written, or holds something else.
+    /// The directory cannot be written or holds something else, or the object store does not
+    /// enforce conditional puts.
     pub async fn ensure(&mut self, name: &str) -> Result<(), SinkError> {
-        self.open(name).await.map(drop)
-    }
-
-    async fn open(&mut self, name: &str) -> Result<&mut Table, SinkError> {
-        if !self.tables.contains_key(name) {
-            if self.tables.len() >= TABLES_MAX {
-                self.tables.pop_first();
-            }
-            let table = load_or_create(&self.lake, name).await.map_err(|e| store(name, &e))?;
-            self.tables.insert(name.to_owned(), Table { table, marks: BTreeMap::new() });
+        if let Lake::Bucket(url) = self.tables.lake() {
+            let checked = bucket::check_conditional_put(url).await;
+            checked.map_err(|detail| SinkError::Store { table: name.to_owned(), detail })?;
         }
-        Ok(self.tables.get_mut(name).expect("it was there or was just inserted"))
-    }
-}
-
-impl Sink for DeltaSink {
-    async fn resume_point(
-        &mut self,
-        name: &str,
-        origin: &NodeId,
-        stream: StreamKey,
-    ) -> Result<u64, SinkError> {
-        let app_id = app_id(origin, stream);
-        let mark = self.open(name).await?.mark(&app_id).await;
-        mark.map_err(|error| {
-            self.tables.remove(name);
-            store(name, &error)
-        })
+        self.tables.lock(name).await.map(drop).map_err(|error| sink_error(name, error))
     }
 
-    async fn commit(&mut self, name: &str, group: &[StreamRows]) -> Result<Vec<Mark>, SinkError> {
-        for _ in 0..CONFLICTS_MAX {
-            let attempt = self.open(name).await?.commit(name, group).await;
-            let failure = match attempt {
-                Ok(marks) => return Ok(marks),
-                Err(failure) => failure,
-            };
-            // The snapshot is old, or what happened is unknown: only the disk knows.
-            self.tables.remove(name);
-            match failure {
-                Attempt::Conflict => tracing::debug!(table = name, "commit met another writer's"),
-                Attempt::Failed(detail) => {
-                    return Err(SinkError::Store { table: name.to_owned(), detail });
-                }
-            }
-        }
-        Err(SinkError::Contended { table: name.to_owned(), attempts: CONFLICTS_MAX })
-    }
-}
-
-impl Table {
-    /// The watermark of a log in the snapshot.
-    async fn mark(&mut self, app_id: &str) -> Result<u64, DeltaTableError> {
-        if let Some(mark) = self.marks.get(app_id) {
-            return Ok(*mark);
-        }
-        let log_store = self.table.log_store();
-        let version = self.table.snapshot()?.transaction_version(&log_store, app_id).await?;
-        let mark = version.and_then(|version| u64::try_from(version).ok()).unwrap_or(0);
-        self.marks.insert(app_id.to_owned(), mark);
-        Ok(mark)
+    /// Returns the tables for upkeep, which writes their checkpoints from now on.
+    pub(crate) fn share_with_upkeep(&mut self) -> Arc<Tables> {
+        self.has_upkeep = true;
+        Arc::clone(&self.tables)
     }
 
-    async fn commit(&mut self, name: &str, group: &[StreamRows]) -> Result<Vec<Mark>, Attempt> {
+    async fn try_commit(&self, name: &str, group: &[StreamRows]) -> Result<Vec<Mark>, TableError> {
+        let mut table = self.tables.lock(name).await?;
         let rows: usize = group.iter().map(|stream| stream.rows.len()).sum();
         let mut builder = TableBuilder::with_capacity(rows);
         let mut moved: BTreeMap<String, u64> = BTreeMap::new();
@@ -146,7 +68,7 @@ impl Table {
             let app_id = app_id(&stream.origin, stream.stream);
             let before = match moved.get(&app_id) {
                 Some(mark) => *mark,
-                None => self.mark(&app_id).await?,
+                None => table.mark(&app_id).await?,
             };
             if before < stream.after {
                 tracing::warn!(
@@ -162,69 +84,41 @@ impl Table {
             marks.push(Mark { stream: stream.stream, last });
         }
         if !moved.is_empty() {
-            self.append(builder, &moved).await?;
-            self.marks.extend(moved);
+            let files = table.append(builder, &moved).await?;
+            self.tables.handle_written(name, files);
+        }
+        let checkpoint = !self.has_upkeep && table.is_checkpoint_due();
+        drop(table);
+        if checkpoint && let Err(error) = self.tables.checkpoint(name).await {
+            tracing::warn!(table = name, %error, "checkpoint failed");
         }
         Ok(marks)
     }
-
-    /// Writes files, then commits them with the watermarks, from our snapshot only.
-    async fn append(
-        &mut self,
-        rows: TableBuilder,
-        marks: &BTreeMap<String, u64>,
-    ) -> Result<(), Attempt> {
-        let files = self.write_files(rows).await?;
-        let transactions = marks
-            .iter()
-            .map(|(app_id, last)| {
-                Transaction::new(app_id, i64::try_from(*last).unwrap_or(i64::MAX))
-            })
-            .collect();
-        let properties = CommitProperties::default()
-            .with_max_retries(0)
-            .with_application_transactions(transactions);
-        let operation = DeltaOperation::Write {
-            mode: SaveMode::Append,
-            partition_by: Some(vec![PARTITION_COLUMN.to_owned()]),
-            predicate: None,
-        };
-        let snapshot = self.table.snapshot()?;
-        let committed = CommitBuilder::from(properties)
-            .with_actions(files.into_iter().map(Action::Add).collect())
-            .build(Some(snapshot), self.table.log_store(), operation)
-            .await?;
-        self.table.state = Some(committed.snapshot);
-        Ok(())
-    }
-
-    async fn write_files(&self, rows: TableBuilder) -> Result<Vec<Add>, Attempt> {
-        if rows.is_empty() {
-            return Ok(Vec::new());
-        }
-        let compression = Compression::ZSTD(ZstdLevel::default());
-        let properties = WriterProperties::builder().set_compression(compression).build();
-        let mut writer =
-            RecordBatchWriter::for_table(&self.table)?.with_writer_properties(properties);
-        let batch = rows.finish().map_err(|error| Attempt::Failed(error.to_string()))?;
-        writer.write(batch).await?;
-        Ok(writer.flush().await?)
-    }
 }
 
-impl From<DeltaTableError> for Attempt {
-    fn from(error: DeltaTableError) -> Self {
-        if let DeltaTableError::VersionAlreadyExists(_)
-        | DeltaTableError::Transaction {
-            source:
-                TransactionError::CommitConflict(_)
-                | TransactionError::MaxCommitAttempts(_)
-                | TransactionError::VersionAlreadyExists(_),
-        } = &error
-        {
-            return Self::Conflict;
+impl Sink for DeltaSink {
+    async fn resume_point(
+        &mut self,
+        name: &str,
+        origin: &NodeId,
+        stream: StreamKey,
+    ) -> Result<u64, SinkError> {
+        let app_id = app_id(origin, stream);
+        let mut table = self.tables.lock(name).await.map_err(|error| sink_error(name, error))?;
+        table.mark(&app_id).await.map_err(|error| sink_error(name, error))
+    }
+
+    async fn commit(&mut self, name: &str, group: &[StreamRows]) -> Result<Vec<Mark>, SinkError> {
+        for _ in 0..CONFLICTS_MAX {
+            match self.try_commit(name, group).await {
+                Ok(marks) => return Ok(marks),
+                Err(TableError::Conflict) => {
+                    tracing::debug!(table = name, "commit met another writer's");
+                }
+                Err(error @ TableError::Failed(_)) => return Err(sink_error(name, error)),
+            }
         }
-        Self::Failed(one_line(&error.to_string()))
+        Err(sink_error(name, TableError::Conflict))
     }
 }
 
@@ -233,36 +127,12 @@ fn app_id(origin: &NodeId, stream: StreamKey) -> String {
     format!("verge/{origin}/{:016x}/{}", stream.log_id, stream.stream)
 }
 
-async fn load_or_create(lake: &Lake, name: &str) -> Result<DeltaTable, DeltaTableError> {
-    let table = lake.table(name)?.build()?;
-    if !table.verify_deltatable_existence().await? {
-        let created = CreateBuilder::new()
-            .with_log_store(table.log_store())
-            .with_table_name(name)
-            .with_comment("publications selected by uplinks of Verge nodes")
-            .with_columns(delta_columns())
-            .with_partition_columns([PARTITION_COLUMN])
-            .with_configuration_property(
-                TableProperty::CheckpointInterval,
-                Some(CHECKPOINT_INTERVAL),
-            )
-            .with_configuration_property(
-                TableProperty::DataSkippingStatsColumns,
-                Some(STATISTICS_COLUMNS),
-            )
-            .with_save_mode(SaveMode::ErrorIfExists)
-            .await;
-        match created {
-            Ok(table) => return Ok(table),
-            // Another process made it in between, or it cannot be made: loading tells which.
-            Err(error) => tracing::debug!(table = name, %error, "table was not created"),
-        }
+fn sink_error(table: &str, error: TableError) -> SinkError {
+    let table = table.to_owned();
+    match error {
+        TableError::Conflict => SinkError::Contended { table, attempts: CONFLICTS_MAX },
+        TableError::Failed(detail) => SinkError::Store { table, detail },
     }
-    lake.table(name)?.load().await
-}
-
-fn store(table: &str, error: &DeltaTableError) -> SinkError {
-    SinkError::Store { table: table.to_owned(), detail: one_line(&error.to_string()) }
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! The sink on real files: exactly once, whatever is repeated, and whoever else writes.
 
 use bytes::Bytes;
-use tempfile::TempDir;
-use verge_model::{MessageId, UnixMillis};
-use verge_storage::record::OutboxRecord;
+use deltalake::operations::create::CreateBuilder;
 
 use super::*;
 use crate::query::{Format, query};
+use crate::schema::{PARTITION_COLUMN, delta_columns};
+use crate::testing::{TempLake, commit, resume, rows};
 
 #[tokio::test]
 async fn rows_and_watermark_are_stored_together() {
@@ -40,10 +40,11 @@ async fn files_written_without_a_commit_are_not_rows() {
     let mut sink = lake.sink();
     commit(&mut sink, &[rows("a", 1, 0, 1..=3)]).await;
     // The process ends between the files and the commit.
-    let table = sink.open("messages").await.unwrap();
+    let table = sink.tables.lock("messages").await.unwrap();
     let mut builder = TableBuilder::with_capacity(4);
     builder.append(&rows("a", 1, 3, 4..=6), 3);
-    assert!(!table.write_files(builder).await.ok().unwrap().is_empty());
+    assert!(!table.write_files(builder).await.unwrap().is_empty());
+    drop(table);
     drop(sink);
     let mut sink = lake.sink();
     assert_eq!(resume(&mut sink, "a", 1).await, 3);
@@ -71,9 +72,8 @@ async fn a_stale_second_writer_starts_again_from_the_new_snapshot() {
     assert_eq!(resume(&mut second, "a", 1).await, 0);
     assert_eq!(commit(&mut first, &[rows("a", 1, 0, 1..=3)]).await, [3]);
     // Holds the snapshot from before, and rows the other has partly stored.
-    let stale = second.tables.get_mut("messages").unwrap();
-    let attempt = stale.commit("messages", &[rows("a", 1, 0, 1..=5)]).await;
-    assert!(matches!(attempt, Err(Attempt::Conflict)));
+    let attempt = second.try_commit("messages", &[rows("a", 1, 0, 1..=5)]).await;
+    assert!(matches!(attempt, Err(TableError::Conflict)));
     assert_eq!(lake.seqs().await, ["a/1: 1 2 3"]);
     assert_eq!(commit(&mut second, &[rows("a", 1, 0, 1..=5)]).await, [5]);
     assert_eq!(commit(&mut first, &[rows("a", 1, 0, 1..=4)]).await, [5]);
@@ -211,75 +211,36 @@ async fn security_queries_only_read_and_errors_are_one_line() {
     assert_eq!(lake.ask("SELECT count(*) AS n FROM messages", Format::Csv).await, "n\n0\n");
 }
 
-struct TempLake {
-    dir: TempDir,
+#[tokio::test]
+async fn a_column_added_by_another_tool_is_null_in_new_rows() {
+    let lake = TempLake::new();
+    let mut sink = lake.sink();
+    commit(&mut sink, &[rows("a", 1, 0, 1..=2)]).await;
+    lake.add_column("note").await;
+    assert_eq!(commit(&mut sink, &[rows("a", 1, 2, 3..=4)]).await, [4]);
+    let sql = "SELECT count(*) AS n, count(note) AS notes FROM messages";
+    assert_eq!(lake.ask(sql, Format::Csv).await, "n,notes\n4,0\n");
 }
 
-impl TempLake {
-    fn new() -> Self {
-        Self { dir: TempDir::new().unwrap() }
-    }
-
-    fn lake(&self) -> Lake {
-        Lake::Dir(self.dir.path().to_owned())
-    }
-
-    fn sink(&self) -> DeltaSink {
-        DeltaSink::new(self.lake())
-    }
-
-    fn versions(&self) -> usize {
-        let log = std::fs::read_dir(self.dir.path().join("messages/_delta_log")).unwrap();
-        log.filter(|entry| entry.as_ref().unwrap().path().extension() == Some("json".as_ref()))
-            .count()
-    }
-
-    async fn ask(&self, sql: &str, format: Format) -> String {
-        let mut out = Vec::new();
-        query(&self.lake(), sql, format, &mut out).await.unwrap();
-        String::from_utf8(out).unwrap()
-    }
-
-    /// The sequences in the table, a line per log.
-    async fn seqs(&self) -> Vec<String> {
-        let csv = self
-            .ask("SELECT origin, log_id, seq FROM messages ORDER BY 1, 2, 3", Format::Csv)
-            .await;
-        let mut logs: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for line in csv.lines().skip(1) {
-            let fields: Vec<&str> = line.split(',').collect();
-            let log = format!("{}/{}", fields[0], fields[1].trim_start_matches('0'));
-            logs.entry(log).or_default().push(fields[2].to_owned());
-        }
-        logs.into_iter().map(|(log, seqs)| format!("{log}: {}", seqs.join(" "))).collect()
-    }
+#[tokio::test]
+async fn a_table_of_an_earlier_release_gets_the_columns_that_it_lacks() {
+    let lake = TempLake::new();
+    let mut columns = delta_columns();
+    columns.retain(|column| column.name != "lat" && column.name != "qos");
+    let log_store = lake.lake().table("messages").unwrap().build_storage().unwrap();
+    let create = CreateBuilder::new().with_log_store(log_store).with_columns(columns);
+    create.with_partition_columns([PARTITION_COLUMN]).await.unwrap();
+    commit(&mut lake.sink(), &[rows("a", 1, 0, 1..=1)]).await;
+    let answer = lake.ask("SELECT lat, qos FROM messages", Format::Csv).await;
+    assert_eq!(answer, "lat,qos\n48.5,1\n");
 }
 
-async fn resume(sink: &mut DeltaSink, origin: &str, log_id: u64) -> u64 {
-    let of = rows(origin, log_id, 0, 1..=1);
-    sink.resume_point("messages", &of.origin, of.stream).await.unwrap()
-}
-
-async fn commit(sink: &mut DeltaSink, group: &[StreamRows]) -> Vec<u64> {
-    let marks = sink.commit("messages", group).await.unwrap();
-    marks.into_iter().map(|mark| mark.last).collect()
-}
-
-fn rows(origin: &str, log_id: u64, after: u64, seqs: std::ops::RangeInclusive<u64>) -> StreamRows {
-    let origin: NodeId = origin.parse().unwrap();
-    let record = |seq| OutboxRecord {
-        id: MessageId { node: origin.key(), incarnation: 1, seq },
-        published_at: UnixMillis(1_795_500_000_000 + seq),
-        client_id: "v-1".into(),
-        topic: "v2x/cam".into(),
-        qos: 1,
-        payload: Bytes::from_static(br#"{"lat":48.5,"lon":11}"#),
-    };
-    StreamRows {
-        stream: StreamKey { origin: origin.key(), log_id, stream: 0 },
-        after,
-        last: *seqs.end(),
-        rows: seqs.map(|seq| (seq, record(seq))).collect(),
-        origin,
-    }
+#[tokio::test]
+async fn rows_are_not_committed_to_a_table_that_was_deleted() {
+    let lake = TempLake::new();
+    let mut sink = lake.sink();
+    commit(&mut sink, &[rows("a", 1, 0, 1..=2)]).await;
+    std::fs::remove_dir_all(lake.dir.path().join("messages")).unwrap();
+    commit(&mut sink, &[rows("a", 1, 2, 3..=4)]).await;
+    assert_eq!(lake.seqs().await, ["a/1: 3 4"], "a new table holds them");
 }

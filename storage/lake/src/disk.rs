@@ -3,10 +3,11 @@
 //! A commit to a Delta table is the appearance of a file, and `object_store` syncs none. A commit, or a checkpoint,
 //! that has its name and has lost its bytes makes the whole table unreadable.
 
-use std::fmt;
-use std::fs::File;
+use std::fs::{self, File};
 use std::ops::Range;
 use std::path::PathBuf;
+use std::time::SystemTime;
+use std::{fmt, io};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -18,6 +19,9 @@ use object_store::{
     ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult,
     Result, UploadPart,
 };
+
+use crate::delta_log::LOG;
+use crate::schema::is_partition;
 
 /// Directories above a file that may be new, or have a new name in them: the log or partition, the table, the lake.
 const DIRECTORIES: usize = 3;
@@ -149,12 +153,49 @@ fn draft_of(location: &Path) -> Path {
     location.parent().unwrap_or_default().join(name)
 }
 
-async fn sync(paths: Vec<PathBuf>) -> Result<()> {
-    let sync_one = |path: &PathBuf| {
-        File::open(path).and_then(|file| file.sync_all()).map_err(|error| Error::Generic {
+/// Whether a file name is a draft's. `object_store` appends `#1` while it writes one.
+fn is_draft(name: &str) -> bool {
+    let parts = name.strip_prefix('.').and_then(|name| name.split_once(".tmp"));
+    parts.is_some_and(|(id, _)| id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// Deletes a table's drafts that were last written before `cutoff`, and its empty partitions.
+/// A kill leaves drafts behind, and `object_store` neither lists nor deletes some of them.
+pub(crate) fn sweep(table: &std::path::Path, cutoff: SystemTime) -> io::Result<u64> {
+    let mut deleted = 0;
+    for dir in fs::read_dir(table)? {
+        let dir = dir?;
+        let name = dir.file_name().to_string_lossy().into_owned();
+        let has_drafts = name == LOG || is_partition(&name);
+        if !has_drafts || !dir.path().is_dir() {
+            continue;
+        }
+        for file in fs::read_dir(dir.path())? {
+            let file = file?;
+            if is_draft(&file.file_name().to_string_lossy())
+                && file.metadata().and_then(|file| file.modified()).is_ok_and(|at| at < cutoff)
+            {
+                fs::remove_file(file.path())?;
+                deleted += 1;
+            }
+        }
+        if name != LOG {
+            // Fails unless the partition is empty.
+            let _ = fs::remove_dir(dir.path());
+        }
+    }
+    Ok(deleted)
+}
+
+/// Flushes files and directories to the disk.
+pub(crate) async fn sync(paths: Vec<PathBuf>) -> Result<()> {
+    let sync_one = |path: &PathBuf| match File::open(path).and_then(|file| file.sync_all()) {
+        // A parent directory that this user may not read was not created by this process.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && path.is_dir() => Ok(()),
+        synced => synced.map_err(|error| Error::Generic {
             store: "disk",
             source: format!("{}: {error}", path.display()).into(),
-        })
+        }),
     };
     tokio::task::spawn_blocking(move || paths.iter().try_for_each(sync_one)).await?
 }

@@ -5,16 +5,18 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::{fmt, io};
 
-use deltalake::{DeltaResult, DeltaTableBuilder, DeltaTableError, ensure_table_uri};
+use deltalake::{DeltaResult, DeltaTable, DeltaTableBuilder, DeltaTableError, ensure_table_uri};
 use futures::StreamExt;
 use object_store::{ObjectStore, path::Path as Key};
 use url::Url;
 
 use crate::bucket;
+use crate::delta_log::LOG;
 use crate::disk::Disk;
 
-/// What a table has beside its rows.
-const LOG: &str = "_delta_log";
+/// Attempts to load a table. A listing of a directory that gains two log entries meanwhile can show
+/// the second without the first.
+const LOAD_ATTEMPTS: u32 = 3;
 
 /// A directory of tables, each a subdirectory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,6 +107,19 @@ impl fmt::Display for Lake {
             Self::Dir(dir) => dir.display().fmt(f),
             Self::Bucket(url) => url.fmt(f),
         }
+    }
+}
+
+/// Loads the latest version of a table that is being written.
+pub(crate) async fn load(unloaded: DeltaTable) -> DeltaResult<DeltaTable> {
+    let mut attempt = 1;
+    loop {
+        let mut table = unloaded.clone();
+        let outcome = table.load().await;
+        if outcome.is_ok() || attempt == LOAD_ATTEMPTS {
+            return outcome.map(|()| table);
+        }
+        attempt += 1;
     }
 }
 

@@ -12,21 +12,33 @@
 //! number of the last one in one atomic step, and only then is the batch acknowledged; after any
 //! crash, of either side, sending goes on where the table says. [`sink::Sink`] states that contract,
 //! [`delta`] keeps it with Delta Lake tables, and `verge_mesh_proto::uplink` has the protocol.
+//!
+//! Beside ingestion, an upkeep task compacts the tables, applies retention, writes checkpoints,
+//! vacuums and trims the log.
 
 pub mod admin;
 pub mod app;
 pub mod backup;
 mod bucket;
 pub mod cli;
+mod data_file;
 pub mod delta;
+mod delta_log;
 mod disk;
+pub mod health;
 pub mod json;
 pub mod lake;
 pub mod log;
 pub mod member;
 pub mod query;
 pub mod receive;
+pub mod reload;
 pub mod schema;
 pub mod sink;
 pub mod status;
+mod table;
+mod tables;
+#[cfg(test)]
+mod testing;
+mod upkeep;
 pub mod uplinks;

@@ -1,12 +1,14 @@
 //! `verge-cloud`: the cloud tier of a mesh of Verge nodes.
 
 use std::io::{self, Write};
+use std::mem::ManuallyDrop;
 use std::process::ExitCode;
 
 use clap::Parser;
 use tokio::runtime::Runtime;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
+use verge::app::environment;
 use verge::telemetry;
 use verge_cloud::app::App;
 use verge_cloud::backup::{self, BackupCommand};
@@ -14,6 +16,7 @@ use verge_cloud::cli::{Cli, Command, QueryArgs, RunArgs, default_lake};
 use verge_cloud::lake::Lake;
 use verge_cloud::log;
 use verge_cloud::query::{QueryError, query};
+use verge_cloud::reload::Reloader;
 
 /// A failure as the shell sees it: status and line.
 type Failure = (u8, String);
@@ -45,13 +48,17 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &RunArgs) -> Result<(), Failure> {
-    let mut config = args.load(std::env::vars()).map_err(setup)?;
-    config.log.level = log::with_quiet_libraries(&config.log.level);
-    telemetry::init(&config.log).map_err(setup)?;
-    let runtime = Runtime::new().map_err(failed)?;
+    let config = args.load(environment()).map_err(setup)?;
+    let mut section = config.log.clone();
+    section.level = log::with_quiet_libraries(&section.level);
+    telemetry::init(&section).map_err(setup)?;
+    let runtime = runtime()?;
     runtime.block_on(async {
         let stop = stop_on_signal().map_err(failed)?;
+        // Registered before the start, which can take long, so that SIGHUP never ends the process.
+        let hangups = signal(SignalKind::hangup()).map_err(failed)?;
         let app = App::start(config).await.map_err(setup)?;
+        tokio::spawn(reload_on_signal(hangups, args.clone(), app.reloader()));
         let mut stdout = io::stdout().lock();
         // A supervisor that does not read is no reason to end.
         let _ = writeln!(stdout, "{}", app.ready_line()).and_then(|()| stdout.flush());
@@ -63,10 +70,10 @@ fn run(args: &RunArgs) -> Result<(), Failure> {
 fn ask(args: &QueryArgs) -> Result<(), Failure> {
     let lake = match &args.lake {
         Some(lake) => lake.clone(),
-        None => default_lake(std::env::vars()).map_err(setup)?,
+        None => default_lake(environment()).map_err(setup)?,
     };
     let lake: Lake = lake.parse().map_err(setup)?;
-    let runtime = Runtime::new().map_err(failed)?;
+    let runtime = runtime()?;
     let mut out = io::BufWriter::new(io::stdout());
     match runtime.block_on(query(&lake, &args.sql, args.format, &mut out)) {
         // A reader that has gone, such as `head`, is no error.
@@ -82,6 +89,21 @@ fn back_up(command: &BackupCommand) -> Result<(), Failure> {
     // A reader that has gone is no error.
     let _ = io::stdout().lock().write_all(said.as_bytes());
     Ok(())
+}
+
+/// A runtime that lasts until the process exits. The Delta kernel blocks threads on tasks of this
+/// runtime, and panics if a shutdown cancels those tasks.
+fn runtime() -> Result<ManuallyDrop<Runtime>, Failure> {
+    Runtime::new().map(ManuallyDrop::new).map_err(failed)
+}
+
+async fn reload_on_signal(mut hangups: Signal, args: RunArgs, reloader: Reloader) {
+    while hangups.recv().await.is_some() {
+        let (args, reloader) = (args.clone(), reloader.clone());
+        // The outcome, or a panic, is in the log.
+        let _ =
+            tokio::task::spawn_blocking(move || reloader.reload(args.load(environment()))).await;
+    }
 }
 
 /// Becomes true with the first SIGTERM or SIGINT.

@@ -19,7 +19,7 @@ use deltalake::datafusion::physical_plan::SendableRecordBatchStream;
 use deltalake::datafusion::prelude::{SessionConfig, SessionContext};
 use futures::StreamExt;
 
-use crate::lake::{Lake, LakeError, one_line};
+use crate::lake::{Lake, LakeError, load, one_line};
 
 /// How an answer is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -95,7 +95,7 @@ async fn register(
     lake: &Lake,
     name: &str,
 ) -> Result<(), DeltaTableError> {
-    let table = lake.table(name)?.load().await?;
+    let table = load(lake.table(name)?.build()?).await?;
     context.register_table(quoted(name), table.table_provider().await?)?;
     Ok(())
 }

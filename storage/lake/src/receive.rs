@@ -9,11 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::mpsc;
+use verge::clock::instant;
 use verge_mesh_proto::uplink::{
     Batch, Commit, ENCODING_ZSTD_ROWS, Part, RowsError, StreamKey, decode_rows,
 };
 use verge_model::NodeId;
 
+use crate::health::{Health, UpkeepCounters};
 use crate::sink::{Mark, Sink, SinkError, StreamRows};
 
 /// Requests waiting for the sink: a start with hundreds of nodes asks for each one's watermark.
@@ -68,6 +70,10 @@ pub struct SinkCounters {
     pub rows_missing: AtomicU64,
     /// Batches that could not be read.
     pub batches_unreadable: AtomicU64,
+    /// Whether rows reach their tables now.
+    pub health: Health,
+    /// Counts of upkeep.
+    pub upkeep: UpkeepCounters,
 }
 
 /// The way to the task, and back.
@@ -91,7 +97,7 @@ pub fn spawn(mut sink: impl Sink) -> SinkHandle {
         while let Some(request) = inbox.recv().await {
             let answer = match request {
                 Request::Load { stream, origin_id, table } => {
-                    load(&mut sink, stream, &origin_id, &table).await
+                    load(&mut sink, stream, &origin_id, &table, &counts).await
                 }
                 Request::Commit(commit) => store(&mut sink, commit, &counts).await,
             };
@@ -103,11 +109,18 @@ pub fn spawn(mut sink: impl Sink) -> SinkHandle {
     SinkHandle { requests, answers, counters }
 }
 
-async fn load(sink: &mut impl Sink, stream: StreamKey, origin_id: &NodeId, table: &str) -> Answer {
+async fn load(
+    sink: &mut impl Sink,
+    stream: StreamKey,
+    origin_id: &NodeId,
+    table: &str,
+    counts: &SinkCounters,
+) -> Answer {
     let last = match sink.resume_point(table, origin_id, stream).await {
         Ok(last) => Some(last),
         Err(error) => {
             tracing::error!(origin = %origin_id, %error, "watermark was not read");
+            counts.health.handle_load_failed(error.to_string(), instant());
             None
         }
     };
@@ -116,6 +129,7 @@ async fn load(sink: &mut impl Sink, stream: StreamKey, origin_id: &NodeId, table
 
 async fn store(sink: &mut impl Sink, commit: Commit, counts: &SinkCounters) -> Answer {
     let id = commit.id;
+    counts.health.handle_commit_started(instant());
     let mut tables: BTreeMap<String, Vec<StreamRows>> = BTreeMap::new();
     for part in commit.parts {
         match unpack(&part) {
@@ -133,10 +147,12 @@ async fn store(sink: &mut impl Sink, commit: Commit, counts: &SinkCounters) -> A
             Err(error) => {
                 counts.commit_failures.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(%error, "commit failed; it is tried again");
+                counts.health.handle_commit_failed(error.to_string());
                 return Answer::Committed { id, marks: None };
             }
         }
     }
+    counts.health.handle_committed();
     Answer::Committed { id, marks: Some(marks) }
 }
 

@@ -55,7 +55,12 @@ const COLUMNS: [(&str, PrimitiveType, bool); 14] = [
     ("heading", PrimitiveType::Double, true),
 ];
 
-/// The columns of a new table.
+/// Whether a directory of a table is a partition.
+pub(crate) fn is_partition(name: &str) -> bool {
+    name.strip_prefix(PARTITION_COLUMN).is_some_and(|value| value.starts_with('='))
+}
+
+/// The columns of a new table. An existing table gets those that it lacks, as nullable columns.
 pub fn delta_columns() -> Vec<StructField> {
     COLUMNS
         .into_iter()

@@ -1,9 +1,11 @@
 //! What the process shows of itself: a snapshot the uplink task renews and the admin API reads.
 
+use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use serde::Serialize;
+use verge::clock::instant;
 use verge_mesh_proto::uplink::StreamStatus;
 use verge_mesh_proto::{MemberSnapshot, NodeInfo};
 
@@ -130,7 +132,6 @@ impl Status {
     /// The metrics in Prometheus' text format.
     #[must_use]
     pub fn metrics(&self) -> String {
-        use std::fmt::Write;
         let mut out = String::new();
         let c = &self.counters;
         let up = self.members.iter().filter(|member| member.state == "up").count();
@@ -191,7 +192,43 @@ impl Status {
                 );
             }
         }
+        self.write_lake_metrics(&mut out);
         out
+    }
+
+    fn write_lake_metrics(&self, out: &mut String) {
+        let SinkCounters { health, upkeep, .. } = &*self.counters;
+        let now = instant();
+        let failing = f64::from(u8::from(health.problem(now).is_some()));
+        let lag = health.commit_lag(now).as_secs_f64();
+        for (name, help, value) in [
+            ("lake_failing", "1 while rows do not reach their tables", failing),
+            ("lake_commit_lag_seconds", "Age of the commit under way, with its retries", lag),
+        ] {
+            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}");
+        }
+        for (name, help, counter) in [
+            ("lake_compactions_total", "Merges of small files", &upkeep.compactions),
+            ("lake_compacted_bytes_total", "Bytes of merged files", &upkeep.bytes_compacted),
+            ("lake_rows_expired_total", "Rows deleted by retention", &upkeep.rows_expired),
+            ("lake_files_vacuumed_total", "Unused files deleted", &upkeep.files_vacuumed),
+            ("lake_log_files_trimmed_total", "Old log files deleted", &upkeep.log_files_trimmed),
+            ("lake_upkeep_failures_total", "Steps of upkeep that failed", &upkeep.failures),
+        ] {
+            let value = counter.load(Ordering::Relaxed);
+            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}");
+        }
+        let tables = upkeep.files();
+        for (name, help, only_small) in [
+            ("lake_files", "Live data files after the last upkeep", false),
+            ("lake_small_files", "Live data files below 32 MiB after the last upkeep", true),
+        ] {
+            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge");
+            for (table, files) in &tables {
+                let value = if only_small { files.small } else { files.all };
+                let _ = writeln!(out, "{name}{{table=\"{table}\"}} {value}");
+            }
+        }
     }
 }
 

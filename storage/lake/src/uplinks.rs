@@ -1,13 +1,15 @@
 //! The task between the mesh and the sink: uplink frames to the receiver, its decisions to both.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
 use verge::clock::Clock;
+use verge::config::sections::LakeSection;
 use verge_mesh_proto::Output;
-use verge_mesh_proto::uplink::{Receiver, ReceiverConfig, ReceiverOutput};
-use verge_model::Incarnation;
+use verge_mesh_proto::uplink::{Receiver, ReceiverConfig, ReceiverOutput, StreamKey, StreamStatus};
+use verge_model::{Incarnation, NodeKey};
 
 use crate::member::{Member, MemberError, MemberEvent};
 use crate::receive::{Answer, Request, SinkHandle};
@@ -43,6 +45,11 @@ pub struct Uplinks {
     status: watch::Sender<Status>,
     /// Whether frames are taken.
     open: bool,
+    /// The settings after the last reload.
+    settings: Option<watch::Receiver<LakeSection>>,
+    /// Logs whose watermark could not be read, by node and stream. The receiver forgets them until
+    /// they are offered again, but their lag must stay visible.
+    unloaded: BTreeMap<(NodeKey, u16), StreamStatus>,
 }
 
 impl Uplinks {
@@ -57,9 +64,24 @@ impl Uplinks {
         status: watch::Sender<Status>,
     ) -> Self {
         let receiver = Receiver::new(config);
-        let this = Self { member, receiver, sink, clock, node, status, open: true };
+        let this = Self {
+            member,
+            receiver,
+            sink,
+            clock,
+            node,
+            status,
+            open: true,
+            settings: None,
+            unloaded: BTreeMap::new(),
+        };
         this.publish();
         this
+    }
+
+    /// Takes the commit interval and size from `settings` whenever they change.
+    pub(crate) fn following(self, settings: watch::Receiver<LakeSection>) -> Self {
+        Self { settings: Some(settings), ..self }
     }
 
     /// The snapshots.
@@ -84,7 +106,7 @@ impl Uplinks {
             tokio::select! {
                 // The sender is gone only when the process ends.
                 _ = stop.wait_for(|stop| *stop) => break,
-                _ = ticks.tick() => self.publish(),
+                _ = ticks.tick() => self.on_tick(),
                 turn = self.turn() => turn?,
             }
         }
@@ -123,6 +145,13 @@ impl Uplinks {
         }
         self.perform();
         Ok(())
+    }
+
+    fn on_tick(&mut self) {
+        if let Some(settings) = &self.settings {
+            self.receiver.set_config(receiver_config(&settings.borrow()));
+        }
+        self.publish();
     }
 
     fn on_event(&mut self, event: MemberEvent) -> Result<(), UplinksError> {
@@ -191,14 +220,22 @@ impl Uplinks {
         let now = self.clock.now();
         match answer {
             Answer::Loaded { stream, last: Some(last) } => {
+                self.unloaded.remove(&(stream.origin, stream.stream));
                 self.receiver.handle_loaded(stream, last);
             }
-            Answer::Loaded { stream, last: None } => self.receiver.handle_load_failed(stream),
+            Answer::Loaded { stream, last: None } => self.on_load_failed(stream),
             Answer::Committed { id, marks: Some(marks) } => {
                 self.receiver.handle_committed(id, &marks, now);
             }
             Answer::Committed { id, marks: None } => self.receiver.handle_commit_failed(id, now),
         }
+    }
+
+    fn on_load_failed(&mut self, key: StreamKey) {
+        if let Some(status) = self.receiver.streams().find(|status| status.stream == key) {
+            self.unloaded.insert((key.origin, key.stream), status);
+        }
+        self.receiver.handle_load_failed(key);
     }
 
     /// Does what the receiver decided.
@@ -232,12 +269,24 @@ impl Uplinks {
         let mut members: Vec<_> =
             self.member.core().members().into_iter().map(Into::into).collect();
         members.sort_by(|a: &crate::status::MemberView, b| a.node_id.cmp(&b.node_id));
+        let streams = self.unloaded.values().cloned().chain(self.receiver.streams());
+        let streams: BTreeMap<StreamKey, StreamStatus> =
+            streams.map(|status| (status.stream, status)).collect();
         self.status.send_replace(Status {
             node: self.node.clone(),
             members,
-            uplinks: self.receiver.streams().map(Into::into).collect(),
+            uplinks: streams.into_values().map(Into::into).collect(),
             held_bytes: self.receiver.held_bytes(),
             counters: self.sink.counters.clone(),
         });
+    }
+}
+
+/// When to commit, according to the `[lake]` settings.
+pub(crate) fn receiver_config(section: &LakeSection) -> ReceiverConfig {
+    ReceiverConfig {
+        commit_interval: section.commit_interval.0.0,
+        commit_rows_max: section.commit_rows_max.max(1) as u64,
+        ..ReceiverConfig::default()
     }
 }

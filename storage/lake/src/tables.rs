@@ -1,0 +1,174 @@
+//! The open tables of a lake, shared by ingestion and upkeep.
+//!
+//! Both commit under a table's lock, so they never conflict with each other. Ingestion holds the
+//! lock from writing its files to their commit. Upkeep holds it only to plan and to commit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use deltalake::checkpoints::create_checkpoint;
+use deltalake::kernel::Snapshot;
+use deltalake::operations::create::CreateBuilder;
+use deltalake::protocol::SaveMode;
+use deltalake::{DeltaTable, DeltaTableError, TableProperty};
+use futures::FutureExt;
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMappedMutexGuard, OwnedMutexGuard};
+
+use crate::lake::{Lake, load};
+use crate::schema::{PARTITION_COLUMN, delta_columns};
+use crate::table::{CHECKPOINT_COMMITS, Table, TableError};
+
+/// Attempts at one commit while other writers are faster.
+pub(crate) const CONFLICTS_MAX: u32 = 8;
+
+/// The description of a table that `verge-cloud` created.
+const DESCRIPTION: &str = "publications selected by uplinks of Verge nodes";
+
+/// Columns whose least and greatest value are kept for each file; payloads would fill the log.
+const STATISTICS_COLUMNS: &str =
+    "origin,log_id,seq,published_at,client_id,topic,qos,lat,lon,speed,heading";
+
+/// Tables kept open. Others are closed, and loaded again when needed.
+const OPEN_MAX: usize = 64;
+
+/// New files in one table at which upkeep runs before its interval is over.
+const WAKE_FILES: usize = 64;
+
+/// A locked table.
+pub(crate) type Locked = OwnedMappedMutexGuard<Option<Table>, Table>;
+
+/// A table's lock, and the table while it is open.
+type Slot = Arc<AsyncMutex<Option<Table>>>;
+
+/// The tables that this process writes or maintains.
+pub(crate) struct Tables {
+    lake: Lake,
+    /// Never held across an await.
+    registry: Mutex<Registry>,
+    wake: Notify,
+}
+
+#[derive(Default)]
+struct Registry {
+    slots: BTreeMap<String, Slot>,
+    /// Tables with commits since upkeep last asked, and the files that those added.
+    written: BTreeMap<String, usize>,
+}
+
+impl Tables {
+    pub(crate) fn new(lake: Lake) -> Self {
+        Self { lake, registry: Mutex::default(), wake: Notify::new() }
+    }
+
+    pub(crate) fn lake(&self) -> &Lake {
+        &self.lake
+    }
+
+    /// Locks a table. Loads it if it is closed or stale, and creates it if it does not exist.
+    pub(crate) async fn lock(&self, name: &str) -> Result<Locked, TableError> {
+        let slot = Arc::clone(self.registry().slots.entry(name.to_owned()).or_default());
+        let mut guard = slot.lock_owned().await;
+        let current = guard.take().filter(|table| !table.is_stale());
+        let table = match current {
+            Some(table) => table,
+            None => self.open(name).boxed().await?,
+        };
+        Ok(OwnedMutexGuard::map(guard, move |slot| slot.insert(table)))
+    }
+
+    /// Writes a checkpoint of the latest version, without holding the table's lock.
+    pub(crate) async fn checkpoint(&self, name: &str) -> Result<(), TableError> {
+        let unloaded = self.lock(name).await?.unloaded();
+        let latest = load(unloaded).await?;
+        create_checkpoint(&latest, None).await?;
+        let version = latest.snapshot()?.version();
+        self.lock(name).await?.handle_checkpoint(version);
+        Ok(())
+    }
+
+    /// Whether upkeep may change a table. A lake can also hold tables of other tools, and copies.
+    pub(crate) async fn is_ours(&self, name: &str) -> Result<bool, TableError> {
+        let is_known = self.registry().slots.contains_key(name);
+        if is_known {
+            return Ok(true);
+        }
+        let log_store = self.lake.table(name)?.build_storage()?;
+        let snapshot = Snapshot::try_new(&*log_store, None).await?;
+        let metadata = snapshot.metadata();
+        Ok(metadata.name() == Some(name) && metadata.description() == Some(DESCRIPTION))
+    }
+
+    /// Ingestion committed `files` new files to a table.
+    pub(crate) fn handle_written(&self, name: &str, files: usize) {
+        let mut registry = self.registry();
+        let count = registry.written.entry(name.to_owned()).or_default();
+        *count = count.saturating_add(files);
+        if *count >= WAKE_FILES {
+            self.wake.notify_one();
+        }
+    }
+
+    /// The tables that were written since the last call.
+    pub(crate) fn take_written(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.registry().written).into_keys().collect()
+    }
+
+    /// Completes when a table has so many new files that upkeep should not wait.
+    pub(crate) async fn crowded(&self) {
+        self.wake.notified().await;
+    }
+
+    async fn open(&self, name: &str) -> Result<Table, TableError> {
+        self.close_surplus();
+        for _ in 0..CONFLICTS_MAX {
+            let base = load_or_create(&self.lake, name).await?;
+            match Table::open(base).await {
+                Ok(table) if !table.is_stale() => return Ok(table),
+                Ok(_) | Err(TableError::Conflict) => {}
+                Err(error @ TableError::Failed(_)) => return Err(error),
+            }
+        }
+        Err(TableError::Conflict)
+    }
+
+    /// Makes room for one more open table.
+    fn close_surplus(&self) {
+        let registry = self.registry();
+        let idle = registry.slots.values().filter_map(|slot| slot.try_lock().ok());
+        for mut table in idle.filter(|table| table.is_some()).skip(OPEN_MAX - 1) {
+            *table = None;
+        }
+    }
+
+    fn registry(&self) -> MutexGuard<'_, Registry> {
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn load_or_create(lake: &Lake, name: &str) -> Result<DeltaTable, DeltaTableError> {
+    let table = lake.table(name)?.build()?;
+    if !table.verify_deltatable_existence().await? {
+        let created = CreateBuilder::new()
+            .with_log_store(table.log_store())
+            .with_table_name(name)
+            .with_comment(DESCRIPTION)
+            .with_columns(delta_columns())
+            .with_partition_columns([PARTITION_COLUMN])
+            .with_configuration_property(
+                TableProperty::CheckpointInterval,
+                Some(CHECKPOINT_COMMITS.to_string()),
+            )
+            .with_configuration_property(
+                TableProperty::DataSkippingStatsColumns,
+                Some(STATISTICS_COLUMNS),
+            )
+            .with_save_mode(SaveMode::ErrorIfExists)
+            .await;
+        match created {
+            Ok(table) => return Ok(table),
+            // Another process made it in between, or it cannot be made: loading tells which.
+            Err(error) => tracing::debug!(table = name, %error, "table was not created"),
+        }
+    }
+    load(table).await
+}

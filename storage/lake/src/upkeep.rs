@@ -1,0 +1,317 @@
+//! The task that keeps tables fast and bounded beside ingestion.
+//!
+//! | step | effect | when |
+//! |---|---|---|
+//! | [`clean`] | deletes unused data files and old log entries | every quarter of the grace period |
+//! | retention | removes days older than `lake.retention` | every round |
+//! | compaction ([`plan`], [`rewrite`]) | merges small files | every round |
+//! | checkpoint | sums up the log, with every watermark | every 100 commits |
+//!
+//! Retention and compaction change a table in single commits that carry no watermark. A kill before
+//! such a commit leaves only a file that nothing names, which a later cleaning deletes.
+
+#[cfg(test)]
+mod bench;
+mod clean;
+mod plan;
+mod rewrite;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use deltalake::TableProperty;
+use deltalake::kernel::Add;
+use deltalake::protocol::DeltaOperation;
+use futures::FutureExt;
+use tokio::sync::watch;
+use verge::clock::wall;
+use verge::config::sections::LakeSection;
+use verge_mesh_proto::uplink::is_stream_name;
+use verge_model::UnixMillis;
+
+use self::rewrite::Rewritten;
+use crate::data_file::DataFiles;
+use crate::receive::SinkCounters;
+use crate::table::{TableError, UNCOMMITTED_AGE, failed};
+use crate::tables::{CONFLICTS_MAX, Tables};
+
+/// The shortest pause between rounds, whatever `lake.upkeep_interval` says.
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
+
+/// The longest time between cleanings. Each lists every file of every table.
+const CLEAN_INTERVAL_MAX: Duration = Duration::from_secs(900);
+
+/// Merges, and deletions, in one table before the next table has its turn.
+const STEPS_PER_ROUND: usize = 8;
+
+/// Removed files at which a checkpoint is written early, so that readers stop loading them.
+const CHECKPOINT_REMOVALS: usize = 256;
+
+/// The `[lake]` settings that concern upkeep.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Settings {
+    retention: Option<Duration>,
+    vacuum_after: Duration,
+    log_retention: Duration,
+    interval: Duration,
+}
+
+/// The task's state.
+pub(crate) struct Upkeep {
+    tables: Arc<Tables>,
+    counters: Arc<SinkCounters>,
+    stop: watch::Receiver<bool>,
+    /// When the last cleaning began, and with which settings.
+    cleaned: Option<(UnixMillis, Settings)>,
+    /// Tables with work left from the last round.
+    unfinished: BTreeSet<String>,
+    /// Missing or damaged data files, which compaction skips.
+    unreadable: BTreeSet<String>,
+}
+
+impl Upkeep {
+    pub(crate) fn new(
+        tables: Arc<Tables>,
+        counters: Arc<SinkCounters>,
+        stop: watch::Receiver<bool>,
+    ) -> Self {
+        let (unfinished, unreadable) = (BTreeSet::new(), BTreeSet::new());
+        Self { tables, counters, stop, cleaned: None, unfinished, unreadable }
+    }
+
+    /// Runs until `stop` is true. The first round starts at once.
+    pub(crate) async fn run(mut self, mut section: watch::Receiver<LakeSection>) {
+        let mut stop = self.stop.clone();
+        while !self.is_stopping() {
+            let settings = Settings::of(&section.borrow_and_update());
+            self.round(settings, wall()).await;
+            if !self.unfinished.is_empty() {
+                continue;
+            }
+            tokio::select! {
+                _ = stop.changed() => return,
+                Ok(()) = section.changed() => self.unreadable.clear(),
+                () = self.tables.crowded() => {}
+                () = tokio::time::sleep(settings.interval) => {}
+            }
+        }
+    }
+
+    /// Visits the tables that were written, or all of them if a cleaning is due. A table whose
+    /// upkeep fails is visited again after its next commit or at the next cleaning.
+    async fn round(&mut self, settings: Settings, now: UnixMillis) {
+        let is_clean = self.cleaned.is_some_and(|(at, then)| {
+            then == settings && Duration::from_millis(now.0.abs_diff(at.0)) < then.clean_interval()
+        });
+        let mut to_clean = BTreeSet::new();
+        if !is_clean {
+            self.cleaned = Some((now, settings));
+            to_clean = self.our_tables().await;
+        }
+        let mut names = self.tables.take_written();
+        names.append(&mut self.unfinished);
+        names.extend(to_clean.clone());
+        for name in names {
+            if self.is_stopping() {
+                return;
+            }
+            let visit = self.visit(&name, to_clean.contains(&name), settings, now).boxed();
+            // A library that panics on one table must not end the upkeep of all.
+            let outcome = AssertUnwindSafe(visit).catch_unwind().await;
+            self.report(&name, outcome.unwrap_or_else(|_| Err(failed("upkeep panicked"))));
+        }
+    }
+
+    async fn our_tables(&self) -> BTreeSet<String> {
+        let listed = self.tables.lake().tables().await;
+        let mut ours = BTreeSet::new();
+        for name in self.report("*", listed.map_err(failed)).unwrap_or_default() {
+            if is_stream_name(&name) {
+                let is_ours = self.tables.is_ours(&name).await;
+                if self.report(&name, is_ours) == Some(true) {
+                    ours.insert(name);
+                }
+            }
+        }
+        ours
+    }
+
+    /// One step that fails does not keep the others from running.
+    async fn visit(
+        &mut self,
+        name: &str,
+        cleans: bool,
+        settings: Settings,
+        now: UnixMillis,
+    ) -> Result<(), TableError> {
+        self.set_properties(name, settings).await?;
+        if cleans {
+            let cleaned = clean::clean(&self.tables, name, settings, now).await;
+            if let Some(cleaned) = self.report(name, cleaned) {
+                let counters = &self.counters.upkeep;
+                counters.files_vacuumed.fetch_add(cleaned.data_files, Ordering::Relaxed);
+                counters.log_files_trimmed.fetch_add(cleaned.log_files, Ordering::Relaxed);
+            }
+        }
+        let mut has_more = false;
+        if let Some(retention) = settings.retention {
+            let expired = self.expire(name, retention, now).await;
+            has_more = self.report(name, expired) == Some(true);
+        }
+        if !has_more {
+            let compacted = self.compact(name, now).await;
+            has_more = self.report(name, compacted) == Some(true);
+        }
+        if has_more {
+            self.unfinished.insert(name.to_owned());
+        }
+
+        let table = self.tables.lock(name).await?;
+        self.counters.upkeep.set_files(name, table.files());
+        let has_shrunk = !has_more && table.removed_since_checkpoint() >= CHECKPOINT_REMOVALS;
+        let is_due = table.is_checkpoint_due() || has_shrunk;
+        drop(table);
+        if is_due && !self.is_stopping() {
+            self.tables.checkpoint(name).await?;
+        }
+        Ok(())
+    }
+
+    /// Checkpoints keep a tombstone for as long as the table's property says, 7 days by default.
+    /// Other engines also read both properties when they vacuum the table or trim its log.
+    async fn set_properties(&self, name: &str, settings: Settings) -> Result<(), TableError> {
+        let interval = |span: Duration| format!("interval {} seconds", span.as_secs());
+        let tombstones = settings.tombstone_retention();
+        let wanted = [
+            (TableProperty::DeletedFileRetentionDuration, interval(tombstones)),
+            (TableProperty::LogRetentionDuration, interval(settings.log_retention.max(tombstones))),
+        ];
+        for _ in 0..CONFLICTS_MAX {
+            let mut table = self.tables.lock(name).await?;
+            match table.set_properties(&wanted).await {
+                Err(TableError::Conflict) => {}
+                done @ (Ok(()) | Err(TableError::Failed(_))) => return done,
+            }
+        }
+        Err(TableError::Conflict)
+    }
+
+    /// Removes expired days. Returns whether there may be more.
+    async fn expire(
+        &self,
+        name: &str,
+        retention: Duration,
+        now: UnixMillis,
+    ) -> Result<bool, TableError> {
+        for _ in 0..STEPS_PER_ROUND {
+            let files = plan::expired(self.tables.lock(name).await?.files(), retention, now);
+            if files.is_empty() || self.is_stopping() {
+                return Ok(false);
+            }
+            let operation = DeltaOperation::Delete { predicate: None };
+            if self.replace(name, &files, &[], operation, now).await? {
+                let rows: u64 = files.values().map(|file| file.rows).sum();
+                self.counters.upkeep.rows_expired.fetch_add(rows, Ordering::Relaxed);
+                tracing::info!(table = name, rows, "deleted rows older than lake.retention");
+            }
+        }
+        Ok(true)
+    }
+
+    /// Merges small files. Returns whether there may be more.
+    async fn compact(&mut self, name: &str, now: UnixMillis) -> Result<bool, TableError> {
+        for _ in 0..STEPS_PER_ROUND {
+            let table = self.tables.lock(name).await?;
+            let Some(merge) = plan::merge(table.files(), &self.unreadable, now) else {
+                return Ok(false);
+            };
+            let (store, writer) = (table.unloaded().object_store(), table.writer()?);
+            drop(table);
+            let rewritten = rewrite::rewrite(store, writer, &merge, &self.stop).await?;
+            let new = match rewritten {
+                Rewritten::Files(new) => new,
+                Rewritten::Stopped => return Ok(false),
+                Rewritten::Unreadable { path, error } => {
+                    self.counters.upkeep.failures.fetch_add(1, Ordering::Relaxed);
+                    tracing::error!(table = name, %path, %error, "compaction skips a data file");
+                    self.unreadable.insert(path);
+                    continue;
+                }
+            };
+            let target_size = plan::MERGE_BYTES_MAX as i64;
+            let operation = DeltaOperation::Optimize { predicate: None, target_size };
+            if self.replace(name, &merge.files, &new, operation, now).await? {
+                let bytes: u64 = merge.files.values().map(|file| file.bytes).sum();
+                self.counters.upkeep.compactions.fetch_add(1, Ordering::Relaxed);
+                self.counters.upkeep.bytes_compacted.fetch_add(bytes, Ordering::Relaxed);
+                tracing::debug!(table = name, files = merge.files.len(), bytes, "compacted");
+            }
+        }
+        Ok(true)
+    }
+
+    /// Commits a change of files. Returns false if another writer changed one of `old` first.
+    async fn replace(
+        &self,
+        name: &str,
+        old: &DataFiles,
+        new: &[Add],
+        operation: DeltaOperation,
+        now: UnixMillis,
+    ) -> Result<bool, TableError> {
+        for _ in 0..CONFLICTS_MAX {
+            let mut table = self.tables.lock(name).await?;
+            // The grace period starts at the commit, which can be long after the round began.
+            match table.replace(old, new, operation.clone(), UnixMillis(now.0.max(wall().0))).await
+            {
+                Err(TableError::Conflict) => {}
+                done @ (Ok(_) | Err(TableError::Failed(_))) => return done,
+            }
+        }
+        Err(TableError::Conflict)
+    }
+
+    /// Logs and counts a failure.
+    fn report<T>(&self, table: &str, outcome: Result<T, TableError>) -> Option<T> {
+        if let Err(error) = &outcome {
+            self.counters.upkeep.failures.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!(table, %error, "upkeep failed and will be retried");
+        }
+        outcome.ok()
+    }
+
+    fn is_stopping(&self) -> bool {
+        *self.stop.borrow()
+    }
+}
+
+impl Settings {
+    fn of(section: &LakeSection) -> Self {
+        Self {
+            retention: section.retention.0.0,
+            vacuum_after: section.vacuum_after.0.0,
+            log_retention: section.log_retention.0.0,
+            interval: section.upkeep_interval.0.0.max(INTERVAL_MIN),
+        }
+    }
+
+    /// How long a removed file's tombstone stays in checkpoints. Once it is gone, the file is old
+    /// enough to be deleted as uncommitted.
+    fn tombstone_retention(self) -> Duration {
+        self.vacuum_after.max(UNCOMMITTED_AGE)
+    }
+
+    fn clean_interval(self) -> Duration {
+        (self.vacuum_after.min(self.log_retention) / 4).max(self.interval).min(CLEAN_INTERVAL_MAX)
+    }
+}
+
+/// The time `span` before `now`, in milliseconds since 1970.
+fn before(now: UnixMillis, span: Duration) -> u64 {
+    now.0.saturating_sub(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
+}

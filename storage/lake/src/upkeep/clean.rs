@@ -1,0 +1,159 @@
+//! Vacuum and log trimming. Both delete only what the latest version does not need, so a kill at
+//! any point leaves the table whole.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, UNIX_EPOCH};
+
+use deltalake::DeltaTable;
+use futures::{StreamExt, TryStreamExt};
+use object_store::path::Path;
+use object_store::{Error as ObjectError, ObjectMeta, ObjectStore};
+use verge::clock::wall;
+use verge_model::UnixMillis;
+
+use super::{Settings, before};
+use crate::delta_log::{self, LOG};
+use crate::disk;
+use crate::lake::{Lake, load};
+use crate::schema::is_partition;
+use crate::table::{TableError, UNCOMMITTED_AGE, failed};
+use crate::tables::Tables;
+
+/// How many files were deleted.
+pub(super) struct Cleaned {
+    pub(super) data_files: u64,
+    pub(super) log_files: u64,
+}
+
+/// Deletes the data files and log entries of a table whose grace period is over.
+pub(super) async fn clean(
+    tables: &Tables,
+    name: &str,
+    settings: Settings,
+    now: UnixMillis,
+) -> Result<Cleaned, TableError> {
+    let unloaded = tables.lock(name).await?.unloaded();
+    let store = unloaded.object_store();
+    let objects: Vec<ObjectMeta> = store.list(None).try_collect().await?;
+    // Taking the lock waits for the commit under way. Every listed file that this process wrote is
+    // then in the snapshot loaded below, or abandoned.
+    let committed = tables.lock(name).await?.version();
+    let last_checkpoint = delta_log::last_checkpoint(&*store).await?;
+    let latest = load(unloaded).await?;
+    tables.lock(name).await?.rebase(&latest)?;
+    if latest.snapshot()?.version() < committed {
+        return Err(failed(format!(
+            "the log ends before version {committed}, which was committed"
+        )));
+    }
+
+    let unused = unused_files(&latest, &objects, settings, now).await?;
+    let old = old_log_files(&objects, last_checkpoint, before(now, settings.log_retention));
+    let mut data_files = delete(&*store, unused).await?;
+    let log_files = delete(&*store, old).await?;
+    if let Lake::Dir(dir) = tables.lake() {
+        let table = dir.join(name);
+        let cutoff = UNIX_EPOCH + Duration::from_millis(before(wall(), UNCOMMITTED_AGE));
+        let swept = tokio::task::spawn_blocking(move || disk::sweep(&table, cutoff)).await;
+        data_files += swept.map_err(failed)?.map_err(failed)?;
+    }
+    Ok(Cleaned { data_files, log_files })
+}
+
+/// Data files that left the table long enough ago, or were never committed.
+async fn unused_files(
+    latest: &DeltaTable,
+    objects: &[ObjectMeta],
+    settings: Settings,
+    now: UnixMillis,
+) -> Result<Vec<Path>, TableError> {
+    let (state, log_store) = (latest.snapshot()?, latest.log_store());
+    let mut live = BTreeSet::new();
+    let mut views = state.snapshot().file_views(&*log_store, None);
+    while let Some(view) = views.try_next().await? {
+        live.insert(key(&view.path()).to_owned());
+    }
+    let mut removed: BTreeMap<String, u64> = BTreeMap::new();
+    let mut tombstones = state.all_tombstones(&*log_store);
+    while let Some(tombstone) = tombstones.try_next().await? {
+        if let Some(at) = tombstone.deletion_timestamp().filter(|at| *at > 0) {
+            let newest = removed.entry(key(&tombstone.path()).to_owned()).or_default();
+            *newest = at.unsigned_abs().max(*newest);
+        }
+    }
+    let mut unused = Vec::new();
+    for object in objects {
+        let path: &str = object.location.as_ref();
+        if !is_data_file(path) || live.contains(path) {
+            continue;
+        }
+        let is_due = match removed.get(path) {
+            Some(at) => *at <= before(now, settings.vacuum_after),
+            // Never committed, or its tombstone has expired.
+            None => modified_at(object) <= before(now, settings.tombstone_retention()),
+        };
+        if is_due {
+            unused.push(object.location.clone());
+        }
+    }
+    Ok(unused)
+}
+
+/// Log files below the newest checkpoint that existed at `cutoff`, oldest first. A reader that
+/// loaded the table since then started from that checkpoint or a later one.
+fn old_log_files(objects: &[ObjectMeta], last_checkpoint: Option<u64>, cutoff: u64) -> Vec<Path> {
+    let mut entries = Vec::new();
+    let mut keep_from = 0;
+    for object in objects {
+        let Some((version, kind)) = log_file(object.location.as_ref()) else { continue };
+        let is_published = Some(version) <= last_checkpoint;
+        if kind == "checkpoint.parquet" && is_published && modified_at(object) <= cutoff {
+            keep_from = keep_from.max(version);
+        }
+        entries.push((version, &object.location));
+    }
+    entries.retain(|(version, _)| *version < keep_from);
+    entries.sort();
+    entries.into_iter().map(|(_, location)| location.clone()).collect()
+}
+
+async fn delete(store: &dyn ObjectStore, locations: Vec<Path>) -> Result<u64, ObjectError> {
+    let locations: Vec<Result<Path, ObjectError>> = locations.into_iter().map(Ok).collect();
+    let mut outcomes = store.delete_stream(futures::stream::iter(locations).boxed());
+    let (mut deleted, mut failure) = (0, None);
+    while let Some(outcome) = outcomes.next().await {
+        match outcome {
+            Ok(_) => deleted += 1,
+            // Another process was faster.
+            Err(ObjectError::NotFound { .. }) => {}
+            // One file that cannot be deleted must not keep the others.
+            Err(error) => failure = Some(error),
+        }
+    }
+    failure.map_or(Ok(deleted), Err)
+}
+
+/// The partition and file name. Other tools may name a file of the table by its absolute URL.
+fn key(path: &str) -> &str {
+    path.rmatch_indices('/').nth(1).map_or(path, |(at, _)| &path[at + 1..])
+}
+
+/// Whether a path is `day=…/….parquet`. Vacuum leaves everything else in the directory alone.
+fn is_data_file(path: &str) -> bool {
+    path.split_once('/').is_some_and(|(dir, name)| {
+        is_partition(dir) && name.ends_with(".parquet") && !name.contains('/')
+    })
+}
+
+/// The version of a file in the log, and the rest of its name.
+fn log_file(path: &str) -> Option<(u64, &str)> {
+    let (version, kind) = path.strip_prefix(LOG)?.strip_prefix('/')?.split_once('.')?;
+    if version.len() != 20 {
+        return None;
+    }
+    Some((version.parse().ok()?, kind))
+}
+
+fn modified_at(object: &ObjectMeta) -> u64 {
+    u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0)
+}
