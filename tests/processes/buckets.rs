@@ -1,7 +1,10 @@
 //! Backups and tables in a bucket, of a server that speaks S3's protocol: moto, from PyPI.
 
 use std::fs;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
+use std::thread;
 
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
@@ -25,8 +28,7 @@ const PART_BYTES: u64 = 8 << 20;
 /// A server with one bucket, `s3://vehicles`; it ends with the test.
 struct Bucket {
     _server: Running,
-    /// What AWS's own tools are told by.
-    settings: [(&'static str, String); 4],
+    settings: [(&'static str, String); 6],
 }
 
 impl Bucket {
@@ -42,13 +44,7 @@ impl Bucket {
             let made = agent().put(format!("{endpoint}/vehicles")).send_empty();
             made.is_ok_and(|answer| answer.status().as_u16() == 200)
         });
-        let settings = [
-            ("AWS_ENDPOINT_URL", endpoint),
-            ("AWS_REGION", "us-east-1".to_owned()),
-            ("AWS_ACCESS_KEY_ID", "key".to_owned()),
-            ("AWS_SECRET_ACCESS_KEY", "secret".to_owned()),
-        ];
-        Self { _server: server, settings }
+        Self { _server: server, settings: settings_for(&endpoint) }
     }
 
     /// A command that reaches it.
@@ -56,6 +52,18 @@ impl Bucket {
         command.envs(self.settings.iter().map(|(name, value)| (name, value)));
         command
     }
+}
+
+/// The environment that points `verge-cloud` at a store on loopback, and at nothing else.
+pub(crate) fn settings_for(endpoint: &str) -> [(&'static str, String); 6] {
+    [
+        ("AWS_ENDPOINT_URL", endpoint.to_owned()),
+        ("AWS_ENDPOINT_URL_S3", endpoint.to_owned()),
+        ("NO_PROXY", "127.0.0.1".to_owned()),
+        ("AWS_REGION", "us-east-1".to_owned()),
+        ("AWS_ACCESS_KEY_ID", "key".to_owned()),
+        ("AWS_SECRET_ACCESS_KEY", "secret".to_owned()),
+    ]
 }
 
 #[test]
@@ -141,4 +149,53 @@ fn the_tables_of_a_cloud_tier_may_be_in_a_bucket() {
     assert_eq!(said.lines().nth(1), Some("600,600,600"), "{said}");
     let nowhere = refusal_of(&mut query("s3://none/lake", "SELECT 1"), 2);
     assert!(nowhere.contains("lake 's3://none/lake'"), "{nowhere}");
+}
+
+#[test]
+fn a_store_that_ignores_conditional_puts_is_refused() {
+    let site = Site::new();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let endpoint = format!("http://{}", listener.local_addr().expect("it listens"));
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let _ = accept_anything(&stream);
+        }
+    });
+    let mut cloud = site.cloud_with("cloud", "s3://vehicles/lake", &[]);
+    for (name, value) in settings_for(&endpoint) {
+        cloud = cloud.env(name, value);
+    }
+    let said = cloud.refuses_to_start();
+    assert!(said.contains("s3://vehicles/lake") && said.contains("ignores conditional"), "{said}");
+}
+
+#[test]
+fn a_backup_is_not_put_where_nothing_is_kept() {
+    let site = Site::new();
+    let node = site.node("kept").started();
+    let backup = site.path("backup").display().to_string();
+    node.ctl(["backup", &backup]);
+    let said = refusal_of(&mut site.verge_cloud(["backup", "put", &backup, "memory:///a"]), 2);
+    assert!(said.contains("'memory:///a' is no place for a backup"), "{said}");
+}
+
+/// An imitation of a store without conditional puts: it answers one request with success.
+fn accept_anything(mut stream: &TcpStream) -> io::Result<()> {
+    let mut reader = BufReader::new(stream);
+    let mut length = 0_usize;
+    loop {
+        let mut line = String::new();
+        reader.read_line(&mut line)?;
+        let line = line.trim().to_ascii_lowercase();
+        if line.is_empty() {
+            break;
+        }
+        if let Some(value) = line.strip_prefix("content-length:") {
+            length = value.trim().parse().map_err(io::Error::other)?;
+        }
+    }
+    reader.read_exact(&mut vec![0; length])?;
+    stream.write_all(
+        b"HTTP/1.1 200 OK\r\nETag: \"1\"\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
+    )
 }
