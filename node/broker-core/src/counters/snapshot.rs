@@ -153,7 +153,7 @@ impl CountersSnapshot {
         metrics
     }
 
-    fn singles(&self) -> [(&'static str, &'static str, u64); 23] {
+    fn singles(&self) -> [(&'static str, &'static str, u64); 24] {
         [
             (
                 "connections_accepted_total",
