@@ -56,9 +56,16 @@ conformance: build test-deps ## What the standard says, whole, over each transpo
 quick: ## The cores' tests, in seconds, without RocksDB.
 	$(CARGO) test -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
 
+.PHONY: interop
+INTEROP := $(abspath $(TARGET))/interop
+interop: build test-deps ## Tests against real servers from conda-forge: SeaweedFS as S3. Needs micromamba.
+	@command -v micromamba >/dev/null || { echo "make interop needs micromamba on PATH"; exit 2; }
+	test -x $(INTEROP)/bin/weed || micromamba create -q -y -p $(INTEROP) -c conda-forge seaweedfs
+	PATH="$$PATH:$(INTEROP)/bin" $(TEST) --test processes seaweedfs:: -- --ignored
+
 .PHONY: soak-once
 soak-once: build test-deps ## The large and the timed tests, one at a time, and a whole round of the simulation.
-	$(TEST) --lib --test processes -- --ignored --test-threads 1 --skip abuse:: --skip seaweedfs:: --skip benchmark
+	$(TEST) --lib --test processes -- --ignored --test-threads 1 --skip abuse:: --skip seaweedfs:: --skip upkeep::bench
 	VERGE_SIM_ROUND=0 $(TEST) --test simulation -- --include-ignored
 
 soak: soak-once ## The same, then hundreds of kills, long storms, and simulation until interrupted.
@@ -86,7 +93,7 @@ mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual
 	VERGE_HEAL_SESSIONS=$${VERGE_HEAL_SESSIONS:-1000000} \
 		$(TEST) --test processes mesh::heal:: -- --include-ignored --nocapture --test-threads 1
 
-.PHONY: bench bench-abuse bench-micro bench-counts bench-scale
+.PHONY: bench bench-abuse bench-lake bench-micro bench-counts bench-scale
 bench: build ## The same work against Verge, a null broker, Mosquitto and rumqttd; writes target/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 1.2' for an hour, PEERS=… for others.
 	$(BIN)/verge bench --peers $(PEERS) --page $(TARGET)/benchmarks.md --svg $(TARGET)/benchmarks.svg --json $(TARGET)/benchmarks.json $(BENCH_ARGS)
 
@@ -94,6 +101,9 @@ bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the 
 	$(TEST) --test processes abuse:: -- --include-ignored --nocapture --test-threads 1
 	VERGE_ABUSE_ELSEWHERE=1 $(TEST) --test processes abuse::security_thousands -- --include-ignored --nocapture
 	VERGE_ABUSE_APART=1 $(TEST) --test processes abuse:: -- --include-ignored --nocapture --test-threads 1
+
+bench-lake: build ## A table aged by 30 simulated days of commits, beside a new one: the cost of a commit and of a query.
+	$(TEST) --lib upkeep::bench -- --ignored --nocapture
 
 bench-micro: ## Criterion's measurements of codec, session, router and shard; BENCH=name for some of them.
 	$(CARGO) bench -p verge-mqtt-proto -p verge-broker-core --benches -- $(BENCH)

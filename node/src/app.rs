@@ -25,6 +25,7 @@ use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{Mail, ShardIndex};
 use verge_broker_core::shared::NodeShared;
 use verge_mesh::Links;
+use verge_mesh::pem::expiry;
 use verge_mesh_proto::MeshCore;
 use verge_storage::{Store, StoreError};
 use verge_storage_rocksdb::{RocksStore, Writer, WriterHandle};
@@ -36,7 +37,7 @@ pub use self::threads::Alarm;
 use self::threads::{Alarms, Threads};
 use crate::admin::views::{NodeAnswer, rfc3339};
 use crate::admin::{self, Admin, AdminError, AdminServer};
-use crate::authn::{PasswordThreads, UsersFileError, read_users};
+use crate::authn::{PasswordThreads, UsersFileError, load_salt_secret, read_users};
 use crate::backup::manifest::MANIFEST;
 use crate::clock::{self, Clock};
 use crate::config::{Config, ConfigError};
@@ -149,6 +150,9 @@ impl Node {
             return Err(StartError::Backup { dir: config.node.data_dir });
         }
         let store = Arc::new(RocksStore::open(&settings::store(&config), id, rand::random())?);
+        if let Some((authn, _)) = &passwords {
+            load_salt_secret(authn, &config.node.data_dir);
+        }
         for listener in &mut listeners {
             listener.open_keys(&config.node)?;
         }
@@ -367,6 +371,8 @@ impl Node {
             };
             let mut reloads = std::pin::pin!(reloads);
             let mut service = tokio::time::interval(SERVICE_PERIOD);
+            let listeners = Arc::clone(&self.listeners);
+            tokio::spawn(expiry::watch(Arc::new(move || listeners.expiries())));
             let mut wanted = self.wanted.clone();
             loop {
                 tokio::select! {

@@ -23,6 +23,9 @@ import tempfile
 import time
 import urllib.request
 
+# Nodes are on loopback: ignore any proxy of the environment.
+HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
 NEVER = 0xFFFFFFFF
 CONNACK, PUBLISH, PUBACK, PUBREC, PUBREL, PUBCOMP, SUBACK = 2, 3, 4, 5, 6, 7, 9
 
@@ -134,14 +137,14 @@ class Node:
         )
         for _ in range(400):
             try:
-                urllib.request.urlopen(f"http://127.0.0.1:{self.admin}/readyz", timeout=5)
+                HTTP.open(f"http://127.0.0.1:{self.admin}/readyz", timeout=5)
                 return self
             except OSError:
                 time.sleep(0.05)
         raise RuntimeError("the node does not serve")
 
     def get(self, path):
-        answer = urllib.request.urlopen(f"http://127.0.0.1:{self.admin}/api/v1/{path}", timeout=5)
+        answer = HTTP.open(f"http://127.0.0.1:{self.admin}/api/v1/{path}", timeout=5)
         return json.load(answer)
 
     def until(self, path, is_so):

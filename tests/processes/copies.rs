@@ -44,7 +44,7 @@ fn a_vehicle_gets_its_whole_queue_elsewhere_when_its_node_is_lost_for_good() {
     routed(&region, "commands/#", &a);
     vehicle.vanish();
     let shown = a.ctl(["sessions", "vehicle"]);
-    assert!(shown.contains("second copy    region, alive"), "{shown}");
+    assert!(shown.contains("replica        region, alive"), "{shown}");
 
     let mut operator = Client::v5("operator");
     operator.connect(region.mqtt);

@@ -73,6 +73,12 @@ impl Node {
         self.args.extend_from_slice(args);
     }
 
+    /// Gives an option another value, from the next start on.
+    pub(crate) fn replace_option(&mut self, option: &str, value: &str) {
+        let place = self.args.iter().position(|arg| arg == option).expect("the option is given");
+        value.clone_into(&mut self.args[place + 1]);
+    }
+
     /// Settings, each `section.key=VALUE`.
     pub(crate) fn with<const N: usize>(mut self, settings: [&str; N]) -> Self {
         for setting in settings {

@@ -16,7 +16,7 @@ use crate::time::until;
 const LAKE: &str = "s3://vehicles/lake";
 
 #[test]
-#[cfg_attr(not(feature = "interop"), ignore = "needs SeaweedFS: make interop")]
+#[ignore = "needs SeaweedFS: make interop"]
 fn rows_stay_exactly_once_in_seaweedfs_through_upkeep_and_kills() {
     let site = Site::new();
     let (_server, endpoint) = start_seaweedfs(&site);

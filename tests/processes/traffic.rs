@@ -34,7 +34,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 fn stolen() -> Duration {
     let stat = std::fs::read_to_string("/proc/stat").expect("Linux has it");
     let ticks = stat.split_whitespace().nth(8).and_then(|ticks| ticks.parse().ok());
-    Duration::from_millis(10) * ticks.expect("the first line has it")
+    let tick = Duration::from_secs(1) / rustix::param::clock_ticks_per_second() as u32;
+    tick * ticks.expect("the first line has it")
 }
 
 /// With `VERGE_ABUSE_APART` the node and those who behave have one processor, and those who do not have

@@ -16,10 +16,10 @@
 //! published twice, by partitioned replicas or by a node wrongly presumed dead. Once it is
 //! published, its owner discards it too (`[MQTT-3.1.2-10]`).
 //!
-//! The replicas keep Wills in memory, and the owner resends them on each new link. Losing a Will
-//! takes three nodes dying within a few seconds. An owner that is killed and restarts immediately
-//! has still lost its clients, so the Wills of its previous incarnation are treated as a dead
-//! node's.
+//! The replicas keep Wills in memory, and the owner resends them on each new link. An owner that is
+//! killed and restarts immediately has still lost its clients, so the Wills of its previous
+//! incarnation are treated as a dead node's. The owner also stores its Wills, in case the replicas
+//! fail with it: after a restart it acts as one more replica, which waits for the others.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -127,8 +127,9 @@ pub(super) async fn sum(own: LedgerAnswer, members: &[MemberView]) -> MeshLedger
 }
 
 fn ask(node: &str, admin: SocketAddr) -> Result<LedgerAnswer, String> {
-    let agent: ureq::Agent =
-        ureq::Agent::config_builder().timeout_global(Some(MEMBER_TIMEOUT)).build().into();
+    // Members reach each other directly, whatever proxy the environment names.
+    let config = ureq::Agent::config_builder().proxy(None).timeout_global(Some(MEMBER_TIMEOUT));
+    let agent: ureq::Agent = config.build().into();
     let url = format!("http://{admin}/api/v1/ledger");
     let answer = agent.get(url).call().and_then(|mut answer| {
         answer.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_json::<LedgerAnswer>()

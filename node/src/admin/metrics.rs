@@ -2,20 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
-use std::fs;
 
+use rustix::time::{ClockId, clock_gettime};
 use verge_broker_core::counters::Metric;
 use verge_mesh::pem::expiry::Expiry;
 use verge_storage_rocksdb::Courtesy;
 
 /// What every metric's name begins with.
 pub(super) const PREFIX: &str = "verge_";
-
-/// Ticks of `/proc/self/stat` per second; the same on every Linux.
-const TICKS_PER_SECOND: f64 = 100.0;
-
-/// Bytes of a page of `/proc/self/statm`.
-const PAGE_BYTES: u64 = 4_096;
 
 /// Lines between two offers of the processor: all of them take as long as some messages through the node.
 const LINES_A_PIECE: usize = 32;
@@ -90,23 +84,14 @@ pub fn certificates(expiries: &[Expiry]) -> String {
 
 /// Metrics every Prometheus client has, under their usual names.
 fn process(out: &mut String) {
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    if let Some(pages) = number_at(&read("/proc/self/statm"), 1) {
+    if let Some(bytes) = crate::memory::used() {
         let name = "process_resident_memory_bytes";
-        let _ = writeln!(out, "# TYPE {name} gauge\n{name} {}", pages * PAGE_BYTES);
+        let _ = writeln!(out, "# TYPE {name} gauge\n{name} {bytes}");
     }
-    let stat = read("/proc/self/stat");
-    // The second field is the program's name in brackets and may hold spaces.
-    let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
-    if let (Some(user), Some(system)) = (number_at(fields, 11), number_at(fields, 12)) {
-        let name = "process_cpu_seconds_total";
-        let seconds = (user + system) as f64 / TICKS_PER_SECOND;
-        let _ = writeln!(out, "# TYPE {name} counter\n{name} {seconds}");
-    }
-}
-
-fn number_at(text: &str, place: usize) -> Option<u64> {
-    text.split_whitespace().nth(place)?.parse().ok()
+    let time = clock_gettime(ClockId::ProcessCPUTime);
+    let name = "process_cpu_seconds_total";
+    let seconds = time.tv_sec as f64 + time.tv_nsec as f64 / 1e9;
+    let _ = writeln!(out, "# TYPE {name} counter\n{name} {seconds:.3}");
 }
 
 /// The labels of a sample, in braces if there are any.

@@ -386,7 +386,8 @@ async fn metrics(State(admin): Shared) -> Result<Response, ApiError> {
         value: admin.off_by() as f64,
     });
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-    let text = metrics::text(&counters, &gauges) + &of_mesh::text(&admin).await;
+    let certificates = metrics::certificates(&admin.listeners.expiries());
+    let text = metrics::text(&counters, &gauges) + &certificates + &of_mesh::text(&admin).await;
     Ok((kind, text).into_response())
 }
 

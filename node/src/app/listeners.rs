@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use verge_broker_core::shard::api::ShardIndex;
 use verge_mesh::Links;
+use verge_mesh::pem::expiry::{self, Expiry};
 
 use crate::config::{self, Config, ConfigError};
 use crate::listener::tls::live::{Live, Material};
@@ -130,6 +131,14 @@ impl Listeners {
             .fold((0, 0), |(taken, places), (more, seats)| (taken + more, places + seats))
     }
 
+    /// The validity of the certificates that listeners and mesh links use.
+    #[must_use]
+    pub fn expiries(&self) -> Vec<Expiry> {
+        let state = self.state.lock();
+        let mesh = state.links.as_ref().map(Links::expiries).unwrap_or_default();
+        [state.listener_expiries(), mesh].concat()
+    }
+
     /// Whether clients are refused whatever their listeners allow: for lack of files, or of memory.
     #[must_use]
     pub fn lack_room(&self) -> bool {
@@ -177,6 +186,11 @@ impl State {
             tracing::error!(listener = %listener.url(), "listener cannot be served");
         }
         self.serving.push(Serving { listener, stop });
+    }
+
+    fn listener_expiries(&self) -> Vec<Expiry> {
+        let has_tls = self.serving.iter().any(|one| one.listener.asked().scheme.has_tls());
+        self.live.as_deref().filter(|_| has_tls).map(Live::expiries).unwrap_or_default()
     }
 
     fn reload(&mut self, wanted: Config, doors: &Doors) -> Result<Reloaded, ReloadError> {
@@ -258,6 +272,7 @@ impl State {
             done.changed.push(format!("listener {}: opened", listener.url()));
             self.serve(listener, doors);
         }
+        expiry::warn(&self.listener_expiries());
         for key in taken {
             config::take_over(&mut self.config, &wanted, &key);
         }

@@ -190,13 +190,18 @@ pub(super) fn mesh(
 ) -> MeshConfig {
     let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
     let (advertise, dials_only) = advertised(&config.mesh, bound.unwrap_or(nowhere));
+    // A name stays valid when the address changes.
+    let public = |url: &Arc<str>| match &config.mesh.advertise_name {
+        Some(name) => on_host(url, &name.host),
+        None => reachable(url, advertise.ip()),
+    };
     MeshConfig {
         node_id: config.node.id.clone(),
         role: config.node.role,
         region: config.node.region.clone(),
         advertise,
         position: config.node.position.map(|position| position.0),
-        listeners: listeners.iter().map(|url| reachable(url, advertise.ip())).collect(),
+        listeners: listeners.iter().map(public).collect(),
         admin: Some(admin),
         incarnation: identity.incarnation,
         log_id: identity.log_id,
@@ -209,15 +214,18 @@ pub(super) fn mesh(
 
 /// A listener on all addresses is told by the one at which the node is reached.
 fn reachable(url: &str, advertised: IpAddr) -> String {
-    let host = match advertised {
-        IpAddr::V4(ip) => ip.to_string(),
-        IpAddr::V6(ip) => format!("[{ip}]"),
-    };
+    match advertised {
+        ip if ip.is_unspecified() => url.to_owned(),
+        IpAddr::V4(ip) => on_host(url, &ip.to_string()),
+        IpAddr::V6(ip) => on_host(url, &format!("[{ip}]")),
+    }
+}
+
+/// The URL with `host` in place of a wildcard address.
+fn on_host(url: &str, host: &str) -> String {
     let Some((scheme, authority)) = url.split_once("://") else { return url.to_owned() };
     match authority.rsplit_once(':') {
-        Some(("0.0.0.0" | "[::]", port)) if !advertised.is_unspecified() => {
-            format!("{scheme}://{host}:{port}")
-        }
+        Some(("0.0.0.0" | "[::]", port)) => format!("{scheme}://{host}:{port}"),
         Some(_) | None => url.to_owned(),
     }
 }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::drain::{self, DrainArgs};
 use super::{Failure, mesh, print_ignoring_closed_pipe};
+use crate::config::endpoint::Endpoint;
 use crate::config::profile::ADMIN_PORT;
 
 /// Longest wait for an answer.
@@ -28,9 +29,10 @@ const COLUMN_CHARS_MAX: usize = 60;
 #[derive(Debug, Args)]
 pub struct CtlArgs {
     /// Address of the node's admin HTTP API
-    #[arg(long, global = true, value_name = "ADDRESS:PORT", env = "VERGE_ADMIN",
-        default_value_t = SocketAddr::from(([127, 0, 0, 1], ADMIN_PORT)))]
-    admin: SocketAddr,
+    #[arg(long, global = true, value_name = "HOST:PORT", env = "VERGE_ADMIN",
+        value_parser = Endpoint::of_http,
+        default_value_t = Endpoint::Addr(SocketAddr::from(([127, 0, 0, 1], ADMIN_PORT))))]
+    admin: Endpoint,
     /// Print the API's JSON
     #[arg(long, global = true)]
     json: bool,
@@ -48,9 +50,10 @@ pub struct CtlArgs {
 #[derive(Debug, Args)]
 pub struct BackupArgs {
     /// Address of the node's admin HTTP API
-    #[arg(long, value_name = "ADDRESS:PORT", env = "VERGE_ADMIN",
-        default_value_t = SocketAddr::from(([127, 0, 0, 1], ADMIN_PORT)))]
-    admin: SocketAddr,
+    #[arg(long, value_name = "HOST:PORT", env = "VERGE_ADMIN",
+        value_parser = Endpoint::of_http,
+        default_value_t = Endpoint::Addr(SocketAddr::from(([127, 0, 0, 1], ADMIN_PORT))))]
+    admin: Endpoint,
     /// Print the manifest
     #[arg(long)]
     json: bool,
@@ -247,8 +250,14 @@ fn backup(args: &CtlArgs, dir: &Path) -> Result<Value, Failure> {
 /// An HTTP client. It uses the environment's proxy only for another machine: a proxy would take a
 /// loopback address for its own.
 fn agent(args: &CtlArgs, timeout: Option<Duration>) -> ureq::Agent {
-    let ip = args.admin.ip().to_canonical();
-    let is_local = ip.is_loopback() || ip.is_unspecified();
+    let is_local = match &args.admin {
+        Endpoint::Addr(addr) => {
+            addr.ip().to_canonical().is_loopback() || addr.ip().is_unspecified()
+        }
+        Endpoint::Name(name) => {
+            name.host.trim_end_matches('.').rsplit('.').next() == Some("localhost")
+        }
+    };
     let config = ureq::Agent::config_builder()
         .proxy(if is_local { None } else { ureq::Proxy::try_from_env() })
         .timeout_global(timeout)

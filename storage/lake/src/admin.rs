@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use verge::clock::instant;
+use verge_mesh::pem::expiry::ExpirySource;
 
 use crate::status::{MemberView, NodeView, Status, UplinkView};
 
@@ -36,6 +37,8 @@ pub struct AdminState {
     pub status: watch::Receiver<Status>,
     /// Whether work is taken.
     pub ready: watch::Receiver<bool>,
+    /// The validity of the mesh certificates.
+    pub expiries: ExpirySource,
 }
 
 /// Which part of a list is wanted.
@@ -98,7 +101,8 @@ async fn readyz(State(state): State<AdminState>) -> impl IntoResponse {
 }
 
 async fn metrics(State(state): State<AdminState>) -> impl IntoResponse {
-    let text = state.status.borrow().metrics();
+    let certificates = verge::admin::metrics::certificates(&(state.expiries)());
+    let text = state.status.borrow().metrics() + &certificates;
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text)
 }
 

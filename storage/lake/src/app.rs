@@ -10,7 +10,9 @@ use tokio::sync::watch;
 use verge::clock::{Clock, wall};
 use verge::config::Config;
 use verge::descriptors;
-use verge::mesh::links::identity_anew;
+use verge::mesh::links::{advertised, identity_anew, listen_addr};
+use verge::mesh::names::{NameWatch, resolve_own};
+use verge_mesh::pem::expiry;
 use verge_mesh::{Links, LinksConfig, MeshIdentity, pki};
 use verge_mesh_proto::uplink::DEFAULT_STREAM_NAME;
 use verge_mesh_proto::{MeshConfig, MeshCore, Restored};
@@ -57,6 +59,8 @@ impl App {
     /// # Errors
     /// The first of them that cannot be had, in one line that says what to do.
     pub async fn start(config: Config) -> Result<Self, String> {
+        let started_with = config.clone();
+        let config = resolve_own(config).map_err(|e| e.to_string())?;
         let clock = Clock::start();
         // Nodes share a socket; each upload and query has files of its own.
         descriptors::prepare(0);
@@ -83,6 +87,7 @@ impl App {
         let links_config = links_config(&config, &node_id)?;
         let (links, events) = Links::bind(links_config).map_err(|e| e.to_string())?;
         let mesh = links.local_addr();
+        let names = NameWatch::start(&config.mesh, mesh).map_err(|e| format!("resolver: {e}"))?;
         let core_config = mesh_config(&config, mesh, &store);
         let (admin_listener, admin) = admin::bind(config.admin.listen).await?;
 
@@ -92,10 +97,11 @@ impl App {
         let (stop_tasks, tasks_stopped) = watch::channel(false);
         let disk_watch = tokio::spawn(look_after(Arc::downgrade(&store), tasks_stopped.clone()));
         let (lake_settings, settings) = watch::channel(config.lake.clone());
-        let reloader =
-            Reloader { started_with: config.clone(), links: links.clone(), lake: lake_settings };
+        let reloader = Reloader { started_with, links: links.clone(), lake: lake_settings };
         let (handle, writer) = Writer::spawn(store, WRITER_QUEUE);
-        let member = Member::new(core, links, events, handle, clock);
+        let expiries = links.expiry_source();
+        tokio::spawn(expiry::watch(Arc::clone(&expiries)));
+        let member = Member::new(core, links, events, handle, clock).with_names(names);
         let (status, _) = watch::channel(Status::default());
         let (ready, ready_reader) = watch::channel(true);
         let tables = sink.share_with_upkeep();
@@ -104,7 +110,7 @@ impl App {
         let upkeep = tokio::spawn(upkeep.run(settings.clone()));
         let receiver = receiver_config(&config.lake);
         let uplinks = Uplinks::new(member, receiver, sink, clock, node, status).following(settings);
-        let state = AdminState { status: uplinks.status_reader(), ready: ready_reader };
+        let state = AdminState { status: uplinks.status_reader(), ready: ready_reader, expiries };
         tokio::spawn(admin::serve(admin_listener, state));
         Ok(Self {
             node_id,
@@ -179,9 +185,10 @@ fn links_config(config: &Config, node_id: &NodeId) -> Result<LinksConfig, String
         (true, false) => SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, 0)),
         (false, false) => SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, 0)),
     };
+    let anywhere = if mesh.join_names.is_empty() { anywhere } else { listen_addr(mesh) };
     let mut links = LinksConfig::new(mesh.listen.unwrap_or(anywhere), identity(config, node_id)?);
     links.dev = mesh.dev;
-    if mesh.dials_only || mesh.advertise.unwrap_or(links.listen).ip().is_unspecified() {
+    if advertised(mesh, links.listen).1 {
         links.timing.keep_alive_max = verge_mesh::KEEP_ALIVE_MAX_BEHIND_NAT;
     }
     Ok(links)
@@ -199,7 +206,7 @@ fn identity(config: &Config, node_id: &NodeId) -> Result<MeshIdentity, String> {
 
 fn mesh_config(config: &Config, listening: SocketAddr, store: &RocksStore) -> MeshConfig {
     let identity = store.identity();
-    let advertise = config.mesh.advertise.unwrap_or(listening);
+    let (advertise, dials_only) = advertised(&config.mesh, listening);
     MeshConfig {
         node_id: identity.node_id.clone(),
         role: verge_model::Role::Cloud,
@@ -210,8 +217,7 @@ fn mesh_config(config: &Config, listening: SocketAddr, store: &RocksStore) -> Me
         admin: Some(config.admin.listen),
         incarnation: identity.incarnation,
         log_id: identity.log_id,
-        // Nobody can dial an address that is none.
-        dials_only: config.mesh.dials_only || advertise.ip().is_unspecified(),
+        dials_only,
         join: config.mesh.join.clone(),
         lookup_timeout: MeshConfig::LOOKUP_TIMEOUT,
         forget_after: None,

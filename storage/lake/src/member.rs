@@ -14,8 +14,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 use verge::clock::{Clock, instant};
+use verge::mesh::names::NameWatch;
 use verge_mesh::{LinkEvent, LinkEvents, Links, SendError};
-use verge_mesh_proto::{LinkKind, MeshCore, Output, Ticket};
+use verge_mesh_proto::{Addresses, LinkKind, MeshCore, Output, Ticket};
 use verge_model::{NodeId, NodeKey, Now};
 use verge_storage::{Batch, Committed, Promise, StoreError};
 use verge_storage_rocksdb::{RefusedReason, WriterHandle};
@@ -65,6 +66,7 @@ pub struct Member {
     core: MeshCore,
     links: Links,
     events: LinkEvents,
+    names: NameWatch,
     journal: Journal,
     clock: Clock,
     told: VecDeque<MemberEvent>,
@@ -72,6 +74,7 @@ pub struct Member {
 
 /// Something the core must be told.
 enum Input {
+    Addresses(Addresses),
     Link(LinkEvent),
     Written(Result<(), StoreError>),
     Timeout,
@@ -89,7 +92,14 @@ impl Member {
         clock: Clock,
     ) -> Self {
         let journal = Journal::new(writer);
-        Self { core, links, events, journal, clock, told: VecDeque::new() }
+        let names = NameWatch::default();
+        Self { core, links, events, names, journal, clock, told: VecDeque::new() }
+    }
+
+    /// The same member, which follows the addresses of these host names.
+    #[must_use]
+    pub fn with_names(self, names: NameWatch) -> Self {
+        Self { names, ..self }
     }
 
     /// Runs the mesh until there is something for its owner. Cancelling it loses nothing.
@@ -139,6 +149,7 @@ impl Member {
         let deadline = retry.map_or(core, |retry| retry.min(core));
         tokio::select! {
             event = self.events.recv() => event.map(Input::Link).ok_or(MemberError::LinksEnded),
+            addresses = self.names.changed() => Ok(Input::Addresses(addresses)),
             Some(written) = self.journal.outcomes.recv() => Ok(Input::Written(written)),
             () = tokio::time::sleep_until(deadline.into()) => Ok(Input::Timeout),
         }
@@ -147,6 +158,7 @@ impl Member {
     fn take(&mut self, input: Input) {
         let now = self.clock.now();
         match input {
+            Input::Addresses(addresses) => self.core.set_addresses(&addresses, now),
             Input::Timeout => self.core.handle_timeout(now),
             Input::Written(outcome) => {
                 if let Some(ticket) = self.journal.finish(outcome) {
@@ -182,8 +194,13 @@ impl Member {
                 self.core.handle_dial_answered(&peer, addr);
             }
             // The core dials again by itself.
-            LinkEvent::DialFailed { addr, kind, reason, .. } => {
+            LinkEvent::DialFailed { addr, kind, node, reason } => {
                 tracing::debug!(%addr, ?kind, reason, "dial failed");
+                self.names.refresh();
+                // The name of all nodes also resolves to this one, which is no fault.
+                if let Some(own) = node.filter(|node| *node == self.core.own().node_id) {
+                    self.core.handle_dial_answered(&own, addr);
+                }
             }
         }
     }

@@ -273,6 +273,11 @@ impl Receiver {
         self.commit_if_due(now);
     }
 
+    /// Replaces the configuration. It also applies to rows that are already held.
+    pub fn set_config(&mut self, config: ReceiverConfig) {
+        self.config = config;
+    }
+
     /// Commits whatever is held without waiting, now and from now on: the process is ending.
     pub fn flush(&mut self, now: Now) {
         self.flushing = true;

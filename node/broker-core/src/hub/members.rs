@@ -1,6 +1,6 @@
 //! The view of other nodes that a node's threads share.
 
-use verge_mesh_proto::{LinkKind, NodeInfo, Service};
+use verge_mesh_proto::{Addresses, LinkKind, NodeInfo, Service};
 use verge_model::{NodeKey, Now, Point};
 
 use super::{Hub, HubOutput};
@@ -26,6 +26,12 @@ impl Hub {
     /// Tells the others how this node serves.
     pub fn set_service(&mut self, service: Service, now: Now) {
         self.core.set_service(service);
+        self.drain(now);
+    }
+
+    /// This node's host names resolve to other addresses.
+    pub fn set_addresses(&mut self, addresses: &Addresses, now: Now) {
+        self.core.set_addresses(addresses, now);
         self.drain(now);
     }
 

@@ -2,8 +2,8 @@
 //! values and removals of its peers (`verge_mesh_proto::crdt::retained`).
 //!
 //! The node with the smaller key starts a repair whenever a link comes up. Each node also starts
-//! one every 30 seconds with its next few peers. Repaired values are not delivered to existing
-//! subscribers, who received or will receive them as publications.
+//! one every 30 seconds with its next few peers. [`learn`](super::learn) keeps what it finds,
+//! and sends it to subscribers.
 //!
 //! A node that lacks many values fetches them from one peer only. A node that has no room for the
 //! values it receives backs off, so that little bandwidth is wasted.

@@ -4,11 +4,15 @@
 //!
 //! | tier | local-first strategy | any other strategy |
 //! |---|---|---|
-//! | 1 | connected local members | connected local members and reachable nodes |
-//! | 2 | reachable nodes | reachable regions |
-//! | 3 | reachable regions | offline local members |
-//! | 4 | offline local members | unreachable candidates |
-//! | 5 | unreachable candidates | |
+//! | 1 | connected local members | connected local members and online nodes |
+//! | 2 | online nodes | online regions |
+//! | 3 | online regions | offline local members |
+//! | 4 | offline local members | offline nodes, then offline regions |
+//! | 5 | offline nodes, then offline regions | unreachable candidates |
+//! | 6 | unreachable candidates | |
+//!
+//! A reachable node or region is online unless it [announces](super::presence) that all its members
+//! are offline.
 //!
 //! Nodes advertise that they have members, not how many or which. A remote node therefore counts as
 //! one candidate, and chooses among its own members when the message reaches it. The hash

@@ -78,15 +78,18 @@ pub struct ServerArgs {
     #[arg(long, value_name = "N", default_value_t = 0,
           value_parser = clap::value_parser!(u16).range(0..=i64::from(STREAMS_MAX)))]
     pub streams: u16,
-    /// Authorities to trust for tls://, quic:// and wss:// (PEM); the system's if not given
+    /// Authorities to trust for tls://, quic:// and wss:// (PEM or DER); the system's if not given
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// This client's certificate chain (PEM)
+    /// This client's certificate chain (PEM or DER)
     #[arg(long, value_name = "FILE", requires = "key")]
     pub cert: Option<PathBuf>,
-    /// This client's private key (PEM)
+    /// This client's private key (PEM or DER)
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
+    /// File whose first line is the passphrase of --key
+    #[arg(long, value_name = "FILE", requires = "key")]
+    pub key_passphrase_file: Option<PathBuf>,
     /// Trust any server; for trials on one's own machine
     #[arg(long, conflicts_with = "ca")]
     pub insecure: bool,
@@ -347,7 +350,8 @@ fn prepare(args: &ServerArgs) -> Result<(ClientSession, ConnectOptions), Failure
         Scheme::Tls | Scheme::Quic | Scheme::Wss => {
             let identity = args.cert.clone().zip(args.key.clone());
             let options = TlsOptions { ca: args.ca.clone(), identity, insecure: args.insecure };
-            Some(options.client_config().map_err(Failure::usage)?)
+            let passphrase = args.key_passphrase_file.as_deref();
+            Some(options.client_config_with_passphrase(passphrase).map_err(Failure::usage)?)
         }
     };
     Ok((session, ConnectOptions { timeout: CONNECT_TIMEOUT, tls }))

@@ -20,7 +20,7 @@ use verge_mqtt_proto::{Auth, Connect, ReasonCode};
 
 use crate::authn::name::{self, UserName};
 use crate::authn::scram::{Exchange, METHOD};
-use crate::authn::{PasswordCheck, PasswordVerdict};
+use crate::authn::{PasswordCheck, PasswordVerdict, credentials};
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, Output};
 use crate::shard::connection::Phase;
@@ -93,17 +93,16 @@ impl Shard {
             let principal = certificate.map_or_else(|| exchange.name().to_principal(), Arc::clone);
             return Ok((principal, Proof::Scram(Box::new(exchange), message)));
         }
-        match (certificate, connect.username, authn) {
+        let (user, password) = credentials(connect);
+        match (certificate, user, authn) {
             (Some(subject), _, _) => Ok((Arc::clone(subject), Proof::None)),
             (None, Some(user), Some(_)) => {
                 let name = name::prepare(user).ok_or(ReasonCode::BadUserNameOrPassword)?;
-                let password = connect.password.unwrap_or_default().into();
+                let password = password.unwrap_or_default().into();
                 let principal = name.to_principal();
                 Ok((principal, Proof::Password(PasswordCheck { name, password })))
             }
-            (None, None, Some(_)) if connect.password.is_some() => {
-                Err(ReasonCode::BadUserNameOrPassword)
-            }
+            (None, None, Some(_)) if password.is_some() => Err(ReasonCode::BadUserNameOrPassword),
             (None, _, _) if conn.listener.allow_anonymous => Ok((Arc::default(), Proof::None)),
             (None, None, _) => Err(ReasonCode::NotAuthorized),
             (None, Some(_), None) => Err(ReasonCode::BadUserNameOrPassword),

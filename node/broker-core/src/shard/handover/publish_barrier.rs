@@ -8,6 +8,9 @@
 //! | DISCONNECT, or more than can be set aside | the shard stops reading the client |
 //! | the connection is lost | what was set aside is discarded; the client resends it |
 //! | `handover.hold` has passed | everything proceeds, and the timeout is counted |
+//!
+//! With `handover.will = "publish"` the barrier also waits for the Will of the client's last
+//! connection, every new session opens one, and QoS 0 publications wait too.
 
 use std::collections::BTreeMap;
 

@@ -26,6 +26,7 @@ use verge_mqtt_proto::{
 };
 use verge_storage::StoreError;
 
+use crate::authn::credentials;
 use crate::authn::scram::METHOD;
 use crate::parked::Counted;
 use crate::shard::access::authenticate::Authentication;
@@ -88,7 +89,7 @@ impl Shard {
         conn.client_id_assigned = connect.client_id.is_empty();
         conn.keep_alive_secs = conn.machine.server_keep_alive().unwrap_or(connect.keep_alive_secs);
         if self.shared.extensions.keep_user()
-            && let Some(name) = connect.username
+            && let (Some(name), _) = credentials(connect)
         {
             conn.names.get_or_insert_default().user = Some(name.into());
         }

@@ -131,7 +131,9 @@ fn said(bed: &mut Bed) -> Vec<String> {
             let will = will.map(|will| will.delay_secs);
             Some(format!("keep {} {will:?}", client.client_id))
         }
-        HubMail::Will(WillSaid::Recovered { client, .. }) => Some(format!("recovered {}", client.client_id)),
+        HubMail::Will(WillSaid::Recovered { client, .. }) => {
+            Some(format!("recovered {}", client.client_id))
+        }
         HubMail::Will(WillSaid::Held { client, .. }) => Some(format!("held {}", client.client_id)),
         HubMail::Will(WillSaid::Published(id)) => Some(format!("published {}", id.is_will())),
         HubMail::AddRoute(_)

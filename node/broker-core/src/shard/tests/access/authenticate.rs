@@ -26,6 +26,10 @@ fn a_user_with_the_right_password_is_served_and_no_other() {
         (v4("c").user("ann", "secret"), "connack present=0"),
         (v4("c").user("ann", ""), "connack Bad User Name or Password"),
         (v5("c"), "connack present=0"),
+        (v5("c").user("", ""), "connack present=0"),
+        (v4("c").user("", ""), "connack present=0"),
+        (v5("c").password_only(""), "connack present=0"),
+        (v4("c").user("", "secret"), "connack Bad User Name or Password"),
     ];
     for (who, line) in rows {
         let mut bed = bed();
@@ -39,6 +43,7 @@ fn security_without_credentials_nobody_is_served_where_that_is_not_allowed() {
     for (who, line) in [
         (v5("c"), "connack Not authorized"),
         (v4("c"), "connack Not authorized"),
+        (v5("c").user("", ""), "connack Not authorized"),
         (v5("c").user("ann", "secret"), "connack present=0"),
     ] {
         let mut bed = bed();
