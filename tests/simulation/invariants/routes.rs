@@ -1,22 +1,23 @@
-//! Convergence: a node's routes are the filters of its sessions, and every replica of them in its
-//! region is equal. What a region is known to want elsewhere covers just what its nodes want.
+//! Convergence: a node's routes are the filters of its sessions and one marker for each of their groups,
+//! and every replica of them in its region is equal. What a region is known to want elsewhere covers
+//! just what its nodes want.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use verge_broker_core::router::presence::Presence;
 use verge_broker_core::shard::api::{Answer, Query};
+use verge_model::Now;
 
+use crate::oracle::GROUP;
 use crate::world::World;
+use crate::world::node::Process;
 
 pub(super) fn unsettled(world: &mut World) -> Option<String> {
     let clocks: Vec<_> = (0..world.nodes.len()).map(|node| world.clock(node)).collect();
     let mut routes = Vec::new();
     for (node, now) in world.nodes.iter_mut().zip(clocks).filter(|(node, _)| !node.is_lost) {
         let Some(process) = &mut node.process else { return Some(format!("{} is down", node.id)) };
-        let mut wanted = BTreeSet::new();
-        for answer in process.query(&Query::Subscriptions, now) {
-            let Answer::Subscriptions(subscriptions) = answer else { continue };
-            wanted.extend(subscriptions.into_iter().map(|held| held.filter.as_str().to_owned()));
-        }
+        let wanted = due_routes(process, now);
         let own: BTreeSet<String> = process.hub.core().own_routes().map(str::to_owned).collect();
         if own != wanted {
             return Some(format!("{} routes {own:?}, its sessions want {wanted:?}", node.id));
@@ -51,4 +52,30 @@ pub(super) fn unsettled(world: &mut World) -> Option<String> {
         }
     }
     None
+}
+
+/// The filters of a node's sessions, and for each group the marker that says if a member is connected.
+fn due_routes(process: &mut Process, now: Now) -> BTreeSet<String> {
+    let mut connected = BTreeSet::new();
+    for answer in process.query(&Query::Sessions, now) {
+        let Answer::Sessions(sessions) = answer else { continue };
+        connected.extend(sessions.into_iter().filter(|it| it.connected).map(|it| it.client));
+    }
+    let mut is_online = BTreeMap::<String, bool>::new();
+    for answer in process.query(&Query::Subscriptions, now) {
+        let Answer::Subscriptions(subscriptions) = answer else { continue };
+        for held in subscriptions {
+            let filter = held.filter.as_str().to_owned();
+            *is_online.entry(filter).or_default() |= connected.contains(&held.client);
+        }
+    }
+    let mut routes = BTreeSet::new();
+    for (filter, is_online) in is_online {
+        if filter.starts_with(GROUP) {
+            let presence = if is_online { Presence::Online } else { Presence::Offline };
+            routes.insert(presence.marker(&filter).expect("filters are short").to_string());
+        }
+        routes.insert(filter);
+    }
+    routes
 }
