@@ -54,6 +54,8 @@ pub(crate) struct Client {
     pub(crate) will: Option<MessageNo>,
     /// Whether it has.
     pub(crate) has_wills: bool,
+    /// Its Will Delay Interval, in version 5.
+    pub(crate) will_delay_secs: u32,
     /// Whether it asks to be sent to the nearest node.
     pub(crate) steered: bool,
     /// Where its node sent it: a Server Reference, or no more than that it is not wanted there.
@@ -107,6 +109,7 @@ impl Client {
             up: false,
             will: None,
             has_wills: false,
+            will_delay_secs: WILL_DELAY_SECS,
             steered: false,
             sent_on: None,
             keeps_token_of: 0,
@@ -144,7 +147,7 @@ impl Client {
             topic: &topic,
             payload: payload.as_bytes(),
             properties: WillProperties {
-                will_delay_interval: self.version.is_v5().then_some(WILL_DELAY_SECS),
+                will_delay_interval: self.version.is_v5().then_some(self.will_delay_secs),
                 ..WillProperties::default()
             },
         });
@@ -355,16 +358,15 @@ impl Client {
         oracle: &mut Oracle,
         out: &mut BytesMut,
     ) {
-        let message = MessageNo::of_payload(publish.payload);
         match publish.packet_id.map(PacketId::get) {
-            None => oracle.delivered(&self.name, message, publish, now),
+            None => oracle.delivered(&self.name, publish, now),
             Some(id) if publish.qos == QoS::AtLeastOnce => {
-                oracle.delivered(&self.name, message, publish, now);
+                oracle.delivered(&self.name, publish, now);
                 self.put_ack(AckKind::Puback, id, out);
             }
             Some(id) => {
                 if self.received.insert(id) {
-                    oracle.delivered(&self.name, message, publish, now);
+                    oracle.delivered(&self.name, publish, now);
                 }
                 self.put_ack(AckKind::Pubrec, id, out);
             }
@@ -414,7 +416,7 @@ impl Client {
     ) {
         oracle.sent(message, now);
         let (topic, qos) = oracle.what(message);
-        let payload = message.payload();
+        let payload = oracle.value(message).map(MessageNo::payload).unwrap_or_default();
         let publish = Publish {
             dup,
             qos,

@@ -1,6 +1,7 @@
 //! Kinds of trouble.
 
 use verge_broker_core::copies::Copying;
+use verge_broker_core::shard::api::TakeoverWill;
 
 use crate::plan::TROUBLE;
 use crate::power;
@@ -174,6 +175,20 @@ pub(crate) enum Family {
     FickleDrained,
     /// In two regions, while nodes crash and links are cut.
     FickleAbroadHard,
+    /// Clients subscribe to retained topics while other nodes change and remove their values.
+    Readers,
+    /// The same, and some of them roam.
+    ReadersRoaming,
+    /// They stay, and subscribe while the link to the publisher's node is cut.
+    ReadersCut,
+    /// They stay, and their node or the publisher's crashes just after SUBSCRIBE.
+    ReadersCrash,
+    /// A group has an offline member at every node, and one connected member.
+    GroupsOffline,
+    /// All nodes die together, and their clients with Wills do not return.
+    WillsOutage,
+    /// Clients with Wills take their open connections over from other nodes, which publish the Wills.
+    WillsTakenOver,
 }
 
 /// The first seed of families of more than one region. They came later, and no plan of an earlier
@@ -243,6 +258,18 @@ pub(crate) const OUTAGES: u64 = 21_000_000_000;
 /// The same, but most is promised `buffered`.
 pub(crate) const BROWNOUTS: u64 = 22_000_000_000;
 
+/// The first seed of families that subscribe to retained topics. From here on no power fails.
+pub(crate) const READERS: u64 = 23_000_000_000;
+
+/// The first seed of groups whose members are offline.
+pub(crate) const ABSENCES: u64 = 24_000_000_000;
+
+/// The first seed of Wills whose nodes all die together.
+pub(crate) const BLACKOUTS: u64 = 25_000_000_000;
+
+/// The first seed of Wills that a takeover publishes.
+pub(crate) const TAKEOVERS: u64 = 26_000_000_000;
+
 impl Family {
     /// Every family of nodes that keep their sessions alone.
     pub(crate) const ALL: [Self; 17] = [
@@ -311,6 +338,7 @@ impl Family {
     pub(crate) fn has_group(self) -> bool {
         [Self::Groups, Self::GroupsCrash, Self::GroupsDead, Self::GroupsCut].contains(&self)
             || [Self::RushGroups, Self::RushGroupsHard, Self::RushAbroadGroups].contains(&self)
+            || self == Self::GroupsOffline
     }
 
     /// Families in which sessions have second copies.
@@ -390,6 +418,16 @@ impl Family {
         Self::FickleAbroadHard,
     ];
 
+    /// Families that subscribe to retained topics.
+    pub(crate) const OF_READERS: [Self; 4] =
+        [Self::Readers, Self::ReadersRoaming, Self::ReadersCut, Self::ReadersCrash];
+
+    /// Whether its plan is one of [`one_broker`](crate::one_broker).
+    pub(crate) fn is_of_one_broker(self) -> bool {
+        Self::OF_READERS.contains(&self)
+            || [Self::GroupsOffline, Self::WillsOutage, Self::WillsTakenOver].contains(&self)
+    }
+
     /// Whether there are a hundred nodes and more.
     pub(crate) fn is_wide(self) -> bool {
         self == Self::Wide || self == Self::WideAbroad
@@ -409,6 +447,10 @@ impl Family {
     /// The families that the seeds near this one take in turn.
     pub(crate) fn around(seed: u64) -> &'static [Self] {
         match seed {
+            TAKEOVERS.. => &[Self::WillsTakenOver],
+            BLACKOUTS.. => &[Self::WillsOutage],
+            ABSENCES.. => &[Self::GroupsOffline],
+            READERS.. => &Self::OF_READERS[..],
             BROWNOUTS.. => &power::BUFFERED[..],
             OUTAGES.. => &power::FAMILIES[..],
             STRANDED.. => &[Self::FickleAlone],
@@ -450,7 +492,12 @@ impl Family {
 
     /// Whether vehicles leave Wills.
     pub(crate) fn has_wills(self) -> bool {
-        self == Self::Wills || self == Self::WillsCut
+        [Self::Wills, Self::WillsCut, Self::WillsOutage, Self::WillsTakenOver].contains(&self)
+    }
+
+    /// What nodes do with the Will of a connection that another node takes over.
+    pub(crate) fn takeover_will(self) -> TakeoverWill {
+        if self == Self::WillsTakenOver { TakeoverWill::Publish } else { TakeoverWill::Suppress }
     }
 
     /// Whether a node is lost for good.
@@ -504,6 +551,10 @@ impl Family {
                 | Self::Signs
                 | Self::Fickle
                 | Self::FickleAbroad
+                | Self::Readers
+                | Self::ReadersRoaming
+                | Self::GroupsOffline
+                | Self::WillsTakenOver
         )
     }
 

@@ -12,6 +12,7 @@ mod fickle;
 mod invariants;
 #[cfg(mutation)]
 mod mutations;
+mod one_broker;
 mod oracle;
 mod plan;
 mod power;

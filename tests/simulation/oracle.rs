@@ -7,6 +7,7 @@ use std::ops::Range;
 use verge_mqtt_proto::{Publish, QoS};
 
 use crate::diary::Diary;
+use crate::plan::SIGN;
 
 /// Lines of the log that are kept to be shown of one seed among many.
 const TAIL: usize = 400;
@@ -41,6 +42,8 @@ pub(crate) struct Message {
     pub(crate) topic: String,
     /// How.
     pub(crate) qos: QoS,
+    /// Whether its payload is empty, so that it removes its topic's retained message.
+    pub(crate) is_removal: bool,
     /// Whether it left its client at least once.
     pub(crate) sent: bool,
     /// Whether it left its client again.
@@ -77,12 +80,38 @@ pub(crate) struct Receiver {
     pub(crate) delivered_at: Vec<u64>,
     /// How often each message was delivered.
     pub(crate) counts: BTreeMap<MessageNo, u32>,
+    /// All it got on retained topics, by topic, with repetitions. These are not among `deliveries`.
+    pub(crate) readings: BTreeMap<String, Vec<Reading>>,
     /// When it began or ended a connection, or was accepted.
     pub(crate) moves: Vec<u64>,
     /// Whether it ever left its node of its own accord.
     pub(crate) roams: bool,
     /// How often CONNACK said that its session was gone.
     pub(crate) lost_sessions: u32,
+}
+
+/// A message that a client got on a retained topic.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reading {
+    /// The value; `None` for a removal.
+    pub(crate) value: Option<MessageNo>,
+    /// When it came.
+    pub(crate) at: u64,
+}
+
+/// A client connected to another node while its last connection was open.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Takeover {
+    /// The Will of the open connection.
+    pub(crate) will: MessageNo,
+    /// What the client published as soon as it had its CONNACK.
+    pub(crate) next: MessageNo,
+    /// The node of the open connection.
+    pub(crate) from: usize,
+    /// The node of the new one.
+    pub(crate) to: usize,
+    /// When it began to connect.
+    pub(crate) at: u64,
 }
 
 /// A client whose node was killed.
@@ -109,6 +138,10 @@ pub(crate) struct Oracle {
     pub(crate) diaries: BTreeMap<String, Diary>,
     /// Clients whose nodes were killed.
     pub(crate) deaths: Vec<Death>,
+    /// Takeovers of open connections.
+    pub(crate) takeovers: Vec<Takeover>,
+    /// Whether a client subscribed while a link of its node was cut.
+    pub(crate) subscribed_behind_cut: bool,
     /// What is known to be wrong already.
     pub(crate) failures: Vec<String>,
     log: VecDeque<String>,
@@ -139,6 +172,7 @@ impl Oracle {
             publisher: publisher.into(),
             topic: topic.into(),
             qos,
+            is_removal: false,
             sent: false,
             resent: false,
             sent_at: 0,
@@ -154,6 +188,11 @@ impl Oracle {
     pub(crate) fn what(&self, message: MessageNo) -> (String, QoS) {
         let message = &self.messages[message.0];
         (message.topic.clone(), message.qos)
+    }
+
+    /// The message that its payload names; `None` for a removal.
+    pub(crate) fn value(&self, message: MessageNo) -> Option<MessageNo> {
+        (!self.messages[message.0].is_removal).then_some(message)
     }
 
     /// A client sent it.
@@ -255,13 +294,11 @@ impl Oracle {
     }
 
     /// A client's application got a message.
-    pub(crate) fn delivered(
-        &mut self,
-        client: &str,
-        message: MessageNo,
-        publish: &Publish<'_>,
-        now: u64,
-    ) {
+    pub(crate) fn delivered(&mut self, client: &str, publish: &Publish<'_>, now: u64) {
+        if publish.topic.starts_with(SIGN) {
+            return self.read(client, publish, now);
+        }
+        let message = MessageNo::of_payload(publish.payload);
         let (topic, dup) = (publish.topic, publish.dup);
         let id = publish.packet_id.map_or(0, |id| id.get());
         self.note(now, format_args!("{client} got {} id={id} dup={dup}", message.0));
@@ -285,6 +322,29 @@ impl Oracle {
         if *count == 1 {
             receiver.deliveries.push(message);
             receiver.delivered_at.push(now);
+        }
+    }
+
+    /// A client's application got a retained value, or its removal.
+    fn read(&mut self, client: &str, publish: &Publish<'_>, now: u64) {
+        let Publish { topic, payload, qos, dup, retain, .. } = *publish;
+        let value = (!payload.is_empty()).then(|| MessageNo::of_payload(payload));
+        self.note(
+            now,
+            format_args!("{client} got {value:?} on {topic} {qos:?} dup={dup} retain={retain}"),
+        );
+        let is_sent = |(number, it): (usize, &Message)| {
+            it.sent && it.topic == topic && self.value(MessageNo(number)) == value
+        };
+        let is_known = self.messages.iter().enumerate().any(is_sent);
+        let Some(receiver) = self.receivers.get_mut(client) else { return };
+        receiver.readings.entry(topic.into()).or_default().push(Reading { value, at: now });
+        let is_wanted =
+            receiver.wants.iter().any(|(filter, _)| verge_mqtt_proto::matches(filter, topic));
+        if !is_known || !is_wanted {
+            let text =
+                format!("{client} got {value:?} on {topic}: sent {is_known}, wanted {is_wanted}");
+            self.fail("nothing invented", text);
         }
     }
 

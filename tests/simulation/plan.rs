@@ -7,6 +7,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use verge_model::Role;
 use verge_mqtt_proto::{ProtocolVersion, QoS};
 
+use crate::client::Terms;
 use crate::family::{COUNTRY, Family, WIDE};
 use crate::world::{Act, MS, SECOND};
 
@@ -79,6 +80,8 @@ pub(crate) struct Part {
     pub(crate) version: ProtocolVersion,
     pub(crate) wants: Vec<(String, QoS)>,
     pub(crate) node: usize,
+    /// What its CONNECT asks for, until an act changes that.
+    pub(crate) terms: Terms,
 }
 
 impl Plan {
@@ -86,7 +89,10 @@ impl Plan {
     pub(crate) fn of(family: Family, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x706c_616e);
         let is_fickle = Family::FICKLE.contains(&family);
-        let own_cast = Family::BY_TWO_WAYS.contains(&family) || family.is_rush() || is_fickle;
+        let own_cast = Family::BY_TWO_WAYS.contains(&family)
+            || family.is_rush()
+            || is_fickle
+            || family.is_of_one_broker();
         let sites = if family == Family::WideAbroad {
             Site::country(FEWEST + 10 * ((seed - COUNTRY) % 11) as usize)
         } else if family.has_borders() {
@@ -94,7 +100,7 @@ impl Plan {
             Site::regions(count, &mut rng)
         } else if family.is_rush() {
             Site::one_region(rng.random_range(4..=10))
-        } else if is_fickle {
+        } else if is_fickle || family.is_of_one_broker() {
             Site::one_region(rng.random_range(3..=6))
         } else if own_cast {
             Site::one_region(3)
@@ -143,8 +149,11 @@ impl std::fmt::Display for Plan {
         if family.has_borders() {
             writeln!(f, "  {sites:?}")?;
         }
-        for (number, Part { name, version, wants, node }) in clients.iter().enumerate() {
+        for (number, Part { name, version, wants, node, terms }) in clients.iter().enumerate() {
             writeln!(f, "  client {number}: {name}, {version:?}, at node {node}, wants {wants:?}")?;
+            if *terms != Terms::LASTING {
+                writeln!(f, "    {terms:?}")?;
+            }
         }
         for (at, act) in acts {
             writeln!(f, "  {:>6}.{:03} ms {act:?}", at / MS, at % MS)?;
@@ -168,7 +177,7 @@ pub(crate) const OPERATOR: usize = 0;
 impl Maker {
     pub(crate) fn add(&mut self, name: String, wants: Vec<(String, QoS)>, node: usize) -> usize {
         let version = if self.rng.random() { ProtocolVersion::V5 } else { ProtocolVersion::V4 };
-        self.plan.clients.push(Part { name, version, wants, node });
+        self.plan.clients.push(Part { name, version, wants, node, terms: Terms::LASTING });
         self.plan.clients.len() - 1
     }
 

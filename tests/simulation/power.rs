@@ -5,7 +5,7 @@ use verge_mqtt_proto::{TopicFilter, matches};
 use verge_storage::Promise;
 use verge_storage::memory::Crash;
 
-use crate::family::{BROWNOUTS, Family, OUTAGES};
+use crate::family::{BROWNOUTS, Family, OUTAGES, READERS};
 
 /// Families that are run with power failures for their crashes.
 pub(crate) const FAMILIES: [Family; 14] = [
@@ -59,6 +59,7 @@ impl Power {
     /// That of a seed.
     pub(crate) fn of(seed: u64) -> Self {
         match seed {
+            READERS.. => Self::Steady,
             BROWNOUTS.. => Self::FailsBuffered,
             OUTAGES.. => Self::FailsSynced,
             _ => Self::Steady,

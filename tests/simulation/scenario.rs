@@ -35,6 +35,11 @@ pub(crate) fn run(plan: &Plan) -> World {
         if let Some(client) = world.clients.last_mut() {
             let vehicle = part.name.starts_with('v');
             client.has_wills = family.has_wills() && vehicle;
+            client.next_terms = part.terms;
+            if family == Family::WillsTakenOver {
+                // A session that is resumed within the delay has no Will published [MQTT-3.1.3-9].
+                client.will_delay_secs = 0;
+            }
             // None, the last, or often an older one; whatever the family.
             client.keeps_token_of = seed / 7 % 3;
             client.steered = family.is_steered() && vehicle;

@@ -4,8 +4,9 @@ use std::fmt::Write as _;
 use std::ops::Range;
 
 use crate::family::{
-    BORDERS, BROWNOUTS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family, GRIDLOCKS, HASTY, JAMS,
-    NEWS, ORDER, OUTAGES, REACH, RUSH, SENT, SIGNS, SLOW, STORMS, STRANDED, WHIMS, WIDE,
+    ABSENCES, BLACKOUTS, BORDERS, BROWNOUTS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family,
+    GRIDLOCKS, HASTY, JAMS, NEWS, ORDER, OUTAGES, REACH, READERS, RUSH, SENT, SIGNS, SLOW, STORMS,
+    STRANDED, TAKEOVERS, WHIMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -59,6 +60,12 @@ const SEEDS_OF_WHIMS: u64 = 300;
 
 /// Seeds of each kind with power failures in a round.
 const SEEDS_OF_OUTAGES: u64 = 140;
+
+/// Seeds that subscribe to retained topics in a round.
+const SEEDS_OF_READERS: u64 = 400;
+
+/// Seeds of each kind with offline members or due Wills in a round.
+const SEEDS_OF_ABSENCES: u64 = 100;
 
 /// Wide meshes in a round.
 const SEEDS_OF_WIDE: u64 = 1;
@@ -236,6 +243,26 @@ fn a_power_failure_takes_only_what_was_buffered() {
         5_119, 5_467, 5_923,
     ];
     found.into_iter().for_each(|seed| holds_unasked(BROWNOUTS + seed..BROWNOUTS + seed + 1));
+}
+
+#[test]
+fn subscribers_end_with_the_retained_value_of_their_node() {
+    holds_unasked(seeds(READERS, SEEDS_OF_READERS));
+}
+
+#[test]
+fn the_only_connected_member_of_a_group_gets_every_message() {
+    holds_unasked(seeds(ABSENCES, SEEDS_OF_ABSENCES));
+}
+
+#[test]
+fn wills_come_once_after_all_nodes_die_together() {
+    holds_unasked(seeds(BLACKOUTS, SEEDS_OF_ABSENCES));
+}
+
+#[test]
+fn a_takeover_publishes_the_will_before_the_next_message() {
+    holds_unasked(seeds(TAKEOVERS, SEEDS_OF_ABSENCES));
 }
 
 #[test]

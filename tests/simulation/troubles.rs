@@ -111,6 +111,14 @@ impl Maker {
             | Family::FickleMachines
             | Family::FickleDrained
             | Family::FickleAbroadHard => self.fickle(),
+            Family::Readers | Family::ReadersCut | Family::ReadersCrash => self.readers(),
+            Family::ReadersRoaming => {
+                self.readers();
+                self.roam(1_000..5_000);
+            }
+            Family::GroupsOffline => self.offline_members(),
+            Family::WillsOutage => self.all_nodes_die(),
+            Family::WillsTakenOver => self.takeovers(),
             Family::News => self.news(),
             Family::NewsRoaming => {
                 self.news();

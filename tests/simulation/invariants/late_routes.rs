@@ -4,6 +4,7 @@
 use verge_mqtt_proto::matches;
 
 use crate::oracle::MessageNo;
+use crate::plan::SIGN;
 use crate::world::{MS, World};
 
 /// The longest way of a link that is well.
@@ -13,7 +14,10 @@ pub(super) fn judge(world: &mut World) {
     let oracle = &mut world.oracle;
     let mut wrong = Vec::new();
     for (number, message) in oracle.messages.iter().enumerate() {
-        let Some(acked_at) = message.acked_at else { continue };
+        // A retained message outlasts its time, and a newer one may replace it: `readers` judges those.
+        let Some(acked_at) = message.acked_at.filter(|_| !message.topic.starts_with(SIGN)) else {
+            continue;
+        };
         let all = oracle.receivers.iter().flat_map(|(name, receiver)| {
             let got = receiver.counts.contains_key(&MessageNo(number));
             let later = receiver.later.iter().filter(|(filter, _)| matches(filter, &message.topic));

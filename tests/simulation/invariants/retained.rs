@@ -36,8 +36,8 @@ pub(super) fn unsettled(world: &mut World) -> Option<String> {
     for (topic, due) in last {
         let found = found(topic);
         let again = found.first().and_then(|(_, stands)| *stands);
-        let due = again.filter(|number| is_again(*number)).unwrap_or(due);
-        if let Some((id, stands)) = found.into_iter().find(|(_, stands)| *stands != Some(due)) {
+        let due = world.oracle.value(again.filter(|number| is_again(*number)).unwrap_or(due));
+        if let Some((id, stands)) = found.into_iter().find(|(_, stands)| *stands != due) {
             return Some(format!("{id} has {stands:?} retained on {topic}, not {due:?}"));
         }
     }

@@ -25,8 +25,8 @@ pub(super) fn judge(world: &mut World, family: Family) {
             }
         }
     }
-    let heirs = ["operator", "app-0"].map(|heir| &oracle.receivers[heir].counts);
-    for got in heirs.into_iter().filter(|_| family == Family::Wills) {
+    let heirs = ["operator", "app-0"].into_iter().filter(|_| family == Family::Wills);
+    for got in heirs.map(|heir| &oracle.receivers[heir].counts) {
         for death in &oracle.deaths {
             let moves = &oracle.receivers[&death.client].moves;
             let back = moves.iter().find(|moved| **moved > death.at).copied().unwrap_or(u64::MAX);

@@ -8,6 +8,7 @@ use super::node::HubIn;
 use super::{Event, MS, World};
 use crate::client::{Client, Terms};
 use crate::invariants;
+use crate::oracle::MessageNo;
 
 /// What a scenario does to the world.
 #[derive(Debug, Clone)]
@@ -16,8 +17,12 @@ pub(crate) enum Act {
     Roam { client: usize, to: usize, polite: bool },
     /// A client goes away and stays away until it roams.
     Park { client: usize, polite: bool },
+    /// A client with a Will connects to another node, leaves its connection open, and publishes at once.
+    TakeOver { client: usize, to: usize },
     /// A client is given a message.
     Publish { client: usize, topic: String, qos: QoS },
+    /// A client is given an empty message, which removes a retained one.
+    Remove { client: usize, topic: String },
     /// A client subscribes to one more filter, if it is connected.
     Subscribe { client: usize, filter: String },
     /// A client gives a filter up if it has it and subscribes to it if not, if it is connected.
@@ -58,7 +63,9 @@ impl Act {
         match self {
             Self::Roam { client, .. }
             | Self::Park { client, .. }
+            | Self::TakeOver { client, .. }
             | Self::Publish { client, .. }
+            | Self::Remove { client, .. }
             | Self::Subscribe { client, .. }
             | Self::Toggle { client, .. }
             | Self::Resolve { client, .. }
@@ -96,17 +103,25 @@ impl World {
                 self.leave(client, polite);
                 self.clients[client].online = false;
             }
+            Act::TakeOver { client, to } => self.take_over(client, to),
             Act::Publish { client, topic, qos } => {
                 invariants::note_known(self);
                 let name = self.clients[client].name.clone();
                 let message = self.oracle.make(&name, &topic, qos);
-                self.clients[client].to_send.push_back(message);
-                let mut out = BytesMut::new();
-                self.clients[client].publish(self.now, &mut self.oracle, &mut out);
-                self.send_up(client, out.freeze());
+                self.give(client, message);
+            }
+            Act::Remove { client, topic } => {
+                let message =
+                    self.oracle.make(&self.clients[client].name, &topic, QoS::ExactlyOnce);
+                self.oracle.messages[message.0].is_removal = true;
+                self.give(client, message);
             }
             Act::Subscribe { client, filter } => {
                 let out = self.clients[client].want(filter, self.now, &mut self.oracle);
+                let node = self.clients[client].node;
+                let is_cut = (0..self.nodes.len())
+                    .any(|peer| self.network.is_cut(node, peer, LinkKind::Fast));
+                self.oracle.subscribed_behind_cut |= is_cut && !out.is_empty();
                 self.send_up(client, out.freeze());
             }
             Act::Toggle { client, filter } => {
@@ -157,5 +172,13 @@ impl World {
                 self.fault(act);
             }
         }
+    }
+
+    /// Gives a client a message, which it publishes as soon as it can.
+    fn give(&mut self, client: usize, message: MessageNo) {
+        self.clients[client].to_send.push_back(message);
+        let mut out = BytesMut::new();
+        self.clients[client].publish(self.now, &mut self.oracle, &mut out);
+        self.send_up(client, out.freeze());
     }
 }

@@ -36,7 +36,9 @@ impl World {
             }
             Act::Roam { .. }
             | Act::Park { .. }
+            | Act::TakeOver { .. }
             | Act::Publish { .. }
+            | Act::Remove { .. }
             | Act::Subscribe { .. }
             | Act::Toggle { .. }
             | Act::Resolve { .. }

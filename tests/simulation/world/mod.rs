@@ -202,6 +202,7 @@ impl World {
                     shards: rng.random_range(1..=2),
                     copying: family.copying(),
                     waits: family.waits(),
+                    takeover_will: family.takeover_will(),
                     power,
                     is_lost: false,
                     disk: MemoryDisk::default(),

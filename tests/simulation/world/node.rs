@@ -9,7 +9,8 @@ use bytes::Bytes;
 use verge_broker_core::copies::Copying;
 use verge_broker_core::hub::{Hub, HubConfig};
 use verge_broker_core::shard::api::{
-    Answer, ConnId, HubMail, Mail, Query, ShardConfig, ShardIndex, SteeringTerms, Terms, Ticket,
+    Answer, ConnId, HubMail, Mail, Query, ShardConfig, ShardIndex, SteeringTerms, TakeoverWill,
+    Terms, Ticket,
 };
 use verge_broker_core::shard::{Shard, restore};
 use verge_broker_core::shared::NodeShared;
@@ -72,6 +73,8 @@ pub(crate) struct Node {
     pub(crate) copying: Copying,
     /// How long it waits for others.
     pub(crate) waits: Waits,
+    /// What it does with the Will of a connection that another node takes over.
+    pub(crate) takeover_will: TakeoverWill,
     /// What its disk keeps when it ends.
     pub(crate) power: Power,
     /// What is left of it while it does not run.
@@ -300,7 +303,11 @@ impl Node {
             handover_lookup: self.waits.lookup,
             handover_linger: self.waits.linger,
             handovers_max: 64,
-            terms: Terms { steering: Some(STEERING), ..Terms::default() },
+            terms: Terms {
+                steering: Some(STEERING),
+                takeover_will: self.takeover_will,
+                ..Terms::default()
+            },
         }
     }
 }

@@ -7,6 +7,7 @@ use verge_mqtt_proto::QoS;
 
 use super::{CONNACK_WAIT, Event, MS, Wire, World};
 use crate::client::Terms;
+use crate::oracle::Takeover;
 
 impl World {
     /// A client's connection ends from its side.
@@ -26,6 +27,24 @@ impl World {
         wire.up_until = wire.up_until.max(self.now + delay);
         let delay = wire.up_until - self.now;
         self.at(delay, Event::UpClosed { conn });
+    }
+
+    /// A connected client goes to another node, and publishes to the topic of its Will there. Its old
+    /// node is told nothing, so that connection stays open until the mesh ends it.
+    pub(super) fn take_over(&mut self, client: usize, to: usize) {
+        let state = &mut self.clients[client];
+        let from = state.node;
+        let conn = state.conn.filter(|_| state.up && from != to);
+        let Some((conn, will)) = conn.zip(state.will) else { return };
+        let Some(wire) = self.wires.get_mut(&conn).filter(|wire| wire.node_open) else { return };
+        wire.client_open = false;
+        state.closed();
+        state.node = to;
+        let next = self.oracle.make(&state.name, &state.will_topic(), QoS::ExactlyOnce);
+        state.to_send.push_back(next);
+        self.oracle.roams(&state.name);
+        self.oracle.takeovers.push(Takeover { will, next, from, to, at: self.now });
+        self.try_connect(client);
     }
 
     /// A client tries to connect to the node it would be at.
