@@ -30,7 +30,7 @@ test-deps: deps ## Install what the tests need beyond the build.
 	@deploy/install-packages.sh $(TEST_PACKAGES)
 
 build: deps ## Build the release binaries, verge and verge-cloud.
-	@if [ ! -e $(BIN)/verge ]; then echo "First build: about 25 minutes on 2 idle cores, most of it RocksDB's C++ and the analytic crates; later builds take seconds."; fi
+	@if [ ! -e $(BIN)/verge ]; then echo "First build: about 40 minutes on 2 idle cores, most of it RocksDB's C++ and the analytic crates; later builds take seconds."; fi
 	$(CARGO) build --release --workspace --bins
 	@echo "built: $(BIN)/verge $(BIN)/verge-cloud"
 
@@ -87,7 +87,7 @@ mutations: ## Break each rule of the mesh in turn, and see that the simulation n
 	RUSTFLAGS="--cfg mutation" CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_TARGET_DIR=$(abspath $(TARGET))/mutations \
 		$(CARGO) test -p verge-simulation mutations -- --nocapture
 
-mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual time, then 200 real nodes (6 GB), and two with a million sessions that heal: the tables of docs/testing.md.
+mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual time, then 200 real nodes (6 GB), and two with a million sessions that heal: the tables of docs/performance.md.
 	$(CARGO) run --release -p verge-mesh-proto --example many
 	VERGE_REGION_NODES=$${VERGE_REGION_NODES:-200} $(TEST) --test processes mesh::region:: -- --include-ignored --nocapture
 	VERGE_HEAL_SESSIONS=$${VERGE_HEAL_SESSIONS:-1000000} \
