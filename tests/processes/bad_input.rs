@@ -320,7 +320,7 @@ fn security_filters_that_are_not_valid_are_refused_one_by_one() {
     }
     let mut client = Client::v4("asking-too");
     client.connect(node.mqtt);
-    assert!(client.subscribe("a/#/b", QoS::AtLeastOnce).is_error());
+    assert!(client.subscribe(&deep, QoS::AtLeastOnce).is_error());
     assert_eq!(client.subscribe("a/#", QoS::AtLeastOnce), ReasonCode::GrantedQos1);
     assert_eq!(node.list("subscriptions").len(), 1);
 }

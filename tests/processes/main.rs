@@ -58,4 +58,5 @@ mod time;
 mod tls_names;
 mod traffic;
 mod users;
+mod violations;
 mod ws;

@@ -13,6 +13,7 @@ mod heal;
 mod heavy;
 mod land;
 mod large;
+mod one_broker;
 mod reach;
 mod region;
 mod relay;

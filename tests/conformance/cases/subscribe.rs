@@ -28,7 +28,7 @@ behaviours! {
 fn a_subscribe_is_answered_filter_by_filter(bench: &Bench) {
     let mut wire = bench.client("filters");
     let topics = ["a", "b", "c"].map(|name| bench.topic(name));
-    let filters = [(&*topics[0], 2), ("bad/#/filter", 1), (&*topics[1], 0), (&*topics[2], 1)];
+    let filters = [(&*topics[0], 2), ("$share/no-filter", 1), (&*topics[1], 0), (&*topics[2], 1)];
     wire.send(&subscribe(bench.version, 0xABCD, &[], &filters));
     let failure = if bench.is_v5() { 0x8F } else { 0x80 };
     assert_eq!(wire.suback(0xABCD), [2, failure, 0, 1]);

@@ -2,7 +2,6 @@
 
 use crate::bench::Bench;
 use crate::table::behaviours;
-use crate::wire::Wire;
 use crate::wire::bytes::publish;
 
 behaviours! {
@@ -16,18 +15,18 @@ behaviours! {
     names_are_not_normalized { 5: ["4.7.3-4"], 4: ["4.7.3-4"] }
 }
 
-/// Whether the client may subscribe to the filter.
-fn is_taken(wire: &mut Wire, filter: &str) -> bool {
-    match wire.subscribe(filter, 0) {
-        0 => true,
-        0x8F if wire.is_v5() => false,
-        0x80 if !wire.is_v5() => false,
-        other => panic!("{filter}: {other:#04x}"),
+/// A valid filter is granted. A malformed one is refused in 5.0, and closes the connection in 3.1.1.
+fn check_filter(bench: &Bench, filter: &str, is_valid: bool) {
+    let mut wire = bench.client("filter");
+    if is_valid || wire.is_v5() {
+        assert_eq!(wire.subscribe(filter, 0), if is_valid { 0 } else { 0x8F }, "{filter}");
+    } else {
+        wire.send(&crate::wire::bytes::subscribe(bench.version, 1, &[], &[(filter, 0)]));
+        wire.is_closed();
     }
 }
 
 fn a_multi_level_wildcard_is_last_and_alone_in_its_level(bench: &Bench) {
-    let mut wire = bench.client("hash");
     for (filter, taken) in [
         ("a/#", true),
         ("a/b/#", true),
@@ -38,13 +37,12 @@ fn a_multi_level_wildcard_is_last_and_alone_in_its_level(bench: &Bench) {
         ("#/a", false),
         ("a/#b", false),
     ] {
-        assert_eq!(is_taken(&mut wire, &bench.topic(filter)), taken, "{filter}");
+        check_filter(bench, &bench.topic(filter), taken);
     }
-    assert!(is_taken(&mut wire, "#"));
+    check_filter(bench, "#", true);
 }
 
 fn a_single_level_wildcard_is_alone_in_its_level(bench: &Bench) {
-    let mut wire = bench.client("plus");
     for (filter, taken) in [
         ("+", true),
         ("+/a/+", true),
@@ -55,7 +53,7 @@ fn a_single_level_wildcard_is_alone_in_its_level(bench: &Bench) {
         ("a/+b/c", false),
         ("++", false),
     ] {
-        assert_eq!(is_taken(&mut wire, &bench.topic(filter)), taken, "{filter}");
+        check_filter(bench, &bench.topic(filter), taken);
     }
 }
 
@@ -112,11 +110,10 @@ fn names_and_filters_have_a_character(bench: &Bench) {
     // With an empty name and no alias 5.0 speaks of a Protocol Error.
     let words = wire.last_words();
     assert_eq!(words.len(), usize::from(bench.is_v5()), "{words:?}");
-    let mut wire = bench.client("empty");
-    assert!(!is_taken(&mut wire, ""));
+    check_filter(bench, "", false);
     let shortest = ["/", "a", " "];
     for filter in shortest {
-        assert!(is_taken(&mut wire, filter), "{filter}");
+        check_filter(bench, filter, true);
     }
 }
 

@@ -264,3 +264,83 @@ fn what_is_kept_is_bounded_and_goes_with_a_node_that_is_forgotten() {
     assert_eq!((keeper.wills.kept(), keeper.wills.bytes), (0, 0));
     assert_eq!(keeper.wills.poll_timeout(), None);
 }
+
+/// An owner that has restarted, and has found Will 7 at time zero.
+fn restarted() -> Bed {
+    let mut owner = Bed::new(OWNER);
+    owner.said();
+    owner.wills.recover(OWNER, client(), will(7, 0));
+    assert!(owner.at(0).is_empty());
+    owner
+}
+
+#[test]
+fn a_restarted_owner_waits_for_both_keepers_then_asks_and_publishes_once() {
+    let mut owner = restarted();
+    assert!(owner.at(10_999).is_empty(), "the grace, and a turn for each keeper");
+    assert_eq!(owner.at(11_000), ["→2 Ask 1", "→3 Ask 1"]);
+    assert_eq!(owner.at(12_000), ["publish 7"]);
+    assert!(owner.at(99_000).is_empty());
+    assert_eq!((owner.wills.kept(), owner.wills.bytes), (0, 0));
+}
+
+#[test]
+fn an_isolated_owner_waits_longer_unless_a_keeper_returns() {
+    let mut owner = restarted();
+    owner.dead = vec![FIRST, SECOND];
+    assert!(owner.at(64_999).is_empty());
+    assert_eq!(owner.at(65_000), ["→2 Ask 1", "→3 Ask 1"]);
+    assert_eq!(owner.at(66_000), ["publish 7"]);
+
+    let mut owner = restarted();
+    owner.dead = vec![FIRST, SECOND];
+    assert!(owner.at(20_000).is_empty());
+    owner.dead = vec![SECOND];
+    assert_eq!(owner.at(21_000), ["→2 Ask 1", "→3 Ask 1"]);
+}
+
+#[test]
+fn a_recovered_will_is_dropped_if_it_was_published_or_its_client_is_connected() {
+    let events: [fn(&mut Bed); 3] = [
+        |owner| owner.hear(FIRST, WillsFrame::Published { ids: vec![will(7, 0).id] }),
+        |owner| owner.hear(SECOND, WillsFrame::Held { clients: vec![client()] }),
+        |owner| owner.wills.keep(client(), Some(will(8, 0)), &keepers(&client())),
+    ];
+    for event in events {
+        let mut owner = restarted();
+        assert_eq!(owner.at(11_000), ["→2 Ask 1", "→3 Ask 1"]);
+        event(&mut owner);
+        owner.said();
+        assert!(owner.at(12_000).is_empty() && owner.at(99_000).is_empty());
+        assert_eq!((owner.wills.kept(), owner.wills.bytes), (0, 0));
+    }
+}
+
+#[test]
+fn a_returning_owner_is_told_of_a_withdrawn_will_but_not_of_one_that_moved() {
+    for (current, is_told) in [(None, true), (Some(8), true), (Some(7), false)] {
+        let mut keeper = Bed::new(FIRST);
+        keeper.said();
+        keeper.keep(true, Some(will(7, 0)));
+        let current = current.map(|seq| will(seq, 0).id);
+        keeper.wills.withdraw(&client(), current);
+        assert_eq!(keeper.wills.kept(), 1, "a live owner withdraws its own Wills");
+        keeper.dead.push(OWNER);
+        keeper.at(10_000);
+        keeper.wills.withdraw(&client(), current);
+        assert_eq!((keeper.wills.kept(), keeper.wills.bytes), (0, 0));
+        keeper.wills.peer_up(OWNER, keepers, &mut keeper.fx);
+        assert_eq!(keeper.said().contains(&"→1 Published 1".to_owned()), is_told);
+    }
+}
+
+#[test]
+fn recovered_wills_count_against_the_byte_limit() {
+    let mut owner = restarted();
+    let bytes = owner.wills.bytes;
+    owner.wills.recover(OWNER, client(), will(8, 0));
+    let mut large = will(9, 0);
+    large.will.payload = vec![0; WILLS_KEPT_BYTES_MAX].into();
+    owner.wills.recover(OWNER, ClientKey::anonymous("other"), large);
+    assert_eq!((owner.wills.kept(), owner.wills.bytes, owner.wills.refused()), (1, bytes, 1));
+}

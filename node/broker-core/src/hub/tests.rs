@@ -1,5 +1,7 @@
 //! Tests of a hub's behaviour before and between inputs.
 
+mod retained;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,7 +16,7 @@ use super::{Hub, HubConfig, HubOutput};
 use crate::record::{ForwardRecord, message_to_record};
 use crate::router::{ForwardTargets, Matches, Origin, Subscriber};
 use crate::rule::TopicRules;
-use crate::shard::api::{Mail, SessionNo, ShardIndex, Ticket};
+use crate::shard::api::{HubMail, Mail, SessionNo, ShardIndex, Ticket};
 use crate::shared::NodeShared;
 
 fn hub(restored: Restored) -> (Hub, Arc<NodeShared>) {
@@ -175,4 +177,31 @@ fn what_could_not_be_stored_comes_again_for_those_who_have_nothing_yet() {
     assert_eq!(forwards.turn(0), ["commit 3"]);
     forwards.commit(3, Ok(()));
     assert_eq!(forwards.turn(0), ["to 1 1"]);
+}
+
+#[test]
+fn a_group_is_announced_with_one_marker_that_follows_its_members() {
+    let (mut hub, shared) = hub(Restored::default());
+    let group = TopicFilter::parse("$share/g/t").unwrap();
+    let mut announced = || {
+        hub.handle_mail(HubMail::AddRoute(group.clone()), Now::default());
+        let mut routes: Vec<String> = hub.core.own_routes().map(str::to_owned).collect();
+        routes.sort();
+        routes
+    };
+    let member = Subscriber {
+        shard: ShardIndex(0),
+        session: SessionNo(1),
+        tag: StreamTag::CONTROL,
+        client: Some(Box::new("c".into())),
+        options: Subscription::with_qos(QoS::AtLeastOnce),
+        durable: true,
+        online: true,
+    };
+    shared.router.subscribe(&group, member);
+    assert_eq!(announced(), ["$share/g/t", "$share/online/$SYS/members/$share/g/t"]);
+    shared.router.set_online(SessionNo(1), std::iter::once(&group), false);
+    assert_eq!(announced(), ["$share/g/t", "$share/offline/$SYS/members/$share/g/t"]);
+    shared.router.unsubscribe(&group, SessionNo(1), StreamTag::CONTROL);
+    assert!(announced().is_empty());
 }

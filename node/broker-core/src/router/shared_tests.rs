@@ -179,3 +179,70 @@ fn a_forwarded_message_rather_goes_to_a_connected_member() {
         assert_eq!(chosen, if online { vec![2] } else { vec![1, 2] });
     }
 }
+
+/// Makes these the only markers that a node or region announces for the group.
+fn announce(router: &Router, node: u64, says: &[Presence]) {
+    for presence in Presence::ALL {
+        let marker = presence.marker(group().as_str()).expect("the group's filter is short");
+        let marker: &[&str] = &[&*marker];
+        match says.contains(&presence) {
+            true => router.set_remote(NodeKey(node), marker, &[]),
+            false => router.set_remote(NodeKey(node), &[], marker),
+        };
+    }
+}
+
+#[test]
+fn every_strategy_passes_over_nodes_whose_members_are_all_offline() {
+    for strategy in [
+        ShareStrategy::LocalFirst,
+        ShareStrategy::RoundRobin,
+        ShareStrategy::Random,
+        ShareStrategy::Sticky,
+        ShareStrategy::HashClient,
+        ShareStrategy::HashTopic,
+    ] {
+        let router = router(strategy, &[(1, false)], &[8, 9]);
+        for (online, offline) in [(8, 9), (9, 8)] {
+            announce(&router, online, &[Presence::Online]);
+            announce(&router, offline, &[Presence::Offline]);
+            assert_eq!(choices(&router, &same(8)), vec![format!("n{online}"); 8], "{strategy}");
+        }
+    }
+}
+
+#[test]
+fn a_node_without_markers_or_with_both_counts_as_online() {
+    let router = router(ShareStrategy::RoundRobin, &[(1, false)], &[8]);
+    let table: [(&[Presence], &str); 4] =
+        [(&[], "n8"), (&[Presence::Offline], "1"), (&Presence::ALL, "n8"), (&[], "n8")];
+    for (says, chosen) in table {
+        announce(&router, 8, says);
+        assert_eq!(choices(&router, &same(2)), [chosen; 2], "{says:?}");
+        assert_eq!(router.is_awake(group().as_str()), chosen == "n8", "{says:?}");
+        assert_eq!(router.filter_count(), 1, "a marker is not a filter");
+    }
+}
+
+#[test]
+fn connected_members_come_first_then_offline_ones_by_distance_then_unreachable_nodes() {
+    let (node, unreachable, region) = (7, 8, 9);
+    let router = router(ShareStrategy::RoundRobin, &[(1, false)], &[node, unreachable]);
+    router.set_region(NodeKey(region), &[group().as_str()], &[]);
+    announce(&router, unreachable, &[Presence::Online]);
+    router.set_reachable(NodeKey(unreachable), false);
+    assert_eq!(choices(&router, &same(2)), ["n7"; 2]);
+    announce(&router, node, &[Presence::Offline]);
+    // A region announces the markers of all its nodes.
+    announce(&router, region, &Presence::ALL);
+    assert_eq!(choices(&router, &same(2)), ["n9"; 2]);
+    announce(&router, region, &[Presence::Offline]);
+    assert_eq!(choices(&router, &same(2)), ["1"; 2]);
+    router.unsubscribe(&group(), SessionNo(1), StreamTag::CONTROL);
+    assert_eq!(choices(&router, &same(2)), ["n7"; 2]);
+    assert_eq!(router.choose(&group(), "t/1", &"p".into(), true, &[]), None, "nobody is awake");
+    router.set_remote(NodeKey(node), &[], &[group().as_str()]);
+    assert_eq!(choices(&router, &same(2)), ["n9"; 2]);
+    router.set_region(NodeKey(region), &[], &[group().as_str()]);
+    assert_eq!(choices(&router, &same(2)), ["n8"; 2]);
+}

@@ -38,7 +38,9 @@ mod shared;
 mod sizes;
 mod subscribe;
 mod turn;
+mod violations;
 mod waits;
 mod will;
+mod will_outage;
 
 pub(super) use self::waits::keep;

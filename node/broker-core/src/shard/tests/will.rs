@@ -117,7 +117,7 @@ fn the_will_of_a_client_whose_node_crashed_is_published_after_its_delay() {
     assert_eq!(bed.got(watcher).len(), 1);
 }
 
-fn watch(bed: &mut Bed) -> Client {
+pub(super) fn watch(bed: &mut Bed) -> Client {
     let watcher = bed.connect(&v5("watcher"));
     bed.send(watcher, watcher.subscribe(1, want("w", 1)));
     bed.got(watcher);
@@ -125,7 +125,7 @@ fn watch(bed: &mut Bed) -> Client {
 }
 
 /// What the node said of Wills since the last look.
-fn said(bed: &mut Bed) -> Vec<String> {
+pub(super) fn said(bed: &mut Bed) -> Vec<String> {
     let said = std::mem::take(&mut bed.hub).into_iter().filter_map(|(_, mail)| match mail {
         HubMail::Will(WillSaid::Keep { client, will }) => {
             let will = will.map(|will| will.delay_secs);

@@ -24,7 +24,11 @@ const SUBACK_WORDS: &str = "a/#/b: # stands alone in the last level [MQTT-4.7.1-
 fn a_refused_filter_is_explained_mqtt_3_1_2_29() {
     assert_eq!(bad_filter(&v5("c")).as_deref(), Some(SUBACK_WORDS));
     assert_eq!(bad_filter(&v5("c").no_problem_information()), None);
-    assert_eq!(bad_filter(&v4("c")), None);
+
+    let mut bed = Bed::new(1);
+    let old = bed.connect(&v4("c"));
+    bed.send(old, old.subscribe(1, want("$share/g", 0)));
+    assert_eq!(bed.words(old), [None, None], "3.1.1 has no reason strings");
 }
 
 #[test]

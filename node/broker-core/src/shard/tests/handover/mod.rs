@@ -7,3 +7,4 @@ pub(super) mod peer_events;
 pub(super) mod publish_barrier;
 pub(super) mod pull_window;
 pub(super) mod steer;
+pub(super) mod takeover_will;

@@ -59,7 +59,7 @@ fn a_filter_that_is_none_is_refused_alone() {
     bed.send(client, client.subscribe(1, want("a/#/b", 1)));
     bed.expect(client, &["connack present=0", "suback 1 [143]"]);
     let old = bed.connect(&v4("old"));
-    bed.send(old, old.subscribe(1, want("a+", 1)));
+    bed.send(old, old.subscribe(1, want("$share/g", 1)));
     bed.expect(old, &["connack present=0", "suback 1 [128]"]);
 }
 

@@ -2,3 +2,4 @@
 
 pub(super) mod chunked;
 pub(super) mod filters;
+pub(super) mod replay;
