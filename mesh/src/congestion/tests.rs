@@ -1,4 +1,4 @@
-//! What links make of paths; `--nocapture` prints the figures of ADR 0051.
+//! What links make of paths; `--nocapture` prints its figures.
 
 use std::sync::Arc;
 

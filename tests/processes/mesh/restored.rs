@@ -1,4 +1,4 @@
-//! A node restored from an old backup, in a mesh that went on without it (docs/adr/0014).
+//! A node restored from an old backup, in a mesh that went on without it (docs/storage.md).
 
 use std::fs;
 

@@ -4,7 +4,7 @@
 //! Where a session was served without the word of its owner, they come at least once: what the
 //! owner delivered a moment before may be in an older log too, whose copies of late messages nobody
 //! in reach knows to be over. A node that was said not to come back, and does, sends again what was
-//! taken from it just before it died (ADR 0028). Who stays at its node is touched by neither. A
+//! taken from it just before it died (docs/operations.md). Who stays at its node is touched by neither. A
 //! message may also come twice whose publisher sent it again to a node that could not ask the one it
 //! sent it to at first, or to a session that was said to be new. And so may one that was promised
 //! less than `synced`, where the power fails.

@@ -127,6 +127,7 @@ impl MeshCore {
     /// A new session begins here. Should its client begin another at another node,
     /// [`Output::TakenOver`](crate::Output::TakenOver) says so, as far as its homes remember.
     pub fn session_begun(&mut self, begun: SessionName) {
+        self.wills.withdraw(&begun.client, None);
         self.registry.session_begun(begun, &mut self.fx);
         self.settle();
     }

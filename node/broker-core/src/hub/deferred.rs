@@ -19,6 +19,9 @@ use crate::retained::RetainedValue;
 /// the time between a peer's two links coming up.
 pub(super) const QUIET: Duration = Duration::from_secs(3);
 
+/// How long a value waits for a link to an origin that is up.
+const UNLINKED_WAIT: Duration = Duration::from_secs(30);
+
 /// Most bytes that wait. Beyond it the oldest values are taken at once.
 const BYTES_MAX: usize = 4 << 20;
 
@@ -63,6 +66,14 @@ impl Deferred {
     /// A message that `origin` accepted at `stamp` has arrived.
     pub(super) fn note_forwarded(&mut self, origin: NodeKey, stamp: Hlc, now: Millis) {
         if self.newest.get(&origin).is_some_and(|newest| stamp <= *newest) {
+            self.backlog_at = now;
+        }
+    }
+
+    /// Waits longer if an origin is up but not linked: its backlog is still to come.
+    pub(super) fn await_links(&mut self, is_unlinked: impl Fn(NodeKey) -> bool, now: Millis) {
+        let may_wait = self.waiting.front().is_some_and(|(since, _)| now < *since + UNLINKED_WAIT);
+        if may_wait && self.newest.keys().copied().any(is_unlinked) {
             self.backlog_at = now;
         }
     }

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use verge_mesh_proto::RouteHead;
+use verge_mesh_proto::{LinkKind, RouteHead};
 use verge_model::Now;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{KeptProperties, QoS};
@@ -34,6 +34,9 @@ impl Hub {
 
     /// Takes the deferred values that are due.
     pub(super) fn take_deferred(&mut self, now: Now) {
+        let core = &self.core;
+        let is_unlinked = |node| core.is_up(node) && !core.is_linked(node, LinkKind::Bulk);
+        self.deferred.await_links(is_unlinked, now.mono);
         for _ in 0..TAKEN_AT_ONCE {
             let Some(found) = self.deferred.pop_due(now.mono) else { return };
             self.keep_found(&found, now);

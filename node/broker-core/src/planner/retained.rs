@@ -81,16 +81,18 @@ impl Planner {
         };
         let (topic, version) = (message.topic.as_str(), (message.stamp, node));
         let retained = &self.shared.retained;
-        // After a failed batch the value is in memory although no delivery of it is stored.
-        let order = if again { Ordering::Greater } else { retained.compare(topic, version) };
+        // After a failed batch the sender's values are in memory, but no delivery of them is stored.
+        let is_retry = again && retained.get(topic).is_some_and(|kept| kept.node == node);
+        let order = if is_retry { Ordering::Greater } else { retained.compare(topic, version) };
         let stored = self.retain(message, extent, now, batch);
         let audience = match (order, targets.plain) {
             (Ordering::Greater, true) => Audience::All,
-            (Ordering::Greater, false) => Audience::WithRetained,
+            (Ordering::Greater, false) if stored || is_retry => Audience::WithRetained,
             (Ordering::Equal | Ordering::Less, true) if retained.is_partial(topic) => {
                 Audience::WithoutRetained
             }
-            (Ordering::Equal | Ordering::Less, _) => Audience::Nobody,
+            // A value that could not be kept is sent when repair finds it.
+            (Ordering::Greater | Ordering::Equal | Ordering::Less, _) => Audience::Nobody,
         };
         match audience {
             Audience::WithRetained => retained.set_partial(topic, version, true),

@@ -406,16 +406,15 @@ impl Shard {
 
     /// Hands out a retained message that waited for its SUBACK.
     ///
-    /// If another client has replaced it meanwhile, it is dropped: the new value came after the
+    /// If it was removed meanwhile, or another client replaced it, it is dropped: the new value came after the
     /// subscription, so it is sent as a publication, and may have been sent already.
     pub(in crate::shard) fn send_replayed(&mut self, delivery: Delivery, now: Now) {
         let kept = self.shared.retained.get(delivery.message.topic.as_str());
         let newer = kept.filter(|kept| kept.stamp > delivery.message.stamp);
         // This client's own publications wait behind its SUBACK, and so keep their order.
         let own = || self.sessions.get(&delivery.session).map(|session| session.client.author());
-        let is_overtaken = newer.is_some_and(|newer| match newer.message {
-            Some(message) => Some(&message.publisher) != own().as_ref(),
-            None => newer.node != self.shared.node,
+        let is_overtaken = newer.is_some_and(|newer| {
+            newer.message.is_none_or(|message| Some(&message.publisher) != own().as_ref())
         });
         if is_overtaken {
             return delete_delivery(&delivery, &mut self.turn.batch);
