@@ -181,6 +181,7 @@ impl Shard {
             self.turn.retained(&topic.matches, searched);
             if let Some(conn) = self.conns.get_mut(&via.conn) {
                 conn.replay.is_long = topic.matches.is_empty();
+                conn.replay.has_removed |= message.payload.is_empty();
             }
         }
         if message.retain && !self.admits_retained(via, publish.packet_id, &message, extent, now) {

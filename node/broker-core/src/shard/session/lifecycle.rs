@@ -104,6 +104,7 @@ impl Shard {
                     self.wills_told.remove(&no);
                     // Its row stays for the next start, in case the other nodes stop too.
                     session.stored = Stored::default();
+                    self.parking.note_gone(no);
                 }
                 Some(will) => {
                     let publisher = session.client.author();

@@ -139,6 +139,7 @@ impl Shard {
         self.turn.subscribed(answer.codes.len() - before);
         if let Some(conn) = self.conns.get_mut(&via.conn) {
             conn.replay.is_long = true;
+            conn.replay.has_removed &= !answer.subscribes;
         }
     }
 

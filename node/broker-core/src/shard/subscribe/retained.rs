@@ -124,6 +124,8 @@ pub(in crate::shard) struct Replay {
     pub(in crate::shard) paused: bool,
     /// See [`Shard::take_is_long`].
     pub(in crate::shard) is_long: bool,
+    /// Whether the client has removed a retained message since its last SUBSCRIBE.
+    pub(in crate::shard) has_removed: bool,
 }
 
 impl Replay {
@@ -406,16 +408,23 @@ impl Shard {
 
     /// Hands out a retained message that waited for its SUBACK.
     ///
-    /// If it was removed meanwhile, or another client replaced it, it is dropped: the new value came after the
+    /// If another client has replaced or removed it meanwhile, it is dropped: the new value came after the
     /// subscription, so it is sent as a publication, and may have been sent already.
     pub(in crate::shard) fn send_replayed(&mut self, delivery: Delivery, now: Now) {
         let kept = self.shared.retained.get(delivery.message.topic.as_str());
         let newer = kept.filter(|kept| kept.stamp > delivery.message.stamp);
         // This client's own publications wait behind its SUBACK, and so keep their order.
-        let own = || self.sessions.get(&delivery.session).map(|session| session.client.author());
-        let is_overtaken = newer.is_some_and(|newer| {
-            newer.message.is_none_or(|message| Some(&message.publisher) != own().as_ref())
-        });
+        let is_own = |newer: &RetainedValue| {
+            let session = self.sessions.get(&delivery.session)?;
+            Some(match &newer.message {
+                Some(message) => message.publisher == session.client.author(),
+                None => {
+                    newer.node == self.shared.node
+                        && self.conns.get(&session.conn?)?.replay.has_removed
+                }
+            })
+        };
+        let is_overtaken = newer.is_some_and(|newer| is_own(&newer) != Some(true));
         if is_overtaken {
             return delete_delivery(&delivery, &mut self.turn.batch);
         }

@@ -21,13 +21,13 @@ fn a_recovered_will_is_published_when_the_hub_decides_and_only_once() {
     bed.mail(0, publish);
     bed.expect(watcher, &["publish w q1 id=16385 \"gone\""]);
     assert_eq!(bed.store.sessions().count(), 0);
-    assert!(said(&mut bed.crash()).is_empty());
+    assert!(said(&mut restart(bed)).is_empty());
 }
 
 #[test]
 fn a_recovered_will_outlives_another_crash() {
     let (bed, _) = restarted();
-    assert_eq!(said(&mut bed.crash()), ["recovered v"]);
+    assert_eq!(said(&mut restart(bed)), ["recovered v"]);
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_recovered_will_is_not_published_for_a_client_that_is_back() {
     bed.mail(0, publish);
     bed.expect(client, &["connack present=0"]);
     bed.expect(watcher, &[]);
-    assert!(said(&mut bed.crash()).is_empty());
+    assert!(said(&mut restart(bed)).is_empty());
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn a_will_that_is_over_is_not_recovered() {
     bed.send(polite, polite.disconnect(ReasonCode::Success));
     let lost = bed.connect(&v5("lost").will("w", "gone", 0));
     bed.lose(lost);
-    assert!(said(&mut bed.crash()).is_empty());
+    assert!(said(&mut restart(bed)).is_empty());
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn a_shutdown_keeps_the_wills_that_it_leaves_to_peers() {
         let client = bed.connect(&v5("v").will("w", "gone", 0).retained_will());
         bed.mail(0, Mail::Shutdown);
         bed.lose(client);
-        let mut bed = bed.crash();
+        let mut bed = restart(bed);
         let recovered: &[&str] = if has_peers { &["recovered v"] } else { &[] };
         assert_eq!(said(&mut bed), recovered);
         let is_published = bed.shared.retained.get("w").is_some();
@@ -78,11 +78,18 @@ fn a_shutdown_keeps_the_wills_that_it_leaves_to_peers() {
     }
 }
 
+/// Crashes a node, and lets the next incarnation find the sessions that were connected.
+fn restart(bed: Bed) -> Bed {
+    let mut bed = bed.crash();
+    bed.wait(Duration::from_millis(100));
+    bed
+}
+
 /// A node that crashed with client `v` connected, and the mail that would publish its Will.
 fn restarted() -> (Bed, Mail) {
     let mut bed = Bed::in_mesh("a");
     bed.connect(&v5("v").will("w", "gone", 0));
-    let mut bed = bed.crash();
+    let mut bed = restart(bed);
     let publish = bed.hub.drain(..).find_map(|(_, mail)| {
         let HubMail::Will(WillSaid::Recovered { client, will }) = mail else { return None };
         Some(Mail::Will(WillMail::Publish { client, will }))
