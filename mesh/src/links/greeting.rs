@@ -28,7 +28,7 @@ use crate::event::LinkEvent;
 use crate::lanes::kind_name;
 use crate::peer::{self, CertifiedNode, PeerCertError};
 use crate::pki::MESH_NAME;
-use crate::{LinkKind, socket, tls};
+use crate::{LinkKind, clock, socket, tls};
 
 const GREETING_BYTES: usize = 17;
 /// Differs from every lane's number.
@@ -77,6 +77,8 @@ enum MeetError {
     WrongNode(String),
     #[error("node '{0}' has the same key; rename one of the two")]
     KeyTaken(NodeId),
+    #[error("the certificate is no longer trusted")]
+    Untrusted,
     #[error("there are too many peers")]
     TooMany,
     #[error("this node shuts down")]
@@ -352,6 +354,12 @@ fn admit(
         // Under the table's lock, so that a shutdown sees every link that was admitted.
         if *shared.stop.borrow() {
             return refused(CloseCode::Shutdown, MeetError::Stopped);
+        }
+        // The handshake may predate a renewal, which checks only the links in the table. A link
+        // whose certificate has expired since is closed by its task, with `CloseCode::Expired`.
+        if !shared.current().trusts(link.conn()) && clock::now().unix_timestamp() <= peer.not_after
+        {
+            return refused(CloseCode::WrongNode, MeetError::Untrusted);
         }
         let admission = table.admit(shared.own_id(), &link);
         if let Admission::Admitted { before } = &admission {

@@ -12,6 +12,7 @@
 
 use std::sync::Arc;
 
+use quinn::Connection;
 use rustls::pki_types::CertificateDer;
 
 use super::{Links, client_config, server_config};
@@ -35,6 +36,14 @@ impl Current {
             bulk: client_config(config, &identity, LinkKind::Bulk)?,
             identity,
         })
+    }
+
+    /// Whether the peer's chain is valid under these authorities and revocation lists.
+    pub(super) fn trusts(&self, conn: &Connection) -> bool {
+        let (roots, crls) = (&self.identity.roots, &self.identity.crls);
+        conn.peer_identity()
+            .and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok())
+            .is_some_and(|chain| identity::check_chain(&chain, roots, crls).is_ok())
     }
 }
 
@@ -71,19 +80,14 @@ impl Links {
             detail: error.to_string(),
         };
         let server = server_config(&shared.config, &identity).map_err(refused)?;
-        let current = Current::new(&shared.config, identity).map_err(refused)?;
-        let (roots, crls) = (current.identity.roots.clone(), current.identity.crls.clone());
+        let current = Arc::new(Current::new(&shared.config, identity).map_err(refused)?);
         expiry::warn(&current.identity.expiries);
-        *shared.current.write() = Arc::new(current);
+        *shared.current.write() = Arc::clone(&current);
         shared.endpoint.set_server_config(Some(server));
         let live = shared.table.lock().live();
         let mut closed = 0;
         for link in live {
-            let chain = link.conn().peer_identity();
-            let chain = chain.and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
-            let believed =
-                chain.is_some_and(|chain| identity::check_chain(&chain, &roots, &crls).is_ok());
-            if !believed {
+            if !current.trusts(link.conn()) {
                 closed += 1;
                 tracing::warn!(peer = %link.node, "the peer's certificate is not believed any more");
                 link.close(CloseCode::WrongNode, "this certificate is not believed any more");
