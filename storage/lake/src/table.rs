@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use deltalake::DeltaTable;
 use deltalake::errors::DeltaTableError;
 use deltalake::kernel::transaction::{CommitData, PROTOCOL};
 use deltalake::kernel::{
@@ -16,7 +17,6 @@ use deltalake::parquet::basic::{Compression, ZstdLevel};
 use deltalake::parquet::file::properties::WriterProperties;
 use deltalake::protocol::{DeltaOperation, SaveMode};
 use deltalake::writer::{DeltaWriter, RecordBatchWriter};
-use deltalake::{DeltaTable, TableProperty};
 use futures::TryStreamExt;
 use verge::clock::wall;
 use verge_model::UnixMillis;
@@ -34,6 +34,9 @@ pub(crate) const UNCOMMITTED_AGE: Duration = Duration::from_secs(3600);
 
 /// Encoded bytes of a row group, which the Parquet writer holds in memory.
 const ROW_GROUP_BYTES_MAX: usize = 16 << 20;
+
+/// Columns that the tables of every release have. A table without them is another tool's.
+const KEY_COLUMNS: [&str; 3] = ["origin", "log_id", "seq"];
 
 /// Why an operation on a table failed. It may or may not have been committed.
 #[derive(Debug, thiserror::Error)]
@@ -62,9 +65,18 @@ pub(crate) struct Table {
 
 impl Table {
     /// Opens a loaded table. One that lacks columns of this release gets them, and is then stale.
+    /// One that lacks any of [`KEY_COLUMNS`] is refused unchanged.
     pub(crate) async fn open(base: DeltaTable) -> Result<Self, TableError> {
         let (log_store, store) = (base.log_store(), base.object_store());
         let state = base.snapshot()?;
+        for column in KEY_COLUMNS {
+            if !state.schema().fields().any(|has| has.name.eq_ignore_ascii_case(column)) {
+                return Err(failed(format!(
+                    "not a table of verge-cloud: it has no column '{column}'; rename the uplink \
+                     or move the table"
+                )));
+            }
+        }
         let (version, metadata) = (state.version(), state.metadata().clone());
         let mut files = DataFiles::new();
         let mut views = state.snapshot().file_views(&*log_store, None);
@@ -152,12 +164,11 @@ impl Table {
     /// Commits the table properties that differ.
     pub(crate) async fn set_properties(
         &mut self,
-        wanted: &[(TableProperty, String)],
+        wanted: &[(String, String)],
     ) -> Result<(), TableError> {
         let mut metadata = self.metadata.clone();
         let mut properties = HashMap::new();
         for (key, value) in wanted {
-            let key: &str = key.as_ref();
             if metadata.configuration().get(key) != Some(value) {
                 metadata =
                     metadata.add_config_key(key.to_owned(), value.clone()).map_err(failed)?;
@@ -218,6 +229,10 @@ impl Table {
 
     pub(crate) fn files(&self) -> &DataFiles {
         &self.files
+    }
+
+    pub(crate) fn properties(&self) -> &HashMap<String, String> {
+        self.metadata.configuration()
     }
 
     pub(crate) fn version(&self) -> u64 {

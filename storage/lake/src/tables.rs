@@ -51,6 +51,8 @@ pub(crate) struct Tables {
 #[derive(Default)]
 struct Registry {
     slots: BTreeMap<String, Slot>,
+    /// Tables that this process has opened successfully.
+    opened: BTreeSet<String>,
     /// Tables with commits since upkeep last asked, and the files that those added.
     written: BTreeMap<String, usize>,
 }
@@ -88,7 +90,7 @@ impl Tables {
 
     /// Whether upkeep may change a table. A lake can also hold tables of other tools, and copies.
     pub(crate) async fn is_ours(&self, name: &str) -> Result<bool, TableError> {
-        let is_known = self.registry().slots.contains_key(name);
+        let is_known = self.registry().opened.contains(name);
         if is_known {
             return Ok(true);
         }
@@ -123,7 +125,10 @@ impl Tables {
         for _ in 0..CONFLICTS_MAX {
             let base = load_or_create(&self.lake, name).await?;
             match Table::open(base).await {
-                Ok(table) if !table.is_stale() => return Ok(table),
+                Ok(table) if !table.is_stale() => {
+                    self.registry().opened.insert(name.to_owned());
+                    return Ok(table);
+                }
                 Ok(_) | Err(TableError::Conflict) => {}
                 Err(error @ TableError::Failed(_)) => return Err(error),
             }

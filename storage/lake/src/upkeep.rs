@@ -13,6 +13,7 @@
 #[cfg(test)]
 mod bench;
 mod clean;
+mod history;
 mod plan;
 mod rewrite;
 #[cfg(test)]
@@ -24,7 +25,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use deltalake::TableProperty;
 use deltalake::kernel::Add;
 use deltalake::protocol::DeltaOperation;
 use futures::FutureExt;
@@ -70,7 +70,7 @@ pub(crate) struct Upkeep {
     cleaned: Option<(UnixMillis, Settings)>,
     /// Tables with work left from the last round.
     unfinished: BTreeSet<String>,
-    /// Missing or damaged data files, which compaction skips.
+    /// Data files that could not be read, which compaction skips until the next cleaning.
     unreadable: BTreeSet<String>,
 }
 
@@ -111,6 +111,7 @@ impl Upkeep {
         let mut to_clean = BTreeSet::new();
         if !is_clean {
             self.cleaned = Some((now, settings));
+            self.unreadable.clear();
             to_clean = self.our_tables().await;
         }
         let mut names = self.tables.take_written();
@@ -185,14 +186,9 @@ impl Upkeep {
     /// Checkpoints keep a tombstone for as long as the table's property says, 7 days by default.
     /// Other engines also read both properties when they vacuum the table or trim its log.
     async fn set_properties(&self, name: &str, settings: Settings) -> Result<(), TableError> {
-        let interval = |span: Duration| format!("interval {} seconds", span.as_secs());
-        let tombstones = settings.tombstone_retention();
-        let wanted = [
-            (TableProperty::DeletedFileRetentionDuration, interval(tombstones)),
-            (TableProperty::LogRetentionDuration, interval(settings.log_retention.max(tombstones))),
-        ];
         for _ in 0..CONFLICTS_MAX {
             let mut table = self.tables.lock(name).await?;
+            let wanted = history::wanted(table.properties(), settings);
             match table.set_properties(&wanted).await {
                 Err(TableError::Conflict) => {}
                 done @ (Ok(()) | Err(TableError::Failed(_))) => return done,
@@ -223,8 +219,10 @@ impl Upkeep {
         Ok(true)
     }
 
-    /// Merges small files. Returns whether there may be more.
+    /// Merges small files for one turn, which ends at [`plan::MERGE_BYTES_MAX`] in total so that
+    /// other tables do not wait long. Returns whether there may be more.
     async fn compact(&mut self, name: &str, now: UnixMillis) -> Result<bool, TableError> {
+        let mut turn_bytes = 0;
         for _ in 0..STEPS_PER_ROUND {
             let table = self.tables.lock(name).await?;
             let Some(merge) = plan::merge(table.files(), &self.unreadable, now) else {
@@ -245,11 +243,15 @@ impl Upkeep {
             };
             let target_size = plan::MERGE_BYTES_MAX as i64;
             let operation = DeltaOperation::Optimize { predicate: None, target_size };
+            let bytes: u64 = merge.files.values().map(|file| file.bytes).sum();
             if self.replace(name, &merge.files, &new, operation, now).await? {
-                let bytes: u64 = merge.files.values().map(|file| file.bytes).sum();
                 self.counters.upkeep.compactions.fetch_add(1, Ordering::Relaxed);
                 self.counters.upkeep.bytes_compacted.fetch_add(bytes, Ordering::Relaxed);
                 tracing::debug!(table = name, files = merge.files.len(), bytes, "compacted");
+            }
+            turn_bytes += bytes;
+            if turn_bytes >= plan::MERGE_BYTES_MAX {
+                break;
             }
         }
         Ok(true)

@@ -11,13 +11,16 @@ use object_store::{Error as ObjectError, ObjectMeta, ObjectStore};
 use verge::clock::wall;
 use verge_model::UnixMillis;
 
-use super::{Settings, before};
+use super::{Settings, before, history};
 use crate::delta_log::{self, LOG};
 use crate::disk;
 use crate::lake::{Lake, load};
 use crate::schema::is_partition;
 use crate::table::{TableError, UNCOMMITTED_AGE, failed};
 use crate::tables::Tables;
+
+/// How far the store's file times may lag the clock that dated the table's creation.
+const CREATION_SLACK_MILLIS: u64 = 3_000;
 
 /// How many files were deleted.
 pub(super) struct Cleaned {
@@ -47,8 +50,15 @@ pub(super) async fn clean(
         )));
     }
 
+    let state = latest.snapshot()?;
+    let properties = state.metadata().configuration();
+    let settings = history::extend(properties, settings);
     let unused = unused_files(&latest, &objects, settings, now).await?;
-    let old = old_log_files(&objects, last_checkpoint, before(now, settings.log_retention));
+    let old = if history::may_trim_log(properties, state.protocol()) {
+        old_log_files(&objects, last_checkpoint, before(now, settings.log_retention))
+    } else {
+        Vec::new()
+    };
     let mut data_files = delete(&*store, unused).await?;
     let log_files = delete(&*store, old).await?;
     if let Lake::Dir(dir) = tables.lake() {
@@ -81,6 +91,10 @@ async fn unused_files(
             *newest = at.unsigned_abs().max(*newest);
         }
     }
+    // Files that predate the table belong to a log that was lost or moved aside.
+    let created = state.metadata().created_time().and_then(|at| u64::try_from(at).ok());
+    let oldest = created.unwrap_or(0).saturating_sub(CREATION_SLACK_MILLIS);
+    let abandoned = oldest..=before(now, settings.tombstone_retention());
     let mut unused = Vec::new();
     for object in objects {
         let path: &str = object.location.as_ref();
@@ -90,7 +104,7 @@ async fn unused_files(
         let is_due = match removed.get(path) {
             Some(at) => *at <= before(now, settings.vacuum_after),
             // Never committed, or its tombstone has expired.
-            None => modified_at(object) <= before(now, settings.tombstone_retention()),
+            None => abandoned.contains(&modified_at(object)),
         };
         if is_due {
             unused.push(object.location.clone());

@@ -19,6 +19,7 @@ use object_store::{Error as ObjectError, ObjectStoreExt};
 use tokio::sync::watch;
 
 use super::plan::Merge;
+use crate::delta_log;
 use crate::schema::PARTITION_COLUMN;
 use crate::table::{TableError, failed};
 
@@ -35,7 +36,7 @@ const BATCH_BYTES: i64 = 8 << 20;
 pub(super) enum Rewritten {
     /// These files hold all the rows. No commit names them yet.
     Files(Vec<Add>),
-    /// An input file is missing or damaged.
+    /// An input file cannot be fetched or is damaged.
     Unreadable { path: String, error: TableError },
     /// The process is shutting down.
     Stopped,
@@ -60,8 +61,11 @@ pub(super) async fn rewrite(
     while let Some((path, content)) = fetched.next().await {
         let opened = match content {
             Ok(content) => open(content).map_err(failed),
-            Err(error @ ObjectError::NotFound { .. }) => Err(failed(error)),
-            Err(error) => return Err(error.into()),
+            Err(error) => {
+                // If the log cannot be read either, the store is down and the file is not at fault.
+                delta_log::last_checkpoint(&*store).await?;
+                Err(failed(error))
+            }
         };
         let batches = match opened {
             Ok(batches) => batches,

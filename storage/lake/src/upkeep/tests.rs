@@ -1,6 +1,8 @@
 //! Upkeep on real files. Rounds are called directly, with a clock that the test moves ahead.
 
+use std::collections::HashMap;
 use std::fs::{self, File};
+use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::time::UNIX_EPOCH;
 
@@ -184,6 +186,76 @@ async fn idle_tables_are_repaired_and_tables_of_other_tools_are_left_alone() {
     kept.finish(DEFAULTS, wall()).await;
     assert_eq!(kept.upkeep.counters.upkeep.files()["idle"].all, 1);
     assert_eq!(kept.names_in("foreign/_delta_log").len(), 1);
+}
+
+#[tokio::test]
+async fn vacuum_keeps_the_files_of_a_lost_log() {
+    let mut kept = Kept::new().await;
+    kept.trickle(1..=3).await;
+    let earlier = UNIX_EPOCH + Duration::from_millis(wall().0 - 60_000);
+    let files = kept.names_in(PARTITION);
+    for path in &files {
+        File::options().write(true).open(path).unwrap().set_modified(earlier).unwrap();
+    }
+    fs::remove_dir_all(kept.path("messages/_delta_log")).unwrap();
+    kept.trickle(4..=4).await;
+    kept.finish(DEFAULTS, minutes_ahead(70)).await;
+    assert_eq!(kept.counts().await, "1,1");
+    assert_eq!(files.iter().filter(|path| path.exists()).count(), 3);
+    assert_eq!(kept.failures(), 0);
+}
+
+#[tokio::test]
+async fn a_foreign_table_with_the_name_of_an_uplink_is_refused_and_unchanged() {
+    let mut kept = Kept::new().await;
+    let mut columns = delta_columns();
+    columns.retain(|column| column.name != "log_id");
+    let log_store = kept.lake.lake().table("foreign").unwrap().build_storage().unwrap();
+    let create = CreateBuilder::new().with_log_store(log_store).with_columns(columns);
+    create.with_partition_columns([PARTITION_COLUMN]).await.unwrap();
+    let error = kept.sink.ensure("foreign").await.unwrap_err().to_string();
+    assert!(error.contains("it has no column 'log_id'"), "{error}");
+    kept.finish(DEFAULTS, wall()).await;
+    assert_eq!(kept.names_in("foreign/_delta_log").len(), 1);
+    assert_eq!(kept.failures(), 0);
+}
+
+#[tokio::test]
+async fn a_file_that_cannot_be_fetched_is_skipped_unless_the_store_is_down() {
+    let mut kept = Kept::new().await;
+    kept.trickle(1..=12).await;
+    // Not even root can open a link to itself.
+    let file = kept.path("messages").join(kept.live_files().await.remove(0));
+    let hint = kept.path("messages/_delta_log/_last_checkpoint");
+    fs::remove_file(&file).unwrap();
+    symlink(&file, &file).unwrap();
+    symlink(&hint, &hint).unwrap();
+    assert!(kept.upkeep.compact("messages", wall()).await.is_err());
+    assert!(kept.upkeep.unreadable.is_empty());
+
+    fs::remove_file(&hint).unwrap();
+    kept.upkeep.compact("messages", wall()).await.unwrap();
+    assert_eq!((kept.live_files().await.len(), kept.upkeep.unreadable.len()), (2, 1));
+
+    fs::remove_file(&file).unwrap();
+    kept.finish(DEFAULTS, wall()).await;
+    assert!(kept.upkeep.unreadable.is_empty(), "a cleaning clears the set");
+}
+
+#[tokio::test]
+async fn a_longer_retention_that_the_operator_set_is_the_grace_period() {
+    let mut kept = Kept::new().await;
+    let key = "delta.deletedFileRetentionDuration";
+    let chosen = HashMap::from([(key.to_owned(), "interval 3 hours".to_owned())]);
+    kept.lake.load().await.set_tbl_properties().with_properties(chosen).await.unwrap();
+    kept.trickle(1..=12).await;
+    kept.finish(DEFAULTS, wall()).await;
+    kept.finish(DEFAULTS, minutes_ahead(170)).await;
+    assert_eq!(kept.names_in(PARTITION).len(), 13);
+    kept.finish(DEFAULTS, minutes_ahead(190)).await;
+    assert_eq!(kept.names_in(PARTITION).len(), 1);
+    let table = kept.upkeep.tables.lock("messages").await.unwrap();
+    assert_eq!(table.properties()[key], "interval 3 hours");
 }
 
 /// A lake with a sink and its upkeep.
