@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::event::BindError;
+use crate::links::renew::Current;
 
 /// Dials `b` from `a`, which must fail; `b` must not see a link.
 async fn refused(a: &mut Node, b: &mut Node, expect: Option<&str>) -> (Option<NodeId>, String) {
@@ -56,6 +57,21 @@ async fn security_a_revoked_node_is_refused_from_either_side() {
     assert!(reason.starts_with("refused by the peer"), "{reason}");
     let (_, reason) = refused(&mut b, &mut revoked, None).await;
     assert!(reason.contains("Revoked"), "{reason}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn security_a_node_that_is_revoked_during_its_handshake_is_refused() {
+    let authority = Authority::new();
+    let (revoked, mut b) = (authority.node("a"), authority.node("b"));
+    let config = authority.config("b");
+    let mut current = Current::new(&config, config.identity.clone()).unwrap();
+    pki::revoke(&authority.ca(), &authority.files("a").cert).unwrap();
+    // Imitates a renewal during the handshake: TLS has the old revocation list, admission the new.
+    current.identity = authority.config("b").identity;
+    *b.links.shared.current.write() = std::sync::Arc::new(current);
+    assert!(b.links.dial(revoked.addr(), None));
+    assert_eq!(b.dial_failure().await.1, "the certificate is no longer trusted");
+    assert!(b.links.links().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
