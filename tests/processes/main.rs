@@ -31,6 +31,7 @@ mod interop;
 mod lake;
 mod last_words;
 mod ledger;
+mod manual;
 mod mesh;
 mod moves;
 mod names;
