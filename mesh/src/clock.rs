@@ -1,4 +1,4 @@
-//! The wall clock, read here and nowhere else in this crate: certificates live by it.
+//! This crate's only access to the wall clock, used for certificate validity.
 
 use time::OffsetDateTime;
 

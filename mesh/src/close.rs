@@ -1,4 +1,4 @@
-//! Why connections are closed: the codes on the wire, and the words for the log.
+//! Reasons for closing a connection: wire codes and log texts.
 
 use quinn::{ConnectionError, VarInt};
 

@@ -1,4 +1,4 @@
-//! The bounds and times of the link layer, and the QUIC settings they become.
+//! The link layer's limits and timeouts, and the QUIC settings derived from them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

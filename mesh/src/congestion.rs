@@ -1,26 +1,27 @@
-//! How much a link may have under way: as much as keeps the path busy, and no queue on it.
+//! Delay-based congestion control: keeps the path busy without building a queue on it.
 //!
-//! Both links of a pair, and those of other nodes, share the narrowest part of their path. Whoever
-//! fills the queue in front of it, as loss-based control does, delays everyone: 10,000 messages of
-//! telemetry stand before one warning, whatever priorities this end gives them. So the window follows
-//! the time that packets wait, as in LEDBAT (RFC 6817) and FAST (Jin, Wei and Low, 2004):
+//! Both links of a pair share the path's bottleneck with each other and with links of other nodes.
+//! Loss-based control fills the queue at that bottleneck and delays them all: 10,000 telemetry
+//! messages can precede one safety message, whatever their priorities at the sender. The window
+//! therefore follows queueing delay, as in LEDBAT (RFC 6817) and FAST (Jin, Wei and Low, 2004):
 //!
-//! | of what may wait | the window |
+//! | queueing delay | window |
 //! |---|---|
-//! | up to half does | grows: doubles at first, then by an eighth to a quarter |
-//! | up to all | stays |
-//! | more | shrinks until three quarters would, by half at most |
+//! | up to half the limit | grows: doubles at first, then by an eighth to a quarter |
+//! | up to the limit | unchanged |
+//! | above the limit | shrinks towards three quarters of the limit, by at most half |
 //!
-//! A packet lost while none waits was lost by the radio, and says nothing of the path's rate. Many at
-//! once say that its queue is shorter than what is allowed to wait.
+//! A loss without queueing delay is a radio loss and says nothing about the path's rate. Many
+//! losses at once mean that the path's queue is shorter than the limit.
 //!
-//! Where packets wait as long though this link sends half as much, others fill the queue. It is taken for a part
-//! of the path then, or this link would never get a share of it.
+//! If the delay stays the same when this link halves its rate, other traffic is filling the queue.
+//! That delay then counts as part of the path; otherwise this link would never get a share.
 //!
-//! quinn sends no acknowledgement while it has data that the window holds back. Two ends with full windows
-//! would wait for each other until a probe is due, and take that for the round trip. So the shortest of several
-//! round trips counts, the window shrinks without a pause in sending (as in RFC 6937), and an end that has
-//! heard nothing for long may send a packet whatever is under way.
+//! quinn sends no acknowledgement while the window holds back data. Two ends with full windows
+//! would wait for each other until a probe is due, and measure that wait as the round trip. So the
+//! controller uses the shortest of several round trips, shrinks the window without pausing the
+//! sender (as in RFC 6937), and lets an end that has long received nothing send one packet beyond
+//! its window.
 
 use std::any::Any;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
-//! Which of two connections stays when a pair of nodes has two of one kind.
+//! Chooses which connection to keep when a pair of nodes has two of the same kind.
 //!
-//! Both nodes decide alone and must decide alike, whatever order they see the connections in. So the
-//! rule uses only what both know from the greeting:
+//! Both nodes decide independently and must agree, in whatever order they see the connections. The
+//! rule therefore uses only what both know from the handshake:
 //!
-//! | the two connections | stays |
+//! | the two connections | kept |
 //! |---|---|
-//! | reach different processes | the newcomer: the other process is gone |
+//! | reach different processes | the new one: the other process is gone |
 //! | were dialled by the same side | the later dial |
 //! | were dialled by both sides | the one dialled by the smaller node id |
 

@@ -1,4 +1,4 @@
-//! What the link layer tells the node, and how it refuses.
+//! The events and errors that the link layer returns to the node.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! Frames on a lane's stream: the lane's number once, then per frame a `u32` length (little endian)
-//! and that many bytes.
+//! The framing of a lane's stream: the lane's number once, then for each frame a little-endian
+//! `u32` length and that many bytes.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 

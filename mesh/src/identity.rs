@@ -1,4 +1,4 @@
-//! Who this node is to other nodes: its certificate, its key, and whom it believes.
+//! This node's identity in the mesh: its certificate, its key and the authorities it trusts.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! How lanes are laid out on links: which link carries a lane, its number on the wire, its priority.
+//! Maps each lane to its link, its number on the wire and its priority.
 
 use crate::{Lane, LinkKind};
 

@@ -1,16 +1,18 @@
-//! The links between nodes, and the certificates that make a node a node.
+//! Links between nodes, and the certificates that identify nodes.
 //!
-//! Each pair of nodes has two QUIC connections: a *fast* link for membership, safety and control,
-//! and a *bulk* link for the rest, so that what is many never delays what is urgent. A link carries
-//! *lanes*: one long-lived stream per lane and direction, each with its own bounded queue and QUIC
-//! priority. Frames of a lane arrive in order; what was queued when a link is lost may be lost too,
-//! and it is for the protocol above to say where it resumes.
+//! Each pair of nodes has two QUIC connections, so that bulk traffic never delays urgent traffic.
+//! The *fast* link carries membership, replicated operations, handovers and the classes `safety`
+//! and `control`. The *bulk* link carries the rest.
 //!
-//! Nothing here knows what frames mean. [`Links`] takes commands that never wait and gives
-//! [`LinkEvent`]s; the node's mesh thread runs the protocol between the two.
+//! A link carries *lanes*: ordered channels with one long-lived QUIC stream per direction, each
+//! with its own bounded queue and QUIC priority. Frames that are queued when a link is lost may be
+//! lost too; the protocol above decides where to resume.
 //!
-//! Who is at the other end is told by certificates alone, on both sides: [`MeshIdentity`] says what a
-//! node presents and whom it believes, [`pki`] makes such certificates.
+//! This crate does not interpret frames. [`Links`] takes non-blocking commands and yields
+//! [`LinkEvent`]s, and the node's mesh thread runs the protocol between the two.
+//!
+//! Both sides identify their peer by its certificate alone. [`MeshIdentity`] holds what a node
+//! presents and trusts, and [`pki`] issues such certificates.
 
 mod clock;
 mod close;

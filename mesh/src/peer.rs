@@ -1,4 +1,4 @@
-//! What a certificate says about the node that presents it.
+//! Reads a peer's identity from its certificate.
 
 use rustls::pki_types::CertificateDer;
 use verge_model::NodeId;

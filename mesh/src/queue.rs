@@ -1,7 +1,8 @@
-//! What waits to be written on one lane: bounded in bytes, filled by the node, emptied by one writer.
+//! The send queue of one lane: bounded in bytes, filled by the node and read by one writer. Frames
+//! wait here, not in QUIC.
 //!
-//! A frame is written or its link ends, but for those that are *perishable*: of more than a path carries, the
-//! latest get across, and leave room for the others.
+//! A frame is either written or its link ends. *Perishable* frames (QoS 0) are the exception: when
+//! they exceed the path's capacity, only the latest are sent, which leaves room for other frames.
 
 use std::collections::VecDeque;
 use std::time::Duration;

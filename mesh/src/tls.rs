@@ -1,4 +1,4 @@
-//! TLS between nodes: version 1.3, certificates on both sides, the protocol's version as ALPN.
+//! TLS between nodes: TLS 1.3, mutual authentication, and the protocol version in ALPN.
 
 use std::sync::Arc;
 

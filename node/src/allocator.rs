@@ -1,8 +1,9 @@
-//! The allocator of the program `verge`, and what it gives back to the system.
+//! The allocator of the `verge` program, and the release of freed pages to the system.
 //!
-//! jemalloc returns freed pages in the course of later allocations. A node that is quiet after a burst makes none:
-//! it would stay as large as it once was, and near `node.memory_bytes_max` go on refusing clients. jemalloc's own
-//! background threads mend that too, but then nothing is returned during the burst, whose peak is half as high again.
+//! jemalloc releases freed pages during later allocations. A node that is idle after a burst makes
+//! none, so it would stay at its peak size and, near `node.memory_bytes_max`, keep refusing
+//! clients. jemalloc's background threads also solve this, but then no pages are released during
+//! the burst, and its peak is 50% higher.
 
 use tikv_jemalloc_ctl::{Access, AsName, arenas};
 

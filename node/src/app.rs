@@ -1,5 +1,4 @@
-//! The composition of a node: everything from outside comes in here, and is wired in order of
-//! dependence.
+//! Assembles a node: takes all external inputs and wires the components in dependency order.
 
 mod extensions;
 mod going;

@@ -1,7 +1,7 @@
-//! The file of users, and the threads that check passwords.
+//! The users file, and the threads that check passwords.
 //!
-//! A password costs milliseconds; a shard serves all its clients meanwhile. What waits is bounded:
-//! beyond it a client is told to come back (Server busy).
+//! A check takes milliseconds, during which the shard keeps serving its other clients. The queue of
+//! checks is bounded; when it is full, the client is refused with Server busy.
 
 mod salt_secret;
 pub(crate) mod users_file;

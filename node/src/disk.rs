@@ -1,4 +1,4 @@
-//! The thread that looks after the disk, what is free and whether a store that failed works again.
+//! The thread that monitors free disk space and checks whether a failed store has recovered.
 
 use std::io;
 use std::sync::Arc;

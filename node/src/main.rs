@@ -1,4 +1,4 @@
-//! `verge`: arguments, then what they ask for.
+//! The `verge` program: parses the arguments and runs the command.
 
 mod allocator;
 

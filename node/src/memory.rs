@@ -1,4 +1,4 @@
-//! How much memory the node uses, and may.
+//! The node's memory usage and its limit.
 
 mod shares;
 pub mod watch;

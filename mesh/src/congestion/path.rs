@@ -1,4 +1,4 @@
-//! Two ends of a real QUIC connection on a path in virtual time, with always more to send.
+//! Simulates a path in virtual time between two ends of a real, saturated QUIC connection.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! What links make of paths; `--nocapture` prints its figures.
+//! Tests congestion control on simulated paths. `--nocapture` prints the figures.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
-//! How two nodes meet: dialling, accepting, and the greeting that both send first.
+//! Dials and accepts connections, and performs the link handshake.
 //!
-//! A greeting is the first stream of a side. It begins with [`GREETING_BYTES`] bytes: a fixed first
-//! byte, the sender's process and the dialler's count of dials (0 from the side that was dialled),
-//! both `u64` little endian. They are sent after the sender verified the receiver's certificate, so
-//! who reads them knows that it was let in. What follows on the stream, once the link is up, is the
-//! hello: one frame that the node's protocol wants read before any lane.
+//! Each side's first stream is its handshake. It begins with [`GREETING_BYTES`] bytes: a fixed
+//! first byte, then the sender's process and the dialler's dial count (0 from the accepting side),
+//! both little-endian `u64`. A side sends them after verifying the peer's certificate, so receiving
+//! them proves admission. Once the link is up, the same stream carries the hello: one frame that
+//! the node's protocol must read before any lane.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

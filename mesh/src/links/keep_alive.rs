@@ -1,18 +1,21 @@
-//! Whether the other end of each link is still there, at a cost that does not grow with the mesh.
+//! Detects dead links at a cost that does not grow with the mesh.
 //!
-//! QUIC's own keep-alive and idle timeout are fixed when a connection is made, and what suits three nodes
-//! costs each of two hundred ten times what its membership does. So a node looks at its links itself. To *ask*
-//! is to send an empty datagram, which the other end's QUIC acknowledges.
+//! QUIC's keep-alive and idle timeout are fixed when a connection is made. In a mesh of 200 nodes,
+//! values that suit three nodes cost each node ten times as much as membership does. So the node
+//! checks its links itself. A *probe* is an empty datagram, which the peer's QUIC acknowledges. By
+//! default a node with many links probes about ten a second, and each within about
+//! [`Timing::keep_alive_max`].
 //!
-//! | a link | is |
+//! | link | action |
 //! |---|---|
-//! | that was silent for its period, which grows with the number of links | asked |
-//! | that was silent for [`Timing::keep_alive`] while the other link of its pair is missing or does not answer, or no link is heard at all | asked |
-//! | on which something was sent that has no answer for as long | asked again |
-//! | that was silent for [`Timing::idle`], and has had most of that time to answer | lost |
+//! | silent for its period, which grows with the number of links | probe |
+//! | silent for [`Timing::keep_alive`], the pair's other link missing or unresponsive | probe |
+//! | silent for as long, and all other links are silent too | probe |
+//! | sent data unanswered for as long | probe again |
+//! | silent for [`Timing::idle`], with most of that time to answer | declare lost |
 //!
-//! So a link that is used is found lost as soon in a large mesh as in a small one. Time is counted in looks:
-//! a process that stood still has not waited for any answer meanwhile.
+//! The loss of a link in use is therefore detected as quickly in a large mesh as in a small one.
+//! Time is counted in checks, so a pause of this process does not count as waiting for an answer.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

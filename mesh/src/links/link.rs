@@ -1,11 +1,11 @@
-//! One connection of a pair of nodes, from its admission to its end.
+//! One connection between two nodes, from admission to close.
 //!
 //! ```text
-//!   admitted ──► (the one before is gone) ──► Up ──► Hello ──► frames ──► Down ──► gone
+//!   admitted ──► (its predecessor closed) ──► Up ──► Hello ──► frames ──► Down ──► gone
 //!                     └── replaced before it was announced: neither Up nor Down ──► gone
 //! ```
 //!
-//! One task walks this line, so the order of events is the order of its statements.
+//! One task runs this sequence, so events occur in the order of its statements.
 
 use std::future::pending;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The links of a node: commands from the node, events to it, and the table in between.
+//! A node's links: its commands, its events and the link table.
 
 mod greeting;
 mod keep_alive;

@@ -1,14 +1,14 @@
-//! Certificates that are replaced while links stand.
+//! Replaces certificates while links stay up.
 //!
 //! ```text
-//! renew ─▶ new connections show and believe the new ones
-//!       └▶ links whose peer would not be let in any more are closed
+//! renew ─▶ new connections present and trust the new certificates
+//!       └▶ links whose peer is no longer trusted are closed
 //! ```
 //!
-//! All other links stay as they are until the certificate they were made with expires: what is on
-//! them is not lost for a rotation. A whole mesh is moved to another authority in three steps, each
-//! of which may take as long as it likes: every node believes both, every node shows a certificate
-//! of the new one, every node believes the new one only.
+//! All other links stay up until the certificate they were made with expires, so a rotation loses
+//! none of their traffic. A mesh moves to another authority in three steps, each without a time
+//! limit: every node trusts both authorities, every node presents a certificate of the new one, and
+//! every node trusts only the new one.
 
 use std::sync::Arc;
 

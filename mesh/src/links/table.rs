@@ -1,4 +1,4 @@
-//! Which links there are, and which addresses are being dialled.
+//! The table of open links and of addresses being dialled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,11 +1,11 @@
-//! Dials take turns.
+//! Limits concurrent dials.
 //!
-//! A node that comes back to a region of hundreds has as many links to make, some kilobytes each. Begun all at
-//! once they fill a narrow backhaul, or a small processor, so that none ends in time and all begin again. So a
-//! few are under way at once, and each that ends lets the next begin. One that nobody answers costs nothing, and
-//! lets the next begin after [`TURN_MAX`].
+//! A node that rejoins a region of hundreds must open as many links, at a few kilobytes each.
+//! Started together, they would saturate a narrow backhaul or a small CPU, time out and all start
+//! again. So only a few dials run at once, and each that ends starts the next. An unanswered dial
+//! costs nothing, and releases its slot after [`TURN_MAX`].
 //!
-//! Only the first link of a pair waits. The second follows it, at the same pace.
+//! Only the first link of a pair waits for a slot. The second follows it at the same pace.
 
 use std::pin::pin;
 use std::time::Duration;

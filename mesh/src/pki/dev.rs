@@ -1,4 +1,4 @@
-//! The development authority: every node that one user starts on loopback trusts it.
+//! The development authority, trusted by every node that one user starts on loopback.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Files of a certificate authority: keys that only their owner reads, and nothing overwritten.
+//! Writes an authority's files. Keys are readable only by their owner, and no file is overwritten.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};

@@ -1,5 +1,5 @@
-//! The authority's list of what it issued, one certificate a line:
-//! serial, kind, end of validity, time of revocation or `-`, name; separated by tabs.
+//! The index of issued certificates, one per line. The tab-separated fields are serial, kind,
+//! expiry, revocation time or `-`, and name.
 
 use std::path::Path;
 

@@ -1,9 +1,9 @@
-//! A small certificate authority: for development on one machine and for trials.
+//! A small certificate authority for development on one machine and for trials.
 //!
-//! An authority is a folder: `ca.pem`, `ca.key`, an index of everything issued, and `crl.pem`, which
-//! is there (and empty) from the start so that a node can be configured with it once.
-//! Production meshes may use their own PKI; what a node's certificate must hold is stated at
-//! [`issue_node`].
+//! An authority is a folder with `ca.pem`, `ca.key`, an index of issued certificates, and
+//! `crl.pem`. The revocation list exists, empty, from the start, so a node needs configuring only
+//! once. Production meshes may use their own PKI; [`issue_node`] states what a node's certificate
+//! must contain.
 
 mod authority;
 mod dev;

@@ -1,4 +1,4 @@
-//! The authority as its users see it: folders and files.
+//! Tests the authority through its folders and files.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -1,4 +1,4 @@
-//! What metrics say of the disk.
+//! Disk metrics.
 
 use verge_broker_core::counters::Metric;
 

@@ -1,4 +1,4 @@
-//! `/api/v1/drain`: a node is emptied, how far it is, and that it serves again.
+//! `/api/v1/drain`: starts a drain, reports its progress, and returns the node to service.
 
 use std::time::Duration;
 

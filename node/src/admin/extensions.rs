@@ -1,4 +1,4 @@
-//! What the API says of extensions.
+//! The admin API's view of extensions.
 
 use axum::Json;
 use axum::extract::{Path, Query as UrlQuery, State};

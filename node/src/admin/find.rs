@@ -1,4 +1,4 @@
-//! `GET /api/v1/sessions/{client}`: one session, wherever in the mesh it is.
+//! `GET /api/v1/sessions/{client}`: finds one session anywhere in the mesh.
 
 use std::time::Duration;
 

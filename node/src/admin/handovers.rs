@@ -1,4 +1,4 @@
-//! `GET /api/v1/handovers`: sessions on their way to this node or from it, and the last that arrived.
+//! `GET /api/v1/handovers`: incoming and outgoing handovers, and the latest arrivals.
 
 use std::cmp::Reverse;
 use std::time::Duration;

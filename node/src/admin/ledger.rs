@@ -1,7 +1,7 @@
-//! `GET /api/v1/ledger`: what is owed, by class and reason, who holds the most of it, and what
-//! waits elsewhere than in sessions.
+//! `GET /api/v1/ledger`: deliveries by class and reason, the largest queues, and messages pending
+//! outside sessions.
 //!
-//! With `?scope=mesh` it is the sum over the members that answer ([`super::ledger_mesh`]).
+//! `?scope=mesh` returns the sum over all members that respond ([`super::ledger_mesh`]).
 
 use std::collections::BTreeMap;
 

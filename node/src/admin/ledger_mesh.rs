@@ -1,7 +1,7 @@
-//! `GET /api/v1/ledger?scope=mesh`: the books of every member that answers, added up.
+//! `GET /api/v1/ledger?scope=mesh`: sums the ledgers of all members that respond.
 //!
-//! Members are asked through the admin addresses they tell each other. What a session's old owner
-//! settled as handed over, its new one opened as imported; the difference is on its way.
+//! The node queries members at their advertised admin addresses. A handover's source completes
+//! deliveries as handed over and its target opens them as imported; the difference is in transit.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! `GET /api/v1/members`: the nodes of the mesh, the links to them, how far they are behind, and what
-//! this node keeps for them.
+//! `GET /api/v1/members`: the nodes of the mesh, their links, their lag, and the data that this
+//! node keeps for them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The admin HTTP API.
 //!
-//! Questions go to the threads that know the answers, as mail, or read what those publish; nothing
-//! here has a lock that a client waits for.
+//! Handlers send a message to the thread that owns the data, or read a snapshot that it publishes.
+//! They hold no lock that an MQTT client waits for.
 
 pub mod disk;
 pub mod drain;

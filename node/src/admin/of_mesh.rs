@@ -1,6 +1,6 @@
-//! Metrics of the mesh: by peer, link, lane and class; and how long handovers take.
+//! Mesh metrics by peer, link, lane and class, and handover durations.
 //!
-//! Names of nodes are labels here, of which a mesh has few.
+//! Node names are used as labels, because a mesh has few of them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,4 +1,4 @@
-//! `GET /openapi.json`: what the API can be asked.
+//! `GET /openapi.json`: the API's OpenAPI description.
 
 use serde_json::{Value, json};
 

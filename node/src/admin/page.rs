@@ -1,4 +1,4 @@
-//! Pages of lists, and refusals.
+//! Pagination and error responses.
 
 use std::collections::BinaryHeap;
 

@@ -1,4 +1,4 @@
-//! The HTTP server: a thread of its own, so that no question slows a client.
+//! The HTTP server. It runs on its own thread, so requests do not slow MQTT clients.
 //!
 //! Shared with `verge-cloud`, which serves its own routes with it.
 

@@ -1,7 +1,7 @@
-//! Sessions and their subscriptions, wherever they are: in a shard's memory, or on the disk only.
+//! Lists sessions and their subscriptions, whether in a shard's memory or only on disk.
 //!
-//! Shards say what they have in memory; the rest is read from the store, on a thread that serves
-//! nobody, in the order of clients, as far as the page that is wanted.
+//! Shards report the sessions in memory. A thread that serves no clients reads the rest from the
+//! store, ordered by client, up to the requested page.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;

@@ -1,4 +1,4 @@
-//! `GET /api/v1/storage` and `POST /api/v1/backup`: what lies on the disk, and a copy of it.
+//! `GET /api/v1/storage` and `POST /api/v1/backup`: storage usage and backups.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What answers look like.
+//! The API's response types.
 
 use serde::Serialize;
 use time::OffsetDateTime;

@@ -1,4 +1,4 @@
-//! From the configuration to what the cores want to know of extensions.
+//! Converts the configuration to the cores' extension settings.
 
 use verge_broker_core::extension::{
     DelayedBounds, EventSettings, Extensions, QueueSettings, TopicMetrics,

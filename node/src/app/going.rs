@@ -1,4 +1,4 @@
-//! How a node is emptied: for as long as its operator wants it so, or before it goes down.
+//! Drains a node, either for as long as the operator requests or before shutdown.
 
 use std::sync::mpsc::sync_channel;
 use std::thread;

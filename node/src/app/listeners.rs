@@ -1,12 +1,12 @@
-//! The listeners of a running node, and a new configuration for them.
+//! The listeners of a running node, and their reconfiguration.
 //!
 //! ```text
-//! SIGHUP, POST /api/v1/reload ─▶ read files ─▶ prepare: certificates, sockets ─▶ take effect
-//!                                    │ wrong            │ wrong
-//!                                    └──────────────────┴──▶ one line; everything is as it was
+//! SIGHUP, POST /api/v1/reload ─▶ read files ─▶ prepare: certificates, sockets ─▶ apply
+//!                                    │ error            │ error
+//!                                    └──────────────────┴──▶ one-line message; nothing changes
 //! ```
 //!
-//! Connections are never touched: what is replaced counts for the next one.
+//! A reload affects only new connections.
 
 use std::sync::Arc;
 

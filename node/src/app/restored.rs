@@ -1,4 +1,4 @@
-//! What is read before the node serves, on as many threads as help.
+//! Loads stored state on several threads before the node starts serving.
 
 use std::sync::Arc;
 use std::thread::{self, available_parallelism};

@@ -1,4 +1,4 @@
-//! From the configuration to what each part of a node wants to know.
+//! Converts the configuration to the settings of each component.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

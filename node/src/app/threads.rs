@@ -1,4 +1,4 @@
-//! The threads of a node: started, watched, joined.
+//! Starts, monitors and joins a node's threads.
 
 use std::sync::mpsc::sync_channel;
 use std::thread::{Builder, JoinHandle};

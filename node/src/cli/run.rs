@@ -1,4 +1,4 @@
-//! `verge run`: its options, and the configuration they give with file and environment.
+//! `verge run`: its options, and their merge with the configuration file and the environment.
 
 use std::path::PathBuf;
 

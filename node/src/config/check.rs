@@ -1,4 +1,4 @@
-//! What a configuration must fulfil as a whole, beyond each value by itself.
+//! Validates constraints that involve several configuration values.
 
 use std::net::SocketAddr;
 use std::time::Duration;

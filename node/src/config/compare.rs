@@ -1,4 +1,4 @@
-//! Two configurations side by side, for a node that is told to read its files again.
+//! Compares the running configuration with a new one during a reload.
 
 use super::load::{at, at_mut, keys, tree};
 use super::sections::Config;

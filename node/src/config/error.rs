@@ -1,4 +1,4 @@
-//! What is wrong with a configuration: always one line that names where, what, and what to do.
+//! Configuration errors. Each is one line that gives the location, the cause and the remedy.
 
 use std::fmt;
 use std::io;

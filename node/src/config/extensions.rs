@@ -1,4 +1,4 @@
-//! Sections of what goes beyond the standard, and of what it leaves to the server.
+//! The sections for MQTT extensions and for behaviour that the standard leaves to the server.
 
 use serde::{Deserialize, Serialize};
 use verge_broker_core::extension::auto_subscribe::AUTO_SUBSCRIPTIONS_MAX;

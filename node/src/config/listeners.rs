@@ -1,4 +1,4 @@
-//! The sections that say how clients reach a node.
+//! The sections that configure client listeners.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Defaults by role. A role is nothing else: every value below can be set by hand.
+//! Defaults by role. A role only selects defaults, and each of them can be overridden.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;

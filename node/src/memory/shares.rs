@@ -1,7 +1,8 @@
-//! What caches and stores may take of the node's memory.
+//! Divides the memory limit among caches and stores.
 //!
-//! They keep what they have when memory is full, and nobody can be disconnected for them. Were they larger than the
-//! ceiling, a node would pass it, and refuse all clients for good. So together they get less than there is.
+//! They release nothing when memory is full, and disconnecting clients does not shrink them. If
+//! they could exceed the limit, the node would refuse all clients permanently. Their shares
+//! therefore add up to less than the limit.
 
 use super::{MIB, ceiling};
 

@@ -1,4 +1,5 @@
-//! The thread that looks at the node's memory, the more often the less is left, and gives freed pages back.
+//! The thread that samples the node's resident memory and releases freed pages. It samples more
+//! often as usage nears the limit.
 
 use std::io;
 use std::sync::Arc;

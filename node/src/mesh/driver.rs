@@ -1,5 +1,7 @@
-//! The loop of the mesh thread: link events, mail, completions and time go into the hub; what it
-//! asks for is done.
+//! The mesh thread's loop: feeds link events, mail, storage completions and time to the hub, and
+//! executes its outputs.
+//!
+//! SWIM datagrams bypass frames that wait for a busy shard.
 
 mod send;
 

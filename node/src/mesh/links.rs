@@ -1,4 +1,4 @@
-//! From configuration to links: who this node is to others, and where it listens.
+//! Builds the links from the configuration: this node's identity and listen address.
 //!
 //! Shared with `verge-cloud`, which joins the mesh by the same configuration.
 

@@ -1,14 +1,14 @@
 //! The mesh thread: the hub of the node, with links, mail and a storage writer.
 //!
-//! The decisions are [`verge_broker_core::hub::Hub`]'s. A node without a mesh has a hub all the
-//! same, only no links: it answers that nobody else knows a session.
+//! [`verge_broker_core::hub::Hub`] makes the decisions. A standalone node also has a hub, without
+//! links, which answers that no other node knows a session.
 //!
 //! | file | holds |
 //! |---|---|
-//! | [`links`] | from configuration to links |
+//! | [`links`] | link setup from the configuration |
 //! | [`names`] | host names and their current addresses |
 //! | `driver` | the loop |
-//! | `to_shards` | mail that waits for shards, and shards that are stuck |
+//! | `to_shards` | mail queued for shards, and detection of stuck shards |
 //! | [`peers`] | links, lag and custody as the admin API shows them |
 //! | [`view`] | what the loop publishes for the admin API |
 

@@ -1,4 +1,4 @@
-//! Links to other nodes and how far those are behind, as the admin API shows them.
+//! Links to other nodes and their lag, as the admin API shows them.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! Mail of the hub on its way to the shards, and what it means when they do not take it.
+//! Queues the hub's mail for the shards, and detects shards that are slow or stuck.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The mesh as its thread published it last, for whoever asks.
+//! The latest snapshot of the mesh, published by the mesh thread for other threads.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

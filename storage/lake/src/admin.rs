@@ -3,7 +3,7 @@
 //! | path | answer |
 //! |---|---|
 //! | `/healthz` | 200 while the process runs |
-//! | `/readyz` | 200 once tables can be written and links made, 503 while commits fail and while ending |
+//! | `/readyz` | 200 once tables and links are ready; 503 while commits fail and during shutdown |
 //! | `/metrics` | Prometheus text |
 //! | `/api/v1/node` | this node |
 //! | `/api/v1/members?page=1&limit=100` | the mesh |

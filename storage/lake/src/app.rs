@@ -1,4 +1,4 @@
-//! The process: everything it is made of, in the order of dependence.
+//! Assembles the process's components in dependency order.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

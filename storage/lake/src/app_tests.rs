@@ -1,4 +1,4 @@
-//! Nodes and the cloud tier over real links and real tables, with crashes of the cloud in between.
+//! Tests nodes and the cloud tier over real links and tables, with crashes of the cloud tier.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,7 +1,7 @@
-//! `verge-cloud backup put` and `get`: backups of nodes in an object store.
+//! `verge-cloud backup put` and `get`: node backups in an object store.
 //!
-//! A backup is a directory with a manifest. In the store its files have one prefix, and the manifest
-//! comes last: without it there is no backup there. Nothing is written over.
+//! A backup is a directory with a manifest. In the store its files share one prefix. The manifest
+//! is uploaded last, and the backup does not exist without it. Nothing is overwritten.
 
 use std::path::{Path, PathBuf};
 

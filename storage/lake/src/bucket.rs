@@ -1,4 +1,4 @@
-//! Buckets of S3 and of what speaks its protocol, for tables and for backups.
+//! S3 and S3-compatible buckets, for tables and backups.
 //!
 //! Endpoint and region come from `AWS_*` environment variables. Credentials come from the first of:
 //! keys in the environment, a web identity, the container's role, the machine's role. Profiles and

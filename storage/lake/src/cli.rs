@@ -1,7 +1,7 @@
 //! The command line.
 //!
-//! Every failure is one line on standard error. Exit status 2 says that what was asked cannot be
-//! done as things are set up, or is no SQL; 1 that it was tried and failed.
+//! Every failure is one line on standard error. Exit status 2 means a setup error or invalid SQL; 1
+//! means that the command ran and failed.
 
 use std::path::PathBuf;
 

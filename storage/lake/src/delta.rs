@@ -1,15 +1,16 @@
 //! The default sink: Delta Lake tables in one directory.
 //!
-//! A stream name is a table, a table a subdirectory. The watermark of a log is a `txn` action of
-//! its table, app id `verge/<origin>/<log id>/<stream>`, in the same commit as the rows it covers.
+//! Each stream name is a table, and each table a subdirectory. A log's watermark is a `txn` action
+//! of its table, with app id `verge/<origin>/<log id>/<stream>`, in the same commit as the rows it
+//! covers.
 //!
-//! Delta itself does not refuse a version it has seen before. So: the watermarks are read from the
-//! snapshot one commits from, rows they cover are left out, and the commit is a compare-and-swap on
-//! that snapshot: if anything else was committed since, it fails, and all is done again from the
-//! new snapshot. That makes a second writer, and our own former self whose commit went through
-//! though we were told it failed, harmless.
+//! Delta does not reject a version that it has seen before. The sink therefore reads the watermarks
+//! from the snapshot it commits on, skips the rows they cover, and commits by compare-and-swap on
+//! that snapshot. If anything else was committed since, the commit fails and the sink retries from
+//! the new snapshot. This makes a second writer harmless, and likewise an earlier commit that
+//! succeeded but was reported as failed.
 //!
-//! Files of a commit that failed stay unreferenced in the directory until the table is vacuumed.
+//! The files of a failed commit stay unreferenced in the directory until the table is vacuumed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

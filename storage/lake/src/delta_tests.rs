@@ -1,4 +1,4 @@
-//! The sink on real files: exactly once, whatever is repeated, and whoever else writes.
+//! Tests on real files that the sink stores rows exactly once, despite repeats and other writers.
 
 use bytes::Bytes;
 use deltalake::operations::create::CreateBuilder;

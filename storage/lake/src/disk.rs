@@ -1,7 +1,7 @@
-//! Tables in a directory survive a power failure: a file gets its name only when its bytes are on the disk.
+//! Makes local tables survive a power failure by syncing each file before it gets its name.
 //!
-//! A commit to a Delta table is the appearance of a file, and `object_store` syncs none. A commit, or a checkpoint,
-//! that has its name and has lost its bytes makes the whole table unreadable.
+//! A Delta commit is the creation of a file, and `object_store` syncs none. A commit or checkpoint
+//! file that exists but has lost its content makes the whole table unreadable.
 
 use std::fs::{self, File};
 use std::ops::Range;

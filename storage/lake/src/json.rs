@@ -1,7 +1,7 @@
-//! What a table shows of JSON payloads beside their bytes.
+//! Extracts table columns from JSON payloads.
 //!
-//! One pass that builds nothing: the text is checked to be JSON, and of an object the well-known
-//! numbers are kept.
+//! One pass validates the JSON without building a tree, and keeps the well-known numbers of an
+//! object.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Where the tables are: a directory, or a bucket.
+//! The location of the tables: a directory or a bucket.
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;

@@ -1,5 +1,5 @@
-//! The cloud tier of a mesh of Verge nodes: what nodes select, in Delta Lake tables, exactly once,
-//! and SQL on them.
+//! The cloud tier of a Verge mesh: stores the messages that nodes select in Delta Lake tables,
+//! exactly once, and runs SQL on them.
 //!
 //! ```text
 //! nodes ══ mesh links ══▶ member ─▶ uplinks (receiver) ─▶ receive (task) ─▶ sink: delta ─▶ lake
@@ -8,10 +8,10 @@
 //!                                    admin
 //! ```
 //!
-//! A node numbers the publications it selects and sends them in batches. A sink stores rows and the
-//! number of the last one in one atomic step, and only then is the batch acknowledged; after any
-//! crash, of either side, sending goes on where the table says. [`sink::Sink`] states that contract,
-//! [`delta`] keeps it with Delta Lake tables, and `verge_mesh_proto::uplink` has the protocol.
+//! A node numbers the publications it selects and sends them in batches. A sink stores the rows and
+//! the last number atomically, and only then is the batch acknowledged. After a crash of either
+//! side, sending resumes from the number in the table. [`sink::Sink`] states that contract,
+//! [`delta`] implements it with Delta Lake tables, and `verge_mesh_proto::uplink` has the protocol.
 //!
 //! Beside ingestion, an upkeep task compacts the tables, applies retention, writes checkpoints,
 //! vacuums and trims the log.

@@ -1,4 +1,4 @@
-//! What the log says of the libraries below the tables.
+//! Sets the log levels of the table libraries.
 
 use tracing_subscriber::filter::LevelFilter;
 

@@ -1,4 +1,4 @@
-//! A member of the mesh: the mesh's core between links, a clock and a disk.
+//! A mesh member: drives the mesh core with links, a clock and a disk.
 //!
 //! ```text
 //!  LinkEvents ─▶ handle_*        ┌────────────┐   Hello, Send, Dial, Close ─▶ Links
@@ -6,8 +6,8 @@
 //!  Journal    ─▶ handle_committed└────────────┘   everything else ─▶ Member::recv
 //! ```
 //!
-//! What concerns the mesh alone is done here; what concerns the node is handed to its owner, who
-//! calls [`Member::recv`] in a loop and speaks to the core through [`Member::core_mut`].
+//! This module handles outputs that concern only the mesh. It passes the rest to its owner, which
+//! calls [`Member::recv`] in a loop and reaches the core through [`Member::core_mut`].
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

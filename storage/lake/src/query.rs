@@ -1,8 +1,8 @@
 //! SQL over the tables of a lake.
 //!
-//! Every table is known by its directory's name. Queries read; statements that write are refused.
-//! Binary columns are shown in hexadecimal by every format; `encode(payload, 'base64')` and
-//! `arrow_cast(payload, 'Utf8')` show them otherwise.
+//! A table has the name of its directory. Queries are read-only; statements that write are refused.
+//! Every output format shows binary columns in hexadecimal; use `encode(payload, 'base64')` or
+//! `arrow_cast(payload, 'Utf8')` for other forms.
 
 use std::io::{self, Write};
 use std::str::FromStr;

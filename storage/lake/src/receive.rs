@@ -1,8 +1,8 @@
 //! The task that owns the sink.
 //!
-//! The receiver decides what is committed and when; this task unpacks the rows and gives them to
-//! the sink, table by table. Requests and answers go through bounded channels, so that a slow disk
-//! is felt as unanswered commits and never as memory.
+//! The receiver decides what to commit and when. This task unpacks the rows and passes them to the
+//! sink, table by table. Requests and replies use bounded channels, so a slow disk delays commits
+//! and does not increase memory use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The sink's task between a receiver and a sink that fails on demand.
+//! Tests the sink's task between a receiver and a sink that fails on demand.
 
 use std::sync::Mutex;
 

@@ -1,19 +1,19 @@
-//! The columns of a table, and rows turned into them.
+//! The table schema, and the conversion of rows to columns.
 //!
 //! | column | type | content |
 //! |---|---|---|
 //! | `origin` | string | the node that accepted the publication |
-//! | `log_id` | string | which life of that node's data directory, 16 hexadecimal digits |
-//! | `seq` | long | place in that log; `(origin, log_id, seq)` is unique |
+//! | `log_id` | string | the incarnation of that node's data directory, 16 hexadecimal digits |
+//! | `seq` | long | position in that log; `(origin, log_id, seq)` is unique |
 //! | `published_at` | timestamp, UTC | when the node accepted it, to the millisecond |
 //! | `day` | date | the day of `published_at`; the table is partitioned by it |
-//! | `client_id` | string | who published it |
-//! | `topic` | string | where |
+//! | `client_id` | string | the publisher |
+//! | `topic` | string | the topic name |
 //! | `qos` | int | QoS of the publication |
-//! | `payload` | binary | as it was |
+//! | `payload` | binary | unchanged |
 //! | `json` | string | the payload's text, if it is JSON |
-//! | `lat`, `lon` | double | if the payload is a JSON object with a number `lat` or `latitude`, `lon`, `lng` or `longitude` |
-//! | `speed`, `heading` | double | likewise |
+//! | `lat`, `lon` | double | JSON numbers `lat` or `latitude`, and `lon`, `lng` or `longitude` |
+//! | `speed`, `heading` | double | JSON numbers of those names; like `lat`, only from an object |
 
 use std::sync::Arc;
 

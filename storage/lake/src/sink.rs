@@ -1,4 +1,4 @@
-//! What a sink is: a place that stores rows and their watermark in one atomic step.
+//! The sink contract: store rows and their watermark atomically.
 
 use verge_mesh_proto::uplink::StreamKey;
 use verge_model::NodeId;

@@ -1,4 +1,4 @@
-//! What the process shows of itself: a snapshot the uplink task renews and the admin API reads.
+//! The process's status: a snapshot that the uplink task updates and the admin API reads.
 
 use std::fmt::Write;
 use std::sync::Arc;

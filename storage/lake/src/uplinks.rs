@@ -1,4 +1,5 @@
-//! The task between the mesh and the sink: uplink frames to the receiver, its decisions to both.
+//! The task between the mesh and the sink: feeds uplink frames to the receiver and executes its
+//! outputs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A copy of a store while it is written to, and what makes a copy a store of its own.
+//! Copies a store while it is being written, and turns the copy into an independent store.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! How each family lies on the disk.
+//! The on-disk settings of each column family.
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompactionStyle,

@@ -1,9 +1,9 @@
-//! A thread with long work offers its processor between the pieces.
+//! Yields the CPU between chunks of long-running work.
 //!
-//! Linux wakes a thread on the processor of the one that woke it, and lets it wait there for up to a time slice:
-//! the writer that is to store a live message, or the application beside the node that is to read it. These
-//! need some microseconds. A thread that keeps what it is offered would get all of the processor that way, so
-//! after one of those nothing is offered for a while.
+//! Linux wakes a thread on the CPU of the thread that woke it, where it may wait for up to a time
+//! slice. That delays the writer storing a live message, or a local application reading it,
+//! although both need only microseconds. A thread that runs long after each yield would get the
+//! whole CPU, so yielding pauses for a while after such a run.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};

@@ -1,8 +1,8 @@
-//! Past rows that cannot be read.
+//! Skips unreadable rows.
 //!
-//! A damaged block hides the rows in it, and nothing says where it ends. Where reading can go on is
-//! found by trying: keys further and further away until one can be read, then between that one and
-//! the last that cannot, so that no row outside the block is left out.
+//! A damaged block hides its rows, and its end is unknown. The reader probes keys at growing
+//! distances until one is readable. It then searches between that key and the last unreadable one,
+//! so that it skips no row outside the block.
 
 use std::cmp::Ordering;
 

@@ -1,4 +1,4 @@
-//! How much each family holds, for the operator.
+//! The size of each column family, for the operator.
 
 use std::fs;
 

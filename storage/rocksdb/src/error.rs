@@ -1,6 +1,6 @@
-//! RocksDB's errors, by whose fault they are.
+//! Classifies RocksDB errors by cause.
 //!
-//! RocksDB tells a full disk, a read-only one and a lock apart only in its messages.
+//! RocksDB distinguishes a full disk, a read-only disk and a held lock only in its message texts.
 
 use std::io;
 use std::path::Path;

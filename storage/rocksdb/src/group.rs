@@ -1,8 +1,9 @@
-//! A group of batches on its way into one of RocksDB's.
+//! Converts a group of batches to one RocksDB write batch.
 //!
-//! Every session that ends deletes what is under its number in four families. A range tombstone would say that in
-//! one write, but each new one has the next read sort all others of its memtable anew: with ten thousand that takes
-//! ten milliseconds. So the rows under a prefix are looked for, mostly none, and deleted one by one.
+//! Every session that ends deletes its key prefix in four families. A range tombstone would do that
+//! in one write, but each new one makes the next read sort all tombstones of the memtable again,
+//! which takes 10 ms for 10,000. So the rows under a prefix, usually none, are looked up and
+//! deleted one by one, unless there are many.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,11 @@
-//! The store traits on RocksDB, and the one thread that writes.
+//! The store traits on RocksDB, and the single writer thread.
 //!
-//! One column family per [`Family`](verge_storage::Family), one write-ahead log. A commit is one
-//! write batch: in the log when it returns, and so in the hands of the operating system, which
-//! keeps it when the process is killed; with `sync`, on the disk.
+//! There is one column family per [`Family`](verge_storage::Family), and one write-ahead log. A
+//! commit is one write batch. When it returns, the batch is in the log and held by the operating
+//! system, so it survives a kill of the process. With `sync` it is on disk.
 //!
-//! [`Writer`] makes groups: everything that waits when the disk becomes free is one commit and, if
-//! anything in it asks for more than `buffered`, one fsync.
+//! [`Writer`] commits in groups: all batches that are waiting when the disk becomes free share one
+//! commit, and one fsync if any of them asks for more than `buffered`.
 
 mod backup;
 mod column_family;

@@ -1,4 +1,4 @@
-//! What a directory lies on, as far as Linux says.
+//! Detects the kind of disk under a directory from what Linux reports.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;

@@ -1,4 +1,4 @@
-//! Opening a directory.
+//! Opens a store directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};

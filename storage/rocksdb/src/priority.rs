@@ -1,4 +1,4 @@
-//! Which threads go first where cores are scarce.
+//! Lowers the scheduling priority of background threads.
 
 /// Added to the niceness of threads that work in the background: beside one that serves clients they have a
 /// tenth of a core, and all of one that nobody needs.

@@ -1,16 +1,16 @@
-//! What kind of disk a store lies on, and what follows from it.
+//! Storage profiles: RocksDB settings for each kind of disk.
 //!
 //! | | `flash` | `ssd` | `server` |
 //! |---|---|---|---|
 //! | disk | eMMC, SD card | SATA or NVMe of a small machine | NVMe of a large one |
 //! | scarce | erase cycles | neither | time |
-//! | write-ahead log | zstd | as it is | as it is |
-//! | rows that soon go | universal compaction | universal | universal |
+//! | write-ahead log | zstd | uncompressed | uncompressed |
+//! | short-lived rows | universal compaction | universal | universal |
 //! | oldest files | zstd | lz4 | lz4 |
 //! | compactions | 1 thread, 16 MB/s | 2 threads | 4 threads |
-//! | log before rows become files | 64 MB | 256 MB | 1 GB |
+//! | log size before a flush | 64 MB | 256 MB | 1 GB |
 //!
-//! What the figures are measured to come to is in `docs/storage.md`.
+//! See `docs/performance.md` for measurements.
 
 use std::fmt;
 use std::str::FromStr;

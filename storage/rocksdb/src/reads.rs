@@ -1,7 +1,7 @@
-//! Reads that fail, told once when they begin to and once when they do so no more.
+//! Logs read failures once when they start and once when they stop.
 //!
-//! They refuse no writes: a sector may be bad of a disk that is well. Whoever needs the row asks for
-//! it again, or is told that it cannot be read now.
+//! A failed read does not block writes, because a healthy disk can have a bad sector. The caller
+//! retries, or is told that the row is currently unreadable.
 
 use verge_storage::{StoreError, Trouble};
 

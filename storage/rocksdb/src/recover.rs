@@ -1,12 +1,12 @@
-//! What a failed write leaves behind, and the way back.
+//! Recovers from a failed write.
 //!
-//! After a failed write RocksDB takes no more, and after a failed fsync nobody knows what of the log
-//! is on the disk: the operating system says so once and forgets. So the database is opened anew
-//! when the disk works again, which replays the log into fresh, synced files. Reads go on until
-//! then, by the old handle.
+//! After a failed write RocksDB accepts no more. After a failed fsync it is unknown how much of the
+//! log is on disk, and the operating system reports the error only once. The database is therefore
+//! reopened when the disk works again, which replays the log into new, synced files. Until then,
+//! reads use the old handle.
 //!
-//! The group that failed may be in the log all the same, whole. Its callers were told that it is
-//! not, so the rows it touched are set back to what they were.
+//! The failed group may still be in the log, complete. Its callers were told that it failed, so
+//! recovery restores the rows it touched to their previous values.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

@@ -1,8 +1,8 @@
-//! Counts of references in rows of `message`, lowered without being read: a release is a merge
-//! operand, added up by RocksDB when it flushes, compacts or reads.
+//! Decrements the reference counts of `message` rows without reading them. A release is a merge
+//! operand, which RocksDB applies when it flushes, compacts or reads.
 //!
-//! A merge cannot remove its row. What has no reference left becomes a row without bytes, which
-//! readers do not see and the next compaction drops.
+//! A merge cannot delete its row. A row without references becomes empty; readers skip it and the
+//! next compaction drops it.
 
 use rocksdb::compaction_filter::Decision;
 use rocksdb::{MergeOperands, Options};

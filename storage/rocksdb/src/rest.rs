@@ -1,4 +1,4 @@
-//! What a node that goes down leaves for its next start.
+//! Flushes the store at shutdown, so that the next start has no log to replay.
 
 use rocksdb::FlushOptions;
 use verge_storage::{Family, StoreError};

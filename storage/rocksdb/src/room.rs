@@ -1,9 +1,9 @@
-//! Room to start in.
+//! Reserves disk space for startup.
 //!
-//! A store that was killed replays its log, and makes files of what is in it. On a disk that
-//! something else has filled by then it could not, and the node would be down until somebody came.
-//! So a part of the disk is held back as a file of zeros, given up when there is no other room, and
-//! taken again when there is plenty.
+//! After a kill, the store replays its log into new files. If something else has filled the disk by
+//! then, the node would stay down until an operator intervened. So the store reserves space in a
+//! file of zeros, deletes that file when no other space is left, and recreates it when there is
+//! plenty.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,18 +1,17 @@
-//! A family rewritten without what cannot be read.
+//! Rewrites a column family without its unreadable rows.
 //!
-//! A damaged block is passed by when rows are read ([`crate::damage`]), but a compaction that comes to
-//! it fails, and with it every later write. Then the family is written anew: its readable rows into
-//! one file, which takes the family's place. The damaged file is kept beside, for whoever wants to
-//! look at it.
+//! Reads skip a damaged block ([`crate::damage`]), but a compaction that reaches it fails, and so
+//! does every later write. The readable rows are then copied into one file, which replaces the
+//! family. The damaged file is kept for inspection.
 //!
 //! ```text
 //! salvage/<family>.sst     the readable rows
-//! salvage/<family>.ready   they are all there: from here on the family is theirs
-//! salvage/000012.sst       a damaged file, as it was
+//! salvage/<family>.ready   the copy is complete and now replaces the family
+//! salvage/000012.sst       a damaged file, unchanged
 //! salvage/others/          while rows are copied: the family without its damaged file
 //! ```
 //!
-//! A crash before `ready` changes nothing; after it, the next start goes on from there.
+//! A crash before `ready` changes nothing. After it, the next start resumes the salvage.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,9 +1,9 @@
-//! Debts that ended while the store took no writes.
+//! Defers the deletes of deliveries that completed while the store refused writes.
 //!
-//! A client that acknowledges a message is not asked again because a disk is full: the debt is
-//! settled, and its rows go when the store takes writes again, before anything else is written. Only
-//! batches in which nothing begins are kept so: what is deleted together with a new row, such as a
-//! message that moves from one queue to another, would be lost with a crash between the two.
+//! A full disk does not cause redelivery of an acknowledged message. The delivery is complete, and
+//! its rows are deleted first when the store accepts writes again. Only batches that start nothing
+//! new are deferred. A delete that is paired with a new row, as when a message moves between
+//! queues, would lose the message in a crash between the two.
 
 use verge_storage::Batch;
 

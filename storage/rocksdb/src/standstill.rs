@@ -1,16 +1,16 @@
-//! A write that waits for room which does not come.
+//! Aborts a write that is stalled on a full disk.
 //!
 //! ```text
-//! memtables are full ─▶ the write waits ─▶ they are written out ─▶ it goes on
+//! memtables are full ─▶ the write waits ─▶ they are flushed ─▶ the write continues
 //!                             ▲                   │ ENOSPC
-//!                             └── until there is room: RocksDB looks every five seconds
+//!                             └── until there is space: RocksDB checks every five seconds
 //! ```
 //!
-//! A write that comes after the failure is refused at once; one that was waiting goes on waiting,
-//! and with it everybody whose batch is behind it. Room does not help either: what RocksDB does
-//! first when there is some is to write memtables out, and that waits for its turn behind the write.
-//! So whoever looks after the disk gives the write up. It then fails like any other, and the
-//! database is opened anew when there is room (`recover.rs`).
+//! A write that arrives after the failure is refused at once, but one that was already waiting
+//! keeps waiting and blocks every batch behind it. Freeing space does not help: RocksDB first
+//! flushes the memtables, and that flush queues behind the write. The disk monitor therefore aborts
+//! the write. It fails like any other, and the database is reopened when there is space
+//! (`recover.rs`).
 
 use std::time::Duration;
 

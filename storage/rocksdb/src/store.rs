@@ -1,4 +1,4 @@
-//! The store.
+//! The RocksDB store.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

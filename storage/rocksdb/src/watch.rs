@@ -1,4 +1,4 @@
-//! Looking after the disk: how much is free, and whether it works again.
+//! Monitors the disk: free space, and recovery after a failure.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,4 @@
-//! The one thread that writes, and its groups.
+//! The single writer thread, with group commit.
 //!
 //! ```text
 //! shard ─submit─┐
@@ -6,8 +6,11 @@
 //! hub   ─submit─┘                    (one group)                               in order
 //! ```
 //!
-//! While a group is on its way to the disk the next one gathers, so the slower the disk, the larger
-//! the groups: what an fsync costs is shared by everyone who waited for it.
+//! The writer commits batches in order, at the strictest durability level in the group: `memory`,
+//! `buffered` (survives a process crash) or `synced` (survives a power failure).
+//!
+//! The next group accumulates while one is being written. A slower disk therefore gives larger
+//! groups, and all batches that waited for an fsync share its cost.
 
 use std::fmt;
 use std::sync::Arc;

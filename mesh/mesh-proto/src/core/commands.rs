@@ -1,4 +1,4 @@
-//! What a node asks of the mesh, and what it may look at.
+//! The commands and getters that a node calls on the mesh core.
 
 use std::sync::Arc;
 

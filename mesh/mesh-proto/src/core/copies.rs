@@ -1,4 +1,4 @@
-//! Who has second copies of this node's sessions, and how far.
+//! Chooses the backup node for this node's session replicas, and reports replication progress.
 
 use verge_model::{Class, NodeKey};
 

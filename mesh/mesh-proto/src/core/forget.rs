@@ -1,4 +1,4 @@
-//! Nodes that will not come back.
+//! Decommissions nodes that will not return.
 
 use verge_model::{Millis, NodeKey};
 

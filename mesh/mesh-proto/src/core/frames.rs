@@ -1,4 +1,4 @@
-//! What arrives on established links.
+//! Handles frames that arrive on established links.
 
 use bytes::Bytes;
 use verge_model::{NodeKey, Now};

@@ -1,4 +1,4 @@
-//! Links come, are greeted on, and go.
+//! Handles link setup, the handshake and link loss.
 
 use std::net::SocketAddr;
 

@@ -1,20 +1,20 @@
-//! The core a node drives.
+//! The mesh protocol core, which a node drives.
 //!
 //! ```text
 //! handle_link_up ──▶ Output::Hello ──(peer)──▶ handle_hello ──▶ established: frames flow
 //! handle_frame, handle_datagram, handle_committed, handle_timeout, commands
 //!     ──▶ outputs, in order, and at most one Output::Persist a turn
-//! handle_link_down ──▶ the parts forget the link, not the peer
+//! handle_link_down ──▶ components drop the link's state and keep the peer's
 //! ```
 //!
 //! | link | `handle_link_up` | `handle_hello` | `handle_frame` | `handle_link_down` |
 //! |---|---|---|---|---|
-//! | down | greeting | ignored | ignored, counted | - |
-//! | greeting | as down, then up | established, or refused: down | ignored, counted | down |
-//! | established | as down, then up | breaks the protocol: closed | taken | down |
+//! | down | handshake | ignored | ignored, counted | - |
+//! | handshake | as down, then up | established, or refused: down | ignored, counted | down |
+//! | established | as down, then up | protocol error: closed | handled | down |
 //!
-//! Before the first `handle_link_up`, `add_routes` says what restored sessions subscribe to:
-//! otherwise peers would drop those routes for a moment.
+//! Call `add_routes` with the subscriptions of restored sessions before the first `handle_link_up`.
+//! Otherwise peers briefly drop those routes.
 
 mod commands;
 mod copies;

@@ -1,18 +1,21 @@
-//! Links by way of a common peer, for two nodes that do not reach each other: both behind a NAT, say.
+//! Relays a link through a common peer when two nodes cannot reach each other, for example because
+//! both are behind NAT.
 //!
 //! ```text
 //! a                          common peer                       c
-//! │ Open(greeting of a) ─────────▶ │ ─────────────────────────▶ │ keeps it
-//! │ ◀───────────────────────────── │ ◀──── Answer(greeting of c)│
+//! │ Open(handshake of a) ────────▶ │ ─────────────────────────▶ │ stores it
+//! │ ◀───────────────────────────── │ ◀─── Answer(handshake of c)│
 //! │ established                    │                            │
 //! │ Ready, frames ───────────────▶ │ ─────────────────────────▶ │ established
 //! ```
 //!
-//! To all else it is a link like any other: membership, routes, registry, logs and handovers run over
-//! it. One node in between is the limit: what was passed on is not passed on again, and a link that
-//! leads by way of somebody carries nobody else's. Who passes on keeps nothing. If it cannot, or one of
-//! its links ends, both ends find the link gone, and begin again from what they have durably. A link
-//! that leads straight there is still tried for, and takes its place.
+//! Other components see an ordinary link: membership, routes, registry, logs and handovers all run
+//! over it. There is at most one relay: a relayed frame is not relayed again, and a relayed link
+//! carries no other relayed link.
+//!
+//! The relay stores nothing. If it cannot forward a frame, or loses one of its links, both ends see
+//! the link go down and resume from their durable state. The nodes keep dialling a direct link,
+//! which replaces the relayed one.
 
 use bytes::Bytes;
 use verge_model::{Class, Millis, NodeKey, Now, Role};

@@ -1,4 +1,4 @@
-//! This node's part in [sweeps](crate::forward::sweep).
+//! Runs this node's steps of a [sweep](crate::forward::sweep).
 
 use verge_model::{Class, NodeKey, Role};
 

@@ -1,4 +1,4 @@
-//! One roadside unit of many has a bad backhaul, or is dead.
+//! Tests a mesh in which one of many roadside units has a bad backhaul or is dead.
 
 use super::scenarios::settled;
 use super::world::World;

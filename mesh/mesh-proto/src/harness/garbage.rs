@@ -1,4 +1,5 @@
-//! What is let go of with time: members that stay away, route operations that all have, sessions that ended.
+//! Tests garbage collection of absent members, fully replicated route operations and ended
+//! sessions.
 
 use verge_model::{Claim, Class, ClientKey, NodeKey, Role};
 

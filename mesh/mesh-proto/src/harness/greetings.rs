@@ -1,4 +1,4 @@
-//! One core, greeted by hand.
+//! Tests one core with scripted handshakes.
 
 use bytes::Bytes;
 use verge_model::{Millis, NodeId, Now, Role, UnixMillis};

@@ -1,4 +1,4 @@
-//! Several cores on a network, with disks and a clock, all in memory and decided by one seed.
+//! Simulates several cores with a network, disks and a clock, in memory and from one seed.
 
 mod addresses;
 mod backhaul;

@@ -1,4 +1,4 @@
-//! Owners that lose a session to a clean start.
+//! Tests owners that lose a session to a Clean Start.
 
 use verge_model::{Claim, ClientKey};
 

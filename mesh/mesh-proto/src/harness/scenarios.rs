@@ -1,4 +1,4 @@
-//! What a mesh must do, whatever the seed.
+//! Tests the properties that a mesh must have for every seed.
 
 use bytes::Bytes;
 use verge_model::{Claim, Class, ClientKey};

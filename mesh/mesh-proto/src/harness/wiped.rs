@@ -1,4 +1,4 @@
-//! Nodes that come back without their disks.
+//! Tests nodes that restart with empty disks.
 
 use bytes::Bytes;
 use verge_model::Class;

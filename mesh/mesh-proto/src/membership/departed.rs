@@ -1,8 +1,9 @@
-//! Nodes that an operator said will not come back, or that were [away for too long](super::overdue).
+//! Tracks nodes that an operator decommissioned or that were [absent too long](super::overdue).
 //!
-//! The word goes to every node of the mesh, also to those that are away now. A node that comes back
-//! all the same is taken in again, and that goes round too. Both are one number for each node, of which
-//! the greatest counts (a causal-length set): odd, and the node is forgotten; even, and it is not.
+//! The change reaches every node of the mesh, including those that are down now. A decommissioned
+//! node that returns is readmitted, and that change spreads too. Both states are one counter per
+//! node, of which the highest value wins (a causal-length set): odd means decommissioned, even
+//! means not.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! When to try for a link again.
+//! Schedules redial attempts.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,19 +1,20 @@
-//! A member that this node has a link with is asked before its death is believed.
+//! Probes a linked member before accepting a report that it is down.
 //!
-//! A roadside unit whose backhaul fails declares others down that it does not hear, and tells everybody as its
-//! links come back. In SWIM nobody can refute that, so one bad link would have the whole mesh give up healthy
-//! nodes for a moment. Lifeguard (Dadgar, Phillips and Currey, 2018) makes such an accuser more patient; here
-//! who hears it has a witness.
+//! A roadside unit with a failing backhaul declares the nodes it cannot hear down, and spreads that
+//! when its links return. SWIM cannot refute such a report, so one bad link would make the whole
+//! mesh briefly drop healthy nodes. Lifeguard (Dadgar, Phillips and Currey, 2018) makes the
+//! reporter wait longer; here the receiver checks the report itself.
 //!
 //! ```text
-//! "x is down" ──▶ linked, and not asked in vain already? ──no──▶ believed
+//! "x is down" ──▶ linked, and no probe has failed yet? ──no──▶ accepted
 //!                          │ yes
 //!                          ▼
-//!                      x is asked ──it answers──▶ forgotten; x takes a new identity, which its accuser learns
-//!                          └──HEARSAY_PATIENCE──▶ believed
+//!                      probe x ──reply──▶ discarded; x takes a new identity,
+//!                          │              which the reporter learns
+//!                          └──HEARSAY_PATIENCE──▶ accepted
 //! ```
 //!
-//! A node that is dead was asked when it came under suspicion, so that its death is known no later for this.
+//! This does not delay the detection of a dead node, which was probed when it became suspect.
 
 use std::collections::BTreeMap;
 

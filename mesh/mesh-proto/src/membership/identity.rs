@@ -1,4 +1,4 @@
-//! What SWIM knows a node by.
+//! A node's identity in SWIM.
 
 use std::net::SocketAddr;
 

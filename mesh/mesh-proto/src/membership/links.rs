@@ -1,4 +1,4 @@
-//! Who is dialled, and who is not any more.
+//! Decides which peers to dial and when to stop.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,18 +1,19 @@
-//! Who is there.
+//! Tracks the members of the mesh.
 //!
-//! Two sources tell of a node: SWIM ([`foca`]), which knows its name, its address and whether it is
-//! alive, and the node's own greeting, which tells all the rest ([`NodeInfo`]). A node is reported
-//! up when both have spoken, and down when SWIM says so. A lost link is no death.
+//! A node is described by two sources. SWIM ([`foca`]) gives its name, address and liveness, and
+//! the node's handshake gives the rest ([`NodeInfo`]). A node is reported up once both are known,
+//! and down only when SWIM says so. Losing a link does not mark a node down.
 //!
 //! ```text
-//! unknown ──join, SWIM, greeting──▶ known ──dialled until linked──▶ linked
-//!                                     │ SWIM: alive, and greeted ──▶ MemberUp
-//!                                     │ SWIM: down, or Leaving   ──▶ MemberDown; dialled on
-//!                                     └ an operator, or overdue  ──▶ unknown
+//! unknown ──join, SWIM, handshake──▶ known ──dialled until linked──▶ linked
+//!                                      │ SWIM: alive, handshake done ──▶ MemberUp
+//!                                      │ SWIM: down, or Leaving      ──▶ MemberDown; still dialled
+//!                                      └ decommissioned, or overdue  ──▶ unknown
 //! ```
 //!
-//! Known members are on disk, so that a node that restarts without its join addresses finds its
-//! mesh again, and so that a session's homes do not depend on who happens to be up.
+//! Known members are stored on disk and dialled at the next start. A node that restarts without its
+//! join addresses therefore finds its mesh again, and a session's registry replicas do not depend
+//! on which nodes are up.
 
 mod addresses;
 mod departed;

@@ -1,8 +1,9 @@
-//! Members that have been away for so long that they are given up.
+//! Decommissions members that have been absent too long.
 //!
-//! A node cannot tell whether the others are away or it is. So only time counts in which it saw most members
-//! alive: a roadside unit whose backhaul is cut keeps what it has for the others, however long that takes. Time
-//! is the monotonic clock's, and begins anew with the process: a wall clock that leaps makes nobody overdue.
+//! A node cannot tell whether its peers are absent or it is partitioned itself, so it counts only
+//! the time in which it saw most members alive. A roadside unit without backhaul therefore keeps
+//! its data for the others indefinitely. The count uses the monotonic clock and restarts with the
+//! process, so a jump of the wall clock makes no member overdue.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How members serve: whom sessions and their entries are given to.
+//! Tracks each member's service state, which decides where sessions and registry entries go.
 
 use verge_model::NodeKey;
 

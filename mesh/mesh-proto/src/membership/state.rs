@@ -1,11 +1,11 @@
-//! What the operator is shown of a member: its state, and since when.
+//! A member's state as shown to the operator, and the time of its last change.
 //!
 //! ```text
-//!        came                suspected
+//!        joins               suspected
 //! down ────────▶ alive ◀──────────────▶ suspect
-//!                  │  went                 │ went
+//!                  │  goes                 │ goes
 //!                  ▼                       ▼
-//!                down, or left if it had said good-bye ──came──▶ alive
+//!                down, or left if it announced that ──joins──▶ alive
 //! ```
 
 use std::fmt;

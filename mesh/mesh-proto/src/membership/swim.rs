@@ -1,4 +1,4 @@
-//! foca with a queue of timers, and nothing it could wait for.
+//! Wraps foca with a timer queue, without I/O or blocking.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

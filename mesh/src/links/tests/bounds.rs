@@ -1,4 +1,4 @@
-//! Nothing grows without a bound, and a peer that breaks the rules is cut off.
+//! Tests that every resource is bounded and that a peer violating the protocol is disconnected.
 
 use super::*;
 use crate::close::CloseCode;

@@ -1,4 +1,4 @@
-//! How links end: closed, killed, shut down, restarted, expired.
+//! Tests how links end: close, kill, shutdown, restart and certificate expiry.
 
 use tokio::runtime::Runtime;
 

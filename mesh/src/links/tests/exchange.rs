@@ -1,4 +1,4 @@
-//! What is sent arrives, in order, on one link per kind.
+//! Tests that frames arrive in order, on one link per kind.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Who is let in: certificates, node ids, development.
+//! Tests admission: certificates, node ids and the development authority.
 
 use super::*;
 use crate::event::BindError;

@@ -1,4 +1,4 @@
-//! Passwords found right a moment ago, so that a client that connects often costs a hash.
+//! Caches recently verified passwords, so that a frequent reconnect costs only one hash.
 
 use std::time::Duration;
 

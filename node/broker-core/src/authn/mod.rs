@@ -1,19 +1,19 @@
-//! Who a client is: users with passwords, by User Name and Password or by SCRAM (MQTT 5.0, 4.12).
+//! Authenticates clients by User Name and Password or by SCRAM (MQTT 5.0, 4.12).
 //!
 //! | file | holds |
 //! |---|---|
-//! | [`name`] | names and passwords as they are compared |
-//! | [`verifier`] | what is kept of a password |
-//! | [`users`] | the file of users |
-//! | [`scram`] | an exchange |
-//! | [`cache`] | passwords found right a moment ago |
+//! | [`name`] | normalisation of names and passwords |
+//! | [`verifier`] | the stored form of a password |
+//! | [`users`] | the users file |
+//! | [`scram`] | the server's side of a SCRAM exchange |
+//! | [`cache`] | recently verified passwords |
 //!
-//! The name a client is known by, its *principal*, stands in its CONNECT and never changes
-//! ([`claimed_principal`]): it decides the client's shard and session before it is proved. Nothing
-//! is served before it is proved.
+//! A client's *principal* is the name it is known by. It comes from the CONNECT and never changes
+//! ([`claimed_principal`]), because it selects the client's shard and session before it is
+//! verified. The client is not served until then.
 //!
-//! A password costs milliseconds to check, on a thread of its own ([`Authn::check_password`]); a
-//! user that does not exist costs the same.
+//! A password check takes milliseconds and runs on a separate thread ([`Authn::check_password`]).
+//! It takes equally long for an unknown user.
 
 pub mod cache;
 pub mod name;

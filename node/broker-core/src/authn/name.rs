@@ -1,4 +1,4 @@
-//! User names and passwords as they are compared: prepared by SASLprep (RFC 4013).
+//! Normalises user names and passwords for comparison with SASLprep (RFC 4013).
 
 use std::borrow::{Borrow, Cow};
 use std::fmt;

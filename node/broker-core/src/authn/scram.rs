@@ -12,8 +12,8 @@
 //!    │◀──────────────────────────────────────────────┤
 //! ```
 //!
-//! The server never learns the password, and what it stores does not let anybody log in elsewhere.
-//! Channel binding is not offered; a client that insists on it is refused.
+//! The server never learns the password, and its stored verifier cannot be used to log in
+//! elsewhere. Channel binding is not offered; a client that requires it is refused.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

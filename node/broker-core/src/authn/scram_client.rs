@@ -1,7 +1,7 @@
-//! SCRAM-SHA-256: the client's side of an exchange, for our own client.
+//! SCRAM-SHA-256: the client's side of an exchange, for Verge's own client.
 //!
-//! The picture is at [`scram`](super::scram). The client does not say its password, and learns that
-//! the server knows it.
+//! See [`scram`](super::scram) for the message flow. The client never sends its password, and
+//! verifies that the server knows it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

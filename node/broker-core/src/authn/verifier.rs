@@ -1,4 +1,4 @@
-//! What is kept of a password: salted, and of no use to log in with (RFC 5802, 3).
+//! The stored form of a password: salted, and not usable to log in (RFC 5802, 3).
 
 use std::fmt;
 use std::num::NonZeroU32;

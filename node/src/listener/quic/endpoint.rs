@@ -1,9 +1,9 @@
-//! The endpoint of a `quic://` listener: its socket, and every number QUIC is configured with.
+//! The endpoint of a `quic://` listener: its socket and all QUIC transport parameters.
 //!
-//! Two relations hold between the numbers. The connection's receive window is the streams' windows
-//! together, else one stream that is not read could stop all others. And the idle timeout is one
-//! and a half times the longest keep alive, since it cannot be changed once a client has said its
-//! own: MQTT's keep alive is what ends a dead client, not QUIC's idle timeout.
+//! The connection's receive window is the sum of the stream windows, so one unread stream cannot
+//! block the others. The idle timeout is 1.5 times the longest Keep Alive, because it cannot be
+//! changed once a client has sent its own value. MQTT's Keep Alive, not QUIC's idle timeout,
+//! disconnects a dead client.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};

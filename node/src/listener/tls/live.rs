@@ -1,9 +1,9 @@
-//! What the handshakes of all TLS listeners use, replaceable while they serve: certificates by
-//! name, who judges clients, and the key of session tickets.
+//! The replaceable handshake state of all TLS listeners: certificates by server name, the client
+//! verifier and the session ticket key.
 //!
-//! A listener is given one rustls configuration for its life; what that asks at each handshake is
-//! here. Replacing it takes effect with the next handshake and leaves connections alone. Tickets of
-//! before are worth nothing then, since whom they let in may have been revoked.
+//! A listener keeps one rustls configuration, which reads this state at each handshake. A
+//! replacement applies from the next handshake and does not affect open connections. It invalidates
+//! earlier tickets, because their holders may have been revoked.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

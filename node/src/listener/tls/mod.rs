@@ -1,4 +1,4 @@
-//! TLS of client listeners: certificates from files, client certificates if asked for.
+//! TLS for client listeners: certificates from files, and optional client certificates.
 
 pub mod live;
 pub(super) mod stream;

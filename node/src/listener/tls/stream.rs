@@ -1,13 +1,13 @@
-//! TLS on a stream, of which an idle connection keeps the session and no buffer.
+//! A TLS stream that keeps only its session, and no buffer, while idle.
 //!
-//! rustls's usual connection keeps 4 KB to read records into. Its unbuffered one works on the
-//! caller's bytes: here records are read into, and sealed in, one buffer of the thread, and a
-//! connection owns only what could not be finished, a record whose end has not arrived or bytes the
-//! peer does not take.
+//! rustls's buffered connection keeps 4 KB for reading records. Its unbuffered API works on the
+//! caller's bytes, so this module decrypts and encrypts records in one buffer per thread. A
+//! connection owns only the leftovers: an incomplete record, or bytes that the peer has not
+//! accepted.
 //!
 //! ```text
-//!  stream ─▶ Records (of the thread) ─▶ session ─▶ reader's buffer       rest of a record ─▶ incoming
-//!  stream ◀─ Records (of the thread) ◀─ session ◀─ writer's bytes        not taken ─▶ outgoing
+//!  stream ─▶ Records (per thread) ─▶ session ─▶ reader's buffer    partial record ─▶ incoming
+//!  stream ◀─ Records (per thread) ◀─ session ◀─ writer's bytes     unsent ─▶ outgoing
 //! ```
 
 use std::cell::RefCell;

@@ -1,4 +1,4 @@
-//! The server's end against rustls's usual client, through pipes of any size.
+//! Tests the server side against rustls's buffered client, through pipes of any size.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What the hub asks of the links, and what is done when they take no more.
+//! Passes the hub's output to the links, and handles links that are full.
 
 use std::net::SocketAddr;
 

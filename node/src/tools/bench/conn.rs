@@ -1,4 +1,4 @@
-//! One connection of the generator or of the null broker: its wire, and what is to be written.
+//! One connection of the load generator or the null broker: its transport and pending output.
 
 use bytes::BytesMut;
 use verge_mqtt_proto::ProtocolVersion;

@@ -1,4 +1,4 @@
-//! What connections cost: how fast they are made, over TCP and TLS, and what an idle one keeps.
+//! Measures connections: the connect rate over TCP and TLS, and the memory of an idle one.
 
 use std::io;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Very many sessions that are away: one message for all of them, and a restart on top of them.
+//! Measures very many offline sessions: one message to all of them, and a restart.
 //!
-//! Sessions are made and left in waves, since a process cannot have as many sockets.
+//! Sessions are created and disconnected in waves, because a process cannot open that many sockets.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};

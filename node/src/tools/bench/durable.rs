@@ -1,7 +1,7 @@
-//! The durable path under load: many publish to sessions that are away, then these return.
+//! Measures the durable path: many clients publish to offline sessions, which then reconnect.
 //!
 //! Storing is measured twice: in a closed loop, as fast as the broker acknowledges, and in an open
-//! loop at half of that, where an acknowledgement counts from when its message was due.
+//! loop at half that rate, where latency counts from a message's scheduled time.
 
 use std::collections::VecDeque;
 use std::io;

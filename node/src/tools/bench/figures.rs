@@ -1,5 +1,5 @@
-//! What each piece of work found, as the columns of its table. The first is the one that counts;
-//! what ends in `/s` is the better the more, everything else the less.
+//! Each workload's results as table columns. The first column is the headline figure. Higher is
+//! better for names that end in `/s`, and lower for all others.
 
 use super::conns::Connected;
 use super::crowd::{Fanned, Restarted};

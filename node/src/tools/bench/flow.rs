@@ -1,9 +1,11 @@
-//! Publishers and subscribers that exchange messages, and the proof of what became of each.
+//! Runs publishers and subscribers, and verifies the outcome of every message.
 //!
-//! **Closed loop**: each publisher keeps a window of messages under way; one is under way until it is
-//! acknowledged *and* has reached all who are to get it, so that nobody wins by queueing or dropping.
-//! **Open loop**: messages are due at even times whatever the broker does, and latency counts from
-//! when a message was due, so that a broker that stalls is not asked less.
+//! **Closed loop**: each publisher keeps a window of messages in flight. A message is in flight
+//! until it is acknowledged *and* has reached all its subscribers, so a broker gains nothing by
+//! queueing or dropping.
+//!
+//! **Open loop**: messages are scheduled at a fixed rate and latency counts from the scheduled
+//! time, so a stall does not reduce the broker's load.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

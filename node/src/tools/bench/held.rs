@@ -1,7 +1,7 @@
-//! Connections that stay, over WebSocket and QUIC: what an idle one keeps in the broker, and that
-//! each still carries a message to and fro.
+//! Measures the broker's memory per idle WebSocket or QUIC connection, and checks that each still
+//! carries a round trip.
 //!
-//! QUIC's clients share a few sockets, so that descriptors bound nothing.
+//! QUIC clients share a few sockets, so file descriptors do not limit their number.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Latencies by the million: buckets that grow with what they count, off by a sixty-fourth at most.
+//! A latency histogram for millions of samples, with growing buckets and at most 1/64 error.
 
 /// Buckets for each power of two.
 const STEPS: u64 = 64;

@@ -1,4 +1,4 @@
-//! A benchmark that is told to end leaves no broker, and no file of theirs.
+//! Stops the brokers and deletes their files when a benchmark is interrupted.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,5 +1,5 @@
-//! Live traffic of one QoS on a thread of its own, beside something else that a broker does: pairs at a
-//! steady rate, whose latency is told before and during.
+//! Runs live traffic of one QoS on its own thread beside another workload. Client pairs publish at
+//! a steady rate, and their latency is reported before and during that workload.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,4 +1,4 @@
-//! What a payload says of its message, and the book that proves each came once, in order.
+//! The benchmark payload, and the record that checks each message arrived once and in order.
 
 /// Bytes at the head of every payload.
 pub(super) const HEADER_BYTES: usize = 24;

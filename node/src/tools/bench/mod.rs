@@ -1,26 +1,27 @@
-//! The project's own benchmark: the same work against this broker and others, in turn, every
-//! delivery checked.
+//! `verge bench`: runs the same workloads against Verge and other brokers in turn, and checks every
+//! delivery.
 //!
 //! ```text
 //!  suite ─▶ peers: Verge, null, Mosquitto, rumqttd, rmqttd        started and stopped here
 //!    │
-//!    └─▶ run (exchanges) · conns · subs · store · durable · crowd ─▶ flow on net: one thread, epoll, decoded in place
+//!    └─▶ run (exchanges) · conns · subs · store · durable · crowd ─▶ flow on net:
+//!                                                   │      one thread, epoll, decoded in place
 //!                                                   │
 //!                        table · JSON · SVG · page ◀─┘
 //! ```
 //!
-//! | file | is |
+//! | file | purpose |
 //! |---|---|
-//! | `poll`, `wire`, `quic`, `conn`, `net` | connections by the ten thousand on one thread |
-//! | `message`, `histogram`, `procfs` | the books, the latencies, what processes used |
+//! | `poll`, `wire`, `quic`, `conn`, `net` | tens of thousands of connections on one thread |
+//! | `message`, `histogram`, `procfs` | delivery records, latencies, resource usage |
 //! | `flow`, `run` | publishers and subscribers, closed and open loop |
-//! | `conns`, `held`, `subs`, `store` | connections, subscriptions, what is kept |
-//! | `durable`, `live`, `crowd` | what is kept on disk: stored and drained, beside live traffic, for very many, over a restart |
-//! | `null` | the broker that does nothing else, as the limit |
-//! | `peers`, `settings`, `work`, `suite` | who is compared, told what, by what, in which order |
-//! | `together`, `turns` | work for which all brokers run at once, and take turns |
-//! | `interrupt` | what goes with a benchmark that is ended |
-//! | `figures`, `report`, `svg`, `page` | what came out |
+//! | `conns`, `held`, `subs`, `store` | connections, subscriptions, stored messages |
+//! | `durable`, `live`, `crowd` | disk queues: store, send, live traffic, many sessions, restart |
+//! | `null` | a minimal broker, as the upper bound |
+//! | `peers`, `settings`, `work`, `suite` | brokers, their settings, workloads, run order |
+//! | `together`, `turns` | workloads for which all brokers run at once and alternate |
+//! | `interrupt` | cleanup after an interruption |
+//! | `figures`, `report`, `svg`, `page` | results |
 
 mod conn;
 mod conns;

@@ -1,5 +1,5 @@
-//! Many connections on one thread: what is ready is read into one buffer and decoded where it lies,
-//! what a turn causes is written once a connection.
+//! Serves many connections on one thread. Input is read into one buffer and decoded in place, and
+//! each connection is written once per turn.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};

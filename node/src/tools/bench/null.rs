@@ -1,9 +1,9 @@
-//! The null broker: it reads, acknowledges and forwards, on one thread, with the generator's own I/O, and does
-//! nothing else. A PUBLISH is not checked, and goes on as the bytes that came. It is the measure of what the others
-//! add.
+//! The null broker: the baseline for the overhead of the others. It only reads, acknowledges and
+//! forwards, on one thread, with the load generator's I/O. It forwards a PUBLISH unvalidated, byte
+//! for byte.
 //!
-//! Topics match exactly or by a filter's last level `+` or `#`; `$share` takes turns. It keeps no
-//! session, no retained message and no state of QoS 2.
+//! Topics match exactly or by `+` or `#` in a filter's last level; `$share` is round-robin. It
+//! keeps no sessions, retained messages or QoS 2 state.
 
 use std::collections::HashMap;
 use std::net::TcpListener;

@@ -1,4 +1,4 @@
-//! The page for readers: the machine, how it was measured, the tables, and where Verge loses.
+//! Writes the results page: the machine, the method, the tables, and where Verge loses.
 
 use std::fmt::Write;
 use std::fs;

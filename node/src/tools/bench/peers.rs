@@ -1,4 +1,4 @@
-//! The brokers that are compared: found or installed, started, stopped and started again.
+//! Finds or installs the compared brokers, and starts, stops and restarts them.
 
 use std::fs;
 use std::io;

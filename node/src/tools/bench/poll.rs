@@ -1,5 +1,5 @@
-//! What is ready, and a wait that ends when asked: epoll, with a timer of its own because epoll's
-//! counts milliseconds.
+//! Readiness polling with epoll, and a separate timer because epoll's timeout has only millisecond
+//! resolution.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

@@ -1,4 +1,4 @@
-//! What `/proc` says about processes and the machine.
+//! Reads process and machine statistics from `/proc`.
 
 use std::fs;
 

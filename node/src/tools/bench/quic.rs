@@ -1,4 +1,5 @@
-//! A QUIC client with one stream and a socket of its own, as a vehicle has, driven by the generator's thread.
+//! A QUIC client with one stream and its own socket, like a vehicle's, driven by the load
+//! generator's thread.
 
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};

@@ -1,5 +1,5 @@
-//! What came out: medians over the rounds, ratios to the null broker and to the best of the others,
-//! as a table, as JSON and as a page.
+//! Reports medians over the rounds, and ratios to the null broker and the best other broker, as a
+//! table, JSON or a page.
 
 mod earlier;
 

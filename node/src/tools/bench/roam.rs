@@ -1,4 +1,4 @@
-//! Sessions that follow their clients from one node to the next, with what waited for them.
+//! Measures handovers: sessions and their queued messages follow clients from node to node.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! One exchange against one broker, measured.
+//! Measures one message exchange against one broker.
 
 use std::io;
 

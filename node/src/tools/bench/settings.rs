@@ -1,5 +1,4 @@
-//! How each broker is told what the work needs: limits out of the way, logs off, and what it keeps
-//! in memory or on disk.
+//! Configures each broker for a workload: raised limits, no logging, and memory or disk storage.
 
 use std::fs;
 use std::io;

@@ -1,5 +1,5 @@
-//! What a broker keeps: retained messages, kept and replayed; messages for those who are away, kept
-//! and drained.
+//! Measures storing and replaying retained messages, and queueing and delivering messages for
+//! offline clients.
 
 use std::io;
 

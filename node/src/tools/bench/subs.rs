@@ -1,5 +1,5 @@
-//! What subscriptions cost: SUBSCRIBE and UNSUBSCRIBE with many filters present, from a few
-//! connections, and whether what they match still arrives.
+//! Measures SUBSCRIBE and UNSUBSCRIBE from a few connections with many filters present, and checks
+//! that matching messages still arrive.
 
 use std::io;
 

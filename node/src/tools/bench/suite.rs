@@ -1,4 +1,4 @@
-//! The comparison: each piece of work by each broker, freshly started, in rounds.
+//! Runs each workload against each freshly started broker, in rounds.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Latency against offered rate, drawn: both axes logarithmic, one line a broker.
+//! Plots latency against offered rate on logarithmic axes, one line per broker.
 
 use std::fmt::Write;
 

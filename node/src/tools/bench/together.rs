@@ -1,5 +1,5 @@
-//! Work for which all brokers run at once and [take turns](super::turns): exchanges within a broker and between two,
-//! and clients that come and go.
+//! Workloads for which all brokers run at once and [alternate](super::turns): exchanges within one
+//! broker and between two, and connection churn.
 
 use std::io;
 use std::net::SocketAddr;

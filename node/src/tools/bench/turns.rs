@@ -1,6 +1,6 @@
-//! Brokers take turns. A shared machine changes its speed twofold from one second to the next, so that of two
-//! measurements after each other the luckier wins. Each is therefore cut into slices, and the brokers, which all run
-//! meanwhile, get one slice each in a round. A figure is that of all slices together.
+//! Interleaves the brokers' measurements. A shared machine's speed can change twofold within a
+//! second, which would decide a comparison of consecutive runs. So each measurement is split into
+//! slices. All brokers keep running and get one slice per round, and a figure covers all slices.
 
 use std::io;
 

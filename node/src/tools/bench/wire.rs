@@ -1,5 +1,5 @@
-//! What carries the bytes of one connection: a socket, and TLS, WebSocket or QUIC on it. Nothing here blocks, but for
-//! the opening of a WebSocket.
+//! A connection's transport: a socket, optionally with TLS, WebSocket or QUIC. Only the WebSocket
+//! handshake blocks.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,4 +1,4 @@
-//! The work that brokers are compared by, as a list.
+//! The list of workloads.
 
 use super::conns::Security;
 use super::flow::{Exchange, Shape};

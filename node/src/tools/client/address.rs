@@ -1,4 +1,4 @@
-//! Where a server listens, as text: `tcp://host:port`, `tls://host:port`, `quic://host:port`,
+//! Parses server addresses: `tcp://host:port`, `tls://host:port`, `quic://host:port`,
 //! `ws://host:port/path`, `wss://host:port/path`.
 
 use std::fmt;

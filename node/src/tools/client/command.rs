@@ -1,8 +1,8 @@
 //! `verge pub` and `verge sub`: an MQTT client for the command line.
 //!
-//! Options are named as those of the clients people know. A failure is one line on standard error;
-//! the exit status is 0 when all was done, 1 when the server or the network failed, 2 when the
-//! command line asks for what cannot be.
+//! Option names follow those of well-known clients. A failure is one line on standard error. The
+//! exit status is 0 on success, 1 if the server or the network failed, and 2 for an invalid command
+//! line.
 
 use std::fmt::Display;
 use std::io::{self, BufRead, Write};

@@ -1,4 +1,4 @@
-//! What a client's session and its application say to each other.
+//! The types that a client session and its application exchange.
 
 use bytes::Bytes;
 use verge_broker_core::authn::scram_client::ServerFault;

@@ -1,7 +1,7 @@
 //! One connection, by TCP, TLS, QUIC or WebSocket, that serves a session.
 //!
-//! The connection borrows the session; when it is dropped the transport is closed, with or without
-//! a DISCONNECT before, and the session goes on to the next one.
+//! The connection borrows the session. Dropping the connection closes the transport, with or
+//! without a prior DISCONNECT, and leaves the session for the next connection.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The publications of a client's session, until the server has taken them over.
+//! Tracks a client session's publications until the server has acknowledged them.
 //!
 //! ```text
 //!                 packet id                PUBACK
@@ -8,8 +8,8 @@
 //!      └───► done             released ───────────────┘        QoS 2
 //! ```
 //!
-//! A connection may end at any of these arrows. What is published or released is sent again on the
-//! next one, in the order of the first time, as PUBLISH with DUP or as PUBREL. [MQTT-4.4.0-1]
+//! A connection may end at any transition. The next connection resends published and released
+//! messages in their original order, as PUBLISH with DUP or as PUBREL. [MQTT-4.4.0-1]
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,7 +1,7 @@
 //! Streams of the client's QUIC connection.
 //!
-//! What MQTT sends over TCP goes unchanged over stream 0. Which topics must stay in order with which,
-//! and so on one stream, only the application knows.
+//! Stream 0 carries the same bytes as MQTT over TCP. Only the application knows which topics must
+//! stay in order with each other, and so must share a stream.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -1,8 +1,8 @@
-//! A connection and, over QUIC, further streams of it.
+//! A connection and, over QUIC, its additional streams.
 //!
-//! Each further stream is a [`Connection`] with a session of its own, since packet identifiers, order
-//! and subscriptions are a stream's own; who the client is, its keep alive and its goodbye are the
-//! control stream's. What is lost on one stream keeps no other waiting.
+//! Each additional stream is a [`Connection`] with its own session, because packet identifiers,
+//! ordering and subscriptions are per stream. The client's identity, Keep Alive and DISCONNECT
+//! belong to the control stream. Packet loss on one stream does not delay the others.
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! MQTT in WebSocket for clients: a stream of bytes from the library's messages.
+//! MQTT over WebSocket for clients: adapts the library's messages to a byte stream.
 
 use std::io;
 use std::pin::Pin;

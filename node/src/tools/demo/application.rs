@@ -1,5 +1,5 @@
-//! The V2X application of a roadside unit: takes the positions published at its own unit, and now
-//! and then warns of something near it.
+//! A roadside unit's V2X application: receives the positions published at its unit, and
+//! occasionally publishes a safety message for the area.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

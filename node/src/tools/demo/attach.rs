@@ -1,8 +1,7 @@
-//! Which roadside unit a vehicle is attached to, from positions alone.
+//! Computes from positions alone which roadside unit a vehicle is attached to.
 //!
-//! This is the yardstick the whole run is measured against, so it knows nothing of nodes: in its
-//! first row a vehicle is attached to the nearest unit, and it moves when another one is nearer
-//! than the present one by more than the hysteresis.
+//! The whole run is checked against this reference, so it uses no node state. A vehicle starts at
+//! the nearest unit, and moves when another is nearer by more than the hysteresis.
 
 use verge_model::LatLon;
 

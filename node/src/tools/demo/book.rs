@@ -1,7 +1,7 @@
-//! What one vehicle has sent and received.
+//! Records what one vehicle has sent and received.
 //!
-//! The book is kept outside of all nodes: the vehicle writes what it published and what was
-//! acknowledged by whom, applications and the vehicle write what came.
+//! The record is kept outside all nodes. The vehicle enters its publications and which node
+//! acknowledged them; applications and the vehicle enter what they received.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The end of a run: waiting until nothing is owed, and asking nodes and tables what they have.
+//! Ends a run: waits until no delivery is pending, then queries the nodes and tables.
 
 use std::net::SocketAddr;
 use std::time::Duration;

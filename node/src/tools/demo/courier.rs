@@ -1,5 +1,5 @@
-//! What the operator and the applications have in common: a client that stays with one node, and
-//! whose publications are sent until they are accepted.
+//! The client used by the operator and the applications. It stays at one node and resends its
+//! publications until they are accepted.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,7 +1,7 @@
-//! Chance from a seed.
+//! Seeded random numbers.
 //!
-//! Every choice of a run has its own dice, named by what it is for, so that one more choice
-//! somewhere changes no other: the same `--seed` kills the same roadside unit at the same second.
+//! Each decision has its own generator, named for its purpose, so adding a decision changes no
+//! other: the same `--seed` kills the same roadside unit at the same second.
 
 use std::time::Duration;
 

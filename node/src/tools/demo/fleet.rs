@@ -1,12 +1,12 @@
-//! The vehicles: each a client with one name, one session, and a way through the town.
+//! The vehicles. Each is a client with one name, one session and a route through the town.
 //!
 //! ```text
 //!   ask for the nearest ──► connect ──► publish a position each row ──► the trace changes the unit
-//!          ▲                                                             │ gone, or goodbye first
+//!          ▲                                                             │ drop, or DISCONNECT
 //!          └──────────── away: a gap between cells, or parked ◄──────────┘
 //! ```
 //!
-//! A unit that does not answer is passed over for the next nearest, and tried again later.
+//! If a unit does not respond, the vehicle uses the next nearest and retries the first later.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

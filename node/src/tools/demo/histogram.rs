@@ -1,4 +1,4 @@
-//! Durations by the thousand in a fixed kilobyte: buckets that grow with what they count.
+//! A histogram of durations in a fixed kilobyte, with growing buckets.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A GET of a few kilobytes from an admin API.
+//! A minimal HTTP GET for admin API responses of a few kilobytes.
 
 use std::io;
 use std::net::SocketAddr;

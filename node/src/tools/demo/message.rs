@@ -1,4 +1,4 @@
-//! The payloads of the run: JSON, as its-client's are, with what the books need.
+//! The run's payloads: JSON like its-client's, with the fields needed for delivery accounting.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,10 @@
-//! `verge demo`: vehicles of a traffic trace drive past real nodes, and nothing is lost.
+//! `verge demo`: drives the vehicles of a traffic trace past real nodes and checks that no message
+//! is lost.
 //!
-//! The command starts a mesh on loopback, one process for each node, replays a trace with a real
-//! client for each vehicle, breaks things in the middle, and compares at the end what was sent with
-//! what came, what nodes promised with what they did, and all of it with what positions alone say.
+//! The command starts a mesh on loopback with one process per node, replays a trace with a real
+//! client per vehicle, and injects faults midway. At the end it compares sent with received
+//! messages, the nodes' guarantees with their behaviour, and both with what the positions alone
+//! predict.
 //!
 //! ```text
 //!  fleet operator ──QoS 2 commands──► regional ═══ edge-sw ◄──positions, QoS 1── vehicles
@@ -16,11 +18,11 @@
 //!
 //! | what | module |
 //! |---|---|
-//! | options, traces, and what the run is going to do | [`args`], [`trace`], [`attach`], [`scenario`], [`dice`] |
+//! | options, traces, plan | [`args`], [`trace`], [`attach`], [`scenario`], [`dice`] |
 //! | processes and links | [`cluster`], [`process`], [`ports`], [`relay`], [`http`] |
 //! | clients | [`fleet`], [`operator`], [`application`], [`courier`], [`nearest`], [`message`] |
-//! | books | [`world`], [`book`], [`moves`], [`tally`], [`histogram`] |
-//! | the end | [`check`], [`report`], [`progress`] |
+//! | accounting | [`world`], [`book`], [`moves`], [`tally`], [`histogram`] |
+//! | results | [`check`], [`report`], [`progress`] |
 
 pub mod application;
 pub mod args;

@@ -1,8 +1,8 @@
-//! Counting the ways vehicles go between nodes, against the ways the trace says they should.
+//! Counts the vehicles' moves between nodes and compares them with the trace.
 //!
-//! The trace says when a vehicle is to change its roadside unit. A vehicle makes a change when it
-//! connects to the unit it is to be at; several changes fall into one while it parks, or while the
-//! unit it wants is down and it goes elsewhere meanwhile.
+//! The trace says when a vehicle should change its roadside unit. A change counts when the vehicle
+//! connects to the expected unit. Several changes merge into one while the vehicle is parked, or
+//! while the expected unit is down and the vehicle uses another.
 
 use serde::Serialize;
 

@@ -1,4 +1,4 @@
-//! Asking a node which nodes are nearest, and comparing the answer with the positions.
+//! Asks a node for the nearest nodes and checks the answer against the positions.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The fleet operator: at the regional node, numbered commands at QoS 2 to every vehicle, all the
-//! time, wherever the vehicle is and whether it has a connection or not.
+//! The fleet operator. From the regional node it continuously sends numbered QoS 2 commands to
+//! every vehicle, wherever it is and whether or not it is connected.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

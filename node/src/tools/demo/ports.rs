@@ -1,9 +1,8 @@
-//! Free ports of the loopback interface.
+//! Reserves free loopback ports.
 //!
-//! Nodes are told their ports, since a node that is killed comes back on the same ones. They lie
-//! below the range the kernel takes for outgoing connections, or else a vehicle's socket could sit
-//! on the port of a roadside unit that is down. A name in the kernel is held for each, so that two
-//! runs at once never get the same.
+//! Nodes get fixed ports, because a killed node restarts on the same ones. The ports lie below the
+//! kernel's ephemeral range; otherwise a vehicle's socket could take the port of a roadside unit
+//! that is down. The run holds a kernel name for each port, so concurrent runs never share one.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};

@@ -1,4 +1,4 @@
-//! One node as a child process: started, waited for, killed, measured.
+//! Starts, awaits, kills and measures one node as a child process.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};

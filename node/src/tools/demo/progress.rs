@@ -1,5 +1,4 @@
-//! What is going on, on standard error: one line that is rewritten on a terminal, a line now and
-//! then elsewhere.
+//! Shows progress on standard error: one updating line on a terminal, periodic lines elsewhere.
 
 use std::io::{IsTerminal, Write};
 use std::time::Duration;

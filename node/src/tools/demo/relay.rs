@@ -1,13 +1,13 @@
-//! UDP relays in front of the nodes: links that can be cut.
+//! UDP relays in front of the nodes, used to inject partitions.
 //!
 //! ```text
 //!  node a ────► front of b ──► [session a] ────► node b
 //!         ◄──── front of b ◄── [session a] ◄────
 //! ```
 //!
-//! Every node advertises its relay's front instead of its own address, so whoever dials it passes
-//! here, in either direction. A node dials from the socket it listens on, which tells a relay who
-//! sends: so the cloud tier can be separated from all others while those go on talking.
+//! Every node advertises its relay's front address instead of its own, so traffic passes the relay
+//! in both directions. A node dials from its listening socket, which identifies the sender to the
+//! relay. The cloud tier can therefore be partitioned while the other nodes stay connected.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! What came of a run: for people as aligned text, for programs as JSON.
+//! A run's results, as aligned text or as JSON.
 
 use std::fmt::{self, Write};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a run is going to do, decided before it starts: traffic, faults, and who is who.
+//! The plan of a run, fixed before it starts: traffic, faults and participants.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Counting what came of what was sent: lost, twice, out of order.
+//! Counts lost, duplicated and reordered messages.
 
 use serde::Serialize;
 

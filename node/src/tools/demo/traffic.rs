@@ -1,4 +1,4 @@
-//! The middle of a run: greetings, then traffic, with the faults at their times.
+//! The main phase of a run: initial test messages, then traffic with scheduled faults.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

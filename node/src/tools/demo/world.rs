@@ -1,4 +1,4 @@
-//! What all clients of a run share: the scenario, the addresses, the books, and the hour.
+//! The state that all clients of a run share: scenario, addresses, delivery records and phase.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! What a node asks for is done, as late as networks and disks are.
+//! Executes a node's outputs with simulated network and disk delays.
 
 use bytes::Bytes;
 use rand::RngExt;

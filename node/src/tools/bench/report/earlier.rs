@@ -1,5 +1,5 @@
-//! Tables of an earlier run, read back from its page. A whole run takes an hour and more, so one that does a part, or
-//! is ended, replaces only what it has measured. A table is always of one run.
+//! Reads an earlier run's tables back from its page. A full run takes over an hour, so a partial or
+//! interrupted run replaces only the tables it measured. Each table comes from a single run.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The driver against a server that reads from a script.
+//! Tests the driver against a scripted server.
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -1,4 +1,4 @@
-//! Transcripts of a client's session: what the server sends, and all that the client does then.
+//! Transcript tests of a client session: the server's packets and all the client's reactions.
 
 use verge_mqtt_proto::packet::suback::{ReasonCodes, Suback};
 use verge_mqtt_proto::{ConnackProperties, DecodeLimits, PacketType, decode};
