@@ -9,7 +9,7 @@
 //! | [`trie`] | filters with `+` or `#` | the filter's levels | the topic's levels and each `+` |
 //! | [`shared`] | `$share/<group>/<filter>` | a search among its groups | one member per group |
 //! | [`remote`] | the filters of other nodes | as a subscription | one entry per node |
-//! | [`presence`] | which groups have a connected member | as a route | part of `shared` |
+//! | [`presence`] | whether a group has connected members | one hash lookup | one per candidate |
 //!
 //! A filter may begin with one of the first two prefixes below, then with one of the others:
 //!
