@@ -174,6 +174,8 @@ impl Shard {
         let soon = now.mono + self.config.park_after;
         settled
             && stored
+            // Each load would restart the wait of such a Will, which then never ends.
+            && !(session.moving.unconfirmed && session.will.is_some())
             && session.moving.is_at_rest()
             && session.is_on_disk()
             && dues.iter().all(|due| due.at().is_none_or(|at| at > soon))
