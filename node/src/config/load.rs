@@ -250,6 +250,8 @@ fn list_of_text(text: &str, kind: Kind) -> Value {
     match parsed.and_then(|mut table| table.remove("list")) {
         Some(list) => json(list),
         None if text.is_empty() => Value::Array(Vec::new()),
+        // `typed` splits these lists, after it removes the quotes that an env file leaves on.
+        None if matches!(kind, Kind::List(item) if *item != Kind::Text) => Value::from(text),
         None => text.split(',').map(|item| Value::from(item.trim())).collect(),
     }
 }

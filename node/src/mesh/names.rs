@@ -127,12 +127,14 @@ impl Socket {
         records
     }
 
-    /// The record to advertise. `current` stays for as long as it is among the records.
+    /// The record to advertise. `current` stays while it is among the records, unless another fits
+    /// better: DNS may list this machine's address, or the socket's family, only later.
     fn advertised(self, records: &[SocketAddr], current: Option<SocketAddr>) -> Option<SocketAddr> {
         let allowed = records.iter().copied().filter(|addr| self.allows(*addr));
         allowed.min_by_key(|addr| {
             let is_other = (Some(*addr) != current, addr.ip() != self.bound.ip());
-            (is_other, !self.reaches(*addr), preference(*addr), *addr)
+            let (is_foreign, is_loopback, is_ipv6) = preference(*addr);
+            (!self.reaches(*addr), is_foreign, is_other, is_loopback, is_ipv6, *addr)
         })
     }
 }
@@ -163,5 +165,6 @@ mod tests {
         assert_eq!(socket.advertised(&records, None), Some(records[2]));
         assert_eq!(socket.advertised(&records, Some(records[1])), Some(records[1]));
         assert_eq!(socket.advertised(&records[..2], Some(records[2])), Some(records[1]));
+        assert_eq!(socket.advertised(&records[..2], Some(records[0])), Some(records[1]));
     }
 }

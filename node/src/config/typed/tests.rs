@@ -79,7 +79,9 @@ fn the_environment_and_set_take_the_same_spellings() {
     for setting in ["mesh.dev=Yes", "mesh.advertise=", "topics={filter='a', class='BULK'}"] {
         loader.set(setting).unwrap();
     }
+    loader.set("mesh.join=\"a:1,[::1]:2\"").unwrap();
     let plain = "queue.bytes_max = 1024\nhandover.hold = '60s'\nmesh.dev = true\n\
+                 mesh.join = ['a:1', '[::1]:2']\n\
                  [[topics]]\nfilter = 'a'\nclass = 'bulk'";
     assert_eq!(finish(loader).unwrap(), from_file(plain).unwrap());
 }
