@@ -241,7 +241,8 @@ fn suite(args: &SuiteArgs) -> Result<(), Failure> {
         sweep: args.svg.is_some(),
         peers,
     };
-    let mut words: Vec<String> = std::env::args().skip(1).collect();
+    let mut words: Vec<String> =
+        std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
     if let Some(at) = words.iter().position(|word| word == "--json") {
         // Where that was written is nothing to readers.
         words.drain(at..words.len().min(at + 2));
