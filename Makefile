@@ -43,9 +43,10 @@ run: build ## The main job: a mesh on loopback, vehicles driving through it, a r
 	$(BIN)/verge demo $(DEMO_ARGS)
 
 # Programs and tests in one build: the programs' crates follow one another, and would leave a core idle.
+# One thread more than cores, because tests of processes mostly wait.
 test: test-deps ## The short check: one small instance of every kind of test.
 	$(CARGO) build --release --workspace --bins --tests --examples
-	$(TEST)
+	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 1))} $(TEST)
 	VERGE_REGION_NODES=6 $(TEST) --test processes -- --ignored mesh::region:: mesh::storms::nothing_is_lost_while_sessions_roam
 	$(CARGO) test --manifest-path tests/differential/Cargo.toml --target-dir $(abspath $(TARGET))/differential
 

@@ -538,6 +538,7 @@ fn security_text_frames_are_refused_however_often() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_floods_of_quic_streams_are_bounded_and_counted() {
     let mut road = Road::new();
     let mut flood = road.script("quic_streams", &["flood"]);

@@ -249,6 +249,7 @@ fn nothing_is_lost_whichever_node_of_the_road_is_killed_when() {
 }
 
 #[test]
+#[ignore = "slow: make soak"]
 fn a_long_queue_follows_its_client_between_nodes_whose_memory_is_short() {
     const COUNT: usize = 300;
     let site = Site::new();

@@ -34,6 +34,7 @@ fn inherited(heir: &mut Client, wanted: usize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: make soak"]
 fn the_will_of_a_killed_node_s_client_comes_once_and_not_if_the_client_is_elsewhere() {
     let site = Site::new();
     let region = site.mesh_node("region", "regional", &[]).started();

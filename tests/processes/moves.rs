@@ -61,6 +61,7 @@ impl Vehicle {
 }
 
 #[test]
+#[ignore = "slow: make soak"]
 fn a_node_that_is_emptied_while_traffic_flows_loses_nothing_and_serves_again() {
     let site = Site::new();
     let region = site.mesh_node("region", "regional", &[]).started();
@@ -220,6 +221,7 @@ fn a_node_that_is_forgotten_is_so_everywhere_and_what_it_held_comes_if_it_comes_
 }
 
 #[test]
+#[ignore = "slow: make soak"]
 fn a_node_that_stays_away_is_forgotten_without_an_operator_and_what_waited_for_it_is_counted() {
     let site = Site::new();
     let a = site.mesh_node("a", "rsu", &[]).with(["mesh.forget_after=1s"]).started();

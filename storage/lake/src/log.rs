@@ -22,6 +22,20 @@ pub fn with_quiet_libraries(level: &str) -> String {
     quiet.fold(level.to_owned(), |level, name| format!("{level},{name}=warn"))
 }
 
+/// Keeps one harmless panic message of a library off standard error.
+///
+/// When the upload of a data file fails, the Delta library aborts it although `object_store` panics in
+/// that state, and catches the panic. It then returns the upload's error, which is logged.
+pub fn quiet_caught_panics() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let is_of_store = panic.location().is_some_and(|at| at.file().contains("object_store"));
+        if !(is_of_store && panic.payload_as_str() == Some("Already shut down")) {
+            report(panic);
+        }
+    }));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -52,6 +52,7 @@ fn run(args: &RunArgs) -> Result<(), Failure> {
     let mut section = config.log.clone();
     section.level = log::with_quiet_libraries(&section.level);
     telemetry::init(&section).map_err(setup)?;
+    log::quiet_caught_panics();
     let runtime = runtime()?;
     runtime.block_on(async {
         let stop = stop_on_signal().map_err(failed)?;

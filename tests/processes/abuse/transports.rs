@@ -126,6 +126,7 @@ fn security_tls_records_that_nobody_reads_end_at_the_ceiling_of_memory() {
 }
 
 #[test]
+#[ignore = "large: make bench-abuse"]
 fn security_halves_of_tls_records_end_at_the_ceiling_of_memory() {
     let mut road = road(CEILING);
     let (traffic, _crowd, _) = wrapped(&mut road, "wss", 2_500, "half-record");

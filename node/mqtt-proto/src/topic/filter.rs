@@ -5,7 +5,7 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
-use memchr::{memchr, memchr2};
+use memchr::{memchr, memchr2, memchr2_iter};
 use serde::{Deserialize, Serialize};
 use verge_model::limits::MQTT_STRING_BYTES_MAX;
 
@@ -44,7 +44,7 @@ impl TopicFilter {
     /// wildcard. This broker's limits and the rules of `$share/` are not part of that.
     #[must_use]
     pub fn is_malformed(text: &str) -> bool {
-        text.is_empty() || check_wildcards(text).is_err()
+        text.is_empty() || !are_wildcards_placed(text)
     }
 
     /// The whole text, as it was subscribed to.
@@ -103,11 +103,17 @@ fn check(text: &str, levels_max: usize) -> Result<(), TopicError> {
     if level::count(pattern) > levels_max {
         return Err(TopicError::TooManyLevels { limit: levels_max });
     }
-    if memchr2(b'+', b'#', pattern.as_bytes()).is_some() {
-        check_wildcards(pattern)
-    } else {
-        Ok(())
-    }
+    if are_wildcards_placed(pattern) { Ok(()) } else { check_wildcards(pattern) }
+}
+
+/// Whether every wildcard has a level to itself, and `#` the last one. [`check_wildcards`] is slower,
+/// and says which rule is broken.
+fn are_wildcards_placed(pattern: &str) -> bool {
+    let bytes = pattern.as_bytes();
+    memchr2_iter(b'+', b'#', bytes).all(|at| {
+        let begins_level = at == 0 || bytes[at - 1] == b'/';
+        begins_level && bytes.get(at + 1).is_none_or(|next| *next == b'/' && bytes[at] == b'+')
+    })
 }
 
 fn check_wildcards(pattern: &str) -> Result<(), TopicError> {

@@ -315,8 +315,8 @@ impl Shard {
             let _taken = self.shared.extensions.exclusive.claim(sole, no);
         }
         let outcome = self.shared.router.subscribe(filter, subscriber);
-        if let Some(route) =
-            outcome.advertise.or_else(|| group(filter)).filter(|_| self.config.mesh)
+        if self.config.mesh
+            && let Some(route) = outcome.advertise.or_else(|| group(filter))
         {
             self.turn.outputs.push_back(Output::Hub(HubMail::AddRoute(route)));
         }
@@ -333,7 +333,8 @@ impl Shard {
             self.shared.extensions.exclusive.release(sole, no);
         }
         let outcome = self.shared.router.unsubscribe(filter, no, tag);
-        if let Some(route) = outcome.withdraw.or_else(|| group(filter)).filter(|_| self.config.mesh)
+        if self.config.mesh
+            && let Some(route) = outcome.withdraw.or_else(|| group(filter))
         {
             self.turn.outputs.push_back(Output::Hub(HubMail::RemoveRoute(route)));
         }
