@@ -2,22 +2,22 @@
 # Writes the fixtures of this directory with OpenSSL 3.0. The keys protect nothing.
 set -eu
 cd "$(dirname "$0")"
-pass="-passout pass:secret"
+pass="pass:secret"
 
 openssl ecparam -name prime256v1 -genkey -out sec1.key
 openssl genrsa -traditional -out pkcs1.key 2048
 openssl req -x509 -key sec1.key -subj /CN=ec -days 36500 -out ec.crt
 
 for cipher in aes128 aes192 aes256 des3; do
-    openssl ec -in sec1.key -$cipher $pass -out legacy-$cipher.key
+    openssl ec -in sec1.key -$cipher -passout "$pass" -out legacy-$cipher.key
 done
-openssl pkcs8 -topk8 -in sec1.key $pass -out pbes2.key
-openssl pkcs8 -topk8 -in sec1.key $pass -v2 des3 -v2prf hmacWithSHA1 -out pbes2-des3.key
-openssl pkcs8 -topk8 -in sec1.key $pass -scrypt -outform DER -out pbes2-scrypt.der
+openssl pkcs8 -topk8 -in sec1.key -passout "$pass" -out pbes2.key
+openssl pkcs8 -topk8 -in sec1.key -passout "$pass" -v2 des3 -v2prf hmacWithSHA1 -out pbes2-des3.key
+openssl pkcs8 -topk8 -in sec1.key -passout "$pass" -scrypt -outform DER -out pbes2-scrypt.der
 
 # Files that are refused.
-openssl pkcs8 -topk8 -in sec1.key $pass -v1 PBE-SHA1-3DES -out pbes1.key
-openssl ec -in sec1.key -camellia128 $pass -out legacy-camellia.key
+openssl pkcs8 -topk8 -in sec1.key -passout "$pass" -v1 PBE-SHA1-3DES -out pbes1.key
+openssl ec -in sec1.key -camellia128 -passout "$pass" -out legacy-camellia.key
 openssl ec -in sec1.key -no_public -out no-public.key
 openssl ec -in sec1.key -param_enc explicit -out explicit.key
 openssl ec -in sec1.key -pubout -out public.key
@@ -25,7 +25,7 @@ openssl genrsa -out rsa1024.key 1024
 openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-521 -out p521.key
 openssl genpkey -algorithm ED448 -out ed448.key
 openssl req -new -key sec1.key -subj /CN=localhost -out request.csr
-openssl pkcs12 -export -in ec.crt -inkey sec1.key $pass -out bundle.p12
+openssl pkcs12 -export -in ec.crt -inkey sec1.key -passout "$pass" -out bundle.p12
 openssl crl2pkcs7 -nocrl -certfile ec.crt -out bundle.p7b
 
 # Version 1: an authority, and a certificate of it for sec1.key. Only `openssl ca` sets dates.
