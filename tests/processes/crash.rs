@@ -186,12 +186,14 @@ fn check_traffic(
             println!("{told}");
         }
 
-        // Its last acknowledgement may have been forgotten with the last kill: it is asked again.
-        let mut patient = later::subscriber();
+        // The last kill may have dropped their last acknowledgement, so the node redelivers.
+        let mut finished = [later::subscriber(), wills::subscriber()];
         let deadline = now() + DRAIN_WITHIN;
         while now() < deadline && node.get("/api/v1/ledger")["held"] != 0 {
-            connect_or_wait(&mut patient, at);
-            patient.work(millis(50));
+            for client in &mut finished {
+                connect_or_wait(client, at);
+                client.work(millis(50));
+            }
         }
         // What was acknowledged may be on its way through a socket.
         pause(millis(500));

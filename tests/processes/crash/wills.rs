@@ -21,9 +21,14 @@ const RETURN_SECS: u32 = 3_600;
 /// One death in so many milliseconds, on average.
 const EVERY_MILLIS: u64 = 60;
 
+/// The client that receives the wills.
+pub(super) fn subscriber() -> Client {
+    Client::v5("heir")
+}
+
 /// Lets clients die and return, and receives their wills.
 pub(super) fn run(at: SocketAddr, mut rng: StdRng, phase: &Phase) -> String {
-    let mut heir = Client::v5("heir");
+    let mut heir = subscriber();
     let mut is_subscribed = false;
     while !is_subscribed {
         connect_or_wait(&mut heir, at);
@@ -70,8 +75,9 @@ pub(super) fn run(at: SocketAddr, mut rng: StdRng, phase: &Phase) -> String {
         connect_or_wait(&mut heir, at);
         inherit(&mut heir, 20, &mut came);
     }
-    // What should not come would come now.
-    inherit(&mut heir, 500, &mut came);
+    // Wait out the delay: the will of an unanswered CONNECT may still be due, and so may a
+    // duplicate.
+    inherit(&mut heir, u64::from(DELAY_SECS) * 1_000 + 500, &mut came);
     settle(&mut heir, at);
     let doubled: Vec<_> = came.iter().filter(|(_, times)| **times > 1).collect();
     assert!(doubled.is_empty(), "wills that came again: {doubled:?}");
