@@ -84,11 +84,14 @@ async fn dialling_each_other_at_once_gives_one_link_per_kind() {
     for round in 0..6 {
         let (mut a, mut b) = (authority.node("a"), authority.node("b"));
         let (first, second) = if round % 2 == 0 { (&a, &b) } else { (&b, &a) };
-        for (from, to) in [(first, second), (second, first)] {
-            // Past the check for a link that is there already, as if both looked at one moment.
-            let shared = std::sync::Arc::clone(&from.links.shared);
-            tokio::spawn(crate::links::greeting::dial(shared, to.addr(), None, Pace::AtOnce));
-        }
+        let dials = [(first, second), (second, first)].map(|(from, to)| {
+            // `dial` gives up if the peer's connection arrives first; `connect` always dials.
+            let (shared, addr) = (std::sync::Arc::clone(&from.links.shared), to.addr());
+            tokio::spawn(async move {
+                let outcome = crate::links::greeting::connect(&shared, addr, LinkKind::Fast, None);
+                outcome.await.err().map(|failure| failure.event(addr))
+            })
+        });
         // The fast link that stays was dialled by the smaller id; bulk links follow it.
         let (mut at_a, mut at_b) = (Settling::default(), Settling::default());
         while !settled(&a, &b, &at_a, &at_b) {
@@ -96,6 +99,9 @@ async fn dialling_each_other_at_once_gives_one_link_per_kind() {
                 event = a.next() => at_a.handle(&a.links, "b", event),
                 event = b.next() => at_b.handle(&b.links, "a", event),
             }
+        }
+        for dial in dials {
+            assert_eq!(dial.await.unwrap(), None);
         }
         exchange_fast(&a, "a", &mut b, "b").await;
         exchange_fast(&b, "b", &mut a, "a").await;
