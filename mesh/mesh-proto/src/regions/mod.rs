@@ -17,8 +17,8 @@
 //! node has ([`region_key`]), and everything outside the local region by [`BEYOND`]. The relay for
 //! a region's log is chosen at send time ([`ways`], [`forward::Carries`](crate::forward)).
 //!
-//! A node requests these routes and states its position; a node of an earlier version neither asks
-//! nor answers. Operations, snapshots and acknowledgements are those of
+//! A node requests these routes and states its position; a peer without this capability neither
+//! asks nor answers. Operations, snapshots and acknowledgements are those of
 //! [`crdt::routes`](crate::crdt).
 
 mod beyond;

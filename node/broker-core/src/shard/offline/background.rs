@@ -217,15 +217,15 @@ impl Shard {
         }
     }
 
-    /// Whether what earlier lives owed to a session is not known.
+    /// Whether the messages that earlier incarnations queued for a session are still uncounted.
     fn is_uncounted(&self, no: SessionNo) -> bool {
         let slots = &self.parking.slots;
         let known = self.sessions.contains_key(&no) || slots.has(no) && !slots.is_uncounted(no);
         !known && !self.parking.is_gone(no)
     }
 
-    /// Whether a session of an earlier life is nobody's, and its rows are for this shard to sweep: whose they
-    /// were is not known, so that shards share them by number.
+    /// Whether a session of an earlier incarnation is orphaned and this shard must delete its rows.
+    /// The owning shard is unknown, so shards divide orphans by session number.
     pub(super) fn is_left_over(&self, no: SessionNo) -> Result<bool, StoreError> {
         let is_ours = no.0 % u64::from(self.config.count) == u64::from(self.config.index.0);
         let may_be = is_ours && no.0 < self.shared.life_floor();

@@ -48,7 +48,8 @@ pub(super) struct Counting {
 }
 
 impl LedgerScan {
-    /// Whether what earlier lives owed to a session is counted, or was not there.
+    /// Whether the scan has counted the messages, if any, that earlier incarnations queued for a
+    /// session.
     pub(super) fn has_passed(&self, no: SessionNo) -> bool {
         match (&self.from, &self.of) {
             (None, _) => true,

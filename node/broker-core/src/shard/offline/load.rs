@@ -266,8 +266,8 @@ pub(in crate::shard) fn damaged(error: &dyn std::fmt::Display, bad: &mut u64) {
 }
 
 impl Shard {
-    /// Deletes the queue of a session that is not in memory: what earlier lives left in it, and what
-    /// is noted of it. What is under way to it ends when it comes.
+    /// Deletes the queue of a session that is not in memory: its rows from earlier incarnations and
+    /// its bookkeeping. Messages in transit to it are dropped on arrival.
     pub(super) fn discard_queue(&mut self, no: SessionNo) -> Result<(), StoreError> {
         let shared = Arc::clone(&self.shared);
         let (store, mut bad, mut rows) = (shared.store(), 0, Vec::new());
