@@ -201,9 +201,12 @@ fn nodes_that_only_dial_speak_by_way_of_a_common_peer() {
     sub.work(millis(300));
     assert_eq!(sub.take(), None, "each message once");
     assert_eq!(a.metric("verge_link_up", "peer=\"b\""), 0, "no link leads straight there");
-    let nodes = a.ctl(["nodes"]);
-    let line = nodes.lines().find(|line| line.starts_with("b ")).unwrap();
-    assert_eq!(line.matches("via region").count(), 2, "{nodes}");
+    // A link that carries nothing is relayed only after `RELAY_AFTER`.
+    until("both links to b are relayed", || {
+        let nodes = a.ctl(["nodes"]);
+        let line = nodes.lines().find(|line| line.starts_with("b ")).unwrap();
+        line.matches("via region").count() == 2
+    });
     for node in [&region, &a, &b] {
         node.balances();
     }
