@@ -10,7 +10,7 @@ BIN := $(TARGET)/release
 # Packages the build needs: a C and C++ compiler and libclang for RocksDB. HAProxy, Mosquitto and
 # its clients, Python's venv and npm are for tests against other people's programs.
 BUILD_PACKAGES := build-essential pkg-config cmake clang libclang-dev
-TEST_PACKAGES := iproute2 nftables haproxy mosquitto mosquitto-clients python3-venv python3-pip $(if $(shell command -v npm),,nodejs npm) openssl shellcheck valgrind
+TEST_PACKAGES := iproute2 nftables haproxy mosquitto mosquitto-clients python3-venv python3-pip $(if $(shell command -v npm),,nodejs npm) openssl shellcheck valgrind postgresql mariadb-server redis-server slapd ldap-utils
 TEST := $(CARGO) test --release --workspace
 DEMO_ARGS ?=
 BENCH_ARGS ?=
@@ -36,7 +36,7 @@ build: deps ## Build the release binaries, verge and verge-cloud.
 
 .PHONY: dist
 dist: deps ## The node's program as it goes to roadside units: optimised as a whole, 19 MB. A build of its own.
-	$(CARGO) build --profile dist -p verge --bin verge
+	$(CARGO) build --profile dist -p verge --bin verge --no-default-features
 	@echo "built: $(TARGET)/dist/verge"
 
 run: build ## The main job: a mesh on loopback, vehicles driving through it, a report.

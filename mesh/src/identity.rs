@@ -4,7 +4,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{
     CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
@@ -17,6 +16,8 @@ use crate::peer::{self, PeerCertError};
 use crate::pem::expiry::Expiry;
 use crate::pem::{KeyPair, KeyPairFiles, Passphrase, PemError, Setting, SettingError, Trust};
 use crate::pki::MESH_NAME;
+use crate::revocation::{Lists, Revocation};
+use crate::verifier::PeerVerifier;
 use crate::{clock, tls};
 
 const CERT: &str = "mesh.cert";
@@ -34,7 +35,7 @@ pub struct IdentityFiles {
     pub key: PathBuf,
     /// The mesh authority's certificates.
     pub ca: PathBuf,
-    /// Revocation lists. If there is one there must be one of every issuing authority.
+    /// Revocation lists, of any of the issuing authorities.
     pub crl: Option<PathBuf>,
 }
 
@@ -46,7 +47,7 @@ pub struct MeshIdentity {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) key: PrivateKeyDer<'static>,
     pub(crate) roots: Arc<RootCertStore>,
-    pub(crate) crls: Vec<CertificateRevocationListDer<'static>>,
+    pub(crate) revocation: Arc<Revocation>,
     pub(crate) expiries: Vec<Expiry>,
     /// End of the certificate's validity, seconds since 1970.
     pub not_after: i64,
@@ -185,24 +186,44 @@ impl MeshIdentity {
         }
         let mut expiries = Expiry::of(unnamed(CERT), &chain);
         expiries.extend(Expiry::of(unnamed(CA), &roots));
+        let lists = Lists::parse(&crls, &roots).map_err(&refused)?;
+        let revocation = Arc::new(Revocation::new(roots.clone(), lists));
         let mut store = RootCertStore::empty();
         for root in roots {
             let failed = |error| refused(format!("the authority's certificate: {error}"));
             store.add(root).map_err(failed)?;
         }
         let roots = Arc::new(store);
-        check_chain(&chain, &roots, &crls)
-            .map_err(|error| refused(explain(&error, &chain, &node_id)))?;
-        let identity =
-            Self { node_id, chain, key, roots, crls, expiries, not_after: subject.not_after };
+        let not_after = subject.not_after;
+        let identity = Self { node_id, chain, key, roots, revocation, expiries, not_after };
         // Building a configuration compares certificate and key.
-        match tls::server_config(&identity, WIRE_VERSION) {
+        let checked = identity.check_chain(&identity.chain, UnixTime::now());
+        match checked.and_then(|()| tls::server_config(&identity, WIRE_VERSION)) {
             Ok(_) => Ok(identity),
             Err(error) => Err(IdentityError::Refused {
                 detail: explain(&error, &identity.chain, &identity.node_id),
                 node: identity.node_id,
             }),
         }
+    }
+
+    /// The revocation check of the mesh. Changes to it apply to new links at once.
+    #[must_use]
+    pub fn revocation(&self) -> &Arc<Revocation> {
+        &self.revocation
+    }
+
+    /// Checks that a chain is a node's, was valid `at` that time, and is not revoked now.
+    pub(crate) fn check_chain(
+        &self,
+        chain: &[CertificateDer<'_>],
+        at: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let name = ServerName::try_from(MESH_NAME).expect("the mesh name is a DNS name");
+        let Some((leaf, intermediates)) = chain.split_first() else {
+            return Err(rustls::Error::NoCertificatesPresented);
+        };
+        PeerVerifier::of(self)?.verify_server_cert(leaf, intermediates, &name, &[], at).map(drop)
     }
 }
 
@@ -213,7 +234,7 @@ impl Clone for MeshIdentity {
             chain: self.chain.clone(),
             key: self.key.clone_key(),
             roots: Arc::clone(&self.roots),
-            crls: self.crls.clone(),
+            revocation: Arc::clone(&self.revocation),
             expiries: self.expiries.clone(),
             not_after: self.not_after,
         }
@@ -228,22 +249,6 @@ impl fmt::Debug for MeshIdentity {
             .field("not_after", &self.not_after)
             .finish_non_exhaustive()
     }
-}
-
-pub(crate) fn check_chain(
-    chain: &[CertificateDer<'static>],
-    roots: &Arc<RootCertStore>,
-    crls: &[CertificateRevocationListDer<'static>],
-) -> Result<(), rustls::Error> {
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), tls::provider())
-        .with_crls(crls.iter().cloned())
-        .build()
-        .map_err(|error| rustls::Error::General(error.to_string()))?;
-    let name = ServerName::try_from(MESH_NAME).expect("the mesh name is a DNS name");
-    let Some((leaf, intermediates)) = chain.split_first() else {
-        return Err(rustls::Error::NoCertificatesPresented);
-    };
-    verifier.verify_server_cert(leaf, intermediates, &name, &[], UnixTime::now()).map(|_| ())
 }
 
 #[expect(
@@ -268,7 +273,7 @@ fn explain(error: &rustls::Error, chain: &[CertificateDer<'_>], node: &NodeId) -
             format!("its extended key usage must allow serverAuth and clientAuth; {again}")
         }
         rustls::Error::InvalidCertificate(UnknownRevocationStatus) => {
-            format!("{CRL} lacks the revocation list of one of its issuers")
+            format!("{CRL} has a list that names one of its issuers, but is not signed by it")
         }
         rustls::Error::InvalidCertificate(Revoked) => format!("it is revoked; {again}"),
         rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {

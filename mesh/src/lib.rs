@@ -28,9 +28,12 @@ mod peer;
 pub mod pem;
 pub mod pki;
 mod queue;
+pub mod revocation;
+mod signing;
 mod socket;
 mod stats;
 mod tls;
+mod verifier;
 
 pub use config::{
     DATAGRAM_RECEIVE_BYTES_MAX, DATAGRAM_SEND_BYTES_MAX, DIALS_AT_ONCE, DIALS_AT_ONCE_NARROW,
@@ -39,8 +42,9 @@ pub use config::{
 };
 pub use event::{BindError, DatagramError, LinkEvent, SendError};
 pub use identity::{IdentityError, IdentityFiles, MeshIdentity};
-pub use links::{LaneInfo, LinkEvents, LinkInfo, Links};
+pub use links::{IdentitySource, LaneInfo, LinkEvents, LinkInfo, Links};
 pub use peer::PeerCertError;
+pub use signing::Signer;
 pub use stats::{LaneCount, LinkStats};
 pub use tls::{ALPN_BULK, ALPN_FAST};
 pub use verge_mesh_proto::{Lane, LinkKind};

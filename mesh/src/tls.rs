@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::NoServerSessionStorage;
 use rustls::version::TLS13;
 use verge_mesh_proto::WIRE_VERSION;
 
 use crate::LinkKind;
 use crate::identity::MeshIdentity;
+use crate::verifier::PeerVerifier;
 
 /// ALPN of the fast link, by version from 1 on. The highest that both sides know is taken; nodes
 /// that have none in common fail in the handshake.
@@ -48,11 +49,7 @@ pub(crate) fn server_config(
     identity: &MeshIdentity,
     version_max: u16,
 ) -> Result<rustls::ServerConfig, rustls::Error> {
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(Arc::clone(&identity.roots), provider())
-            .with_crls(identity.crls.iter().cloned())
-            .build()
-            .map_err(|error| rustls::Error::General(error.to_string()))?;
+    let verifier = PeerVerifier::of(identity)?;
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)
@@ -71,14 +68,11 @@ pub(crate) fn client_config(
     kind: LinkKind,
     version_max: u16,
 ) -> Result<rustls::ClientConfig, rustls::Error> {
-    let verifier =
-        WebPkiServerVerifier::builder_with_provider(Arc::clone(&identity.roots), provider())
-            .with_crls(identity.crls.iter().cloned())
-            .build()
-            .map_err(|error| rustls::Error::General(error.to_string()))?;
+    let verifier = PeerVerifier::of(identity)?;
     let mut config = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
-        .with_webpki_verifier(verifier)
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
         .with_client_auth_cert(identity.chain.clone(), identity.key.clone_key())?;
     config.alpn_protocols = alpns_of(kind, version_max).collect();
     config.resumption = Resumption::disabled();

@@ -4,6 +4,7 @@ mod extensions;
 mod going;
 mod listeners;
 mod restored;
+mod security;
 mod settings;
 mod threads;
 
@@ -17,7 +18,6 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
-use verge_broker_core::authn::Authn;
 use verge_broker_core::hub::Hub;
 use verge_broker_core::rule::RuleError;
 use verge_broker_core::shard::Shard;
@@ -32,11 +32,13 @@ use verge_storage_rocksdb::{RocksStore, Writer, WriterHandle};
 pub use self::going::Wanted;
 use self::listeners::{Doors, OPENINGS_MAX};
 pub use self::listeners::{Listeners, Opening, ReloadError, Reloaded, Source};
+use self::security::Security;
 pub use self::threads::Alarm;
 use self::threads::{Alarms, Threads};
+use crate::access::{Access, AccessRuntime};
 use crate::admin::views::{NodeAnswer, rfc3339};
 use crate::admin::{self, Admin, AdminError, AdminServer};
-use crate::authn::{PasswordThreads, UsersFileError, load_salt_secret, read_users};
+use crate::authn::{PasswordThreads, UsersFileError, load_salt_secret};
 use crate::backup::manifest::MANIFEST;
 use crate::clock::{self, Clock};
 use crate::config::{Config, ConfigError};
@@ -89,6 +91,9 @@ pub enum StartError {
     /// The file of users.
     #[error(transparent)]
     Users(#[from] UsersFileError),
+    /// A security file, a secret, or a revocation list.
+    #[error("{0}")]
+    Access(String),
     /// An extension, or a host name to listen on.
     #[error(transparent)]
     Extensions(#[from] ConfigError),
@@ -114,6 +119,8 @@ pub struct Node {
     /// What an operator asked for.
     wanted: watch::Receiver<Wanted>,
     alarms: Alarms,
+    /// Watches security files and asks back ends.
+    access_runtime: AccessRuntime,
     threads: Threads,
 }
 
@@ -139,19 +146,27 @@ impl Node {
         let open_files_max = descriptors::prepare(config.sockets_max());
         let id = &config.node.id;
         let admin_server = AdminServer::bind(config.admin.listen)?;
+        let admin_server = admin_server.secured(&config).map_err(StartError::Access)?;
         let (mut listeners, live) = Listener::bind_all(&config)?;
         let urls: Vec<Arc<str>> = listeners.iter().map(|listener| listener.url().clone()).collect();
         let links = config.mesh.is_on().then(|| links_config(&config.mesh, id, config.node.role));
         let links = links.transpose()?;
 
-        let passwords = authn(&config, clock)?;
+        let access_runtime = AccessRuntime::start()?;
+        let access = Access::new(&config, &access_runtime, clock).map_err(StartError::Access)?;
+        let users = access.users();
+        let passwords =
+            users.as_ref().map(|it| PasswordThreads::unwatched(it, clock)).transpose()?;
         if config.node.data_dir.join(MANIFEST).exists() {
             return Err(StartError::Backup { dir: config.node.data_dir });
         }
         let store = Arc::new(RocksStore::open(&settings::store(&config), id, rand::random())?);
-        if let Some((authn, _)) = &passwords {
+        if let Some(authn) = &users {
             load_salt_secret(authn, &config.node.data_dir);
         }
+        let transports = (live.as_ref(), links.as_ref());
+        let (security, stored_settings) =
+            Security::open(&config, Arc::clone(&access), transports, &*store)?;
         for listener in &mut listeners {
             listener.open_keys(&config.node)?;
         }
@@ -174,8 +189,7 @@ impl Node {
         let seed: u64 = rand::random();
         let mut shards: Vec<Shard> = (0..count)
             .map(|index| {
-                let authn = passwords.as_ref().map(|(authn, _)| Arc::clone(authn));
-                let config = settings::shard(&config, ShardIndex(index), count, authn);
+                let config = settings::shard(&config, ShardIndex(index), count, users.clone());
                 Shard::new(config, Arc::clone(&shared), seed.wrapping_add(u64::from(index)))
             })
             .collect();
@@ -189,7 +203,12 @@ impl Node {
                 tracing::error!(%error, "a message to be published later was left out");
             }
         }
-        shards.iter_mut().for_each(|shard| shard.start(now));
+        let policy = Arc::new(access.policy());
+        for shard in &mut shards {
+            // Not by its mailbox, so that no client can come before it.
+            shard.handle_mail(Mail::Policy(Arc::clone(&policy)), now);
+            shard.start(now);
+        }
 
         let mut threads = Threads::default();
         let (alarm, alarms) = Alarms::new();
@@ -203,16 +222,18 @@ impl Node {
             shards: (0..count).map(|_| ShardMailbox::new(settings::shard_mail(&config))).collect(),
             hub: HubMailbox::default(),
         };
+        access.serve(Arc::clone(&mailboxes.shards));
         let view = Arc::new(ArcSwap::from_pointee(MeshView::default()));
 
         let mesh = MeshSetup {
             links,
             hub: {
                 let (config, shared, urls) = (config.clone(), Arc::clone(&shared), urls.clone());
-                let admin = admin_server.addr();
+                let (admin, issuers) = (admin_server.addr(), Arc::clone(&security.issuers));
                 Box::new(move |bound| {
                     let mesh = settings::mesh(&config, &identity, bound, &urls, admin);
                     let mut core = MeshCore::new(mesh, mesh_restored, clock.now(), rand::random());
+                    core.open_settings(stored_settings, issuers);
                     core.speak_at_most(config.mesh.wire_max);
                     // Without a mesh nobody else is told of them.
                     let told = config.mesh.is_on().then(|| shared.router.routes());
@@ -230,7 +251,8 @@ impl Node {
             view: Arc::clone(&view),
             alarm: alarm.clone(),
         };
-        let (thread, links) = crate::mesh::spawn_resolving(mesh, Some(config.mesh.clone()))?;
+        let (thread, links) =
+            crate::mesh::spawn_with_settings(mesh, Some(config.mesh.clone()), security.sink())?;
         let mesh_addr = links.as_ref().map(Links::local_addr);
         threads.mesh = Some(thread);
         // Not before everything that may be in the way: a refusal is one line.
@@ -254,13 +276,16 @@ impl Node {
             writer: writer.clone(),
             mailboxes: &mailboxes,
             room: room.clone(),
-            passwords: passwords.map(|(_, threads)| threads),
+            passwords,
+            access: Arc::clone(&access),
             alarm: alarm.clone(),
         };
         let doors = clients.serve(shards, &mut threads)?;
-        let listeners =
-            Listeners::start(config.clone(), source, doors, listeners, live).with_mesh(links);
-        let listeners = Arc::new(listeners);
+        let guard = Arc::clone(admin_server.guard());
+        let listeners = Listeners::start(config.clone(), source, doors, listeners, live);
+        let listeners = Arc::new(listeners.with_mesh(links.clone()).with_admin(Arc::clone(&guard)));
+        let replicated = Arc::clone(&security.settings);
+        security.watch(&config, &access_runtime, &listeners, links);
         let admin = Admin {
             node: NodeAnswer {
                 node_id: id.to_string(),
@@ -287,6 +312,9 @@ impl Node {
             off_by: AtomicI64::new(0),
             wanted: want,
             listeners: Arc::clone(&listeners),
+            access,
+            settings: replicated,
+            guard,
         };
         let admin_addr = admin_server.addr();
         let admin = Arc::new(admin);
@@ -317,6 +345,7 @@ impl Node {
             admin_stop,
             wanted,
             alarms,
+            access_runtime,
             threads,
         })
     }
@@ -411,6 +440,7 @@ impl Node {
         }
         let mut threads = self.threads;
         self.listeners.stop();
+        drop(self.access_runtime);
         for mailbox in self.mailboxes.shards.iter() {
             mailbox.put(ShardMail(Mail::Shutdown));
         }
@@ -436,17 +466,6 @@ impl Node {
     }
 }
 
-/// Users with passwords, if the configuration names their file, and the threads that check them.
-fn authn(
-    config: &Config,
-    clock: Clock,
-) -> Result<Option<(Arc<Authn>, PasswordThreads)>, StartError> {
-    let Some(path) = &config.auth.users_file else { return Ok(None) };
-    let authn = Arc::new(Authn::new(read_users(path)?, &rand::random()));
-    let threads = PasswordThreads::spawn(&authn, path.clone(), clock)?;
-    Ok(Some((authn, threads)))
-}
-
 /// What shard threads are started with.
 struct Clients<'a> {
     config: &'a Config,
@@ -456,6 +475,7 @@ struct Clients<'a> {
     mailboxes: &'a Mailboxes,
     room: Room,
     passwords: Option<PasswordThreads>,
+    access: Arc<Access>,
     alarm: threads::Alarm,
 }
 
@@ -473,6 +493,7 @@ impl Clients<'_> {
             has_users: self.passwords.is_some(),
             clock: self.clock,
             shared: Arc::clone(self.shared),
+            access: Arc::clone(&self.access),
         };
         let outputs = settings::outputs(self.config, shards.len());
         let mut posts = Vec::with_capacity(shards.len());
@@ -489,6 +510,7 @@ impl Clients<'_> {
                 openings,
                 outputs,
                 passwords: self.passwords.clone(),
+                access: Arc::clone(&self.access),
                 alarm: self.alarm.clone(),
             })?);
         }

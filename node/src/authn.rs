@@ -6,20 +6,18 @@
 mod salt_secret;
 pub(crate) mod users_file;
 
-use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::Builder;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use verge_broker_core::authn::{Authn, PasswordCheck, PasswordVerdict};
 
 pub use self::salt_secret::load_salt_secret;
 pub use self::users_file::{UsersFileError, read_users};
+use crate::access::files::{FileWatch, LOOK_EVERY};
 use crate::clock::Clock;
 
 /// Threads that check passwords: a storm of clients leaves the other cores to those that are served.
@@ -27,9 +25,6 @@ const THREADS: usize = 2;
 
 /// Passwords that wait to be checked: what the threads do in the time a CONNECT may take.
 const QUEUE_MAX: usize = 1_024;
-
-/// How soon a changed file of users counts.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// A password to check, and who wants to know.
 struct Job {
@@ -42,7 +37,7 @@ struct Job {
 pub struct PasswordThreads {
     jobs: SyncSender<Job>,
     /// Dropped with the last handle, which ends the thread that looks at the file.
-    _watch: SyncSender<()>,
+    _watch: Option<SyncSender<()>>,
 }
 
 impl PasswordThreads {
@@ -51,6 +46,23 @@ impl PasswordThreads {
     /// # Errors
     /// The system gives no thread.
     pub fn spawn(authn: &Arc<Authn>, path: PathBuf, clock: Clock) -> io::Result<Self> {
+        let (watch, ended) = sync_channel::<()>(0);
+        let (file, watched) = (FileWatch::new(&path), Arc::clone(authn));
+        Builder::new().name("users".into()).spawn(move || {
+            while ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+                if file.has_changed() {
+                    reload("auth.users_file", &path, &watched);
+                }
+            }
+        })?;
+        Ok(Self { _watch: Some(watch), ..Self::unwatched(authn, clock)? })
+    }
+
+    /// Starts them for a file that [`Access`](crate::access::Access) watches.
+    ///
+    /// # Errors
+    /// The system gives no thread.
+    pub fn unwatched(authn: &Arc<Authn>, clock: Clock) -> io::Result<Self> {
         let (jobs, waiting) = sync_channel::<Job>(QUEUE_MAX);
         let waiting = Arc::new(Mutex::new(waiting));
         for index in 0..THREADS {
@@ -62,10 +74,7 @@ impl PasswordThreads {
                 }
             })?;
         }
-        let (watch, ended) = sync_channel(0);
-        let authn = Arc::clone(authn);
-        Builder::new().name("users".into()).spawn(move || look_after(&path, &authn, &ended))?;
-        Ok(Self { jobs, _watch: watch })
+        Ok(Self { jobs, _watch: None })
     }
 
     /// Lets a password be checked; `done` is called on another thread, or at once if too many wait.
@@ -84,29 +93,14 @@ fn next(waiting: &Mutex<Receiver<Job>>) -> Option<Job> {
     waiting.lock().recv().ok()
 }
 
-/// Reads the file again when it has changed; a broken one is told of and left alone.
-fn look_after(path: &Path, authn: &Authn, ended: &Receiver<()>) {
-    let mut seen = changed_at(path);
-    while ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
-        let changed = changed_at(path);
-        if changed == seen {
-            continue;
-        }
-        seen = changed;
-        match read_users(path) {
-            Ok(users) => {
-                tracing::info!(users = users.len(), "users file reloaded");
-                authn.replace(users);
-            }
-            Err(error) => {
-                tracing::error!(%error, "users file not reloaded; the previous users stay in effect")
-            }
-        }
+/// Reads a users file again. False if it is unusable, and the previous users stay.
+pub(crate) fn reload(key: &str, path: &Path, authn: &Authn) -> bool {
+    let read = users_file::read_users_of(key, path).map(|users| {
+        tracing::info!(key, users = users.len(), "users file reloaded");
+        authn.replace(users);
+    });
+    if let Err(error) = &read {
+        tracing::error!(%error, "users file not reloaded; the previous users stay in effect");
     }
-}
-
-/// What changes when a file is written, replaced, or given another owner or mode.
-fn changed_at(path: &Path) -> Option<(u64, u64, i64, i64)> {
-    let about = fs::metadata(path).ok()?;
-    Some((about.ino(), about.len(), about.ctime(), about.ctime_nsec()))
+    read.is_ok()
 }

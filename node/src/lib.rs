@@ -15,6 +15,7 @@
 //! | [`app`] | assembles a node |
 //! | [`cli`], [`config`] | command line and configuration |
 //! | [`listener`], [`shard`] | client connections |
+//! | [`access`], [`authn`] | authentication, authorisation and revocation |
 //! | [`mesh`], [`uplink`] | links to other nodes and the cloud tier |
 //! | [`disk`], [`descriptors`] | free space and disk health; the open-file limit |
 //! | [`admin`], [`telemetry`] | admin API and logging |
@@ -24,6 +25,7 @@
 //! `verge-cloud` reuses the parts that are not about MQTT: configuration, clock, logging, links and
 //! the admin server.
 
+pub mod access;
 pub mod admin;
 pub mod app;
 pub mod authn;

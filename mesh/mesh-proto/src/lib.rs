@@ -11,6 +11,7 @@
 //! | Wills | two registry replicas keep, verify, then publish each ([`wills`]) | delivered once, even if the client's node dies |
 //! | cross-region routes | regional nodes exchange unions ([`regions`]) | as for routes |
 //! | messages | one log per peer and class ([`forward`]) | exactly once and in order, across reconnects and crashes |
+//! | settings | signed last-writer-wins registers ([`settings`]) | replicas converge; only issuers change them |
 //! | handover, uplink | opaque frames | at most once; their protocols are separate |
 //!
 //! A node drives a [`MeshCore`]. Inputs are `handle_*`, plain verbs are commands, and
@@ -29,6 +30,7 @@ pub mod handover;
 pub mod membership;
 pub mod output;
 pub mod regions;
+pub mod settings;
 pub mod uplink;
 pub mod wills;
 pub mod wire;

@@ -22,6 +22,7 @@ use verge_model::{NodeId, NodeKey};
 
 use self::link::Link;
 use self::renew::Current;
+pub use self::renew::IdentitySource;
 use self::table::Table;
 use self::turns::{Pace, Turns};
 use crate::close::CloseCode;

@@ -13,14 +13,15 @@
 use std::sync::Arc;
 
 use quinn::Connection;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::{Links, client_config, server_config};
 use crate::LinkKind;
 use crate::close::CloseCode;
 use crate::config::LinksConfig;
-use crate::identity::{self, IdentityError, MeshIdentity};
+use crate::identity::{IdentityError, MeshIdentity};
 use crate::pem::expiry::{self, Expiry, ExpirySource};
+use crate::revocation::Revocation;
 
 /// An identity, and how it dials.
 pub(super) struct Current {
@@ -40,14 +41,56 @@ impl Current {
 
     /// Whether the peer's chain is valid under these authorities and revocation lists.
     pub(super) fn trusts(&self, conn: &Connection) -> bool {
-        let (roots, crls) = (&self.identity.roots, &self.identity.crls);
-        conn.peer_identity()
-            .and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok())
-            .is_some_and(|chain| identity::check_chain(&chain, roots, crls).is_ok())
+        chain_of(conn)
+            .is_some_and(|chain| self.identity.check_chain(&chain, UnixTime::now()).is_ok())
     }
 }
 
+fn chain_of(conn: &Connection) -> Option<Vec<CertificateDer<'static>>> {
+    Some(*conn.peer_identity()?.downcast().ok()?)
+}
+
+/// Gives a node's current identity without keeping its links open; `None` once they are gone.
+pub type IdentitySource = Arc<dyn Fn() -> Option<MeshIdentity> + Send + Sync>;
+
 impl Links {
+    /// The identity that new links are made with.
+    #[must_use]
+    pub fn identity_source(&self) -> IdentitySource {
+        let shared = Arc::downgrade(&self.shared);
+        Arc::new(move || Some(shared.upgrade()?.current().identity.clone()))
+    }
+
+    /// The revocation check of the current identity.
+    #[must_use]
+    pub fn revocation(&self) -> Arc<Revocation> {
+        Arc::clone(&self.shared.current().identity.revocation)
+    }
+
+    /// The chains of the linked peers, each once.
+    #[must_use]
+    pub fn peer_chains(&self) -> Vec<Vec<CertificateDer<'static>>> {
+        let live = self.shared.table.lock().live();
+        let mut chains: Vec<_> = live.iter().filter_map(|link| chain_of(link.conn())).collect();
+        chains.sort_by(|one, other| {
+            one.first().map(|it| &it[..]).cmp(&other.first().map(|it| &it[..]))
+        });
+        chains.dedup();
+        chains
+    }
+
+    /// Closes the links of peers that are no longer trusted, and returns their number.
+    pub fn close_untrusted(&self) -> usize {
+        let current = self.shared.current();
+        let mut live = self.shared.table.lock().live();
+        live.retain(|link| !current.trusts(link.conn()));
+        for link in &live {
+            tracing::warn!(peer = %link.node, "the peer's certificate is not believed any more");
+            link.close(CloseCode::WrongNode, "this certificate is not believed any more");
+        }
+        live.len()
+    }
+
     /// The validity of this node's chain and of the authorities that are in use.
     #[must_use]
     pub fn expiries(&self) -> Vec<Expiry> {
@@ -79,20 +122,12 @@ impl Links {
             node: node.clone(),
             detail: error.to_string(),
         };
+        identity.revocation.inherit(&self.revocation());
         let server = server_config(&shared.config, &identity).map_err(refused)?;
         let current = Arc::new(Current::new(&shared.config, identity).map_err(refused)?);
         expiry::warn(&current.identity.expiries);
         *shared.current.write() = Arc::clone(&current);
         shared.endpoint.set_server_config(Some(server));
-        let live = shared.table.lock().live();
-        let mut closed = 0;
-        for link in live {
-            if !current.trusts(link.conn()) {
-                closed += 1;
-                tracing::warn!(peer = %link.node, "the peer's certificate is not believed any more");
-                link.close(CloseCode::WrongNode, "this certificate is not believed any more");
-            }
-        }
-        Ok(closed)
+        Ok(self.close_untrusted())
     }
 }

@@ -29,7 +29,7 @@ use self::asn1::Kind;
 pub(crate) use self::key::PrivateKey;
 pub use self::key_pair::{KeyPair, KeyPairFiles};
 use self::sections::Section;
-pub use self::trust::Trust;
+pub use self::trust::{Trust, read_lists};
 
 /// Largest file that is read: far more than any real chain or revocation list.
 pub const PEM_FILE_BYTES_MAX: u64 = 16 << 20;
@@ -152,6 +152,14 @@ pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, PemError> {
 pub fn read_crls(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, PemError> {
     let found = select(path, Wanted::Crls)?;
     Ok(found.into_iter().map(|section| section.der.into()).collect())
+}
+
+/// The revocation lists of a download, in PEM or DER; `None` if it has none, or is damaged.
+#[must_use]
+pub fn parse_crls(bytes: &[u8]) -> Option<Vec<CertificateRevocationListDer<'static>>> {
+    let lists = sections::parse(bytes).into_iter();
+    let lists = lists.map(|section| (section.kind == Kind::Crl).then(|| section.der.into()));
+    lists.collect::<Option<Vec<_>>>().filter(|lists| !lists.is_empty())
 }
 
 /// What a caller expects of a file.

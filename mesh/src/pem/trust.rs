@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use rustls::RootCertStore;
-use rustls::server::WebPkiClientVerifier;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
 
 use super::expiry::Expiry;
 use super::{PemError, Setting, SettingError, read_certs, read_crls};
-use crate::tls;
+use crate::revocation::{Lists, Revocation};
 
-/// Authorities and revocation lists that rustls accepts.
+/// Authorities and revocation lists that were checked.
 #[derive(Debug)]
 pub struct Trust {
     /// The authorities: at least one.
@@ -20,6 +19,7 @@ pub struct Trust {
     /// The validity of the authorities' certificates.
     pub expiries: Vec<Expiry>,
     pub(crate) certs: Vec<CertificateDer<'static>>,
+    lists: Lists,
 }
 
 impl Trust {
@@ -37,29 +37,34 @@ impl Trust {
             })?;
         }
         let roots = Arc::new(roots);
-        let crls = crl.map(|crl| checked_crls(crl, &roots)).transpose()?.unwrap_or_default();
-        Ok(Self { roots, crls, expiries: Expiry::of(ca, &certs), certs })
+        let (crls, lists) =
+            crl.map(|crl| checked_crls(crl, &certs)).transpose()?.unwrap_or_default();
+        Ok(Self { roots, crls, expiries: Expiry::of(ca, &certs), certs, lists })
     }
+
+    /// The revocation check for these authorities and lists.
+    #[must_use]
+    pub fn revocation(&self) -> Revocation {
+        Revocation::new(self.certs.clone(), self.lists.clone())
+    }
+}
+
+/// Reads the revocation lists of a file, and checks them against the authorities.
+///
+/// # Errors
+/// The file or one of its lists cannot be used.
+pub fn read_lists(
+    file: Setting<'_>,
+    authorities: &[CertificateDer<'_>],
+) -> Result<Lists, SettingError> {
+    checked_crls(file, authorities).map(|(_, lists)| lists)
 }
 
 fn checked_crls(
     file: Setting<'_>,
-    roots: &Arc<RootCertStore>,
-) -> Result<Vec<CertificateRevocationListDer<'static>>, SettingError> {
+    authorities: &[CertificateDer<'_>],
+) -> Result<(Vec<CertificateRevocationListDer<'static>>, Lists), SettingError> {
     let crls = read_crls(file.path).map_err(|error| file.error(error))?;
-    // rustls parses revocation lists only when it builds a verifier.
-    let built = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), tls::provider())
-        .with_crls(crls.iter().cloned())
-        .build();
-    let Err(error) = built else { return Ok(crls) };
-    let has_version_1 = crls
-        .iter()
-        .any(|crl| x509_parser::parse_x509_crl(crl).is_ok_and(|(_, crl)| crl.version().is_none()));
-    Err(file.unusable(if has_version_1 {
-        "version 1 revocation lists are not supported; set `crlnumber` in the authority's \
-         openssl.cnf and run `openssl ca -gencrl` again"
-            .to_owned()
-    } else {
-        format!("the revocation list cannot be used: {error}")
-    }))
+    let lists = Lists::parse(&crls, authorities).map_err(|cause| file.unusable(cause))?;
+    Ok((crls, lists))
 }

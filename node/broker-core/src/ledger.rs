@@ -66,7 +66,7 @@ pub enum DropReason {
     TooLarge,
     /// The session had ended when the message reached it.
     SessionEnded,
-    /// The client answered with an error.
+    /// The client answered with an error, or may not receive the topic.
     Refused,
     /// The client ended the stream on which it had subscribed.
     StreamEnded,

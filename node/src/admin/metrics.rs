@@ -95,7 +95,7 @@ fn process(out: &mut String) {
 }
 
 /// The labels of a sample, in braces if there are any.
-pub(super) struct Labels<'a>(pub(super) &'a [(&'a str, &'a str)]);
+pub(crate) struct Labels<'a>(pub(crate) &'a [(&'a str, &'a str)]);
 
 impl fmt::Display for Labels<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -3,10 +3,13 @@
 //! Handlers send a message to the thread that owns the data, or read a snapshot that it publishes.
 //! They hold no lock that an MQTT client waits for.
 
+mod access;
+mod audit;
 pub mod disk;
 pub mod drain;
 pub mod extensions;
 pub mod find;
+pub mod guard;
 pub mod handovers;
 pub mod ledger;
 pub mod ledger_mesh;
@@ -39,9 +42,12 @@ use verge_model::{LatLon, UnixMillis};
 use verge_storage::{Store, Trouble};
 use verge_storage_rocksdb::{RocksStore, WriterHandle};
 
+use self::guard::Guard;
 use self::metrics::Gauge;
 use self::page::{ApiError, First, Page, PageQuery};
 use self::views::{ClientAnswer, NodeAnswer, RetainedAnswer, RouteAnswer};
+use crate::access::Access;
+use crate::access::settings::Settings;
 use crate::app::{Listeners, Reloaded, Wanted};
 use crate::mesh::view::MeshView;
 use crate::shard::{Mailboxes, ShardMail};
@@ -78,6 +84,12 @@ pub struct Admin {
     pub wanted: watch::Sender<Wanted>,
     /// Its listeners, and its configuration.
     pub listeners: Arc<Listeners>,
+    /// Its authentication and authorisation.
+    pub access: Arc<Access>,
+    /// Its replicated settings.
+    pub settings: Arc<Settings>,
+    /// Who may use this API.
+    pub guard: Arc<Guard>,
 }
 
 type Shared = State<Arc<Admin>>;
@@ -113,6 +125,7 @@ pub fn routes(admin: Arc<Admin>) -> Router {
         .route("/api/v1/nearest", get(nearest))
         .route("/api/v1/drain", post(drain::begin).get(drain::progress).delete(drain::undo))
         .route("/api/v1/reload", post(reload))
+        .merge(access::routes())
         .with_state(admin)
 }
 
@@ -177,7 +190,16 @@ impl Admin {
                 "memory: {used} of {max} MiB are used: new clients and subscriptions are refused"
             )
         });
-        ledger_warning(self.off_by()).into_iter().chain(unread).chain(full).collect()
+        let stale =
+            (self.listeners.stale_lists() > 0).then_some("a revocation list is out of date");
+        let security = self.guard.warning().into_iter().chain(stale).map(str::to_owned);
+        let security = security.chain(self.access.state().warnings().to_vec());
+        ledger_warning(self.off_by())
+            .into_iter()
+            .chain(unread)
+            .chain(full)
+            .chain(security)
+            .collect()
     }
 }
 
@@ -303,11 +325,10 @@ async fn kick(State(admin): Shared, Path(id): Path<String>) -> Result<Json<Value
 
 /// Reads the configuration again. What cannot be taken over now is named.
 async fn reload(State(admin): Shared) -> Result<Json<Reloaded>, ApiError> {
-    admin
-        .listeners
-        .reload()
-        .map(Json)
-        .map_err(|error| ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, error.to_string()))
+    let refused = |error| ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("{error}"));
+    let reloaded = admin.listeners.reload().map_err(refused)?;
+    // A shard reads its mail in order, so it has the new policy when it answers.
+    admin.ask(Query::Drain).await.map(|_| Json(reloaded))
 }
 
 async fn metrics(State(admin): Shared) -> Result<Response, ApiError> {
@@ -385,10 +406,16 @@ async fn metrics(State(admin): Shared) -> Result<Response, ApiError> {
         help: "Debts that the books miss, or have too often if negative, for some time; 0 is right",
         value: admin.off_by() as f64,
     });
+    let stale = admin.listeners.stale_lists();
+    gauges.push(gauge(
+        "revocation_stale_issuers",
+        "Issuers whose revocation lists are out of date",
+        stale,
+    ));
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
     let certificates = metrics::certificates(&admin.listeners.expiries());
     let text = metrics::text(&counters, &gauges) + &certificates + &of_mesh::text(&admin).await;
-    Ok((kind, text).into_response())
+    Ok((kind, text + &admin.access.metrics()).into_response())
 }
 
 /// Serves nothing but whether the process runs and serves; for processes with another API.

@@ -147,9 +147,19 @@ pub fn document() -> Value {
         },
     });
     paths.insert("/api/v1/backup".to_owned(), json!({ "post": backup }));
+    for (method, path, summary) in super::access::ROUTES {
+        let names = path.split('{').skip(1).filter_map(|rest| rest.split('}').next());
+        let operations = paths.entry(*path).or_insert_with(|| json!({}));
+        operations[method] = answers("200", summary, names.map(one).collect());
+    }
     json!({
         "openapi": "3.1.0",
         "info": {"title": "Verge admin API", "version": env!("CARGO_PKG_VERSION")},
         "paths": paths,
+        "components": {"securitySchemes": {
+            "apiKey": {"type": "http", "scheme": "bearer"},
+            "operator": {"type": "http", "scheme": "basic"},
+        }},
+        "security": [{}, {"apiKey": []}, {"operator": []}],
     })
 }

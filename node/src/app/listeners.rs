@@ -6,8 +6,9 @@
 //!                                    └──────────────────┴──▶ one-line message; nothing changes
 //! ```
 //!
-//! A reload affects only new connections.
+//! Open connections stay, unless the new permissions or revocation lists refuse them.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -15,7 +16,11 @@ use tokio::sync::{mpsc, watch};
 use verge_broker_core::shard::api::ShardIndex;
 use verge_mesh::Links;
 use verge_mesh::pem::expiry::{self, Expiry};
+use verge_mesh::revocation::Revocation;
 
+use crate::access::crl::CrlWatch;
+use crate::access::now_secs;
+use crate::admin::guard::{Guard, Rules};
 use crate::config::{self, Config, ConfigError};
 use crate::listener::tls::live::{Live, Material};
 use crate::listener::{Doorman, ListenError, Listener};
@@ -58,6 +63,9 @@ pub enum ReloadError {
     /// The mesh's certificates are.
     #[error(transparent)]
     Mesh(#[from] IdentitySetupError),
+    /// A security file or a secret is.
+    #[error("{0}")]
+    Access(String),
 }
 
 /// What listeners are started with.
@@ -83,6 +91,8 @@ struct State {
     serving: Vec<Serving>,
     /// Where the mesh's certificates are used, if there is a mesh.
     links: Option<Links>,
+    /// The admin API's credentials, which are read again too.
+    guard: Option<Arc<Guard>>,
     /// The shard that gets the next listener.
     next: usize,
 }
@@ -102,7 +112,8 @@ impl Listeners {
         opened: Vec<Listener>,
         live: Option<Arc<Live>>,
     ) -> Self {
-        let mut state = State { config, live, serving: Vec::new(), links: None, next: 0 };
+        let mut state =
+            State { config, live, serving: Vec::new(), links: None, guard: None, next: 0 };
         for listener in opened {
             state.serve(listener, &doors);
         }
@@ -114,6 +125,41 @@ impl Listeners {
     pub fn with_mesh(self, links: Option<Links>) -> Self {
         self.state.lock().links = links;
         self
+    }
+
+    /// The same, with an admin API whose credentials are read again as well.
+    #[must_use]
+    pub fn with_admin(self, guard: Arc<Guard>) -> Self {
+        self.state.lock().guard = Some(guard);
+        self
+    }
+
+    /// The listener of a URL, or the first.
+    #[must_use]
+    pub fn find(&self, url: Option<&str>) -> Option<Arc<Listener>> {
+        let state = self.state.lock();
+        let mut all = state.serving.iter().map(|one| &one.listener);
+        all.find(|listener| url.is_none_or(|url| **listener.url() == *url)).cloned()
+    }
+
+    /// The revocation check of client certificates, and `tls.client_crl`.
+    pub(super) fn client_revocation(&self) -> Option<(Arc<Revocation>, Option<PathBuf>)> {
+        let state = self.state.lock();
+        Some((state.live.as_ref()?.revocation()?, state.config.tls.client_crl.clone()))
+    }
+
+    /// `mesh.crl`, unless the development authority is in use.
+    pub(super) fn mesh_crl(&self) -> Option<PathBuf> {
+        let mesh = &self.state.lock().config.mesh;
+        mesh.crl.clone().filter(|_| !mesh.dev)
+    }
+
+    /// The number of issuers, of clients and of nodes, whose revocation lists are out of date.
+    #[must_use]
+    pub fn stale_lists(&self) -> usize {
+        let mesh = self.state.lock().links.as_ref().map(Links::revocation);
+        let checks = self.client_revocation().map(|(check, _)| check).into_iter().chain(mesh);
+        checks.map(|check| check.stale_issuers(now_secs())).sum()
     }
 
     /// Where clients connect, with real ports.
@@ -207,6 +253,14 @@ impl State {
         let has_tls = wanted.listeners.iter().any(|section| section.url.0.scheme.has_tls());
         let material = has_tls.then(|| Material::load(&wanted.tls)).transpose();
         let mut material = material.map_err(ListenError::from)?;
+        let access = doors.doorman.access.prepare(&wanted).map_err(ReloadError::Access)?;
+        let admin = Rules::load(&wanted.admin).map_err(ReloadError::Access)?;
+        // The first authorities of clients start with the downloaded lists, as at startup.
+        if let Some(check) = material.as_ref().and_then(Material::revocation)
+            && self.live.as_ref().is_none_or(|live| live.revocation().is_none())
+        {
+            CrlWatch::for_clients(&self.config, Some(check)).map_err(ReloadError::Access)?;
+        }
         let live = match (&self.live, material.take()) {
             (None, Some(material)) => Some(Live::new(material)),
             (Some(live), read) => {
@@ -255,6 +309,14 @@ impl State {
             });
         }
         self.live = live;
+        doors.doorman.access.commit(access);
+        if let Some(guard) = &self.guard {
+            guard.replace(admin);
+        }
+        let is_security =
+            |key: &&String| ["auth.", "authz.", "admin."].iter().any(|it| key.starts_with(it));
+        let changed = taken.iter().filter(is_security).filter(|key| *key != "auth.allow_anonymous");
+        done.changed.extend(changed.map(|key| format!("{key}: changed")));
         for (place, section) in kept {
             let listener = &self.serving[place].listener;
             if listener.set_terms(section, &wanted) {

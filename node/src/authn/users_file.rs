@@ -48,6 +48,11 @@ pub fn read_users(path: &Path) -> Result<Users, UsersFileError> {
     let mode = file.metadata().map_err(failed)?.permissions().mode();
     let text = read_text(&file).map_err(failed)?;
     drop(file);
+    if text.trim().is_empty() {
+        return Err(failed(io::Error::other(
+            "line 1: the file is empty: add a user with `verge passwd`",
+        )));
+    }
     let users = Users::parse(&text)
         .map_err(|source| UsersFileError::Line { path: path.to_owned(), source })?;
     let path = path.display();
@@ -58,6 +63,11 @@ pub fn read_users(path: &Path) -> Result<Users, UsersFileError> {
         tracing::warn!(%path, user = name.as_str(), "a user name starts or ends with a space");
     }
     Ok(users)
+}
+
+/// Reads the users file that the configuration key `key` names.
+pub(crate) fn read_users_of(key: &str, path: &Path) -> Result<Users, String> {
+    read_users(path).map_err(|error| error.to_string().replacen("auth.users_file", key, 1))
 }
 
 /// The text of a users file: UTF-8 or UTF-16, or else Windows-1252.

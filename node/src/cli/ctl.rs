@@ -1,26 +1,20 @@
 //! `verge ctl`: queries and controls a running node through its admin API.
 
 use std::fmt::Write;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use ureq::http::Method;
 
+use super::access::{self, AccessCommand};
+use super::api::{Api, escaped};
 use super::drain::{self, DrainArgs};
 use super::{Failure, mesh, print_ignoring_closed_pipe};
-use crate::config::endpoint::Endpoint;
-use crate::config::profile::ADMIN_PORT;
-
-/// Longest wait for an answer.
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout of `forget-node`, which may wait for links to close.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Largest answer that is read.
-const ANSWER_BYTES_MAX: u64 = 64 << 20;
 
 /// Widest column of a table; longer texts are cut.
 const COLUMN_CHARS_MAX: usize = 60;
@@ -28,11 +22,8 @@ const COLUMN_CHARS_MAX: usize = 60;
 /// Options of `verge ctl`.
 #[derive(Debug, Args)]
 pub struct CtlArgs {
-    /// Address of the node's admin HTTP API
-    #[arg(long, global = true, value_name = "HOST:PORT", env = "VERGE_ADMIN",
-        value_parser = Endpoint::of_http,
-        default_value_t = Endpoint::Addr(SocketAddr::from(([127, 0, 0, 1], ADMIN_PORT))))]
-    admin: Endpoint,
+    #[command(flatten)]
+    api: Api,
     /// Print the API's JSON
     #[arg(long, global = true)]
     json: bool,
@@ -49,11 +40,8 @@ pub struct CtlArgs {
 /// Options of `verge backup`, which is `verge ctl backup`.
 #[derive(Debug, Args)]
 pub struct BackupArgs {
-    /// Address of the node's admin HTTP API
-    #[arg(long, value_name = "HOST:PORT", env = "VERGE_ADMIN",
-        value_parser = Endpoint::of_http,
-        default_value_t = Endpoint::Addr(SocketAddr::from(([127, 0, 0, 1], ADMIN_PORT))))]
-    admin: Endpoint,
+    #[command(flatten)]
+    api: Api,
     /// Print the manifest
     #[arg(long)]
     json: bool,
@@ -67,8 +55,8 @@ pub struct BackupArgs {
 /// # Errors
 /// As [`run`].
 pub fn run_backup(args: BackupArgs) -> Result<(), Failure> {
-    let BackupArgs { admin, json, dir } = args;
-    run(&CtlArgs { admin, json, page: 1, limit: 1, command: CtlCommand::Backup { dir } })
+    let BackupArgs { api, json, dir } = args;
+    run(&CtlArgs { api, json, page: 1, limit: 1, command: CtlCommand::Backup { dir } })
 }
 
 /// The subcommands of `verge ctl`.
@@ -118,6 +106,9 @@ pub enum CtlCommand {
         /// The client id
         client: String,
     },
+    /// The commands for users, permissions and bans.
+    #[command(flatten)]
+    Access(AccessCommand),
 }
 
 /// Columns of each list: title, and the field of an entry.
@@ -178,9 +169,9 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
         CtlCommand::Drain(options) => return drain::run(args, options),
         CtlCommand::ForgetNode { node } => {
             let path = format!("/api/v1/members/{}", escaped(node));
-            let answer = agent(args, Some(FORGET_TIMEOUT)).delete(url(args, &path)).call();
-            (read(args, answer)?, &[] as Columns)
+            (args.api.send(Method::DELETE, &path, None, Some(FORGET_TIMEOUT))?, &[] as Columns)
         }
+        CtlCommand::Access(command) => access::run(&args.api, command, &page)?,
         CtlCommand::Reload => (post(args, "/api/v1/reload")?, &[] as Columns),
         CtlCommand::Kick { client } => {
             (post(args, &format!("/api/v1/clients/{}/kick", escaped(client)))?, &[] as Columns)
@@ -198,8 +189,13 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
         outline(&answer)
     } else {
         let entries = answer["items"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let nodes = matches!(args.command, CtlCommand::Nodes);
-        let mut text = if nodes { mesh::nodes(entries) } else { table(columns, entries) };
+        let mut text = if matches!(args.command, CtlCommand::Nodes) {
+            mesh::nodes(entries)
+        } else if matches!(args.command, CtlCommand::Access(_)) {
+            table(columns, &access::rows(entries))
+        } else {
+            table(columns, entries)
+        };
         let total = answer["total"].as_u64().unwrap_or_default();
         if total > entries.len() as u64 {
             let _ = writeln!(text, "page {}: {} of {total}", args.page, entries.len());
@@ -218,15 +214,15 @@ impl CtlArgs {
 }
 
 pub(super) fn delete(args: &CtlArgs, path: &str) -> Result<Value, Failure> {
-    read(args, agent(args, Some(TIMEOUT)).delete(url(args, path)).call())
+    args.api.call(Method::DELETE, path, None)
 }
 
 pub(super) fn get(args: &CtlArgs, path: &str) -> Result<Value, Failure> {
-    read(args, agent(args, Some(TIMEOUT)).get(url(args, path)).call())
+    args.api.call(Method::GET, path, None)
 }
 
 pub(super) fn post(args: &CtlArgs, path: &str) -> Result<Value, Failure> {
-    read(args, agent(args, Some(TIMEOUT)).post(url(args, path)).send_empty())
+    args.api.call(Method::POST, path, None)
 }
 
 /// Requests a backup, without a timeout. Unless JSON is wanted, the list of files becomes a count.
@@ -236,73 +232,14 @@ fn backup(args: &CtlArgs, dir: &Path) -> Result<Value, Failure> {
     let dir = dir.to_str().ok_or_else(|| {
         Failure::setup(format!("{}: a backup's path must be valid UTF-8", dir.display()))
     })?;
-    let body = json!({ "dir": dir });
-    let sent = agent(args, None).post(url(args, "/api/v1/backup")).send_json(body);
-    let mut manifest = read(args, sent)?;
+    let body = json!({ "dir": dir }).to_string().into_bytes();
+    let mut manifest = args.api.send(Method::POST, "/api/v1/backup", Some(body), None)?;
     if let Some(manifest) = manifest.as_object_mut().filter(|_| !args.json) {
         let files = manifest.get("files").and_then(Value::as_array).map_or(0, Vec::len);
         manifest.insert("files".to_owned(), files.into());
         manifest.insert("dir".to_owned(), json!(dir));
     }
     Ok(manifest)
-}
-
-/// An HTTP client. It uses the environment's proxy only for another machine: a proxy would take a
-/// loopback address for its own.
-fn agent(args: &CtlArgs, timeout: Option<Duration>) -> ureq::Agent {
-    let is_local = match &args.admin {
-        Endpoint::Addr(addr) => {
-            addr.ip().to_canonical().is_loopback() || addr.ip().is_unspecified()
-        }
-        Endpoint::Name(name) => {
-            name.host.trim_end_matches('.').rsplit('.').next() == Some("localhost")
-        }
-    };
-    let config = ureq::Agent::config_builder()
-        .proxy(if is_local { None } else { ureq::Proxy::try_from_env() })
-        .timeout_global(timeout)
-        // An error response has a body that gives the reason.
-        .http_status_as_error(false)
-        .build();
-    config.into()
-}
-
-fn url(args: &CtlArgs, path: &str) -> String {
-    format!("http://{}{path}", args.admin)
-}
-
-fn read(
-    args: &CtlArgs,
-    answer: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
-) -> Result<Value, Failure> {
-    let unreachable = |error: ureq::Error| {
-        Failure::failed(format!(
-            "no answer from the admin API at {} ({error}): is the node running, and is --admin right?",
-            args.admin
-        ))
-    };
-    let mut answer = answer.map_err(unreachable)?;
-    let status = answer.status();
-    let body: Value =
-        answer.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_json().map_err(unreachable)?;
-    if status.is_success() {
-        return Ok(body);
-    }
-    let why = body["error"].as_str().unwrap_or("no reason given");
-    Err(Failure::failed(format!("node at {}: {why}", args.admin)))
-}
-
-/// A path segment: everything but letters, digits and `-._~` is escaped.
-fn escaped(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            let _ = write!(out, "%{byte:02X}");
-        }
-    }
-    out
 }
 
 /// Aligned columns under their titles.

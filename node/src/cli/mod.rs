@@ -3,6 +3,8 @@
 //! Every failure is one line on standard error. Exit status 2 means a setup error (a flag, a file,
 //! a port); 1 means that the command ran and failed.
 
+pub mod access;
+mod api;
 pub mod ctl;
 mod drain;
 mod ledger;

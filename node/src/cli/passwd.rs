@@ -48,7 +48,7 @@ pub fn run(args: &PasswdArgs) -> Result<(), Failure> {
 /// The file's text with the user set, or deleted if there is no verifier.
 fn edit(text: &str, name: &UserName, verifier: Option<&Verifier>) -> Result<String, Failure> {
     let before = Users::parse(text).map_err(Failure::setup)?;
-    if verifier.is_none() && before.get(name).is_none() {
+    if verifier.is_none() && !before.contains(name.as_str()) {
         return Err(Failure::setup(format!("no such user: {:?}", name.as_str())));
     }
     // A file in use gets no secret: that would change the salts of unknown users.
@@ -60,23 +60,25 @@ fn edit(text: &str, name: &UserName, verifier: Option<&Verifier>) -> Result<Stri
 }
 
 fn read_verifier(iterations: u32) -> Result<Verifier, Failure> {
-    let password = read_password().map_err(Failure::setup)?;
+    let password = read_password(true).map_err(Failure::setup)?;
     let salt: [u8; SALT_BYTES] = rand::random();
     Verifier::of_password(password.as_bytes(), &salt, iterations).map_err(Failure::setup)
 }
 
-/// Asks twice at a terminal; else takes the first line of standard input.
-fn read_password() -> Result<String, String> {
+/// Asks at a terminal, twice for a new password; else takes the first line of standard input.
+pub(super) fn read_password(is_new: bool) -> Result<String, String> {
+    // An existing credential may be a token, which is as long as MQTT allows.
+    let bytes_max = if is_new { PASSWORD_BYTES_MAX } else { usize::from(u16::MAX) };
     let password = if io::stdin().is_terminal() {
         let ask = |prompt| rpassword::prompt_password(prompt).map_err(|error| error.to_string());
         let password = ask("Password: ")?;
-        if ask("Again: ")? != password {
+        if is_new && ask("Again: ")? != password {
             return Err("the passwords differ".to_owned());
         }
         password
     } else {
         let mut line = String::new();
-        let mut input = io::stdin().lock().take(2 * PASSWORD_BYTES_MAX as u64);
+        let mut input = io::stdin().lock().take(2 * bytes_max as u64);
         input.read_line(&mut line).map_err(|error| format!("cannot read the password: {error}"))?;
         let end = line.trim_end_matches(['\r', '\n']).len();
         line.truncate(end);
@@ -84,7 +86,7 @@ fn read_password() -> Result<String, String> {
     };
     match password.len() {
         0 => Err("the password is empty".to_owned()),
-        1..=PASSWORD_BYTES_MAX => Ok(password),
-        _ => Err(format!("the password has more than {PASSWORD_BYTES_MAX} bytes")),
+        len if len <= bytes_max => Ok(password),
+        _ => Err(format!("the password has more than {bytes_max} bytes")),
     }
 }

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::endpoint::{Endpoint, HostName};
+use super::security::{ApiKeySection, OperatorSection};
 use super::text::{Span, SpanOrNever, Text};
 
 /// `[mesh]`
@@ -78,6 +79,29 @@ pub struct AdminSection {
     pub listen: SocketAddr,
     /// `admin.listen`, if it is a name.
     pub listen_name: Option<HostName>,
+    /// Who may use the API.
+    pub access: AdminAccess,
+}
+
+/// The keys of `[admin]` that protect the API.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct AdminAccess {
+    /// Address that serves only probes, metrics and `/api/v1/nearest`, without credentials.
+    pub public_listen: Option<SocketAddr>,
+    /// Certificate chain of the API.
+    pub cert: Option<PathBuf>,
+    /// Its private key.
+    pub key: Option<PathBuf>,
+    /// Further names that requests on loopback may have as their `Host`.
+    pub hosts: Vec<String>,
+    /// Keys for programs.
+    pub api_keys: Vec<ApiKeySection>,
+    /// The passwords of `operators`.
+    pub users_file: Option<PathBuf>,
+    /// Accounts for people.
+    pub operators: Vec<OperatorSection>,
+    /// The audit log; `audit.log` in the data directory if not set.
+    pub audit_file: Option<PathBuf>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -103,6 +127,14 @@ struct WrittenMesh {
 #[serde(deny_unknown_fields)]
 struct WrittenAdmin {
     listen: Text<Endpoint>,
+    public_listen: Option<SocketAddr>,
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+    hosts: Vec<String>,
+    api_keys: Vec<ApiKeySection>,
+    users_file: Option<PathBuf>,
+    operators: Vec<OperatorSection>,
+    audit_file: Option<PathBuf>,
 }
 
 /// A name takes precedence over the address that it resolved to.
@@ -159,11 +191,21 @@ impl From<MeshSection> for WrittenMesh {
 
 impl From<WrittenAdmin> for AdminSection {
     fn from(admin: WrittenAdmin) -> Self {
+        let access = AdminAccess {
+            public_listen: admin.public_listen,
+            cert: admin.cert,
+            key: admin.key,
+            hosts: admin.hosts,
+            api_keys: admin.api_keys,
+            users_file: admin.users_file,
+            operators: admin.operators,
+            audit_file: admin.audit_file,
+        };
         match admin.listen.0 {
-            Endpoint::Addr(listen) => Self { listen, listen_name: None },
+            Endpoint::Addr(listen) => Self { listen, listen_name: None, access },
             Endpoint::Name(name) => {
                 let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, name.port));
-                Self { listen, listen_name: Some(name) }
+                Self { listen, listen_name: Some(name), access }
             }
         }
     }
@@ -172,7 +214,18 @@ impl From<WrittenAdmin> for AdminSection {
 impl From<AdminSection> for WrittenAdmin {
     fn from(admin: AdminSection) -> Self {
         let listen = admin.listen_name.map_or(Endpoint::Addr(admin.listen), Endpoint::Name);
-        Self { listen: Text(listen) }
+        let access = admin.access;
+        Self {
+            listen: Text(listen),
+            public_listen: access.public_listen,
+            cert: access.cert,
+            key: access.key,
+            hosts: access.hosts,
+            api_keys: access.api_keys,
+            users_file: access.users_file,
+            operators: access.operators,
+            audit_file: access.audit_file,
+        }
     }
 }
 

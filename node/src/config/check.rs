@@ -8,9 +8,9 @@ use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::topic::filter::TopicFilter;
 
 use super::error::ConfigError;
-use super::extensions;
 use super::sections::{ClientCertificate, Config, CopiesPromise, LakeSection, MeshSection};
 use super::text::{Scheme, Span};
+use super::{extensions, security};
 use crate::memory::CEILING_BYTES_LEAST;
 use crate::mesh::names::JOIN_NAMES_MAX;
 
@@ -45,6 +45,7 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
     filters(config)?;
     lake(&config.lake)?;
     extensions::check(config)?;
+    security::check(config)?;
     mesh(&config.mesh)
 }
 

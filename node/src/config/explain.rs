@@ -2,9 +2,15 @@
 
 use std::fmt::Write;
 
-use super::keys::{KEYS, Kind, meaning};
+use serde_json::Value;
+
+use super::keys::{KEYS, Kind, has_field, meaning};
 use super::load::{self, Loaded};
 use super::sections::Config;
+use super::security::{BackendKind, backend_keys};
+
+/// What is printed in place of a value that may be a secret.
+const HIDDEN: &str = "(hidden)";
 
 /// The whole configuration as text: valid TOML, with a comment on each line.
 #[must_use]
@@ -14,11 +20,11 @@ pub fn explain(loaded: &Loaded) -> String {
     let mut open = String::new();
     // The keys of a list's entries are not in the tree.
     let top_level = KEYS.iter().filter(|(key, ..)| load::at(&tree, key).is_some());
-    let (lists, values): (Vec<&(&str, Kind, &str)>, Vec<_>) =
+    let (lists, values): (Vec<_>, Vec<_>) =
         top_level.partition(|(_, kind, _)| *kind == Kind::Tables);
     let width = 46;
-    for &(key, ..) in values {
-        let (section, name) = key.split_once('.').unwrap_or((key, ""));
+    for (key, ..) in values {
+        let (section, name) = key.split_once('.').unwrap_or((key.as_str(), ""));
         if section != open {
             section.clone_into(&mut open);
             let _ = writeln!(out, "\n[{section}]");
@@ -31,19 +37,41 @@ pub fn explain(loaded: &Loaded) -> String {
         let place = loaded.sources.get(key).map(|place| format!(" (from {place})"));
         let _ = writeln!(out, "{line:width$} # {}{}", meaning(key), place.unwrap_or_default());
     }
-    for &(key, ..) in lists {
+    for (key, ..) in lists {
         for item in load::at(&tree, key).and_then(|list| list.as_array()).into_iter().flatten() {
             let _ = writeln!(out, "\n[[{key}]] # {}", meaning(key));
             for (name, value) in item.as_object().into_iter().flatten() {
-                if value.is_null() {
+                if value.is_null() || !applies(key, item, name) {
                     continue;
                 }
-                let line = format!("{name} = {value}");
+                let line = format!("{name} = {}", toml_of(name, value));
                 let _ = writeln!(out, "{line:width$} # {}", meaning(&format!("{key}.{name}")));
             }
         }
     }
     out
+}
+
+/// Whether a field of an entry means anything for the entry's type.
+fn applies(list: &str, entry: &Value, field: &str) -> bool {
+    let is_of_type = |kind: &BackendKind| entry["type"] == kind.as_str();
+    has_field(list, field)
+        && backend_keys(list)
+            .filter(|(name, ..)| *name == field)
+            .all(|(_, _, kinds, ..)| kinds.is_empty() || kinds.iter().any(is_of_type))
+}
+
+/// A value in TOML. Headers without placeholders may be credentials, and are hidden.
+fn toml_of(field: &str, value: &Value) -> String {
+    let Some(table) = value.as_object() else { return value.to_string() };
+    let entry = |(name, text): (&String, &Value)| {
+        let is_hidden = field == "headers"
+            && !name.eq_ignore_ascii_case("content-type")
+            && !text.as_str().is_some_and(|text| text.contains("${"));
+        let shown = if is_hidden { Value::from(HIDDEN) } else { text.clone() };
+        format!("{} = {shown}", Value::from(name.as_str()))
+    };
+    format!("{{ {} }}", table.iter().map(entry).collect::<Vec<_>>().join(", "))
 }
 
 /// Comment lines that summarise the node.

@@ -1,5 +1,8 @@
 //! The table of configuration keys: the kind of value each takes, and its explanation.
 
+use std::sync::LazyLock;
+
+use super::security::{BACKEND_LISTS, BackendKind, backend_keys};
 use Kind::{
     Address, Choice, Count, Duration, Flag, List, Network, Position, Scope, Size, Tables, Text, Url,
 };
@@ -31,6 +34,8 @@ pub(super) enum Kind {
     Scope,
     /// A list of values.
     List(&'static Kind),
+    /// A table of names and texts.
+    Map,
     /// A list of tables. Their keys follow it in [`KEYS`].
     Tables,
 }
@@ -41,10 +46,27 @@ const STRATEGY: Kind =
     Choice(&["local-first", "round-robin", "random", "sticky", "hash-client", "hash-topic"]);
 const EVENT: Kind = Choice(&["connected", "disconnected", "subscribed", "unsubscribed", "dropped"]);
 const LEVEL: Kind = Choice(&["error", "warn", "info", "debug", "trace", "off"]);
+const ANONYMOUS: Kind = Choice(&["loopback", "always", "never"]);
+const PERMISSION: Kind = Choice(&["allow", "deny"]);
+const ADMIN_ROLE: Kind = Choice(&["viewer", "operator", "administrator"]);
 
 /// Every key with its kind and explanation, in the order that `verge check` prints.
+pub(super) static KEYS: LazyLock<Vec<(String, Kind, String)>> = LazyLock::new(|| {
+    let mut all = Vec::new();
+    for &(key, kind, meaning) in LISTED {
+        all.push((key.to_owned(), kind, meaning.to_owned()));
+        for (name, _, types, kind, meaning) in backend_keys(key) {
+            let types: Vec<&str> = types.iter().copied().map(BackendKind::as_str).collect();
+            let types = if types.is_empty() { String::new() } else { types.join(", ") + ": " };
+            all.push((format!("{key}.{name}"), *kind, types + meaning));
+        }
+    }
+    all
+});
+
+/// The keys, without those of the entries of the [`BACKEND_LISTS`].
 #[rustfmt::skip]
-pub(super) const KEYS: &[(&str, Kind, &str)] = &[
+const LISTED: &[(&str, Kind, &str)] = &[
     ("node.id", Text, "node name in the mesh and in its certificate"),
     ("node.role", Choice(&["rsu", "regional", "cloud"]), "profile that supplies the defaults"),
     ("node.region", Text, "nodes of one region share routes and sessions"),
@@ -60,20 +82,41 @@ pub(super) const KEYS: &[(&str, Kind, &str)] = &[
     ("listeners.connecting_per_address_max", Count, "the same limit per IPv4 address or IPv6 /64, except behind proxies; 0 is unlimited"),
     ("listeners.connect_rate_max", Count, "maximum CONNECTs per second, 0 is unlimited; more get 0x9F (0x03 before MQTT 5.0)"),
     ("listeners.proxy_protocol", Flag, "require a PROXY protocol header on every connection"),
-    ("listeners.proxy_trusted", List(&Network), "networks whose PROXY protocol headers are trusted"),
+    ("listeners.proxy_trusted", List(&Network), "networks whose PROXY protocol and X-Forwarded-For headers are trusted"),
+    ("listeners.auth", List(&Text), "names of the links of auth.chain that apply, in this order; all if empty"),
+    ("listeners.allow_anonymous", ANONYMOUS, "overrides auth.allow_anonymous"),
+    ("listeners.mountpoint", Text, "prefix of its clients' topics, with placeholders such as ${username}; ends with /"),
+    ("listeners.origins", List(&Text), "origins of the web pages that may connect by WebSocket; any if not set"),
+    ("listeners.forwarded_for", Flag, "take a WebSocket client's address from the X-Forwarded-For header of a trusted proxy"),
     ("tls.cert", Text, "certificate chain of the tls://, wss:// and quic:// listeners"),
     ("tls.key", Text, "private key of tls.cert"),
     ("tls.key_passphrase_file", Text, "file whose first line is the passphrase of tls.key"),
     ("tls.client_ca", Text, "CA certificates that client certificates are verified against"),
-    ("tls.client_crl", Text, "revocation lists for client certificates"),
+    ("tls.client_crl", Text, "revocation lists for client certificates; a changed file is read again"),
     ("tls.client_certificate", Choice(&["none", "optional", "required"]), "whether clients must present a certificate"),
     ("tls.certificates", Tables, "further certificates, selected by server name (SNI)"),
     ("tls.certificates.names", List(&Text), "server names; a leading *. matches one label"),
     ("tls.certificates.cert", Text, "certificate chain"),
     ("tls.certificates.key", Text, "private key"),
     ("tls.certificates.key_passphrase_file", Text, "file whose first line is the passphrase of the key"),
-    ("auth.allow_anonymous", Choice(&["loopback", "always", "never"]), "which clients may connect without credentials"),
-    ("auth.users_file", Text, "password file, written by `verge passwd FILE USER`"),
+    ("auth.allow_anonymous", ANONYMOUS, "which clients may connect without credentials"),
+    ("auth.users_file", Text, "password file, written by `verge passwd FILE USER` or by Mosquitto"),
+    ("auth.flapping_connects_max", Count, "maximum connections of one client within flapping_window before it is banned; 0 is unlimited"),
+    ("auth.flapping_window", Duration, "time within which those connections are counted"),
+    ("auth.flapping_ban", Duration, "how long such a client is banned at this node"),
+    ("auth.chain", Tables, "authenticators; each allows, denies or passes to the next"),
+    ("authz.acl_file", Text, "ACL file of Verge, Mosquitto or EMQX; asked before authz.sources"),
+    ("authz.no_match", PERMISSION, "decision if no rule applies; if not set, deny once any source exists"),
+    ("authz.deny_action", Choice(&["ignore", "disconnect"]), "whether a denied PUBLISH or SUBSCRIBE also ends the connection"),
+    ("authz.sources", Tables, "authorisation sources; the first rule that applies decides"),
+    ("revocation.client_crl_urls", List(&Text), "URLs of revocation lists for client certificates"),
+    ("revocation.mesh_crl_urls", List(&Text), "URLs of revocation lists for mesh certificates"),
+    ("revocation.refresh", Duration, "interval between downloads of each list, and between OCSP requests for one certificate"),
+    ("revocation.stale_crl", PERMISSION, "whether an issuer's other certificates are accepted while its lists are out of date"),
+    ("revocation.ocsp", Choice(&["off", "soft", "hard"]), "OCSP for client certificates; hard also refuses those whose status is unknown"),
+    ("revocation.ocsp_url", Text, "OCSP responder for client certificates, in place of the one that each names"),
+    ("revocation.mesh_ocsp_url", Text, "OCSP responder for the certificates of linked nodes"),
+    ("settings.issuers", List(&Text), "nodes that may change users, permissions and bans; must match on all nodes"),
     ("session.expiry_max", Duration, "maximum Session Expiry Interval granted, or never"),
     ("session.v3_expiry", Duration, "expiry of a persistent MQTT 3.1.1 session, or never"),
     ("session.park_after", Duration, "how long an offline session stays in memory"),
@@ -154,7 +197,7 @@ pub(super) const KEYS: &[(&str, Kind, &str)] = &[
     ("mesh.key", Text, "private key of mesh.cert"),
     ("mesh.key_passphrase_file", Text, "file whose first line is the passphrase of mesh.key"),
     ("mesh.ca", Text, "CA certificate of the mesh"),
-    ("mesh.crl", Text, "revocation list for mesh certificates"),
+    ("mesh.crl", Text, "revocation lists for mesh certificates; a changed file is read again"),
     ("mesh.wire_max", Count, "highest mesh protocol version to use; lower it during a rolling upgrade"),
     ("mesh.forget_after", Duration, "time after which an absent node is decommissioned, or never"),
     ("mesh.late_routes_age_max", Duration, "how long messages are kept to backfill subscriptions made during a partition"),
@@ -183,6 +226,20 @@ pub(super) const KEYS: &[(&str, Kind, &str)] = &[
     ("lake.log_retention", Duration, "how long old Delta log entries stay"),
     ("lake.upkeep_interval", Duration, "interval between checks for compaction, vacuum and log trimming"),
     ("admin.listen", Address, "address of the admin HTTP API"),
+    ("admin.public_listen", Address, "IP address and port that serve only probes, metrics and /api/v1/nearest, without credentials"),
+    ("admin.cert", Text, "certificate chain; makes admin.listen use TLS"),
+    ("admin.key", Text, "private key of admin.cert"),
+    ("admin.hosts", List(&Text), "further Host names that an API on loopback answers to"),
+    ("admin.users_file", Text, "passwords of admin.operators, written by `verge passwd FILE USER`"),
+    ("admin.audit_file", Text, "audit log; defaults to audit.log in the data directory"),
+    ("admin.api_keys", Tables, "API keys"),
+    ("admin.api_keys.name", Text, "name in the audit log"),
+    ("admin.api_keys.role", ADMIN_ROLE, "what the key may do"),
+    ("admin.api_keys.secret_file", Text, "file whose first line is the secret, of at least 16 bytes"),
+    ("admin.api_keys.secret_env", Text, "environment variable that holds it instead"),
+    ("admin.operators", Tables, "operator accounts"),
+    ("admin.operators.name", Text, "user in admin.users_file"),
+    ("admin.operators.role", ADMIN_ROLE, "what the operator may do"),
     ("log.format", Choice(&["text", "json"]), "log line format"),
     ("log.level", LEVEL, "log level, or per-module directives such as info,verge=debug"),
     ("shutdown.deadline", Duration, "maximum time from SIGTERM to exit"),
@@ -194,6 +251,17 @@ const RELOADED: &[&str] = &[
     "listeners",
     "tls",
     "auth.allow_anonymous",
+    "auth.chain",
+    "auth.flapping_connects_max",
+    "auth.flapping_window",
+    "auth.flapping_ban",
+    "authz",
+    "admin.cert",
+    "admin.key",
+    "admin.hosts",
+    "admin.users_file",
+    "admin.api_keys",
+    "admin.operators",
     "mesh.cert",
     "mesh.key",
     "mesh.key_passphrase_file",
@@ -220,7 +288,7 @@ pub(super) fn kind(key: &str) -> Option<Kind> {
 
 /// The full keys of the entries of a list of tables.
 pub(super) fn fields(list: &str) -> Vec<String> {
-    let names = KEYS.iter().map(|(name, ..)| *name);
+    let names = KEYS.iter().map(|(name, ..)| name.as_str());
     names.filter(|name| field_of(list, name).is_some()).map(str::to_owned).collect()
 }
 
@@ -232,7 +300,12 @@ pub(super) fn meaning(key: &str) -> String {
     if let Choice(choices) | List(&Choice(choices)) = *kind {
         return format!("{meaning} ({})", choices.join(", "));
     }
-    (*meaning).to_owned()
+    meaning.clone()
+}
+
+/// Whether an entry of `list` can have this field. The two [`BACKEND_LISTS`] share one type.
+pub(super) fn has_field(list: &str, name: &str) -> bool {
+    !BACKEND_LISTS.contains(&list) || backend_keys(list).any(|(known, ..)| *known == name)
 }
 
 /// What follows `parent.` in `key`.
@@ -255,7 +328,7 @@ mod tests {
         for key in load::keys(&tree) {
             if kind(&key) == Some(Tables) {
                 let entry = tables::complete(&key, tables::sample(&key)).unwrap();
-                let fields = entry.as_object().unwrap().iter();
+                let fields = entry.as_object().unwrap().iter().filter(|it| has_field(&key, it.0));
                 all.extend(fields.map(|(name, value)| (format!("{key}.{name}"), value.clone())));
             }
             let value = load::at(&tree, &key).unwrap().clone();
@@ -267,7 +340,7 @@ mod tests {
     #[test]
     fn the_table_lists_exactly_the_keys_of_the_configuration() {
         let mut declared: Vec<String> = declared().into_iter().map(|(key, _)| key).collect();
-        let mut listed: Vec<&str> = KEYS.iter().map(|(key, ..)| *key).collect();
+        let mut listed: Vec<&str> = KEYS.iter().map(|(key, ..)| key.as_str()).collect();
         declared.sort();
         listed.sort_unstable();
         assert_eq!(declared, listed);
@@ -281,7 +354,9 @@ mod tests {
                 Count => value.is_u64() && !key.contains("bytes"),
                 Size => value.is_u64() && key.contains("bytes"),
                 Choice(choices) => value.as_str().is_none_or(|word| choices.contains(&word)),
-                List(_) | Tables => value.is_array(),
+                List(_) => value.is_array() || value.is_null(),
+                Tables => value.is_array(),
+                Kind::Map => value.is_object(),
                 Duration | Text | Address | Url | Network | Position | Scope => {
                     value.is_string() || value.is_null()
                 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use verge_storage::Promise;
 
+use super::sections::Anonymous;
 use super::text::{ListenerUrl, Network, Text};
 
 /// `[[listeners]]`
@@ -34,6 +35,21 @@ pub struct ListenerSection {
     /// Proxies that are believed.
     #[serde(default = "ListenerSection::default_proxy_trusted")]
     pub proxy_trusted: Vec<Text<Network>>,
+    /// The links of `auth.chain` that apply, by name and in this order; all if empty.
+    #[serde(default)]
+    pub auth: Vec<String>,
+    /// Who may connect without credentials; `None` takes `auth.allow_anonymous`.
+    #[serde(default)]
+    pub allow_anonymous: Option<Anonymous>,
+    /// The prefix of its clients' topics, with placeholders.
+    #[serde(default)]
+    pub mountpoint: Option<String>,
+    /// The web pages that may connect; any if `None`.
+    #[serde(default)]
+    pub origins: Option<Vec<String>>,
+    /// Takes a client's address from the `X-Forwarded-For` header of a trusted proxy.
+    #[serde(default)]
+    pub forwarded_for: bool,
 }
 
 impl ListenerSection {
@@ -72,6 +88,11 @@ impl ListenerSection {
             connect_rate_max: 0,
             proxy_protocol: false,
             proxy_trusted: Self::default_proxy_trusted(),
+            auth: Vec::new(),
+            allow_anonymous: None,
+            mountpoint: None,
+            origins: None,
+            forwarded_for: false,
         }
     }
 }

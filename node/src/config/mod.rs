@@ -22,6 +22,7 @@ pub mod profile;
 #[cfg(test)]
 mod reference;
 pub mod sections;
+pub mod security;
 mod tables;
 pub mod text;
 mod typed;

@@ -12,6 +12,7 @@ use verge_storage::Promise;
 use verge_storage_rocksdb::Profile;
 
 use super::sections::*;
+use super::security::{AuthzSection, RevocationSection, SettingsSection};
 use super::text::{ListenerUrl, Scheme, Span, SpanOrNever, Text};
 use crate::memory::Shares;
 
@@ -58,7 +59,17 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             client_certificate: ClientCertificate::None,
             certificates: Vec::new(),
         },
-        auth: AuthSection { allow_anonymous: Anonymous::Loopback, users_file: None },
+        auth: AuthSection {
+            allow_anonymous: Anonymous::Loopback,
+            users_file: None,
+            chain: Vec::new(),
+            flapping_connects_max: 0,
+            flapping_window: secs(60),
+            flapping_ban: secs(300),
+        },
+        authz: AuthzSection::default(),
+        revocation: RevocationSection::default(),
+        settings: SettingsSection::default(),
         session: SessionSection {
             expiry_max: Text(SpanOrNever(Some(days(7)))),
             v3_expiry: Text(SpanOrNever(Some(days(1)))),
@@ -174,6 +185,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
         admin: AdminSection {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, ADMIN_PORT)),
             listen_name: None,
+            access: AdminAccess::default(),
         },
         log: LogSection { format: LogFormat::Text, level: "info".to_owned() },
         shutdown: ShutdownSection { deadline: secs(10), server_reference: None },

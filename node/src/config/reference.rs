@@ -44,7 +44,8 @@ fn reference() -> String {
     };
     let header = "| Key | Default | Reload | Meaning |\n|---|---|---|---|";
     let (mut out, mut open) = (String::new(), "");
-    for &(key, kind, meaning) in KEYS {
+    for (key, kind, meaning) in KEYS.iter() {
+        let (key, kind) = (key.as_str(), *kind);
         if kind == Kind::Tables {
             open = key;
             let _ = writeln!(out, "\n### `[[{key}]]`\n\nA list of {meaning}.");

@@ -16,12 +16,13 @@ use verge_model::{Class, LatLon, NodeId, Role};
 use verge_storage::Promise;
 use verge_storage_rocksdb::Profile;
 
-pub use super::addresses::{AdminSection, MeshSection};
+pub use super::addresses::{AdminAccess, AdminSection, MeshSection};
 pub use super::extensions::{
     AutoSubscribeSection, DelayedSection, EventsSection, RetainedSection, RewriteSection,
     SessionRuleSection, ShareGroupSection, SharedSection, SysSection, TopicMetricsSection,
 };
 pub use super::listeners::{CertificateSection, ClientCertificate, ListenerSection, TlsSection};
+use super::security::{AuthzSection, BackendSection, RevocationSection, SettingsSection};
 use super::text::{Scheme, Span, SpanOrNever, Text};
 
 /// All settings of a node.
@@ -36,6 +37,15 @@ pub struct Config {
     pub tls: TlsSection,
     /// Who may connect.
     pub auth: AuthSection,
+    /// What clients may publish and receive.
+    #[serde(default)]
+    pub authz: AuthzSection,
+    /// How revoked certificates are found.
+    #[serde(default)]
+    pub revocation: RevocationSection,
+    /// Who may change replicated settings.
+    #[serde(default)]
+    pub settings: SettingsSection,
     /// What sessions are granted.
     pub session: SessionSection,
     /// What waits for a session.
@@ -110,6 +120,14 @@ pub struct AuthSection {
     pub allow_anonymous: Anonymous,
     /// Users with passwords, made by `verge passwd`.
     pub users_file: Option<PathBuf>,
+    /// Authenticators, in order.
+    pub chain: Vec<BackendSection>,
+    /// Most connections of one client within `flapping_window`; 0 for any.
+    pub flapping_connects_max: u32,
+    /// The time within which connections are counted.
+    pub flapping_window: Text<Span>,
+    /// How long a client that connects more often is banned.
+    pub flapping_ban: Text<Span>,
 }
 
 /// Who may connect without credentials.

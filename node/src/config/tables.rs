@@ -10,6 +10,7 @@ use super::sections::{
     AutoSubscribeSection, CertificateSection, ListenerSection, RewriteSection, SessionRuleSection,
     ShareGroupSection, TopicSection,
 };
+use super::security::{ApiKeySection, BACKEND_LISTS, BackendSection, OperatorSection};
 use super::{keys, typed};
 
 /// The entries of `list` in the form that their type reads.
@@ -60,7 +61,9 @@ fn checked_entry(
     let required = sample(list);
     let mut required = required.as_object().into_iter().flat_map(Map::keys);
     if let Some(name) = required.find(|name| !fields.contains_key(name.as_str())) {
-        return Err(refused("", &entry, format!("missing key '{name}'")));
+        // The entry of a back end may hold a secret, and is not repeated.
+        let shown = if BACKEND_LISTS.contains(&list) { json!("…") } else { entry };
+        return Err(refused("", &shown, format!("missing key '{name}'")));
     }
     Ok(Value::Object(fields))
 }
@@ -74,6 +77,8 @@ pub(super) fn sample(list: &str) -> Value {
         "share_groups" => json!({"group": "g", "strategy": "local-first"}),
         "rewrite" => json!({"action": "all", "filter": "#", "regex": "", "destination": ""}),
         "auto_subscribe" => json!({"filter": "#"}),
+        "auth.chain" | "authz.sources" => json!({"type": "builtin"}),
+        "admin.api_keys" | "admin.operators" => json!({"name": "a", "role": "viewer"}),
         _ => json!({}),
     }
 }
@@ -87,6 +92,9 @@ pub(super) fn complete(list: &str, entry: Value) -> Result<Value, serde_json::Er
         "sessions" => through::<SessionRuleSection>(entry),
         "rewrite" => through::<RewriteSection>(entry),
         "auto_subscribe" => through::<AutoSubscribeSection>(entry),
+        "auth.chain" | "authz.sources" => through::<BackendSection>(entry),
+        "admin.api_keys" => through::<ApiKeySection>(entry),
+        "admin.operators" => through::<OperatorSection>(entry),
         _ => through::<TopicSection>(entry),
     }
 }

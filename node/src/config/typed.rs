@@ -5,11 +5,13 @@
 
 use bytesize::ByteSize;
 use serde_json::Value;
+use verge_access::data::scalar;
 
 use super::keys::Kind;
 
 /// Choices that answer a yes-or-no question: the key, the choice for yes, the choice for no.
-const YES_OR_NO: [(&str, &str, &str); 3] = [
+const YES_OR_NO: [(&str, &str, &str); 4] = [
+    ("listeners.allow_anonymous", "always", "never"),
     ("auth.allow_anonymous", "always", "never"),
     ("tls.client_certificate", "required", "none"),
     ("handover.will", "publish", "suppress"),
@@ -30,6 +32,7 @@ pub(super) fn normalise(key: &str, kind: Kind, value: Value) -> Value {
         Kind::Position => position(&value).map(Value::from),
         Kind::Text => value.as_i64().map(|number| Value::from(number.to_string())),
         Kind::List(item) => return list(key, *item, value),
+        Kind::Map => map(&value),
         Kind::Tables => None,
     };
     converted.unwrap_or(value)
@@ -72,6 +75,7 @@ pub(super) fn complaint(
             let all_text = value.as_array().is_some_and(|items| items.iter().all(Value::is_string));
             parsed(all_text, r#"a list of texts in quotes, such as ["a", "b"]"#)
         }
+        Kind::Map => r#"expected a table of texts, such as { name = "value" }"#.to_owned(),
         Kind::Tables => "expected a list of tables".to_owned(),
     }
 }
@@ -113,6 +117,7 @@ fn choice(key: &str, choices: &[&'static str], word: &str) -> Option<&'static st
     let letters = |text: &str| text.to_ascii_lowercase().replace(['-', '_', ' '], "");
     let typed = letters(word);
     let typed = if key == "log.level" && typed == "warning" { "warn" } else { typed.as_str() };
+    let typed = if key.ends_with(".type") && typed == "postgresql" { "postgres" } else { typed };
     choices.iter().copied().find(|known| letters(known) == typed).or_else(|| {
         let (_, yes, no) = YES_OR_NO.into_iter().find(|(name, ..)| *name == key)?;
         Some(if flag(word)? { yes } else { no })
@@ -130,6 +135,12 @@ fn position(value: &Value) -> Option<String> {
         }
     };
     Some(format!("{},{}", word(lat)?, word(lon)?))
+}
+
+/// A table whose numbers and flags have become text.
+fn map(value: &Value) -> Option<Value> {
+    let text = |(name, value): (&String, &Value)| Some((name.clone(), scalar(value)?.into()));
+    value.as_object()?.iter().map(text).collect::<Option<_>>().map(Value::Object)
 }
 
 /// A list from a list or from one value.

@@ -15,16 +15,18 @@ use verge_broker_core::shard::api::ShardIndex;
 use verge_broker_core::shared::NodeShared;
 use verge_mqtt_proto::DecodeLimits;
 
+use super::admit::{Admitted, Origin, admit};
 use super::first_packet::{Verdict, judge};
 use super::gate::{self, Bench, NoBench, Refusal};
 use super::incoming::Incoming;
 use super::proxy::{self, ProxyError, Source};
 use super::steps;
 use super::transport::{self, Socket, Transport};
+use super::ws::head::Page;
 use super::ws::{self, Violation, Ws};
 use super::{Arrival, Door, Listener, Place, Room, quic, tls};
+use crate::access::{Access, PeerCertificate};
 use crate::clock::Clock;
-use crate::config::sections::Anonymous;
 
 /// How long a listener rests when the system gives no more sockets.
 const REST: Duration = Duration::from_millis(100);
@@ -61,13 +63,15 @@ pub struct Doorman {
     pub room: Room,
     /// Where connections that come to nothing are counted.
     pub shared: Arc<NodeShared>,
+    /// Checks certificates and runs the authentication chain.
+    pub access: Arc<Access>,
 }
 
 impl Doorman {
     /// The shard of every client, if there is one only: then nobody need know who a client is before
     /// its shard does.
     fn only_shard(&self) -> Option<ShardIndex> {
-        (self.shards.len() == 1).then_some(ShardIndex(0))
+        (self.shards.len() == 1 && !self.access.state().has_chain()).then_some(ShardIndex(0))
     }
 
     /// Lets a client go on introducing itself. While memory is full every CONNECT is refused, and only a few may get
@@ -134,7 +138,8 @@ pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::R
                 if let Some(shard) = doorman.only_shard().filter(|_| listener.is_plain()) {
                     let (transport, info) = (Transport::bare(stream), listener.info(peer, None));
                     let (bytes, bench) = (Vec::new(), Some(Box::new(bench)));
-                    doorman.send(shard, Arrival { transport, info, bytes, place, bench }).await;
+                    let arrival = Arrival { transport, info, bytes, place, bench, admission: None };
+                    doorman.send(shard, arrival).await;
                     continue;
                 }
                 let (listener, doorman) = (Arc::clone(&listener), doorman.clone());
@@ -143,7 +148,11 @@ pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::R
                         welcome(&listener, &doorman, stream, peer, (place, bench)).await
                     {
                         doorman.shared.counters.connection_closed(error.label());
-                        tracing::debug!(listener = %listener.url, %peer, %error, "no connection");
+                        if error.is_refused_handshake() {
+                            tracing::info!(listener = %listener.url, %peer, %error, "handshake failed");
+                        } else {
+                            tracing::debug!(listener = %listener.url, %peer, %error, "no connection");
+                        }
                     }
                 });
             }
@@ -191,6 +200,8 @@ enum NoConnection {
     ConnectTimeout,
     #[error("TLS: {0}")]
     Tls(io::Error),
+    #[error("TLS: {0}")]
+    Certificate(String),
     #[error("WebSocket: {0}")]
     Request(io::Error),
     #[error("more CONNECTs than the listener takes in a second")]
@@ -200,13 +211,20 @@ enum NoConnection {
 }
 
 impl NoConnection {
+    /// Whether one side refused the other, which a probe that only closes its socket does not.
+    fn is_refused_handshake(&self) -> bool {
+        matches!(self, Self::Certificate(_))
+            || matches!(self, Self::Tls(error) if error.kind() == io::ErrorKind::InvalidData)
+            || matches!(self, Self::Request(error) if error.kind() == io::ErrorKind::PermissionDenied)
+    }
+
     /// Its name in metrics.
     fn label(&self) -> &'static str {
         match self {
             Self::Proxy(error) => error.label(),
             Self::NoBench(error) => error.label(),
             Self::ConnectTimeout => "connect_timeout",
-            Self::Tls(_) => "tls_handshake",
+            Self::Tls(_) | Self::Certificate(_) => "tls_handshake",
             Self::Request(_) => "websocket_handshake",
             Self::Rate => "connection_rate",
             Self::Ended(error) => violation(error).map_or("connect_ended", Violation::label),
@@ -235,20 +253,25 @@ async fn welcome(
         steps::small_step().await;
         return Err(NoConnection::ConnectTimeout);
     };
-    let (source, mut shown) = came?;
-    drop(bench);
-    shown.transport.park()?;
+    let (mut source, mut shown) = came?;
     if let Some(server_name) = &source.server_name {
         tracing::debug!(listener = %listener.url, peer = %source.peer, %server_name, "by proxy");
     }
-    let mut info = listener.info(source.peer, shown.subject);
-    // The address says that the client is of this machine only if it is the client's, and if no
-    // page of another machine uses the client.
-    let is_own = source.is_known && !shown.foreign_page;
-    info.allow_anonymous &= is_own || listener.terms.load().anonymous != Anonymous::Loopback;
-    let arrival =
-        Arrival { transport: shown.transport, info, bytes: shown.bytes, place, bench: None };
-    doorman.send(shown.shard, arrival).await;
+    if let Some(forwarded) = shown.page.forwarded {
+        source.forward(forwarded, &listener.terms.load().forwarders);
+    }
+    // A page of another machine can use a browser on this one.
+    let is_borrowed = shown.page.is_foreign && source.peer.ip().is_loopback();
+    let is_own = source.is_known && !is_borrowed;
+    let origin = Origin { peer: source.peer, is_own, certificate: shown.certificate };
+    let admitting = Box::pin(admit(listener, doorman, origin, (shown.shard, &shown.bytes)));
+    let admitted = timeout(doorman.connect_timeout, admitting).await;
+    let Admitted { shard, info, admission } = admitted.map_err(|_| NoConnection::ConnectTimeout)?;
+    drop(bench);
+    shown.transport.park()?;
+    let (transport, bytes) = (shown.transport, shown.bytes);
+    let arrival = Arrival { transport, info, bytes, place, bench: None, admission };
+    doorman.send(shard, arrival).await;
     Ok(())
 }
 
@@ -287,15 +310,16 @@ async fn introduced(
     };
     let shown = match &listener.tls {
         None => {
-            let subject = source.subject.take();
+            let certificate = source.subject.take().map(PeerCertificate::named);
             match listener.ws_path() {
                 None => {
-                    Guest::of(socket, Transport::Tcp, subject)
+                    Guest::of(socket, Transport::Tcp, certificate)
                         .shown(listener, doorman, refusal)
                         .await
                 }
                 Some(path) => {
-                    let guest = web_guest(listener, path, socket, Transport::Ws, subject).await?;
+                    let guest =
+                        web_guest(listener, path, socket, Transport::Ws, certificate).await?;
                     guest.shown(listener, doorman, refusal).await
                 }
             }
@@ -303,15 +327,22 @@ async fn introduced(
         Some(config) => {
             let stream = tls::stream::accept(config, socket).await.map_err(NoConnection::Tls)?;
             // What was proven here counts before what a proxy says.
-            let subject = tls::subject(stream.session()).or_else(|| source.subject.take());
+            let chain = stream.session().peer_certificates().unwrap_or_default();
+            let verified = match &listener.live {
+                Some(live) => doorman.access.check_certificate(live, chain).await,
+                None => Ok(None),
+            };
+            let by_proxy = source.subject.take().map(PeerCertificate::named);
+            let certificate = verified.map_err(NoConnection::Certificate)?.or(by_proxy);
             match listener.ws_path() {
                 None => {
-                    Guest::of(Box::new(stream), Transport::Tls, subject)
+                    Guest::of(Box::new(stream), Transport::Tls, certificate)
                         .shown(listener, doorman, refusal)
                         .await
                 }
                 Some(path) => {
-                    let guest = web_guest(listener, path, stream, Transport::Wss, subject).await?;
+                    let guest =
+                        web_guest(listener, path, stream, Transport::Wss, certificate).await?;
                     guest.shown(listener, doorman, refusal).await
                 }
             }
@@ -324,21 +355,21 @@ async fn introduced(
 struct Guest<S> {
     stream: S,
     into_transport: fn(S) -> Transport,
-    /// The name in its certificate.
-    subject: Option<Arc<str>>,
+    /// Its verified certificate.
+    certificate: Option<PeerCertificate>,
     /// What was read already.
     bytes: BytesMut,
-    /// A web page of another machine opened it.
-    foreign_page: bool,
+    /// What its WebSocket request said.
+    page: Page,
 }
 
 /// A connection whose shard is known.
 struct Shown {
     transport: Transport,
-    subject: Option<Arc<str>>,
+    certificate: Option<PeerCertificate>,
     shard: ShardIndex,
     bytes: Vec<u8>,
-    foreign_page: bool,
+    page: Page,
 }
 
 /// The HTTP exchange of a WebSocket client.
@@ -347,9 +378,11 @@ async fn web_guest<S: AsyncRead + AsyncWrite + Unpin>(
     path: &str,
     mut stream: S,
     into_transport: fn(Box<Ws<S>>) -> Transport,
-    subject: Option<Arc<str>>,
+    certificate: Option<PeerCertificate>,
 ) -> Result<Guest<Box<Ws<S>>>, NoConnection> {
-    let granted = ws::head::accept(&mut stream, path).await.map_err(NoConnection::Request)?;
+    let terms = listener.terms.load_full();
+    let granted = ws::head::accept(&mut stream, path, terms.origins.as_deref()).await;
+    let granted = granted.map_err(NoConnection::Request)?;
     let mut ws = Box::new(Ws::new(stream, listener.packet_bytes_max));
     let mut bytes = granted.rest;
     let payload = match ws.handle_bytes(&mut bytes) {
@@ -358,7 +391,7 @@ async fn web_guest<S: AsyncRead + AsyncWrite + Unpin>(
     };
     bytes.truncate(payload);
     let bytes = BytesMut::from(&bytes[..]);
-    Ok(Guest { stream: ws, into_transport, subject, bytes, foreign_page: granted.foreign_page })
+    Ok(Guest { stream: ws, into_transport, certificate, bytes, page: granted.page })
 }
 
 /// Gives a WebSocket client the time to read why it is refused.
@@ -382,8 +415,12 @@ pub(super) async fn farewell(stream: &mut (impl AsyncRead + AsyncWrite + Unpin))
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Guest<S> {
-    fn of(stream: S, into_transport: fn(S) -> Transport, subject: Option<Arc<str>>) -> Self {
-        Self { stream, into_transport, subject, bytes: BytesMut::new(), foreign_page: false }
+    fn of(
+        stream: S,
+        into_transport: fn(S) -> Transport,
+        certificate: Option<PeerCertificate>,
+    ) -> Self {
+        Self { stream, into_transport, certificate, bytes: BytesMut::new(), page: Page::default() }
     }
 
     /// Reads until the shard is known.
@@ -393,7 +430,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guest<S> {
         doorman: &Doorman,
         refusal: Option<Refusal>,
     ) -> Result<Shown, NoConnection> {
-        let read = first_packet(doorman, &mut self.stream, self.subject.as_ref(), self.bytes);
+        let name = self.certificate.as_ref().and_then(PeerCertificate::common_name);
+        let read = first_packet(doorman, &mut self.stream, name, self.bytes);
         let (shard, bytes) = match read.await {
             Ok(read) => read,
             Err(error) => return Err(told(&mut self.stream, error).await.into()),
@@ -405,8 +443,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guest<S> {
             farewell(&mut self.stream).await;
             return Err(NoConnection::Rate);
         }
-        let Self { stream, into_transport, subject, foreign_page, .. } = self;
-        Ok(Shown { transport: into_transport(stream), subject, shard, bytes, foreign_page })
+        let Self { stream, into_transport, certificate, page, .. } = self;
+        Ok(Shown { transport: into_transport(stream), certificate, shard, bytes, page })
     }
 }
 

@@ -1,10 +1,10 @@
 //! Client listeners, which take a connection from accept to the shard that serves its client.
 //!
 //! ```text
-//! listener ─accept─▶ PROXY ─▶ TLS, QUIC ─▶ WebSocket ─▶ CONNECT ─▶ hash(client) ─▶ shard's arrivals
+//! listener ─accept─▶ PROXY ─▶ TLS, QUIC ─▶ WebSocket ─▶ CONNECT ─▶ chain ─▶ hash(client) ─▶ shard's arrivals
 //! ```
 //!
-//! The listener inspects the first packet only to select the shard. The shard receives all bytes
+//! The listener inspects the first packet to run the authentication chain and select the shard. The shard receives all bytes
 //! and replies, even to a malformed packet. Clients that do not send CONNECT in time, or that
 //! exceed `connecting_max` or `connections_max`, are refused and counted.
 //!
@@ -12,6 +12,7 @@
 //! polls it when its epoll reports the socket ready, and reads into its scratch buffer.
 
 mod accept;
+mod admit;
 mod first_packet;
 mod gate;
 mod incoming;
@@ -31,7 +32,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use socket2::{Domain, Protocol, Socket, Type};
-use verge_broker_core::shard::api::ConnectionInfo;
+use verge_broker_core::shard::api::{Admission, ConnectionInfo};
 use verge_mqtt_proto::ReasonCode;
 use verge_storage::Promise;
 
@@ -40,6 +41,7 @@ use self::quic::keys::QuicKeys;
 use self::room::{Full, Seats};
 use self::tls::live::{Live, Material};
 use self::transport::Transport;
+use crate::access::{Attempt, ListenerAccess};
 use crate::config::Config;
 use crate::config::sections::{Anonymous, ListenerSection, NodeSection};
 use crate::config::text::{ListenerUrl, Network, Scheme, Text};
@@ -65,6 +67,8 @@ pub struct Listener {
     /// As configured.
     asked: ListenerUrl,
     tls: Option<Arc<rustls::ServerConfig>>,
+    /// The certificates and authorities, if it has TLS or QUIC.
+    live: Option<Arc<Live>>,
     packet_bytes_max: usize,
     terms: ArcSwap<Terms>,
     seats: Seats,
@@ -83,13 +87,18 @@ struct Terms {
     gate: GateTerms,
     /// The proxies that are believed, if clients are behind proxies.
     proxies: Option<Box<[Text<Network>]>>,
+    /// The proxies whose `X-Forwarded-For` is believed.
+    forwarders: Box<[Text<Network>]>,
+    /// The web pages that may connect; any if `None`.
+    origins: Option<Vec<String>>,
+    access: ListenerAccess,
 }
 
 impl Terms {
     fn of(section: &ListenerSection, config: &Config) -> Self {
         Self {
             promise: section.promise.unwrap_or(config.storage.promise).0,
-            anonymous: config.auth.allow_anonymous,
+            anonymous: section.allow_anonymous.unwrap_or(config.auth.allow_anonymous),
             connections_max: section.connections_max,
             gate: GateTerms {
                 connecting_max: section.connecting_max,
@@ -97,6 +106,14 @@ impl Terms {
                 rate_max: section.connect_rate_max,
             },
             proxies: section.proxy_protocol.then(|| section.proxy_trusted.clone().into()),
+            forwarders: section
+                .proxy_trusted
+                .iter()
+                .copied()
+                .filter(|_| section.forwarded_for)
+                .collect(),
+            origins: section.origins.clone(),
+            access: ListenerAccess::of(section),
         }
     }
 }
@@ -185,6 +202,7 @@ impl Listener {
             url: bound_url(asked, addr).to_string().into(),
             asked: asked.clone(),
             tls,
+            live: live.filter(|_| asked.scheme.has_tls()).cloned(),
             packet_bytes_max: config.session.packet_bytes_max,
             terms: ArcSwap::from_pointee(Terms::of(section, config)),
             seats: Seats::default(),
@@ -216,7 +234,11 @@ impl Listener {
     fn is_plain(&self) -> bool {
         let terms = self.terms.load();
         let has_rate = terms.gate.rate_max > 0;
-        self.tls.is_none() && self.ws_path().is_none() && terms.proxies.is_none() && !has_rate
+        self.tls.is_none()
+            && self.ws_path().is_none()
+            && terms.proxies.is_none()
+            && !has_rate
+            && terms.access.mountpoint.is_none()
     }
 
     /// Where clients reach it: `tcp://127.0.0.1:1883`.
@@ -241,6 +263,23 @@ impl Listener {
     #[must_use]
     pub fn seats(&self) -> (usize, usize) {
         (self.seats.taken(), self.terms.load().connections_max)
+    }
+
+    /// An attempt from `peer` to connect here, without names or credentials.
+    #[must_use]
+    pub fn attempt(&self, peer: SocketAddr) -> Attempt {
+        let terms = self.terms.load();
+        Attempt {
+            client_id: String::new(),
+            username: None,
+            password: None,
+            peer,
+            behind_proxy: false,
+            listener: Arc::clone(&self.url),
+            access: terms.access.clone(),
+            allow_anonymous: terms.anonymous.allows(peer),
+            certificate: None,
+        }
     }
 
     /// A place for one more connection; if there is none, that is told and counted.
@@ -378,6 +417,8 @@ pub struct Arrival {
     pub place: Place,
     /// Its place among those who have not said who they are, if it has not: until it has.
     pub bench: Option<Box<Bench>>,
+    /// Its login, if the listener has established any.
+    pub admission: Option<Box<Admission>>,
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! SWIM datagrams bypass frames that wait for a busy shard.
 
 mod send;
+mod store;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
@@ -12,7 +13,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use verge_broker_core::hub::{Hub, HubOutput};
 use verge_broker_core::shard::api::Ticket;
@@ -20,24 +20,21 @@ use verge_broker_core::shared::NodeShared;
 use verge_mesh::{LinkEvent, LinkEvents, LinkKind, LinkStats, Links};
 use verge_mesh_proto::Addresses;
 use verge_mesh_proto::membership::TWINS;
-use verge_model::{Class, ClientKey, Millis, NodeId, NodeKey, Now, Role};
-use verge_storage::{Batch, LogKey, Promise, Store, StoreError};
-use verge_storage_rocksdb::{Refused, RefusedReason, WriterHandle};
+use verge_model::{ClientKey, Millis, NodeId, NodeKey, Now, Role};
+use verge_storage::{Batch, Promise, Store};
+use verge_storage_rocksdb::WriterHandle;
 
 use super::links::{core_kind, core_lane, kind_of, lane_of};
 use super::names::NameWatch;
 use super::to_shards::ToShards;
 use super::view::{MeshView, Seen};
-use super::{Found, HubDone, HubItem, HubMailbox};
+use super::{Found, HubDone, HubItem, SettingsSink};
 use crate::clock::Clock;
 use crate::shard::Mailboxes;
 use crate::uplink::{RowsRead, Uplink, UplinkOutput};
 
 /// Link events taken in one turn: what shares one commit.
 const EVENTS_MAX: usize = 256;
-
-/// Rows of a forward log read at once.
-const FORWARD_ROWS_MAX: usize = 4_096;
 
 /// How often the view is made anew when nothing asks for it.
 const VIEW_PERIOD: Duration = Duration::from_secs(1);
@@ -48,12 +45,6 @@ const VIEW_PERIOD_A_MEMBER: Duration = Duration::from_millis(25);
 /// For each other member it is made so much later after a change, within that period. A member takes some
 /// microseconds, and when one of hundreds comes back there is a change for each.
 const VIEW_REST_A_MEMBER: Duration = Duration::from_millis(5);
-
-/// Retained messages that expire or are forgotten at once: half a millisecond, in which nobody sets or gets one.
-const RETAINED_TIDIED_MAX: usize = 256;
-
-/// How soon more of them are looked for if those were all; if none was due, within [`VIEW_PERIOD`].
-const RETAINED_TIDIED_AGAIN: Duration = Duration::from_millis(100);
 
 /// How soon what was refused (a full mailbox, a full writer) is tried again.
 const RETRY: Duration = Duration::from_millis(1);
@@ -78,6 +69,7 @@ pub(super) struct Parts {
     pub(super) uplink: Uplink,
     pub(super) rows: mpsc::Receiver<RowsRead>,
     pub(super) view: Arc<ArcSwap<MeshView>>,
+    pub(super) settings: SettingsSink,
 }
 
 /// The loop.
@@ -94,6 +86,7 @@ pub(super) struct Driver {
     uplink: Uplink,
     rows: mpsc::Receiver<RowsRead>,
     view: Arc<ArcSwap<MeshView>>,
+    settings: SettingsSink,
     view_due: Millis,
     /// The soonest that it is made anew.
     view_rests_until: Millis,
@@ -143,6 +136,7 @@ impl Driver {
             mut uplink,
             rows,
             view,
+            settings,
         } = parts;
         let (links, events) = links.unzip();
         for member in hub.core().members() {
@@ -164,6 +158,7 @@ impl Driver {
             uplink,
             rows,
             view,
+            settings,
             view_due: Millis(0),
             view_rests_until: Millis(0),
             tidy_due: Millis(0),
@@ -281,6 +276,11 @@ impl Driver {
                     let _ = done.send(self.hub.forget_node(node, now));
                     self.view_due = now.mono;
                 }
+                Some(HubItem::Issue(settings, done)) => {
+                    self.hub.issue_settings(settings, now);
+                    self.apply_settings();
+                    let _ = done.send(());
+                }
                 Some(HubItem::Stop) => self.stopping = true,
                 // What a burst needed is not kept.
                 None => return self.mail = VecDeque::new(),
@@ -289,48 +289,6 @@ impl Driver {
             if looks && self.clock.now().mono > now.mono + MAIL_RUN_MAX {
                 return;
             }
-        }
-    }
-
-    /// Lets retained messages expire, and deletes the rows of those whose removal everyone knows.
-    fn tidy_retained(&mut self, now: Now) {
-        let retained = &self.shared.retained;
-        let is_due = || retained.poll_timeout().is_some_and(|due| due <= now.wall);
-        let soon = now.mono + RETAINED_TIDIED_AGAIN;
-        // While the writer takes nothing, no more is made for it.
-        if !is_due() || !self.commits.is_empty() {
-            let later = self.view_due.min(now.mono + VIEW_PERIOD);
-            self.tidy_due = if is_due() { soon } else { later };
-            return;
-        }
-        let mut batch = Batch::new();
-        for topic in retained.handle_timeout(now, RETAINED_TIDIED_MAX) {
-            // Set anew meanwhile: the row is that message's.
-            if retained.get(topic.as_str()).is_none() {
-                batch.delete_retained(topic.as_str());
-            }
-        }
-        self.tidy_due = if is_due() { now.mono + RETRY } else { soon };
-        if !batch.is_empty() {
-            self.commits.push_back(Commit { ticket: None, batch, promise: Promise::Buffered });
-            self.submit();
-        }
-    }
-
-    fn handle_done(&mut self, done: HubDone, now: Now) {
-        match done {
-            HubDone::Appended(rows) => self.hub.handle_appended(rows, now),
-            HubDone::Committed(ticket, Ok(rows)) => {
-                if !rows.is_empty() {
-                    self.hub.handle_appended(rows, now);
-                }
-                self.hub.handle_commit(ticket, Ok(()), now);
-            }
-            HubDone::Committed(ticket, Err(error)) => {
-                self.hub.handle_commit(ticket, Err(error), now);
-            }
-            // Rows that stay although nobody needs them go with the next ones.
-            HubDone::Tidied => {}
         }
     }
 
@@ -414,6 +372,7 @@ impl Driver {
                 break;
             }
         }
+        self.apply_settings();
         self.submit();
         self.to_shards.flush(now.mono);
     }
@@ -506,6 +465,13 @@ impl Driver {
         false
     }
 
+    fn apply_settings(&mut self) {
+        let changed: Vec<_> = std::iter::from_fn(|| self.hub.poll_setting()).collect();
+        if !changed.is_empty() {
+            (self.settings)(&changed);
+        }
+    }
+
     fn find(&mut self, client: ClientKey, answer: oneshot::Sender<Found>, now: Now) {
         self.next_find += 1;
         self.finding.insert(self.next_find, answer);
@@ -514,43 +480,6 @@ impl Driver {
 
     fn name_of(&self, node: NodeKey) -> String {
         self.hub.core().info(node).map_or_else(|| node.to_string(), |info| info.node_id.to_string())
-    }
-
-    fn read_forward(&mut self, peer: NodeKey, class: Class, from: u64, bytes_max: usize, now: Now) {
-        let log = LogKey::Forward { peer, class };
-        let read = self.store.read_log(log, from, FORWARD_ROWS_MAX, bytes_max);
-        let rows: Vec<(u64, Bytes)> = read.unwrap_or_else(|error| {
-            tracing::error!(%peer, %class, from, %error, "forward log cannot be read");
-            Vec::new()
-        });
-        let next = rows.last().map_or(from, |(seq, _)| seq + 1);
-        let at_end = self.store.log_bounds(log).is_ok_and(|bounds| next >= bounds.next);
-        self.hub.handle_forward_rows(peer, class, from, rows, at_end, now);
-    }
-
-    fn submit(&mut self) {
-        while let Some(Commit { ticket, batch, promise }) = self.commits.pop_front() {
-            let mailbox: HubMailbox = self.mailboxes.hub.clone();
-            let completion = Box::new(move |outcome: Result<verge_storage::Committed, _>| {
-                mailbox.complete(match ticket {
-                    Some(ticket) => {
-                        HubDone::Committed(ticket, outcome.map(|committed| committed.appended))
-                    }
-                    None => HubDone::Tidied,
-                });
-            });
-            let Err(refused) = self.writer.submit(batch, promise, completion) else { continue };
-            let Refused { reason, batch, completion } = *refused;
-            match reason {
-                RefusedReason::Full => {
-                    self.commits.push_front(Commit { ticket, batch, promise });
-                    return;
-                }
-                RefusedReason::Ended => {
-                    completion(Err(StoreError::Io { detail: reason.to_string() }));
-                }
-            }
-        }
     }
 
     fn view_is_old(&mut self) {

@@ -34,6 +34,7 @@ use verge_broker_core::hub::Hub;
 use verge_broker_core::shard::api::{HubMail, Ticket};
 use verge_broker_core::shared::NodeShared;
 use verge_mesh::{BindError, Links, LinksConfig};
+use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{RegistryEntry, Service};
 use verge_model::{ClientKey, NodeKey};
 use verge_storage::{LogKey, Store, StoreError};
@@ -57,6 +58,8 @@ pub enum HubItem {
     Find(ClientKey, oneshot::Sender<Found>),
     /// Forget a node that will not come back; whether that was done.
     Forget(NodeKey, oneshot::Sender<bool>),
+    /// Apply and replicate settings that this node has signed; says when they are in effect.
+    Issue(Vec<Setting>, oneshot::Sender<()>),
     /// Tell other nodes how this one serves.
     Serve(Service),
     /// Leave the mesh and end.
@@ -122,6 +125,11 @@ impl HubMailbox {
         self.0.put(HubItem::Forget(node, done));
     }
 
+    /// Applies and replicates settings that this node has signed.
+    pub fn issue(&self, settings: Vec<Setting>, done: oneshot::Sender<()>) {
+        self.0.put(HubItem::Issue(settings, done));
+    }
+
     /// Tells other nodes how this one serves.
     pub fn serve(&self, service: Service) {
         self.0.put(HubItem::Serve(service));
@@ -145,6 +153,9 @@ impl HubMailbox {
         self.0.take(cx, mail, done);
     }
 }
+
+/// Puts changed settings into effect. It runs on the mesh thread.
+pub type SettingsSink = Box<dyn Fn(&[Setting]) + Send>;
 
 /// What the mesh thread is given.
 pub struct MeshSetup {
@@ -203,11 +214,23 @@ pub fn spawn_resolving(
     setup: MeshSetup,
     names: Option<MeshSection>,
 ) -> Result<(JoinHandle<()>, Option<Links>), MeshError> {
+    spawn_with_settings(setup, names, Box::new(|_| ()))
+}
+
+/// As [`spawn_resolving`], and the thread gives changed settings to `settings`.
+///
+/// # Errors
+/// As [`spawn`].
+pub fn spawn_with_settings(
+    setup: MeshSetup,
+    names: Option<MeshSection>,
+    settings: SettingsSink,
+) -> Result<(JoinHandle<()>, Option<Links>), MeshError> {
     let (started, start) = sync_channel(1);
     let thread = Builder::new().name("mesh".into()).spawn(move || {
         let _alarm = setup.alarm.clone();
         on_this_thread(async move {
-            match begin(setup, names) {
+            match begin(setup, names, settings) {
                 Ok((driver, links)) => {
                     let _ = started.send(Ok(links));
                     driver.run().await;
@@ -232,6 +255,7 @@ pub fn spawn_resolving(
 fn begin(
     setup: MeshSetup,
     names: Option<MeshSection>,
+    settings: SettingsSink,
 ) -> Result<(Driver, Option<Links>), MeshError> {
     let links = setup.links.map(Links::bind).transpose()?;
     let commands = links.as_ref().map(|(links, _)| links.clone());
@@ -252,6 +276,7 @@ fn begin(
         uplink,
         rows,
         view: setup.view,
+        settings,
     };
     Ok((Driver::new(parts), commands))
 }

@@ -48,6 +48,7 @@ use verge_storage_rocksdb::WriterHandle;
 use self::mailbox::{Mailbox, Weigh};
 use self::reader::Reader;
 use self::turn::Driver;
+use crate::access::Access;
 use crate::app::{Alarm, Opening};
 use crate::authn::PasswordThreads;
 use crate::clock::Clock;
@@ -114,6 +115,8 @@ pub struct ShardSetup {
     pub outputs: Outputs,
     /// Who checks passwords, if there are users.
     pub passwords: Option<PasswordThreads>,
+    /// Who asks authorisation back ends.
+    pub access: Arc<Access>,
     /// Raised if the thread panics.
     pub alarm: Alarm,
 }
@@ -137,6 +140,7 @@ pub fn spawn(setup: ShardSetup) -> io::Result<JoinHandle<()>> {
             openings,
             outputs,
             passwords,
+            access,
             alarm,
         } = setup;
         let _alarm = alarm;
@@ -145,7 +149,7 @@ pub fn spawn(setup: ShardSetup) -> io::Result<JoinHandle<()>> {
             let serving = tokio::task::spawn_local(serve(openings, is_over));
             let disk = (writer, reader);
             let mut driver = Driver::new(core, index, clock, disk, mailboxes, arrivals, outputs);
-            driver.passwords = passwords;
+            (driver.passwords, driver.access) = (passwords, Some(access));
             turn::run(driver).await;
             // A QUIC endpoint on this thread carries the last words of other shards too.
             drop(over);

@@ -26,6 +26,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -52,6 +53,7 @@ use super::ready::Sockets;
 use super::streams::Stalls;
 use super::write_queues::Lines;
 use super::{Completion, Mailboxes, Outputs, ShardMail};
+use crate::access::Access;
 use crate::authn::PasswordThreads;
 use crate::clock::Clock;
 use crate::listener::transport::Transport;
@@ -84,6 +86,7 @@ pub(super) struct Driver {
     arrivals: mpsc::Receiver<Arrival>,
     pub(super) outputs: Outputs,
     pub(super) passwords: Option<PasswordThreads>,
+    pub(super) access: Option<Arc<Access>>,
     /// The turn's task.
     turn: Option<Waker>,
     /// Sockets may have become ready that [`Sockets::poll`] does not wait for any more, since they were
@@ -182,6 +185,7 @@ impl Driver {
             arrivals,
             outputs,
             passwords: None,
+            access: None,
             turn: None,
             has_unasked: false,
             has_written_quic: false,
@@ -377,7 +381,7 @@ impl Driver {
                 break;
             }
             let Poll::Ready(Some(arrival)) = self.arrivals.poll_recv(cx) else { return };
-            let Arrival { transport, info, bytes, place, bench } = arrival;
+            let Arrival { transport, info, bytes, place, bench, admission } = arrival;
             let is_silent = bytes.is_empty();
             let span = tracing::debug_span!(
                 "client",
@@ -393,6 +397,9 @@ impl Driver {
                 continue;
             }
             self.core.handle_open(id, info, now);
+            if let Some(admission) = admission {
+                self.core.handle_admission(id, *admission);
+            }
             if !is_silent {
                 (self.arrivals_left, self.is_busy) = (self.arrivals_left - 1, true);
                 self.feed(id, now);
@@ -428,6 +435,11 @@ impl Driver {
     }
 
     fn run_outputs(&mut self, now: Now) {
+        while let Some(inquiry) = self.core.poll_inquiry() {
+            if let Some(access) = &self.access {
+                access.answer(inquiry, self.mailboxes.shards[usize::from(self.index.0)].clone());
+            }
+        }
         if let Some((ticket, batch, promise)) = self.refused.take() {
             self.submit(ticket, batch, promise);
         }

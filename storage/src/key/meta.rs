@@ -4,6 +4,8 @@
 //! "format" │ "node" │ "log_id" │ "boots" │ "buddy" │ "migrating"
 //! "lives/" log │ "trimmed/" log: family u8, then the log's prefix in that family
 //! ```
+//!
+//! Rows under `"setting/"` are the mesh's replicated settings; `verge-mesh-proto` defines them.
 
 use super::{Key, KeyBuf, KeyError};
 use crate::family::Family;

@@ -74,6 +74,10 @@ impl MeshCore {
                 "another node presents this node's identity and is refused: stop one of the two, \
                  and give each node a certificate of its own"
             ),
+            Frame::Settings(frame) => {
+                self.settings.handle_frame(peer, frame, fx);
+                self.close_revoked(now);
+            }
             Frame::Leaving => self.membership.handle_leaving(peer, now.mono, fx),
             Frame::Departures(departures) => self.take_departures(departures),
             Frame::Service(service) => {
@@ -191,6 +195,7 @@ impl MeshCore {
             | Frame::Service(_)
             | Frame::Departures(_)
             | Frame::Relayed(_)
+            | Frame::Settings(_)
             | Frame::Leaving => {}
         }
         Ok(())

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use verge_model::{Class, Mutation, NodeId, NodeKey, Now, Role};
 
 use super::MeshCore;
+use super::settings::REVOKED;
 use crate::effects::LinkState;
 use crate::membership::TWINS;
 use crate::output::{Lane, LinkKind, Output};
@@ -23,6 +24,9 @@ impl MeshCore {
             let reason = "it broke the protocol a short while ago".to_owned();
             self.fx.push(Output::Close { peer: key, reason });
             return;
+        }
+        if self.settings.is_revoked(key) {
+            return self.refuse(peer.clone(), kind, REVOKED.to_owned());
         }
         if let Err(reason) = self.membership.check_name(peer) {
             self.refuse(peer.clone(), kind, reason);
@@ -89,6 +93,7 @@ impl MeshCore {
         };
         let accepted = hello
             .validate(&self.own, self.version_max)
+            .and_then(|()| if self.settings.is_revoked(key) { Err(REVOKED.into()) } else { Ok(()) })
             .and_then(|()| self.membership.check(peer, &hello.info))
             .and_then(|()| self.check_life(key, kind, &hello.info, now));
         if let Err(reason) = accepted {
@@ -166,6 +171,7 @@ impl MeshCore {
         if kind == LinkKind::Fast {
             self.regions.peer_up(&info, &mut self.fx);
             self.sweeps.peer_up(peer, &mut self.fx);
+            self.settings.peer_up(peer, &mut self.fx);
         }
         self.greeted.insert(peer, info);
         if kind == LinkKind::Fast {
@@ -247,6 +253,7 @@ impl MeshCore {
                 self.regions.peer_down(peer, now.mono);
                 self.flushes.peer_down(peer);
                 self.wills.peer_down(peer);
+                self.settings.peer_down(peer);
                 self.registry.peer_down(peer, &mut self.fx);
             }
         }

@@ -22,6 +22,7 @@ mod forget;
 mod frames;
 mod links;
 mod relay;
+mod settings;
 mod sweep;
 
 use std::collections::BTreeMap;
@@ -46,6 +47,7 @@ use crate::membership::Membership;
 use crate::output::{LinkKind, Output, Ticket};
 use crate::persist::Restored;
 use crate::regions::{Regions, region_key};
+use crate::settings::Settings;
 use crate::wills::Wills;
 use crate::wire::Service;
 
@@ -73,6 +75,7 @@ pub struct MeshCore {
     /// What the sweep of this node waits for.
     unswept: Vec<sweep::Awaited>,
     wills: Wills,
+    settings: Settings,
     /// From when a member that was not heard of since the start is taken to be away.
     settled_at: Millis,
     repair_due: Millis,
@@ -173,6 +176,7 @@ impl MeshCore {
             repair_due: now.mono + REPAIR_PERIOD,
             clock_due: now.mono + CLOCK_PERIOD,
             counters: Counters::default(),
+            settings: Settings::default(),
             twins: BTreeMap::new(),
             sought: BTreeMap::new(),
             relay_due: now.mono + RELAY_PERIOD,
@@ -234,6 +238,7 @@ impl MeshCore {
         self.sweeps.handle_timeout(now.mono);
         self.carries.handle_timeout();
         self.regions.handle_timeout(now.mono, &self.fx);
+        self.settings.handle_timeout(now.mono, &mut self.fx);
         self.seek_ways(now);
         self.watch_wills(now.mono);
         if self.repair_due <= now.mono {
@@ -256,6 +261,7 @@ impl MeshCore {
             self.wills.poll_timeout(),
             self.receivers.poll_timeout(),
             self.regions.poll_timeout(),
+            self.settings.poll_timeout(),
         ];
         others.into_iter().flatten().fold(own, Millis::min)
     }

@@ -19,6 +19,7 @@ use super::sweep::SweepFrame;
 use super::trail::TrailFrame;
 use super::wills::WillsFrame;
 use crate::limits::FRAME_BYTES_MAX;
+use crate::settings::SettingsFrame;
 
 /// What travels on a link. The numbers are on the wire: never re-use one.
 #[derive(Debug, Clone, PartialEq)]
@@ -106,6 +107,8 @@ pub enum Frame {
     Service(Service),
     /// 71: nodes that will not come back, and those that did.
     Departures(Vec<Departure>),
+    /// 80: a step of the replication of settings.
+    Settings(SettingsFrame),
 }
 
 /// Operations `first`, `first + 1`, … of one life.
@@ -265,6 +268,7 @@ const TWIN: u8 = 60;
 const REGION: u8 = 75;
 const SERVICE: u8 = 70;
 const DEPARTURES: u8 = 71;
+const SETTINGS: u8 = 80;
 pub(super) const RELAYED: u8 = 76;
 
 /// What stands before a frame that is passed on, with room to spare.
@@ -324,6 +328,7 @@ impl Frame {
             Self::Relayed(relayed) => relayed.encode(RELAYED),
             Self::Region(routes) => raw(REGION, &routes.encode()),
             Self::Service(body) => encode(SERVICE, body),
+            Self::Settings(body) => encode(SETTINGS, body),
             Self::Departures(body) => encode(DEPARTURES, body),
             Self::RegistryForget(body) => encode(REGISTRY_FORGET, body),
         }
@@ -402,6 +407,7 @@ impl Frame {
             WILLS => Self::Wills(decode(kind, &bytes)?),
             TWIN => Self::Twin(decode(kind, &bytes)?),
             SERVICE => Self::Service(decode(kind, &bytes)?),
+            SETTINGS => Self::Settings(decode(kind, &bytes)?),
             DEPARTURES => Self::Departures(decode(kind, &bytes)?),
             REGISTRY_FORGET => Self::RegistryForget(decode(kind, &bytes)?),
             RELAYED => {

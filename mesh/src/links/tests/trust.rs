@@ -30,7 +30,6 @@ async fn security_a_dialler_of_another_authority_is_refused() {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(crate::pem::read_certs(&believer.ca).unwrap().remove(0)).unwrap();
     identity.roots = std::sync::Arc::new(roots);
-    identity.crls.clear();
     let (mut a, mut b) = (Node::bind(LinksConfig::new(loopback(), identity)), ours.node("b"));
     let (found, reason) = refused(&mut a, &mut b, None).await;
     assert_eq!(found, Some(node("b")));

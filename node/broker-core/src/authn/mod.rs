@@ -112,6 +112,12 @@ impl Authn {
         self.cache.lock().clear();
     }
 
+    /// Whether there is a user of this prepared name.
+    #[must_use]
+    pub fn has_user(&self, name: &str) -> bool {
+        self.users.read().contains(name)
+    }
+
     /// Begins a SCRAM exchange, and writes the server's first message.
     ///
     /// # Errors
@@ -136,7 +142,9 @@ impl Authn {
     pub fn check_password(&self, check: &PasswordCheck, now: Millis) -> PasswordVerdict {
         let users = Arc::clone(&self.users.read());
         let (verifier, known) = self.verifier(&check.name);
-        if !verifier.is_password(&check.password) || !known {
+        let is_right = verifier.is_password(&check.password) && known;
+        let imported = users.imported(&check.name);
+        if !is_right && !imported.is_some_and(|hash| hash.verify(&check.password)) {
             return PasswordVerdict::Wrong;
         }
         let mut cache = self.cache.lock();

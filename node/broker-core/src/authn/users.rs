@@ -6,6 +6,8 @@
 //! car-17:SCRAM-SHA-256$20000:c2FsdA==$StoredKey…:ServerKey…
 //! ```
 //!
+//! Lines of Mosquitto's password file are read too. Those users cannot use SCRAM.
+//!
 //! The salts of unknown users are derived from the salt secret. It is a comment so that every
 //! version can read the file.
 
@@ -17,6 +19,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use thiserror::Error;
+use verge_access::hash::PasswordHash;
 
 use super::name::{self, UserName};
 use super::verifier::{ITERATIONS_DEFAULT, KEY_BYTES, SCHEME, Verifier, VerifierError};
@@ -55,6 +58,9 @@ pub enum LineError {
     /// The verifier.
     #[error("{0}")]
     Verifier(#[from] VerifierError),
+    /// A hash of Mosquitto's.
+    #[error("not a $6$, $7$ or bcrypt hash: set the password again with `verge passwd`")]
+    Hash,
     /// The name stands above already.
     #[error("duplicate user: remove one of its lines")]
     Twice,
@@ -67,6 +73,8 @@ pub enum LineError {
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Users {
     verifiers: BTreeMap<UserName, Arc<Verifier>>,
+    /// Users from Mosquitto's lines, with the text of each hash.
+    imported: BTreeMap<UserName, (PasswordHash, Box<str>)>,
     /// The iteration count of the first user that was added.
     iterations: Option<u32>,
     salt_secret: Option<Box<str>>,
@@ -94,20 +102,25 @@ impl Users {
             }
             return Ok(());
         };
-        let verifier = verifier.parse::<Verifier>()?;
-        if self.verifiers.len() == USERS_MAX {
+        if self.len() == USERS_MAX {
             return Err(LineError::TooMany);
         }
-        if self.verifiers.contains_key(&name) {
+        if self.contains(name.as_str()) {
             return Err(LineError::Twice);
         }
-        self.put(name, verifier);
+        if verifier.starts_with('$') {
+            let hash = PasswordHash::of_mosquitto(verifier).map_err(|_| LineError::Hash)?;
+            self.imported.insert(name, (hash, verifier.into()));
+        } else {
+            self.put(name, verifier.parse()?);
+        }
         Ok(())
     }
 
     /// Adds a user, or replaces the one with the same name.
     pub fn put(&mut self, name: UserName, verifier: Verifier) {
         self.iterations.get_or_insert(verifier.iterations.get());
+        self.imported.remove(&name);
         self.verifiers.insert(name, Arc::new(verifier));
     }
 
@@ -121,7 +134,21 @@ impl Users {
         for (name, verifier) in &self.verifiers {
             let _ = writeln!(text, "{name}:{verifier}");
         }
+        for (name, (_, hash)) in &self.imported {
+            let _ = writeln!(text, "{name}:{hash}");
+        }
         text
+    }
+
+    /// Whether there is a user of this prepared name.
+    #[must_use]
+    pub fn contains(&self, name: &str) -> bool {
+        self.verifiers.contains_key(name) || self.imported.contains_key(name)
+    }
+
+    /// The hash of a user from a line of Mosquitto's.
+    pub(super) fn imported(&self, name: &UserName) -> Option<&PasswordHash> {
+        self.imported.get(name).map(|(hash, _)| hash)
     }
 
     /// The verifier of a user.
@@ -133,13 +160,13 @@ impl Users {
     /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.verifiers.len()
+        self.verifiers.len() + self.imported.len()
     }
 
     /// Whether there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.verifiers.is_empty()
+        self.len() == 0
     }
 
     /// Whether the file has a salt secret.
@@ -242,7 +269,7 @@ fn entry(line: &str) -> Result<Option<(UserName, &str)>, LineError> {
         return Ok(None);
     }
     // A name may contain a colon; a verifier contains its scheme only once.
-    let Some(at) = line.rfind(&format!(":{SCHEME}")) else {
+    let Some(at) = line.rfind(&format!(":{SCHEME}")).or_else(|| line.rfind(":$")) else {
         return if line.trim_start().starts_with('#') { Ok(None) } else { Err(LineError::Form) };
     };
     let name = prepare(&line[..at]).ok_or(LineError::Name)?;

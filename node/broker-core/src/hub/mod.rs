@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use verge_mesh_proto::Ticket as CoreTicket;
+use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Lane, LinkKind, MeshCore};
 use verge_model::{Class, ClientKey, MessageId, Millis, Mutation, NodeId, NodeKey, Now};
 use verge_mqtt_proto::topic::share::SHARE_PREFIX;
@@ -389,6 +390,17 @@ impl Hub {
         let sent = self.core.send_uplink(to, frame);
         self.drain(now);
         sent
+    }
+
+    /// Applies and replicates settings that this node has signed.
+    pub fn issue_settings(&mut self, settings: Vec<Setting>, now: Now) {
+        self.core.issue_settings(settings, now);
+        self.drain(now);
+    }
+
+    /// The next replicated setting that has changed.
+    pub fn poll_setting(&mut self) -> Option<Setting> {
+        self.core.poll_setting()
     }
 
     /// Asks the homes of a session what they know of it; answers with [`HubOutput::Found`].

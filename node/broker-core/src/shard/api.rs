@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use verge_access::policy::{Policy, Question};
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::{RouteHead, SessionName, TrailFrame};
 use verge_model::{Claim, Class, ClientKey, MessageId, NodeKey};
@@ -18,7 +19,9 @@ use verge_storage::Batch;
 use verge_storage::promise::Promise;
 
 use crate::authn::{PasswordCheck, PasswordVerdict};
+pub use crate::shard::access::authorize::{Inquiry, logged};
 pub use crate::shard::access::capabilities::{TakeoverWill, Terms};
+pub use crate::shard::access::guard::Admission;
 pub use crate::shard::admin::{
     Answer, ClientView, DelayedView, HolderView, Query, SessionView, ShardCounts, SubscriptionView,
 };
@@ -204,6 +207,20 @@ pub enum Mail {
         /// How it was found.
         verdict: PasswordVerdict,
     },
+    /// The policy from now on. Send it again after any credential was withdrawn: the shard then
+    /// reviews every connection.
+    Policy(Arc<Policy>),
+    /// The answer to an [`Inquiry`].
+    Authorized {
+        /// The connection that waits.
+        conn: ConnId,
+        /// What was asked.
+        question: Question,
+        /// What the back end answered.
+        answer: verge_access::policy::Answer,
+        /// How long the answer may be cached.
+        ttl: Duration,
+    },
     /// A page of [`Output::ReadQueue`] was read.
     QueueRead(QueuePage),
     /// Say [`HubMail::Barrier`] when all that was planned so far is committed.
@@ -261,6 +278,8 @@ impl std::fmt::Debug for Mail {
             Self::RouteHead { .. } => "RouteHead",
             Self::Flushed { .. } => "Flushed",
             Self::PasswordChecked { .. } => "PasswordChecked",
+            Self::Policy(_) => "Policy",
+            Self::Authorized { .. } => "Authorized",
             Self::QueueRead(_) => "QueueRead",
             Self::Barrier => "Barrier",
             Self::LateRoutes => "LateRoutes",

@@ -55,17 +55,20 @@ enum Job {
     Cleanup,
     /// Tells moving sessions that a peer came up or was decommissioned.
     PeerEvents,
+    /// Checks connections against a changed policy.
+    Review,
 }
 
 impl Job {
     /// Every job, in the order in which a turn runs them.
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Retained,
         Self::Fanout,
         Self::Preload,
         Self::Filters,
         Self::Cleanup,
         Self::PeerEvents,
+        Self::Review,
     ];
 }
 
@@ -95,6 +98,10 @@ impl Shard {
             Mail::RouteHead { token, head } => self.routed(token, head, now),
             Mail::Flushed { owner, head } => self.flushed(owner, head, now),
             Mail::PasswordChecked { conn, verdict } => self.password_checked(conn, verdict, now),
+            Mail::Policy(policy) => self.authz.set_policy(policy),
+            Mail::Authorized { conn, question, answer, ttl } => {
+                self.authorized(conn, (question, answer), ttl, now);
+            }
             Mail::QueueRead(page) => self.queue_read(page, now),
             Mail::Barrier => self.handle_barrier(now),
             Mail::LateRoutes => self.make_up(now),
@@ -229,6 +236,7 @@ impl Shard {
             Job::Filters => !self.filters.is_empty(),
             Job::Cleanup => !self.cleanup.is_empty(),
             Job::PeerEvents => !self.walks.is_empty(),
+            Job::Review => self.authz.is_reviewing(),
         }
     }
 
@@ -246,6 +254,8 @@ impl Shard {
                 }
             }
             Job::PeerEvents => self.walk_in_turn(rows_max, now),
+            Job::Review if self.authz.is_reviewing() => self.review_in_turn(now),
+            Job::Review => {}
         }
     }
 

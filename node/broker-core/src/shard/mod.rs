@@ -12,7 +12,7 @@
 //!    [`streams`];
 //! 2. [`Shard::handle_more`] if [`Shard::has_more`], then [`Shard::end_turn`], which closes the
 //!    turn's storage batch;
-//! 3. [`Shard::poll_output`] until it is empty;
+//! 3. [`Shard::poll_output`] and [`Shard::poll_inquiry`] until they are empty;
 //! 4. [`Shard::poll_dirty`] until it is empty, writing the output of each connection it names. A
 //!    driver whose connections have streams also calls [`Shard::poll_dirty_stream`].
 //!
@@ -26,7 +26,7 @@
 //! | `turn` | the storage batch and its effects, timers, work budgets |
 //! | `connection` | per-connection state and output, QUIC streams |
 //! | `session` | a session from CONNECT to its end |
-//! | `access` | authentication, capabilities, topic resolution |
+//! | `access` | authentication, authorisation, capabilities, topic resolution |
 //! | `publish` | inbound messages |
 //! | `subscribe` | SUBSCRIBE, UNSUBSCRIBE, retained messages for new subscriptions |
 //! | `delivery` | outbound messages and their acknowledgements |
@@ -79,6 +79,7 @@ use rustc_hash::FxHashMap;
 use verge_mesh_proto::RouteHead;
 use verge_model::{ClientKey, MessageId, NodeKey, Now};
 
+use self::access::authorize::Authorizer;
 pub use self::access::capabilities as terms;
 use self::api::{ConnId, ConnectionInfo, HubMail, Output, SessionNo, ShardConfig};
 use self::connection::Conn;
@@ -174,6 +175,10 @@ pub struct Shard {
     takeovers: session::takeover::Takeovers,
     /// Makes assigned ClientIds unpredictable.
     seed: u64,
+
+    // Owned by `access`.
+    /// The policy, questions for back ends, and connections to review.
+    authz: Authorizer,
 
     // Owned by `publish`.
     /// Finds a message's recipients and writes its rows.
@@ -282,6 +287,7 @@ impl Shard {
     pub fn new(config: ShardConfig, shared: Arc<NodeShared>, seed: u64) -> Self {
         Self {
             planner: Planner::of_shard(&config, &shared),
+            authz: Authorizer::default(),
             frames: Frames::default(),
             authors: Authors::default(),
             spare: Spare::default(),
@@ -412,6 +418,11 @@ impl Shard {
     /// The next thing for the driver to do, in order.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.turn.outputs.pop_front()
+    }
+
+    /// The next question for an authorisation back end. There is none without such a source.
+    pub fn poll_inquiry(&mut self) -> Option<api::Inquiry> {
+        self.authz.poll_inquiry()
     }
 
     /// Everything in the connection's output was written: it needs no memory now.

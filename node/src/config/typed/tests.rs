@@ -88,7 +88,7 @@ fn the_environment_and_set_take_the_same_spellings() {
 
 #[test]
 fn every_choice_of_every_key_loads_in_upper_case() {
-    for (key, kind, _) in KEYS {
+    for (key, kind, _) in KEYS.iter() {
         let Kind::Choice(choices) = *kind else { continue };
         for choice in choices {
             let wanted = with(key, json!(choice)).unwrap();
@@ -123,7 +123,7 @@ fn no_message_names_a_rust_type() {
         [json!(-1), json!(0.5), json!(true), json!("?\n?"), json!([[1]]), json!({"a": {}})];
     let rust = ["invalid type", "invalid value", "variant", "struct", "sequence", "usize", "u16"];
     let mut refused = 0;
-    for (key, ..) in KEYS {
+    for (key, ..) in KEYS.iter() {
         for value in &values {
             let Err(said) = with(key, value.clone()) else { continue };
             refused += 1;

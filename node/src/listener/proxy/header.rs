@@ -1,11 +1,12 @@
 //! Parses a complete PROXY protocol header.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ppp::{HeaderResult, PartialResult, v1, v2};
 
 use super::checksum;
+use crate::config::text::{Network, Text};
 
 /// The client's side of TLS, in the first byte of `PP2_TYPE_SSL` (section 2.2.6).
 const CLIENT_SSL: u8 = 0x01;
@@ -35,6 +36,16 @@ impl Source {
     pub(crate) fn direct(peer: SocketAddr) -> Self {
         Self { peer, is_known: true, subject: None, server_name: None }
     }
+
+    /// The peer is an HTTP proxy. The `client` that it names counts if the proxy is `trusted`,
+    /// unless it is loopback: a proxy may pass on a header that its client has made up.
+    pub(crate) fn forward(&mut self, client: Option<IpAddr>, trusted: &[Text<Network>]) {
+        let is_trusted = self.is_known && trusted.iter().any(|it| it.0.contains(self.peer.ip()));
+        let client =
+            client.map(|ip| ip.to_canonical()).filter(|ip| is_trusted && !ip.is_loopback());
+        self.is_known = client.is_some();
+        self.peer = client.map_or(self.peer, |ip| SocketAddr::new(ip, 0));
+    }
 }
 
 /// Why a header is none.
@@ -63,8 +74,9 @@ pub(crate) fn source(header: &[u8], proxy: SocketAddr) -> Result<Source, Malform
         HeaderResult::V2(header) => {
             let header = header.map_err(|error| malformed(&error))?;
             if header.command == v2::Command::Local {
-                // The proxy for itself: it looks whether we are well.
-                return Ok(Source::direct(proxy));
+                // It is meant for health checks, but a proxy also sends it for clients whose
+                // address it cannot express.
+                return Ok(unknown);
             }
             let mut source = match header.addresses {
                 v2::Addresses::IPv4(ip) => {
@@ -165,7 +177,7 @@ mod tests {
             let source = of(&header);
             assert_eq!((source.peer, source.is_known), (proxy(), false));
         }
-        assert_eq!(of(&v2(0, 0, &[], &[])), Source::direct(proxy()), "LOCAL is the proxy itself");
+        assert!(!of(&v2(0, 0, &[], &[])).is_known, "LOCAL names no client");
     }
 
     #[test]

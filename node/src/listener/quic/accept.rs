@@ -26,10 +26,12 @@ use verge_broker_core::shard::api::PIECES_BYTES;
 use super::close::{CloseCode, handshake_label};
 use super::endpoint::Door;
 use super::transport::QuicTransport;
+use crate::access::PeerCertificate;
 use crate::listener::accept::{Doorman, first_packet};
+use crate::listener::admit::{self, Admitted, Origin};
 use crate::listener::gate::{self, Bench, NoBench};
 use crate::listener::steps;
-use crate::listener::tls::common_name;
+use crate::listener::tls::live::Live;
 use crate::listener::transport::{self, Transport};
 use crate::listener::{Arrival, Listener, Place};
 
@@ -39,30 +41,35 @@ const HANDSHAKES_UNPROVEN_MAX: usize = 512;
 /// Whether clients show certificates, and who judges them.
 #[derive(Debug, Clone)]
 pub(super) struct ClientCheck {
-    verifier: Arc<dyn ClientCertVerifier>,
+    live: Arc<Live>,
 }
 
 impl ClientCheck {
     /// As configured at the moment of each check.
     #[must_use]
-    pub(super) fn new(verifier: Arc<dyn ClientCertVerifier>) -> Self {
-        Self { verifier }
+    pub(super) fn new(live: Arc<Live>) -> Self {
+        Self { live }
     }
 
-    /// The subject of the client's certificate, if it may come in.
-    fn judge(&self, connection: &Connection) -> Result<Option<Arc<str>>, NoConnection> {
+    /// The client's certificate, if it may come in.
+    async fn judge(
+        &self,
+        connection: &Connection,
+        doorman: &Doorman,
+    ) -> Result<Option<PeerCertificate>, NoConnection> {
         let chain = connection.peer_identity().and_then(|any| {
             let chain: Box<Vec<CertificateDer<'static>>> = any.downcast().ok()?;
             Some(*chain)
         });
-        match chain.as_deref().and_then(<[_]>::split_first) {
+        let chain = chain.unwrap_or_default();
+        match chain.split_first() {
             Some((cert, between)) => {
-                self.verifier
-                    .verify_client_cert(cert, between, UnixTime::now())
-                    .map_err(NoConnection::Certificate)?;
-                Ok(common_name(cert))
+                let verified = self.live.verify_client_cert(cert, between, UnixTime::now());
+                verified.map_err(|error| NoConnection::Certificate(error.to_string()))?;
+                let checked = doorman.access.check_certificate(&self.live, &chain).await;
+                checked.map_err(NoConnection::Certificate)
             }
-            None if self.verifier.client_auth_mandatory() => Err(NoConnection::NoCertificate),
+            None if self.live.client_auth_mandatory() => Err(NoConnection::NoCertificate),
             None => Ok(None),
         }
     }
@@ -78,7 +85,7 @@ enum NoConnection {
     #[error("handshake: {0}")]
     Handshake(#[from] ConnectionError),
     #[error("certificate: {0}")]
-    Certificate(rustls::Error),
+    Certificate(String),
     #[error("no certificate")]
     NoCertificate,
     #[error("its shard has no room for it")]
@@ -189,7 +196,11 @@ fn admit(
         let outcome = welcome(&listener, &doorman, &check, incoming, peer, places).await;
         if let Err(error) = outcome {
             doorman.shared.counters.connection_closed(error.label());
-            tracing::debug!(listener = %listener.url(), %peer, %error, "no connection");
+            if error.label() == "tls_handshake" {
+                tracing::info!(listener = %listener.url(), %peer, %error, "handshake failed");
+            } else {
+                tracing::debug!(listener = %listener.url(), %peer, %error, "no connection");
+            }
         }
     });
 }
@@ -229,12 +240,13 @@ async fn welcome(
             // In order of their ids, so the first is stream 0, the control stream.
             None => connection.accept_bi().await?,
         };
-        let subject = check.judge(&connection)?;
+        let certificate = Box::pin(check.judge(&connection, doorman)).await?;
+        let name = certificate.as_ref().and_then(PeerCertificate::common_name);
         let mut transport = Box::new(QuicTransport::new(connection.clone(), send, recv, peer));
         let (shard, bytes) =
-            first_packet(doorman, transport.receiver(), subject.as_ref(), BytesMut::new()).await?;
+            first_packet(doorman, transport.receiver(), name, BytesMut::new()).await?;
         transport.note_taken(bytes.len());
-        Ok::<_, NoConnection>((transport, subject, shard, bytes))
+        Ok::<_, NoConnection>((transport, certificate, shard, bytes))
     });
     let said = pin!(async {
         tokio::select! {
@@ -245,7 +257,7 @@ async fn welcome(
     });
     let said = timeout(limit, doorman.within_memory(said));
     let outcome = said.await.unwrap_or(Err(NoConnection::ConnectTimeout));
-    let (transport, subject, shard, bytes) = match outcome {
+    let (transport, certificate, shard, bytes) = match outcome {
         Ok(said) => said,
         Err(error) => {
             let is_full = matches!(error, NoConnection::NoBench(_));
@@ -254,23 +266,28 @@ async fn welcome(
             return Err(error);
         }
     };
-    drop(bench);
     if !listener.admits(doorman) {
+        drop(bench);
         return Err(turn_away(transport, &bytes, doorman).await);
     }
+    let origin = Origin { peer, is_own: true, certificate };
+    let admitting = Box::pin(admit::admit(listener, doorman, origin, (shard, &bytes)));
+    let admitted = timeout(limit, admitting).await;
+    let Admitted { shard, info, admission } = admitted.map_err(|_| NoConnection::ConnectTimeout)?;
+    drop(bench);
     // It fails only when the node goes down.
     let Ok(room) = timeout(limit, doorman.shards[usize::from(shard.0)].reserve()).await else {
         connection.close(CloseCode::Overloaded.varint(), b"");
         return Err(NoConnection::Overloaded);
     };
     if let Ok(room) = room {
-        let info = listener.info(peer, subject);
         room.send(Arrival {
             transport: Transport::Quic(transport),
             info,
             bytes,
             place,
             bench: None,
+            admission,
         });
     }
     Ok(())

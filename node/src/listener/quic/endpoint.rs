@@ -85,7 +85,7 @@ impl Door {
         config.send_tls13_tickets = 1;
         // All or nothing is what QUIC asks for; stream windows are the bound.
         config.max_early_data_size = u32::MAX;
-        let check = ClientCheck::new(live.verifier());
+        let check = ClientCheck::new(Arc::clone(live));
         Ok(Self { socket, config, keys: None, check })
     }
 

@@ -2,7 +2,7 @@
 //! verifier and the session ticket key.
 //!
 //! A listener keeps one rustls configuration, which reads this state at each handshake. A
-//! replacement applies from the next handshake and does not affect open connections. It invalidates
+//! replacement applies from the next handshake and has open connections checked against its revocation lists. It invalidates
 //! earlier tickets, because their holders may have been revoked.
 
 use std::collections::BTreeMap;
@@ -17,8 +17,11 @@ use rustls::server::{ClientHello, NoServerSessionStorage, ProducesTickets, Resol
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
 use verge_mesh::pem::expiry::Expiry;
+use verge_mesh::pem::version1::Version1;
+use verge_mesh::revocation::Revocation;
 
-use super::{TlsError, client_verifier, default_key_pair, named_key_pair, provider};
+use super::clients::Clients;
+use super::{TlsError, default_key_pair, named_key_pair, provider};
 use crate::config::sections::{ClientCertificate, TlsSection};
 
 /// Tickets given with each handshake: a client opens one connection at a time.
@@ -29,7 +32,7 @@ const TICKETS: usize = 1;
 pub struct Material {
     certificates: ByName<Arc<CertifiedKey>>,
     /// Who judges clients' certificates, if they are asked for.
-    clients: Option<Arc<dyn ClientCertVerifier>>,
+    clients: Option<Clients>,
     /// Seals tickets, with a key that is made anew every few hours.
     tickets: Arc<dyn ProducesTickets>,
     /// The validity of all chains and of the clients' authorities.
@@ -47,13 +50,17 @@ impl Material {
         let clients = match section.client_certificate {
             ClientCertificate::None => None,
             ClientCertificate::Optional | ClientCertificate::Required => {
-                let (verifier, authorities) = client_verifier(section)?;
-                expiries.extend(authorities);
-                Some(verifier)
+                Some(Clients::load(section, &mut expiries)?)
             }
         };
         let tickets = rustls::crypto::ring::Ticketer::new().map_err(TlsError::Crypto)?;
         Ok(Self { certificates, clients, tickets, expiries })
+    }
+
+    /// The revocation check of client certificates, if they are asked for.
+    #[must_use]
+    pub fn revocation(&self) -> Option<&Arc<Revocation>> {
+        self.clients.as_ref().map(|clients| &clients.revocation)
     }
 }
 
@@ -73,7 +80,16 @@ impl Live {
 
     /// What serves from the next handshake on.
     pub fn replace(&self, material: Material) {
+        if let Some((new, old)) = material.revocation().zip(self.revocation()) {
+            new.inherit(&old);
+        }
         self.now.store(Arc::new(material));
+    }
+
+    /// The revocation check of client certificates, if they are asked for.
+    #[must_use]
+    pub fn revocation(&self) -> Option<Arc<Revocation>> {
+        self.now.load().revocation().cloned()
     }
 
     /// The validity of the certificates that are in use.
@@ -180,11 +196,11 @@ impl ProducesTickets for Live {
 
 impl ClientCertVerifier for Live {
     fn offer_client_auth(&self) -> bool {
-        self.now.load().clients.as_ref().is_some_and(|clients| clients.offer_client_auth())
+        self.now.load().clients.is_some()
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.now.load().clients.as_ref().is_some_and(|clients| clients.client_auth_mandatory())
+        self.now.load().clients.as_ref().is_some_and(|clients| clients.is_mandatory)
     }
 
     /// None are hinted at, since they may change; a client has one certificate and shows it.
@@ -199,7 +215,7 @@ impl ClientCertVerifier for Live {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         match &self.now.load().clients {
-            Some(clients) => clients.verify_client_cert(cert, between, now),
+            Some(clients) => clients.verify(cert, between, now),
             None => Err(rustls::Error::General("no client certificate was asked for".to_owned())),
         }
     }
@@ -211,7 +227,10 @@ impl ClientCertVerifier for Live {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, cert, signed, algorithms)
+        match Version1::parse(cert) {
+            Some(cert) => cert.verify_tls12_signature(message, signed, algorithms),
+            None => verify_tls12_signature(message, cert, signed, algorithms),
+        }
     }
 
     fn verify_tls13_signature(
@@ -221,7 +240,10 @@ impl ClientCertVerifier for Live {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, cert, signed, algorithms)
+        match Version1::parse(cert) {
+            Some(cert) => cert.verify_tls13_signature(message, signed, algorithms),
+            None => verify_tls13_signature(message, cert, signed, algorithms),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

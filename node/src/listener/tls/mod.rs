@@ -1,20 +1,17 @@
 //! TLS for client listeners: certificates from files, and optional client certificates.
 
+mod clients;
 pub mod live;
 pub(super) mod stream;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::CommonState;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
-use verge_mesh::pem::expiry::Expiry;
-use verge_mesh::pem::{KeyPair, KeyPairFiles, Passphrase, PemError, Setting, SettingError, Trust};
+use verge_mesh::pem::{KeyPair, KeyPairFiles, Passphrase, PemError, Setting, SettingError};
 
-use crate::config::sections::{CertificateSection, ClientCertificate, TlsSection};
+use crate::config::sections::{CertificateSection, TlsSection};
 
 /// Why the listeners' TLS cannot be set up: one line for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -97,35 +94,12 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// The verifier of client certificates, and the validity of its authorities.
-fn client_verifier(
-    section: &TlsSection,
-) -> Result<(Arc<dyn ClientCertVerifier>, Vec<Expiry>), TlsError> {
-    let ca = needed(section.client_ca.as_deref(), "tls.client_ca")?;
-    let crl = section.client_crl.as_deref().map(|path| Setting { name: "tls.client_crl", path });
-    let trust = Trust::load(ca, crl)?;
-    let mut builder =
-        WebPkiClientVerifier::builder_with_provider(trust.roots, provider()).with_crls(trust.crls);
-    if section.client_certificate == ClientCertificate::Optional {
-        builder = builder.allow_unauthenticated();
-    }
-    let verifier = builder
-        .build()
-        .map_err(|error| TlsError::Clients { ca: ca.path.to_owned(), detail: error.to_string() })?;
-    Ok((verifier, trust.expiries))
-}
-
 fn needed<'a>(path: Option<&'a Path>, key: &'static str) -> Result<Setting<'a>, TlsError> {
     path.map(|path| Setting { name: key, path }).ok_or(TlsError::NotSet { key })
 }
 
-/// The common name of the certificate a client proved to have.
-pub(super) fn subject(session: &CommonState) -> Option<Arc<str>> {
-    common_name(session.peer_certificates()?.first()?)
-}
-
 /// The subject's common name, if there is exactly one.
-pub(super) fn common_name(cert: &CertificateDer<'_>) -> Option<Arc<str>> {
+pub(crate) fn common_name(cert: &CertificateDer<'_>) -> Option<Arc<str>> {
     let (_, cert) = x509_parser::parse_x509_certificate(cert).ok()?;
     let mut names = cert.subject().iter_common_name();
     let (Some(name), None) = (names.next(), names.next()) else { return None };

@@ -1,6 +1,7 @@
 //! The HTTP request that opens a WebSocket connection (RFC 6455, section 4.2), and the responses.
 
 use std::io;
+use std::net::IpAddr;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_tungstenite::tungstenite::Error as WsError;
@@ -9,6 +10,7 @@ use tokio_tungstenite::tungstenite::handshake::machine::TryParse;
 use tokio_tungstenite::tungstenite::handshake::server::{Request, create_response, write_response};
 use tokio_tungstenite::tungstenite::http::HeaderValue;
 
+use crate::admin::guard::FORWARDING_HEADERS;
 use crate::listener::accept::farewell;
 
 /// Largest request: browsers with their cookies stay below, and servers commonly stop here.
@@ -23,18 +25,28 @@ const SUBPROTOCOLS: [&str; 3] = ["mqtt", "mqttv3.1.1", "mqttv3.1"];
 pub(in crate::listener) struct Granted {
     /// What was read beyond the request: frames.
     pub(in crate::listener) rest: Vec<u8>,
-    /// A web page asked that this machine did not serve, so the browser being here says nothing
-    /// about who asks.
-    pub(in crate::listener) foreign_page: bool,
+    pub(in crate::listener) page: Page,
 }
 
-/// Reads the request for `path` and answers it.
+/// What a request says about who is behind it.
+#[derive(Debug, Clone, Default)]
+pub(in crate::listener) struct Page {
+    /// A web page asked that this machine did not serve, so the browser being here says nothing
+    /// about who asks.
+    pub(in crate::listener) is_foreign: bool,
+    /// A proxy sent the request; with the last address of `X-Forwarded-For`, if it has one.
+    pub(in crate::listener) forwarded: Option<Option<IpAddr>>,
+}
+
+/// Reads the request for `path` and answers it. A web page must be one of the `origins`, if any
+/// are given; other programs send no origin.
 ///
 /// # Errors
 /// The stream failed, or the request was refused: the client was told why in one line.
 pub(in crate::listener) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     path: &str,
+    origins: Option<&[String]>,
 ) -> io::Result<Granted> {
     let mut head = Vec::new();
     let answer = loop {
@@ -52,20 +64,27 @@ pub(in crate::listener) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         }
         match answer(&head, path) {
             Ok(None) => {}
-            Ok(Some(answer)) => break Ok(answer),
+            Ok(Some(answer)) if answer.is_from(origins) => break Ok(answer),
+            Ok(Some(_)) => break Err(Refusal::Origin),
             Err(refusal) => break Err(refusal),
         }
     };
     match answer {
-        Ok(Answer { size, response, foreign_page }) => {
+        Ok(Answer { size, response, page, .. }) => {
             stream.write_all(&response).await?;
             stream.flush().await?;
-            Ok(Granted { rest: head.split_off(size), foreign_page })
+            Ok(Granted { rest: head.split_off(size), page })
         }
         Err(refusal) => {
             stream.write_all(refusal.response(path).as_bytes()).await?;
             farewell(stream).await;
-            Err(io::Error::new(io::ErrorKind::InvalidData, refusal))
+            let is_denied = refusal == Refusal::Origin;
+            let kind = if is_denied {
+                io::ErrorKind::PermissionDenied
+            } else {
+                io::ErrorKind::InvalidData
+            };
+            Err(io::Error::new(kind, refusal))
         }
     }
 }
@@ -76,7 +95,18 @@ struct Answer {
     /// Bytes of the request.
     size: usize,
     response: Vec<u8>,
-    foreign_page: bool,
+    origin: Option<HeaderValue>,
+    page: Page,
+}
+
+impl Answer {
+    fn is_from(&self, origins: Option<&[String]>) -> bool {
+        let Some((origin, listed)) = self.origin.as_ref().zip(origins) else { return true };
+        let is_same = |it: &String| {
+            it.trim_end_matches('/').as_bytes().eq_ignore_ascii_case(origin.as_bytes())
+        };
+        listed.iter().any(is_same)
+    }
 }
 
 /// Why a request is refused.
@@ -84,6 +114,8 @@ struct Answer {
 enum Refusal {
     #[error("the request is larger than {HEAD_BYTES_MAX} bytes")]
     TooLarge,
+    #[error("the page's origin is not in the listener's origins")]
+    Origin,
     #[error("no such path")]
     Path,
     #[error("the client offers no subprotocol of MQTT [MQTT-6.0.0-3]")]
@@ -98,6 +130,7 @@ impl Refusal {
     fn response(&self, path: &str) -> String {
         let (status, more) = match self {
             Self::TooLarge => ("431 Request Header Fields Too Large", ""),
+            Self::Origin => ("403 Forbidden", ""),
             Self::Path => ("404 Not Found", ""),
             // RFC 6455, 4.4
             Self::Version => ("426 Upgrade Required", "Sec-WebSocket-Version: 13\r\n"),
@@ -131,11 +164,18 @@ fn answer(head: &[u8], path: &str) -> Result<Option<Answer>, Refusal> {
     let chosen = SUBPROTOCOLS.into_iter().find(|known| offered.contains(known));
     let chosen = HeaderValue::from_static(chosen.ok_or(Refusal::Subprotocol)?);
     response.headers_mut().insert("Sec-WebSocket-Protocol", chosen);
-    let origin = request.headers().get("Origin");
-    let foreign_page = origin.is_some_and(|origin| !is_of_this_machine(origin.as_bytes()));
+    let headers = request.headers();
+    let origin = headers.get("Origin").cloned();
+    let is_foreign = origin.as_ref().is_some_and(|origin| !is_of_this_machine(origin.as_bytes()));
+    let is_forwarded = FORWARDING_HEADERS.iter().any(|name| headers.contains_key(*name));
+    // The nearest proxy appends the address that it saw.
+    let last = headers.get_all("X-Forwarded-For").iter().next_back();
+    let client =
+        last.and_then(|value| value.to_str().ok()?.rsplit(',').next()?.trim().parse().ok());
+    let page = Page { is_foreign, forwarded: is_forwarded.then_some(client) };
     let mut out = Vec::new();
     write_response(&mut out, &response).map_err(|error| malformed(&error))?;
-    Ok(Some(Answer { size, response: out, foreign_page }))
+    Ok(Some(Answer { size, response: out, origin, page }))
 }
 
 fn malformed(error: &WsError) -> Refusal {
@@ -157,7 +197,7 @@ fn is_of_this_machine(origin: &[u8]) -> bool {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
         None => authority.split(':').next().unwrap_or_default(),
     };
-    host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 #[cfg(test)]
@@ -254,6 +294,6 @@ mod tests {
             assert!(!is_of_this_machine(origin.as_bytes()), "{origin}");
         }
         let foreign = answer(&with(&[("Origin:", "https://evil.example")]), "/mqtt");
-        assert!(foreign.unwrap().unwrap().foreign_page);
+        assert!(foreign.unwrap().unwrap().page.is_foreign);
     }
 }

@@ -10,6 +10,8 @@
 //!  refused: 0x8C another method · 0x86, 0x87 no credentials
 //! ```
 //!
+//! A listener with an authentication chain decides before the shard sees the CONNECT.
+//!
 //! A connected client may re-authenticate at any time, and the shard handles its other packets
 //! meanwhile. The principal cannot change: CONNECT names it, and it selects the shard and session.
 
@@ -78,7 +80,11 @@ impl Shard {
     ) -> Result<(Arc<str>, Proof), ReasonCode> {
         let conn = self.conns.get_mut(&id).ok_or(ReasonCode::ServerUnavailable)?;
         // There is one CONNECT; then the client has a name.
-        let certificate = conn.take_certificate();
+        let certificate = conn.guard.as_mut().and_then(|guard| guard.certificate.take());
+        let admission = conn.guard.as_ref().and_then(|guard| guard.admission.as_ref());
+        if let Some(decided) = admission.and_then(|admission| admission.principal.clone()) {
+            return decided.map(|principal| (principal, Proof::None));
+        }
         let certificate = certificate.as_ref();
         let authn = self.config.terms.authn.as_deref();
         if let Some(method) = connect.properties.authentication_method {
@@ -90,6 +96,7 @@ impl Shard {
                 tracing::debug!(%error, "authentication failed");
                 ReasonCode::NotAuthorized
             })?;
+            conn.guard.get_or_insert_default().is_file_user = certificate.is_none();
             let principal = certificate.map_or_else(|| exchange.name().to_principal(), Arc::clone);
             return Ok((principal, Proof::Scram(Box::new(exchange), message)));
         }
@@ -100,6 +107,7 @@ impl Shard {
                 let name = name::prepare(user).ok_or(ReasonCode::BadUserNameOrPassword)?;
                 let password = password.unwrap_or_default().into();
                 let principal = name.to_principal();
+                conn.guard.get_or_insert_default().is_file_user = true;
                 Ok((principal, Proof::Password(PasswordCheck { name, password })))
             }
             (None, None, Some(_)) if password.is_some() => Err(ReasonCode::BadUserNameOrPassword),
@@ -122,10 +130,10 @@ impl Shard {
             deadline: None,
         };
         match proof {
-            Proof::None => return self.place(pending, now),
+            Proof::None => return self.admit(pending, now),
             Proof::Password(check) => {
                 if authn.is_some_and(|authn| authn.was_right(&check, now.mono)) {
-                    return self.place(pending, now);
+                    return self.admit(pending, now);
                 }
                 state.waiting = Some(Box::new(pending));
                 self.turn.outputs.push_back(Output::CheckPassword { conn: id, check });
@@ -157,7 +165,7 @@ impl Shard {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         let Some(pending) = conn.auth.take().and_then(|state| state.waiting) else { return };
         match verdict {
-            PasswordVerdict::Right => self.place(*pending, now),
+            PasswordVerdict::Right => self.admit(*pending, now),
             PasswordVerdict::Wrong => {
                 self.shared.counters.authentication_failed("password");
                 self.refuse_connect(id, ReasonCode::BadUserNameOrPassword, now);
@@ -180,7 +188,7 @@ impl Shard {
                     (Ok(answer), Some(pending)) => {
                         state.answer = Some(answer);
                         conn.phase = Phase::Waiting;
-                        self.place(*pending, now);
+                        self.admit(*pending, now);
                     }
                     (Ok(_), None) => {}
                     (Err(error), _) => {

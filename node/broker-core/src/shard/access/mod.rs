@@ -1,17 +1,23 @@
 //! Decides who a client is and what it may do.
 //!
-//! Owns no `Shard` fields. Called by `session` for CONNECT, `publish` and `handover` for PUBLISH,
-//! `subscribe` for filters, `connection` for the authentication timeout, and `dispatch` for AUTH,
-//! password results and failed writes. Authorisation by topic does not exist yet.
+//! Owns the `Shard` field `authz`. Called by `session` for CONNECT, `publish` and `handover` for
+//! PUBLISH, `subscribe` for filters, `delivery` for every outbound message, `connection` for
+//! timeouts, and `dispatch` for AUTH, policies, answers of back ends and failed writes.
 //!
 //! | file | responsibility |
 //! |---|---|
 //! | `authenticate` | certificates, passwords and SCRAM |
+//! | `authorize` | decides requests under the policy |
 //! | `capabilities` | limits and features granted to clients |
+//! | `enforce` | admits, refuses, pauses and disconnects clients |
+//! | `guard` | the login and cached decisions of one connection |
 //! | `publish_limits` | checks a PUBLISH against them, and refuses it |
 //! | `resolve_topic` | prefixes and rewrites of topics and filters |
 
 pub(super) mod authenticate;
+pub(super) mod authorize;
 pub mod capabilities;
+mod enforce;
+pub(super) mod guard;
 pub(super) mod publish_limits;
 pub(super) mod resolve_topic;

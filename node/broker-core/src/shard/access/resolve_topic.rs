@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use verge_model::Now;
 use verge_mqtt_proto::topic::TopicError;
 use verge_mqtt_proto::topic::share::{QUEUE_PREFIX, SHARE_PREFIX};
-use verge_mqtt_proto::{ReasonCode, TopicFilter, TopicName};
+use verge_mqtt_proto::{InboundPublish, ReasonCode, TopicFilter, TopicName};
 
 use crate::extension::counts::Counted;
 use crate::extension::delayed::{DELAYED_PREFIX, DelayedTopic, is_reserved};
@@ -13,6 +13,7 @@ use crate::extension::rewrite::Rewritten;
 use crate::extension::template::Facts;
 use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts};
 use crate::shard::Shard;
+use crate::shard::access::authorize::Check;
 use crate::shard::api::ConnId;
 
 /// What a PUBLISH names.
@@ -24,6 +25,8 @@ pub(in crate::shard) enum Named {
     Later(DelayedTopic),
     /// Nothing that a client may publish to.
     Refused(ReasonCode),
+    /// A topic that the policy does not allow this client.
+    Denied(Check),
 }
 
 impl Shard {
@@ -50,10 +53,28 @@ impl Shard {
             }
             TopicFilter::parse(inner)?;
         }
-        if !self.shared.extensions.rewrites.of_subscribe() {
-            return Ok(filter);
-        }
-        Ok(self.rewritten_filter(id, &filter).unwrap_or(filter))
+        let filter = match self.shared.extensions.rewrites.of_subscribe() {
+            true => self.rewritten_filter(id, &filter).unwrap_or(filter),
+            false => filter,
+        };
+        self.mounted_filter(id, filter)
+    }
+
+    /// The filter under its client's mountpoint, which follows `$share/…` and other prefixes.
+    pub(in crate::shard) fn mounted_filter(
+        &self,
+        id: ConnId,
+        filter: TopicFilter,
+    ) -> Result<TopicFilter, TopicError> {
+        let Some(mountpoint) = self.mountpoint(id) else { return Ok(filter) };
+        let (text, inner) = (filter.as_str(), FilterParts::of(filter.as_str()).filter);
+        TopicFilter::parse(&format!("{}{mountpoint}{inner}", &text[..text.len() - inner.len()]))
+    }
+
+    /// The prefix of a client's topics.
+    #[inline]
+    pub(in crate::shard) fn mountpoint(&self, id: ConnId) -> Option<&str> {
+        if self.authz.is_active() { self.conns.get(&id)?.mountpoint() } else { None }
     }
 
     fn rewritten_filter(&self, id: ConnId, filter: &TopicFilter) -> Option<TopicFilter> {
@@ -72,13 +93,32 @@ impl Shard {
         new
     }
 
-    /// Where a client's PUBLISH goes; for topics that begin with `$`, and if there are rules.
-    pub(in crate::shard) fn named(&self, id: ConnId, topic: TopicName, now: Now) -> Named {
+    /// Where a client's PUBLISH goes: rewrites, authorises and mounts its topic, in this order.
+    pub(in crate::shard) fn named(
+        &mut self,
+        id: ConnId,
+        publish: &InboundPublish<'_>,
+        now: Now,
+    ) -> Named {
         let topic = match self.facts(id) {
-            Some(facts) => self.rewritten_topic(topic, &facts),
-            None => topic,
+            Some(facts) => self.rewritten_topic(publish.topic.to_name(), &facts),
+            None => publish.topic.to_name(),
         };
-        self.allowed(topic, now)
+        let mut named = self.allowed(topic, now);
+        if let Named::Topic(topic) | Named::Later(DelayedTopic { topic, .. }) = &mut named
+            && self.authz.is_active()
+        {
+            let check = self.may_publish(id, topic.as_str(), publish);
+            if check != Check::Allow {
+                return Named::Denied(check);
+            }
+            match self.mountpoint(id).map(|prefix| TopicName::parse(&format!("{prefix}{topic}"))) {
+                Some(Ok(mounted)) => *topic = mounted,
+                Some(Err(_)) => return Named::Refused(ReasonCode::TopicNameInvalid),
+                None => {}
+            }
+        }
+        named
     }
 
     /// What a topic becomes by the rules.
@@ -126,7 +166,7 @@ impl Shard {
         let client = conn.client.as_ref()?;
         // What a client says of itself counts only where nobody has to prove anything.
         let principal = Some(&*client.principal).filter(|principal| !principal.is_empty());
-        let claimed = || conn.names.as_ref()?.user.as_deref();
+        let claimed = || conn.guard.as_ref()?.claimed_user.as_deref();
         Some(Facts {
             client_id: &client.client_id,
             username: principal.or_else(claimed),

@@ -36,6 +36,7 @@ use verge_mqtt_proto::{
 
 use crate::memory::Memory;
 use crate::shard::access::authenticate::Authentication;
+use crate::shard::access::guard::Guard;
 use crate::shard::access::publish_limits::Meter;
 use crate::shard::api::{ConnId, ConnectionInfo, Output, PIECES_BYTES, SessionNo};
 use crate::shard::connection::streams::Streams;
@@ -68,8 +69,8 @@ pub(in crate::shard) struct Conn {
     pub(in crate::shard) machine: Connection,
     pub(in crate::shard) listener: Arc<Listener>,
     pub(in crate::shard) peer: SocketAddr,
-    /// Boxed: few clients have any, and the others a word for it.
-    pub(in crate::shard) names: Option<Box<Names>>,
+    /// Boxed, so that a client without access state pays one word.
+    pub(in crate::shard) guard: Option<Box<Guard>>,
     pub(in crate::shard) out: BytesMut,
     /// What is written between these bytes, if its transport writes several pieces at once.
     payloads: Option<Box<Payloads>>,
@@ -98,15 +99,6 @@ pub(in crate::shard) struct Conn {
     armed: Due,
 }
 
-/// What a client is called beside its ClientId.
-#[derive(Debug, Default)]
-pub(in crate::shard) struct Names {
-    /// The subject of a verified certificate, until CONNECT.
-    certificate: Option<Arc<str>>,
-    /// The User Name, where something is configured that needs it.
-    pub(in crate::shard) user: Option<Box<str>>,
-}
-
 impl Conn {
     pub(in crate::shard) fn new(
         id: ConnId,
@@ -119,9 +111,7 @@ impl Conn {
             machine: Connection::new(Arc::clone(&listener.machine), now.mono),
             listener,
             peer: info.peer,
-            names: info
-                .certificate_subject
-                .map(|subject| Box::new(Names { certificate: Some(subject), user: None })),
+            guard: info.certificate_subject.map(Guard::with_certificate),
             out: BytesMut::new(),
             payloads: None,
             aliases: None,
@@ -143,13 +133,6 @@ impl Conn {
         }
     }
 
-    /// Takes the subject of its client's certificate.
-    pub(in crate::shard) fn take_certificate(&mut self) -> Option<Arc<str>> {
-        let subject = self.names.as_mut()?.certificate.take();
-        self.names.take_if(|names| names.user.is_none());
-        subject
-    }
-
     /// The session this connection serves.
     pub(in crate::shard) fn session(&self) -> Option<SessionNo> {
         match self.phase {
@@ -159,12 +142,24 @@ impl Conn {
     }
 
     pub(in crate::shard) fn wants_bytes(&self) -> bool {
-        self.phase != Phase::Waiting && !self.replay.paused && !self.held && self.rest != Rest::Now
+        self.phase != Phase::Waiting && !self.is_paused()
     }
 
     /// Whether bytes of its further streams would be consumed now.
     fn wants_stream_bytes(&self) -> bool {
-        self.session().is_some() && !self.replay.paused && !self.held && self.rest != Rest::Now
+        self.session().is_some() && !self.is_paused()
+    }
+
+    #[inline]
+    fn is_paused(&self) -> bool {
+        let awaits_answer = || self.guard.as_ref().is_some_and(|guard| guard.is_paused);
+        self.replay.paused || self.held || self.rest == Rest::Now || awaits_answer()
+    }
+
+    /// Whether topics are written without an alias, and without removing a mountpoint.
+    #[inline]
+    pub(in crate::shard) fn takes_topics_as_they_are(&self) -> bool {
+        self.aliases.is_none() && self.mountpoint().is_none()
     }
 
     /// The version the client speaks; before CONNECT, any.
@@ -372,7 +367,8 @@ impl Shard {
             Phase::Fresh | Phase::Authenticating => conn.machine.poll_timeout(),
             Phase::Serving(_) => {
                 let exchange = conn.auth.as_deref().and_then(|state| state.deadline);
-                conn.machine.poll_timeout().into_iter().chain(exchange).min()
+                let access = conn.access_deadline(now);
+                conn.machine.poll_timeout().into_iter().chain(exchange).chain(access).min()
             }
         };
         let Some(due) = due else { return };
@@ -384,7 +380,7 @@ impl Shard {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         conn.armed = Due::NEVER;
         let waiting = conn.phase == Phase::Waiting;
-        if self.authentication_timeout(id, now) {
+        if self.authentication_timeout(id, now) || self.access_timeout(id, now) {
             return;
         }
         let Some(conn) = self.conns.get_mut(&id) else { return };

@@ -145,6 +145,8 @@ pub(in crate::shard) fn write_publish(
     if stream.is_control() {
         conn.grown.note_class(class);
     }
+    let Some(topic) = conn.unmounted(publish.topic) else { return false };
+    publish.topic = topic;
     let shared = kept.filter(|payload| is_shared(payload));
     let version = conn.version();
     let limit = conn.machine.client_packet_bytes_max();

@@ -5,13 +5,14 @@ use verge_model::Now;
 use verge_mqtt_proto::session::Entry;
 
 use crate::shard::Shard;
+use crate::shard::access::authorize::Check;
 use crate::shard::api::{SessionNo, StreamNo};
 use crate::shard::delivery::encode::{first_publish, parts_of, unsendable, write_publish};
 
 impl Shard {
     /// Sends an entry, if nothing is before it and its client takes it now; else gives it back.
     pub(super) fn send_at_once(&mut self, no: SessionNo, entry: Entry, now: Now) -> Option<Entry> {
-        let Self { sessions, conns, turn, shared, config, tally, spare, .. } = self;
+        let Self { sessions, conns, turn, shared, config, tally, spare, authz, .. } = self;
         let Some(session) = sessions.get_mut(&no) else { return Some(entry) };
         session.outbound.tell_time(now.mono);
         session.mind(&shared.memory);
@@ -24,6 +25,9 @@ impl Shard {
                 && unsendable(conn, &entry, now).is_none()
         };
         let Some(conn) = conns.get_mut(&id).filter(|conn| ready(conn)) else { return Some(entry) };
+        if authz.may_receive(conn, entry.message.topic.as_str(), entry.qos) != Check::Allow {
+            return Some(entry);
+        }
         let (packet_id, inflight) = match session.outbound.assign(entry) {
             Ok(assigned) => assigned,
             Err(entry) => return Some(entry),

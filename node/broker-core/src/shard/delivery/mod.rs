@@ -12,12 +12,14 @@
 //! | `encode` | encodes a message for a client |
 //! | `immediate` | bypasses the queue of a session without a backlog |
 //! | `persist_ids` | stores QoS 1 packet ids when acknowledgements are late |
+//! | `screen` | withholds queued and resent messages that the client may not receive |
 //! | `shared_group` | reassigns messages within a shared subscription |
 
 mod ack_batch;
 pub(super) mod encode;
 mod immediate;
 pub(super) mod persist_ids;
+pub(super) mod screen;
 pub(super) mod shared_group;
 
 use verge_model::{Mutation, Now};
@@ -37,6 +39,7 @@ use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::{
     first_publish, send_inflight, undue, write_publish, write_pubrel,
 };
+use crate::shard::delivery::screen::{DENIED, Screened, screen_next};
 use crate::shard::session::Session;
 use crate::shard::turn::Effect;
 use crate::shard::turn::scheduler::Allowance;
@@ -148,6 +151,9 @@ impl Shard {
 
     /// Sends a QoS 0 message, or drops it if its client is away or slow.
     pub(in crate::shard) fn send_now(&mut self, delivery: &Delivery, now: Now) {
+        if self.authz.is_active() && self.withholds(delivery) {
+            return;
+        }
         let Some(session) = self.sessions.get(&delivery.session) else {
             // It is not in memory, so its client is not here; or it ended.
             return self.tally.dropped_qos0(Qos0Drop::Away, delivery.message.class);
@@ -204,7 +210,7 @@ impl Shard {
 
     /// Sends what of it is in memory, within what is allowed.
     pub(in crate::shard) fn pump_near(&mut self, no: SessionNo, left: &mut Allowance, now: Now) {
-        let Self { sessions, conns, turn, shared, config, tally, spare, .. } = self;
+        let Self { sessions, conns, turn, shared, config, tally, spare, authz, .. } = self;
         let Some(session) = sessions.get_mut(&no) else { return };
         session.outbound.tell_time(now.mono);
         session.mind(&shared.memory);
@@ -219,6 +225,22 @@ impl Shard {
         let mut written = 0;
         while conn.out_len() < config.output_bytes_high && !left.is_spent() {
             let start = conn.out_len();
+            if authz.is_active() {
+                match screen_next(authz, session, conn) {
+                    Screened::Send => {}
+                    Screened::Wait => break,
+                    Screened::Released => {
+                        written += 1;
+                        continue;
+                    }
+                    Screened::Denied(entry) => {
+                        tally.settled(DENIED, &session.client, &entry.message, shared);
+                        settle_row(session, &entry, now, &mut turn.batch);
+                        left.take(1, 0);
+                        continue;
+                    }
+                }
+            }
             // What expired, or is larger than the client takes, is settled without being sent
             // [MQTT-3.3.2-5, MQTT-3.1.2-25].
             if let Some((entry, settled)) = drop_unsendable(session, conn, shared, now) {

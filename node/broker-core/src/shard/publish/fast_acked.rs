@@ -17,6 +17,7 @@ use verge_storage::key::LANE_OWN;
 use crate::extension::events::EventKind;
 use crate::router::Match;
 use crate::shard::Shard;
+use crate::shard::access::authorize::Check;
 use crate::shard::api::{ConnId, SessionNo, StreamNo};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::write_publish;
@@ -117,7 +118,7 @@ impl Shard {
                 return false;
             }
         }
-        let Self { sessions, conns, turn, config, frames, tally, spare, wide, .. } = self;
+        let Self { sessions, conns, turn, config, frames, tally, spare, wide, authz, .. } = self;
         let Some(session) = sessions.get_mut(&found.session) else { return false };
         let conn = session.conn.and_then(|id| conns.get_mut(&id));
         let is_ready = |conn: &&mut crate::shard::Conn| {
@@ -126,6 +127,11 @@ impl Shard {
                 && conn.out_len() < config.output_bytes_high
         };
         let Some(conn) = conn.filter(is_ready) else { return false };
+        if authz.may_receive(conn, topic.name.as_str(), qos) != Check::Allow
+            || (authz.has_remote() && qos == QoS::AtMostOnce)
+        {
+            return false;
+        }
         let mut packet_id = None;
         if qos != QoS::AtMostOnce {
             session.outbound.tell_time(now.mono);
@@ -143,7 +149,7 @@ impl Shard {
         }
         let mut publish = publish_of(topic, inbound, qos, packet_id);
         spare.lend(&mut conn.out);
-        let is_alike = found.subscription_ids.is_empty() && conn.aliases.is_none();
+        let is_alike = found.subscription_ids.is_empty() && conn.takes_topics_as_they_are();
         let written = if is_alike && topic.matches.locals.len() > 1 {
             frames.write(conn, class, &publish)
         } else {

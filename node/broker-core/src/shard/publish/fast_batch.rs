@@ -6,6 +6,7 @@
 //! is queued, dropped or refused. The rest goes to [`handle_publish`](Shard::handle_publish).
 //! Clients cannot tell which path a message took.
 
+use verge_access::{Action, Request};
 use verge_model::{Class, Now};
 use verge_mqtt_proto::session::{Lent, Loan, OrderKey, Receipt};
 use verge_mqtt_proto::{
@@ -16,6 +17,7 @@ use verge_storage::key::LANE_OWN;
 use crate::extension::events::EventKind;
 use crate::router::Match;
 use crate::shard::Shard;
+use crate::shard::access::authorize::Check;
 use crate::shard::api::{ConnId, SessionNo, StreamNo};
 use crate::shard::publish::fast_acked::may_lend;
 use crate::topics::{TOPIC_BYTES_MAX, Topic};
@@ -36,6 +38,9 @@ impl Shard {
         let publisher =
             conn.session().filter(|_| conn.streams.is_none() && conn.meter.is_none())?;
         let burst = conn.machine.peek_burst(input).filter(|burst| self.is_plain(id, burst))?;
+        if self.authz.is_active() && !self.may_burst(id, &burst) {
+            return None;
+        }
         // The first message to a topic finds out who gets it.
         let Some(topic) = self.planner.known_topic(burst.topic) else { return Some(0) };
         let room = self.room_of_all(publisher, &topic, &burst, now);
@@ -62,6 +67,15 @@ impl Shard {
             && !extensions.rewrites.of_publish()
             && !extensions.topic_metrics.is_active()
             && (burst.qos == QoS::AtMostOnce || !may_wait())
+    }
+
+    /// Whether the client may publish the burst, to the topic as it is written.
+    fn may_burst(&mut self, id: ConnId, burst: &Burst<'_>) -> bool {
+        let (topic, qos) = (burst.topic, burst.qos.bits());
+        let request = Request { action: Action::Publish, topic, qos, retain: false };
+        let conn = self.conns.get_mut(&id).filter(|conn| conn.mountpoint().is_none());
+        !self.authz.has_remote()
+            && conn.is_some_and(|conn| self.authz.check(conn, &request) == Check::Allow)
     }
 
     /// How many messages of it all who may get one can be sent now.
@@ -95,14 +109,15 @@ impl Shard {
 
     fn room_of(&mut self, found: &Match, burst: &Burst<'_>, now: Now) -> Option<usize> {
         let session = self.sessions.get_mut(&found.session)?;
-        let conn = self.conns.get(&session.conn?)?;
+        let conn = self.conns.get_mut(&session.conn?)?;
         let size = burst.packet_bytes_max + GROWTH_BYTES;
         let is_plain = found.tag.is_control()
             && found.subscription_ids.is_empty()
             && conn.session().is_some()
             && conn.streams.is_none()
-            && conn.aliases.is_none()
-            && size <= conn.machine.client_packet_bytes_max();
+            && conn.takes_topics_as_they_are()
+            && size <= conn.machine.client_packet_bytes_max()
+            && self.authz.may_receive(conn, burst.topic, burst.qos.min(found.qos)) == Check::Allow;
         let room = self.config.output_bytes_high.checked_sub(conn.out_len())? / size;
         if !is_plain || burst.qos.min(found.qos) == QoS::AtMostOnce {
             return is_plain.then_some(room);

@@ -2,6 +2,7 @@
 //! the subscribers' output. The message is transient, so it gets no id, timestamp or copy.
 
 use bytes::{Bytes, BytesMut};
+use verge_access::Action;
 use verge_model::Class;
 use verge_mqtt_proto::{Encode, InboundPublish, PacketId, Publish, QoS};
 
@@ -9,6 +10,7 @@ use crate::drops::Dropped;
 use crate::ledger::Qos0Drop;
 use crate::router::Match;
 use crate::shard::Shard;
+use crate::shard::access::authorize::Check;
 use crate::shard::connection::Conn;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::connection::vectored_output::is_shared;
@@ -84,6 +86,10 @@ impl Shard {
                 continue;
             };
             let Some(stream) = conn.stream_of(session, found.tag) else { continue };
+            if self.authz.may_receive(conn, topic.name.as_str(), QoS::AtMostOnce) != Check::Allow {
+                self.authz.count_denial(Action::Receive);
+                continue;
+            }
             if stream.is_control() {
                 self.spare.lend(&mut conn.out);
             }
@@ -92,7 +98,7 @@ impl Shard {
                 false
             } else if let Some(publish) = &alike
                 && found.subscription_ids.is_empty()
-                && conn.aliases.is_none()
+                && conn.takes_topics_as_they_are()
                 && stream.is_control()
             {
                 self.frames.write(conn, topic.rules.class, publish)

@@ -44,6 +44,7 @@ use crate::planner::Plan;
 use crate::router::Origin;
 use crate::rule::Scope;
 use crate::shard::Shard;
+use crate::shard::access::authorize::Check;
 use crate::shard::access::resolve_topic::Named;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::streams::api::Via;
@@ -74,6 +75,9 @@ impl Shard {
         if publish.qos > self.config.qos_max && self.was_told_the_qos(via.conn) {
             self.disconnect(via.conn, ReasonCode::QosNotSupported, now);
             return true;
+        }
+        if self.authz.has_remote() && self.publish_awaits(via.conn, publish) {
+            return false;
         }
         if self.trails.is_any()
             && let Some(is_read) = self.wait_for_trail(via, no, publish, now)
@@ -111,8 +115,8 @@ impl Shard {
             return;
         }
         let mut named = None;
-        if self.is_named_otherwise(publish) {
-            match self.named(via.conn, publish.topic.to_name(), now) {
+        if self.is_named_otherwise(via.conn, publish) {
+            match self.named(via.conn, publish, now) {
                 Named::Topic(topic) => named = Some(topic),
                 Named::Later(_)
                     if publish.qos != QoS::AtMostOnce && self.shared.storage.is_refusing() =>
@@ -123,6 +127,12 @@ impl Shard {
                 Named::Refused(reason) => {
                     return self.refuse_publish(via, no, publish, reason, now);
                 }
+                Named::Denied(check) => return self.deny_publish((via, no), publish, check, now),
+            }
+        } else if self.authz.is_active() {
+            let check = self.may_publish(via.conn, publish.topic.as_str(), publish);
+            if check != Check::Allow {
+                return self.deny_publish((via, no), publish, check, now);
             }
         }
         let metrics = &self.shared.extensions.topic_metrics;
@@ -158,7 +168,9 @@ impl Shard {
             return self.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now);
         }
         let mut served = None;
-        if publish.qos == QoS::AtMostOnce && !publish.retain && !counted {
+        // A message that may have to wait for a back end needs a copy.
+        if publish.qos == QoS::AtMostOnce && !publish.retain && !counted && !self.authz.has_remote()
+        {
             if self.pass_on(&topic, publish) {
                 self.planner.keep(topic);
                 return;
@@ -281,8 +293,10 @@ impl Shard {
     }
 
     /// Whether extensions say what the topic of a PUBLISH means.
-    fn is_named_otherwise(&self, publish: &InboundPublish<'_>) -> bool {
-        self.shared.extensions.rewrites.of_publish() || publish.topic.starts_with('$')
+    fn is_named_otherwise(&self, id: ConnId, publish: &InboundPublish<'_>) -> bool {
+        self.shared.extensions.rewrites.of_publish()
+            || publish.topic.starts_with('$')
+            || self.mountpoint(id).is_some()
     }
 
     /// Who gets a PUBLISH, if that is known without extensions; or for whom it must wait.
@@ -293,7 +307,8 @@ impl Shard {
         publish: &InboundPublish<'_>,
         now: Now,
     ) -> Result<Option<Box<Topic>>, SessionNo> {
-        let Some(session) = self.sessions.get(&no).filter(|_| !self.is_named_otherwise(publish))
+        let Some(session) =
+            self.sessions.get(&no).filter(|_| !self.is_named_otherwise(via.conn, publish))
         else {
             return Ok(None);
         };
@@ -318,7 +333,7 @@ impl Shard {
     /// Refuses a PUBLISH for what it names. MQTT 3.1.1 knows no such answer: "It MUST either make a
     /// positive acknowledgement, according to the normal QoS rules, or close the Network
     /// Connection" [MQTT-3.3.5-2].
-    fn refuse_publish(
+    pub(in crate::shard) fn refuse_publish(
         &mut self,
         via: Via,
         no: SessionNo,
@@ -352,6 +367,7 @@ impl Shard {
         if will.topic.as_str().starts_with('$') {
             match self.allowed(will.topic.clone(), now) {
                 Named::Topic(_) => {}
+                Named::Denied(_) => return,
                 Named::Later(later) => {
                     return self.publish_will_later(publisher, will, later, now);
                 }

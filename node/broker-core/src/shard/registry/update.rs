@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::SealedHeader;
-use verge_model::{Millis, Now};
+use verge_model::{Claim, ClientKey, Millis, Now};
 use verge_mqtt_proto::TopicFilter;
 use verge_storage::record::SessionRecord;
 use verge_storage::{StoreError, StoreRows as _};
@@ -22,8 +22,11 @@ use crate::parked::Counted;
 use crate::record::subscription_to_entry;
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
+use crate::shard::api::{HubMail, Output};
+use crate::shard::handover::state::Homes;
 use crate::shard::offline::load::{read_subscriptions, readable};
 use crate::shard::session::Session;
+use crate::shard::turn::Effect;
 
 /// Up to so many subscriptions are put with every change: an entry of some kilobytes.
 const AT_ONCE_MAX: usize = 32;
@@ -138,6 +141,48 @@ impl Session {
 }
 
 impl Shard {
+    /// Tells a session's homes what this node knows of it.
+    pub(in crate::shard) fn put_registry(&mut self, no: SessionNo) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.say_all();
+        let Some(entry) = session.entry.as_ref().map(|replica| replica.entry()) else { return };
+        if session.is_durable() {
+            self.turn.put_session(session);
+        }
+        if session.moving.unproven.is_some() && session.moving.homes != Homes::Heard {
+            // It may be long out of date, and they would answer that the session is to be discarded.
+            return;
+        }
+        let client = session.client.clone();
+        self.register(client, entry);
+    }
+
+    /// Tells a session's homes, once it is stored here: a dot of the entry that others know and
+    /// this disk does not would be given twice.
+    pub(in crate::shard) fn register(&mut self, client: ClientKey, entry: Box<RegistryEntry>) {
+        if self.turn.is_waiting() {
+            self.turn.promise(self.storage_promise());
+            self.turn.when_durable(Effect::Registered { client, entry });
+        } else {
+            let mail = HubMail::PutRegistry { client, entry };
+            self.turn.outputs.push_back(Output::Hub(mail));
+        }
+    }
+
+    /// The claim for which the newest log of a client was sealed here.
+    pub(in crate::shard) fn sealed_of(&self, client: &ClientKey) -> Option<Claim> {
+        let logs = self.sealed.of_client(client, Claim::default());
+        logs.filter_map(|no| match &self.sessions.get(&no)?.ownership {
+            crate::shard::session::Ownership::Sealed(sealed) => Some(sealed.to),
+            crate::shard::session::Ownership::Open => None,
+        })
+        .max()
+    }
+
+    pub(in crate::shard) fn pointer_of(&self, client: &ClientKey) -> Option<Claim> {
+        self.pointers.get(client)
+    }
+
     /// Tells a session's homes what is stored of it; what the entry lacked is stored first.
     pub(super) fn tell_of(&mut self, no: SessionNo) {
         let Some(session) = self.sessions.get_mut(&no) else { return };

@@ -30,10 +30,11 @@ use crate::authn::credentials;
 use crate::authn::scram::METHOD;
 use crate::parked::Counted;
 use crate::shard::access::authenticate::Authentication;
+use crate::shard::access::authorize::logged;
 use crate::shard::access::publish_limits::Meter;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo, Side};
 use crate::shard::connection::{Conn, Phase};
-use crate::shard::handover::state::{Fragment, Homes};
+use crate::shard::handover::state::Fragment;
 use crate::shard::registry::roaming_token::{self, TOKEN};
 use crate::shard::registry::unreachable::WITHOUT_OWNER;
 use crate::shard::registry::update::Replica;
@@ -88,10 +89,10 @@ impl Shard {
         conn.clean_start = connect.clean_start;
         conn.client_id_assigned = connect.client_id.is_empty();
         conn.keep_alive_secs = conn.machine.server_keep_alive().unwrap_or(connect.keep_alive_secs);
-        if self.shared.extensions.keep_user()
+        if (self.shared.extensions.keep_user() || self.authz.policy().trusts_claimed_names)
             && let (Some(name), _) = credentials(connect)
         {
-            conn.names.get_or_insert_default().user = Some(name.into());
+            conn.guard.get_or_insert_default().claimed_user = Some(name.into());
         }
         self.positions.note(id, &connect.properties.user_properties);
         let (principal, proof) = match self.proof_of(id, connect) {
@@ -512,12 +513,21 @@ impl Shard {
         self.event_connected(id, no, now);
         self.auto_subscribe(id, no, now);
         self.await_repeats(no, unrepeated, now);
+        if self.authz.has_policy() {
+            self.review(id, now);
+        }
         self.pump(no, now);
     }
 
     /// Refuses a CONNECT.
     pub(in crate::shard) fn refuse_connect(&mut self, id: ConnId, reason: ReasonCode, now: Now) {
         self.shared.counters.connect_refused(reason.name());
+        if let (ReasonCode::NotAuthorized | ReasonCode::BadUserNameOrPassword, Some(conn)) =
+            (reason, self.conns.get(&id))
+        {
+            let client_id = conn.client.as_ref().map(|client| logged(&client.client_id));
+            tracing::info!(client_id, peer = %conn.peer, cause = reason.name(), "client refused");
+        }
         self.disconnect(id, reason, now);
     }
 
@@ -548,48 +558,6 @@ impl Shard {
     pub(in crate::shard) fn number(&mut self) -> u64 {
         self.next_number += 1;
         self.next_number - 1
-    }
-
-    /// Tells a session's homes what this node knows of it.
-    pub(in crate::shard) fn put_registry(&mut self, no: SessionNo) {
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        session.say_all();
-        let Some(entry) = session.entry.as_ref().map(|replica| replica.entry()) else { return };
-        if session.is_durable() {
-            self.turn.put_session(session);
-        }
-        if session.moving.unproven.is_some() && session.moving.homes != Homes::Heard {
-            // It may be long out of date, and they would answer that the session is to be discarded.
-            return;
-        }
-        let client = session.client.clone();
-        self.register(client, entry);
-    }
-
-    /// Tells a session's homes, once it is stored here: a dot of the entry that others know and
-    /// this disk does not would be given twice.
-    pub(in crate::shard) fn register(&mut self, client: ClientKey, entry: Box<RegistryEntry>) {
-        if self.turn.is_waiting() {
-            self.turn.promise(self.storage_promise());
-            self.turn.when_durable(Effect::Registered { client, entry });
-        } else {
-            let mail = HubMail::PutRegistry { client, entry };
-            self.turn.outputs.push_back(Output::Hub(mail));
-        }
-    }
-
-    /// The claim for which the newest log of a client was sealed here.
-    pub(in crate::shard) fn sealed_of(&self, client: &ClientKey) -> Option<Claim> {
-        let logs = self.sealed.of_client(client, Claim::default());
-        logs.filter_map(|no| match &self.sessions.get(&no)?.ownership {
-            crate::shard::session::Ownership::Sealed(sealed) => Some(sealed.to),
-            crate::shard::session::Ownership::Open => None,
-        })
-        .max()
-    }
-
-    pub(in crate::shard) fn pointer_of(&self, client: &ClientKey) -> Option<Claim> {
-        self.pointers.get(client)
     }
 }
 

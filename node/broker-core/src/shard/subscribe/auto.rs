@@ -18,7 +18,7 @@ impl Shard {
         let Some(facts) = self.facts(id) else { return };
         let extensions = &self.shared.extensions;
         let wanted = extensions.auto_subscribe.iter().filter_map(|auto| {
-            let filter = auto.filter_for(&facts);
+            let filter = auto.filter_for(&facts).and_then(|it| self.mounted_filter(id, it).ok());
             if filter.is_none() {
                 extensions.counts.add(Counted::AutoSubscribeSkipped);
             }

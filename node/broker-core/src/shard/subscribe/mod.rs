@@ -88,6 +88,11 @@ impl Shard {
         subscribe: &Subscribe<'_>,
         now: Now,
     ) -> bool {
+        if self.authz.is_active()
+            && let Some(is_consumed) = self.screen_subscribe(via.conn, subscribe, now)
+        {
+            return is_consumed;
+        }
         let Subscribe { packet_id, subscription_id, filters, .. } = *subscribe;
         let answer = Answer { subscription_id, subscribes: true, ..Answer::to(via, packet_id) };
         self.handle_filters(answer, || filters.iter(), now)
@@ -178,6 +183,11 @@ impl Shard {
         let terms = &self.config.terms;
         if let Some(code) = terms.refuses_subscription(&filter, subscription_id.is_some()) {
             return (code, None);
+        }
+        if self.authz.is_active()
+            && !self.grants_subscription(via.conn, &filter, request.options.qos)
+        {
+            return (ReasonCode::NotAuthorized, None);
         }
         let Some(no) = self.session_of(via.conn) else {
             return (ReasonCode::UnspecifiedError, None);
@@ -356,6 +366,21 @@ impl Shard {
             if FilterParts::of(filter.as_str()).is_local() {
                 self.unroute(no, StreamTag::CONTROL, &filter);
             }
+        }
+    }
+
+    /// Ends shared subscriptions that the session's client may no longer have.
+    pub(in crate::shard) fn leave_groups(
+        &mut self,
+        no: SessionNo,
+        groups: &[TopicFilter],
+        now: Now,
+    ) {
+        for group in groups {
+            self.unsubscribe_one(no, StreamTag::CONTROL, group, now);
+        }
+        if !groups.is_empty() {
+            self.put_subscriptions(no, now);
         }
     }
 

@@ -25,6 +25,12 @@ impl Outbound {
         self.inflight.first_unsent().is_some_and(|first| !self.held.holds_again(first))
     }
 
+    /// The first message in flight that has not been resent on this connection.
+    #[must_use]
+    pub fn next_again(&self) -> Option<&Inflight> {
+        self.inflight.first_unsent()
+    }
+
     /// The place of the first entry in memory that waits to be sent, and for which `ready` holds.
     pub fn find_ready(&self, mut ready: impl FnMut(&Entry) -> bool) -> Option<Place> {
         let mut left = LOOK_AHEAD_MAX;

@@ -1,6 +1,7 @@
 //! Sends pending deliveries on several streams of one connection.
 
 use bytes::BytesMut;
+use verge_access::Action;
 use verge_model::{Class, Now};
 use verge_mqtt_proto::PacketId;
 use verge_mqtt_proto::session::{Entry, Step, StreamTag};
@@ -10,9 +11,11 @@ use super::api::{StreamNo, Via};
 use super::shares::Shares;
 use crate::ledger::{DropReason, Settled};
 use crate::shard::Shard;
+use crate::shard::access::authorize::Check;
 use crate::shard::api::{Delivery, Pieces, SessionNo};
 use crate::shard::connection::Conn;
 use crate::shard::delivery::encode::{first_publish, send_inflight, undue, write_pubrel};
+use crate::shard::delivery::screen::{DENIED, Screened, screen_next};
 use crate::shard::delivery::settle_row;
 use crate::shard::session::Session;
 use crate::shard::turn::scheduler::Allowance;
@@ -136,7 +139,7 @@ impl Shard {
     /// Sends what is due and allowed to a client with several streams: what waits for one of them
     /// lets what is for others pass.
     pub(in crate::shard) fn pump_streams(&mut self, no: SessionNo, left: &mut Allowance, now: Now) {
-        let Self { sessions, conns, turn, shared, config, tally, .. } = self;
+        let Self { sessions, conns, turn, shared, config, tally, authz, .. } = self;
         let Some(session) = sessions.get_mut(&no) else { return };
         let Some(id) = session.conn else { return };
         let Some(conn) = conns.get_mut(&id) else { return };
@@ -150,6 +153,19 @@ impl Shard {
                 // What an earlier connection, or a lost stream, was told of is told again on the control stream.
                 if conn.out_len() >= high {
                     break;
+                }
+                match screen_next(authz, session, conn) {
+                    Screened::Send => {}
+                    Screened::Wait => break,
+                    Screened::Released => {
+                        grown.push(StreamNo::CONTROL);
+                        continue;
+                    }
+                    Screened::Denied(entry) => {
+                        tally.settled(DENIED, &session.client, &entry.message, shared);
+                        settle_row(session, &entry, now, &mut turn.batch);
+                        continue;
+                    }
                 }
                 match session.outbound.next_step() {
                     Some(Step::Publish(packet_id) | Step::PublishAgain(packet_id)) => {
@@ -177,7 +193,16 @@ impl Shard {
             let Some(entry) = session.outbound.at(place) else { break };
             let settled = match target(session, conn.streams.as_deref(), entry.tag) {
                 Target::Gone => Some(Settled::Dropped(DropReason::StreamEnded)),
-                Target::Stream(_) => undue(conn, entry, shared, now),
+                Target::Stream(_) => {
+                    match authz.may_receive(conn, entry.message.topic.as_str(), entry.qos) {
+                        Check::Allow => undue(conn, entry, shared, now),
+                        Check::Pending | Check::Unavailable => break,
+                        Check::Deny => {
+                            authz.count_denial(Action::Receive);
+                            Some(DENIED)
+                        }
+                    }
+                }
             };
             if let Some(settled) = settled {
                 if let Some(entry) = session.outbound.drop_at(place) {

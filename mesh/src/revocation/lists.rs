@@ -1,0 +1,151 @@
+//! Parsed certificate revocation lists (RFC 5280, section 5).
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use x509_parser::prelude::{FromDer, ReasonCode, SubjectPublicKeyInfo};
+
+use super::Refusal;
+use super::path::{Issued, authority_key_id, serial};
+
+/// Most issuer keys for which a list remembers whether they signed it.
+const SIGNERS_MAX: usize = 64;
+
+/// Revocation lists.
+#[derive(Debug, Clone, Default)]
+pub struct Lists(Vec<Arc<List>>);
+
+#[derive(Debug)]
+struct List {
+    der: CertificateRevocationListDer<'static>,
+    issuer_name: Box<[u8]>,
+    issuer_key_id: Option<Box<[u8]>>,
+    this_update: i64,
+    next_update: i64,
+    revoked: HashSet<Box<[u8]>>,
+    /// An intermediate's key is known only from a peer's chain, so signatures are checked on use.
+    signers: Mutex<BTreeMap<Box<[u8]>, bool>>,
+}
+
+impl Lists {
+    /// Parses lists, and checks the signatures of those whose issuer is among `authorities`.
+    ///
+    /// # Errors
+    /// The position of the list that cannot be used, and why.
+    pub fn parse(
+        ders: &[CertificateRevocationListDer<'static>],
+        authorities: &[CertificateDer<'_>],
+    ) -> Result<Self, String> {
+        let parsed =
+            authorities.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok());
+        let authorities: Vec<_> = parsed.map(|(_, cert)| cert).collect();
+        let lists = (1..).zip(ders).map(|(number, der)| {
+            let list =
+                List::parse(der).ok_or(format!("revocation list {number} is not valid X.509"))?;
+            let named = authorities.iter().filter(|it| it.subject().as_raw() == &*list.issuer_name);
+            let signed: Vec<bool> =
+                named.map(|it| list.is_signed_by(it.public_key().raw)).collect();
+            if !signed.is_empty() && !signed.contains(&true) {
+                return Err(format!(
+                    "revocation list {number} is not signed by the authority it names"
+                ));
+            }
+            Ok(Arc::new(list))
+        });
+        lists.collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Whether there is no list.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// When the oldest list was issued, in seconds since 1970.
+    #[must_use]
+    pub fn issued_at(&self) -> Option<i64> {
+        self.0.iter().map(|list| list.this_update).min()
+    }
+
+    /// Whether these lists bear the signatures that `previous` is known to bear. Lists travel over
+    /// plain HTTP, where anyone on the path could replace a good one.
+    #[must_use]
+    pub fn may_replace(&self, previous: &Self) -> bool {
+        previous.0.iter().all(|old| {
+            let signers = old.signers.lock().clone();
+            let mut keys = signers.iter().filter(|(_, has_signed)| **has_signed).peekable();
+            keys.peek().is_none()
+                || keys.any(|(key, _)| self.0.iter().any(|new| new.is_signed_by(key)))
+        })
+    }
+
+    /// Adds the lists of `other`.
+    pub fn extend(&mut self, other: &Self) {
+        self.0.extend(other.0.iter().cloned());
+    }
+
+    /// Checks one certificate. False if its issuer has lists and all are out of date.
+    pub(super) fn check(all: [&Self; 2], certificate: &Issued, now: i64) -> Result<bool, Refusal> {
+        let (mut has_any, mut has_signed, mut has_fresh) = (false, false, false);
+        for list in all.iter().flat_map(|lists| &lists.0).filter(|list| list.is_for(certificate)) {
+            has_any = true;
+            if list.is_signed_by(&certificate.issuer_key) {
+                if list.revoked.contains(&certificate.serial) {
+                    return Err(Refusal::Revoked);
+                }
+                (has_signed, has_fresh) = (true, has_fresh || now <= list.next_update);
+            }
+        }
+        if has_any && !has_signed { Err(Refusal::Unsigned) } else { Ok(!has_any || has_fresh) }
+    }
+
+    pub(super) fn stale_issuers(all: [&Self; 2], now: i64) -> usize {
+        let mut fresh = BTreeMap::new();
+        for list in all.iter().flat_map(|lists| &lists.0) {
+            *fresh.entry(&list.issuer_name).or_insert(false) |= now <= list.next_update;
+        }
+        fresh.values().filter(|is_fresh| !**is_fresh).count()
+    }
+}
+
+impl List {
+    fn parse(der: &CertificateRevocationListDer<'static>) -> Option<Self> {
+        let (_, list) = x509_parser::parse_x509_crl(der).ok()?;
+        let revoked = list.iter_revoked_certificates().filter(|entry| {
+            entry.reason_code().is_none_or(|(_, reason)| reason != ReasonCode::RemoveFromCRL)
+        });
+        Some(Self {
+            der: der.clone(),
+            issuer_name: list.issuer().as_raw().into(),
+            issuer_key_id: authority_key_id(list.extensions()),
+            this_update: list.last_update().timestamp(),
+            next_update: list.next_update().map_or(i64::MAX, |time| time.timestamp()),
+            revoked: revoked.map(|entry| serial(entry.raw_serial())).collect(),
+            signers: Mutex::default(),
+        })
+    }
+
+    fn is_for(&self, certificate: &Issued) -> bool {
+        let ids = self.issuer_key_id.as_ref().zip(certificate.issuer_key_id.as_ref());
+        self.issuer_name == certificate.issuer_name
+            && (ids.is_none_or(|(ours, theirs)| ours == theirs)
+                || self.is_signed_by(&certificate.issuer_key))
+    }
+
+    fn is_signed_by(&self, key: &[u8]) -> bool {
+        let mut signers = self.signers.lock();
+        if let Some(known) = signers.get(key) {
+            return *known;
+        }
+        let parts = x509_parser::parse_x509_crl(&self.der).ok();
+        let parts = parts.zip(SubjectPublicKeyInfo::from_der(key).ok());
+        let is_signed =
+            parts.is_some_and(|((_, list), (_, key))| list.verify_signature(&key).is_ok());
+        if is_signed || signers.len() < SIGNERS_MAX {
+            signers.insert(key.into(), is_signed);
+        }
+        is_signed
+    }
+}

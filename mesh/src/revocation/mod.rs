@@ -1,0 +1,181 @@
+//! The one revocation check of client listeners and mesh links.
+//!
+//! rustls verifies a chain without revocation lists. [`Revocation::path`] then reduces the chain to
+//! the issuers and serial numbers that a list can name, and [`Revocation::check`] compares those
+//! with the current lists. A [`Path`] is small and its check is a few look-ups, so an open
+//! connection keeps it and is checked again whenever a list changes.
+//!
+//! - A list may be of any version and of any level of the chain. A level without one is accepted.
+//! - Several lists of one issuer add up. Partitioned and delta lists therefore work, but a
+//!   certificate on hold stays revoked until no list names it. Indirect lists are not supported.
+//! - A list that names an issuer but does not bear its signature refuses all of its certificates.
+
+mod lists;
+mod path;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use rustls::CertificateError;
+use rustls::pki_types::CertificateDer;
+
+pub use self::lists::Lists;
+pub use self::path::{Issued, Path};
+
+/// Most certificates that are remembered as revoked by OCSP.
+const NOTED_MAX: usize = 100_000;
+
+/// The authorities of one trust domain, and what they have revoked.
+#[derive(Debug)]
+pub struct Revocation {
+    authorities: Vec<CertificateDer<'static>>,
+    /// Handshakes and shards read it. A write replaces a pointer or adds one entry.
+    state: RwLock<State>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct State {
+    from_file: Arc<Lists>,
+    downloaded: Arc<Lists>,
+    noted: BTreeSet<Issued>,
+    refuses_stale: bool,
+}
+
+/// Why a verified chain is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.as_str())]
+pub enum Refusal {
+    /// A certificate of the chain is revoked.
+    Revoked,
+    /// A certificate of the chain has expired.
+    Expired,
+    /// An issuer's newest list is past its `nextUpdate`, and such lists are refused.
+    Stale,
+    /// A list names an issuer of the chain, but does not bear its signature.
+    Unsigned,
+    /// The chain cannot be parsed, or is too long.
+    Unreadable,
+}
+
+impl Refusal {
+    /// The cause in words.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Revoked => "the certificate is revoked",
+            Self::Expired => "the certificate has expired",
+            Self::Stale => "the revocation list of the certificate's issuer is out of date",
+            Self::Unsigned => "the revocation list is not signed by the certificate's issuer",
+            Self::Unreadable => "the certificate chain is unreadable or too long",
+        }
+    }
+}
+
+impl From<Refusal> for rustls::Error {
+    fn from(refusal: Refusal) -> Self {
+        Self::InvalidCertificate(match refusal {
+            Refusal::Revoked => CertificateError::Revoked,
+            Refusal::Expired => CertificateError::Expired,
+            Refusal::Stale | Refusal::Unsigned => CertificateError::UnknownRevocationStatus,
+            Refusal::Unreadable => CertificateError::BadEncoding,
+        })
+    }
+}
+
+impl Revocation {
+    /// The check for these authorities, with the lists of a configured file.
+    #[must_use]
+    pub fn new(authorities: Vec<CertificateDer<'static>>, from_file: Lists) -> Self {
+        let state = State { from_file: Arc::new(from_file), ..State::default() };
+        Self { authorities, state: RwLock::new(state) }
+    }
+
+    /// The trusted authorities.
+    #[must_use]
+    pub fn authorities(&self) -> &[CertificateDer<'static>] {
+        &self.authorities
+    }
+
+    /// Replaces the lists of the configured file.
+    pub fn set_file(&self, lists: Lists) {
+        self.state.write().from_file = Arc::new(lists);
+    }
+
+    /// Replaces the lists that were downloaded.
+    pub fn set_downloaded(&self, lists: Arc<Lists>) {
+        self.state.write().downloaded = lists;
+    }
+
+    /// Sets whether an issuer's certificates are refused while its lists are out of date.
+    pub fn set_refuses_stale(&self, refuses: bool) {
+        self.state.write().refuses_stale = refuses;
+    }
+
+    /// Remembers that an OCSP responder called a certificate revoked. True if that is new.
+    pub fn note_revoked(&self, certificate: &Issued) -> bool {
+        let noted = &mut self.state.write().noted;
+        noted.len() < NOTED_MAX && noted.insert(certificate.clone())
+    }
+
+    /// Takes over all that `previous` has learnt from other places than the file.
+    pub fn inherit(&self, previous: &Self) {
+        let previous = previous.state.read().clone();
+        let state = &mut *self.state.write();
+        *state = State { from_file: Arc::clone(&state.from_file), ..previous };
+    }
+
+    /// The number of issuers whose lists are all out of date at `now`, in seconds since 1970.
+    #[must_use]
+    pub fn stale_issuers(&self, now: i64) -> usize {
+        let state = self.state.read();
+        Lists::stale_issuers([&state.from_file, &state.downloaded], now)
+    }
+
+    /// Reduces a verified chain, leaf first, to its path.
+    ///
+    /// # Errors
+    /// The chain is unreadable.
+    pub fn path(&self, chain: &[CertificateDer<'_>]) -> Result<Path, Refusal> {
+        Path::of(chain, &self.authorities).ok_or(Refusal::Unreadable)
+    }
+
+    /// Checks a path against the lists at `now`, in seconds since 1970.
+    ///
+    /// # Errors
+    /// Any refusal but [`Refusal::Expired`], which callers handle with [`Path::not_after`].
+    pub fn check(&self, path: &Path, now: i64) -> Result<(), Refusal> {
+        let state = self.state.read();
+        for certificate in path.certificates() {
+            let lists = [&*state.from_file, &*state.downloaded];
+            let is_fresh = Lists::check(lists, certificate, now)?;
+            if state.noted.contains(certificate) {
+                return Err(Refusal::Revoked);
+            }
+            if !is_fresh && state.refuses_stale {
+                return Err(Refusal::Stale);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a verified chain during a handshake.
+    ///
+    /// # Errors
+    /// As [`check`](Self::check).
+    pub fn check_chain(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: i64,
+    ) -> Result<(), Refusal> {
+        let state = self.state.read();
+        if state.from_file.is_empty() && state.downloaded.is_empty() && state.noted.is_empty() {
+            return Ok(());
+        }
+        drop(state);
+        let chain = std::iter::once(leaf).chain(intermediates);
+        let chain: Vec<_> = chain.map(|cert| CertificateDer::from(&cert[..])).collect();
+        self.check(&self.path(&chain)?, now)
+    }
+}

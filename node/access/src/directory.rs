@@ -1,0 +1,187 @@
+//! The built-in database: users, their rules, and bans.
+//!
+//! It is a view of the mesh's replicated settings. Each entry is one setting with a JSON value:
+//!
+//! | key | value |
+//! |---|---|
+//! | `user/NAME` | [`User`] |
+//! | `acl/clients/ID`, `acl/users/NAME`, `acl/roles/NAME`, `acl/all` | a list of [rules](crate::data) |
+//! | `ban/KIND/WHO` | [`Ban`] |
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::ban::{Ban, BanKind, Bans};
+use crate::client::Client;
+use crate::data;
+use crate::hash::PasswordHash;
+use crate::rule::{Permission, Request, Rule};
+use crate::rule_set::{RuleSet, Verdict};
+
+/// The start of a user's key.
+pub const USER_PREFIX: &str = "user/";
+/// The start of the key of a list of rules.
+pub const ACL_PREFIX: &str = "acl/";
+/// The start of a ban's key.
+pub const BAN_PREFIX: &str = "ban/";
+
+/// A built-in user.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct User {
+    /// `None` for a user that authenticates in another way and only gets roles from here.
+    pub password: Option<PasswordHash>,
+    /// A superuser skips authorisation.
+    pub is_superuser: bool,
+    /// Its roles.
+    pub roles: Vec<String>,
+}
+
+/// The database.
+#[derive(Debug, Default)]
+pub struct Directory {
+    /// Shards read it at CONNECT and on a cache miss. A write changes one entry.
+    inner: RwLock<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    users: BTreeMap<String, Arc<User>>,
+    /// By key without [`ACL_PREFIX`]: the rules, and their JSON.
+    acls: BTreeMap<String, (RuleSet, Box<[u8]>)>,
+    bans: Bans,
+}
+
+/// The key of a ban. `who` is [normalised](BanKind::normalise).
+#[must_use]
+pub fn ban_key(kind: BanKind, who: &str) -> String {
+    format!("{BAN_PREFIX}{}/{who}", kind.as_str())
+}
+
+impl Directory {
+    /// Sets or removes an entry. Keys of other features are ignored.
+    ///
+    /// # Errors
+    /// The value is invalid, for example because a later version wrote it. An invalid user is
+    /// removed, and an invalid list of rules denies everything.
+    pub fn apply(&self, key: &str, value: Option<&[u8]>) -> Result<(), String> {
+        let inner = &mut *self.inner.write();
+        if let Some(name) = key.strip_prefix(USER_PREFIX) {
+            inner.users.remove(name);
+            if let Some(value) = value {
+                inner.users.insert(name.to_owned(), Arc::new(from_json(value)?));
+            }
+        } else if let Some(subject) = key.strip_prefix(ACL_PREFIX) {
+            inner.acls.remove(subject);
+            if let Some(value) = value {
+                let parsed = from_json(value).and_then(|list| data::rules(&list));
+                let denial = |_| RuleSet::new(vec![Rule::for_all(1, Permission::Deny)]);
+                let error = parsed.as_ref().err().cloned();
+                inner
+                    .acls
+                    .insert(subject.to_owned(), (parsed.unwrap_or_else(denial), value.into()));
+                return error.map_or(Ok(()), Err);
+            }
+        } else if let Some((kind, who)) =
+            key.strip_prefix(BAN_PREFIX).and_then(|rest| rest.split_once('/'))
+        {
+            match value {
+                Some(value) => inner.bans.insert(from_json(value)?)?,
+                None => {
+                    inner.bans.remove(from_json(Value::from(kind).to_string().as_bytes())?, who)
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A user.
+    #[must_use]
+    pub fn user(&self, name: &str) -> Option<Arc<User>> {
+        self.inner.read().users.get(name).cloned()
+    }
+
+    /// All users, by name.
+    #[must_use]
+    pub fn users(&self) -> Vec<(String, Arc<User>)> {
+        self.inner
+            .read()
+            .users
+            .iter()
+            .map(|(name, user)| (name.clone(), Arc::clone(user)))
+            .collect()
+    }
+
+    /// All lists of rules, by key without [`ACL_PREFIX`].
+    #[must_use]
+    pub fn acls(&self) -> Vec<(String, Value)> {
+        let inner = self.inner.read();
+        let json = |text: &[u8]| from_json(text).unwrap_or_default();
+        inner.acls.iter().map(|(subject, (_, text))| (subject.clone(), json(text))).collect()
+    }
+
+    /// The bans that hold at `now`.
+    #[must_use]
+    pub fn bans(&self, now: u64) -> Vec<Ban> {
+        self.inner.read().bans.iter().filter(|ban| ban.is_in_force(now)).cloned().collect()
+    }
+
+    /// A ban that holds for a client at `now`.
+    #[must_use]
+    pub fn ban_of(&self, client: &Client<'_>, now: u64) -> Option<Ban> {
+        self.inner.read().bans.find(client, now).cloned()
+    }
+
+    /// Asks the rules of the ClientId, of the user, of each role, and those for all.
+    pub(crate) fn decide(
+        &self,
+        client: &Client<'_>,
+        roles: &[String],
+        request: &Request<'_>,
+    ) -> Option<(String, Verdict)> {
+        let inner = self.inner.read();
+        let mut subjects = [format!("clients/{}", client.client_id)]
+            .into_iter()
+            .chain(client.username.map(|name| format!("users/{name}")))
+            .chain(roles.iter().map(|role| format!("roles/{role}")))
+            .chain(["all".to_owned()]);
+        subjects.find_map(|subject| {
+            let verdict = inner.acls.get(&subject)?.0.decide(client, roles, request)?;
+            Some((subject, verdict))
+        })
+    }
+}
+
+fn from_json<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    serde_json::from_slice(bytes).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ban_holds_until_it_expires_or_is_removed() {
+        let directory = Directory::default();
+        let client = Client::named("car-7", "u");
+        for (kind, who) in [
+            (BanKind::Clientid, "car-7"),
+            (BanKind::Username, "u"),
+            (BanKind::Peerhost, "192.0.2.9/24"),
+            (BanKind::ClientidRe, "^car-"),
+        ] {
+            let who = kind.normalise(who).unwrap();
+            let key = ban_key(kind, &who);
+            let ban = Ban { kind, who, by: "t".into(), reason: "".into(), at: 0, until: Some(9) };
+            directory.apply(&key, Some(&serde_json::to_vec(&ban).unwrap())).unwrap();
+            assert_eq!(directory.ban_of(&client, 8), Some(ban));
+            assert_eq!(directory.ban_of(&client, 9), None);
+            directory.apply(&key, None).unwrap();
+            assert_eq!(directory.ban_of(&client, 8), None);
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Access control without I/O: who a client is, and what it may do.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`client`] | the facts about a client that rules use |
+//! | [`template`], [`pattern`] | text and topic filters with placeholders |
+//! | [`rule`], [`rule_set`] | one rule, and an ordered list of rules |
+//! | [`data`] | rules as JSON, TOML or database rows |
+//! | [`file`](mod@file) | ACL files of Verge, Mosquitto and EMQX |
+//! | [`policy`] | the ordered sources that decide a request |
+//! | [`directory`], [`ban`], [`flapping`] | built-in users, their rules, and bans |
+//! | [`hash`] | the password hashes of Mosquitto and EMQX |
+//!
+//! A shard calls [`Policy::decide`] and caches the result per connection. The node reads the
+//! files and queries the back ends.
+
+pub mod ban;
+pub mod client;
+pub mod data;
+pub mod directory;
+pub mod file;
+pub mod flapping;
+pub mod hash;
+pub mod pattern;
+pub mod policy;
+pub mod rule;
+pub mod rule_set;
+pub mod template;
+
+pub use self::client::{Certificate, Client, Credential, Login};
+pub use self::policy::{Decision, Policy};
+pub use self::rule::{Action, Permission, Request};
+pub use self::rule_set::RuleSet;
+pub use self::template::Template;

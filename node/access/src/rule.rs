@@ -1,0 +1,244 @@
+//! One authorisation rule, and the request that it is compared with.
+
+use std::fmt;
+
+use ipnet::IpNet;
+use regex_lite::{Regex, RegexBuilder};
+use serde::{Deserialize, Serialize};
+
+use crate::client::Client;
+use crate::pattern::Pattern;
+
+/// Largest compiled regular expression of a rule or ban.
+const REGEX_BYTES_MAX: usize = 64 * 1024;
+
+/// The bit mask of all three QoS levels.
+pub const ANY_QOS: u8 = 0b111;
+
+/// The effect of a rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Permission {
+    /// The request is granted.
+    Allow,
+    /// The request is refused.
+    Deny,
+}
+
+/// What a client wants to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Action {
+    /// Publish to a topic, now, later or as its Will.
+    Publish,
+    /// Subscribe to a filter.
+    Subscribe,
+    /// Subscribe to a filter that takes messages from other clients: shared or exclusive.
+    Share,
+    /// Receive a message through any subscription.
+    Receive,
+}
+
+impl Action {
+    /// Every action.
+    pub const ALL: [Self; 4] = [Self::Publish, Self::Subscribe, Self::Share, Self::Receive];
+
+    /// Its name in logs and metrics.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Publish => "publish",
+            Self::Subscribe => "subscribe",
+            Self::Share => "share",
+            Self::Receive => "receive",
+        }
+    }
+}
+
+/// A request to authorise.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Request<'a> {
+    /// The action.
+    pub action: Action,
+    /// The topic or filter, without `$share/…` or another prefix.
+    pub topic: &'a str,
+    /// From 0 to 2.
+    pub qos: u8,
+    /// The RETAIN flag of a publication.
+    pub retain: bool,
+}
+
+/// A rule. It decides a request if all of its conditions hold.
+#[derive(Debug, Clone)]
+pub struct Rule {
+    /// Its line in a file, or its position in a list, from 1.
+    pub number: usize,
+    /// The decision.
+    pub permission: Permission,
+    /// The clients that it applies to.
+    pub who: Who,
+    /// Whether it applies to publishing.
+    pub publish: bool,
+    /// Whether it applies to subscribing and receiving.
+    pub subscribe: bool,
+    /// The QoS levels that it applies to, one bit each.
+    pub qos: u8,
+    /// The RETAIN flag that a publication must have.
+    pub retain: Option<bool>,
+    /// The topics that it applies to; any one must match.
+    pub topics: Vec<Topics>,
+}
+
+/// The topics of a rule.
+#[derive(Debug, Clone)]
+pub enum Topics {
+    /// Every topic, including those that start with `$`.
+    All,
+    /// Those that a pattern covers.
+    Pattern(Pattern),
+    /// Exactly this text (EMQX's `eq`), with its form as a filter.
+    Exact(String, Pattern),
+}
+
+/// The clients that a rule applies to.
+#[derive(Debug, Clone)]
+pub enum Who {
+    /// Clients for which all conditions hold. With no condition, every client.
+    All(Vec<Who>),
+    /// Clients for which any condition holds.
+    Any(Vec<Who>),
+    /// Clients without a user name.
+    Anonymous,
+    /// Clients whose placeholder, named first, has this value.
+    Is(String, String),
+    /// Clients whose placeholder, named first, matches this unanchored expression.
+    Matches(String, Regex),
+    /// Clients from a network.
+    Address(IpNet),
+    /// Clients with a role.
+    Role(String),
+}
+
+impl Rule {
+    /// A rule for every client, action and topic.
+    #[must_use]
+    pub fn for_all(number: usize, permission: Permission) -> Self {
+        Self {
+            number,
+            permission,
+            who: Who::All(Vec::new()),
+            publish: true,
+            subscribe: true,
+            qos: ANY_QOS,
+            retain: None,
+            topics: vec![Topics::All],
+        }
+    }
+
+    /// Whether the rule decides a request of a client with these roles.
+    #[must_use]
+    pub fn applies(&self, client: &Client<'_>, roles: &[String], request: &Request<'_>) -> bool {
+        let is_for_action = match request.action {
+            Action::Publish => self.publish && self.retain.is_none_or(|it| it == request.retain),
+            Action::Subscribe | Action::Share | Action::Receive => self.subscribe,
+        };
+        is_for_action
+            && self.qos & (1 << request.qos) != 0
+            && self.who.includes(client, roles, self.permission)
+            && self.topics.iter().any(|topics| topics.include(client, request, self.permission))
+    }
+}
+
+impl Topics {
+    /// Parses a filter; the prefix `eq ` makes it exact.
+    ///
+    /// # Errors
+    /// It is not a topic filter.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        match text.strip_prefix("eq ") {
+            Some(exact) => Self::exact(exact),
+            None => Pattern::parse(text).map(Self::Pattern),
+        }
+    }
+
+    pub(crate) fn exact(text: &str) -> Result<Self, String> {
+        Ok(Self::Exact(text.to_owned(), Pattern::plain(text)?))
+    }
+
+    fn include(&self, client: &Client<'_>, request: &Request<'_>, permission: Permission) -> bool {
+        match self {
+            Self::All => true,
+            // Permission for exactly one filter is permission for the messages that it matches.
+            Self::Exact(_, pattern)
+                if request.action == Action::Receive && permission == Permission::Allow =>
+            {
+                pattern.covers(request.topic, client, permission)
+            }
+            Self::Exact(text, _) => text == request.topic,
+            Self::Pattern(pattern) => pattern.covers(request.topic, client, permission),
+        }
+    }
+}
+
+impl Who {
+    /// Clients whose placeholder matches a regular expression.
+    ///
+    /// # Errors
+    /// The expression is invalid or too large.
+    pub fn matching(name: &str, expression: &str) -> Result<Self, String> {
+        let regex = RegexBuilder::new(expression).size_limit(REGEX_BYTES_MAX).build();
+        let regex = regex.map_err(|error| format!("regular expression {expression:?}: {error}"))?;
+        Ok(Self::Matches(name.to_owned(), regex))
+    }
+
+    /// Clients from an address or a CIDR block.
+    ///
+    /// # Errors
+    /// The text is neither.
+    pub fn from_network(text: &str) -> Result<Self, String> {
+        let single = |_| text.parse::<std::net::IpAddr>().map(|ip| ip.to_canonical().into());
+        let network = text.parse::<IpNet>().or_else(single);
+        network.map(Self::Address).map_err(|_| format!("{text:?} is not an address or network"))
+    }
+
+    /// Whether a client is among them. A proxy's address counts only against its clients.
+    #[must_use]
+    pub fn includes(&self, client: &Client<'_>, roles: &[String], permission: Permission) -> bool {
+        let includes = |who: &Self| who.includes(client, roles, permission);
+        match self {
+            Self::All(all) => all.iter().all(includes),
+            Self::Any(any) => any.iter().any(includes),
+            Self::Anonymous => client.username.is_none(),
+            Self::Is(name, wanted) => client.value(name).is_some_and(|value| value == *wanted),
+            Self::Matches(name, regex) => client.value(name).is_some_and(|it| regex.is_match(&it)),
+            Self::Address(network) => {
+                network.contains(&client.peer.ip().to_canonical())
+                    && (permission == Permission::Deny || !client.login.behind_proxy)
+            }
+            Self::Role(role) => roles.contains(role),
+        }
+    }
+
+    /// The one value of a placeholder that all of these clients have, if there is one.
+    pub(crate) fn required(&self, placeholder: &str) -> Option<&str> {
+        match self {
+            Self::Is(name, value) if name == placeholder => Some(value),
+            Self::All(all) => all.iter().find_map(|who| who.required(placeholder)),
+            Self::Any(any) if any.len() == 1 => any[0].required(placeholder),
+            Self::Any(_)
+            | Self::Anonymous
+            | Self::Is(..)
+            | Self::Matches(..)
+            | Self::Address(_)
+            | Self::Role(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for Permission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Allow => "allow",
+            Self::Deny => "deny",
+        })
+    }
+}

@@ -1,0 +1,271 @@
+//! Decides the requests of a shard's connections under the node's [`Policy`].
+//!
+//! Publications and subscriptions are checked when they arrive. A delivery is checked just before
+//! it is written, so the check covers retained and queued messages, resends, and sessions from
+//! other nodes. Decisions are cached per connection until the policy changes.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use verge_access::policy::Question;
+use verge_access::{Action, Client, Decision, Login, Permission, Policy, Request};
+use verge_mqtt_proto::QoS;
+
+use super::guard::Guard;
+use crate::shard::api::ConnId;
+use crate::shard::connection::Conn;
+
+/// Characters of a client's text that a log line repeats.
+const LOGGED_CHARS_MAX: usize = 200;
+
+/// The result of a check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::shard) enum Check {
+    Allow,
+    Deny,
+    /// A back end was asked. The check is repeated when it answers.
+    Pending,
+    /// A back end failed.
+    Unavailable,
+}
+
+/// A question that the driver puts to a back end. It answers with
+/// [`Mail::Authorized`](crate::shard::api::Mail::Authorized), also after a failure.
+#[derive(Debug, Clone)]
+pub struct Inquiry {
+    /// The connection that waits.
+    pub conn: ConnId,
+    /// What to ask whom.
+    pub question: Question,
+    /// The client's mountpoint, if it has one.
+    pub mountpoint: Option<Box<str>>,
+    client_id: Arc<str>,
+    username: Option<Box<str>>,
+    peer: SocketAddr,
+    listener: Arc<str>,
+    login: Option<Arc<Login>>,
+}
+
+impl Inquiry {
+    /// The client that the question is about.
+    #[must_use]
+    pub fn client(&self) -> Client<'_> {
+        Client {
+            client_id: &self.client_id,
+            username: self.username.as_deref(),
+            peer: self.peer,
+            listener: &self.listener,
+            login: self.login.as_deref().unwrap_or(Login::none()),
+        }
+    }
+}
+
+/// The policy of a shard, and the work that it causes.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Authorizer {
+    policy: Arc<Policy>,
+    /// Counts changes of the policy.
+    generation: u32,
+    /// False while no connection can be restricted. The hot path tests only this.
+    is_active: bool,
+    has_remote: bool,
+    inquiries: VecDeque<Inquiry>,
+    /// Connections that have not been reviewed since the policy changed.
+    unreviewed: Vec<ConnId>,
+    /// The policy changed after the current review began.
+    reviews_again: bool,
+}
+
+impl Authorizer {
+    #[inline]
+    pub(in crate::shard) fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    /// Whether the driver has set a policy, so that access can be withdrawn.
+    pub(in crate::shard) fn has_policy(&self) -> bool {
+        self.generation != 0
+    }
+
+    /// Whether a check can be [`Check::Pending`].
+    #[inline]
+    pub(in crate::shard) fn has_remote(&self) -> bool {
+        self.has_remote
+    }
+
+    pub(in crate::shard) fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    /// Replaces the policy, and schedules a review of all connections.
+    pub(in crate::shard) fn set_policy(&mut self, policy: Arc<Policy>) {
+        self.is_active |= !policy.is_open();
+        self.has_remote = policy.has_remote();
+        self.generation = self.generation.wrapping_add(1).max(1);
+        self.reviews_again = true;
+        self.policy = policy;
+    }
+
+    /// Starts checking, because a connection has rules or a mountpoint of its own.
+    pub(super) fn activate(&mut self) {
+        self.is_active = true;
+    }
+
+    #[inline]
+    pub(in crate::shard) fn is_reviewing(&self) -> bool {
+        self.reviews_again || !self.unreviewed.is_empty()
+    }
+
+    /// The next connections to review, at most `max`. `all` lists the open connections.
+    pub(super) fn next_review(
+        &mut self,
+        max: usize,
+        all: impl FnOnce() -> Vec<ConnId>,
+    ) -> Vec<ConnId> {
+        if self.unreviewed.is_empty() && std::mem::take(&mut self.reviews_again) {
+            self.unreviewed = all();
+        }
+        match self.unreviewed.len().checked_sub(max) {
+            Some(rest @ 1..) => self.unreviewed.split_off(rest),
+            Some(0) | None => std::mem::take(&mut self.unreviewed),
+        }
+    }
+
+    pub(in crate::shard) fn poll_inquiry(&mut self) -> Option<Inquiry> {
+        self.inquiries.pop_front()
+    }
+
+    /// Checks the delivery of a message, whose topic includes the client's mountpoint.
+    #[inline]
+    pub(in crate::shard) fn may_receive(
+        &mut self,
+        conn: &mut Conn,
+        topic: &str,
+        qos: QoS,
+    ) -> Check {
+        if self.is_active { self.check_delivery(conn, topic, qos) } else { Check::Allow }
+    }
+
+    fn check_delivery(&mut self, conn: &mut Conn, topic: &str, qos: QoS) -> Check {
+        let Some(topic) = conn.unmounted(topic) else { return Check::Deny };
+        let request = Request { action: Action::Receive, topic, qos: qos.bits(), retain: false };
+        self.check(conn, &request)
+    }
+
+    /// Checks a request, and asks a back end if that is needed.
+    #[inline]
+    pub(in crate::shard) fn check(&mut self, conn: &mut Conn, request: &Request<'_>) -> Check {
+        let verdicts = conn.guard.as_ref().and_then(|guard| guard.verdicts.as_ref());
+        match verdicts.and_then(|verdicts| verdicts.get(self.generation, request)) {
+            Some(true) => Check::Allow,
+            Some(false) => Check::Deny,
+            None => self.evaluate(conn, request),
+        }
+    }
+
+    /// Whether a request is denied by what is known without asking a back end.
+    pub(super) fn denies(&self, conn: &Conn, request: &Request<'_>) -> bool {
+        matches!(self.decide(conn, request), Some(Decision::Decided(Permission::Deny, _)))
+    }
+
+    /// Whether the decision about a request needs an answer that is not known.
+    pub(super) fn would_ask(&self, conn: &Conn, request: &Request<'_>) -> bool {
+        matches!(self.decide(conn, request), Some(Decision::Ask(_)))
+    }
+
+    /// Counts a request that was refused, or a message that was withheld.
+    pub(in crate::shard) fn count_denial(&self, action: Action) {
+        self.policy.denials.add(action);
+    }
+
+    /// The facts about a connection's client, once it has sent CONNECT.
+    pub(super) fn client<'a>(&self, conn: &'a Conn) -> Option<Client<'a>> {
+        let (key, guard) = (conn.client.as_ref()?, conn.guard.as_deref());
+        let claimed = guard.and_then(|guard| guard.claimed_user.as_deref());
+        let claimed = claimed.filter(|_| self.policy.trusts_claimed_names);
+        Some(Client {
+            client_id: &key.client_id,
+            username: Some(&*key.principal).filter(|name| !name.is_empty()).or(claimed),
+            peer: conn.peer,
+            listener: &conn.listener.name,
+            login: guard.and_then(|guard| guard.login.as_deref()).unwrap_or(Login::none()),
+        })
+    }
+
+    fn decide(&self, conn: &Conn, request: &Request<'_>) -> Option<Decision<'_>> {
+        let answers = conn.guard.as_ref().and_then(|guard| Some(&guard.remote.as_ref()?.answers));
+        Some(self.policy.decide(&self.client(conn)?, request, answers))
+    }
+
+    #[inline(never)]
+    fn evaluate(&mut self, conn: &mut Conn, request: &Request<'_>) -> Check {
+        match self.decide(conn, request) {
+            None => Check::Deny,
+            Some(Decision::Unavailable(_)) => Check::Unavailable,
+            Some(Decision::Ask(question)) => {
+                self.ask(conn, question);
+                Check::Pending
+            }
+            Some(Decision::Decided(permission, origin)) => {
+                let allowed = permission == Permission::Allow;
+                if !allowed && let Some(client) = self.client(conn) {
+                    tracing::info!(
+                        client_id = logged(client.client_id),
+                        user = client.username.map(logged),
+                        action = request.action.as_str(),
+                        topic = logged(request.topic),
+                        by = logged(&origin.to_string()),
+                        "request denied"
+                    );
+                }
+                if matches!(request.action, Action::Publish | Action::Receive) {
+                    let verdicts =
+                        conn.guard.get_or_insert_default().verdicts.get_or_insert_default();
+                    verdicts.insert(self.generation, request, allowed);
+                }
+                if allowed { Check::Allow } else { Check::Deny }
+            }
+        }
+    }
+
+    fn ask(&mut self, conn: &mut Conn, question: Question) {
+        let asked = &mut conn.guard.get_or_insert_default().remote.get_or_insert_default().asked;
+        if asked.contains(&question) {
+            return;
+        }
+        asked.push(question.clone());
+        let (Some(client), Some(guard)) = (self.client(conn), &conn.guard) else { return };
+        self.inquiries.push_back(Inquiry {
+            conn: conn.id,
+            question,
+            mountpoint: guard.mountpoint.clone(),
+            client_id: client.client_id.into(),
+            username: client.username.map(Box::from),
+            peer: client.peer,
+            listener: Arc::clone(&conn.listener.name),
+            login: guard.login.clone(),
+        });
+    }
+}
+
+impl Conn {
+    /// The prefix of this client's topics.
+    #[inline]
+    pub(in crate::shard) fn mountpoint(&self) -> Option<&str> {
+        self.guard.as_deref().and_then(|guard: &Guard| guard.mountpoint.as_deref())
+    }
+
+    /// A topic or filter as the client knows it; `None` if it is outside its mountpoint.
+    #[inline]
+    pub(in crate::shard) fn unmounted<'a>(&self, topic: &'a str) -> Option<&'a str> {
+        let Some(prefix) = self.mountpoint() else { return Some(topic) };
+        topic.strip_prefix(prefix).filter(|rest| !rest.is_empty())
+    }
+}
+
+/// The start of a client's text, for a log line.
+#[must_use]
+pub fn logged(text: &str) -> &str {
+    text.char_indices().nth(LOGGED_CHARS_MAX).map_or(text, |(end, _)| &text[..end])
+}

@@ -1,0 +1,400 @@
+//! Acts on the [`Authorizer`](super::authorize::Authorizer)'s decisions: admits clients, refuses
+//! packets, resumes connections that waited for a back end, and ends those that lost access.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use verge_access::policy::{Answer, Question};
+use verge_access::{Action, Request};
+use verge_model::{Millis, Now, UnixMillis};
+use verge_mqtt_proto::session::Will;
+use verge_mqtt_proto::{InboundPublish, QoS, ReasonCode, Subscribe, TopicFilter, TopicName};
+
+use super::authorize::{Check, logged};
+use super::guard::{Admission, Guard};
+use crate::extension::delayed::{DELAYED_PREFIX, is_reserved};
+use crate::router::parts::FilterParts;
+use crate::shard::Shard;
+use crate::shard::api::{ConnId, Delivery, Output, SessionNo};
+use crate::shard::connection::Conn;
+use crate::shard::connection::streams::api::Via;
+use crate::shard::session::connect::PendingConnect;
+
+/// Connections that one turn reviews after a change of the policy.
+const REVIEWS_MAX: usize = 256;
+
+/// Most filters of one SUBSCRIBE that back ends are asked about. Further ones are refused.
+const FILTERS_ASKED_MAX: usize = 256;
+
+/// Shortest life of a back end's answer: the request that waits for it must be able to use it.
+const ANSWER_TTL_MIN: Duration = Duration::from_secs(1);
+
+const EXPIRED: &str = "the token or certificate has expired";
+
+/// Why a client may not stay: its reason codes for CONNACK and DISCONNECT, and the cause.
+type Objection = (ReasonCode, ReasonCode, &'static str);
+
+impl Shard {
+    /// Applies what the listener established about a connection. Call it before any of its bytes.
+    pub fn handle_admission(&mut self, conn: ConnId, admission: Admission) {
+        if let Some(conn) = self.conns.get_mut(&conn) {
+            conn.guard.get_or_insert_default().admission = Some(Box::new(admission));
+        }
+    }
+
+    /// Admits an authenticated client, unless it is banned or has no valid mountpoint.
+    pub(super) fn admit(&mut self, pending: PendingConnect, now: Now) {
+        let Some(conn) = self.conns.get_mut(&pending.conn) else { return };
+        let mut template = None;
+        if let Some(guard) = &mut conn.guard
+            && let Some(admission) = guard.admission.take()
+        {
+            if admission.login.rules.is_some() || admission.mountpoint.is_some() {
+                self.authz.activate();
+            }
+            (template, guard.login) = (admission.mountpoint, Some(Arc::new(admission.login)));
+        }
+        let mountpoint = template.map(|it| it.mountpoint(&self.authz.client(conn)?));
+        if let Some(Some(prefix)) = &mountpoint {
+            conn.guard.get_or_insert_default().mountpoint = Some(prefix.as_str().into());
+        }
+        let refusal = |cause| Some((ReasonCode::NotAuthorized, ReasonCode::NotAuthorized, cause));
+        let objection = match mountpoint {
+            Some(None) => refusal("a value for the mountpoint is missing or has /, + or #"),
+            Some(Some(_)) | None => self.objection(pending.conn, now),
+        };
+        let flaps = || {
+            let (flapping, client) = (self.authz.policy().flapping.as_ref()?, &pending.client);
+            (!flapping.admits(&client.principal, &client.client_id, now.wall.0)).then_some((
+                ReasonCode::Banned,
+                ReasonCode::Banned,
+                "it connects too often",
+            ))
+        };
+        if let Some((reason, _, cause)) = objection.or_else(flaps) {
+            tracing::info!(client_id = logged(&pending.client.client_id), cause, "client refused");
+            self.shared.counters.connect_refused(reason.name());
+            return self.disconnect_saying(pending.conn, reason, cause, now);
+        }
+        self.admit_will(pending, now);
+    }
+
+    /// Discards a Will that its client may not publish, as Mosquitto and EMQX do.
+    fn admit_will(&mut self, mut pending: PendingConnect, now: Now) {
+        let id = pending.conn;
+        let Some(conn) = self.conns.get_mut(&id) else { return };
+        if let Some(will) = pending.will.as_deref_mut().filter(|_| self.authz.is_active()) {
+            let (delay, topic) = split_delay(will.topic.as_str());
+            match self.authz.check(conn, &publication(topic, will.qos, will.retain)) {
+                Check::Allow => {
+                    let mounted = conn.mountpoint().filter(|_| !is_reserved(topic));
+                    match mounted.map(|prefix| TopicName::parse(&format!("{delay}{prefix}{topic}")))
+                    {
+                        Some(Ok(topic)) => will.topic = topic,
+                        Some(Err(_)) => pending.will = None,
+                        None => {}
+                    }
+                }
+                Check::Deny => {
+                    self.authz.count_denial(Action::Publish);
+                    pending.will = None;
+                }
+                Check::Unavailable => {
+                    return self.refuse_connect(id, ReasonCode::ServerUnavailable, now);
+                }
+                Check::Pending => {
+                    let remote = conn.guard.get_or_insert_default().remote.get_or_insert_default();
+                    remote.connect = Some(Box::new(pending));
+                    return;
+                }
+            }
+        }
+        self.place(pending, now);
+    }
+
+    /// Pauses the client if the decision about its PUBLISH needs a back end's answer.
+    pub(in crate::shard) fn publish_awaits(
+        &mut self,
+        id: ConnId,
+        publish: &InboundPublish<'_>,
+    ) -> bool {
+        self.with_guard(id, Guard::begin_packet);
+        let topic = publish.topic.to_name();
+        let topic = match self.facts(id) {
+            Some(facts) => self.rewritten_topic(topic, &facts),
+            None => topic,
+        };
+        let check = self.may_publish(id, split_delay(topic.as_str()).1, publish);
+        check == Check::Pending && self.with_guard(id, Guard::pause)
+    }
+
+    /// Checks a PUBLISH to `topic`, which is rewritten, and has no `$delayed/` or mountpoint.
+    #[inline]
+    pub(in crate::shard) fn may_publish(
+        &mut self,
+        id: ConnId,
+        topic: &str,
+        publish: &InboundPublish<'_>,
+    ) -> Check {
+        let request = publication(topic, publish.qos, publish.retain);
+        self.conns.get_mut(&id).map_or(Check::Deny, |conn| self.authz.check(conn, &request))
+    }
+
+    /// Refuses a PUBLISH that was not allowed.
+    ///
+    /// MQTT 3.1.1 can only acknowledge it or close. After a back end's failure the shard closes,
+    /// so that the client sends the message again.
+    pub(in crate::shard) fn deny_publish(
+        &mut self,
+        (via, no): (Via, SessionNo),
+        publish: &InboundPublish<'_>,
+        check: Check,
+        now: Now,
+    ) {
+        self.authz.count_denial(Action::Publish);
+        let is_v3 = self.conns.get(&via.conn).is_some_and(|conn| !conn.version().is_v5());
+        let closes = match check {
+            Check::Deny | Check::Allow => self.authz.policy().disconnects,
+            Check::Pending | Check::Unavailable => is_v3 && publish.qos != QoS::AtMostOnce,
+        };
+        if !closes {
+            return self.refuse_publish(via, no, publish, ReasonCode::NotAuthorized, now);
+        }
+        if let Some(packet_id) = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce) {
+            self.forget_received(via, packet_id);
+        }
+        self.disconnect_saying(via.conn, ReasonCode::NotAuthorized, "publishing was denied", now);
+    }
+
+    /// Checks a SUBSCRIBE before any of its filters takes effect. `Some` ends its handling, and
+    /// says whether the packet is consumed.
+    pub(in crate::shard) fn screen_subscribe(
+        &mut self,
+        id: ConnId,
+        subscribe: &Subscribe<'_>,
+        now: Now,
+    ) -> Option<bool> {
+        let disconnects = self.authz.policy().disconnects;
+        if !self.authz.has_remote() && !disconnects {
+            return None;
+        }
+        self.with_guard(id, Guard::begin_packet);
+        for request in subscribe.filters.iter().take(FILTERS_ASKED_MAX) {
+            let Ok(filter) = self.asked(id, request.filter) else { continue };
+            match self.may_subscribe(id, &filter, request.options.qos) {
+                Check::Pending => return Some(!self.with_guard(id, Guard::pause)),
+                Check::Deny if disconnects => {
+                    self.authz.count_denial(Action::Subscribe);
+                    let cause = "a subscription was denied";
+                    self.disconnect_saying(id, ReasonCode::NotAuthorized, cause, now);
+                    return Some(true);
+                }
+                Check::Allow | Check::Deny | Check::Unavailable => {}
+            }
+        }
+        None
+    }
+
+    /// Whether a filter that was screened is granted. It is refused if its answer is not known.
+    pub(in crate::shard) fn grants_subscription(
+        &mut self,
+        id: ConnId,
+        filter: &TopicFilter,
+        qos: QoS,
+    ) -> bool {
+        let conn = self.conns.get(&id);
+        let request = conn.and_then(|conn| Some((conn, subscription(conn, filter, qos)?)));
+        let is_known = !self.authz.has_remote()
+            || request.is_some_and(|(conn, request)| !self.authz.would_ask(conn, &request));
+        let is_granted = is_known && self.may_subscribe(id, filter, qos) == Check::Allow;
+        if !is_granted {
+            self.authz.count_denial(Action::Subscribe);
+        }
+        is_granted
+    }
+
+    /// Checks a subscription to a filter that is rewritten and mounted.
+    fn may_subscribe(&mut self, id: ConnId, filter: &TopicFilter, qos: QoS) -> Check {
+        let Some(conn) = self.conns.get_mut(&id) else { return Check::Deny };
+        subscription(conn, filter, qos).map_or(Check::Deny, |it| self.authz.check(conn, &it))
+    }
+
+    /// Whether a QoS 0 message is withheld: denied, or kept until a back end answers.
+    pub(in crate::shard) fn withholds(&mut self, delivery: &Delivery) -> bool {
+        let conn = self.sessions.get(&delivery.session).and_then(|session| session.conn);
+        let conn = conn.and_then(|id| self.conns.get_mut(&id));
+        let Some(conn) = conn.filter(|conn| conn.session().is_some()) else { return false };
+        let remote = conn.guard.as_ref().and_then(|guard| guard.remote.as_ref());
+        let check = match remote.is_some_and(|remote| remote.has_waiting()) {
+            true => Check::Pending,
+            false => self.authz.may_receive(conn, delivery.message.topic.as_str(), QoS::AtMostOnce),
+        };
+        let remote = conn.guard.as_mut().and_then(|guard| guard.remote.as_mut());
+        let waits = check == Check::Pending && remote.is_some_and(|remote| remote.wait(delivery));
+        if check != Check::Allow && !waits {
+            self.authz.count_denial(Action::Receive);
+        }
+        check != Check::Allow
+    }
+
+    /// Caches a back end's answer, and resumes whatever waited for it.
+    pub(in crate::shard) fn authorized(
+        &mut self,
+        id: ConnId,
+        (question, answer): (Question, Answer),
+        ttl: Duration,
+        now: Now,
+    ) {
+        let guard = self.conns.get_mut(&id).and_then(|conn| conn.guard.as_mut());
+        let Some(guard) = guard else { return };
+        let was_paused = std::mem::take(&mut guard.is_paused);
+        let remote = guard.remote.get_or_insert_default();
+        remote.insert(question, answer, now.mono + ttl.max(ANSWER_TTL_MIN));
+        let waiting = remote.take_waiting();
+        if let Some(pending) = remote.connect.take() {
+            return self.admit_will(*pending, now);
+        }
+        if was_paused {
+            self.turn.outputs.push_back(Output::Feed(id));
+            self.feed_streams(id);
+        }
+        waiting.iter().for_each(|delivery| self.send_now(delivery, now));
+        self.resume_deliveries(id, now);
+        self.review(id, now);
+        self.arm_connection(id, now);
+    }
+
+    /// Ends a connection whose login has expired, and discards expired answers. True if it ended.
+    pub(in crate::shard) fn access_timeout(&mut self, id: ConnId, now: Now) -> bool {
+        let guard = self.conns.get_mut(&id).and_then(|conn| conn.guard.as_mut());
+        let Some(guard) = guard else { return false };
+        if guard.remote.as_ref().and_then(|it| it.expires).is_some_and(|due| due <= now.mono) {
+            guard.expire_answers(now.mono + ANSWER_TTL_MIN);
+            self.resume_deliveries(id, now);
+        }
+        let has_expired = self.conns.get(&id).is_some_and(|conn| conn.has_expired(now));
+        if has_expired {
+            self.review(id, now);
+        }
+        has_expired
+    }
+
+    /// Reviews the next connections after a change of the policy.
+    pub(in crate::shard) fn review_in_turn(&mut self, now: Now) {
+        let all = || self.conns.values().map(|conn| conn.id).collect();
+        for id in self.authz.next_review(REVIEWS_MAX, all) {
+            self.review(id, now);
+        }
+    }
+
+    /// Ends a connection that may not stay, or takes from its session what is now denied.
+    pub(in crate::shard) fn review(&mut self, id: ConnId, now: Now) {
+        // One that is not served yet is reviewed when it gets its CONNACK.
+        let Some(no) = self.session_of(id) else { return };
+        if let Some((_, reason, cause)) = self.objection(id, now) {
+            // Expiry ends a connection as a network failure would, so the Will is due.
+            if cause != EXPIRED {
+                self.discard_will(no);
+            }
+            let client_id = self.sessions.get(&no).map(|it| logged(&it.client.client_id));
+            tracing::info!(client_id, cause, "client disconnected");
+            return self.disconnect_saying(id, reason, cause, now);
+        }
+        let (Some(conn), Some(session)) = (self.conns.get(&id), self.sessions.get(&no)) else {
+            return;
+        };
+        if !self.authz.is_active() {
+            return;
+        }
+        let denies = |request: Option<Request<'_>>| {
+            request.is_none_or(|request| self.authz.denies(conn, &request))
+        };
+        let loses_will = session.will.as_deref().is_some_and(|will| denies(will_of(conn, will)));
+        // A member that may not read would discard its share of the group's messages.
+        let is_denied = |filter: &&TopicFilter| {
+            let qos = session.subscriptions.get(filter.as_str()).map(|it| it.qos);
+            denies(qos.and_then(|qos| subscription(conn, filter, qos)))
+        };
+        let groups: Vec<TopicFilter> = session.groups().filter(is_denied).cloned().collect();
+        if loses_will {
+            self.discard_will(no);
+        }
+        self.leave_groups(no, &groups, now);
+    }
+
+    fn objection(&self, id: ConnId, now: Now) -> Option<Objection> {
+        use ReasonCode::{AdministrativeAction, Banned, NotAuthorized};
+        let conn = self.conns.get(&id)?;
+        let client = self.authz.client(conn)?;
+        if self.authz.policy().directory.ban_of(&client, now.wall.0).is_some() {
+            return Some((Banned, AdministrativeAction, "the client is banned"));
+        }
+        let guard = conn.guard.as_ref()?;
+        let is_deleted = guard.is_file_user
+            && self
+                .config
+                .terms
+                .authn
+                .as_ref()
+                .zip(client.username)
+                .is_some_and(|(users, name)| !users.has_user(name));
+        let withdrawn = client.login.credentials.iter().find_map(|it| it.withdrawn());
+        let expired = conn.has_expired(now).then_some(EXPIRED);
+        let cause = withdrawn.or(is_deleted.then_some("the user was deleted")).or(expired)?;
+        Some((NotAuthorized, NotAuthorized, cause))
+    }
+
+    fn discard_will(&mut self, no: SessionNo) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        if session.will.take().is_some() {
+            self.turn.put_session(session);
+            self.tell_will(no);
+        }
+    }
+
+    fn resume_deliveries(&mut self, id: ConnId, now: Now) {
+        if let Some(no) = self.session_of(id) {
+            self.pump(no, now);
+        }
+    }
+
+    /// Changes a connection's guard. False if it has none.
+    fn with_guard(&mut self, id: ConnId, change: fn(&mut Guard)) -> bool {
+        self.conns.get_mut(&id).and_then(|conn| conn.guard.as_deref_mut()).map(change).is_some()
+    }
+}
+
+impl Conn {
+    /// When its login or its cached answers expire.
+    pub(in crate::shard) fn access_deadline(&self, now: Now) -> Option<Millis> {
+        let guard = self.guard.as_deref()?;
+        let login = guard.login.as_ref().and_then(|login| login.expires_at);
+        let login = login.map(|at| now.mono + UnixMillis(at).since(now.wall));
+        login.into_iter().chain(guard.remote.as_ref().and_then(|remote| remote.expires)).min()
+    }
+
+    fn has_expired(&self, now: Now) -> bool {
+        let login = self.guard.as_ref().and_then(|guard| guard.login.as_ref());
+        login.and_then(|login| login.expires_at).is_some_and(|at| at <= now.wall.0)
+    }
+}
+
+fn publication(topic: &str, qos: QoS, retain: bool) -> Request<'_> {
+    Request { action: Action::Publish, topic, qos: qos.bits(), retain }
+}
+
+fn subscription<'a>(conn: &Conn, filter: &'a TopicFilter, qos: QoS) -> Option<Request<'a>> {
+    let parts = FilterParts::of(filter.as_str());
+    let action = if parts.shared || parts.exclusive { Action::Share } else { Action::Subscribe };
+    Some(Request { action, topic: conn.unmounted(parts.filter)?, qos: qos.bits(), retain: false })
+}
+
+fn will_of<'a>(conn: &Conn, will: &'a Will) -> Option<Request<'a>> {
+    Some(publication(conn.unmounted(split_delay(will.topic.as_str()).1)?, will.qos, will.retain))
+}
+
+/// Splits a topic into `$delayed/SECONDS/`, which may be empty, and the rest.
+fn split_delay(topic: &str) -> (&str, &str) {
+    let rest = topic.strip_prefix(DELAYED_PREFIX).and_then(|rest| rest.split_once('/'));
+    topic.split_at(topic.len() - rest.map_or(topic, |(_, rest)| rest).len())
+}

@@ -1,0 +1,62 @@
+//! Checks the next queued or resent message of a session against its client's permissions.
+
+use verge_access::Action;
+use verge_mqtt_proto::session::{Entry, InflightState, Step};
+
+use crate::ledger::{DropReason, Settled};
+use crate::shard::access::authorize::{Authorizer, Check};
+use crate::shard::connection::Conn;
+use crate::shard::delivery::encode::write_pubrel;
+use crate::shard::session::Session;
+
+/// How the ledger completes a delivery that was denied.
+pub(in crate::shard) const DENIED: Settled = Settled::Dropped(DropReason::Refused);
+
+/// What became of the next message.
+pub(in crate::shard) enum Screened {
+    /// It may be sent, or there is none.
+    Send,
+    /// It stays first until a back end answers or recovers, or the client has room.
+    Wait,
+    /// It was removed. The caller completes it.
+    Denied(Entry),
+    /// A PUBREL was written in place of its QoS 2 PUBLISH, because the client may hold its id.
+    Released,
+}
+
+/// Screens the message that [`next_step`](verge_mqtt_proto::session::Outbound::next_step) would send.
+pub(in crate::shard) fn screen_next(
+    authz: &mut Authorizer,
+    session: &mut Session,
+    conn: &mut Conn,
+) -> Screened {
+    let outbound = &mut session.outbound;
+    let again = outbound.next_again();
+    let is_resend = again.is_some();
+    let entry = match again {
+        Some(inflight) if inflight.state == InflightState::Released => None,
+        Some(inflight) => Some(&inflight.entry),
+        None => outbound.front(),
+    };
+    let Some(entry) = entry else { return Screened::Send };
+    match authz.may_receive(conn, entry.message.topic.as_str(), entry.qos) {
+        Check::Allow => return Screened::Send,
+        Check::Pending | Check::Unavailable => return Screened::Wait,
+        Check::Deny => {}
+    }
+    let screened = if !is_resend {
+        outbound.drop_front().map_or(Screened::Wait, Screened::Denied)
+    } else if let Some(Step::PublishAgain(id)) = outbound.next_step() {
+        outbound.handle_puback(id).map(Screened::Denied).unwrap_or_else(|| {
+            outbound.handle_pubrec(id, true);
+            write_pubrel(conn, id);
+            Screened::Released
+        })
+    } else {
+        Screened::Wait
+    };
+    if !matches!(screened, Screened::Wait) {
+        authz.count_denial(Action::Receive);
+    }
+    screened
+}

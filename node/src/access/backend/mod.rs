@@ -1,0 +1,223 @@
+//! Servers that authenticate or authorise clients, behind one pool, time-out and cache.
+//!
+//! A [`Driver`] turns the values of placeholders into one request. A client's text is always data:
+//! a parameter of a query, an argument of a command, or an escaped part of a URL or filter.
+
+mod http;
+#[cfg(feature = "ldap")]
+mod ldap;
+#[cfg(feature = "mysql")]
+mod mysql;
+mod pool;
+#[cfg(feature = "postgres")]
+mod postgres;
+#[cfg(feature = "redis")]
+mod redis;
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod sql;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use serde_json::{Map, Value};
+use verge_access::Template;
+
+use self::pool::{Fetch, Pool};
+use super::cache::{Cache, Key};
+use super::files::Secret;
+use crate::clock::instant;
+use crate::config::security::{BackendKind, BackendSection};
+
+/// For this long after a failure, results within `offline_grace` are used without a new attempt.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+
+/// What a back end is asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Authentication,
+    Authorisation,
+}
+
+/// Named fields of a row or response.
+pub(super) type Fields = Map<String, Value>;
+
+/// What a server answered.
+#[derive(Debug)]
+pub(super) enum Reply {
+    /// A decision in the form of EMQX's HTTP contract.
+    Decision(Fields),
+    /// An HTTP status from 300 to 499.
+    Status(u16),
+    /// The rows of a database.
+    #[cfg_attr(
+        not(any(feature = "mysql", feature = "postgres", feature = "redis")),
+        expect(dead_code, reason = "only databases return rows")
+    )]
+    Rows(Vec<Fields>),
+}
+
+/// The values of a request's placeholders. A missing one is empty.
+#[derive(Default)]
+pub(super) struct Values(BTreeMap<String, String>);
+
+/// The protocol of one kind of server.
+trait Driver: Send + Sync + 'static {
+    type Connection: Send;
+
+    /// The placeholders that requests use.
+    fn placeholders(&self) -> Vec<String>;
+
+    fn connect(&self) -> impl Future<Output = Result<Self::Connection, String>> + Send;
+
+    /// Sends one request. After an error the connection is dropped.
+    fn fetch(
+        &self,
+        connection: &mut Self::Connection,
+        values: &Values,
+    ) -> impl Future<Output = Result<Reply, String>> + Send;
+}
+
+/// A server, and the results of type `T` that were derived from its replies.
+pub(super) struct Backend<T> {
+    pub(super) section: BackendSection,
+    secret: Option<Secret>,
+    placeholders: Vec<String>,
+    pool: Box<dyn Fetch>,
+    cache: Cache<T>,
+    failed_at: Mutex<Option<Instant>>,
+    pub(super) failures: AtomicU64,
+}
+
+impl Purpose {
+    /// Parses a template with the placeholders that this purpose offers.
+    fn template(self, key: &str, text: &str) -> Result<Template, String> {
+        let extra: &[&str] = match self {
+            Self::Authentication => &["password", "cert_pem", "proto_name"],
+            Self::Authorisation => &["proto_name", "mountpoint"],
+        };
+        Template::parse(text, extra).map_err(|cause| format!("{key}: {cause}"))
+    }
+}
+
+impl Values {
+    fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// Fills a template, passing each value through `escape`.
+    fn render<'a>(
+        &'a self,
+        template: &Template,
+        escape: impl Fn(&'a str) -> Cow<'a, str>,
+    ) -> String {
+        template.render(|name| Some(escape(self.get(name)))).unwrap_or_default()
+    }
+}
+
+impl<T: Clone> Backend<T> {
+    /// Prepares a back end. It connects on first use, so a node starts while its server is down.
+    pub(super) fn new(
+        section: &BackendSection,
+        secret: Option<Secret>,
+        purpose: Purpose,
+    ) -> Result<Self, String> {
+        // The drivers of MySQL and Redis use the process's provider. Another thread may have set it.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let password = secret.as_ref().map(Secret::expose);
+        let pool: Box<dyn Fetch> = match section.kind {
+            BackendKind::Http => Pool::boxed(http::Http::new(section, password, purpose)?, section),
+            #[cfg(feature = "postgres")]
+            BackendKind::Postgres => {
+                Pool::boxed(postgres::Postgres::new(section, password, purpose)?, section)
+            }
+            #[cfg(feature = "mysql")]
+            BackendKind::Mysql => {
+                Pool::boxed(mysql::Mysql::new(section, password, purpose)?, section)
+            }
+            #[cfg(feature = "redis")]
+            BackendKind::Redis => {
+                Pool::boxed(redis::Redis::new(section, password, purpose)?, section)
+            }
+            #[cfg(feature = "ldap")]
+            BackendKind::Ldap => Pool::boxed(ldap::Ldap::new(section, password)?, section),
+            other => {
+                return Err(format!("type: this build lacks the feature \"{}\"", other.as_str()));
+            }
+        };
+        Ok(Self {
+            section: section.clone(),
+            secret,
+            placeholders: pool.placeholders(),
+            pool,
+            cache: Cache::new(section.cache_entries_max),
+            failed_at: Mutex::default(),
+            failures: AtomicU64::new(0),
+        })
+    }
+
+    /// Whether a reload can keep this back end, with its connections and its cache.
+    pub(super) fn is_as(&self, section: &BackendSection, secret: Option<&Secret>) -> bool {
+        self.section == *section && self.secret.as_ref() == secret
+    }
+
+    pub(super) fn uses(&self, placeholder: &str) -> bool {
+        self.placeholders.iter().any(|name| name == placeholder)
+    }
+
+    /// The values that a request needs, and the key of its result, which also covers `extra`.
+    pub(super) fn request<'a>(
+        &self,
+        value: impl Fn(&str) -> Option<Cow<'a, str>>,
+        extra: &[&[u8]],
+    ) -> (Values, Key) {
+        let named = |name: &String| (name.clone(), value(name).unwrap_or_default().into_owned());
+        let values = Values(self.placeholders.iter().map(named).collect());
+        let key =
+            self.cache.key(values.0.values().map(String::as_bytes).chain(extra.iter().copied()));
+        (values, key)
+    }
+
+    /// A result younger than `ttl`, or within `offline_grace` if the server has just failed.
+    pub(super) fn cached(&self, key: &Key, ttl: Duration) -> Option<T> {
+        let failed_at = *self.failed_at.lock();
+        let is_down = failed_at.is_some_and(|at| instant().duration_since(at) < RETRY_AFTER);
+        self.cache.get(key, if is_down { ttl.max(self.section.offline_grace.0.0) } else { ttl })
+    }
+
+    /// Remembers a result, or forgets the previous one.
+    pub(super) fn remember(&self, key: Key, result: Option<T>) {
+        self.cache.set(key, result);
+    }
+
+    /// Asks the server.
+    pub(super) async fn fetch(&self, values: &Values) -> Result<Reply, String> {
+        let timeout = self.section.timeout.0.0;
+        let reply = tokio::time::timeout(timeout, self.pool.fetch(values)).await;
+        let reply = reply.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}")));
+        *self.failed_at.lock() = reply.is_err().then(instant);
+        reply
+    }
+
+    /// Counts and logs a failure.
+    pub(super) fn note_failure(&self, cause: &str) {
+        self.failures.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!(backend = self.section.name(), cause, "a back end failed");
+    }
+}
+
+/// The TLS configuration for a server whose authority is in `ca_file`, or known to the system.
+#[cfg(any(feature = "ldap", feature = "postgres"))]
+fn tls_config(section: &BackendSection) -> Result<rustls::ClientConfig, String> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(ca_certificates(section)?);
+    Ok(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
+}
+
+fn ca_certificates(
+    section: &BackendSection,
+) -> Result<Vec<rustls::pki_types::CertificateDer<'static>>, String> {
+    super::web::roots(section.ca_file.as_deref()).map_err(|cause| format!("ca_file: {cause}"))
+}

@@ -1,0 +1,71 @@
+//! A bounded pool of connections to one server.
+
+use std::pin::Pin;
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::{Driver, Reply, Values};
+use crate::config::security::BackendSection;
+
+/// Most requests that run or wait for a connection. Further ones fail at once.
+const REQUESTS_MAX: usize = 8_192;
+
+type Fetching<'a> = Pin<Box<dyn Future<Output = Result<Reply, String>> + Send + 'a>>;
+
+/// A pool of any driver.
+pub(super) trait Fetch: Send + Sync {
+    fn placeholders(&self) -> Vec<String>;
+
+    /// Sends a request. Dropping the future closes the connection that it was using.
+    fn fetch<'a>(&'a self, values: &'a Values) -> Fetching<'a>;
+}
+
+pub(super) struct Pool<D: Driver> {
+    driver: D,
+    requests: Semaphore,
+    connections: Semaphore,
+    idle: Mutex<Vec<D::Connection>>,
+}
+
+impl<D: Driver> Pool<D> {
+    pub(super) fn boxed(driver: D, section: &BackendSection) -> Box<dyn Fetch> {
+        Box::new(Self {
+            driver,
+            requests: Semaphore::new(REQUESTS_MAX),
+            connections: Semaphore::new(section.pool_size.into()),
+            idle: Mutex::default(),
+        })
+    }
+
+    async fn fetch_on(
+        &self,
+        mut connection: D::Connection,
+        values: &Values,
+    ) -> Result<Reply, String> {
+        let reply = self.driver.fetch(&mut connection, values).await?;
+        self.idle.lock().push(connection);
+        Ok(reply)
+    }
+}
+
+impl<D: Driver> Fetch for Pool<D> {
+    fn placeholders(&self) -> Vec<String> {
+        self.driver.placeholders()
+    }
+
+    fn fetch<'a>(&'a self, values: &'a Values) -> Fetching<'a> {
+        Box::pin(async move {
+            let _request = self.requests.try_acquire().map_err(|_| "too many requests wait")?;
+            let _turn = self.connections.acquire().await.map_err(|error| error.to_string())?;
+            // The server may have closed an idle connection, so its failure is not final.
+            let idle = self.idle.lock().pop();
+            if let Some(connection) = idle
+                && let Ok(reply) = self.fetch_on(connection, values).await
+            {
+                return Ok(reply);
+            }
+            self.fetch_on(self.driver.connect().await?, values).await
+        })
+    }
+}

@@ -1,0 +1,145 @@
+//! PostgreSQL.
+
+use std::error::Error;
+use std::pin::pin;
+
+use bytes::BytesMut;
+use futures_util::TryStreamExt;
+use serde_json::Value;
+use tokio_postgres::config::SslMode;
+use tokio_postgres::types::{Format, FromSql, IsNull, ToSql, Type, to_sql_checked};
+use tokio_postgres::{Client, Config, Row};
+use tokio_postgres_rustls::MakeRustlsConnect;
+use verge_access::data::RULES_MAX;
+
+use super::sql::Statement;
+use super::{Driver, Fields, Purpose, Reply, Values, tls_config};
+use crate::config::security::BackendSection;
+
+type BoxError = Box<dyn Error + Sync + Send>;
+
+pub(super) struct Postgres {
+    config: Config,
+    tls: MakeRustlsConnect,
+    statement: Statement,
+}
+
+/// A connection and its prepared statement. Dropping it ends its task, even within a query.
+pub(super) struct Connection {
+    client: Client,
+    prepared: tokio_postgres::Statement,
+    _task: tokio::task::JoinSet<()>,
+}
+
+impl Postgres {
+    pub(super) fn new(
+        section: &BackendSection,
+        password: Option<&str>,
+        purpose: Purpose,
+    ) -> Result<Self, String> {
+        let url = section.url.as_deref().unwrap_or_default();
+        let mut config: Config = url.parse().map_err(|error| format!("url: {}", cause(&error)))?;
+        if let Some(password) = password {
+            config.password(password);
+        }
+        // `prefer` would fail on the self-signed certificate that distributions install.
+        let uses_tls = section.ca_file.is_some() || config.get_ssl_mode() == SslMode::Require;
+        config.ssl_mode(if uses_tls { SslMode::Require } else { SslMode::Disable });
+        let statement = Statement::of(section, purpose, |number| format!("${number}"))?;
+        Ok(Self { config, tls: MakeRustlsConnect::new(tls_config(section)?), statement })
+    }
+}
+
+impl Driver for Postgres {
+    type Connection = Connection;
+
+    fn placeholders(&self) -> Vec<String> {
+        self.statement.parameters.clone()
+    }
+
+    async fn connect(&self) -> Result<Connection, String> {
+        let (client, driving) =
+            self.config.connect(self.tls.clone()).await.map_err(|it| cause(&it))?;
+        let mut task = tokio::task::JoinSet::new();
+        // Its error reaches the client's next request.
+        task.spawn(async { drop(driving.await) });
+        let prepared = client.prepare(&self.statement.text).await.map_err(|it| cause(&it))?;
+        Ok(Connection { client, prepared, _task: task })
+    }
+
+    async fn fetch(&self, connection: &mut Connection, values: &Values) -> Result<Reply, String> {
+        let names = self.statement.parameters.iter();
+        let parameters: Vec<AsText<'_>> = names.map(|name| AsText(values.get(name))).collect();
+        let stream = connection.client.query_raw(&connection.prepared, parameters).await;
+        let (mut stream, mut rows) = (pin!(stream.map_err(|it| cause(&it))?), Vec::new());
+        while let Some(row) = stream.try_next().await.map_err(|it| cause(&it))? {
+            if rows.len() == RULES_MAX {
+                return Err(format!("more than {RULES_MAX} rows"));
+            }
+            rows.push(fields(&row)?);
+        }
+        Ok(Reply::Rows(rows))
+    }
+}
+
+fn fields(row: &Row) -> Result<Fields, String> {
+    let field = |(at, column): (usize, &tokio_postgres::Column)| {
+        let cell: Option<Cell> = row.try_get(at).map_err(|it| cause(&it))?;
+        Ok((column.name().to_owned(), cell.map_or(Value::Null, |cell| cell.0)))
+    };
+    row.columns().iter().enumerate().map(field).collect()
+}
+
+/// A server's message can repeat a parameter, which may be a password. Only its code is kept then.
+fn cause(error: &tokio_postgres::Error) -> String {
+    match (error.as_db_error(), error.source()) {
+        (Some(db), _) if db.code().code().starts_with("22") => {
+            format!("SQLSTATE {}", db.code().code())
+        }
+        (Some(db), _) => db.message().to_owned(),
+        (None, Some(source)) => format!("{error}: {source}"),
+        (None, None) => error.to_string(),
+    }
+}
+
+/// A parameter in text format, which the server converts to whatever type the query needs.
+#[derive(Debug)]
+struct AsText<'a>(&'a str);
+
+impl ToSql for AsText<'_> {
+    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, BoxError> {
+        out.extend_from_slice(self.0.as_bytes());
+        Ok(IsNull::No)
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+
+    fn encode_format(&self, _: &Type) -> Format {
+        Format::Text
+    }
+
+    to_sql_checked!();
+}
+
+/// A column of any type. Text and enum types arrive as their text.
+struct Cell(Value);
+
+impl FromSql<'_> for Cell {
+    fn from_sql(kind: &Type, raw: &[u8]) -> Result<Self, BoxError> {
+        Ok(Self(match *kind {
+            Type::BOOL => bool::from_sql(kind, raw)?.into(),
+            Type::INT2 => i16::from_sql(kind, raw)?.into(),
+            Type::INT4 => i32::from_sql(kind, raw)?.into(),
+            Type::INT8 => i64::from_sql(kind, raw)?.into(),
+            // `char(n)` is padded with spaces.
+            Type::BPCHAR => String::from_utf8_lossy(raw).trim_end_matches(' ').into(),
+            _ => String::from_utf8_lossy(raw).into(),
+        }))
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+}

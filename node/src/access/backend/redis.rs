@@ -1,0 +1,116 @@
+//! Redis: a hash per user, read with `HMGET` or `HGETALL`.
+
+use std::borrow::Cow;
+
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, Client, IntoConnectionInfo, TlsCertificates};
+use serde_json::Value;
+use verge_access::Template;
+
+use super::{Driver, Fields, Purpose, Reply, Values};
+use crate::access::files;
+use crate::config::security::BackendSection;
+
+pub(super) struct Redis {
+    client: Client,
+    purpose: Purpose,
+    key: Template,
+    /// The fields of `HMGET`; none for `HGETALL`.
+    fields: Vec<String>,
+}
+
+impl Redis {
+    pub(super) fn new(
+        section: &BackendSection,
+        password: Option<&str>,
+        purpose: Purpose,
+    ) -> Result<Self, String> {
+        let words: Vec<&str> =
+            section.query.as_deref().unwrap_or_default().split_whitespace().collect();
+        let (key, fields) = match words[..] {
+            [command, key] if command.eq_ignore_ascii_case("HGETALL") => (key, &[][..]),
+            [command, key, _, ..] if command.eq_ignore_ascii_case("HMGET") => (key, &words[2..]),
+            _ => return Err("query: expected HMGET KEY FIELD… or HGETALL KEY".to_owned()),
+        };
+        let failed = |error: redis::RedisError| format!("url: {error}");
+        let url = section.url.as_deref().unwrap_or_default();
+        let mut info = url.into_connection_info().map_err(failed)?;
+        if let Some(password) = password {
+            let settings = info.redis_settings().clone().set_password(password);
+            info = info.set_redis_settings(settings);
+        }
+        let client = match &section.ca_file {
+            Some(path) => {
+                let root_cert = Some(files::read("ca_file", path)?.into_bytes());
+                Client::build_with_tls(info, TlsCertificates { client_tls: None, root_cert })
+            }
+            None => Client::open(info),
+        };
+        Ok(Self {
+            client: client.map_err(failed)?,
+            purpose,
+            key: purpose.template("query", key)?,
+            fields: fields.iter().map(|field| (*field).to_owned()).collect(),
+        })
+    }
+}
+
+impl Driver for Redis {
+    type Connection = MultiplexedConnection;
+
+    fn placeholders(&self) -> Vec<String> {
+        self.key.names().map(str::to_owned).collect()
+    }
+
+    async fn connect(&self) -> Result<MultiplexedConnection, String> {
+        // The back end's own time-out applies.
+        let config =
+            AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+        let connecting = self.client.get_multiplexed_async_connection_with_config(&config);
+        connecting.await.map_err(|error| error.to_string())
+    }
+
+    async fn fetch(
+        &self,
+        connection: &mut MultiplexedConnection,
+        values: &Values,
+    ) -> Result<Reply, String> {
+        let key = values.render(&self.key, Cow::Borrowed);
+        let failed = |error: redis::RedisError| error.to_string();
+        let pairs: Vec<(String, String)> = if self.fields.is_empty() {
+            redis::cmd("HGETALL").arg(key).query_async(connection).await.map_err(failed)?
+        } else {
+            let mut command = redis::cmd("HMGET");
+            let found: Vec<Option<String>> =
+                command.arg(key).arg(&self.fields).query_async(connection).await.map_err(failed)?;
+            let pairs = self.fields.iter().cloned().zip(found);
+            pairs.filter_map(|(name, value)| Some((name, value?))).collect()
+        };
+        let pairs = pairs.into_iter();
+        Ok(Reply::Rows(match self.purpose {
+            Purpose::Authentication if pairs.len() == 0 => Vec::new(),
+            Purpose::Authentication => {
+                vec![pairs.map(|(name, text)| (name, text.into())).collect()]
+            }
+            Purpose::Authorisation => pairs.map(rule).collect(),
+        }))
+    }
+}
+
+/// An allow rule from a filter and its action, which may be JSON, or a number as in EMQX 4.
+fn rule((filter, value): (String, String)) -> Fields {
+    let old = |action: &str| {
+        (filter.replace("%u", "${username}").replace("%c", "${clientid}"), action.into())
+    };
+    let mut fields: Fields = serde_json::from_str(&value).unwrap_or_default();
+    let (topic, action): (String, Value) = match value.as_str() {
+        "1" => old("subscribe"),
+        "2" => old("publish"),
+        "3" => old("all"),
+        _ => (filter.clone(), value.into()),
+    };
+    fields.entry("action").or_insert(action);
+    fields.entry("permission").or_insert("allow".into());
+    fields.insert("topic".to_owned(), topic.into());
+    fields
+}

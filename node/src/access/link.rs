@@ -1,0 +1,261 @@
+//! One link of the authentication chain. It allows a client, denies it, or passes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use verge_access::directory::Directory;
+use verge_access::hash::PasswordHash;
+use verge_access::{Credential, Login, data};
+use verge_broker_core::authn::name::{self, UserName};
+use verge_broker_core::authn::{Authn, cache};
+
+use super::backend::{Backend, Fields, Purpose, Reply};
+use super::cache::Cache;
+use super::files::Secret;
+use super::grant::{Outcome, login_of, time_of};
+use super::jwt::Jwt;
+use super::passwords::{PasswordFile, PasswordFiles};
+use super::{Access, Attempt};
+use crate::clock::wall;
+use crate::config::security::{BackendKind, BackendSection, UserIdType};
+
+const WRONG_PASSWORD: &str = "the password is wrong";
+const DELETED: &str = "the user was deleted";
+
+pub(super) struct Link {
+    pub(super) section: BackendSection,
+    method: Method,
+    /// Clients that it allowed, denied and passed, and its failures.
+    pub(super) counts: Arc<[AtomicU64; 4]>,
+}
+
+enum Method {
+    Certificate,
+    File(Arc<PasswordFile>),
+    /// With the passwords that were verified lately.
+    Builtin(Box<Cache<()>>),
+    Jwt(Box<Jwt>),
+    Remote(Arc<Backend<Outcome>>),
+}
+
+impl Link {
+    /// `earlier` are the links of the previous configuration, `users` is `auth.users_file`.
+    pub(super) fn load(
+        key: &str,
+        section: &BackendSection,
+        earlier: &[Self],
+        users: Option<&Arc<PasswordFile>>,
+        files: &mut PasswordFiles,
+    ) -> Result<Self, String> {
+        use BackendKind::{Builtin, Certificate, File, Http, Ldap, Mysql, Postgres, Redis};
+        let secret =
+            Secret::load(key, section.secret_file.as_deref(), section.secret_env.as_deref())?;
+        let same = earlier.iter().find(|link| link.section == *section);
+        let in_entry = |cause| format!("{key}.{cause}");
+        let method = match (section.kind, same.map(|link| &link.method)) {
+            (Certificate, _) => Method::Certificate,
+            (Builtin, _) => Method::Builtin(Box::new(Cache::new(section.cache_entries_max))),
+            (BackendKind::PasswordFile | File, _) => Method::File(match &section.path {
+                Some(path) => files.open(&format!("{key}.path"), path)?,
+                None => users.cloned().ok_or(format!("{key}: auth.users_file needs a restart"))?,
+            }),
+            (BackendKind::Jwt, previous) => {
+                let previous =
+                    if let Some(Method::Jwt(jwt)) = previous { Some(&**jwt) } else { None };
+                Method::Jwt(Box::new(
+                    Jwt::new(section, secret.as_ref(), previous).map_err(in_entry)?,
+                ))
+            }
+            (_, Some(Method::Remote(kept))) if kept.is_as(section, secret.as_ref()) => {
+                Method::Remote(Arc::clone(kept))
+            }
+            (Http | Postgres | Mysql | Redis | Ldap, _) => {
+                let backend = Backend::new(section, secret, Purpose::Authentication);
+                Method::Remote(Arc::new(backend.map_err(in_entry)?))
+            }
+        };
+        let counts = same.map(|link| Arc::clone(&link.counts)).unwrap_or_default();
+        Ok(Self { section: section.clone(), method, counts })
+    }
+
+    /// Whether it checks passwords against this file.
+    pub(super) fn reads(&self, file: Option<&Arc<PasswordFile>>) -> bool {
+        matches!((&self.method, file), (Method::File(ours), Some(file)) if Arc::ptr_eq(ours, file))
+    }
+
+    pub(super) fn refresh_keys(&self) {
+        if let Method::Jwt(jwt) = &self.method {
+            jwt.refresh_keys();
+        }
+    }
+
+    /// `transport` is what is known of the client without any link.
+    pub(super) async fn check(
+        &self,
+        attempt: &Attempt,
+        transport: &Login,
+        access: &Access,
+    ) -> Outcome {
+        let outcome = match &self.method {
+            Method::Certificate => match &attempt.certificate {
+                Some(certificate) => match certificate.field(self.section.field) {
+                    Some(name) => Outcome::allow(Some(&name), Login::default()),
+                    None => Outcome::Pass,
+                },
+                None => Outcome::Pass,
+            },
+            Method::File(file) => of_file(&file.authn, attempt, access).await,
+            Method::Builtin(verified) => self.builtin(verified, attempt, access).await,
+            Method::Jwt(jwt) => jwt.check(attempt, transport).await,
+            Method::Remote(backend) => remote(backend, attempt, transport, access).await,
+        };
+        let counter = match outcome {
+            Outcome::Allow(_) => 0,
+            Outcome::Deny(_) => 1,
+            Outcome::Pass => 2,
+            Outcome::Failed(_) | Outcome::Busy => 3,
+        };
+        self.counts[counter].fetch_add(1, Ordering::Relaxed);
+        outcome
+    }
+
+    async fn builtin(&self, verified: &Cache<()>, attempt: &Attempt, access: &Access) -> Outcome {
+        let name = match self.section.user_id_type {
+            UserIdType::Username => attempt.username.as_deref().unwrap_or_default(),
+            UserIdType::Clientid => &attempt.client_id,
+        };
+        let Some(hash) = access.directory.user(name).and_then(|user| user.password.clone()) else {
+            return Outcome::Pass;
+        };
+        let password = attempt.password.clone().unwrap_or_default();
+        let stored = serde_json::to_vec(&hash).unwrap_or_default();
+        let key = verified.key([&stored[..], &password]);
+        let is_right = match verified.get(&key, cache::CACHED) {
+            Some(()) => Some(true),
+            None => access.hashing.run(move || hash.verify(&password)).await,
+        };
+        verified.set(key, (is_right == Some(true)).then_some(()));
+        let user = BuiltinUser(Arc::clone(&access.directory), name.to_owned());
+        by_password(is_right, name, Login { credentials: vec![Arc::new(user)], ..Login::default() })
+    }
+}
+
+async fn of_file(authn: &Arc<Authn>, attempt: &Attempt, access: &Access) -> Outcome {
+    let name = attempt.username.as_deref().and_then(name::prepare);
+    let Some(name) = name.filter(|name| authn.has_user(name.as_str())) else {
+        return Outcome::Pass;
+    };
+    let password = attempt.password.as_deref().unwrap_or_default();
+    let is_right = access.hashing.check(authn, &name, password).await;
+    let user = FileUser(Arc::clone(authn), name.clone());
+    by_password(
+        is_right,
+        name.as_str(),
+        Login { credentials: vec![Arc::new(user)], ..Login::default() },
+    )
+}
+
+fn by_password(is_right: Option<bool>, name: &str, login: Login) -> Outcome {
+    match is_right {
+        Some(true) => Outcome::allow(Some(name), login),
+        Some(false) => Outcome::deny(WRONG_PASSWORD),
+        None => Outcome::Busy,
+    }
+}
+
+/// Asks a server, or reuses a login that it allowed lately.
+async fn remote(
+    backend: &Backend<Outcome>,
+    attempt: &Attempt,
+    transport: &Login,
+    access: &Access,
+) -> Outcome {
+    let section = &backend.section;
+    let value = |name: &str| attempt.value(transport, name);
+    // The server vouches only for a name that it was told.
+    let told = ["username", "clientid", "cert_common_name"].into_iter().find(|it| backend.uses(it));
+    let name = told.and_then(value);
+    let password = attempt.password.as_deref().unwrap_or_default();
+    if section.kind != BackendKind::Http && told.is_some() && name.is_none() {
+        return Outcome::Pass;
+    }
+    if backend.uses("password") && str::from_utf8(password).is_err() {
+        return Outcome::deny("the password is not UTF-8");
+    }
+    let (values, key) = backend.request(value, &[password]);
+    let is_current = |outcome: &Outcome| matches!(outcome, Outcome::Allow(it) if it.login.expires_at.is_none_or(|at| wall().0 < at));
+    if let Some(outcome) = backend.cached(&key, section.cache_ttl.0.0).filter(is_current) {
+        return outcome;
+    }
+    let outcome = match backend.fetch(&values).await {
+        Ok(Reply::Decision(fields)) => of_decision(&fields, name.as_deref(), section.kind),
+        Ok(Reply::Rows(rows)) => of_rows(&rows, name.as_deref(), password, section, access).await,
+        Ok(Reply::Status(status)) => Outcome::Failed(format!("HTTP status {status}")),
+        // Only a server that gives no answer lets an earlier login count.
+        Err(cause) => {
+            backend.note_failure(&cause);
+            let earlier = backend.cached(&key, section.offline_grace.0.0).filter(is_current);
+            return earlier.unwrap_or(Outcome::Failed(cause));
+        }
+    };
+    backend.remember(key, Some(outcome.clone()).filter(is_current));
+    outcome
+}
+
+fn of_decision(fields: &Fields, name: Option<&str>, kind: BackendKind) -> Outcome {
+    match fields.get("result").and_then(|result| result.as_str()) {
+        Some("allow") => {}
+        Some("deny") => return Outcome::deny("the server denied the client"),
+        Some("ignore") | None => return Outcome::Pass,
+        Some(_) => return Outcome::Failed("result is not allow, deny or ignore".to_owned()),
+    }
+    let spelt = fields.get("username").and_then(data::scalar).filter(|_| kind == BackendKind::Ldap);
+    match login_of(fields, "acl", "roles").and_then(|it| Ok((it, time_of(fields, "expire_at")?))) {
+        Ok((_, Some(at))) if at <= wall().0 => Outcome::deny("expire_at has passed"),
+        Ok((login, expires_at)) => {
+            Outcome::allow(spelt.as_deref().or(name), Login { expires_at, ..login })
+        }
+        Err(cause) => Outcome::Deny(cause),
+    }
+}
+
+async fn of_rows(
+    rows: &[Fields],
+    name: Option<&str>,
+    password: &[u8],
+    section: &BackendSection,
+    access: &Access,
+) -> Outcome {
+    let Some(row) = rows.first() else { return Outcome::Pass };
+    let text = |column: &str| row.get(column).and_then(data::scalar);
+    let Some(stored) = text("password_hash").or_else(|| text("password")) else {
+        return Outcome::deny("the row has no password_hash");
+    };
+    let hash = PasswordHash::of_emqx(section.scheme(), &stored, &text("salt").unwrap_or_default());
+    let (hash, login) = match hash.and_then(|hash| Ok((hash, login_of(row, "", "roles")?))) {
+        Ok(both) => both,
+        Err(cause) => return Outcome::Deny(cause),
+    };
+    let password = password.to_vec();
+    let is_right = access.hashing.run(move || hash.verify(&password)).await;
+    // A database may compare names without case, so the row's own spelling names the client.
+    by_password(is_right, text("username").as_deref().or(name).unwrap_or_default(), login)
+}
+
+#[derive(Debug)]
+struct FileUser(Arc<Authn>, UserName);
+
+impl Credential for FileUser {
+    fn withdrawn(&self) -> Option<&'static str> {
+        (!self.0.has_user(self.1.as_str())).then_some(DELETED)
+    }
+}
+
+#[derive(Debug)]
+struct BuiltinUser(Arc<Directory>, String);
+
+impl Credential for BuiltinUser {
+    fn withdrawn(&self) -> Option<&'static str> {
+        self.0.user(&self.1).is_none_or(|user| user.password.is_none()).then_some(DELETED)
+    }
+}

@@ -1,0 +1,255 @@
+//! Authenticates clients and supplies the shards with their policy.
+//!
+//! ```text
+//! listener ─▶ certificate ─▶ chain ─▶ Admission ─▶ shard ◀─ Policy ◀─ files, settings, reload
+//!                  │           │                     │
+//!              CRLs, OCSP   back ends ◀── Inquiry ───┘
+//! ```
+//!
+//! Everything that waits for a server, a file or a password hash runs on the `access` runtime,
+//! never on a shard. After any change the shards get the policy again and review their clients.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `chain`, `link`, `grant`, `jwt` | the authentication chain |
+//! | `sources` | authorisation sources |
+//! | `backend`, `cache`, `web` | HTTP, SQL, Redis and LDAP servers |
+//! | `certificate`, [`crl`], [`ocsp`] | client certificates and revocation |
+//! | [`settings`] | signs and verifies replicated settings |
+//! | [`files`] | security files and secrets |
+
+mod backend;
+mod cache;
+mod certificate;
+mod chain;
+pub mod crl;
+pub mod files;
+mod grant;
+mod jwt;
+mod link;
+mod metrics;
+pub mod ocsp;
+mod passwords;
+pub mod settings;
+mod sources;
+mod state;
+pub(crate) mod web;
+
+use std::io;
+use std::sync::{Arc, OnceLock, Weak};
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use tokio::runtime::{Handle, Runtime};
+use verge_access::directory::Directory;
+use verge_access::policy::{Answer, Denials};
+use verge_access::{Client, Decision, Policy, Request};
+use verge_broker_core::authn::Authn;
+use verge_broker_core::shard::api::{Inquiry, Mail};
+
+pub use self::certificate::PeerCertificate;
+pub(crate) use self::certificate::now_secs;
+pub use self::chain::{Attempt, ListenerAccess, Verdict};
+use self::ocsp::Ocsp;
+use self::passwords::Hashing;
+pub use self::state::State;
+use crate::clock::Clock;
+use crate::config::Config;
+use crate::shard::{ShardMail, ShardMailbox};
+
+/// Most threads that wait for HTTP responses and files, or hash passwords.
+const BLOCKING_THREADS_MAX: usize = 300;
+
+/// The access control of a node, shared by its threads.
+pub struct Access {
+    state: ArcSwap<State>,
+    directory: Arc<Directory>,
+    denials: Arc<Denials>,
+    hashing: Hashing,
+    ocsp: Option<Arc<Ocsp>>,
+    runtime: Handle,
+    shards: OnceLock<Arc<[ShardMailbox]>>,
+    /// Held while a policy is built and sent, so that the shards get the newest one last.
+    publishing: Mutex<()>,
+}
+
+/// The runtime of [`Access`]. Dropping it abandons running requests without waiting for them.
+pub struct AccessRuntime(Option<Runtime>);
+
+impl AccessRuntime {
+    /// Starts the runtime.
+    ///
+    /// # Errors
+    /// The system gives no thread.
+    pub fn start() -> io::Result<Self> {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        builder.worker_threads(1).max_blocking_threads(BLOCKING_THREADS_MAX).thread_name("access");
+        builder.enable_all().build().map(|runtime| Self(Some(runtime)))
+    }
+
+    /// A handle to spawn tasks with.
+    #[must_use]
+    pub fn handle(&self) -> &Handle {
+        self.0.as_ref().expect("the runtime lives until it is dropped").handle()
+    }
+}
+
+impl Drop for AccessRuntime {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Access {
+    /// Reads the security files and prepares the back ends.
+    ///
+    /// # Errors
+    /// One line that names the key, the file and the cause.
+    pub fn new(
+        config: &Config,
+        runtime: &AccessRuntime,
+        clock: Clock,
+    ) -> Result<Arc<Self>, String> {
+        let state = State::load(config, None)?;
+        state.apply_files();
+        let this = Arc::new(Self {
+            state: ArcSwap::from_pointee(state),
+            directory: Arc::default(),
+            denials: Arc::default(),
+            hashing: Hashing::new(clock),
+            ocsp: Ocsp::for_clients(&config.revocation),
+            runtime: runtime.handle().clone(),
+            shards: OnceLock::new(),
+            publishing: Mutex::new(()),
+        });
+        this.watch_files();
+        Ok(this)
+    }
+
+    /// Sends the policy to the shards, now and after every change.
+    pub fn serve(&self, shards: Arc<[ShardMailbox]>) {
+        self.shards.get_or_init(|| shards);
+        self.publish();
+    }
+
+    /// Reads a new configuration and its files. Nothing changes until [`Access::commit`].
+    ///
+    /// # Errors
+    /// As [`Access::new`].
+    pub fn prepare(&self, config: &Config) -> Result<State, String> {
+        State::load(config, Some(&self.state.load()))
+    }
+
+    /// Puts a prepared configuration into effect.
+    pub fn commit(self: &Arc<Self>, state: State) {
+        state.apply_files();
+        self.state.store(Arc::new(state));
+        self.watch_files();
+        self.publish();
+    }
+
+    /// Sends the current policy to every shard, which then reviews its connections.
+    pub fn publish(&self) {
+        let _turn = self.publishing.lock();
+        let policy = Arc::new(self.policy());
+        for shard in self.shards.get().into_iter().flat_map(|shards| shards.iter()) {
+            shard.put(ShardMail(Mail::Policy(Arc::clone(&policy))));
+        }
+    }
+
+    /// The current policy.
+    #[must_use]
+    pub fn policy(&self) -> Policy {
+        let (directory, denials) = (Arc::clone(&self.directory), Arc::clone(&self.denials));
+        Policy { directory, denials, ..self.state.load().policy() }
+    }
+
+    /// The built-in database.
+    #[must_use]
+    pub fn directory(&self) -> &Arc<Directory> {
+        &self.directory
+    }
+
+    /// The configuration in effect.
+    #[must_use]
+    pub fn state(&self) -> Arc<State> {
+        self.state.load_full()
+    }
+
+    /// The users of `auth.users_file`.
+    #[must_use]
+    pub fn users(&self) -> Option<Arc<Authn>> {
+        self.state.load().users.as_ref().map(|file| Arc::clone(&file.authn))
+    }
+
+    /// The OCSP client for client certificates, if it is enabled.
+    #[must_use]
+    pub fn ocsp(&self) -> Option<&Arc<Ocsp>> {
+        self.ocsp.as_ref()
+    }
+
+    /// Puts a shard's question to its back end, and mails the answer to `shard`.
+    pub fn answer(&self, inquiry: Inquiry, shard: ShardMailbox) {
+        let state = self.state.load_full();
+        self.runtime.spawn(async move {
+            let (client, mountpoint) = (inquiry.client(), inquiry.mountpoint.as_deref());
+            let (answer, ttl) = state.sources.answer(&inquiry.question, &client, mountpoint).await;
+            let Inquiry { conn, question, .. } = inquiry;
+            shard.put(ShardMail(Mail::Authorized { conn, question, answer, ttl }));
+        });
+    }
+
+    /// Decides a request as a shard would. Returns whether it is allowed, and what decided.
+    pub async fn explain(&self, client: &Client<'_>, request: &Request<'_>) -> (bool, String) {
+        let (state, policy) = (self.state.load_full(), self.policy());
+        let mut answers = std::collections::HashMap::<_, Answer>::new();
+        loop {
+            match policy.decide(client, request, Some(&answers)) {
+                Decision::Decided(permission, origin) => {
+                    return (permission == verge_access::Permission::Allow, origin.to_string());
+                }
+                Decision::Unavailable(source) => return (false, format!("{source} (failed)")),
+                Decision::Ask(question) => {
+                    let (answer, _) = state.sources.answer(&question, client, None).await;
+                    answers.insert(question, answer);
+                }
+            }
+        }
+    }
+
+    /// Runs a task on the access runtime. `None` if the node is shutting down.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        self.runtime.spawn(task).await.ok()
+    }
+
+    /// Watches the files and key sets of the current state for as long as it is current.
+    fn watch_files(self: &Arc<Self>) {
+        let state = self.state.load_full();
+        if state.needs_watching() {
+            self.runtime.spawn(watch(Arc::downgrade(self), Arc::downgrade(&state)));
+        }
+    }
+}
+
+impl std::fmt::Debug for Access {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Access").finish_non_exhaustive()
+    }
+}
+
+async fn watch(access: Weak<Access>, state: Weak<State>) {
+    while let Some((access, state)) = access.upgrade().zip(state.upgrade()) {
+        state.refresh_keys();
+        let has_changed = tokio::task::spawn_blocking(move || state.reload_changed_files()).await;
+        if has_changed.unwrap_or(false) {
+            access.publish();
+        }
+        drop(access);
+        tokio::time::sleep(files::LOOK_EVERY).await;
+    }
+}

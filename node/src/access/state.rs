@@ -1,0 +1,144 @@
+//! The authenticators and authorisation sources that one configuration describes.
+
+use std::sync::Arc;
+
+use verge_access::flapping::Flapping;
+use verge_access::{Permission, Policy};
+
+use super::link::Link;
+use super::passwords::{PasswordFile, PasswordFiles};
+use super::sources::Sources;
+use crate::config::Config;
+use crate::config::sections::{AuthSection, ClientCertificate};
+use crate::config::security::{BackendKind, DenyAction};
+
+/// A configuration whose files were read. A reload replaces it as a whole.
+pub struct State {
+    pub(super) links: Vec<Link>,
+    pub(super) sources: Sources,
+    /// `auth.users_file`.
+    pub(super) users: Option<Arc<PasswordFile>>,
+    password_files: PasswordFiles,
+    auth: AuthSection,
+    flapping: Option<Arc<Flapping>>,
+    no_match: Option<Permission>,
+    disconnects: bool,
+    trusts_claimed_names: bool,
+    warnings: Vec<String>,
+}
+
+impl State {
+    /// Keeps those back ends and files of `previous` whose configuration is the same.
+    pub(super) fn load(config: &Config, previous: Option<&Self>) -> Result<Self, String> {
+        let mut auth = config.auth.clone();
+        // Shards keep the users file that they started with.
+        if let Some(previous) = previous {
+            auth.users_file.clone_from(&previous.auth.users_file);
+        }
+        let mut password_files = PasswordFiles::after(previous.map(|it| &it.password_files));
+        let users =
+            auth.users_file.as_deref().map(|path| password_files.open("auth.users_file", path));
+        let users = users.transpose()?;
+        let mut links = Vec::new();
+        for (index, section) in auth.chain.iter().enumerate() {
+            let key = format!("auth.chain[{index}]");
+            let earlier = previous.map_or(&[][..], |it| &it.links);
+            links.push(Link::load(&key, section, earlier, users.as_ref(), &mut password_files)?);
+        }
+        let has_certificates = config.tls.client_certificate != ClientCertificate::None
+            || config.listeners.iter().any(|listener| listener.proxy_protocol);
+        let mut this = Self {
+            trusts_claimed_names: links.is_empty() && users.is_none() && !has_certificates,
+            links,
+            sources: Sources::load(&config.authz, previous.map(|it| &it.sources))?,
+            users,
+            password_files,
+            flapping: flapping(&auth, previous),
+            auth,
+            no_match: config.authz.no_match,
+            disconnects: config.authz.deny_action == DenyAction::Disconnect,
+            warnings: Vec::new(),
+        };
+        this.warnings = this.find_warnings(config);
+        this.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        Ok(this)
+    }
+
+    /// Settings that are probably not what the operator meant.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Whether listeners run an authentication chain.
+    #[must_use]
+    pub fn has_chain(&self) -> bool {
+        !self.links.is_empty()
+    }
+
+    /// Whether the chain has a link of this type.
+    #[must_use]
+    pub fn authenticates_by(&self, kind: BackendKind) -> bool {
+        self.links.iter().any(|link| link.section.kind == kind)
+    }
+
+    pub(super) fn policy(&self) -> Policy {
+        Policy {
+            sources: self.sources.for_policy(),
+            no_match: self.no_match,
+            disconnects: self.disconnects,
+            trusts_claimed_names: self.trusts_claimed_names,
+            flapping: self.flapping.clone(),
+            ..Policy::default()
+        }
+    }
+
+    /// Puts the password files that [`State::load`] has read into effect.
+    pub(super) fn apply_files(&self) {
+        self.password_files.apply();
+    }
+
+    pub(super) fn needs_watching(&self) -> bool {
+        self.users.is_some() || self.has_chain() || self.sources.has_files()
+    }
+
+    /// Reads the files that have changed. True if any of them now applies.
+    pub(super) fn reload_changed_files(&self) -> bool {
+        self.password_files.reload_changed() | self.sources.reload_changed()
+    }
+
+    pub(super) fn refresh_keys(&self) {
+        self.links.iter().for_each(Link::refresh_keys);
+    }
+
+    fn find_warnings(&self, config: &Config) -> Vec<String> {
+        let asks_for_none = config.tls.client_certificate == ClientCertificate::None;
+        let all = [
+            (
+                config.tls.client_ca.is_some() && asks_for_none,
+                "tls.client_ca has no effect: set tls.client_certificate to required or optional",
+            ),
+            (
+                self.users.is_some()
+                    && self.has_chain()
+                    && !self.links.iter().any(|link| link.reads(self.users.as_ref())),
+                "auth.users_file has no effect: add a password_file link to auth.chain",
+            ),
+            (
+                self.trusts_claimed_names && !self.sources.for_policy().is_empty(),
+                "no authentication is configured, so authorisation trusts any User Name",
+            ),
+        ];
+        all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
+    }
+}
+
+/// The detector of flapping clients. A reload keeps its counts unless its limits change.
+fn flapping(auth: &AuthSection, previous: Option<&State>) -> Option<Arc<Flapping>> {
+    let limits = |it: &AuthSection| (it.flapping_connects_max, it.flapping_window, it.flapping_ban);
+    if let Some(previous) = previous.filter(|it| limits(&it.auth) == limits(auth)) {
+        return previous.flapping.clone();
+    }
+    let (max, window, ban) = limits(auth);
+    (max > 0).then(|| Arc::new(Flapping::new(max, window.0.0, ban.0.0)))
+}

@@ -1,0 +1,42 @@
+//! `/api/v1/acl`: the built-in rules of clients, users, roles and everyone.
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use serde_json::{Value, json};
+use verge_access::data;
+use verge_access::directory::ACL_PREFIX;
+use verge_access::policy::Source;
+
+use super::{Body, Changed, invalid};
+use crate::admin::Shared;
+use crate::admin::page::{Page, PageQuery};
+
+pub(super) async fn list(State(admin): Shared, Query(page): Query<PageQuery>) -> Json<Page<Value>> {
+    let all = admin.access.directory().acls().into_iter();
+    let all = all.map(|(subject, rules)| json!({ "subject": subject, "rules": rules }));
+    Json(Page::of(all.collect(), page))
+}
+
+/// The body is a list of rules, or an object with the list as `rules`.
+pub(super) async fn set(
+    State(admin): Shared,
+    Path(subject): Path<String>,
+    Body(body): Body<Value>,
+) -> Changed {
+    let is_named = subject.split_once('/').is_some_and(|(kind, name)| {
+        matches!(kind, "clients" | "users" | "roles") && !name.is_empty()
+    });
+    if !is_named && subject != "all" {
+        return Err(invalid("the subject is clients/ID, users/NAME, roles/NAME or all"));
+    }
+    let rules = Some(body.get("rules").unwrap_or(&body)).filter(|rules| rules.is_array());
+    let rules = rules.ok_or_else(|| invalid("expected a list of rules"))?;
+    data::rules(rules).map_err(invalid)?;
+    let is_asked = admin.access.policy().sources.iter().any(|it| matches!(it, Source::Builtin));
+    let warning = "this node's authz.sources has no builtin source, so it applies no such rule";
+    admin.set(format!("{ACL_PREFIX}{subject}"), rules, (!is_asked).then_some(warning)).await
+}
+
+pub(super) async fn remove(State(admin): Shared, Path(subject): Path<String>) -> Changed {
+    admin.unset(format!("{ACL_PREFIX}{subject}")).await
+}

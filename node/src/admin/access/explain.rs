@@ -1,0 +1,146 @@
+//! `POST /api/v1/auth/test`: says which link and which rule decide for a client.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use verge_access::{Action, Client, Login, Request};
+use verge_broker_core::authn::name::prepare;
+use verge_broker_core::authn::{PasswordCheck, PasswordVerdict};
+use verge_broker_core::router::parts::FilterParts;
+use verge_model::Millis;
+
+use super::{Body, blocking, invalid, unavailable};
+use crate::access::{Access, Attempt, PeerCertificate};
+use crate::admin::Shared;
+use crate::admin::page::ApiError;
+use crate::clock::wall;
+
+/// The client and its request. Without a password or certificate, the user name is taken as proven.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Test {
+    #[serde(default)]
+    clientid: String,
+    username: Option<String>,
+    password: Option<String>,
+    cert_common_name: Option<String>,
+    peerhost: Option<IpAddr>,
+    listener: Option<String>,
+    #[serde(default)]
+    roles: Vec<String>,
+    action: Option<String>,
+    topic: Option<String>,
+    #[serde(default)]
+    qos: u8,
+    #[serde(default)]
+    retain: bool,
+}
+
+pub(super) async fn test(
+    State(admin): Shared,
+    Body(test): Body<Test>,
+) -> Result<Json<Value>, ApiError> {
+    if test.qos > 2 {
+        return Err(invalid("qos: 0, 1 or 2"));
+    }
+    let action = match test.action.as_deref() {
+        Some("publish") | None => Action::Publish,
+        Some("subscribe") => Action::Subscribe,
+        Some("receive") => Action::Receive,
+        Some(_) => return Err(invalid("action: publish, subscribe or receive")),
+    };
+    let peer = SocketAddr::new(test.peerhost.unwrap_or(Ipv4Addr::LOCALHOST.into()), 0);
+    let found = admin.listeners.find(test.listener.as_deref());
+    let mut attempt = found.ok_or_else(|| invalid("listener: no such listener"))?.attempt(peer);
+    attempt.client_id.clone_from(&test.clientid);
+    attempt.username.clone_from(&test.username);
+    attempt.password = test.password.clone().map(Into::into);
+    attempt.certificate =
+        test.cert_common_name.as_deref().map(|it| PeerCertificate::named(it.into()));
+    let access = Arc::clone(&admin.access);
+    let answer =
+        admin.access.run(async move { decide(&access, &attempt, &test, action).await }).await;
+    answer.ok_or_else(|| unavailable("the node is shutting down"))?.map(Json)
+}
+
+async fn decide(
+    access: &Access,
+    attempt: &Attempt,
+    test: &Test,
+    action: Action,
+) -> Result<Value, ApiError> {
+    let (principal, by, mut login) = authenticate(access, attempt).await?;
+    let principal = match principal {
+        Ok(principal) => principal,
+        Err(cause) => {
+            return Ok(json!({"authentication": {"result": "deny", "by": by, "cause": cause}}));
+        }
+    };
+    login.roles.extend(test.roles.iter().cloned());
+    let username = Some(&*principal).filter(|name| !name.is_empty());
+    let (peer, listener) = (attempt.peer, &*attempt.listener);
+    let client = Client { client_id: &attempt.client_id, username, peer, listener, login: &login };
+    if let Some(ban) = access.directory().ban_of(&client, wall().0) {
+        let by = format!("ban {} {}", ban.kind.as_str(), ban.who);
+        return Ok(json!({"authentication": {"result": "deny", "by": by, "cause": ban.reason}}));
+    }
+    let mut answer = json!({"authentication": {"result": "allow", "by": by, "user": username}});
+    if let Some(topic) = &test.topic {
+        let topic =
+            topic.strip_prefix("$queue/").map_or(topic.clone(), |it| format!("$share/q/{it}"));
+        let parts = FilterParts::of(&topic);
+        let (action, topic) = match action {
+            Action::Subscribe if parts.shared || parts.exclusive => (Action::Share, parts.filter),
+            Action::Subscribe => (action, parts.filter),
+            Action::Publish | Action::Share | Action::Receive => (action, without_delay(&topic)),
+        };
+        let request = Request { action, topic, qos: test.qos, retain: test.retain };
+        let (is_allowed, by) = access.explain(&client, &request).await;
+        answer["authorization"] =
+            json!({"result": if is_allowed { "allow" } else { "deny" }, "by": by});
+    }
+    Ok(answer)
+}
+
+/// The principal or the cause of the refusal, what decided, and the login.
+async fn authenticate(
+    access: &Access,
+    attempt: &Attempt,
+) -> Result<(Result<Arc<str>, String>, String, Login), ApiError> {
+    let named = attempt.certificate.as_ref().and_then(PeerCertificate::common_name);
+    let plain = |principal, by: &str| Ok((principal, by.to_owned(), attempt.login()));
+    let name = attempt.username.as_deref();
+    if let (Some(name), None, None) = (name, &attempt.password, named) {
+        return plain(Ok(name.into()), "not checked: no password was given");
+    }
+    if access.state().has_chain() {
+        let verdict = access.authenticate(attempt).await;
+        let by = verdict.link.map_or("every link passed".to_owned(), |link| format!("link {link}"));
+        return Ok((verdict.principal.map_err(|(_, cause)| cause), by, verdict.login));
+    }
+    if let Some(name) = named {
+        return plain(Ok(Arc::clone(name)), "certificate");
+    }
+    if let Some((users, name)) = access.users().zip(name.and_then(prepare)) {
+        let principal = name.to_principal();
+        let check =
+            PasswordCheck { name, password: attempt.password.clone().unwrap_or_default().into() };
+        let verdict = blocking(move || users.check_password(&check, Millis(0))).await?;
+        let wrong = "the user or the password is wrong".to_owned();
+        return plain(
+            Some(principal).filter(|_| verdict == PasswordVerdict::Right).ok_or(wrong),
+            "auth.users_file",
+        );
+    }
+    let claimed = name.filter(|_| access.policy().trusts_claimed_names).unwrap_or_default();
+    let refused = "anonymous clients are not allowed".to_owned();
+    plain(attempt.allow_anonymous.then(|| claimed.into()).ok_or(refused), "auth.allow_anonymous")
+}
+
+fn without_delay(topic: &str) -> &str {
+    topic.strip_prefix("$delayed/").and_then(|rest| rest.split_once('/')).map_or(topic, |it| it.1)
+}

@@ -1,0 +1,140 @@
+//! `POST /api/v1/user-imports`: users from EMQX's CSV or JSON. One invalid row imports none.
+
+use std::collections::BTreeMap;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use bytes::Bytes;
+use serde_json::{Map, Value, json};
+use verge_access::data::scalar;
+use verge_access::directory::{Directory, User};
+use verge_access::hash::{PasswordHash, Scheme};
+
+use super::{Changed, blocking, changed, invalid, users};
+use crate::access::settings::Change;
+use crate::admin::Shared;
+use crate::authn::users_file::read_text;
+
+/// A row, and where it is in the file.
+type Row = (String, Map<String, Value>);
+
+pub(super) async fn import(
+    State(admin): Shared,
+    scheme: Result<Query<Scheme>, QueryRejection>,
+    body: Bytes,
+) -> Changed {
+    let Query(scheme) = scheme.map_err(|refusal| invalid(refusal.body_text()))?;
+    let directory = std::sync::Arc::clone(admin.access.directory());
+    let changes = blocking(move || parse(&body, scheme, &directory)).await?.map_err(invalid)?;
+    let count = changes.len();
+    admin.issue(changes).await?;
+    let mut answer = json!({ "imported": count });
+    if let Some(warning) = users::unused_passwords(&admin) {
+        answer["warning"] = warning.into();
+    }
+    Ok(changed(format!("{count} users"), answer))
+}
+
+/// A later row replaces an earlier one of the same name.
+fn parse(body: &[u8], scheme: Scheme, directory: &Directory) -> Result<Vec<Change>, String> {
+    let text = read_text(body).map_err(|error| error.to_string())?;
+    let rows = if text.trim_start().starts_with('[') { json_rows(&text) } else { csv_rows(&text) }?;
+    if rows.is_empty() {
+        return Err("the file has no users".to_owned());
+    }
+    let one =
+        |(place, row): Row| change(&row, scheme, directory).map_err(|it| format!("{place}: {it}"));
+    Ok(rows.into_iter().map(one).collect::<Result<BTreeMap<_, _>, _>>()?.into_iter().collect())
+}
+
+fn json_rows(text: &str) -> Result<Vec<Row>, String> {
+    let rows: Vec<Map<String, Value>> = serde_json::from_str(text)
+        .map_err(|error| format!("line {}: expected a JSON list of objects", error.line()))?;
+    Ok((1..).map(|number| format!("entry {number}")).zip(rows).collect())
+}
+
+fn csv_rows(text: &str) -> Result<Vec<Row>, String> {
+    // Spreadsheets also save with semicolons or tabs, and may name the separator first.
+    let (skipped, text) = match text.split_once('\n') {
+        Some((first, rest)) if first.starts_with("sep=") => (1, rest),
+        Some(_) | None => (0, text),
+    };
+    let head = text.trim_start().lines().next().unwrap_or_default();
+    let separator = head.bytes().find(|byte| b",;\t".contains(byte)).unwrap_or(b',');
+    let mut reader =
+        csv::ReaderBuilder::new().delimiter(separator).flexible(true).from_reader(text.as_bytes());
+    let names = reader.headers().map_err(|error| error.to_string())?;
+    let names: Vec<String> = names.iter().map(|name| name.trim().to_lowercase()).collect();
+    let mut rows = Vec::new();
+    for record in reader.records() {
+        let record = record.map_err(|error| error.to_string())?;
+        let line = record.position().map_or(0, csv::Position::line) + skipped;
+        if record.iter().skip(names.len()).any(|cell| !cell.trim().is_empty()) {
+            return Err(format!("line {line}: more fields than the header names"));
+        }
+        if record.iter().any(|cell| !cell.trim().is_empty()) {
+            let cells = names.iter().cloned().zip(record.iter().map(Value::from));
+            rows.push((format!("line {line}"), cells.collect()));
+        }
+    }
+    Ok(rows)
+}
+
+/// An import replaces a user's password and flag. Its roles stay unless the row has some.
+fn change(
+    row: &Map<String, Value>,
+    scheme: Scheme,
+    directory: &Directory,
+) -> Result<Change, String> {
+    let text = |name: &str| row.get(name).and_then(scalar).filter(|text| !text.trim().is_empty());
+    let name = text("user_id").ok_or("user_id is missing")?;
+    let name = name.trim();
+    let password = match (text("password_hash"), text("password")) {
+        (Some(hash), _) => {
+            PasswordHash::of_emqx(scheme, hash.trim(), text("salt").unwrap_or_default().trim())?
+        }
+        (None, Some(password)) => users::hash(&password),
+        (None, None) => return Err("password_hash or password is missing".to_owned()),
+    };
+    let roles = match text("roles") {
+        Some(roles) => {
+            roles.split([',', ' ']).filter(|it| !it.is_empty()).map(Into::into).collect()
+        }
+        None => directory.user(name).map(|user| user.roles.clone()).unwrap_or_default(),
+    };
+    let is_superuser =
+        text("is_superuser").is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
+    let user = serde_json::to_vec(&User { password: Some(password), is_superuser, roles });
+    Ok((users::key_of(name)?, Some(user.map_err(|error| error.to_string())?.into())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// SHA-256 of `abc`.
+    const HASH: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+
+    fn imported(text: &str) -> Result<Vec<Change>, String> {
+        parse(text.as_bytes(), Scheme::default(), &Directory::default())
+    }
+
+    #[test]
+    fn files_import_as_spreadsheets_save_them() {
+        let plain = imported(&format!("user_id,password_hash,salt,is_superuser\nu,{HASH},a,true"));
+        for text in [
+            format!(
+                "\u{feff}sep=;\r\nUser_ID;password_hash;salt;is_superuser\r\n\"u\"; {HASH};a;TRUE;\r\n;;\r\n"
+            ),
+            format!(
+                r#"[{{"user_id":"u","password_hash":"{HASH}","salt":"a","is_superuser":true}}]"#
+            ),
+        ] {
+            assert_eq!(imported(&text), plain, "{text}");
+        }
+        let user: User = serde_json::from_slice(plain.unwrap()[0].1.as_ref().unwrap()).unwrap();
+        assert!(user.is_superuser && user.password.unwrap().verify(b"bc"));
+        let said = imported(&format!("user_id,password_hash\nu,{HASH}\nv,12\n")).unwrap_err();
+        assert!(said.starts_with("line 3: not a sha256 hash"), "{said}");
+    }
+}

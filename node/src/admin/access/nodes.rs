@@ -1,0 +1,47 @@
+//! The revocation of nodes, and the signatures of all settings.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, Query, State};
+use axum::{Extension, Json};
+use serde_json::{Value, json};
+use verge_mesh_proto::settings::{REVOKED_NODE_PREFIX, Setting};
+use verge_model::NodeId;
+
+use super::{Changed, blocking, changed, invalid, unavailable};
+use crate::admin::Shared;
+use crate::admin::guard::Caller;
+use crate::admin::page::{Page, PageQuery};
+
+pub(super) async fn list(State(admin): Shared, Query(page): Query<PageQuery>) -> Json<Page<Value>> {
+    let nodes = admin.settings.revoked_nodes().into_iter();
+    Json(Page::of(nodes.map(|node| json!({ "node": node })).collect(), page))
+}
+
+pub(super) async fn revoke(
+    State(admin): Shared,
+    Extension(caller): Extension<Caller>,
+    Path(node): Path<String>,
+) -> Changed {
+    let node: NodeId = node.parse().map_err(|error| invalid(format!("{node:?}: {error}")))?;
+    if node.as_str() == admin.node.node_id {
+        return Err(invalid("a node cannot revoke itself: use another issuer"));
+    }
+    let is_member = admin.mesh.load().members.iter().any(|it| it.node_id.as_str() == node.as_str());
+    let warning = (!is_member).then_some("no member of the mesh has this name");
+    admin.set(format!("{REVOKED_NODE_PREFIX}{node}"), &json!({ "by": caller.name }), warning).await
+}
+
+pub(super) async fn admit(State(admin): Shared, Path(node): Path<String>) -> Changed {
+    admin.unset(format!("{REVOKED_NODE_PREFIX}{node}")).await
+}
+
+/// Lets new nodes accept settings whose issuer, certificate or authority has been withdrawn.
+pub(super) async fn reissue(State(admin): Shared) -> Changed {
+    let store = Arc::clone(&admin.store);
+    let stored = blocking(move || Setting::load_all(&*store)).await?;
+    let stored = stored.map_err(|error| unavailable(&error.to_string()))?;
+    let count = stored.len();
+    admin.issue(stored.into_iter().map(|setting| (setting.key, setting.value)).collect()).await?;
+    Ok(changed(format!("{count} settings"), json!({ "reissued": count })))
+}

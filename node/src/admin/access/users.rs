@@ -1,0 +1,91 @@
+//! `/api/v1/users`: the built-in users.
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use verge_access::directory::USER_PREFIX;
+use verge_access::hash::PasswordHash;
+use verge_broker_core::authn::name::NAME_BYTES_MAX;
+
+use super::{Body, Changed, blocking, invalid};
+use crate::admin::page::{ApiError, Page, PageQuery};
+use crate::admin::{Admin, Shared};
+use crate::config::security::BackendKind;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct UserChange {
+    user_id: Option<String>,
+    password: Option<String>,
+    is_superuser: Option<bool>,
+    roles: Option<Vec<String>>,
+}
+
+pub(super) async fn list(State(admin): Shared, Query(page): Query<PageQuery>) -> Json<Page<Value>> {
+    let Page { items, page, limit, total } = Page::of(admin.access.directory().users(), page);
+    let items = items.into_iter().map(|(name, user)| {
+        json!({
+            "user_id": name,
+            "has_password": user.password.is_some(),
+            "is_superuser": user.is_superuser,
+            "roles": user.roles,
+        })
+    });
+    Json(Page { items: items.collect(), page, limit, total })
+}
+
+pub(super) async fn add(State(admin): Shared, Body(change): Body<UserChange>) -> Changed {
+    let name = change.user_id.clone().ok_or_else(|| invalid("user_id is missing"))?;
+    if admin.access.directory().user(&name).is_some() {
+        return Err(ApiError::new(StatusCode::CONFLICT, format!("user {name:?} exists")));
+    }
+    change_user(&admin, &name, change).await
+}
+
+pub(super) async fn set(
+    State(admin): Shared,
+    Path(name): Path<String>,
+    Body(change): Body<UserChange>,
+) -> Changed {
+    change_user(&admin, &name, change).await
+}
+
+pub(super) async fn remove(State(admin): Shared, Path(name): Path<String>) -> Changed {
+    admin.unset(format!("{USER_PREFIX}{name}")).await
+}
+
+async fn change_user(admin: &Admin, name: &str, change: UserChange) -> Changed {
+    let key = key_of(name).map_err(invalid)?;
+    let hash = match change.password {
+        Some(password) if password.is_empty() => {
+            return Err(invalid("password: must not be empty"));
+        }
+        Some(password) => Some(blocking(move || hash(&password)).await?),
+        None => None,
+    };
+    let mut user = admin.access.directory().user(name).as_deref().cloned().unwrap_or_default();
+    let warning = hash.as_ref().and_then(|_| unused_passwords(admin));
+    user.password = hash.or(user.password);
+    user.is_superuser = change.is_superuser.unwrap_or(user.is_superuser);
+    user.roles = change.roles.unwrap_or(user.roles);
+    admin.set(key, &user, warning).await
+}
+
+/// The key of a user with a valid name.
+pub(super) fn key_of(name: &str) -> Result<String, String> {
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
+        return Err(format!("user_id: 1 to {NAME_BYTES_MAX} bytes, without control characters"));
+    }
+    Ok(format!("{USER_PREFIX}{name}"))
+}
+
+pub(super) fn hash(password: &str) -> PasswordHash {
+    PasswordHash::new(password.as_bytes(), rand::random())
+}
+
+pub(super) fn unused_passwords(admin: &Admin) -> Option<&'static str> {
+    (!admin.access.state().authenticates_by(BackendKind::Builtin))
+        .then_some("this node's auth.chain has no builtin link, so it checks no such password")
+}

@@ -1,0 +1,61 @@
+//! The audit log: one JSON line for each request that changes something, or was refused that.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+use serde::Serialize;
+
+use crate::config::security::AdminRole;
+
+/// Size at which the file is renamed to `NAME.1`, which replaces the previous one.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// What a change was about, if the path does not say. A handler adds it to its response.
+#[derive(Debug, Clone)]
+pub(super) struct Subject(pub(super) String);
+
+/// One line. It never holds a request's body, which may have a password.
+#[derive(Debug, Serialize)]
+pub(super) struct Entry {
+    pub(super) at: String,
+    pub(super) caller: String,
+    pub(super) role: AdminRole,
+    pub(super) peer: String,
+    pub(super) method: String,
+    pub(super) path: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) subject: Option<String>,
+    pub(super) status: u16,
+}
+
+/// The file, if there is one. The lock orders appending and rotation.
+#[derive(Debug, Default)]
+pub(super) struct Audit(pub(super) Mutex<Option<PathBuf>>);
+
+impl Audit {
+    /// Writes an entry to the file and to the node's log. It blocks.
+    pub(super) fn record(&self, entry: &Entry) {
+        let Entry { caller, method, path, subject, status, .. } = entry;
+        tracing::info!(caller, method, path, subject, status, "admin API change");
+        if let Some(file) = &*self.0.lock()
+            && let Err(error) = append(file, entry)
+        {
+            tracing::error!(file = %file.display(), %error, "the audit log was not written");
+        }
+    }
+}
+
+/// Opens the file for each entry, so that it may be rotated by other programs too.
+fn append(path: &Path, entry: &Entry) -> io::Result<()> {
+    if fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() >= FILE_BYTES_MAX) {
+        fs::rename(path, path.with_added_extension("1"))?;
+    }
+    open(path)?.write_all((serde_json::to_string(entry)? + "\n").as_bytes())
+}
+
+pub(super) fn open(path: &Path) -> io::Result<fs::File> {
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)
+}
