@@ -10,15 +10,18 @@
 //! | `/api/v1/uplinks?page=1&limit=100` | every log: watermark and lag |
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use verge::admin::AdminServer;
+use verge::admin::guard::Guard;
 use verge::clock::instant;
 use verge_mesh::pem::expiry::ExpirySource;
 
@@ -71,11 +74,18 @@ pub async fn bind(addr: SocketAddr) -> Result<(TcpListener, SocketAddr), String>
     Ok((listener, addr))
 }
 
-/// Answers until the process ends.
+/// Answers without credentials until the process ends.
 pub async fn serve(listener: TcpListener, state: AdminState) {
-    if let Err(error) = axum::serve(listener, router(state)).await {
-        tracing::error!(%error, "admin API ended");
+    match listener.into_std().and_then(AdminServer::of) {
+        Ok(server) => run(server, state).await,
+        Err(error) => tracing::error!(%error, "admin API ended"),
     }
+}
+
+/// Answers the callers that `server` admits until the process ends.
+pub async fn run(server: AdminServer, state: AdminState) {
+    let guard = Extension(Arc::clone(server.guard()));
+    server.run(router(state).layer(guard)).await;
 }
 
 fn router(state: AdminState) -> Router {
@@ -89,14 +99,20 @@ fn router(state: AdminState) -> Router {
         .with_state(state)
 }
 
-async fn readyz(State(state): State<AdminState>) -> impl IntoResponse {
+async fn readyz(
+    State(state): State<AdminState>,
+    Extension(guard): Extension<Arc<Guard>>,
+) -> impl IntoResponse {
     if !*state.ready.borrow() {
         return (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned());
     }
     let problem = state.status.borrow().counters.health.problem(instant());
     match problem {
         Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {problem}\n")),
-        None => (StatusCode::OK, "ready\n".to_owned()),
+        None => {
+            let warning = guard.warning().map(|warning| format!("warning: {warning}\n"));
+            (StatusCode::OK, format!("ready\n{}", warning.unwrap_or_default()))
+        }
     }
 }
 

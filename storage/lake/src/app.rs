@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use verge::admin::AdminServer;
 use verge::clock::{Clock, wall};
 use verge::config::Config;
 use verge::descriptors;
@@ -28,6 +29,7 @@ use crate::member::Member;
 use crate::receive;
 use crate::reload::Reloader;
 use crate::status::{NodeView, Status};
+use crate::trust::{Trust, crl_file};
 use crate::upkeep::Upkeep;
 use crate::uplinks::{Uplinks, UplinksError, receiver_config};
 
@@ -85,19 +87,27 @@ impl App {
         let restored = Restored::load(&store).map_err(|e| e.to_string())?;
 
         let links_config = links_config(&config, &node_id)?;
+        let trust = Trust::open(&config, &links_config.identity).await?;
         let (links, events) = Links::bind(links_config).map_err(|e| e.to_string())?;
         let mesh = links.local_addr();
         let names = NameWatch::start(&config.mesh, mesh).map_err(|e| format!("resolver: {e}"))?;
         let core_config = mesh_config(&config, mesh, &store);
         let (admin_listener, admin) = admin::bind(config.admin.listen).await?;
+        let server = admin_listener.into_std().and_then(AdminServer::of);
+        let server = server.map_err(|e| format!("admin address {admin}: {e}"))?.secured(&config)?;
 
         let node = NodeView::of(&core_config.info(), lake.to_string());
-        let core = MeshCore::new(core_config, restored, clock.now(), rand::random());
+        let mut core = MeshCore::new(core_config, restored, clock.now(), rand::random());
+        trust.restore(&mut core, &store)?;
         let store = Arc::new(store);
         let (stop_tasks, tasks_stopped) = watch::channel(false);
         let disk_watch = tokio::spawn(look_after(Arc::downgrade(&store), tasks_stopped.clone()));
         let (lake_settings, settings) = watch::channel(config.lake.clone());
-        let reloader = Reloader { started_with, links: links.clone(), lake: lake_settings };
+        let (crl, crl_reader) = watch::channel(crl_file(&config));
+        trust.watch(&config, &links, crl_reader, tasks_stopped.clone());
+        let guard = Arc::clone(server.guard());
+        let reloader =
+            Reloader { started_with, links: links.clone(), lake: lake_settings, crl, guard };
         let (handle, writer) = Writer::spawn(store, WRITER_QUEUE);
         let expiries = links.expiry_source();
         tokio::spawn(expiry::watch(Arc::clone(&expiries)));
@@ -111,7 +121,7 @@ impl App {
         let receiver = receiver_config(&config.lake);
         let uplinks = Uplinks::new(member, receiver, sink, clock, node, status).following(settings);
         let state = AdminState { status: uplinks.status_reader(), ready: ready_reader, expiries };
-        tokio::spawn(admin::serve(admin_listener, state));
+        tokio::spawn(admin::run(server, state));
         Ok(Self {
             node_id,
             mesh,

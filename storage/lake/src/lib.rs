@@ -40,5 +40,6 @@ mod table;
 mod tables;
 #[cfg(test)]
 mod testing;
+mod trust;
 mod upkeep;
 pub mod uplinks;

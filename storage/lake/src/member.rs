@@ -266,6 +266,8 @@ impl Member {
                 | Output::TakenOver(_)) => self.told.push_back(MemberEvent::Core(Box::new(other))),
             }
         }
+        // The core applies node revocations itself. The other settings concern MQTT clients.
+        while self.core.poll_setting().is_some() {}
         self.journal.submit()
     }
 
