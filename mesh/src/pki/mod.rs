@@ -222,6 +222,19 @@ pub fn revoke(ca_dir: &Path, cert_pem: &Path) -> Result<PathBuf, PkiError> {
     CaFolder::new(ca_dir).revoke(cert_pem)
 }
 
+/// A client's certificate and key in PEM, for simulations with many clients. The authority keeps no
+/// record of it, so it cannot be revoked.
+///
+/// # Errors
+/// As [`issue_client`].
+pub fn unlisted_client(ca_dir: &Path, common_name: &str) -> Result<String, PkiError> {
+    let authority = Authority::open(CaFolder::new(ca_dir))?;
+    let mut params = named(common_name, &[ExtendedKeyUsagePurpose::ClientAuth])?;
+    let name = common_name.to_owned();
+    let (cert, key, _) = sign(&authority, "client", name, &mut params, Validity::default())?;
+    Ok(cert + &key)
+}
+
 fn issue(
     ca: CaFolder<'_>,
     kind: &str,

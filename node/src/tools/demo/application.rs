@@ -13,6 +13,7 @@ use verge_mqtt_proto::{ProtocolVersion, QoS};
 
 use super::book::Greeter;
 use super::courier::{self, Unaccepted};
+use super::credentials;
 use super::dice::Dice;
 use super::message::{self, Cam, Denm};
 use super::scenario::{AREA_TILE_DEPTH, TOPIC_ROOT, denm_topic};
@@ -29,7 +30,7 @@ const GREET_EVERY: Duration = Duration::from_millis(500);
 
 /// Runs the application of a roadside unit until the run is over.
 pub async fn run(world: Arc<World>, site: usize) {
-    let name = format!("v2x-app-{}", world.sites[site].id);
+    let name = credentials::application(&world.sites[site].id);
     let mut session = courier::persistent(&name, ProtocolVersion::V5);
     let mut application = Application {
         dice: Dice::new(world.scenario.seed, "application", site as u64),
@@ -66,7 +67,7 @@ impl Application {
         phase: &mut watch::Receiver<Phase>,
     ) -> Result<(), NetError> {
         let world = Arc::clone(&self.world);
-        let address = &world.sites[self.site].tcp;
+        let address = &world.sites[self.site].tls;
         let Some(mut connection) = courier::connect(&world, address, session).await else {
             return Ok(());
         };

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use verge_mesh::pki;
 use verge_model::{LatLon, Role};
 
+use super::credentials;
 use super::ports::Ports;
 use super::process::{Process, Spec, Usage};
 use super::relay::Relays;
@@ -21,6 +22,9 @@ use crate::tools::client::{Address, Scheme};
 pub const REGIONAL: &str = "regional";
 /// The cloud tier's name.
 pub const CLOUD: &str = "cloud";
+
+/// The permissions of all nodes, in the folder of the run.
+const ACL_FILE: &str = "acl.toml";
 
 /// How long a node may take to start. A run of a few dozen nodes on a small machine is slow.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -36,7 +40,7 @@ pub struct Reach {
     pub id: String,
     /// Its admin API.
     pub admin: SocketAddr,
-    /// Its plain listener.
+    /// Its plain listener, which refuses clients without credentials.
     pub tcp: Address,
     /// Its TLS listener.
     pub tls: Address,
@@ -85,6 +89,7 @@ pub struct Cluster {
     pub relays: Relays,
     /// The authority of the TLS listeners' certificates.
     pub ca: PathBuf,
+    clients: PathBuf,
     lake: PathBuf,
     programs: Programs,
     _ports: Ports,
@@ -114,6 +119,8 @@ impl Cluster {
         std::fs::create_dir_all(&home).map_err(failed)?;
         let mut draft = Draft { dir, log, home, ports: Ports::new() };
         let dev_ca = pki::dev_ca(&draft.home).map_err(|error| error.to_string())?;
+
+        std::fs::write(dir.join(ACL_FILE), credentials::permissions(sites)).map_err(failed)?;
 
         let cloud_mesh = draft.ports.take().map_err(failed)?;
         let mut relays = Relays::new(cloud_mesh);
@@ -150,8 +157,25 @@ impl Cluster {
         let cloud = draft.process(&programs.cloud, &reach, args);
 
         let ca = dev_ca.join("ca.pem");
-        let _ports = draft.ports;
-        Ok(Self { rsus, regional, cloud, sites: reaches, edge, relays, ca, lake, programs, _ports })
+        let (clients, _ports) = (dir.join("tls"), draft.ports);
+        Ok(Self {
+            rsus,
+            regional,
+            cloud,
+            sites: reaches,
+            edge,
+            relays,
+            ca,
+            clients,
+            lake,
+            programs,
+            _ports,
+        })
+    }
+
+    /// The folder for the clients' certificates.
+    pub(super) fn client_certificates(&self) -> &Path {
+        &self.clients
     }
 
     /// Starts every node and waits until all serve.
@@ -301,6 +325,11 @@ impl Draft<'_> {
         args.extend(self.mesh_args(reach, links));
         args.extend(set("tls.cert", &issued.cert.display().to_string()));
         args.extend(set("tls.key", &issued.key.display().to_string()));
+        args.extend(set("tls.client_ca", &dev_ca.join("ca.pem").display().to_string()));
+        args.extend(set("tls.client_certificate", "required"));
+        args.extend(set("auth.allow_anonymous", "never"));
+        args.extend(set("authz.acl_file", &self.dir.join(ACL_FILE).display().to_string()));
+        args.extend(set("authz.no_match", "deny"));
         args.extend(set("node.shards", "1"));
         args.extend(set("uplink.select", &format!("{TOPIC_ROOT}/cam/#")));
         Ok(args)

@@ -39,7 +39,8 @@ pub async fn connect<'s>(
     address: &Address,
     session: &'s mut ClientSession,
 ) -> Option<Connection<'s>> {
-    match Connection::connect(address, &world.connect, session).await {
+    let options = world.connect_as(&session.options().client_id);
+    match Connection::connect(address, options, session).await {
         Ok(connection) => Some(connection),
         Err(error) => {
             tracing::debug!(%address, %error, "a client of the run cannot connect");

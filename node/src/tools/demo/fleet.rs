@@ -21,6 +21,7 @@ use super::attach;
 use super::book::{Book, Greeter};
 use super::courier;
 use super::dice::Dice;
+use super::intruder::FORGED_COMMAND;
 use super::message::{self, Cam, Command, Denm};
 use super::moves::Way;
 use super::nearest;
@@ -101,7 +102,8 @@ impl Driver {
         self.take_rows();
         let Some((site, address)) = self.choose().await else { return self.back_off() };
         let world = Arc::clone(&self.world);
-        let connection = Connection::connect(&address, &world.connect, session).await;
+        let options = world.connect_as(&world.scenario.trace.tracks[self.track].vehicle);
+        let connection = Connection::connect(&address, options, session).await;
         let mut connection = match connection {
             Ok(connection) => connection,
             Err(error) => {
@@ -242,7 +244,9 @@ impl Driver {
 
     fn take(&self, message: &Incoming, connected_since_us: u64) {
         let world = &self.world;
-        if let Some(denm) = message::decode::<Denm>(&message.payload) {
+        if message.payload == FORGED_COMMAND {
+            count(&world.counts.intruder_successes);
+        } else if let Some(denm) = message::decode::<Denm>(&message.payload) {
             if denm.greeting {
                 world.book(self.track, |book| book.greeted(Greeter::Application(denm.site)));
                 return;

@@ -4,7 +4,7 @@
 //! The command starts a mesh on loopback with one process per node, replays a trace with a real
 //! client per vehicle, and injects faults midway. At the end it compares sent with received
 //! messages, the nodes' guarantees with their behaviour, and both with what the positions alone
-//! predict.
+//! predict. Every client has a certificate, and one vehicle tries to read and command the others.
 //!
 //! ```text
 //!  fleet operator ──QoS 2 commands──► regional ═══ edge-sw ◄──positions, QoS 1── vehicles
@@ -21,6 +21,7 @@
 //! | options, traces, plan | [`args`], [`trace`], [`attach`], [`scenario`], [`dice`] |
 //! | processes and links | [`cluster`], [`process`], [`ports`], [`relay`], [`http`] |
 //! | clients | [`fleet`], [`operator`], [`application`], [`courier`], [`nearest`], [`message`] |
+//! | security | `credentials`, `intruder` |
 //! | accounting | [`world`], [`book`], [`moves`], [`tally`], [`histogram`] |
 //! | results | [`check`], [`report`], [`progress`] |
 
@@ -31,10 +32,12 @@ pub mod book;
 pub mod check;
 pub mod cluster;
 pub mod courier;
+mod credentials;
 pub mod dice;
 pub mod fleet;
 pub mod histogram;
 pub mod http;
+mod intruder;
 pub mod message;
 pub mod moves;
 pub mod nearest;
@@ -63,7 +66,7 @@ use tokio::time::{Instant, timeout};
 pub use self::args::DemoArgs;
 use self::cluster::{Cluster, Programs};
 use self::progress::Progress;
-use self::report::{Faults, Handovers, NamedFlow, NamedTimes, Report, Run, number};
+use self::report::{Faults, Handovers, Intruder, NamedFlow, NamedTimes, Report, Run, number};
 use self::scenario::Scenario;
 use self::trace::Trace;
 use self::world::{Phase, World};
@@ -169,7 +172,10 @@ async fn play(
     let tls = TlsOptions { ca: Some(cluster.ca.clone()), ..TlsOptions::default() };
     let connect = ConnectOptions { timeout: CONNECT_WITHIN, tls: Some(tls.client_config()?) };
     let (sites, edge) = (cluster.sites.clone(), cluster.edge.clone());
-    let world = Arc::new(World::new(scenario, sites, edge, connect));
+    let folders = (cluster.ca.as_path(), cluster.client_certificates());
+    let credentials =
+        credentials::issue(folders, &scenario.trace.tracks, &scenario.sites, &connect)?;
+    let world = Arc::new(World::new(scenario, sites, edge, connect).with_credentials(credentials));
     let mut clients = spawn_clients(&world);
     traffic::greet(&world, &mut progress).await?;
     run.greeting_secs = began.elapsed().as_secs_f64();
@@ -215,6 +221,7 @@ fn spawn_clients(world: &Arc<World>) -> JoinSet<()> {
         clients.spawn(application::run(Arc::clone(world), site));
     }
     clients.spawn(operator::operate(Arc::clone(world)));
+    clients.spawn(intruder::run(Arc::clone(world)));
     for track in 0..world.vehicles() {
         clients.spawn(fleet::drive(Arc::clone(world), track));
     }
@@ -250,6 +257,10 @@ fn report(
             nearest_agreed: get(&counts.nearest_agreed),
             nearest_failed: get(&counts.nearest_failed),
             refused: get(&counts.refused),
+        },
+        intruder: Intruder {
+            attempts: get(&counts.intruder_attempts),
+            got_through: get(&counts.intruder_successes),
         },
         latencies: vec![
             NamedTimes::new("handover, CONNECT to CONNACK", &times.handover),

@@ -12,6 +12,7 @@ use verge_mqtt_proto::{ProtocolVersion, QoS};
 
 use super::book::Greeter;
 use super::courier::{self, Unaccepted};
+use super::credentials::OPERATOR;
 use super::dice::Dice;
 use super::message::{self, Command};
 use super::scenario::command_topic;
@@ -26,7 +27,7 @@ const GREET_EVERY: Duration = Duration::from_millis(500);
 
 /// Runs the operator until the run is over.
 pub async fn operate(world: Arc<World>) {
-    let mut session = courier::persistent("fleet-operator", ProtocolVersion::V5);
+    let mut session = courier::persistent(OPERATOR, ProtocolVersion::V5);
     let mut operator = Operator {
         dice: Dice::new(world.scenario.seed, "operator", 0),
         due: BinaryHeap::new(),
@@ -61,7 +62,7 @@ impl Operator {
         phase: &mut watch::Receiver<Phase>,
     ) -> Result<(), NetError> {
         let world = Arc::clone(&self.world);
-        let address = &world.edge.tcp;
+        let address = &world.edge.tls;
         let Some(mut connection) = courier::connect(&world, address, session).await else {
             return Ok(());
         };

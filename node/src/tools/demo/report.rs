@@ -26,6 +26,8 @@ pub struct Report {
     pub flows: Vec<NamedFlow>,
     /// How vehicles went between nodes.
     pub handovers: Handovers,
+    /// What the vehicle that tried to read and command the others achieved.
+    pub intruder: Intruder,
     /// Times.
     pub latencies: Vec<NamedTimes>,
     /// What each node that speaks MQTT says, and the tables of it.
@@ -110,6 +112,15 @@ pub struct Handovers {
     pub refused: u64,
 }
 
+/// The result of the vehicle that tries to read and command the others.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub struct Intruder {
+    /// Its anonymous connections, subscriptions and commands.
+    pub attempts: u64,
+    /// Accepted anonymous connections, messages that it read, and commands that reached a vehicle.
+    pub got_through: u64,
+}
+
 /// Quantiles of a kind of time, in milliseconds.
 #[derive(Debug, Clone, Serialize)]
 pub struct NamedTimes {
@@ -166,6 +177,10 @@ impl Report {
         if sessions_lost > 0 {
             self.complaints.push(format!("{sessions_lost} sessions were lost"));
         }
+        if self.intruder.got_through > 0 {
+            let times = self.intruder.got_through;
+            self.complaints.push(format!("the intruder got through {times} times"));
+        }
         self.complaints.extend(self.nodes.iter().flat_map(NodeFacts::complaints));
         self.passed = self.complaints.is_empty();
         self
@@ -203,6 +218,12 @@ impl fmt::Display for Report {
             )?;
         }
         self.write_handovers(f)?;
+        let Intruder { attempts, got_through } = self.intruder;
+        writeln!(
+            f,
+            "intruder: {attempts} attempts to read or command other vehicles, {got_through} got \
+             through\n"
+        )?;
         f.write_str(&self.time_table())?;
         f.write_str(&self.node_table())?;
         if self.passed {
@@ -395,7 +416,8 @@ mod tests {
     #[test]
     fn what_must_hold_is_complained_of_when_it_does_not() {
         type Change = fn(&mut Report);
-        let cases: [(Change, &str); 7] = [
+        let cases: [(Change, &str); 8] = [
+            (|report| report.intruder.got_through = 2, "the intruder got through 2 times"),
             (|report| report.flows[0].flow.lost = 1, "commands: 1 of 10 lost"),
             (|report| report.flows[0].flow.duplicated = 2, "2 came twice at QoS 2"),
             (|report| report.flows[1].flow.lost = 3, "positions: 3 of 10 lost"),
@@ -455,6 +477,7 @@ mod tests {
                 moves: Moves { made: 490, merged: 6, ..Moves::default() },
                 ..Handovers::default()
             },
+            intruder: Intruder::default(),
             latencies: vec![NamedTimes::new("handover", &Histogram::default())],
             nodes: Vec::new(),
             cloud: Usage::default(),

@@ -16,8 +16,6 @@ pub const AREA_TILE_DEPTH: u8 = 14;
 /// The beginning of all topics, in the form of its-client's 5GCroCo scheme.
 pub const TOPIC_ROOT: &str = "5GCroCo/outQueue/v2x";
 
-/// One vehicle in this many speaks TLS.
-const TLS_SHARE: usize = 8;
 /// Part of the handovers in which the vehicle stays away for a while.
 const PARKING_SHARE: f64 = 0.3;
 /// Seconds of the trace such a vehicle stays away.
@@ -69,7 +67,7 @@ pub struct Scenario {
 pub struct Character {
     /// Half of the vehicles speak 5.0, half 3.1.1.
     pub version: ProtocolVersion,
-    /// Some use TLS.
+    /// All use TLS, because their certificates identify them.
     pub tls: bool,
 }
 
@@ -136,8 +134,7 @@ impl Scenario {
     pub fn character(&self, track: usize) -> Character {
         let version =
             if track.is_multiple_of(2) { ProtocolVersion::V5 } else { ProtocolVersion::V4 };
-        let tls = Dice::new(self.seed, "tls", track as u64).below(TLS_SHARE) == 0;
-        Character { version, tls }
+        Character { version, tls: true }
     }
 
     /// The tile a vehicle wants warnings of: where it is first seen.
@@ -205,10 +202,10 @@ mod tests {
     }
 
     #[test]
-    fn an_eighth_uses_tls_and_versions_are_half_and_half() {
+    fn all_use_tls_and_versions_are_half_and_half() {
         let scenario = scenario(1);
         let tls = (0..1_000).filter(|track| scenario.character(*track).tls).count();
-        assert!((80..180).contains(&tls), "{tls}");
+        assert_eq!(tls, 1_000);
         let v5 = (0..200).filter(|track| scenario.character(*track).version.is_v5()).count();
         assert_eq!(v5, 100);
     }

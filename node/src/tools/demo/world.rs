@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::book::Book;
 use super::cluster::Reach;
+use super::credentials::Credentials;
 use super::histogram::Histogram;
 use super::moves::{Moves, Way};
 use super::scenario::Scenario;
@@ -67,6 +68,10 @@ pub struct Counts {
     pub nearest_failed: AtomicU64,
     /// Sessions of applications and the operator that were not there any more.
     pub sessions_lost: AtomicU64,
+    /// The intruder's anonymous connections, subscriptions and commands.
+    pub intruder_attempts: AtomicU64,
+    /// Its anonymous connections that were accepted, and messages that it read or delivered.
+    pub intruder_successes: AtomicU64,
 }
 
 /// What all clients of a run share.
@@ -78,8 +83,9 @@ pub struct World {
     pub sites: Vec<Reach>,
     /// Where the regional node is reached.
     pub edge: Reach,
-    /// How clients connect.
+    /// How a client without a certificate connects.
     pub connect: ConnectOptions,
+    credentials: Credentials,
     /// Counts that have no receiver's book.
     pub counts: Counts,
     /// Locked for a few instructions at a time, like everything behind a lock here, and never
@@ -150,7 +156,17 @@ impl World {
             sites,
             edge,
             connect,
+            credentials: Credentials::new(),
         }
+    }
+
+    pub(super) fn with_credentials(self, credentials: Credentials) -> Self {
+        Self { credentials, ..self }
+    }
+
+    /// How the client of this name connects.
+    pub(super) fn connect_as(&self, name: &str) -> &ConnectOptions {
+        self.credentials.get(name).unwrap_or(&self.connect)
     }
 
     /// A vehicle's book.
