@@ -27,6 +27,11 @@ pub(crate) const CASES: &[Counted] = &[
     counted("publish qos 1 to 20", 1, || steps(Case::fan_out(1, 20, QoS::AtLeastOnce))),
     counted("publish qos 0, 16 at once", BATCH as u64, || steps(Case::batch(1, QoS::AtMostOnce))),
     counted("publish qos 1, 16 at once", BATCH as u64, || steps(Case::batch(1, QoS::AtLeastOnce))),
+    counted("acl, qos 0 to 1", 1, || with_rules(1, QoS::AtMostOnce, 1)),
+    counted("acl, qos 1 to 1", 1, || with_rules(1, QoS::AtLeastOnce, 1)),
+    counted("acl, qos 0 to 20", 1, || with_rules(20, QoS::AtMostOnce, 1)),
+    counted("acl, qos 0, 16 at once", BATCH as u64, || with_rules(1, QoS::AtMostOnce, BATCH)),
+    counted("acl, qos 1, 16 at once", BATCH as u64, || with_rules(1, QoS::AtLeastOnce, BATCH)),
     counted("subscribe and unsubscribe", 1, subscribing),
     counted("connect and leave", 1, connecting),
 ];
@@ -38,6 +43,11 @@ const fn counted(name: &'static str, messages: u64, make: fn() -> Box<dyn FnMut(
 fn steps(mut case: Case) -> Box<dyn FnMut()> {
     case.check();
     Box::new(move || case.step())
+}
+
+/// The same steps as without rules, at a node that has 1,000.
+fn with_rules(subscribers: usize, qos: QoS, batch: u16) -> Box<dyn FnMut()> {
+    steps(Case::new(Rig::with_rules(), subscribers, qos, batch))
 }
 
 fn subscribing() -> Box<dyn FnMut()> {

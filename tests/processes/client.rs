@@ -115,6 +115,8 @@ pub(crate) struct Client {
     received: BTreeSet<PacketId>,
     inbox: VecDeque<Message>,
     granted: Option<Vec<ReasonCode>>,
+    /// User Name and Password of later connections.
+    credentials: Option<(String, String)>,
     /// The will of later connections.
     pub(crate) testament: Option<Testament>,
     /// How long the session of a 5.0 client outlives later connections.
@@ -163,6 +165,7 @@ impl Client {
             received: BTreeSet::new(),
             inbox: VecDeque::new(),
             granted: None,
+            credentials: None,
             testament: None,
             session_expiry_secs: SESSION_EXPIRY_SECS,
             message_expiry_secs: None,
@@ -183,6 +186,11 @@ impl Client {
         Self { clean_start: true, session_expiry_secs: 0, ..self }
     }
 
+    /// A client that sends a User Name and a Password.
+    pub(crate) fn with_user(self, name: &str, password: &str) -> Self {
+        Self { credentials: Some((name.to_owned(), password.to_owned())), ..self }
+    }
+
     pub(crate) fn id(&self) -> &str {
         &self.id
     }
@@ -201,6 +209,9 @@ impl Client {
         self.link = Some(Link { stream, input: BytesMut::new() });
         let (id, testament) = (self.id.clone(), self.testament.clone());
         let mut packet = connect(&id, self.version, self.clean_start);
+        let credentials = self.credentials.clone();
+        packet.username = credentials.as_ref().map(|(name, _)| name.as_str());
+        packet.password = credentials.as_ref().map(|(_, password)| password.as_bytes());
         let is_kept = self.version.is_v5() && self.session_expiry_secs > 0;
         packet.properties.session_expiry_interval = is_kept.then_some(self.session_expiry_secs);
         let told = self.told.clone();

@@ -5,6 +5,8 @@
 //! The programs are those of the same build, or of the directory `VERGE_BIN_DIR`.
 
 mod abuse;
+#[cfg(test)]
+mod access;
 mod backup;
 mod bad_input;
 mod bench;

@@ -106,7 +106,7 @@ fn security_what_a_proxy_does_not_know_grants_nothing() {
         ("nobody", b"PROXY UNKNOWN\r\n".to_vec(), 0x87),
         ("unspec", v2(1, 0, &[]), 0x87),
         ("near", b"PROXY TCP4 127.0.0.1 127.0.0.1 1 2\r\n".to_vec(), 0),
-        ("proxy", v2(0, 0, &[]), 0),
+        ("proxy", v2(0, 0, &[]), 0x87),
     ] {
         let (reason, _stream) = connected(addr, &header, id).expect("a CONNACK");
         assert_eq!(reason, wanted, "{id}");

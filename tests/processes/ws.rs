@@ -24,6 +24,18 @@ const REQUEST: &str = "GET /mqtt HTTP/1.1\r\nHost: broker\r\nUpgrade: websocket\
 pub(crate) struct Web(TcpStream);
 
 impl Web {
+    /// The reason code of a CONNECT after a request with one more header, or the HTTP response.
+    pub(crate) fn with_header(addr: SocketAddr, header: &str) -> Result<u8, String> {
+        let mut web = Self::open(addr);
+        web.send(REQUEST.replace("\r\n\r\n", &format!("\r\n{header}\r\n\r\n")).as_bytes());
+        let head = web.head();
+        if !head.starts_with("HTTP/1.1 101 ") {
+            return Err(head);
+        }
+        web.send(&frame(0x82, &bytes_of(&connect("web", V5, true), V5)));
+        Ok(web.frame().1[3])
+    }
+
     fn open(addr: SocketAddr) -> Self {
         let stream = TcpStream::connect(addr).expect("the node listens");
         stream.set_read_timeout(Some(SOON)).expect("a timeout can be set");

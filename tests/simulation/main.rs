@@ -20,6 +20,7 @@ mod rush;
 mod scenario;
 mod seeds;
 mod sent;
+mod settings;
 mod shrink;
 mod troubles;
 mod two_ways;

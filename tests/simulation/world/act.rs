@@ -55,6 +55,8 @@ pub(crate) enum Act {
     Forget { node: usize, to: usize },
     /// A vehicle says that it is near a node.
     Drive { client: usize, near: usize },
+    /// A node issues a replicated setting.
+    Set { node: usize, key: u8, stamp: u64, removes: bool },
 }
 
 impl Act {
@@ -81,6 +83,7 @@ impl Act {
             | Self::Pause { .. }
             | Self::Drain { .. }
             | Self::Undrain { .. }
+            | Self::Set { .. }
             | Self::Forget { .. } => None,
         }
     }
@@ -167,6 +170,10 @@ impl World {
             Act::Drive { client, near } => {
                 self.oracle.roams(&self.clients[client].name);
                 self.drive(client, near);
+            }
+            Act::Set { node, key, stamp, removes } => {
+                let setting = crate::settings::change(&self.nodes[node].id, key, stamp, removes);
+                self.tell_hub(node, HubIn::Issue(setting));
             }
             Act::Slow { .. } | Act::Leap { .. } | Act::Deaf { .. } | Act::Pause { .. } => {
                 self.fault(act);

@@ -50,6 +50,7 @@ impl World {
             | Act::Drain { .. }
             | Act::Undrain { .. }
             | Act::Forget { .. }
+            | Act::Set { .. }
             | Act::Drive { .. } => {}
         }
     }

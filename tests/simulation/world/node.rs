@@ -14,6 +14,7 @@ use verge_broker_core::shard::api::{
 };
 use verge_broker_core::shard::{Shard, restore};
 use verge_broker_core::shared::NodeShared;
+use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Lane, LinkKind, MeshConfig, MeshCore, Restored, Service};
 use verge_model::{ClientKey, NodeId, NodeKey, Now, Role};
 use verge_mqtt_proto::QoS;
@@ -154,6 +155,8 @@ pub(crate) enum HubIn {
     Service(Service),
     /// A node will not come back.
     Forget(NodeKey),
+    /// A setting that this node issues.
+    Issue(Setting),
 }
 
 /// A running process.
@@ -235,6 +238,8 @@ impl Node {
             forget_after: None,
         };
         let mut core = MeshCore::new(config, mesh_restored, now, seed);
+        let settings = Setting::load_all(&*store).expect("memory can be read");
+        core.open_settings(settings, Arc::new(crate::settings::Issuers));
         if !self.relays {
             core.stay_direct();
         }

@@ -332,6 +332,7 @@ impl World {
                 HubIn::Committed(ticket) => hub.handle_commit(ticket, Ok(()), now),
                 HubIn::Appended(rows) => hub.handle_appended(rows, now),
                 HubIn::Service(service) => hub.set_service(service, now),
+                HubIn::Issue(setting) => hub.issue_settings(vec![setting], now),
                 HubIn::Forget(node) => {
                     // A node that is there again is not forgotten.
                     let _ = hub.forget_node(node, now);

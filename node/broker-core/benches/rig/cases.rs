@@ -25,16 +25,16 @@ pub(crate) const BATCH: u16 = 16;
 impl Case {
     /// Subscribers of one topic, and a publisher to it; one message a step.
     pub(crate) fn fan_out(shards: u16, subscribers: usize, qos: QoS) -> Self {
-        Self::new(shards, subscribers, qos, 1)
+        Self::new(Rig::new(shards), subscribers, qos, 1)
     }
 
     /// One subscriber; [`BATCH`] messages arrive in one read, as under load.
     pub(crate) fn batch(shards: u16, qos: QoS) -> Self {
-        Self::new(shards, 1, qos, BATCH)
+        Self::new(Rig::new(shards), 1, qos, BATCH)
     }
 
-    fn new(shards: u16, subscribers: usize, qos: QoS, batch: u16) -> Self {
-        let mut rig = Rig::new(shards);
+    /// Subscribers and a publisher at `rig`; `batch` messages arrive in one read.
+    pub(crate) fn new(mut rig: Rig, subscribers: usize, qos: QoS, batch: u16) -> Self {
         let topic = "region/v2x/cam/17";
         for number in 0..subscribers {
             let client = rig.connect(&format!("subscriber-{number}"), true);

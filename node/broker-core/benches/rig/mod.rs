@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use verge_access::policy::{Policy, Source};
 use verge_broker_core::rule::TopicRules;
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{
@@ -84,6 +85,25 @@ impl Rig {
                 keep_alive_secs_max: 0,
             },
         }
+    }
+
+    /// A node with one shard and an ACL file of 1,000 rules, of which only the last allows the
+    /// topics below `region/v2x/`.
+    pub(crate) fn with_rules() -> Self {
+        let rule = |number: usize| match number % 3 {
+            0 => format!("{{allow, {{user, \"u{number}\"}}, all, [\"region/#\"]}}.\n"),
+            1 => format!("{{deny, all, all, [\"region/v2x/+/secret-{number}\"]}}.\n"),
+            _ => format!("{{allow, all, all, [\"fleet/{number}/${{clientid}}/#\"]}}.\n"),
+        };
+        let last = "{allow, all, all, [\"region/v2x/#\"]}.".to_owned();
+        let text: String = (1..1_000).map(rule).chain([last]).collect();
+        let rules = Arc::new(verge_access::file::parse(&text).expect("the rules are valid"));
+        let policy =
+            Policy { sources: vec![Source::File("acl".into(), rules)], ..Policy::default() };
+        let mut rig = Self::new(1);
+        rig.shards[0].handle_mail(Mail::Policy(Arc::new(policy)), rig.now);
+        rig.settle();
+        rig
     }
 
     /// What the shards share.

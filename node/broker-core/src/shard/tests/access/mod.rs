@@ -1,3 +1,4 @@
 //! Tests of the `access` subsystem.
 
 pub(super) mod authenticate;
+mod denied;

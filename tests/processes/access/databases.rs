@@ -1,0 +1,139 @@
+//! Users and rules in PostgreSQL, MariaDB, Redis and OpenLDAP.
+
+use verge_mqtt_proto::ReasonCode::{BadUserNameOrPassword, ServerUnavailable};
+
+use super::servers::{PASSWORD, Server};
+use super::{log_in, may_publish, may_subscribe, node_with, refusal, sha256, topics_before};
+use crate::node::Node;
+use crate::site::Site;
+
+/// EMQX's tables and default queries.
+const USERS: &str =
+    "SELECT password_hash, salt, is_superuser FROM mqtt_user WHERE username = ${username} LIMIT 1";
+const RULES: &str =
+    "SELECT permission, action, topic, qos, retain FROM mqtt_acl WHERE username = ${username}";
+
+fn tables() -> String {
+    let hash = sha256("salt", "right");
+    format!(
+        "CREATE TABLE mqtt_user (username varchar(99), password_hash varchar(99), \
+         salt varchar(35), is_superuser boolean); \
+         INSERT INTO mqtt_user VALUES ('car', '{hash}', 'salt', false), \
+         ('boss', '{hash}', 'salt', true), ('late', '{hash}', 'salt', false); \
+         CREATE TABLE mqtt_acl (username varchar(99), permission varchar(5), action varchar(9), \
+         topic varchar(99), qos smallint, retain smallint); \
+         INSERT INTO mqtt_acl VALUES ('car', 'deny', 'subscribe', 'cmd/secret', NULL, NULL), \
+         ('car', 'allow', 'subscribe', 'cmd/#', NULL, NULL), \
+         ('car', 'allow', 'publish', 'up/${{username}}', 1, 0);"
+    )
+}
+
+/// A node whose users and rules are in one server, with the two queries.
+fn node_for(site: &Site, kind: &str, url: &str, (users, rules): (&str, &str)) -> Node {
+    let server = format!("type = '{kind}'\nurl = '{url}'\nsecret_env = 'BACK_END'");
+    let toml = format!(
+        "[[auth.chain]]\n{server}\nquery = '{users}'\ncache_ttl = '0s'\noffline_grace = '1h'\n\
+         [[authz.sources]]\n{server}\nquery = '{rules}'\n"
+    );
+    node_with(site, &toml).env("BACK_END", PASSWORD).started()
+}
+
+/// Checks the users `car` and `late`, and then ends the server.
+fn logins_hold(node: &Node, mut server: Server) {
+    assert_eq!(refusal(node, "car", "wrong"), Some(BadUserNameOrPassword));
+    for name in ["nobody", "' OR '1'='1", "car'; --", "*", "c*", "car)(uid=*", "car x"] {
+        assert!(refusal(node, name, "right").is_some(), "{name}");
+    }
+    assert_eq!(node.metric("verge_authentication_results_total", "fail"), 0);
+    assert_eq!(refusal(node, "car", "right"), None);
+
+    server.stop();
+    assert_eq!(refusal(node, "car", "right"), None, "it was verified lately");
+    assert_eq!(refusal(node, "car", "wrong"), Some(ServerUnavailable));
+    assert_eq!(refusal(node, "late", "right"), Some(ServerUnavailable));
+    assert!(node.metric("verge_authentication_results_total", "fail") > 0);
+    assert!(!node.log().contains(PASSWORD));
+}
+
+fn rules_hold(node: &Node) {
+    let mut car = log_in(node, "car", "right").unwrap();
+    assert!(may_publish(&mut car, "up/car"));
+    assert!(!may_publish(&mut car, "up/boss") && !may_publish(&mut car, "cmd/boss"));
+    assert!(may_subscribe(&mut car, "cmd/#") && !may_subscribe(&mut car, "#"));
+    let mut boss = log_in(node, "boss", "right").unwrap();
+    assert!(may_publish(&mut boss, "cmd/a") && may_publish(&mut boss, "cmd/end"));
+    assert_eq!(topics_before(&mut car, "cmd/end"), ["cmd/a"]);
+}
+
+fn a_denied_topic_stays_out_of_a_wider_filter(node: &Node) {
+    let mut car = log_in(node, "car", "right").unwrap();
+    assert!(may_subscribe(&mut car, "cmd/+") && !may_subscribe(&mut car, "cmd/secret"));
+    let mut boss = log_in(node, "boss", "right").unwrap();
+    assert!(may_publish(&mut boss, "cmd/secret") && may_publish(&mut boss, "cmd/end"));
+    assert!(topics_before(&mut car, "cmd/end").is_empty());
+}
+
+#[test]
+fn postgresql_hwith_users_and_rules() {
+    let site = Site::new();
+    let server = Server::postgres(&tables());
+    let url = format!("postgres://verge@{}/postgres", server.addr);
+    let node = node_for(&site, "postgres", &url, (USERS, RULES));
+    rules_hold(&node);
+    a_denied_topic_stays_out_of_a_wider_filter(&node);
+    logins_hold(&node, server);
+}
+
+#[test]
+fn mariadb_hwith_users_and_rules() {
+    let site = Site::new();
+    let server = Server::mariadb(&tables());
+    let node =
+        node_for(&site, "mysql", &format!("mysql://verge@{}/mqtt", server.addr), (USERS, RULES));
+    rules_hold(&node);
+    a_denied_topic_stays_out_of_a_wider_filter(&node);
+    logins_hold(&node, server);
+}
+
+#[test]
+fn redis_hwith_users_and_rules() {
+    let site = Site::new();
+    let hash = sha256("salt", "right");
+    let user = |key, superuser| {
+        ["HSET", key, "password_hash", &hash, "salt", "salt", "is_superuser", superuser]
+    };
+    let publish = r#"{"action": "publish", "qos": [0, 1], "retain": false}"#;
+    let server = Server::redis(&[
+        &user("user:car", "0"),
+        &user("user:late", "0"),
+        &user("user:boss", "1"),
+        &["HSET", "acl:car", "cmd/#", "subscribe", "up/${username}", publish],
+    ]);
+    let queries =
+        ("HMGET user:${username} password_hash salt is_superuser", "HGETALL acl:${username}");
+    let node = node_for(&site, "redis", &format!("redis://{}", server.addr), queries);
+    rules_hold(&node);
+    logins_hold(&node, server);
+}
+
+#[test]
+fn openldap_hwith_users() {
+    let site = Site::new();
+    let entry = |name: &str| {
+        format!(
+            "dn: uid={name},dc=fleet\nobjectClass: account\nobjectClass: simpleSecurityObject\n\
+             uid: {name}\nuserPassword: right\n\n"
+        )
+    };
+    let server = Server::openldap(&[entry("car"), entry("late")].concat());
+    let toml = format!(
+        "[[auth.chain]]\ntype = 'ldap'\nurl = 'ldap://{}'\nbind_dn = 'cn=admin,dc=fleet'\n\
+         secret_env = 'BACK_END'\nbase_dn = 'dc=fleet'\ncache_ttl = '0s'\noffline_grace = '1h'\n",
+        server.addr
+    );
+    let node = node_with(&site, &toml).env("BACK_END", PASSWORD).started();
+    assert_eq!(refusal(&node, "car", ""), Some(BadUserNameOrPassword), "no anonymous bind");
+    let _car = log_in(&node, "CAR", "right").unwrap();
+    assert_eq!(node.list("clients")[0]["client"], "car/CAR", "named as the directory spells it");
+    logins_hold(&node, server);
+}
