@@ -55,7 +55,7 @@ conformance: build test-deps ## What the standard says, whole, over each transpo
 	python3 tests/conformance/judges/judge.py $(abspath $(BIN)/verge) $(abspath $(TARGET)/judges)
 
 quick: ## The cores' tests, in seconds, without RocksDB.
-	$(CARGO) test -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
+	$(CARGO) test -p verge-access -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
 
 .PHONY: interop
 INTEROP := $(abspath $(TARGET))/interop

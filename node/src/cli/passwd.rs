@@ -56,7 +56,9 @@ fn edit(text: &str, name: &UserName, verifier: Option<&Verifier>) -> Result<Stri
         let text = users::with_salt_secret(text, &rand::random());
         return Ok(users::with_user(&text, name, verifier));
     }
-    Ok(users::with_user(text, name, verifier))
+    let text = users::with_user(text, name, verifier);
+    // Nodes refuse an empty file, and would keep the last user.
+    Ok(if text.trim().is_empty() { "# No users.\n".to_owned() } else { text })
 }
 
 fn read_verifier(iterations: u32) -> Result<Verifier, Failure> {

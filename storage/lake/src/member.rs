@@ -225,7 +225,7 @@ impl Member {
                     LinkKind::Bulk => {}
                 },
                 Output::Close { peer, reason } => {
-                    tracing::warn!(%peer, reason, "peer broke the mesh's protocol; links closed");
+                    tracing::warn!(%peer, reason, "links closed");
                     self.links.close(peer, &reason);
                 }
                 Output::Refused { peer, kind, reason } => {
