@@ -16,7 +16,8 @@ impl Access {
     #[must_use]
     pub fn metrics(&self) -> String {
         let state = self.state();
-        let denied = [Action::Publish, Action::Subscribe, Action::Receive].map(|it| (vec![("action", it.as_str())], self.denials.get(it)));
+        let denied = [Action::Publish, Action::Subscribe, Action::Receive]
+            .map(|it| (vec![("action", it.as_str())], self.denials.get(it)));
         let links = state.links.iter().flat_map(|link| {
             RESULTS.into_iter().zip(link.counts.iter()).map(|(result, count)| {
                 (

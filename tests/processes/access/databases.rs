@@ -74,7 +74,7 @@ fn a_denied_topic_stays_out_of_a_wider_filter(node: &Node) {
 }
 
 #[test]
-fn postgresql_hwith_users_and_rules() {
+fn postgresql_has_users_and_rules() {
     let site = Site::new();
     let server = Server::postgres(&tables());
     let url = format!("postgres://verge@{}/postgres", server.addr);
@@ -85,7 +85,7 @@ fn postgresql_hwith_users_and_rules() {
 }
 
 #[test]
-fn mariadb_hwith_users_and_rules() {
+fn mariadb_has_users_and_rules() {
     let site = Site::new();
     let server = Server::mariadb(&tables());
     let node =
@@ -96,7 +96,7 @@ fn mariadb_hwith_users_and_rules() {
 }
 
 #[test]
-fn redis_hwith_users_and_rules() {
+fn redis_has_users_and_rules() {
     let site = Site::new();
     let hash = sha256("salt", "right");
     let user = |key, superuser| {
@@ -117,7 +117,7 @@ fn redis_hwith_users_and_rules() {
 }
 
 #[test]
-fn openldap_hwith_users() {
+fn openldap_has_users() {
     let site = Site::new();
     let entry = |name: &str| {
         format!(

@@ -1,6 +1,8 @@
 //! Password and ACL files: Mosquitto's beside Mosquitto itself, changes, and bad files.
 
+use std::fs::Permissions;
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use verge_mqtt_proto::{QoS, ReasonCode};
@@ -30,6 +32,9 @@ topic write with space/x
 user van
 topic fleet/van
 
+user +
+topic read end
+
 pattern write up/%u/#
 pattern read cmd/%c
 pattern read end
@@ -53,6 +58,7 @@ const TOPICS: [&str; 12] = [
 /// A password file by `mosquitto_passwd`, in which every user has the password `right`.
 fn passwords(site: &Site) -> String {
     let path = write(site, "passwords", "");
+    std::fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     for (name, hash) in USERS.into_iter().zip(["sha512-pbkdf2", "sha512"].into_iter().cycle()) {
         output_of(installed("mosquitto_passwd").args(["-H", hash, "-b", &path, name, "right"]));
     }
@@ -137,7 +143,7 @@ fn emqx_s_file_is_read_from_top_to_bottom() {
     assert!(!may_publish(&mut log_in(&node, "+", "right").unwrap(), "up/car"));
     assert!(!may_subscribe(&mut log_in(&node, "van", "right").unwrap(), "a/#"));
     let said = node.ctl(["auth", "test", "--user", "car", "--action", "subscribe", "--topic", "#"]);
-    assert!(said.contains("deny") && said.contains("line 3"), "{said}");
+    assert!(said.contains("deny") && said.contains("acl:3"), "{said}");
     assert_eq!(node.metric("verge_authorization_denied_total", "publish"), 2);
     assert!(node.log().contains("up/van"), "{}", node.log());
 }

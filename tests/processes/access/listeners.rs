@@ -76,7 +76,9 @@ fn web_sockets_check_origins_and_forwarded_clients_are_not_local() {
          [[listeners]]\nurl = 'ws://{web}'\norigins = ['https://fleet.example']\n"
     );
     let _node = site.configured("web", mqtt, &toml).started();
-    assert_eq!(Web::with_header(web, "Origin: https://fleet.example"), Ok(0));
+    assert_eq!(Web::with_header(web, "User-Agent: a program"), Ok(0));
+    // The page may connect, and needs credentials like any client that is not local.
+    assert_eq!(Web::with_header(web, "Origin: https://fleet.example"), Ok(0x87));
     let refused = Web::with_header(web, "Origin: https://fleet.example.evil.example").unwrap_err();
     assert!(refused.starts_with("HTTP/1.1 403"), "{refused}");
     for header in ["X-Forwarded-For: 127.0.0.1", "Forwarded: for=192.0.2.7", "X-Real-IP: 192.0.2.7"]

@@ -100,8 +100,8 @@ fn a_stolen_node_grants_nothing_and_one_command_revokes_it() {
     let stolen = member(&site, "stolen", "head,stolen", &[&head]);
     linked(&[&head, &a, &stolen]);
     let is_linked = |node: &Node| {
-        let members = node.list("members");
-        members.iter().any(|it| it["node_id"] == "stolen" && it["linked"] == true)
+        let members = stolen.list("members");
+        members.iter().any(|it| it["node_id"] == node.name.as_str() && it["linked"] == true)
     };
     until("the cloud tier is linked", || is_linked(&cloud));
     assert!(a.ctl_refuses(["ban", "username", "car"]).contains("settings.issuers"));
