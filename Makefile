@@ -94,7 +94,7 @@ mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual
 	VERGE_HEAL_SESSIONS=$${VERGE_HEAL_SESSIONS:-1000000} \
 		$(TEST) --test processes mesh::heal:: -- --include-ignored --nocapture --test-threads 1
 
-.PHONY: bench bench-abuse bench-lake bench-micro bench-counts bench-scale
+.PHONY: bench bench-abuse bench-lake bench-micro bench-counts bench-acl bench-scale
 bench: build ## The same work against Verge, a null broker, Mosquitto and rumqttd; writes target/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 1.2' for an hour, PEERS=… for others.
 	$(BIN)/verge bench --peers $(PEERS) --page $(TARGET)/benchmarks.md --svg $(TARGET)/benchmarks.svg --json $(TARGET)/benchmarks.json $(BENCH_ARGS)
 
@@ -111,6 +111,9 @@ bench-micro: ## Criterion's measurements of codec, session, router and shard; BE
 
 bench-counts: test-deps ## Write how many instructions the hot path takes now; make test fails if it takes 5 % more.
 	VERGE_COUNTS_UPDATE=1 $(TEST) --test counts -- --nocapture
+
+bench-acl: test-deps ## Instructions a message with an ACL of 1,000 rules, and without one.
+	$(TEST) --test counts -- --ignored --nocapture
 
 bench-scale: build ## A million sessions and five million subscriptions in one node, without sockets; and the start of a node that a million parked sessions wait in.
 	$(CARGO) run --release -p verge-broker-core --example scale

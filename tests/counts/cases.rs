@@ -27,13 +27,21 @@ pub(crate) const CASES: &[Counted] = &[
     counted("publish qos 1 to 20", 1, || steps(Case::fan_out(1, 20, QoS::AtLeastOnce))),
     counted("publish qos 0, 16 at once", BATCH as u64, || steps(Case::batch(1, QoS::AtMostOnce))),
     counted("publish qos 1, 16 at once", BATCH as u64, || steps(Case::batch(1, QoS::AtLeastOnce))),
-    counted("acl, qos 0 to 1", 1, || with_rules(1, QoS::AtMostOnce, 1)),
-    counted("acl, qos 1 to 1", 1, || with_rules(1, QoS::AtLeastOnce, 1)),
-    counted("acl, qos 0 to 20", 1, || with_rules(20, QoS::AtMostOnce, 1)),
-    counted("acl, qos 0, 16 at once", BATCH as u64, || with_rules(1, QoS::AtMostOnce, BATCH)),
-    counted("acl, qos 1, 16 at once", BATCH as u64, || with_rules(1, QoS::AtLeastOnce, BATCH)),
     counted("subscribe and unsubscribe", 1, subscribing),
     counted("connect and leave", 1, connecting),
+];
+
+/// Cases of [`CASES`] at a node with an ACL of 1,000 rules. A name is `acl: ` and that of its case.
+pub(crate) const WITH_ACL: &[Counted] = &[
+    counted("acl: publish qos 0 to 1", 1, || with_rules(1, QoS::AtMostOnce, 1)),
+    counted("acl: publish qos 1 to 1", 1, || with_rules(1, QoS::AtLeastOnce, 1)),
+    counted("acl: publish qos 0 to 20", 1, || with_rules(20, QoS::AtMostOnce, 1)),
+    counted("acl: publish qos 0, 16 at once", BATCH as u64, || {
+        with_rules(1, QoS::AtMostOnce, BATCH)
+    }),
+    counted("acl: publish qos 1, 16 at once", BATCH as u64, || {
+        with_rules(1, QoS::AtLeastOnce, BATCH)
+    }),
 ];
 
 const fn counted(name: &'static str, messages: u64, make: fn() -> Box<dyn FnMut()>) -> Counted {

@@ -15,7 +15,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use self::cases::{CASES, Counted, STEPS};
+use self::cases::{CASES, Counted, STEPS, WITH_ACL};
 use self::expected::{Expected, Verdict};
 
 /// The case to count, in the program that runs under valgrind.
@@ -31,7 +31,7 @@ const OPT_LEVEL: &str = "3";
 #[test]
 fn hot_path() {
     let counting = std::env::var(COUNTING).ok();
-    for case in CASES {
+    for case in CASES.iter().chain(WITH_ACL) {
         if counting.as_ref().is_some_and(|name| name != case.name) {
             continue;
         }
@@ -80,6 +80,22 @@ fn the_hot_path_takes_no_more_instructions_than_expected() {
         worse.is_empty(),
         "dearer than expected (make bench-counts, if it must be): {worse:#?}"
     );
+}
+
+#[test]
+#[ignore = "a benchmark: make bench-acl"]
+fn cost_of_authorisation() {
+    let dir = tempfile::tempdir().unwrap();
+    println!("{:<28} {:>10} {:>10} {:>8}", "instructions a message", "no ACL", "ACL", "ratio");
+    for case in WITH_ACL {
+        let plain = CASES.iter().find(|it| case.name.ends_with(it.name)).unwrap();
+        let [without, with] = [plain, case].map(|case| count_one(dir.path(), case));
+        println!(
+            "{:<28} {without:>10} {with:>10} {:>8.2}",
+            plain.name,
+            with as f64 / without as f64
+        );
+    }
 }
 
 /// Instructions of one message, by case.

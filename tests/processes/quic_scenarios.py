@@ -213,8 +213,8 @@ async def revoked_later(server, cert, key):
     await client.until("a ticket", lambda: server.tickets)
     print("connected", flush=True)
     sys.stdin.readline()
-    # Who is connected stays; who comes back does not come in, early or late.
-    await client.is_served()
+    # The client is disconnected, and refused when it returns, with a ticket or without.
+    assert (await client.expect(DISCONNECT)).reason == 0x87
     late = await server.dial(complete=False, ticket=server.tickets[-1], identity=(cert, key))
     late.open(connect("car"))
     await late.until("closed", lambda: late.closed is not None)
@@ -223,8 +223,6 @@ async def revoked_later(server, cert, key):
     assert 0 not in late.inputs, late.inputs
     late = await server.dial(complete=False, identity=(cert, key))
     await late.is_closed(0x12C)  # certificate_revoked
-    await client.is_served()
-    await client.ends_well()
 
 
 async def wrong_alpn(server):

@@ -70,6 +70,7 @@ pub(in crate::shard) struct Authorizer {
     /// False while no connection can be restricted. The hot path tests only this.
     is_active: bool,
     has_remote: bool,
+    has_mountpoints: bool,
     inquiries: VecDeque<Inquiry>,
     /// Connections that have not been reviewed since the policy changed.
     unreviewed: Vec<ConnId>,
@@ -108,8 +109,15 @@ impl Authorizer {
     }
 
     /// Starts checking, because a connection has rules or a mountpoint of its own.
-    pub(super) fn activate(&mut self) {
+    pub(super) fn activate(&mut self, has_mountpoint: bool) {
         self.is_active = true;
+        self.has_mountpoints |= has_mountpoint;
+    }
+
+    /// Whether any connection has had a mountpoint.
+    #[inline]
+    pub(in crate::shard) fn has_mountpoints(&self) -> bool {
+        self.has_mountpoints
     }
 
     #[inline]
@@ -154,7 +162,7 @@ impl Authorizer {
     }
 
     /// Checks a request, and asks a back end if that is needed.
-    #[inline]
+    #[inline(always)]
     pub(in crate::shard) fn check(&mut self, conn: &mut Conn, request: &Request<'_>) -> Check {
         let verdicts = conn.guard.as_ref().and_then(|guard| guard.verdicts.as_ref());
         match verdicts.and_then(|verdicts| verdicts.get(self.generation, request)) {

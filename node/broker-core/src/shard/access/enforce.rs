@@ -50,7 +50,7 @@ impl Shard {
             && let Some(admission) = guard.admission.take()
         {
             if admission.login.rules.is_some() || admission.mountpoint.is_some() {
-                self.authz.activate();
+                self.authz.activate(admission.mountpoint.is_some());
             }
             (template, guard.login) = (admission.mountpoint, Some(Arc::new(admission.login)));
         }
@@ -365,8 +365,24 @@ impl Shard {
 }
 
 impl Conn {
+    /// Whether it has a login or cached answers, which can expire.
+    #[inline]
+    pub(in crate::shard) fn may_expire(&self) -> bool {
+        self.guard.as_ref().is_some_and(|guard| guard.login.is_some() || guard.remote.is_some())
+    }
+
+    /// The earliest deadline of its keep alive, its AUTH exchange and its access.
+    #[inline(never)]
+    pub(in crate::shard) fn next_deadline(&self, now: Now) -> Option<Millis> {
+        let exchange = self.auth.as_deref().and_then(|state| state.deadline);
+        [self.machine.poll_timeout(), exchange, self.access_deadline(now)]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
     /// When its login or its cached answers expire.
-    pub(in crate::shard) fn access_deadline(&self, now: Now) -> Option<Millis> {
+    fn access_deadline(&self, now: Now) -> Option<Millis> {
         let guard = self.guard.as_deref()?;
         let login = guard.login.as_ref().and_then(|login| login.expires_at);
         let login = login.map(|at| now.mono + UnixMillis(at).since(now.wall));

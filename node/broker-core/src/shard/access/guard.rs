@@ -115,14 +115,19 @@ struct Bits {
 
 impl Verdicts {
     /// Whether the request is allowed, if that is cached.
-    #[inline]
+    #[inline(always)]
     pub(super) fn get(&self, generation: u32, request: &Request<'_>) -> Option<bool> {
         let (direction, bit) = place(request).filter(|_| self.generation == generation)?;
         let bits = match &self.first[direction] {
             Some((topic, bits)) if **topic == *request.topic => bits,
-            Some(_) | None => self.others.get(request.topic)?,
+            Some(_) | None => self.other(request.topic)?,
         };
         (bits.known & bit != 0).then_some(bits.allowed & bit != 0)
+    }
+
+    #[inline(never)]
+    fn other(&self, topic: &str) -> Option<&Bits> {
+        self.others.get(topic)
     }
 
     pub(super) fn insert(&mut self, generation: u32, request: &Request<'_>, allowed: bool) {

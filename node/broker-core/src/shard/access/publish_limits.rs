@@ -10,7 +10,7 @@ use crate::meter::Bucket;
 use crate::planner::Deliveries;
 use crate::rule::Scope;
 use crate::shard::Shard;
-use crate::shard::api::{Delivery, SessionNo, Terms};
+use crate::shard::api::{ConnId, Delivery, SessionNo, Terms};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::turn::Effect;
 use crate::topics::Topic;
@@ -44,6 +44,7 @@ impl Meter {
 
 impl Shard {
     /// Whether to take a PUBLISH; if not, its client was told.
+    #[inline]
     pub(in crate::shard) fn admits(
         &mut self,
         via: Via,
@@ -51,21 +52,9 @@ impl Shard {
         now: Now,
     ) -> bool {
         let id = via.conn;
-        let Some(conn) = self.conns.get_mut(&id) else { return false };
-        if let Some(meter) = conn.meter.as_deref_mut() {
-            let bytes = (publish.topic.len() + publish.payload.len()) as u64;
-            let terms = &self.config.terms;
-            let words = if !take(&mut meter.messages, 1, now) {
-                Some(format!("at most {} messages a second", terms.publish_rate_max))
-            } else if !take(&mut meter.bytes, bytes, now) {
-                Some(format!("at most {} bytes a second", terms.publish_bytes_rate_max))
-            } else {
-                None
-            };
-            if let Some(words) = words {
-                self.disconnect_saying(id, ReasonCode::MessageRateTooHigh, &words, now);
-                return false;
-            }
+        let Some(conn) = self.conns.get(&id) else { return false };
+        if conn.meter.is_some() && !self.is_within_rates(id, publish, now) {
+            return false;
         }
         if publish.retain && !self.config.terms.retain_available {
             // [MQTT-3.2.2-14]
@@ -81,6 +70,24 @@ impl Shard {
             return false;
         }
         true
+    }
+
+    /// Takes a PUBLISH from its client's rates, and disconnects a client that exceeds one.
+    #[inline(never)]
+    fn is_within_rates(&mut self, id: ConnId, publish: &InboundPublish<'_>, now: Now) -> bool {
+        let meter = self.conns.get_mut(&id).and_then(|conn| conn.meter.as_deref_mut());
+        let Some(meter) = meter else { return true };
+        let (bytes, terms) =
+            ((publish.topic.len() + publish.payload.len()) as u64, &self.config.terms);
+        let words = if !take(&mut meter.messages, 1, now) {
+            format!("at most {} messages a second", terms.publish_rate_max)
+        } else if !take(&mut meter.bytes, bytes, now) {
+            format!("at most {} bytes a second", terms.publish_bytes_rate_max)
+        } else {
+            return true;
+        };
+        self.disconnect_saying(id, ReasonCode::MessageRateTooHigh, &words, now);
+        false
     }
 
     /// Retains a message, if there is room; if not, its client was told. At QoS 0 it cannot

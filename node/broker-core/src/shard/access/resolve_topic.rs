@@ -74,7 +74,7 @@ impl Shard {
     /// The prefix of a client's topics.
     #[inline]
     pub(in crate::shard) fn mountpoint(&self, id: ConnId) -> Option<&str> {
-        if self.authz.is_active() { self.conns.get(&id)?.mountpoint() } else { None }
+        if self.authz.has_mountpoints() { self.conns.get(&id)?.mountpoint() } else { None }
     }
 
     fn rewritten_filter(&self, id: ConnId, filter: &TopicFilter) -> Option<TopicFilter> {

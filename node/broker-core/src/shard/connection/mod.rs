@@ -364,12 +364,10 @@ impl Shard {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         let due = match conn.phase {
             Phase::Waiting => None,
-            Phase::Fresh | Phase::Authenticating => conn.machine.poll_timeout(),
-            Phase::Serving(_) => {
-                let exchange = conn.auth.as_deref().and_then(|state| state.deadline);
-                let access = conn.access_deadline(now);
-                conn.machine.poll_timeout().into_iter().chain(exchange).chain(access).min()
+            Phase::Serving(_) if conn.auth.is_some() || conn.may_expire() => {
+                conn.next_deadline(now)
             }
+            Phase::Fresh | Phase::Authenticating | Phase::Serving(_) => conn.machine.poll_timeout(),
         };
         let Some(due) = due else { return };
         let due = due.max(now.mono);

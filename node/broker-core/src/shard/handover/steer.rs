@@ -84,6 +84,9 @@ impl Shard {
 
     /// Sends those on who have moved away.
     pub(in crate::shard) fn steer(&mut self, now: Now) {
+        if self.steering.moved.is_empty() {
+            return;
+        }
         for id in std::mem::take(&mut self.steering.moved) {
             if self.steers(id, now).is_none()
                 && let Some(steered) = self.steering.asked.get_mut(&id)

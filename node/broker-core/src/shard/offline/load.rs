@@ -446,9 +446,13 @@ impl Shard {
             session.moving.change().fragments.insert(fragment.claim, state);
         }
         if !session.moving.fragments.is_empty() && !sealed {
-            session.moving.change().claiming =
-                record.open_fragments.iter().find(|f| !f.headed).map(|fragment| fragment.claim);
-            session.moving.change().hold_until = Some(now.mono + self.config.handover_hold);
+            let moves = session.moving.change();
+            moves.claiming = record.open_fragments.iter().find(|it| !it.headed).map(|it| it.claim);
+            // A session that was claimed without its client takes the Will of the awaited header.
+            moves.offered = moves.claiming.is_some()
+                && record.disconnected_at.is_some()
+                && record.will.is_none();
+            moves.hold_until = Some(now.mono + self.config.handover_hold);
             session.hold();
             self.importing.insert(no);
         }

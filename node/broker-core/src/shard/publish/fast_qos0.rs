@@ -68,6 +68,7 @@ impl Frames {
 
 impl Shard {
     /// Sends a QoS 0 message to the sessions of this shard that want it; true if nobody else does.
+    #[inline(always)]
     pub(super) fn pass_on(&mut self, topic: &Topic, inbound: &InboundPublish<'_>) -> bool {
         let publish = || publish_of(topic, inbound, QoS::AtMostOnce, None);
         let locals = &topic.matches.locals;

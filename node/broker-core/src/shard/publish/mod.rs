@@ -293,6 +293,7 @@ impl Shard {
     }
 
     /// Whether extensions say what the topic of a PUBLISH means.
+    #[inline(always)]
     fn is_named_otherwise(&self, id: ConnId, publish: &InboundPublish<'_>) -> bool {
         self.shared.extensions.rewrites.of_publish()
             || publish.topic.starts_with('$')

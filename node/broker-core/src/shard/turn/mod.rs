@@ -542,7 +542,9 @@ impl Turn {
             Via { conn, stream: StreamNo::CONTROL } => Output::Feed(conn),
             Via { conn, stream } => Output::FeedStream { conn, stream },
         };
-        self.outputs.extend(self.next.drain(..).map(feed));
+        if !self.next.is_empty() {
+            self.outputs.extend(self.next.drain(..).map(feed));
+        }
     }
 
     /// The effects of a batch that came back, and what must be elsewhere for its promises.

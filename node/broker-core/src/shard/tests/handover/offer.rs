@@ -130,6 +130,21 @@ fn the_will_of_a_client_that_was_sent_on_is_said_only_if_it_never_comes() {
 }
 
 #[test]
+fn the_will_moves_along_although_the_target_restarts_after_its_claim() {
+    let mut mesh = mesh(&["a", "b"]);
+    mesh.at(0, |a| a.connect(&v5("v").persistent().will("gone", "v", 0)));
+    mesh.lost = vec!["Sealed"];
+    drain(&mut mesh, 0);
+    mesh.crash(1);
+    mesh.lost.clear();
+    let heir = mesh.at(1, |b| b.connect(&v5("heir")));
+    mesh.at(1, |b| b.send(heir, heir.subscribe(1, want("gone", 0))));
+    mesh.heal(0, 1);
+    mesh.wait(25_000);
+    mesh.at(1, |b| b.expect(heir, &["connack present=0", "suback 1 [0]", "publish gone \"v\""]));
+}
+
+#[test]
 fn many_clients_are_told_over_the_time_that_is_given() {
     let mut mesh = mesh(&["a", "b"]);
     for number in 0..80 {
