@@ -104,7 +104,7 @@ fn a_stolen_node_grants_nothing_and_one_command_revokes_it() {
         members.iter().any(|it| it["node_id"] == node.name.as_str() && it["linked"] == true)
     };
     until("the cloud tier is linked", || is_linked(&cloud));
-    assert!(a.ctl_refuses(["ban", "username", "car"]).contains("settings.issuers"));
+    assert!(a.ctl_refuses(["ban", "username", "car"]).contains("use head"));
 
     add_user(&stolen, "thief", &[]);
     stolen.ctl(["revoke-node", "a"]);

@@ -155,6 +155,7 @@ impl Authorizer {
         if self.is_active { self.check_delivery(conn, topic, qos) } else { Check::Allow }
     }
 
+    #[inline]
     fn check_delivery(&mut self, conn: &mut Conn, topic: &str, qos: QoS) -> Check {
         let Some(topic) = conn.unmounted(topic) else { return Check::Deny };
         let request = Request { action: Action::Receive, topic, qos: qos.bits(), retain: false };

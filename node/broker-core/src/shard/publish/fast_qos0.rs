@@ -70,6 +70,24 @@ impl Shard {
     /// Sends a QoS 0 message to the sessions of this shard that want it; true if nobody else does.
     #[inline(always)]
     pub(super) fn pass_on(&mut self, topic: &Topic, inbound: &InboundPublish<'_>) -> bool {
+        if self.authz.is_active() {
+            return self.pass_on_checked(topic, inbound);
+        }
+        self.pass_to_each::<false>(topic, inbound)
+    }
+
+    #[inline(never)]
+    fn pass_on_checked(&mut self, topic: &Topic, inbound: &InboundPublish<'_>) -> bool {
+        self.pass_to_each::<true>(topic, inbound)
+    }
+
+    /// Without `CHECKS`, no client has permissions or a mountpoint, and the loop has no code for them.
+    #[inline(always)]
+    fn pass_to_each<const CHECKS: bool>(
+        &mut self,
+        topic: &Topic,
+        inbound: &InboundPublish<'_>,
+    ) -> bool {
         let publish = || publish_of(topic, inbound, QoS::AtMostOnce, None);
         let locals = &topic.matches.locals;
         let alike = (locals.len() > 1).then(publish);
@@ -87,7 +105,10 @@ impl Shard {
                 continue;
             };
             let Some(stream) = conn.stream_of(session, found.tag) else { continue };
-            if self.authz.may_receive(conn, topic.name.as_str(), QoS::AtMostOnce) != Check::Allow {
+            if CHECKS
+                && self.authz.may_receive(conn, topic.name.as_str(), QoS::AtMostOnce)
+                    != Check::Allow
+            {
                 self.authz.count_denial(Action::Receive);
                 continue;
             }
@@ -99,7 +120,8 @@ impl Shard {
                 false
             } else if let Some(publish) = &alike
                 && found.subscription_ids.is_empty()
-                && conn.takes_topics_as_they_are()
+                && conn.aliases.is_none()
+                && (!CHECKS || conn.mountpoint().is_none())
                 && stream.is_control()
             {
                 self.frames.write(conn, topic.rules.class, publish)
