@@ -1,0 +1,116 @@
+//! `jq(program, json)`, run by `jaq`.
+//!
+//! `jaq` cannot be interrupted, so a program may not loop: it cannot use [`LOOPS`] or a recursive
+//! definition, and `range` is bounded. Regular expressions, dates, `@formats` and the C library's
+//! mathematics are left out; SQL has functions for them.
+//! Programs are constants, written by the operator.
+
+use std::sync::Arc;
+
+use jaq_core::load::parse::Def;
+use jaq_core::load::{Arena, File, Loader};
+use jaq_core::{Compiler, Ctx, Vars, data};
+use jaq_json::Val;
+
+use super::{Call, Function, Prepared, function as f, literal};
+use crate::ast::Expr;
+use crate::schema::Schemas;
+use crate::value::Value;
+use crate::{Result, codec};
+
+const LOOPS: [&str; 5] = ["repeat", "while", "until", "recurse", "combinations"];
+
+/// Takes the place of the unbounded `range`.
+const PRELUDE: &str = "def unbounded($a; $b; $c): range($a; $b; $c); \
+    def range($a; $b; $c): limit(10000; unbounded($a; $b; $c)); \
+    def range($a; $b): range($a; $b; 1); def range($b): range(0; $b; 1);";
+
+/// Most brackets and pipes of a program, which bounds the depth of `jaq`'s recursion.
+const NESTING_MAX: usize = 200;
+
+/// What a byte of input costs, in the unit of the budget.
+const INPUT_COST: usize = 32;
+
+pub(super) const TABLE: &[Function] = &[f("jq", 2..=3, run).prepared_by(prepare)];
+
+#[derive(Clone)]
+pub(crate) struct Program(Arc<jaq_core::Filter<data::JustLut<Val>>>);
+
+impl std::fmt::Debug for Program {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Program")
+    }
+}
+
+fn prepare(arguments: &[Expr], _: &Schemas) -> Result<Option<Prepared>> {
+    let program = literal(arguments, 0).ok_or("the program must be a constant string")?;
+    check_ends(program)?;
+    let code = format!("{PRELUDE} {program}");
+    let definitions = jaq_core::defs().chain(jaq_std::defs()).chain(jaq_json::defs());
+    let definitions = needed(definitions.collect(), &code);
+    let arena = Arena::default();
+    let modules = Loader::new(definitions).load(&arena, File { code: code.as_str(), path: () });
+    let modules = modules.map_err(|_| "the program is not valid jq")?;
+    let functions = jaq_core::funs().chain(jaq_std::base_funs()).chain(jaq_json::funs());
+    let filter = Compiler::default().with_funs(functions).compile(modules).map_err(|errors| {
+        let names = errors.iter().flat_map(|(_, errors)| errors).map(|(name, _)| *name);
+        format!("not defined: {}", names.collect::<Vec<_>>().join(", "))
+    })?;
+    Ok(Some(Prepared::Jq(Program(Arc::new(filter)))))
+}
+
+/// The definitions that `code` may call, directly or through others. The rest need not compile.
+fn needed<'a>(all: Vec<Def<&'a str>>, code: &str) -> Vec<Def<&'a str>> {
+    let (mut mentioned, mut needed) = (code.to_owned(), Vec::new());
+    // A definition calls only earlier ones.
+    for definition in all.into_iter().rev() {
+        let mut words = mentioned.split(|ch: char| !ch.is_alphanumeric() && ch != '_');
+        if words.any(|word| word == definition.name) {
+            mentioned += &format!(" {:?}", definition.body);
+            needed.insert(0, definition);
+        }
+    }
+    needed
+}
+
+/// Refuses a program that might not end.
+fn check_ends(program: &str) -> Result<()> {
+    if program.matches(['(', '[', '{', '|', '-', ',']).count() > NESTING_MAX {
+        return Err(format!("the program has more than {NESTING_MAX} brackets and operators"));
+    }
+    let is_part = |ch: char| ch.is_alphanumeric() || ['_', '.', '$'].contains(&ch);
+    // The definitions that are not complete yet, each with its depth of parentheses.
+    let (mut open, mut depth, mut previous) = (Vec::<(&str, i32)>::new(), 0, "");
+    for piece in program.split_inclusive(|ch| !is_part(ch)) {
+        let word = piece.trim_end_matches(|ch| !is_part(ch));
+        if previous == "def" && !word.is_empty() {
+            open.push((word, depth));
+        } else if LOOPS.contains(&word) || word == "unbounded" || open.iter().any(|it| it.0 == word)
+        {
+            return Err(format!("{word} might not end: loops and recursion are not supported"));
+        }
+        depth += i32::from(piece.ends_with('(')) - i32::from(piece.ends_with(')'));
+        open.pop_if(|(_, at)| piece.ends_with(';') && *at == depth);
+        previous = if word.is_empty() { previous } else { word };
+    }
+    Ok(())
+}
+
+fn run(call: &Call<'_>) -> Result<Value> {
+    let Some(Prepared::Jq(Program(filter))) = call.prepared else { return Ok(Value::Undefined) };
+    // Our own parser comes first, because it limits the depth.
+    let input = call[1].bytes().map_or(Ok(call[1].clone()), |text| codec::from_json(text))?;
+    let json = codec::to_json(&input);
+    call.spend(json.len() * INPUT_COST)?;
+    let input = jaq_json::read::parse_single(&json).map_err(|error| error.to_string())?;
+    let context = Ctx::<data::JustLut<Val>>::new(&filter.lut, Vars::new([]));
+    let outputs = filter.id.run((context, input)).map(|output| {
+        let text = match output.map_err(|exception| exception.get_err()) {
+            Ok(value) => value.to_string(),
+            Err(Ok(error)) => return Err(error.to_string()),
+            Err(Err(_)) => return Err("the program halted".to_owned()),
+        };
+        call.spend(text.len() + 64).and(codec::from_json(text.as_bytes()))
+    });
+    outputs.collect()
+}

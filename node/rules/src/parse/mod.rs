@@ -1,0 +1,218 @@
+//! Parses a statement.
+//!
+//! ```text
+//! SELECT fields FROM topics [WHERE cond] [GROUP BY [expr, …] window [HAVING cond]]
+//! FOREACH fields [DO fields] [INCASE cond] FROM topics [WHERE cond]
+//! ```
+
+mod expr;
+mod tokens;
+
+use bytes::Bytes;
+use verge_mqtt_proto::TopicFilter;
+
+use self::tokens::{Lexeme, Tokens, at};
+use crate::Result;
+use crate::ast::{Aggregates, Each, Expr, Field, Path, Statement, Step};
+use crate::event::Event;
+use crate::schema::Schemas;
+use crate::window::{self, Window};
+
+/// Longest statement.
+const SQL_BYTES_MAX: usize = 32 * 1024;
+
+struct Parser<'a> {
+    tokens: Tokens,
+    schemas: &'a Schemas,
+    depth: usize,
+    payload_keys: Option<Vec<Bytes>>,
+    /// `Some` where aggregates are allowed.
+    aggregates: Option<Aggregates>,
+    /// Names that have their values only when a window closes.
+    closing_names: Vec<Bytes>,
+    /// Whether the present field uses one of them, or an aggregate.
+    is_closing: bool,
+}
+
+pub(crate) fn statement(sql: &str, schemas: &Schemas) -> Result<Statement> {
+    if sql.len() > SQL_BYTES_MAX {
+        return Err(format!("the statement has more than {SQL_BYTES_MAX} bytes"));
+    }
+    let tokens = Tokens::of(sql.trim_start_matches('\u{feff}'))?;
+    let mut ahead = (0..).take_while(|count| *tokens.peek_nth(*count) != Lexeme::End);
+    let has_window = ahead.any(|it| tokens.is_nth(it, "GROUP") && tokens.is_nth(it + 1, "BY"));
+    Parser {
+        tokens,
+        schemas,
+        depth: 0,
+        payload_keys: Some(Vec::new()),
+        aggregates: has_window.then(Vec::new),
+        closing_names: window::BOUNDS.map(Bytes::from).to_vec(),
+        is_closing: false,
+    }
+    .statement()
+}
+
+impl Parser<'_> {
+    fn statement(mut self) -> Result<Statement> {
+        let (mut statement, mut closing) = (Statement::default(), Vec::new());
+        if self.tokens.take(&["SELECT"]) {
+            for (field, is_closing) in self.fields()? {
+                if is_closing { &mut closing } else { &mut statement.fields }.push(field);
+            }
+        } else if self.tokens.take(&["FOREACH"]) {
+            self.aggregates = None;
+            self.foreach(&mut statement)?;
+        } else {
+            return self.tokens.expected("SELECT or FOREACH");
+        }
+        let aggregates = self.aggregates.take();
+        self.tokens.expect("FROM")?;
+        statement.filters = self.list(Self::filter)?;
+        statement.condition = self.clause("WHERE")?;
+        if let Some(aggregates) = aggregates {
+            statement.window = Some(self.window(aggregates, closing)?);
+        }
+        self.tokens.take(&[";"]);
+        if *self.tokens.peek() != Lexeme::End {
+            return self.tokens.expected("the end of the statement");
+        }
+        Ok(Statement { payload_keys: self.payload_keys, ..statement })
+    }
+
+    fn foreach(&mut self, statement: &mut Statement) -> Result<()> {
+        let mut last = (None, false);
+        statement.fields = self.list(|this| {
+            let (field, has_alias) = this.field()?;
+            let Field::One(_, path) = &field else { return Ok(field) };
+            last = (Some(path.root.clone()), has_alias);
+            Ok(field)
+        })?;
+        let (Some(Field::One(..)), (Some(name), has_alias)) = (statement.fields.last(), last)
+        else {
+            return self.tokens.expected("an array as the last field");
+        };
+        let fields = if self.tokens.take(&["DO"]) { self.fields()? } else { Vec::new() };
+        statement.each = Some(Each {
+            item: if has_alias { name } else { "item".into() },
+            fields: fields.into_iter().map(|(field, _)| field).collect(),
+            condition: self.clause("INCASE")?,
+        });
+        Ok(())
+    }
+
+    /// Fields, and for each whether it is computed when a window closes.
+    fn fields(&mut self) -> Result<Vec<(Field, bool)>> {
+        self.list(|this| {
+            this.is_closing = false;
+            let (field, _) = this.field()?;
+            let is_closing = this.is_closing && this.aggregates.is_some();
+            if let (Field::One(_, path), true) = (&field, is_closing) {
+                this.closing_names.push(path.root.clone());
+            }
+            Ok((field, is_closing))
+        })
+    }
+
+    /// A field, and whether it has an alias.
+    fn field(&mut self) -> Result<(Field, bool)> {
+        if self.tokens.take(&["*"]) {
+            return Ok((Field::All, false));
+        }
+        let start = self.tokens.location();
+        let expr = self.expr()?;
+        let has_as = self.tokens.take(&["AS"]);
+        let mut alias = self.tokens.take_name();
+        if let (None, Lexeme::Text(name)) = (&alias, self.tokens.peek()) {
+            alias = Some(name.clone());
+            self.tokens.advance();
+        }
+        let has_alias = alias.is_some();
+        let mut path = match (alias, &expr) {
+            (Some(name), _) => Path { root: name.into(), steps: self.steps()? },
+            (None, _) if has_as => return self.tokens.expected("a name"),
+            (None, Expr::Path(path)) => path.clone(),
+            (None, Expr::Literal(value)) => Path::named(value.text()),
+            (None, _) => Path::named(format!("_v_{}_{}", start.line, start.column)),
+        };
+        path.steps.retain(|step| !matches!(step, Step::Slice(..)));
+        Ok((Field::One(expr, path), has_alias))
+    }
+
+    fn filter(&mut self) -> Result<String> {
+        let (Lexeme::Name(filter) | Lexeme::Text(filter)) = self.tokens.peek().clone() else {
+            return self.tokens.expected("a topic filter in quotes");
+        };
+        let refuse = |cause: &str| Err(at(self.tokens.location(), &format!("{filter:?}: {cause}")));
+        match TopicFilter::parse(&filter) {
+            Err(error) => return refuse(&error.to_string()),
+            Ok(parsed) if parsed.share().is_some() => return refuse("a rule is in no group"),
+            Ok(_) if Event::is_topic(&filter) && Event::matching(&filter).next().is_none() => {
+                return refuse("no such event");
+            }
+            Ok(_) => self.tokens.advance(),
+        }
+        Ok(filter)
+    }
+
+    fn window(&mut self, aggregates: Aggregates, fields: Vec<Field>) -> Result<Window> {
+        self.tokens.expect("GROUP")?;
+        self.tokens.expect("BY")?;
+        let (start, mut spans) = (self.tokens.location(), None);
+        let keys = self.list(|this| {
+            let is_sliding = this.tokens.take(&["sliding", "("]);
+            if !is_sliding && !this.tokens.take(&["tumbling", "("]) {
+                return this.expr().map(Some);
+            }
+            let length = this.duration()?;
+            let step =
+                if is_sliding { this.tokens.expect(",").and(this.duration())? } else { length };
+            spans = Some((length, step));
+            this.tokens.expect(")").map(|()| None)
+        })?;
+        let Some((length, step)) = spans else {
+            return self.tokens.expected("tumbling('10s') or sliding('1m', '10s') in GROUP BY");
+        };
+        self.aggregates = Some(aggregates);
+        let having = self.clause("HAVING")?;
+        let (keys, aggregates) = (keys.into_iter().flatten().collect(), self.aggregates.take());
+        let window = Window {
+            length,
+            step,
+            keys,
+            aggregates: aggregates.unwrap_or_default(),
+            fields,
+            having,
+        };
+        window.check().map_err(|cause| at(start, &cause))?;
+        Ok(window)
+    }
+
+    /// A duration in milliseconds.
+    fn duration(&mut self) -> Result<u64> {
+        let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
+        let of = |text: &str, (unit, millis): (&str, u64)| {
+            Some(u64::from(text.strip_suffix(unit)?.trim().parse::<u32>().ok()?) * millis)
+        };
+        if let Lexeme::Text(text) = self.tokens.peek()
+            && let Some(millis) = units.into_iter().find_map(|unit| of(text, unit))
+        {
+            self.tokens.advance();
+            return Ok(millis);
+        }
+        self.tokens.expected("a duration such as '500ms', '10s', '5m' or '1h'")
+    }
+
+    fn clause(&mut self, keyword: &str) -> Result<Option<Expr>> {
+        self.tokens.take(&[keyword]).then(|| self.expr()).transpose()
+    }
+
+    /// One item or more, separated by commas.
+    fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
+        let mut items = vec![item(self)?];
+        while self.tokens.take(&[","]) {
+            items.push(item(self)?);
+        }
+        Ok(items)
+    }
+}

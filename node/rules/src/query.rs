@@ -1,0 +1,128 @@
+//! A compiled statement.
+
+use parking_lot::Mutex;
+use verge_mqtt_proto::topic::matching::matches;
+
+use crate::ast::{Each, Field, Statement};
+use crate::eval::{Evaluation, Input, Over};
+use crate::event::Event;
+use crate::schema::Schemas;
+use crate::value::{Map, Value};
+use crate::window::Groups;
+use crate::{Result, parse};
+
+/// Most rows that `FOREACH` makes of one input.
+pub const ROWS_MAX: usize = 1_000;
+
+/// A statement, with its open windows if it has `GROUP BY`.
+#[derive(Debug)]
+pub struct Query {
+    statement: Statement,
+    groups: Mutex<Groups>,
+}
+
+impl Query {
+    /// Parses a statement.
+    ///
+    /// # Errors
+    /// The position of the first mistake, and what was expected there.
+    pub fn compile(sql: &str, schemas: &Schemas) -> Result<Self> {
+        Ok(Self { statement: parse::statement(sql, schemas)?, groups: Mutex::default() })
+    }
+
+    /// Whether FROM selects messages to this topic.
+    #[must_use]
+    pub fn takes_topic(&self, topic: &str) -> bool {
+        let mut filters = self.statement.filters.iter();
+        filters.any(|filter| matches(filter, topic) && !Event::is_topic(filter))
+    }
+
+    /// The events that FROM selects.
+    pub fn events(&self) -> impl Iterator<Item = Event> {
+        self.statement.filters.iter().flat_map(|filter| Event::matching(filter))
+    }
+
+    /// Evaluates the statement at the time `now`, in milliseconds since 1970. Returns its rows, or
+    /// `None` if WHERE does not hold. With a window, rows come from [`Self::close`].
+    ///
+    /// # Errors
+    /// An expression fails, or a limit is reached.
+    pub fn run(&self, input: &dyn Input, now: u64) -> Result<Option<Vec<Map>>> {
+        let Statement { fields, each, condition, window, payload_keys, .. } = &self.statement;
+        let (mut run, mut row) = (Evaluation::new(now, payload_keys.as_deref()), Map::new());
+        let last = run.select(fields, input, &mut row)?;
+        let selected = Over(&row, input);
+        if !run.holds(condition.as_ref(), &selected)? {
+            return Ok(None);
+        }
+        if let Some(each) = each {
+            return for_each(each, &last, &selected, &mut run).map(Some);
+        }
+        let Some(window) = window else { return Ok(Some(vec![row])) };
+        let sample = window.sample(&mut run, &row, input)?;
+        self.groups.lock().add(window, sample, row, now).map(|()| Some(Vec::new()))
+    }
+
+    /// The time from one window's end to the next, in milliseconds.
+    #[must_use]
+    pub fn window_step(&self) -> Option<u64> {
+        self.statement.window.as_ref().map(|window| window.step)
+    }
+
+    /// Closes the windows that have ended at `now`. Returns a row, or its error, for each key.
+    #[must_use]
+    pub fn close(&self, now: u64) -> Vec<Result<Map>> {
+        let Some(window) = &self.statement.window else { return Vec::new() };
+        let closed = self.groups.lock().close(window, now);
+        closed.into_iter().filter_map(|closed| window.row(closed, now).transpose()).collect()
+    }
+}
+
+fn for_each(
+    each: &Each,
+    array: &Value,
+    input: &dyn Input,
+    run: &mut Evaluation<'_>,
+) -> Result<Vec<Map>> {
+    let parsed = array.as_json();
+    let mut rows = Vec::new();
+    for element in parsed.as_ref().unwrap_or(array).array().unwrap_or_default() {
+        let item = Map::from([(each.item.clone(), element.clone())]);
+        let (input, mut row) = (Over(&item, input), Map::new());
+        if run.holds(each.condition.as_ref(), &input)? {
+            let fields = if each.fields.is_empty() { &[Field::All][..] } else { &each.fields };
+            run.select(fields, &input, &mut row)?;
+            rows.push(row);
+        }
+        if rows.len() > ROWS_MAX {
+            return Err(format!("FOREACH gives more than {ROWS_MAX} rows"));
+        }
+    }
+    Ok(rows)
+}
+
+/// Tries a statement on `context`: a JSON object with the fields of a message, or of the event
+/// that its `event` names. Returns the rows, with those of all windows that the input is in.
+///
+/// # Errors
+/// The statement is invalid or fails.
+pub fn try_out(sql: &str, context: &Value, schemas: &Schemas, now: u64) -> Result<Vec<Map>> {
+    let query = Query::compile(sql, schemas)?;
+    let mut input = Map::clone(&*context.map().map_err(|cause| format!("context: {cause}"))?);
+    if let Some(payload) = input.get_mut(&b"payload"[..]) {
+        *payload = payload.text().into();
+    }
+    input.entry("timestamp".into()).or_insert(now.into());
+    let event = input.entry("event".into()).or_insert(Event::PUBLISH.into()).text();
+    let is_selected = if event == Event::PUBLISH {
+        Input::get(&input, b"topic").str().is_ok_and(|topic| query.takes_topic(topic))
+    } else {
+        query.events().any(|it| it.name() == event)
+    };
+    let mut rows =
+        if is_selected { query.run(&input, now)?.unwrap_or_default() } else { Vec::new() };
+    for row in query.close(u64::MAX / 2) {
+        rows.push(row?);
+    }
+    Ok(rows)
+}

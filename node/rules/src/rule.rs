@@ -1,0 +1,307 @@
+//! Rules: a statement with its actions and its counters, and the set of them at a node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::Result;
+use crate::action::{Action, ActionSpec, Destination, Effect, check_name};
+use crate::eval::Input;
+use crate::query::Query;
+use crate::schema::Schemas;
+use crate::value::{Map, Value};
+
+/// Most rules of a node.
+pub const RULES_MAX: usize = 1_000;
+/// Most actions of a rule.
+const ACTIONS_MAX: usize = 16;
+/// Most destinations that the rules of a node send to.
+pub const DESTINATIONS_MAX: usize = 64;
+/// Most characters of an error that are kept.
+const ERROR_CHARS_MAX: usize = 256;
+/// Most bytes that the actions of a rule make for one input.
+const EFFECT_BYTES_MAX: usize = 32 << 20;
+
+/// A rule as it is configured.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RuleSpec {
+    /// Its name.
+    #[serde(default)]
+    pub id: String,
+    /// Its statement.
+    pub sql: String,
+    /// What it does with each row.
+    #[serde(default)]
+    pub actions: Vec<ActionSpec>,
+    /// Whether it runs.
+    #[serde(default = "yes", alias = "enabled")]
+    pub enable: bool,
+    /// A note for operators.
+    #[serde(default)]
+    pub description: String,
+    /// The roles of the nodes that run it; all if empty.
+    #[serde(default)]
+    pub roles: Vec<String>,
+    /// The regions of the nodes that run it; all if empty.
+    #[serde(default)]
+    pub regions: Vec<String>,
+}
+
+const fn yes() -> bool {
+    true
+}
+
+impl RuleSpec {
+    /// Whether a node of this role and region runs it.
+    #[must_use]
+    pub fn applies_to(&self, role: &str, region: &str) -> bool {
+        let has = |list: &[String], name| list.is_empty() || list.iter().any(|it| it == name);
+        self.enable && has(&self.roles, role) && has(&self.regions, region)
+    }
+}
+
+/// What a rule has counted at this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Count {
+    /// Inputs that FROM selected.
+    Matched,
+    /// Of those, the ones that WHERE let through.
+    Passed,
+    /// Of those, the ones that WHERE refused.
+    NoResult,
+    /// Inputs and windows for which the statement failed.
+    Failed,
+    /// Actions that were carried out.
+    ActionsSucceeded,
+    /// Actions that failed.
+    ActionsFailed,
+}
+
+impl Count {
+    /// All counts, with their names in the API and in metrics.
+    pub const ALL: [(Self, &str); 6] = [
+        (Self::Matched, "matched"),
+        (Self::Passed, "passed"),
+        (Self::NoResult, "no_result"),
+        (Self::Failed, "failed"),
+        (Self::ActionsSucceeded, "actions_succeeded"),
+        (Self::ActionsFailed, "actions_failed"),
+    ];
+}
+
+/// A compiled rule.
+#[derive(Debug)]
+pub struct Rule {
+    spec: RuleSpec,
+    query: Query,
+    actions: Vec<Action>,
+    counts: [AtomicU64; Count::ALL.len()],
+    /// Its time in milliseconds since 1970, and its text.
+    last_error: Mutex<Option<(u64, String)>>,
+}
+
+impl Rule {
+    /// Compiles a rule.
+    ///
+    /// # Errors
+    /// The key that is invalid, and why.
+    pub fn compile(spec: RuleSpec, schemas: &Schemas) -> Result<Self> {
+        check_name(&spec.id).map_err(|cause| format!("id: {cause}"))?;
+        if let Some(role) = spec.roles.iter().find(|it| !["rsu", "regional"].contains(&it.as_str()))
+        {
+            return Err(format!("roles: expected rsu or regional, found {role:?}"));
+        }
+        if spec.actions.len() > ACTIONS_MAX {
+            return Err(format!("actions: more than {ACTIONS_MAX}"));
+        }
+        let query = Query::compile(&spec.sql, schemas).map_err(|cause| format!("sql: {cause}"))?;
+        let actions = spec.actions.iter().enumerate().map(|(index, action)| {
+            Action::compile(action).map_err(|cause| format!("actions[{index}].{cause}"))
+        });
+        let actions = actions.collect::<Result<_>>()?;
+        Ok(Self { spec, query, actions, counts: <_>::default(), last_error: Mutex::default() })
+    }
+
+    /// What it was compiled from.
+    #[must_use]
+    pub fn spec(&self) -> &RuleSpec {
+        &self.spec
+    }
+
+    /// Its statement.
+    #[must_use]
+    pub fn query(&self) -> &Query {
+        &self.query
+    }
+
+    /// Where it sends rows.
+    pub fn destinations(&self) -> impl Iterator<Item = &Destination> {
+        self.actions.iter().filter_map(|it| if let Action::Send(to) = it { Some(to) } else { None })
+    }
+
+    /// Runs it for an input that its FROM selects. The caller reports each effect's outcome with
+    /// [`Self::note_action`].
+    #[must_use]
+    pub fn run(&self, input: &dyn Input, now: u64) -> Vec<Effect> {
+        self.add(Count::Matched);
+        match self.query.run(&WithMetadata(&self.spec.id, input), now) {
+            Ok(Some(rows)) => {
+                self.add(Count::Passed);
+                return self.effects(rows, now);
+            }
+            Ok(None) => self.add(Count::NoResult),
+            Err(error) => self.fail(Count::Failed, &error, now),
+        }
+        Vec::new()
+    }
+
+    /// The effects of the windows that have ended at `now`.
+    #[must_use]
+    pub fn close_windows(&self, now: u64) -> Vec<Effect> {
+        let rows = self.query.close(now).into_iter();
+        self.effects(
+            rows.filter_map(|row| row.map_err(|it| self.fail(Count::Failed, &it, now)).ok()),
+            now,
+        )
+    }
+
+    /// Counts an effect that was carried out, or could not be.
+    pub fn note_action(&self, outcome: Result<()>, now: u64) {
+        match outcome {
+            Ok(()) => self.add(Count::ActionsSucceeded),
+            Err(error) => self.fail(Count::ActionsFailed, &error, now),
+        }
+    }
+
+    /// One of its counts.
+    #[must_use]
+    pub fn count(&self, count: Count) -> u64 {
+        self.counts[count as usize].load(Ordering::Relaxed)
+    }
+
+    /// The time and text of its last error.
+    #[must_use]
+    pub fn last_error(&self) -> Option<(u64, String)> {
+        self.last_error.lock().clone()
+    }
+
+    fn effects(&self, rows: impl IntoIterator<Item = Map>, now: u64) -> Vec<Effect> {
+        let (mut effects, mut bytes) = (Vec::new(), 0);
+        for row in rows.into_iter().map(Value::from) {
+            for (index, action) in self.actions.iter().enumerate() {
+                let too_much = || Err(format!("actions made more than {EFFECT_BYTES_MAX} bytes"));
+                match if bytes > EFFECT_BYTES_MAX { too_much() } else { action.effect(&row) } {
+                    Ok(effect) => {
+                        bytes += match &effect {
+                            Effect::Publish(message) => message.payload.len(),
+                            Effect::Append(_, row) => row.len(),
+                            Effect::Log(line) => line.len(),
+                        };
+                        effects.push(effect);
+                    }
+                    Err(error) => self.note_action(Err(format!("actions[{index}]: {error}")), now),
+                }
+            }
+        }
+        effects
+    }
+
+    fn add(&self, count: Count) {
+        self.counts[count as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn fail(&self, count: Count, error: &str, now: u64) {
+        self.add(count);
+        *self.last_error.lock() = Some((now, error.chars().take(ERROR_CHARS_MAX).collect()));
+    }
+}
+
+/// An input with the field `metadata`, which names the rule.
+struct WithMetadata<'a>(&'a str, &'a dyn Input);
+
+impl Input for WithMetadata<'_> {
+    fn get(&self, name: &[u8]) -> Value {
+        if name == b"metadata" {
+            Value::object([("rule_id", self.0.into())])
+        } else {
+            self.1.get(name)
+        }
+    }
+
+    fn all(&self) -> Map {
+        let mut all = self.1.all();
+        all.insert("metadata".into(), self.get(b"metadata"));
+        all
+    }
+}
+
+/// The rules that a node runs.
+#[derive(Debug, Clone, Default)]
+pub struct RuleSet {
+    rules: Vec<Arc<Rule>>,
+    /// For each rule, the [bits](crate::Event::bit) of its events.
+    events: Vec<u32>,
+    streams: BTreeMap<u16, Destination>,
+}
+
+impl RuleSet {
+    /// Adds a rule behind the others.
+    ///
+    /// # Errors
+    /// Its id is taken, or a limit is reached. The set is unchanged then.
+    pub fn push(&mut self, rule: Arc<Rule>) -> Result<()> {
+        if self.rules.iter().any(|other| other.spec.id == rule.spec.id) {
+            return Err("id: another rule has it".to_owned());
+        }
+        let mut streams = self.streams.clone();
+        for to in rule.destinations() {
+            if let Some(other) = streams.insert(to.stream(), to.clone()).filter(|it| it != to) {
+                return Err(format!(
+                    "{to} and {other} would share a stream of the outbox: rename one"
+                ));
+            }
+        }
+        if self.rules.len() == RULES_MAX || streams.len() > DESTINATIONS_MAX {
+            return Err(format!("more than {RULES_MAX} rules or {DESTINATIONS_MAX} destinations"));
+        }
+        self.events.push(rule.query.events().fold(0, |bits, event| bits | event.bit()));
+        self.rules.push(rule);
+        self.streams = streams;
+        Ok(())
+    }
+
+    /// The rules, in order.
+    #[must_use]
+    pub fn rules(&self) -> &[Arc<Rule>] {
+        &self.rules
+    }
+
+    /// The rules that select messages to a topic.
+    pub fn for_topic<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = &'a Arc<Rule>> {
+        self.rules.iter().filter(move |rule| rule.query.takes_topic(topic))
+    }
+
+    /// The rules that select an event.
+    pub fn for_event(&self, event: crate::Event) -> impl Iterator<Item = &Arc<Rule>> {
+        let all = self.rules.iter().zip(&self.events);
+        all.filter(move |(_, bits)| *bits & event.bit() != 0).map(|(rule, _)| rule)
+    }
+
+    /// The bits of all events that a rule selects.
+    #[must_use]
+    pub fn event_bits(&self) -> u32 {
+        self.events.iter().fold(0, |all, bits| all | bits)
+    }
+
+    /// When the next window ends after `now`, in milliseconds since 1970.
+    #[must_use]
+    pub fn next_window_end(&self, now: u64) -> Option<u64> {
+        let steps: BTreeSet<u64> =
+            self.rules.iter().filter_map(|it| it.query.window_step()).collect();
+        steps.into_iter().map(|step| (now / step + 1) * step).min()
+    }
+}

@@ -1,0 +1,162 @@
+//! What goes beyond EMQX's dialect, and actions.
+
+use serde_json::json;
+
+use super::{NOW, eval, json_of, value_of};
+use crate::rule::Count;
+use crate::{Destination, Effect, Query, Rule, Schemas, Value, codec};
+
+#[test]
+fn predicates_positions_and_binary_formats() {
+    for (expr, wanted) in [
+        (
+            "['abc' LIKE 'a%', 'abc' LIKE 'a_', 'a%' LIKE 'a\\%', 'abab' LIKE '%ab', 1 LIKE '1']",
+            json!([true, false, true, true, false]),
+        ),
+        (
+            "[2 BETWEEN 1 AND 2, 3 NOT BETWEEN 1 AND 2, no BETWEEN 1 AND 2, 1 NOT IN (2)]",
+            json!([true, true, false, true]),
+        ),
+        ("[no IS NULL, payload.n IS NULL, 0 IS NOT NULL]", json!([true, true, true])),
+        ("round(geo_distance(48, 11, 49, 11) / 1000)", json!(111)),
+        (
+            "[geo_within(1, 1, [[0, 0], [0, 4], [4, 0]]), geo_within(3, 3, [[0, 0], [0, 4], [4, 0]])]",
+            json!([true, false]),
+        ),
+        ("geo_quadkey(47.6, -122.3, 3)", json!("021")),
+        (
+            "cbor_decode(hexstr2bin('A2616101616282F5C11A514B67B0'))",
+            json!({"a": 1, "b": [true, 1_363_896_240]}),
+        ),
+        ("msgpack_decode(hexstr2bin('82A1610101C0'))", json!({"a": 1, "1": null})),
+        (
+            "[bin2hexstr(cbor_encode([1])), bin2hexstr(msgpack_encode(hexstr2bin('FF')))]",
+            json!(["8101", "C401FF"]),
+        ),
+    ] {
+        assert_eq!(eval(expr, r#"{"n": null}"#), Ok(wanted), "{expr}");
+    }
+}
+
+#[cfg(feature = "jq")]
+#[test]
+fn jq_runs_programs_that_end() {
+    let program = "jq('def twice: . * 2; [.a[] | twice], [range(.n)] | length', payload)";
+    assert_eq!(eval(program, r#"{"a": [1, 2], "n": 1e12}"#), Ok(json!([2, 10_000])));
+    for program in
+        ["def f: 1 + f; f", "def f(g; h): def i: f(g; h); i; 1", "repeat(1)", "halt", "env", "(("]
+    {
+        assert!(eval(&format!("jq('{program}', payload)"), "1").is_err(), "{program}");
+    }
+}
+
+#[cfg(feature = "protobuf")]
+#[test]
+fn protobuf_is_decoded_by_its_descriptor() {
+    // message Car { optional string vin = 1; optional int64 odo = 2; }
+    let field = |name: &[u8], number, kind| {
+        [&[0x12, 11, 0x0a, 3], name, &[0x18, number, 0x20, 1, 0x28, kind]].concat()
+    };
+    let message = [b"\x0a\x03Car".to_vec(), field(b"vin", 1, 9), field(b"odo", 2, 3)].concat();
+    let file = [&b"\x0a\x01a\x22"[..], &[message.len() as u8], &message].concat();
+    let mut schemas = Schemas::default();
+    schemas.add_protobuf("fleet", &[&[0x0a, file.len() as u8][..], &file].concat()).unwrap();
+    let sql = "SELECT schema_decode('fleet', payload, 'Car') AS car, schema_encode('fleet', car, 'Car') = payload \
+               AS same, schema_check('fleet', 'z', 'Car') AS fits FROM 't'";
+    let context = value_of(&json!({"topic": "t", "payload": "\n\u{2}V1\u{10}\u{7}"}));
+    let mut rows = crate::query::try_out(sql, &context, &schemas, NOW).unwrap();
+    assert_eq!(
+        json_of(rows.remove(0)),
+        json!({"car": {"vin": "V1", "odo": 7}, "same": true, "fits": false})
+    );
+    assert!(
+        schemas.add_protobuf("bad", b"nonsense").is_err()
+            && schemas.message_type("fleet", "Van").is_err()
+    );
+}
+
+fn feed(query: &Query, at: u64, payload: &serde_json::Value) -> crate::Result<()> {
+    let input = value_of(&json!({"payload": payload.to_string()})).map().unwrap();
+    query.run(&*input, NOW + at).map(drop)
+}
+
+fn closed(query: &Query, at: u64) -> serde_json::Value {
+    json_of(query.close(NOW + at).into_iter().map(Result::unwrap).collect::<Value>())
+}
+
+#[test]
+fn a_tumbling_window_gives_one_row_per_key() {
+    let sql = "SELECT payload.road AS road, count(*) AS n, avg(payload.v) AS mean, mean * 2 AS twice, \
+               [sum(payload.v), min(payload.v), max(payload.v), last(payload.v)] AS more, \
+               window_end - window_start AS span FROM 't' WHERE road != 'closed' \
+               GROUP BY road, tumbling('10s') HAVING n > 1";
+    let query = Query::compile(sql, &Schemas::default()).unwrap();
+    for (at, road, v) in [
+        (0, "a", json!(30)),
+        (1, "b", json!(1)),
+        (2, "a", json!(10)),
+        (9_999, "a", json!(null)),
+        (10_000, "a", json!(5)),
+        (3, "closed", json!(1)),
+    ] {
+        feed(&query, at, &json!({"road": road, "v": v})).unwrap();
+    }
+    assert!(feed(&query, 4, &json!({"road": "a", "v": "fast"})).is_err());
+    assert_eq!(closed(&query, 9_999), json!([]));
+    let row = json!({"road": "a", "n": 3, "mean": 20.0, "twice": 40.0, "more": [40, 10, 30, 10], "span": 10_000});
+    assert_eq!(closed(&query, 10_000), json!([row]));
+    assert_eq!(closed(&query, 60_000), json!([]));
+}
+
+#[test]
+fn a_sliding_window_counts_an_input_in_every_window_that_holds_it() {
+    let sql = "SELECT sum(payload.v) AS s, window_end mod 60000 AS at FROM 't' GROUP BY sliding('3s', '1s')";
+    let query = Query::compile(sql, &Schemas::default()).unwrap();
+    for (at, v) in [(500, 1), (1_500, 10), (8_000, 100)] {
+        feed(&query, at, &json!({"v": v})).unwrap();
+    }
+    let sums = |sums: &[(u64, u64)]| {
+        sums.iter().map(|(at, s)| json!({"at": at * 1_000, "s": s})).collect::<serde_json::Value>()
+    };
+    assert_eq!(closed(&query, 2_500), sums(&[(1, 1), (2, 11)]));
+    assert_eq!(closed(&query, 50_000), sums(&[(3, 11), (4, 10), (9, 100), (10, 100), (11, 100)]));
+}
+
+#[test]
+fn windows_refuse_new_keys_at_their_limit() {
+    let sql = "SELECT payload.v, count(*) AS n FROM 't' GROUP BY payload.k, tumbling('1s')";
+    let query = Query::compile(sql, &Schemas::default()).unwrap();
+    let refused = (0..10_005).filter(|key| feed(&query, 0, &json!({"k": key})).is_err()).count();
+    assert_eq!((refused, feed(&query, 0, &json!({"k": 0}))), (5, Ok(())));
+    assert_eq!(query.close(NOW + 1_000).len(), 10_000);
+    assert!(feed(&query, 1_000, &json!({"k": "x".repeat(15 << 20)})).is_err());
+    assert_eq!(feed(&query, 1_000, &json!({"k": 20_000})), Ok(()));
+}
+
+#[test]
+fn actions_render_rows_and_one_failure_spares_the_others() {
+    let spec = json!({"id": "r", "sql": "SELECT metadata.rule_id AS rule, payload.to AS to, payload.ttl AS ttl, 1 AS qos FROM 't'", "actions": [
+        {"type": "republish", "topic": "out/${to}", "payload": "${$}${rule}", "retain": true, "expiry": "${ttl}"},
+        {"type": "sink", "name": "out"},
+    ]});
+    let rule = Rule::compile(serde_json::from_value(spec).unwrap(), &Schemas::default()).unwrap();
+    let run =
+        |payload: &str| rule.run(&*value_of(&json!({"payload": payload})).map().unwrap(), NOW);
+    let [Effect::Publish(message), Effect::Append(to, row)] = &run(r#"{"to": "a", "ttl": 9}"#)[..]
+    else {
+        panic!()
+    };
+    assert_eq!((message.topic.as_str(), &message.payload[..]), ("out/a", &b"$r"[..]));
+    assert_eq!((message.qos.bits(), message.retain, message.expiry_secs), (1, true, Some(9)));
+    assert_eq!(
+        json_of(codec::from_msgpack(row).unwrap()),
+        json!({"rule": "r", "to": "a", "ttl": 9, "qos": 1})
+    );
+    assert_eq!(Destination::parse("sink:out").as_ref(), Some(to));
+    assert_eq!(to.stream(), 9_444, "stream numbers are stored");
+
+    assert!(matches!(run(r##"{"to": "#"}"##)[..], [Effect::Append(..)]));
+    assert!(rule.last_error().unwrap().1.starts_with("actions[0]: topic: "));
+    assert!(run("no JSON").is_empty());
+    assert_eq!(Count::ALL.map(|(count, _)| rule.count(count)), [3, 2, 0, 1, 0, 1]);
+}
