@@ -48,6 +48,7 @@ use crate::mesh::links::{IdentitySetupError, links_config};
 use crate::mesh::names::resolve_own;
 use crate::mesh::view::MeshView;
 use crate::mesh::{HubMailbox, MeshError, MeshSetup};
+use crate::rules::{Outbox, Rules};
 use crate::shard::{self, ARRIVALS_MAX, Mailboxes, ShardMail, ShardMailbox, ShardSetup};
 use crate::{descriptors, memory};
 
@@ -181,6 +182,8 @@ impl Node {
             .with_store(Arc::clone(&store) as Arc<dyn Store>)
             .with_copies(config.session.copying());
         let shared = Arc::new(shared);
+        let rules = Rules::open(&config, Arc::clone(&shared), &stored_settings);
+        let rules = Arc::new(rules.map_err(StartError::Access)?);
         let (restored, mesh_restored) =
             restored::load(&store, &shared, settings::shard_count(&config))?;
         let (sessions, damaged) = (restored.sessions.len(), restored.damaged);
@@ -251,8 +254,11 @@ impl Node {
             view: Arc::clone(&view),
             alarm: alarm.clone(),
         };
-        let (thread, links) =
-            crate::mesh::spawn_with_settings(mesh, Some(config.mesh.clone()), security.sink())?;
+        let (thread, links) = crate::mesh::spawn_with_settings(
+            mesh,
+            Some(config.mesh.clone()),
+            security.sink(&rules),
+        )?;
         let mesh_addr = links.as_ref().map(Links::local_addr);
         threads.mesh = Some(thread);
         // Not before everything that may be in the way: a refusal is one line.
@@ -283,7 +289,14 @@ impl Node {
         let doors = clients.serve(shards, &mut threads)?;
         let guard = Arc::clone(admin_server.guard());
         let listeners = Listeners::start(config.clone(), source, doors, listeners, live);
-        let listeners = Arc::new(listeners.with_mesh(links.clone()).with_admin(Arc::clone(&guard)));
+        let listeners = Arc::new(
+            listeners
+                .with_mesh(links.clone())
+                .with_admin(Arc::clone(&guard))
+                .with_rules(Arc::clone(&rules)),
+        );
+        let outbox = Outbox { store: Arc::clone(&store), writer: writer.clone() };
+        rules.start(access_runtime.handle(), &outbox, &mailboxes.shards);
         let replicated = Arc::clone(&security.settings);
         security.watch(&config, &access_runtime, &listeners, links);
         let admin = Admin {
@@ -313,6 +326,7 @@ impl Node {
             wanted: want,
             listeners: Arc::clone(&listeners),
             access,
+            rules,
             settings: replicated,
             guard,
         };

@@ -38,6 +38,7 @@ pub mod disk;
 pub mod listener;
 pub mod memory;
 pub mod mesh;
+pub mod rules;
 pub mod shard;
 pub mod sys;
 pub mod telemetry;

@@ -42,6 +42,7 @@ pub mod rule;
 pub mod shard;
 pub mod shared;
 mod spread;
+pub mod sql;
 pub mod sys_topic;
 mod topics;
 pub mod wills;

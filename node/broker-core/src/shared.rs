@@ -27,6 +27,7 @@ use crate::retained::{Retained, RetainedLimits};
 use crate::router::{Router, SharedSettings};
 use crate::rule::TopicRules;
 use crate::shard::api::SessionNo;
+use crate::sql::Engine;
 use crate::wills::PublishedWills;
 
 /// Bits of a queue position or session number below the incarnation: numbers given in one life of
@@ -61,6 +62,8 @@ pub struct NodeShared {
     pub places: Places,
     /// Class, scope, promise and uplink by topic.
     pub rules: TopicRules,
+    /// SQL rules and payload validations.
+    pub sql: Engine,
     /// What goes beyond the standard.
     pub extensions: Extensions,
     /// Wills that were published, here or elsewhere.
@@ -119,6 +122,7 @@ impl NodeShared {
             parked: ParkedCounts::default(),
             places: Places::default(),
             rules,
+            sql: Engine::default(),
             extensions: Extensions::default(),
             wills: PublishedWills::default(),
             arrivals: Arrivals::default(),

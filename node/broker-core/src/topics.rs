@@ -13,6 +13,7 @@ use crate::router::narrow::Whence;
 use crate::router::{Matches, Origin};
 use crate::rule::{RuleOutcome, Scope};
 use crate::shared::NodeShared;
+use crate::sql::Interest;
 
 /// Places for topics: a few times as many as one thread of a roadside unit meets, 8 B each while
 /// empty. Topics that share a place take turns.
@@ -31,6 +32,8 @@ pub(crate) struct Topic {
     pub(crate) name: TopicName,
     /// What the rules say of it.
     pub(crate) rules: RuleOutcome,
+    /// What SQL rules need of its messages.
+    pub(crate) interest: Interest,
     /// Who gets a message published to it at this node now.
     pub(crate) matches: Matches,
     /// The router's generation that `matches` is of.
@@ -46,7 +49,9 @@ impl Topic {
     /// Whether only sessions of this node receive the topic's messages: a condition of the fast paths.
     #[inline]
     pub(crate) fn is_local_only(&self) -> bool {
-        self.matches.remotes.is_empty() && !self.rules.needs_planner()
+        self.matches.remotes.is_empty()
+            && !self.rules.needs_planner()
+            && self.interest == Interest::None
     }
 }
 
@@ -81,6 +86,7 @@ impl Topics {
             Box::new(Topic {
                 name: known.expect("the codec checked it"),
                 rules: shared.rules.for_topic(name),
+                interest: Interest::None,
                 matches: Matches::default(),
                 generation: None,
             })
@@ -93,6 +99,7 @@ impl Topics {
             let position = || client().or_else(|| shared.places.position_of(shared.node));
             let whence = Whence::new(&|| true, &position);
             shared.router.matches_from(name, origin, publisher, &whence, &mut topic.matches);
+            topic.interest = shared.sql.interest_in(name);
             topic.generation = generation;
         } else {
             topic.matches.take_turns(shared.router.pressure());

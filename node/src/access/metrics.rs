@@ -1,13 +1,11 @@
 //! The counters of authentication and authorisation.
 
-use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 use verge_access::Action;
 
 use super::Access;
-use crate::admin::metrics::Labels;
+use crate::admin::metrics::family;
 
 const RESULTS: [&str; 4] = ["allow", "deny", "pass", "failed"];
 
@@ -29,32 +27,12 @@ impl Access {
         let failures = state.sources.backends().map(|(_, backend)| {
             (vec![("source", backend.section.name())], backend.failures.load(Ordering::Relaxed))
         });
-        counter("authorization_denied_total", "Requests refused and messages withheld", denied)
-            + &counter("authentication_results_total", "Results of each link of the chain", links)
-            + &counter(
+        family("authorization_denied_total", "Requests refused and messages withheld", denied)
+            + &family("authentication_results_total", "Results of each link of the chain", links)
+            + &family(
                 "authorization_source_failures_total",
                 "Failed requests to a source",
                 failures,
             )
     }
-}
-
-/// One counter. Samples with the same labels, as of two links with one name, are added up.
-fn counter<'a>(
-    name: &str,
-    help: &str,
-    samples: impl IntoIterator<Item = (Vec<(&'a str, &'a str)>, u64)>,
-) -> String {
-    let mut sums = BTreeMap::<String, u64>::new();
-    for (labels, value) in samples {
-        *sums.entry(Labels(&labels).to_string()).or_default() += value;
-    }
-    let mut out = String::new();
-    if !sums.is_empty() {
-        let _ = writeln!(out, "# HELP verge_{name} {help}\n# TYPE verge_{name} counter");
-    }
-    for (labels, value) in sums {
-        let _ = writeln!(out, "verge_{name}{labels} {value}");
-    }
-    out
 }

@@ -33,7 +33,7 @@ mod passwords;
 pub mod settings;
 mod sources;
 mod state;
-pub(crate) mod web;
+pub mod web;
 
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};

@@ -13,15 +13,34 @@ use ureq::{Agent, Body};
 ///
 /// # Errors
 /// The file cannot be used.
-pub(crate) fn roots(ca_file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, String> {
+pub fn roots(ca_file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, String> {
     match ca_file {
         Some(path) => verge_mesh::pem::read_certs(path).map_err(|error| error.to_string()),
         None => Ok(rustls_native_certs::load_native_certs().certs),
     }
 }
 
+/// Chooses the cryptography of the MySQL and Redis clients, which take the process's default.
+pub fn install_provider() {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+}
+
+/// The TLS settings of a database client that trusts `ca_file`, or else the system's authorities.
+///
+/// # Errors
+/// The file cannot be used.
+pub fn client_config(ca_file: Option<&Path>) -> Result<rustls::ClientConfig, String> {
+    let mut store = rustls::RootCertStore::empty();
+    store.add_parsable_certificates(roots(ca_file).map_err(|cause| format!("ca_file: {cause}"))?);
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder =
+        rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    Ok(builder.map_err(|it| it.to_string())?.with_root_certificates(store).with_no_client_auth())
+}
+
 /// An HTTP client that follows no redirect and uses no proxy, since requests carry credentials.
-pub(crate) fn agent(roots: &[CertificateDer<'_>], timeout: Duration, pool_size: usize) -> Agent {
+#[must_use]
+pub fn agent(roots: &[CertificateDer<'_>], timeout: Duration, pool_size: usize) -> Agent {
     Agent::config_builder()
         .tls_config(tls_config(roots))
         .timeout_global(Some(timeout))
@@ -60,8 +79,18 @@ pub(crate) fn body(
 }
 
 /// Runs a blocking request on the runtime's blocking threads.
-pub(crate) async fn blocking<T: Send + 'static>(
+///
+/// # Errors
+/// The request failed.
+pub async fn blocking<T: Send + 'static>(
     request: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     tokio::task::spawn_blocking(request).await.map_err(|error| error.to_string())?
+}
+
+/// A value for any part of a URL. Dots are encoded too, so that a name cannot be `..`.
+pub(crate) fn percent_encoded(bytes: &[u8]) -> String {
+    let encoded =
+        url::form_urlencoded::byte_serialize(bytes).collect::<String>().replace('+', "%20");
+    if bytes.iter().all(|byte| *byte == b'.') { encoded.replace('.', "%2E") } else { encoded }
 }

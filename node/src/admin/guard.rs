@@ -246,7 +246,7 @@ impl Guard {
 
 /// The least role that may make a request.
 pub(super) fn role_for(method: &Method, path: &str) -> AdminRole {
-    if matches!(*method, Method::GET | Method::HEAD) {
+    if matches!(*method, Method::GET | Method::HEAD) || path == "/api/v1/query" {
         AdminRole::Viewer
     } else if is_under(path, &OPERATOR_PATHS) {
         AdminRole::Operator

@@ -112,6 +112,24 @@ impl fmt::Display for Labels<'_> {
     }
 }
 
+/// One metric in the text format: a counter if its name ends with `_total`, and else a gauge.
+/// Samples with the same labels are added up.
+pub fn family<'a>(
+    name: &str,
+    help: &str,
+    samples: impl IntoIterator<Item = (Vec<(&'a str, &'a str)>, u64)>,
+) -> String {
+    let mut sums = std::collections::BTreeMap::<String, u64>::new();
+    for (labels, value) in samples {
+        *sums.entry(Labels(&labels).to_string()).or_default() += value;
+    }
+    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+    let head = (!sums.is_empty())
+        .then(|| format!("# HELP verge_{name} {help}\n# TYPE verge_{name} {kind}\n"));
+    let lines = sums.into_iter().map(|(labels, value)| format!("verge_{name}{labels} {value}\n"));
+    head.into_iter().chain(lines).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

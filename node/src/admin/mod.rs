@@ -86,6 +86,8 @@ pub struct Admin {
     pub listeners: Arc<Listeners>,
     /// Its authentication and authorisation.
     pub access: Arc<Access>,
+    /// SQL rules.
+    pub rules: Arc<crate::rules::Rules>,
     /// Its replicated settings.
     pub settings: Arc<Settings>,
     /// Who may use this API.
@@ -415,7 +417,7 @@ async fn metrics(State(admin): Shared) -> Result<Response, ApiError> {
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
     let certificates = metrics::certificates(&admin.listeners.expiries());
     let text = metrics::text(&counters, &gauges) + &certificates + &of_mesh::text(&admin).await;
-    Ok((kind, text + &admin.access.metrics()).into_response())
+    Ok((kind, text + &admin.access.metrics() + &admin.rules.metrics()).into_response())
 }
 
 /// Serves nothing but whether the process runs and serves; for processes with another API.

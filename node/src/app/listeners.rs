@@ -93,6 +93,8 @@ struct State {
     links: Option<Links>,
     /// The admin API's credentials, which are read again too.
     guard: Option<Arc<Guard>>,
+    /// The SQL rules, which are read again too.
+    rules: Option<Arc<crate::rules::Rules>>,
     /// The shard that gets the next listener.
     next: usize,
 }
@@ -112,8 +114,15 @@ impl Listeners {
         opened: Vec<Listener>,
         live: Option<Arc<Live>>,
     ) -> Self {
-        let mut state =
-            State { config, live, serving: Vec::new(), links: None, guard: None, next: 0 };
+        let mut state = State {
+            config,
+            live,
+            serving: Vec::new(),
+            links: None,
+            guard: None,
+            rules: None,
+            next: 0,
+        };
         for listener in opened {
             state.serve(listener, &doors);
         }
@@ -131,6 +140,13 @@ impl Listeners {
     #[must_use]
     pub fn with_admin(self, guard: Arc<Guard>) -> Self {
         self.state.lock().guard = Some(guard);
+        self
+    }
+
+    /// The same, with SQL rules that are read again as well.
+    #[must_use]
+    pub fn with_rules(self, rules: Arc<crate::rules::Rules>) -> Self {
+        self.state.lock().rules = Some(rules);
         self
     }
 
@@ -255,6 +271,9 @@ impl State {
         let mut material = material.map_err(ListenError::from)?;
         let access = doors.doorman.access.prepare(&wanted).map_err(ReloadError::Access)?;
         let admin = Rules::load(&wanted.admin).map_err(ReloadError::Access)?;
+        if let Some(rules) = &self.rules {
+            rules.catalog().check(&wanted.rules).map_err(ReloadError::Access)?;
+        }
         // The first authorities of clients start with the downloaded lists, as at startup.
         if let Some(check) = material.as_ref().and_then(Material::revocation)
             && self.live.as_ref().is_none_or(|live| live.revocation().is_none())
@@ -313,8 +332,12 @@ impl State {
         if let Some(guard) = &self.guard {
             guard.replace(admin);
         }
-        let is_security =
-            |key: &&String| ["auth.", "authz.", "admin."].iter().any(|it| key.starts_with(it));
+        if let Some(rules) = &self.rules {
+            rules.configure(&wanted.rules);
+        }
+        let is_security = |key: &&String| {
+            ["auth.", "authz.", "admin.", "rules"].iter().any(|it| key.starts_with(it))
+        };
         let changed = taken.iter().filter(is_security).filter(|key| *key != "auth.allow_anonymous");
         done.changed.extend(changed.map(|key| format!("{key}: changed")));
         for (place, section) in kept {

@@ -16,6 +16,7 @@ use crate::access::{Access, AccessRuntime};
 use crate::config::Config;
 use crate::listener::tls::live::Live;
 use crate::mesh::SettingsSink;
+use crate::rules::Rules;
 
 /// What a starting node has read from its data directory, before any client or peer is served.
 pub(super) struct Security {
@@ -55,10 +56,12 @@ impl Security {
     }
 
     /// Puts settings that the mesh thread reports into effect.
-    pub(super) fn sink(&self) -> SettingsSink {
+    pub(super) fn sink(&self, rules: &Arc<Rules>) -> SettingsSink {
+        let rules = Arc::clone(rules);
         let (access, settings) = (Arc::clone(&self.access), Arc::clone(&self.settings));
         Box::new(move |changed| {
             changed.iter().for_each(|setting| settings.apply(setting));
+            rules.apply(changed);
             access.publish();
         })
     }

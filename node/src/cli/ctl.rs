@@ -11,7 +11,7 @@ use ureq::http::Method;
 use super::access::{self, AccessCommand};
 use super::api::{Api, escaped};
 use super::drain::{self, DrainArgs};
-use super::{Failure, mesh, print_ignoring_closed_pipe};
+use super::{Failure, mesh, print_ignoring_closed_pipe, rules};
 
 /// Timeout of `forget-node`, which may wait for links to close.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(30);
@@ -109,6 +109,14 @@ pub enum CtlCommand {
     /// The commands for users, permissions and bans.
     #[command(flatten)]
     Access(AccessCommand),
+    /// List, show or change SQL rules
+    Rules {
+        /// The change; lists the rules if left out.
+        #[command(subcommand)]
+        change: Option<rules::RuleChange>,
+    },
+    /// List the rows that wait for sinks, webhooks and bridges
+    Outbox,
 }
 
 /// Columns of each list: title, and the field of an entry.
@@ -172,6 +180,11 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
             (args.api.send(Method::DELETE, &path, None, Some(FORGET_TIMEOUT))?, &[] as Columns)
         }
         CtlCommand::Access(command) => access::run(&args.api, command, &page)?,
+        CtlCommand::Rules { change } => rules::ctl(&args.api, change.as_ref(), &page)?,
+        CtlCommand::Outbox => {
+            let path = format!("/api/v1/outbox{page}");
+            (args.api.call(ureq::http::Method::GET, &path, None)?, rules::OUTBOX)
+        }
         CtlCommand::Reload => (post(args, "/api/v1/reload")?, &[] as Columns),
         CtlCommand::Kick { client } => {
             (post(args, &format!("/api/v1/clients/{}/kick", escaped(client)))?, &[] as Columns)

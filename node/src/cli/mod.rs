@@ -11,6 +11,7 @@ mod ledger;
 mod mesh;
 pub mod passwd;
 pub mod pki;
+pub mod rules;
 pub mod run;
 pub mod storage;
 
@@ -56,6 +57,9 @@ pub enum Command {
     Pki(pki::PkiCommand),
     /// Add, change or delete a user in the file for auth.users_file
     Passwd(passwd::PasswdArgs),
+    /// Try an SQL rule without a node
+    #[command(subcommand)]
+    Rules(rules::RulesCommand),
     /// Query or control a running node
     Ctl(ctl::CtlArgs),
     /// Back up a node's data while it runs

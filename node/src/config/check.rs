@@ -46,6 +46,7 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
     lake(&config.lake)?;
     extensions::check(config)?;
     security::check(config)?;
+    super::dataflow::check(config)?;
     mesh(&config.mesh)
 }
 

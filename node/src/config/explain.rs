@@ -56,6 +56,8 @@ pub fn explain(loaded: &Loaded) -> String {
 fn applies(list: &str, entry: &Value, field: &str) -> bool {
     let is_of_type = |kind: &BackendKind| entry["type"] == kind.as_str();
     has_field(list, field)
+        && (list != "sinks"
+            || super::dataflow::applies(entry["type"].as_str().unwrap_or_default(), field))
         && backend_keys(list)
             .filter(|(name, ..)| *name == field)
             .all(|(_, _, kinds, ..)| kinds.is_empty() || kinds.iter().any(is_of_type))
@@ -63,11 +65,19 @@ fn applies(list: &str, entry: &Value, field: &str) -> bool {
 
 /// A value in TOML. Headers without placeholders may be credentials, and are hidden.
 fn toml_of(field: &str, value: &Value) -> String {
+    if let (Some(items), "actions") = (value.as_array(), field) {
+        return format!(
+            "[{}]",
+            items.iter().map(|it| toml_of(field, it)).collect::<Vec<_>>().join(", ")
+        );
+    }
     let Some(table) = value.as_object() else { return value.to_string() };
     let entry = |(name, text): (&String, &Value)| {
         let is_hidden = field == "headers"
             && !name.eq_ignore_ascii_case("content-type")
-            && !text.as_str().is_some_and(|text| text.contains("${"));
+            && !text.as_str().is_some_and(|text| text.contains("${"))
+            || field == "options"
+                && ["password", "secret", "key.pem"].iter().any(|it| name.contains(it));
         let shown = if is_hidden { Value::from(HIDDEN) } else { text.clone() };
         format!("{} = {shown}", Value::from(name.as_str()))
     };

@@ -36,6 +36,8 @@ pub(super) enum Kind {
     List(&'static Kind),
     /// A table of names and texts.
     Map,
+    /// The actions of a rule.
+    Actions,
     /// A list of tables. Their keys follow it in [`KEYS`].
     Tables,
 }
@@ -53,7 +55,7 @@ const ADMIN_ROLE: Kind = Choice(&["viewer", "operator", "administrator"]);
 /// Every key with its kind and explanation, in the order that `verge check` prints.
 pub(super) static KEYS: LazyLock<Vec<(String, Kind, String)>> = LazyLock::new(|| {
     let mut all = Vec::new();
-    for &(key, kind, meaning) in LISTED {
+    for &(key, kind, meaning) in LISTED.iter().chain(super::dataflow::KEYS) {
         all.push((key.to_owned(), kind, meaning.to_owned()));
         for (name, _, types, kind, meaning) in backend_keys(key) {
             let types: Vec<&str> = types.iter().copied().map(BackendKind::as_str).collect();
@@ -217,6 +219,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("uplink.select", List(&Text), "topic filters whose messages go to the cloud tier"),
     ("uplink.batch_rows_max", Count, "maximum rows per batch"),
     ("uplink.batch_bytes_max", Size, "maximum bytes per batch, before compression"),
+    ("uplink.backlog_bytes_max", Size, "maximum bytes that wait for one sink, webhook or bridge; the oldest rows are dropped"),
     ("uplink.linger", Duration, "how long rows wait for a batch to fill"),
     ("lake.dir", Text, "directory or s3://bucket/prefix of the cloud tier's tables"),
     ("lake.commit_interval", Duration, "how long batches are collected for one commit"),
@@ -256,6 +259,7 @@ const RELOADED: &[&str] = &[
     "auth.flapping_window",
     "auth.flapping_ban",
     "authz",
+    "rules",
     "admin.cert",
     "admin.key",
     "admin.hosts",
@@ -350,6 +354,7 @@ mod tests {
     fn every_kind_matches_the_type_of_its_key() {
         for (key, value) in declared() {
             let fits = match kind(&key).unwrap() {
+                Kind::Actions => value.is_array(),
                 Flag => value.is_boolean(),
                 Count => value.is_u64() && !key.contains("bytes"),
                 Size => value.is_u64() && key.contains("bytes"),

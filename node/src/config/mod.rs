@@ -11,6 +11,7 @@
 mod addresses;
 pub mod check;
 pub mod compare;
+pub mod dataflow;
 pub mod endpoint;
 pub mod error;
 pub mod explain;

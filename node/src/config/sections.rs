@@ -17,6 +17,9 @@ use verge_storage::Promise;
 use verge_storage_rocksdb::Profile;
 
 pub use super::addresses::{AdminAccess, AdminSection, MeshSection};
+use super::dataflow::{
+    BridgeSection, SchemaSection, SinkSection, SourceSection, ValidationSection, WebhookSection,
+};
 pub use super::extensions::{
     AutoSubscribeSection, DelayedSection, EventsSection, RetainedSection, RewriteSection,
     SessionRuleSection, ShareGroupSection, SharedSection, SysSection, TopicMetricsSection,
@@ -24,6 +27,7 @@ pub use super::extensions::{
 pub use super::listeners::{CertificateSection, ClientCertificate, ListenerSection, TlsSection};
 use super::security::{AuthzSection, BackendSection, RevocationSection, SettingsSection};
 use super::text::{Scheme, Span, SpanOrNever, Text};
+use verge_rules::RuleSpec;
 
 /// All settings of a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -80,6 +84,27 @@ pub struct Config {
     pub storage: StorageSection,
     /// Rules by topic; the first that matches decides.
     pub topics: Vec<TopicSection>,
+    /// SQL rules.
+    #[serde(default)]
+    pub rules: Vec<RuleSpec>,
+    /// Protobuf schemas.
+    #[serde(default)]
+    pub schemas: Vec<SchemaSection>,
+    /// Payload types that topics require.
+    #[serde(default)]
+    pub validations: Vec<ValidationSection>,
+    /// HTTP services that rules send rows to.
+    #[serde(default)]
+    pub webhooks: Vec<WebhookSection>,
+    /// Connections to other brokers.
+    #[serde(default)]
+    pub bridges: Vec<BridgeSection>,
+    /// Where the rows of rules go; read by `verge-cloud` only.
+    #[serde(default)]
+    pub sinks: Vec<SinkSection>,
+    /// Kafka topics whose records become messages; read by `verge-cloud` only.
+    #[serde(default)]
+    pub sources: Vec<SourceSection>,
     /// What goes to the cloud tier.
     pub uplink: UplinkSection,
     /// The cloud tier's tables; read by `verge-cloud` only.
@@ -388,6 +413,8 @@ pub struct UplinkSection {
     pub batch_bytes_max: usize,
     /// How long rows wait for a fuller batch.
     pub linger: Text<Span>,
+    /// Most bytes of rows that wait for one sink, webhook or bridge.
+    pub backlog_bytes_max: usize,
 }
 
 /// `[lake]`

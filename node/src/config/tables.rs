@@ -4,6 +4,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
+use super::dataflow::{
+    BridgeSection, SchemaSection, SinkSection, SourceSection, ValidationSection, WebhookSection,
+};
 use super::error::{ConfigError, Source};
 use super::load::{display, unknown};
 use super::sections::{
@@ -12,6 +15,7 @@ use super::sections::{
 };
 use super::security::{ApiKeySection, BACKEND_LISTS, BackendSection, OperatorSection};
 use super::{keys, typed};
+use verge_rules::RuleSpec;
 
 /// The entries of `list` in the form that their type reads.
 pub(super) fn checked(place: &Source, list: &str, value: Value) -> Result<Value, ConfigError> {
@@ -62,7 +66,13 @@ fn checked_entry(
     let mut required = required.as_object().into_iter().flat_map(Map::keys);
     if let Some(name) = required.find(|name| !fields.contains_key(name.as_str())) {
         // The entry of a back end may hold a secret, and is not repeated.
-        let shown = if BACKEND_LISTS.contains(&list) { json!("…") } else { entry };
+        let shown = if BACKEND_LISTS.contains(&list)
+            || written.contains_key("url") && list != "listeners"
+        {
+            json!("…")
+        } else {
+            entry
+        };
         return Err(refused("", &shown, format!("missing key '{name}'")));
     }
     Ok(Value::Object(fields))
@@ -79,6 +89,12 @@ pub(super) fn sample(list: &str) -> Value {
         "auto_subscribe" => json!({"filter": "#"}),
         "auth.chain" | "authz.sources" => json!({"type": "builtin"}),
         "admin.api_keys" | "admin.operators" => json!({"name": "a", "role": "viewer"}),
+        "rules" => json!({"id": "a", "sql": ""}),
+        "schemas" => json!({"name": "a", "descriptor_file": ""}),
+        "validations" => json!({"name": "a", "filter": "#", "schema": "", "message_type": ""}),
+        "webhooks" | "bridges" => json!({"name": "a", "url": ""}),
+        "sinks" => json!({"name": "a", "type": "kafka"}),
+        "sources" => json!({"name": "a", "brokers": [], "topics": [], "bridge": ""}),
         _ => json!({}),
     }
 }
@@ -95,6 +111,13 @@ pub(super) fn complete(list: &str, entry: Value) -> Result<Value, serde_json::Er
         "auth.chain" | "authz.sources" => through::<BackendSection>(entry),
         "admin.api_keys" => through::<ApiKeySection>(entry),
         "admin.operators" => through::<OperatorSection>(entry),
+        "rules" => through::<RuleSpec>(entry),
+        "schemas" => through::<SchemaSection>(entry),
+        "validations" => through::<ValidationSection>(entry),
+        "webhooks" => through::<WebhookSection>(entry),
+        "bridges" => through::<BridgeSection>(entry),
+        "sinks" => through::<SinkSection>(entry),
+        "sources" => through::<SourceSection>(entry),
         _ => through::<TopicSection>(entry),
     }
 }

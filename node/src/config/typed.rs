@@ -33,6 +33,7 @@ pub(super) fn normalise(key: &str, kind: Kind, value: Value) -> Value {
         Kind::Text => value.as_i64().map(|number| Value::from(number.to_string())),
         Kind::List(item) => return list(key, *item, value),
         Kind::Map => map(&value),
+        Kind::Actions => return Value::Array(as_list(value)),
         Kind::Tables => None,
     };
     converted.unwrap_or(value)
@@ -76,6 +77,10 @@ pub(super) fn complaint(
             parsed(all_text, r#"a list of texts in quotes, such as ["a", "b"]"#)
         }
         Kind::Map => r#"expected a table of texts, such as { name = "value" }"#.to_owned(),
+        Kind::Actions if error.to_string().contains(" field `") => parsed(true, ""),
+        Kind::Actions => {
+            r#"expected actions of type republish, log, sink, webhook or bridge, such as [{ type = "sink", name = "out" }]"#.to_owned()
+        }
         Kind::Tables => "expected a list of tables".to_owned(),
     }
 }

@@ -433,8 +433,8 @@ impl Driver {
                 self.read_forward(peer, class, from_seq, bytes_max, now);
                 return true;
             }
-            HubOutput::OutboxAppended { seq, .. } => {
-                self.uplink.handle_appended(seq, now);
+            HubOutput::OutboxAppended { stream, seq } => {
+                self.uplink.handle_appended_to(stream, seq, now);
                 return true;
             }
             HubOutput::Uplink { from, bytes } => {

@@ -3,16 +3,18 @@
 //! [`Outlets`] holds the protocol logic. This module reads rows, compresses them on a thread that
 //! may block, and waits briefly to fill batches when rows arrive slowly.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use verge_broker_core::rule::UPLINK_STREAM;
 use verge_mesh_proto::uplink::{
-    DEFAULT_STREAM_NAME, ENCODING_ZSTD_ROWS, EncodedRows, Frame, Outlets, SenderOutput,
-    StreamConfig, StreamKey, encode_rows,
+    DEFAULT_STREAM_NAME, ENCODING_ZSTD_ROWS, EncodedRows, Frame, Outlets, SINK_PREFIX,
+    SenderOutput, StreamConfig, StreamKey, encode_rows,
 };
 use verge_model::{Millis, NodeKey, Now};
+use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, LogBounds, LogKey, Store, StoreError};
 
 use crate::config::sections::UplinkSection;
@@ -20,7 +22,7 @@ use crate::config::sections::UplinkSection;
 /// zstd's level: above it, time grows faster than the batch shrinks.
 const COMPRESSION_LEVEL: i32 = 3;
 
-/// Reads under way: one per cloud peer, and a mesh has few.
+/// Finished reads that wait for the mesh thread. Further ones wait on their own threads.
 const READS_MAX: usize = 64;
 
 /// What the mesh thread does for the uplink.
@@ -39,6 +41,7 @@ pub enum UplinkOutput {
 
 /// Rows that were read for a peer.
 pub struct RowsRead {
+    stream: u16,
     peer: NodeKey,
     from: u64,
     rows: Option<EncodedRows>,
@@ -46,18 +49,24 @@ pub struct RowsRead {
 
 /// The uplink of a node. Lives on the mesh thread.
 pub struct Uplink {
-    outlets: Outlets,
+    /// `None` for a stream that stays at this node, such as a webhook's.
+    streams: BTreeMap<u16, Option<Stream>>,
+    /// The nodes of the cloud tier, and whether each has a link.
+    peers: BTreeMap<NodeKey, bool>,
     section: UplinkSection,
     store: Arc<dyn Store>,
+    read: mpsc::Sender<RowsRead>,
+}
+
+/// The messages of `uplink.select`, or the rows of one sink.
+struct Stream {
+    outlets: Outlets,
     /// The end of the log as the outlets know it, and as it is.
     told: u64,
     next: u64,
     /// When the outlets hear of rows that came meanwhile.
     tell_at: Option<Millis>,
-    read: mpsc::Sender<RowsRead>,
 }
-
-const LOG: LogKey = LogKey::Outbox { stream: UPLINK_STREAM };
 
 impl Uplink {
     /// The uplink of the store's node, and where what it reads comes back.
@@ -68,87 +77,114 @@ impl Uplink {
         section: UplinkSection,
         store: Arc<dyn Store>,
     ) -> Result<(Self, mpsc::Receiver<RowsRead>), StoreError> {
-        let identity = store.identity();
-        let origin_id = identity.node_id.clone();
-        let stream =
-            StreamKey { origin: origin_id.key(), log_id: identity.log_id, stream: UPLINK_STREAM };
-        let name = DEFAULT_STREAM_NAME.to_owned();
-        let LogBounds { first, next } = store.log_bounds(LOG)?;
-        let outlets = Outlets::new(StreamConfig { stream, origin_id, name }, first, next);
         let (read, rows) = mpsc::channel(READS_MAX);
-        let this = Self { outlets, section, store, told: next, next, tell_at: None, read };
+        let mut this =
+            Self { streams: BTreeMap::new(), peers: BTreeMap::new(), section, store, read };
+        this.open(UPLINK_STREAM)?;
+        for log in this.store.logs()? {
+            if let LogKey::Outbox { stream } = log {
+                this.open(stream)?;
+            }
+        }
         Ok((this, rows))
     }
 
     /// A node of the cloud tier exists; it holds the outbox until it has taken it.
     pub fn add_peer(&mut self, peer: NodeKey) {
-        self.outlets.add_peer(peer);
+        self.peers.entry(peer).or_default();
+        self.all().for_each(|stream| stream.outlets.add_peer(peer));
     }
 
     /// There is a new bulk link to a node of the cloud tier.
     pub fn handle_link_up(&mut self, peer: NodeKey, now: Now) {
-        self.outlets.handle_link_up(peer, now);
+        self.peers.insert(peer, true);
+        self.all().for_each(|stream| stream.outlets.handle_link_up(peer, now));
     }
 
     /// The bulk link to a node is gone.
     pub fn handle_link_down(&mut self, peer: NodeKey) {
-        self.outlets.handle_link_down(peer);
+        self.peers.entry(peer).and_modify(|is_linked| *is_linked = false);
+        self.all().for_each(|stream| stream.outlets.handle_link_down(peer));
     }
 
     /// An uplink frame arrived.
     pub fn handle_frame(&mut self, from: NodeKey, bytes: &Bytes, now: Now) {
         match Frame::decode(bytes) {
-            Ok(frame) => self.outlets.handle_frame(from, &frame, now),
+            Ok(frame) => self.all().for_each(|it| it.outlets.handle_frame(from, &frame, now)),
             Err(error) => tracing::debug!(%from, %error, "uplink frame skipped"),
         }
     }
 
-    /// A row was appended to the outbox.
+    /// A row was appended to the stream of `uplink.select`.
     pub fn handle_appended(&mut self, seq: u64, now: Now) {
-        self.next = self.next.max(seq + 1);
-        if self.next - self.told >= self.section.batch_rows_max as u64 {
-            self.tell();
+        self.handle_appended_to(UPLINK_STREAM, seq, now);
+    }
+
+    /// A row was appended to a stream of the outbox.
+    pub fn handle_appended_to(&mut self, number: u16, seq: u64, now: Now) {
+        let is_new = !self.streams.contains_key(&number);
+        if let Err(error) = self.open(number) {
+            tracing::warn!(%error, "outbox cannot be read, will be tried again");
+        }
+        let Some(Some(stream)) = self.streams.get_mut(&number) else { return };
+        for (peer, is_linked) in self.peers.iter().filter(|_| is_new) {
+            stream.outlets.add_peer(*peer);
+            if *is_linked {
+                stream.outlets.handle_link_up(*peer, now);
+            }
+        }
+        stream.next = stream.next.max(seq + 1);
+        if stream.next - stream.told >= self.section.batch_rows_max as u64 {
+            stream.tell();
         } else {
-            self.tell_at.get_or_insert(now.mono + self.section.linger.0.0);
+            stream.tell_at.get_or_insert(now.mono + self.section.linger.0.0);
         }
     }
 
     /// Rows that were asked for were read.
     pub fn handle_rows(&mut self, read: RowsRead, now: Now) {
-        self.outlets.handle_rows(read.peer, read.from, read.rows, now);
+        if let Some(Some(stream)) = self.streams.get_mut(&read.stream) {
+            stream.outlets.handle_rows(read.peer, read.from, read.rows, now);
+        }
     }
 
     /// Does what is due.
     pub fn handle_timeout(&mut self, now: Now) {
-        if self.tell_at.is_some_and(|due| due <= now.mono) {
-            self.tell();
-        }
-        if self.outlets.poll_timeout().is_some_and(|due| due <= now.mono) {
-            self.outlets.handle_timeout(now);
+        for stream in self.all() {
+            if stream.tell_at.is_some_and(|due| due <= now.mono) {
+                stream.tell();
+            }
+            if stream.outlets.poll_timeout().is_some_and(|due| due <= now.mono) {
+                stream.outlets.handle_timeout(now);
+            }
         }
     }
 
     /// When [`Uplink::handle_timeout`] wants to be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
-        [self.tell_at, self.outlets.poll_timeout()].into_iter().flatten().min()
+        let streams = self.streams.values().flatten();
+        streams.flat_map(|stream| [stream.tell_at, stream.outlets.poll_timeout()]).flatten().min()
     }
 
     /// What to do next. Reading begins by itself; its result comes through the receiver.
     pub fn poll_output(&mut self) -> Option<UplinkOutput> {
         loop {
-            match self.outlets.poll_output()? {
+            let mut streams = self.streams.iter_mut();
+            let (stream, output) = streams
+                .find_map(|(number, it)| Some((*number, it.as_mut()?.outlets.poll_output()?)))?;
+            match output {
                 SenderOutput::Send { peer, frame } => {
                     return Some(UplinkOutput::Send { peer, frame });
                 }
                 SenderOutput::Read { peer, from, rows_max, bytes_max } => {
                     let rows_max = rows_max.min(self.section.batch_rows_max);
                     let bytes_max = bytes_max.min(self.section.batch_bytes_max);
-                    self.begin_read(peer, from, rows_max, bytes_max);
+                    self.begin_read((stream, peer), from, rows_max, bytes_max);
                 }
                 SenderOutput::Trim { upto } => {
                     let mut batch = Batch::new();
-                    batch.trim(LOG, upto);
+                    batch.trim(LogKey::Outbox { stream }, upto);
                     return Some(UplinkOutput::Trim(batch));
                 }
                 SenderOutput::LogBehind { peer, last } => {
@@ -162,6 +198,62 @@ impl Uplink {
         }
     }
 
+    fn all(&mut self) -> impl Iterator<Item = &mut Stream> {
+        self.streams.values_mut().flatten()
+    }
+
+    /// Takes up a stream. The rows of a rule name their destination, so an empty stream waits.
+    fn open(&mut self, number: u16) -> Result<(), StoreError> {
+        if self.streams.contains_key(&number) {
+            return Ok(());
+        }
+        let (log, identity) = (LogKey::Outbox { stream: number }, self.store.identity());
+        let LogBounds { first, next } = self.store.log_bounds(log)?;
+        let (origin_id, log_id) = (identity.node_id.clone(), identity.log_id);
+        let stream = StreamKey { origin: origin_id.key(), log_id, stream: number };
+        let outlets = |name: &str| {
+            Outlets::new(StreamConfig { stream, origin_id, name: name.into() }, first, next)
+        };
+        let outlets = if number == UPLINK_STREAM {
+            Some(outlets(DEFAULT_STREAM_NAME))
+        } else {
+            let rows = self.store.read_log(log, next.saturating_sub(1), 1, 1)?;
+            let Some(Ok(row)) = rows.first().map(|(_, row)| OutboxRecord::decode(row)) else {
+                return Ok(());
+            };
+            row.topic.starts_with(SINK_PREFIX).then(|| outlets(&row.topic).for_one_peer())
+        };
+        self.streams.insert(
+            number,
+            outlets.map(|outlets| Stream { outlets, told: next, next, tell_at: None }),
+        );
+        Ok(())
+    }
+
+    fn begin_read(
+        &self,
+        (stream, peer): (u16, NodeKey),
+        from: u64,
+        rows_max: usize,
+        bytes_max: usize,
+    ) {
+        let (store, done) = (Arc::clone(&self.store), self.read.clone());
+        tokio::task::spawn_blocking(move || {
+            let rows =
+                match read_rows(&*store, LogKey::Outbox { stream }, from, rows_max, bytes_max) {
+                    Ok(rows) => rows,
+                    Err(error) => {
+                        tracing::warn!(from, %error, "outbox cannot be read, will be tried again");
+                        None
+                    }
+                };
+            // The receiver is gone only when the node goes down.
+            let _ = done.blocking_send(RowsRead { stream, peer, from, rows });
+        });
+    }
+}
+
+impl Stream {
     fn tell(&mut self) {
         self.tell_at = None;
         if self.told < self.next {
@@ -169,21 +261,6 @@ impl Uplink {
             // The outlets know how far they trimmed.
             self.outlets.handle_bounds(1, self.next);
         }
-    }
-
-    fn begin_read(&self, peer: NodeKey, from: u64, rows_max: usize, bytes_max: usize) {
-        let (store, done) = (Arc::clone(&self.store), self.read.clone());
-        tokio::task::spawn_blocking(move || {
-            let rows = match read_rows(&*store, from, rows_max, bytes_max) {
-                Ok(rows) => rows,
-                Err(error) => {
-                    tracing::warn!(from, %error, "outbox cannot be read, will be tried again");
-                    None
-                }
-            };
-            // The receiver is gone only when the node goes down.
-            let _ = done.blocking_send(RowsRead { peer, from, rows });
-        });
     }
 }
 
@@ -193,11 +270,12 @@ impl Uplink {
 /// another, which the cloud tier would pass over as one that it has.
 fn read_rows(
     store: &dyn Store,
+    log: LogKey,
     from: u64,
     rows_max: usize,
     bytes_max: usize,
 ) -> Result<Option<EncodedRows>, StoreError> {
-    let rows = store.read_log(LOG, from, rows_max, bytes_max)?;
+    let rows = store.read_log(log, from, rows_max, bytes_max)?;
     let Some((last, _)) = rows.last() else { return Ok(None) };
     let last = *last;
     store.sync()?;
@@ -216,9 +294,10 @@ mod tests {
     use verge_model::{MessageId, UnixMillis};
     use verge_storage::MemoryStore;
     use verge_storage::memory::Crash;
-    use verge_storage::record::OutboxRecord;
 
     use super::*;
+
+    const LOG: LogKey = LogKey::Outbox { stream: UPLINK_STREAM };
 
     #[test]
     fn rows_are_read_in_order_and_unpack_as_written() {
@@ -236,12 +315,12 @@ mod tests {
             batch.append_outbox(UPLINK_STREAM, &record(seq));
         }
         store.commit(&[batch], false).unwrap();
-        let read = read_rows(&store, 2, 3, 1 << 20).unwrap().unwrap();
+        let read = read_rows(&store, LOG, 2, 3, 1 << 20).unwrap().unwrap();
         assert_eq!(read.last, 4);
         let raw = zstd::bulk::decompress(&read.bytes, read.raw_len as usize).unwrap();
         let rows = decode_rows(&raw, 2, 4).unwrap();
         assert_eq!(rows, [2, 3, 4].map(|seq| (seq, record(seq))));
-        assert_eq!(read_rows(&store, 6, 3, 1 << 20).unwrap(), None);
+        assert_eq!(read_rows(&store, LOG, 6, 3, 1 << 20).unwrap(), None);
 
         let disk = store.durable_copy(Crash::Power);
         let store = MemoryStore::open(disk, &store.identity().node_id, 7).unwrap();

@@ -8,6 +8,8 @@
 //! | `/api/v1/node` | this node |
 //! | `/api/v1/members?page=1&limit=100` | the mesh |
 //! | `/api/v1/uplinks?page=1&limit=100` | every log: watermark and lag |
+//! | `/api/v1/sinks` | every sink: health, lag and counts |
+//! | `POST /api/v1/query` | the rows of a read-only query |
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use std::sync::Arc;
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
@@ -25,6 +27,8 @@ use verge::admin::guard::Guard;
 use verge::clock::instant;
 use verge_mesh::pem::expiry::ExpirySource;
 
+use crate::ask::{self, Queries};
+use crate::sinks::{SinkView, SinkViews};
 use crate::status::{MemberView, NodeView, Status, UplinkView};
 
 /// Entries of a page unless asked otherwise.
@@ -42,6 +46,17 @@ pub struct AdminState {
     pub ready: watch::Receiver<bool>,
     /// The validity of the mesh certificates.
     pub expiries: ExpirySource,
+}
+
+/// Gives metrics in Prometheus's text format.
+pub(crate) type Metrics = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// What handlers read of sinks, sources and the lake.
+#[derive(Clone, Default)]
+pub(crate) struct Extras {
+    pub(crate) sinks: SinkViews,
+    pub(crate) source_metrics: Option<Metrics>,
+    pub(crate) queries: Option<Arc<Queries>>,
 }
 
 /// Which part of a list is wanted.
@@ -77,15 +92,19 @@ pub async fn bind(addr: SocketAddr) -> Result<(TcpListener, SocketAddr), String>
 /// Answers without credentials until the process ends.
 pub async fn serve(listener: TcpListener, state: AdminState) {
     match listener.into_std().and_then(AdminServer::of) {
-        Ok(server) => run(server, state).await,
+        Ok(server) => run(server, state, Extras::default()).await,
         Err(error) => tracing::error!(%error, "admin API ended"),
     }
 }
 
 /// Answers the callers that `server` admits until the process ends.
-pub async fn run(server: AdminServer, state: AdminState) {
+pub(crate) async fn run(server: AdminServer, state: AdminState, extras: Extras) {
+    let mut routes = router(state);
+    if let Some(queries) = extras.queries.clone() {
+        routes = routes.route("/api/v1/query", post(ask::query).layer(Extension(queries)));
+    }
     let guard = Extension(Arc::clone(server.guard()));
-    server.run(router(state).layer(guard)).await;
+    server.run(routes.layer(guard).layer(Extension(extras))).await;
 }
 
 fn router(state: AdminState) -> Router {
@@ -96,12 +115,14 @@ fn router(state: AdminState) -> Router {
         .route("/api/v1/node", get(node))
         .route("/api/v1/members", get(members))
         .route("/api/v1/uplinks", get(uplinks))
+        .route("/api/v1/sinks", get(sinks))
         .with_state(state)
 }
 
 async fn readyz(
     State(state): State<AdminState>,
     Extension(guard): Extension<Arc<Guard>>,
+    Extension(extras): Extension<Extras>,
 ) -> impl IntoResponse {
     if !*state.ready.borrow() {
         return (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned());
@@ -110,15 +131,24 @@ async fn readyz(
     match problem {
         Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {problem}\n")),
         None => {
-            let warning = guard.warning().map(|warning| format!("warning: {warning}\n"));
-            (StatusCode::OK, format!("ready\n{}", warning.unwrap_or_default()))
+            let sinks = extras.sinks.snapshot().into_iter();
+            let failing =
+                sinks.filter(|it| it.error.is_some()).map(|it| format!("sink {} fails", it.name));
+            let warnings = guard.warning().map(str::to_owned).into_iter().chain(failing);
+            let warnings: String =
+                warnings.map(|warning| format!("warning: {warning}\n")).collect();
+            (StatusCode::OK, format!("ready\n{warnings}"))
         }
     }
 }
 
-async fn metrics(State(state): State<AdminState>) -> impl IntoResponse {
+async fn metrics(
+    State(state): State<AdminState>,
+    Extension(extras): Extension<Extras>,
+) -> impl IntoResponse {
     let certificates = verge::admin::metrics::certificates(&(state.expiries)());
-    let text = state.status.borrow().metrics() + &certificates;
+    let sources = extras.source_metrics.map(|metrics| metrics()).unwrap_or_default();
+    let text = state.status.borrow().metrics() + &certificates + &extras.sinks.metrics() + &sources;
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text)
 }
 
@@ -138,6 +168,13 @@ async fn uplinks(
     Query(page): Query<Page>,
 ) -> Json<Items<UplinkView>> {
     Json(page.of(&state.status.borrow().uplinks))
+}
+
+async fn sinks(
+    Extension(extras): Extension<Extras>,
+    Query(page): Query<Page>,
+) -> Json<Items<SinkView>> {
+    Json(page.of(&extras.sinks.snapshot()))
 }
 
 impl Page {

@@ -22,12 +22,14 @@ use verge_storage::Store;
 use verge_storage::identity::first_life;
 use verge_storage_rocksdb::{RocksStore, Writer};
 
-use crate::admin::{self, AdminState};
+use crate::admin::{self, AdminState, Extras, Metrics};
+use crate::ask::Queries;
 use crate::delta::DeltaSink;
 use crate::lake::Lake;
 use crate::member::Member;
 use crate::receive;
 use crate::reload::Reloader;
+use crate::sinks::Sinks;
 use crate::status::{NodeView, Status};
 use crate::trust::{Trust, crl_file};
 use crate::upkeep::Upkeep;
@@ -115,13 +117,21 @@ impl App {
         let (status, _) = watch::channel(Status::default());
         let (ready, ready_reader) = watch::channel(true);
         let tables = sink.share_with_upkeep();
+        let sinks = Sinks::start(&config.sinks, &sink, clock)?;
+        let extras = Extras {
+            sinks: sinks.views.clone(),
+            source_metrics: start_sources(&config)?,
+            queries: Some(Arc::new(Queries::new(lake))),
+        };
         let sink = receive::spawn(sink);
         let upkeep = Upkeep::new(tables, Arc::clone(&sink.counters), tasks_stopped);
         let upkeep = tokio::spawn(upkeep.run(settings.clone()));
         let receiver = receiver_config(&config.lake);
-        let uplinks = Uplinks::new(member, receiver, sink, clock, node, status).following(settings);
+        let uplinks = Uplinks::new(member, receiver, sink, clock, node, status)
+            .following(settings)
+            .with_sinks(sinks);
         let state = AdminState { status: uplinks.status_reader(), ready: ready_reader, expiries };
-        tokio::spawn(admin::run(server, state));
+        tokio::spawn(admin::run(server, state, extras));
         Ok(Self {
             node_id,
             mesh,
@@ -171,6 +181,19 @@ impl App {
         let _ = tokio::task::spawn_blocking(move || writer.join()).await;
         outcome
     }
+}
+
+/// Starts the Kafka sources. They run for as long as their metrics can be asked for.
+fn start_sources(config: &Config) -> Result<Option<Metrics>, String> {
+    #[cfg(feature = "kafka")]
+    let metrics = crate::sources::Sources::start(config)
+        .map(|it| Some(Arc::new(move || it.metrics()) as Metrics));
+    #[cfg(not(feature = "kafka"))]
+    let metrics = config
+        .sources
+        .first()
+        .map_or(Ok(None), |_| Err("sources: this build lacks the feature \"kafka\"".into()));
+    metrics
 }
 
 /// Looks after the disk for as long as the store is open.

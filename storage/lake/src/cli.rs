@@ -32,6 +32,8 @@ pub enum Command {
     /// Payloads are binary and shown in hexadecimal: encode(payload, 'base64') shows them so, and
     /// arrow_cast(payload, 'Utf8') as text. The column json has the text of JSON payloads.
     Query(QueryArgs),
+    /// Validate a configuration, and try the connection of each of its sinks
+    Check(RunArgs),
     /// Backups of nodes in an object store
     #[command(subcommand)]
     Backup(BackupCommand),
@@ -131,7 +133,9 @@ mod tests {
         let words = ["verge-cloud", "run"].into_iter().chain(line.split_whitespace());
         match Cli::try_parse_from(words).map_err(|e| e.to_string())?.command {
             Command::Run(args) => args.load(std::iter::empty()).map_err(|e| e.to_string()),
-            Command::Query(_) | Command::Backup(_) => Err("that is no run".to_owned()),
+            Command::Query(_) | Command::Check(_) | Command::Backup(_) => {
+                Err("that is no run".to_owned())
+            }
         }
     }
 

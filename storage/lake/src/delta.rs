@@ -26,6 +26,7 @@ use crate::table::TableError;
 use crate::tables::{CONFLICTS_MAX, Tables};
 
 /// Delta tables in one directory.
+#[derive(Clone)]
 pub struct DeltaSink {
     tables: Arc<Tables>,
     /// Whether upkeep writes the checkpoints. Otherwise commits do.

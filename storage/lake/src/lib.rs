@@ -18,6 +18,7 @@
 
 pub mod admin;
 pub mod app;
+mod ask;
 pub mod backup;
 mod bucket;
 pub mod cli;
@@ -35,6 +36,9 @@ pub mod receive;
 pub mod reload;
 pub mod schema;
 pub mod sink;
+pub mod sinks;
+#[cfg(feature = "kafka")]
+mod sources;
 pub mod status;
 mod table;
 mod tables;

@@ -17,6 +17,7 @@ use verge_cloud::lake::Lake;
 use verge_cloud::log;
 use verge_cloud::query::{QueryError, query};
 use verge_cloud::reload::Reloader;
+use verge_cloud::sinks;
 
 /// A failure as the shell sees it: status and line.
 type Failure = (u8, String);
@@ -35,6 +36,7 @@ fn main() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Run(args) => run(&args),
         Command::Query(args) => ask(&args),
+        Command::Check(args) => check(&args),
         Command::Backup(command) => back_up(&command),
     };
     match done {
@@ -66,6 +68,24 @@ fn run(args: &RunArgs) -> Result<(), Failure> {
         drop(stdout);
         app.run(stop).await.map_err(failed)
     })
+}
+
+/// Prints one line for each sink.
+fn check(args: &RunArgs) -> Result<(), Failure> {
+    let (config, runtime) = (args.load(environment()).map_err(setup)?, runtime()?);
+    let checks = config.sinks.iter().enumerate().map(|(index, sink)| sinks::check(index, sink));
+    let outcomes = runtime.block_on(futures::future::join_all(checks));
+    for (sink, outcome) in config.sinks.iter().zip(&outcomes) {
+        let said: Vec<&str> =
+            outcome.as_ref().map_or_else(String::as_str, |()| "ok").split_whitespace().collect();
+        // A reader that has gone is no error.
+        let _ =
+            writeln!(io::stdout(), "{} ({}): {}", sink.name, sink.kind.as_str(), said.join(" "));
+    }
+    match outcomes.iter().filter(|outcome| outcome.is_err()).count() {
+        0 => Ok(()),
+        count => Err(failed(format!("{count} of {} sinks cannot be used", outcomes.len()))),
+    }
 }
 
 fn ask(args: &QueryArgs) -> Result<(), Failure> {

@@ -6,6 +6,7 @@
 
 use std::io::{self, Write};
 use std::str::FromStr;
+use std::sync::Arc;
 
 use deltalake::DeltaTableError;
 use deltalake::arrow::array::RecordBatch;
@@ -15,11 +16,18 @@ use deltalake::arrow::json::writer::{JsonArray, WriterBuilder};
 use deltalake::arrow::util::pretty::pretty_format_batches_with_schema;
 use deltalake::datafusion::error::DataFusionError;
 use deltalake::datafusion::execution::context::SQLOptions;
+use deltalake::datafusion::execution::runtime_env::RuntimeEnv;
 use deltalake::datafusion::physical_plan::SendableRecordBatchStream;
-use deltalake::datafusion::prelude::{SessionConfig, SessionContext};
+use deltalake::datafusion::prelude::{DataFrame, SessionConfig, SessionContext};
 use futures::StreamExt;
 
 use crate::lake::{Lake, LakeError, load, one_line};
+
+/// The view of each client's last message, and its query.
+const LAST_STATE: (&str, &str) = (
+    "last_state",
+    "SELECT DISTINCT ON (client_id) * FROM messages ORDER BY client_id, published_at DESC, seq DESC",
+);
 
 /// How an answer is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -65,11 +73,7 @@ pub async fn query(
     format: Format,
     out: &mut (impl Write + Send),
 ) -> Result<(), QueryError> {
-    let context = session(lake).await?;
-    let read_only =
-        SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
-    let frame = context.sql_with_options(sql, read_only).await?;
-    let answer = frame.execute_stream().await?;
+    let answer = plan(lake, sql, Arc::default()).await?.execute_stream().await?;
     match format {
         Format::Table => write_table(answer, out).await,
         Format::Csv => write_csv(answer, out).await,
@@ -78,9 +82,27 @@ pub async fn query(
     Ok(out.flush()?)
 }
 
-async fn session(lake: &Lake) -> Result<SessionContext, QueryError> {
-    let context =
-        SessionContext::new_with_config(SessionConfig::new().with_information_schema(true));
+/// Plans a read-only query on the tables of `lake`.
+pub(crate) async fn plan(
+    lake: &Lake,
+    sql: &str,
+    runtime: Arc<RuntimeEnv>,
+) -> Result<DataFrame, QueryError> {
+    let context = session(lake, runtime).await?;
+    if sql.to_lowercase().contains(LAST_STATE.0)
+        && context.table_exist("messages")?
+        && !context.table_exist(LAST_STATE.0)?
+    {
+        context.register_table(LAST_STATE.0, context.sql(LAST_STATE.1).await?.into_view())?;
+    }
+    let read_only =
+        SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
+    Ok(context.sql_with_options(sql, read_only).await?)
+}
+
+async fn session(lake: &Lake, runtime: Arc<RuntimeEnv>) -> Result<SessionContext, QueryError> {
+    let config = SessionConfig::new().with_information_schema(true);
+    let context = SessionContext::new_with_config_rt(config, runtime);
     for name in lake.tables().await? {
         register(&context, lake, &name).await.map_err(|error| QueryError::Table {
             table: name.clone(),

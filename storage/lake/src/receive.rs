@@ -174,7 +174,7 @@ async fn store_table(
 
 /// Why a batch cannot be read. Its node is newer, or wrong.
 #[derive(Debug, thiserror::Error)]
-enum UnpackError {
+pub(crate) enum UnpackError {
     #[error("encoding {0} is not known")]
     Encoding(u8),
     #[error("decompressing: {0}")]
@@ -186,7 +186,7 @@ enum UnpackError {
 }
 
 /// The rows of a part that are wanted.
-fn unpack(part: &Part) -> Result<StreamRows, UnpackError> {
+pub(crate) fn unpack(part: &Part) -> Result<StreamRows, UnpackError> {
     let mut rows = Vec::new();
     for held in &part.batches {
         let batch_rows = decode_rows(&decompress(&held.batch)?, held.batch.first, held.batch.last)?;

@@ -14,7 +14,9 @@ use verge_model::{Incarnation, NodeKey};
 
 use crate::member::{Member, MemberError, MemberEvent};
 use crate::receive::{Answer, Request, SinkHandle};
+use crate::sinks::Sinks;
 use crate::status::{NodeView, Status};
+use futures::future::OptionFuture;
 
 /// How often the snapshot for the admin API is renewed.
 const STATUS_PERIOD: Duration = Duration::from_millis(250);
@@ -51,6 +53,8 @@ pub struct Uplinks {
     /// Logs whose watermark could not be read, by node and stream. The receiver forgets them until
     /// they are offered again, but their lag must stay visible.
     unloaded: BTreeMap<(NodeKey, u16), StreamStatus>,
+    /// They take the frames of rules' streams.
+    sinks: Option<Sinks>,
 }
 
 impl Uplinks {
@@ -75,6 +79,7 @@ impl Uplinks {
             open: true,
             settings: None,
             unloaded: BTreeMap::new(),
+            sinks: None,
         };
         this.publish();
         this
@@ -83,6 +88,10 @@ impl Uplinks {
     /// Takes the commit interval and size from `settings` whenever they change.
     pub(crate) fn following(self, settings: watch::Receiver<LakeSection>) -> Self {
         Self { settings: Some(settings), ..self }
+    }
+
+    pub(crate) fn with_sinks(self, sinks: Sinks) -> Self {
+        Self { sinks: Some(sinks), ..self }
     }
 
     /// The snapshots.
@@ -142,6 +151,10 @@ impl Uplinks {
             answer = self.sink.answers.recv() => {
                 self.on_answer(answer.ok_or(UplinksError::SinkEnded)?);
             }
+            Some((peer, frame)) = OptionFuture::from(self.sinks.as_mut().map(Sinks::answer)) => {
+                // Without a link the node offers its log again when there is one.
+                let _ = self.member.core_mut().send_uplink(peer, frame);
+            }
             () = timer => self.receiver.handle_timeout(self.clock.now()),
         }
         self.perform();
@@ -166,7 +179,7 @@ impl Uplinks {
     fn on_output(&mut self, output: Output) -> Result<(), UplinksError> {
         match output {
             Output::Uplink { from, bytes } => {
-                if self.open {
+                if self.open && !self.sinks.as_ref().is_some_and(|sinks| sinks.take(from, &bytes)) {
                     self.receiver.handle_frame(from, &bytes, self.clock.now());
                 }
             }

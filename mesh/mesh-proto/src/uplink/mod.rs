@@ -49,6 +49,10 @@ pub const ENCODING_ZSTD_ROWS: u8 = 1;
 /// The table of an uplink without a name of its own.
 pub const DEFAULT_STREAM_NAME: &str = "messages";
 
+/// The start of the name of a sink's stream. It is no table's name, so a cloud tier that knows no
+/// sinks refuses such a stream, and its rows wait.
+pub const SINK_PREFIX: &str = "sink:";
+
 /// Longest stream name; it becomes a directory and a table.
 pub const STREAM_NAME_BYTES_MAX: usize = 63;
 

@@ -17,13 +17,28 @@ pub struct Outlets {
     next: u64,
     senders: BTreeMap<NodeKey, Sender>,
     outputs: VecDeque<SenderOutput>,
+    /// Whether one peer's acknowledgement is enough.
+    is_for_one: bool,
 }
 
 impl Outlets {
     /// Outlets of a log that has the rows `first..next`, without a peer.
     #[must_use]
     pub fn new(config: StreamConfig, first: u64, next: u64) -> Self {
-        Self { config, first, next, senders: BTreeMap::new(), outputs: VecDeque::new() }
+        Self {
+            config,
+            first,
+            next,
+            senders: BTreeMap::new(),
+            outputs: VecDeque::new(),
+            is_for_one: false,
+        }
+    }
+
+    /// The same, for rows that only one peer takes: that which has their sink.
+    #[must_use]
+    pub fn for_one_peer(self) -> Self {
+        Self { is_for_one: true, ..self }
     }
 
     /// This peer is of the cloud tier. To be said of every one the node ever knew, at start.
@@ -123,7 +138,8 @@ impl Outlets {
     }
 
     fn trim(&mut self) {
-        let Some(upto) = self.senders.values().map(Sender::acked).min() else { return };
+        let acked = self.senders.values().map(Sender::acked);
+        let Some(upto) = (if self.is_for_one { acked.max() } else { acked.min() }) else { return };
         if upto >= self.first {
             self.first = upto + 1;
             self.outputs.push_back(SenderOutput::Trim { upto });

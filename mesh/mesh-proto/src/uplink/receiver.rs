@@ -153,6 +153,8 @@ pub struct Receiver {
     /// The last stream of the last commit; the next one begins after it.
     turn: Option<StreamKey>,
     flushing: bool,
+    /// The one name that it takes, if it serves a sink.
+    sink: Option<String>,
     outputs: VecDeque<ReceiverOutput>,
 }
 
@@ -192,8 +194,15 @@ impl Receiver {
             next_id: 1,
             turn: None,
             flushing: false,
+            sink: None,
             outputs: VecDeque::new(),
         }
+    }
+
+    /// A receiver for the streams of one sink, whose name begins with [`SINK_PREFIX`](super::SINK_PREFIX).
+    #[must_use]
+    pub fn of_sink(config: ReceiverConfig, name: String) -> Self {
+        Self { sink: Some(name), ..Self::new(config) }
     }
 
     /// An uplink frame from a node.
@@ -345,7 +354,7 @@ impl Receiver {
             self.refuse(from, format!("it speaks for the log of {origin_id}"));
             return false;
         }
-        if !is_stream_name(name) {
+        if !self.sink.as_ref().map_or(is_stream_name(name), |sink| sink == name) {
             self.refuse(from, "its stream's name cannot be a table's".into());
             return false;
         }

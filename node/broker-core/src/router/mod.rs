@@ -490,7 +490,8 @@ impl Router {
         table.exact.len() + table.wild.len()
     }
 
-    fn changed(&self) {
+    /// Makes shards match every topic again.
+    pub(crate) fn changed(&self) {
         self.generation.fetch_add(1, Ordering::Release);
     }
 }

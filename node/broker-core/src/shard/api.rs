@@ -239,6 +239,10 @@ pub enum Mail {
     Relieved(SessionNo),
     /// Messages of the node itself, for subscribers of this node.
     Publish(Vec<NodeMessage>),
+    /// A message from a bridge.
+    Ingress(Box<crate::sql::Ingress>),
+    /// A window of an SQL rule has ended.
+    CloseWindows,
     /// A question of the administrator; the answer goes through the closure.
     Query(Query, Box<dyn FnOnce(Answer) + Send>),
     /// End the connection of this client, with reason "Administrative action" (0x98).
@@ -289,6 +293,8 @@ impl std::fmt::Debug for Mail {
             Self::Copy(_) => "Copy",
             Self::Relieved(_) => "Relieved",
             Self::Publish(_) => "Publish",
+            Self::Ingress(_) => "Ingress",
+            Self::CloseWindows => "CloseWindows",
             Self::Query(..) => "Query",
             Self::Kick(_) => "Kick",
             Self::Forgotten(_) => "Forgotten",

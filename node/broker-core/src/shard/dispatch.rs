@@ -118,6 +118,8 @@ impl Shard {
                     self.publish_own(message, now);
                 }
             }
+            Mail::Ingress(ingress) => self.take_ingress(*ingress, now),
+            Mail::CloseWindows => self.close_windows(now),
             Mail::Query(query, reply) => {
                 self.tally.flush(&self.shared);
                 reply(self.answer(&query, now));
@@ -140,7 +142,10 @@ impl Shard {
             Event::Unsubscribe(unsubscribe) => {
                 return self.handle_unsubscribe(via, &unsubscribe, now);
             }
-            Event::Pingreq => self.write_raw(via, &PINGRESP),
+            Event::Pingreq => {
+                self.raise(verge_rules::Event::Ping, id, || []);
+                self.write_raw(via, &PINGRESP);
+            }
             Event::Disconnect(disconnect) => self.handle_disconnect(id, &disconnect, now),
             Event::Auth(auth) => self.handle_auth(id, &auth, now),
             Event::Puback { packet_id, reason } => {
@@ -319,6 +324,7 @@ impl Shard {
             }
             Effect::Claimed { session } => self.claim_stored(session, now),
             Effect::Barrier => self.answer_behind(Asker::Flush),
+            Effect::Custody(custody) => custody.0(true),
             Effect::MadeUp => self.made_up(true, now),
             Effect::HeaderStored { session, fragment } => {
                 self.header_stored(session, fragment, now);
@@ -386,6 +392,7 @@ impl Shard {
             Effect::Restated { .. } => {}
             // What was not stored was not promised.
             Effect::Barrier => self.answer_behind(Asker::Flush),
+            Effect::Custody(custody) => custody.0(false),
             Effect::MadeUp => self.made_up(false, now),
             Effect::Passed(buddy) => self.answer_behind(Asker::Copies(buddy)),
             // What was to be said of them is said again.

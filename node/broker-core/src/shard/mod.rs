@@ -365,6 +365,7 @@ impl Shard {
 
     /// The transport ended, or broke.
     pub fn handle_closed(&mut self, conn: ConnId, now: Now) {
+        self.raise_disconnected(conn, "tcp_closed", now);
         self.event_disconnected(conn, "socket_closed", now);
         self.connection_lost(conn, now);
     }
@@ -398,6 +399,9 @@ impl Shard {
         self.steer(now);
         while let Some(frame) = self.turn.loopback.pop_front() {
             self.handle_handover(self.config.node, &frame, now);
+        }
+        if !self.tally.events.0.is_empty() {
+            self.run_event_rules(now);
         }
         self.turn.close(&self.shared.copies);
         self.tally.flush(&self.shared);

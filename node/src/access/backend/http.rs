@@ -1,6 +1,5 @@
 //! An HTTP service with EMQX's contract.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
@@ -79,7 +78,10 @@ impl Http {
         let form = || {
             form_urlencoded::Serializer::new(String::new()).extend_pairs(fields.clone()).finish()
         };
-        let url = self.url.render(|name| Some(percent_encoded(value(name)))).unwrap_or_default();
+        let url = self
+            .url
+            .render(|name| Some(web::percent_encoded(value(name).as_bytes()).into()))
+            .unwrap_or_default();
         let (mut request, body) = match self.method {
             HttpMethod::Get => {
                 let separator = if url.contains('?') { '&' } else { '?' };
@@ -143,11 +145,4 @@ fn reply(response: Response<ureq::Body>) -> Result<Reply, String> {
     }
     let fields = serde_json::from_slice(&body);
     fields.map(Reply::Decision).map_err(|_| "the response is not a JSON object".to_owned())
-}
-
-/// A value for any part of a URL. Dots are encoded too, so that a name cannot be `..`.
-fn percent_encoded(text: &str) -> Cow<'static, str> {
-    let encoded: String = form_urlencoded::byte_serialize(text.as_bytes()).collect();
-    let encoded = encoded.replace('+', "%20");
-    if text.bytes().all(|byte| byte == b'.') { encoded.replace('.', "%2E") } else { encoded }.into()
 }

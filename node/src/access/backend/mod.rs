@@ -124,8 +124,7 @@ impl<T: Clone> Backend<T> {
         secret: Option<Secret>,
         purpose: Purpose,
     ) -> Result<Self, String> {
-        // The drivers of MySQL and Redis use the process's provider. Another thread may have set it.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        super::web::install_provider();
         let password = secret.as_ref().map(Secret::expose);
         let pool: Box<dyn Fetch> = match section.kind {
             BackendKind::Http => Pool::boxed(http::Http::new(section, password, purpose)?, section),
@@ -211,9 +210,7 @@ impl<T: Clone> Backend<T> {
 /// The TLS configuration for a server whose authority is in `ca_file`, or known to the system.
 #[cfg(any(feature = "ldap", feature = "postgres"))]
 fn tls_config(section: &BackendSection) -> Result<rustls::ClientConfig, String> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(ca_certificates(section)?);
-    Ok(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
+    super::web::client_config(section.ca_file.as_deref())
 }
 
 fn ca_certificates(

@@ -1,10 +1,11 @@
-//! The routes that change who may do what. Every change is a replicated setting.
+//! The routes that change replicated settings: who may do what, and SQL rules.
 
 mod acl;
 mod bans;
 mod explain;
 mod import;
 mod nodes;
+mod rules;
 mod users;
 
 use std::sync::Arc;
@@ -52,6 +53,12 @@ pub(super) const ROUTES: &[(&str, &str, &str)] = &[
     ("put", "/api/v1/revoked-nodes/{node}", "Revoke a node at every other node"),
     ("delete", "/api/v1/revoked-nodes/{node}", "Admit a revoked node again"),
     ("post", "/api/v1/settings/reissue", "Sign all settings anew as this node"),
+    ("get", "/api/v1/rules", "SQL rules, with their counts and last errors at this node"),
+    ("post", "/api/v1/rules", "Add a rule: id, sql, actions, enable, description, roles, regions"),
+    ("get", "/api/v1/rules/{id}", "One rule"),
+    ("put", "/api/v1/rules/{id}", "Add or replace a rule"),
+    ("delete", "/api/v1/rules/{id}", "Delete a replicated rule"),
+    ("get", "/api/v1/outbox", "Rows that wait for sinks, webhooks and bridges"),
     ("post", "/api/v1/auth/test", "Say which link and which rule decide for a client"),
 ];
 
@@ -71,6 +78,12 @@ pub(super) fn routes() -> Router<Arc<Admin>> {
         .route("/api/v1/revoked-nodes", get(nodes::list))
         .route("/api/v1/revoked-nodes/{node}", put(nodes::revoke).delete(nodes::admit))
         .route("/api/v1/settings/reissue", post(nodes::reissue))
+        .route("/api/v1/rules", get(rules::list).post(rules::add).layer(limit(VALUE_BYTES_MAX)))
+        .route(
+            "/api/v1/rules/{id}",
+            get(rules::show).put(rules::set).delete(rules::remove).layer(limit(VALUE_BYTES_MAX)),
+        )
+        .route("/api/v1/outbox", get(rules::outbox))
         .route("/api/v1/auth/test", post(explain::test))
 }
 

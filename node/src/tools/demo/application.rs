@@ -17,6 +17,7 @@ use super::credentials;
 use super::dice::Dice;
 use super::message::{self, Cam, Denm};
 use super::scenario::{AREA_TILE_DEPTH, TOPIC_ROOT, denm_topic};
+use super::windows::{self, Summary};
 use super::world::{Phase, World, count};
 use crate::tools::client::net::{Connection, NetError};
 use crate::tools::client::{ClientSession, Event, Incoming, Publication};
@@ -121,7 +122,9 @@ impl Application {
     /// Subscribes to what is published at this very node.
     async fn subscribe(&mut self, connection: &mut Connection<'_>) -> Result<(), NetError> {
         let filter = format!("$local/{TOPIC_ROOT}/cam/#");
-        let granted = connection.subscribe(&[(&filter, QoS::AtLeastOnce)]).await?;
+        let summaries = format!("$local/{}", windows::TOPIC);
+        let granted =
+            connection.subscribe(&[&*filter, &summaries].map(|it| (it, QoS::AtLeastOnce))).await?;
         if let Some(reason) = granted.into_iter().find(|reason| reason.is_error()) {
             return Err(NetError::Refused(reason));
         }
@@ -131,6 +134,9 @@ impl Application {
     }
 
     fn take(&self, message: &Incoming) {
+        if message.topic == windows::TOPIC {
+            return self.check_window(&message.payload);
+        }
         let Some(cam) = message::decode::<Cam>(&message.payload) else { return };
         let (world, site) = (&self.world, self.site);
         world.book(cam.track, |book| book.cam_arrived(cam.number, site));
@@ -138,6 +144,15 @@ impl Application {
         // What was sent again after a reconnection tells of the road, not of the node.
         if !message.dup {
             world.record(|latencies| latencies.cam.record(latency));
+        }
+    }
+
+    fn check_window(&self, payload: &[u8]) {
+        let (tracks, counts) = (&self.world.scenario.trace.tracks, &self.world.counts);
+        let agrees = |it: Summary| tracks.get(it.track).is_some_and(|track| it.agrees_with(track));
+        count(&counts.windows_checked);
+        if !serde_json::from_slice(payload).is_ok_and(agrees) {
+            count(&counts.windows_wrong);
         }
     }
 

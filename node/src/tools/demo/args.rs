@@ -31,7 +31,7 @@ pub struct DemoArgs {
     /// Seconds of the trace replayed in one second
     #[arg(long, value_name = "X", default_value_t = 5.0, value_parser = parse_speed)]
     pub speed: f64,
-    /// What chance begins with: which roadside unit is killed and when, who parks, who uses TLS
+    /// What chance begins with: which roadside unit is killed and when, and who parks
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
     /// Kill no roadside unit and cut no link
@@ -40,6 +40,9 @@ pub struct DemoArgs {
     /// Longest wait for what is still owed when the traffic ends, in seconds
     #[arg(long, value_name = "S", default_value_t = 120)]
     pub drain: u64,
+    /// Also send the rows of the windowed rule to the topic verge-demo of this Kafka server
+    #[arg(long, value_name = "HOST:PORT")]
+    pub kafka: Option<String>,
     /// Report as JSON on standard output
     #[arg(long)]
     pub json: bool,

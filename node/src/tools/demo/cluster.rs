@@ -16,6 +16,7 @@ use super::process::{Process, Spec, Usage};
 use super::relay::Relays;
 use super::scenario::TOPIC_ROOT;
 use super::trace::Site;
+use super::windows;
 use crate::tools::client::{Address, Scheme};
 
 /// The regional node's name.
@@ -25,6 +26,10 @@ pub const CLOUD: &str = "cloud";
 
 /// The permissions of all nodes, in the folder of the run.
 const ACL_FILE: &str = "acl.toml";
+
+/// The configurations of the nodes and of the cloud tier, in the folder of the run.
+const RULES_FILE: &str = "rules.toml";
+const SINKS_FILE: &str = "sinks.toml";
 
 /// How long a node may take to start. A run of a few dozen nodes on a small machine is slow.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -152,13 +157,14 @@ impl Cluster {
         let data_dir = dir.join(CLOUD);
         let mut args = words(&["run", "--node-id", CLOUD]);
         args.extend(words(&["--data-dir", &data_dir.display().to_string()]));
+        args.extend(words(&["--config", &dir.join(SINKS_FILE).display().to_string()]));
         args.extend(words(&["--lake", &lake.display().to_string()]));
         args.extend(draft.mesh_args(&reach, &links));
         let cloud = draft.process(&programs.cloud, &reach, args);
 
         let ca = dev_ca.join("ca.pem");
         let (clients, _ports) = (dir.join("tls"), draft.ports);
-        Ok(Self {
+        let this = Self {
             rsus,
             regional,
             cloud,
@@ -170,6 +176,16 @@ impl Cluster {
             lake,
             programs,
             _ports,
+        };
+        this.write_rules(None).map(|()| this)
+    }
+
+    /// Configures the windowed rule, and its sink if there is a Kafka server.
+    pub(super) fn write_rules(&self, kafka: Option<&str>) -> Result<(), String> {
+        let (rules, sinks) = windows::configurations(kafka);
+        [(RULES_FILE, rules), (SINKS_FILE, sinks)].into_iter().try_for_each(|(name, text)| {
+            let path = self.lake.with_file_name(name);
+            std::fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))
         })
     }
 
@@ -330,6 +346,7 @@ impl Draft<'_> {
         args.extend(set("auth.allow_anonymous", "never"));
         args.extend(set("authz.acl_file", &self.dir.join(ACL_FILE).display().to_string()));
         args.extend(set("authz.no_match", "deny"));
+        args.extend(words(&["--config", &self.dir.join(RULES_FILE).display().to_string()]));
         args.extend(set("node.shards", "1"));
         args.extend(set("uplink.select", &format!("{TOPIC_ROOT}/cam/#")));
         Ok(args)

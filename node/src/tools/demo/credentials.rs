@@ -7,6 +7,7 @@ use verge_mesh::pki;
 
 use super::scenario::{TOPIC_ROOT, command_topic};
 use super::trace::{Site, Track};
+use super::windows::TOPIC as WINDOWS;
 use crate::tools::client::net::ConnectOptions;
 use crate::tools::client::tls::TlsOptions;
 
@@ -68,7 +69,7 @@ topics = ["{TOPIC_ROOT}/cam/${{username}}/#"]
 role = "application"
 permission = "allow"
 action = "all"
-topics = ["{TOPIC_ROOT}/#"]
+topics = ["{TOPIC_ROOT}/#", "{WINDOWS}"]
 
 [[rules]]
 role = "operator"

@@ -23,6 +23,7 @@
 //! | clients | [`fleet`], [`operator`], [`application`], [`courier`], [`nearest`], [`message`] |
 //! | security | `credentials`, `intruder` |
 //! | accounting | [`world`], [`book`], [`moves`], [`tally`], [`histogram`] |
+//! | SQL rule | `windows` |
 //! | results | [`check`], [`report`], [`progress`] |
 
 pub mod application;
@@ -51,6 +52,7 @@ pub mod scenario;
 pub mod tally;
 pub mod trace;
 pub mod traffic;
+mod windows;
 pub mod world;
 
 use std::io::Write;
@@ -66,7 +68,9 @@ use tokio::time::{Instant, timeout};
 pub use self::args::DemoArgs;
 use self::cluster::{Cluster, Programs};
 use self::progress::Progress;
-use self::report::{Faults, Handovers, Intruder, NamedFlow, NamedTimes, Report, Run, number};
+use self::report::{
+    Faults, Handovers, Intruder, NamedFlow, NamedTimes, Report, Run, Windows, number,
+};
 use self::scenario::Scenario;
 use self::trace::Trace;
 use self::world::{Phase, World};
@@ -125,6 +129,7 @@ async fn demo(args: &DemoArgs) -> Result<bool, Failure> {
     let mut cluster = Cluster::prepare(dir.path(), &scenario.sites, programs, &args.log)
         .await
         .map_err(Failure::Setup)?;
+    cluster.write_rules(args.kafka.as_deref()).map_err(Failure::Setup)?;
     let outcome = play(args, scenario, &mut cluster, &mut run).await;
     let failed = !matches!(&outcome, Ok(report) if report.passed);
     if args.keep || failed {
@@ -203,7 +208,9 @@ async fn play(
     }
     let nodes = check::facts(&world, cluster).await?;
     let cloud = cluster.cloud_usage();
+    let unsent = if args.kafka.is_some() { windows::await_kafka(cluster).await } else { None };
     let mut complaints = cluster.stop().await;
+    complaints.extend(unsent);
     if owed.total() > 0 {
         complaints.push(format!(
             "after {} s still owed: {} commands, {} positions, {} warnings",
@@ -261,6 +268,10 @@ fn report(
         intruder: Intruder {
             attempts: get(&counts.intruder_attempts),
             got_through: get(&counts.intruder_successes),
+        },
+        windows: Windows {
+            checked: get(&counts.windows_checked),
+            wrong: get(&counts.windows_wrong),
         },
         latencies: vec![
             NamedTimes::new("handover, CONNECT to CONNACK", &times.handover),

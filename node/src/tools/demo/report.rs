@@ -28,6 +28,8 @@ pub struct Report {
     pub handovers: Handovers,
     /// What the vehicle that tried to read and command the others achieved.
     pub intruder: Intruder,
+    /// The rows of the windowed rule.
+    pub windows: Windows,
     /// Times.
     pub latencies: Vec<NamedTimes>,
     /// What each node that speaks MQTT says, and the tables of it.
@@ -121,6 +123,15 @@ pub struct Intruder {
     pub got_through: u64,
 }
 
+/// The rows of the windowed rule, compared with the trace.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub struct Windows {
+    /// Rows that were compared.
+    pub checked: u64,
+    /// Those that disagree.
+    pub wrong: u64,
+}
+
 /// Quantiles of a kind of time, in milliseconds.
 #[derive(Debug, Clone, Serialize)]
 pub struct NamedTimes {
@@ -181,6 +192,9 @@ impl Report {
             let times = self.intruder.got_through;
             self.complaints.push(format!("the intruder got through {times} times"));
         }
+        if self.windows.wrong > 0 {
+            self.complaints.push(format!("{} windows disagree with the trace", self.windows.wrong));
+        }
         self.complaints.extend(self.nodes.iter().flat_map(NodeFacts::complaints));
         self.passed = self.complaints.is_empty();
         self
@@ -218,6 +232,8 @@ impl fmt::Display for Report {
             )?;
         }
         self.write_handovers(f)?;
+        let (checked, wrong) = (number(self.windows.checked), self.windows.wrong);
+        writeln!(f, "SQL rule: {checked} mean speeds checked against the trace, {wrong} wrong")?;
         let Intruder { attempts, got_through } = self.intruder;
         writeln!(
             f,
@@ -416,7 +432,8 @@ mod tests {
     #[test]
     fn what_must_hold_is_complained_of_when_it_does_not() {
         type Change = fn(&mut Report);
-        let cases: [(Change, &str); 8] = [
+        let cases: [(Change, &str); 9] = [
+            (|report| report.windows.wrong = 1, "1 windows disagree with the trace"),
             (|report| report.intruder.got_through = 2, "the intruder got through 2 times"),
             (|report| report.flows[0].flow.lost = 1, "commands: 1 of 10 lost"),
             (|report| report.flows[0].flow.duplicated = 2, "2 came twice at QoS 2"),
@@ -478,6 +495,7 @@ mod tests {
                 ..Handovers::default()
             },
             intruder: Intruder::default(),
+            windows: Windows::default(),
             latencies: vec![NamedTimes::new("handover", &Histogram::default())],
             nodes: Vec::new(),
             cloud: Usage::default(),

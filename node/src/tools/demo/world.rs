@@ -72,6 +72,10 @@ pub struct Counts {
     pub intruder_attempts: AtomicU64,
     /// Its anonymous connections that were accepted, and messages that it read or delivered.
     pub intruder_successes: AtomicU64,
+    /// Rows of the windowed rule that were compared with the trace.
+    pub windows_checked: AtomicU64,
+    /// Those that disagree with it.
+    pub windows_wrong: AtomicU64,
 }
 
 /// What all clients of a run share.

@@ -189,7 +189,7 @@ impl Authorizer {
     }
 
     /// The facts about a connection's client, once it has sent CONNECT.
-    pub(super) fn client<'a>(&self, conn: &'a Conn) -> Option<Client<'a>> {
+    pub(in crate::shard) fn client<'a>(&self, conn: &'a Conn) -> Option<Client<'a>> {
         let (key, guard) = (conn.client.as_ref()?, conn.guard.as_deref());
         let claimed = guard.and_then(|guard| guard.claimed_user.as_deref());
         let claimed = claimed.filter(|_| self.policy.trusts_claimed_names);

@@ -13,6 +13,7 @@ use crate::shard::Shard;
 use crate::shard::api::{ConnId, Delivery, SessionNo, Terms};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::turn::Effect;
+use crate::sql::Interest;
 use crate::topics::Topic;
 
 /// What a client has published lately.
@@ -140,6 +141,7 @@ impl Shard {
         let matches = &topic.matches;
         publish.retain
             || topic.rules.needs_planner()
+            || topic.interest == Interest::Stores
             || matches.locals.iter().any(|found| found.durable && found.qos != QoS::AtMostOnce)
             || (topic.rules.scope != Scope::Node && !matches.remotes.is_empty())
             || (publish.qos == QoS::ExactlyOnce

@@ -292,6 +292,7 @@ impl Shard {
             %reason,
             "connection closed"
         );
+        self.raise_closed(id, &reason.cause, now);
         self.event_disconnected(id, reason.cause.label(), now);
         self.connection_lost(id, now);
     }

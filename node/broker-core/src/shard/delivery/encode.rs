@@ -107,7 +107,7 @@ pub(in crate::shard) fn first_publish(
     let sent = send_inflight(session, conn, packet_id, now);
     tally.sent(qos);
     if let Some(inflight) = session.outbound.inflight(packet_id) {
-        shared.note_sent(&inflight.entry.message, qos);
+        tally.note_sent((&session.client, qos), &inflight.entry.message, shared);
     }
     sent
 }

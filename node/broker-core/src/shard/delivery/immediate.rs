@@ -42,7 +42,7 @@ impl Shard {
             let mut publish =
                 parts_of(&entry.message, entry, Some(packet_id), dup, now).to_publish();
             tally.sent(entry.qos);
-            shared.note_sent(&entry.message, entry.qos);
+            tally.note_sent((&session.client, entry.qos), &entry.message, shared);
             write_publish(
                 conn,
                 StreamNo::CONTROL,

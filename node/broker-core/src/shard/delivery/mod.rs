@@ -161,6 +161,8 @@ impl Shard {
         let (message, shared) = (&delivery.message, &self.shared);
         let mut dropped = |reason| {
             self.tally.dropped_qos0(reason, message.class);
+            let event = (verge_rules::Event::DeliveryDropped, Some("qos0_msg"));
+            self.tally.events.delivery(event, (&session.client, QoS::AtMostOnce), message, shared);
             shared.note_dropped(Dropped::Qos0(reason), &session.client, message);
         };
         let conn = session.conn.and_then(|id| Some((id, self.conns.get_mut(&id)?)));
@@ -200,7 +202,7 @@ impl Shard {
             Some(&message.payload),
         ) {
             self.tally.sent(QoS::AtMostOnce);
-            self.shared.note_sent(&delivery.message, QoS::AtMostOnce);
+            self.tally.note_sent((&session.client, QoS::AtMostOnce), message, shared);
             self.mark_grown(Via { conn: id, stream });
         } else {
             self.spare.take_back(&mut conn.out);
@@ -446,7 +448,8 @@ impl Shard {
         if let Some(stream) = send_inflight(session, conn, packet_id, now) {
             self.tally.sent(QoS::ExactlyOnce);
             if let Some(inflight) = session.outbound.inflight(packet_id) {
-                self.shared.note_sent(&inflight.entry.message, QoS::ExactlyOnce);
+                let to = (&session.client, QoS::ExactlyOnce);
+                self.tally.note_sent(to, &inflight.entry.message, &self.shared);
             }
             self.mark_grown(Via { conn: id, stream });
         }

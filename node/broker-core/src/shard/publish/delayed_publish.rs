@@ -13,7 +13,6 @@ use verge_mqtt_proto::{InboundPublish, KeptProperties, ReasonCode};
 use crate::extension::delayed::DelayedTopic;
 use crate::planner::Plan;
 use crate::record::BadRecord;
-use crate::router::Origin;
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
 use crate::shard::connection::streams::api::Via;
@@ -141,7 +140,7 @@ impl Shard {
             payload: accepted.payload.clone(),
             row: None,
         });
-        let plan = self.planner.plan(&message, Origin::Here, now, &mut self.turn.batch);
+        let (plan, republished) = self.plan_with_rules(&message, now);
         if delayed.stored {
             self.turn.batch.delete(&delayed.key());
         }
@@ -150,6 +149,7 @@ impl Shard {
         }
         self.send_transients(&plan);
         self.accept(plan, Source::Node, delayed.stored, now);
+        self.hand_out_republished(republished, Source::Node, now);
         if delayed.stored {
             self.turn.when_durable(Effect::Published(Box::new(delayed)));
         } else {

@@ -23,6 +23,7 @@ use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::write_publish;
 use crate::shard::publish::fast_qos0::{identify, publish_of};
 use crate::shard::publish::{expiry_of, kept_of};
+use crate::sql::Interest;
 use crate::topics::Topic;
 
 /// Largest payload that is copied for a member of a group. Larger ones are shared with its output.
@@ -47,6 +48,7 @@ impl Shard {
     ) -> bool {
         let expiry = publish.properties.as_deref().and_then(|sent| sent.message_expiry_interval);
         !self.turn.is_order_held(conn)
+            && topic.interest == Interest::None
             && !self.is_stored(publisher, topic, publish)
             && expiry != Some(0)
             // What is told of a dropped message is what was kept.

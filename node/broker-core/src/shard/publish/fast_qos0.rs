@@ -73,6 +73,15 @@ impl Shard {
         if self.authz.is_active() {
             return self.pass_on_checked(topic, inbound);
         }
+        if topic.matches.locals.len() > 1 {
+            return self.pass_on_to_many(topic, inbound);
+        }
+        self.pass_to_each::<false>(topic, inbound)
+    }
+
+    /// Not inlined: inside the large caller, the loop spills registers for each subscriber.
+    #[inline(never)]
+    fn pass_on_to_many(&mut self, topic: &Topic, inbound: &InboundPublish<'_>) -> bool {
         self.pass_to_each::<false>(topic, inbound)
     }
 

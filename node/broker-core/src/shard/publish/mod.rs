@@ -16,6 +16,7 @@
 //! | `delayed_publish` | accepts and publishes delayed messages |
 //! | `late_routes` | backfills messages for routes that arrived late |
 //! | `publisher_id` | identifies a message's publisher for No Local |
+//! | `rules` | gives messages and events to SQL rules |
 //! | `system_events` | the node's own status and event messages |
 
 pub(super) mod delayed;
@@ -26,6 +27,7 @@ mod fast_batch;
 pub(super) mod fast_qos0;
 pub(super) mod late_routes;
 pub(super) mod publisher_id;
+mod rules;
 mod system_events;
 
 use std::sync::Arc;
@@ -41,7 +43,6 @@ use verge_mqtt_proto::{
 use verge_storage::Promise;
 
 use crate::planner::Plan;
-use crate::router::Origin;
 use crate::rule::Scope;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
@@ -50,6 +51,7 @@ use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::turn::Effect;
 use crate::shard::turn::publish_order::Behind;
+use crate::sql::Interest;
 use crate::topics::Topic;
 
 /// Whose message is accepted.
@@ -168,9 +170,10 @@ impl Shard {
             return self.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now);
         }
         let mut served = None;
-        // A message that may have to wait for a back end needs a copy.
-        if publish.qos == QoS::AtMostOnce && !publish.retain && !counted && !self.authz.has_remote()
-        {
+        let has_rules = topic.interest != Interest::None;
+        // A message that rules read, or that may have to wait for a back end, needs a copy.
+        let needs_copy = counted || has_rules || self.authz.has_remote();
+        if publish.qos == QoS::AtMostOnce && !publish.retain && !needs_copy {
             if self.pass_on(&topic, publish) {
                 self.planner.keep(topic);
                 return;
@@ -188,6 +191,11 @@ impl Shard {
         let rules = topic.rules;
         let Some(message) = self.message_of(no, publish, &topic, now) else { return };
         let message = Arc::new(message);
+        let from = Some((via.conn, publish.dup));
+        if has_rules && !self.is_valid(&message, from, now) {
+            self.planner.keep(topic);
+            return self.refuse_publish(via, no, publish, ReasonCode::PayloadFormatInvalid, now);
+        }
         let extent = self.extent_of(via.conn, publish, &topic);
         if message.retain {
             self.turn.retained(&topic.matches, searched);
@@ -201,8 +209,9 @@ impl Shard {
         }
         let batch = &mut self.turn.batch;
         let rows = batch.len();
-        let plan = self.planner.plan_accepted(&topic, &message, extent, served, now, batch);
-        self.turn.intake.count_rows(batch.len() - rows);
+        let mut plan = self.planner.plan_accepted(&topic, &message, extent, served, now, batch);
+        let republished = has_rules.then(|| self.run_rules(&message, from, &mut plan, now));
+        self.turn.intake.count_rows(self.turn.batch.len() - rows);
         // Without rows there is nothing to promise.
         let mut promise = None;
         if plan.stored || publish.qos == QoS::ExactlyOnce {
@@ -220,6 +229,9 @@ impl Shard {
             ReasonCode::Success
         };
         self.answer_publish(via, no, publish, plan, (reason, promise), now);
+        if let Some(plans) = republished {
+            self.hand_out_republished(plans, Source::Client(via.conn), now);
+        }
         // What is published to another topic than the client named holds it afterwards.
         if named.is_some()
             && let Some(awaited) = self.awaited_by(no, &topic, publish, now)
@@ -396,12 +408,13 @@ impl Shard {
             payload: will.payload.clone(),
             row: None,
         });
-        let plan = self.planner.plan(&message, Origin::Here, now, &mut self.turn.batch);
+        let (plan, republished) = self.plan_with_rules(&message, now);
         if plan.stored {
             self.turn.promise(rules.promise.unwrap_or_default());
         }
         self.send_transients(&plan);
         self.accept(plan, Source::Node, false, now);
+        self.hand_out_republished(republished, Source::Node, now);
     }
 
     /// Acknowledges the PUBLISH and hands out its plan's deliveries: at once if nothing about it is

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use verge_model::{Class, Now};
 use verge_mqtt_proto::message::Message;
-use verge_mqtt_proto::{KeptProperties, QoS, TopicFilter, TopicName};
+use verge_mqtt_proto::{KeptProperties, QoS, ReasonCode, TopicFilter, TopicName};
+use verge_rules::Event;
 
 use crate::extension::counts::Counted;
 use crate::extension::events::{EventKind, EventPayload};
@@ -45,6 +46,10 @@ impl Shard {
 
     /// A CONNECT was accepted.
     pub(in crate::shard) fn event_connected(&mut self, id: ConnId, no: SessionNo, now: Now) {
+        if self.shared.sql.is_active() {
+            self.raise_connack(id, ReasonCode::Success);
+            self.raise(Event::Connected, id, || []);
+        }
         let on = self.shared.extensions.events.is_on(EventKind::Connected);
         let Some(conn) = self.conns.get(&id).filter(|_| on) else { return };
         let Some(facts) = self.facts(id) else { return };
@@ -100,6 +105,11 @@ impl Shard {
         qos: Option<QoS>,
         now: Now,
     ) {
+        if self.shared.sql.is_active()
+            && let Some(id) = self.sessions.get(&no).and_then(|session| session.conn)
+        {
+            self.raise_subscription(id, filter, qos);
+        }
         let kind = if qos.is_some() { EventKind::Subscribed } else { EventKind::Unsubscribed };
         let events = &self.shared.extensions.events;
         let Some(session) = self.sessions.get(&no).filter(|_| events.is_on(kind)) else { return };

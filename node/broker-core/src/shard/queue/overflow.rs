@@ -95,7 +95,7 @@ impl Shard {
         };
         let (Some(entry), Some(session)) = (entry, self.sessions.get(&no)) else { return };
         let settled = Settled::Dropped(DropReason::QueueFull);
-        self.shared.settle(settled, &session.client, &entry.message);
+        self.tally.settled(settled, &session.client, &entry.message, &self.shared);
         debts::delete(no, &entry, &mut self.turn.batch);
     }
 

@@ -522,6 +522,7 @@ impl Shard {
     /// Refuses a CONNECT.
     pub(in crate::shard) fn refuse_connect(&mut self, id: ConnId, reason: ReasonCode, now: Now) {
         self.shared.counters.connect_refused(reason.name());
+        self.raise_connack(id, reason);
         if let (ReasonCode::NotAuthorized | ReasonCode::BadUserNameOrPassword, Some(conn)) =
             (reason, self.conns.get(&id))
         {

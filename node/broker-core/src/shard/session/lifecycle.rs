@@ -71,6 +71,7 @@ impl Shard {
                 session.expiry_secs = granted;
             }
         }
+        self.raise_disconnected(id, "normal", now);
         self.event_disconnected(id, "normal", now);
         self.turn.left();
         self.drop_connection(id, true);

@@ -9,10 +9,14 @@ use verge_mqtt_proto::message::Message;
 
 use crate::ledger::{Opened, Qos0Drop, Settled};
 use crate::shared::NodeShared;
+use crate::sql::input::Events;
+use verge_rules::Event;
 
 /// Counts of one turn; by class in the order of [`Class::ALL`].
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Tally {
+    /// The events that SQL rules select.
+    pub(in crate::shard) events: Events,
     received: [usize; 3],
     sent: [usize; 3],
     /// By reason, then class.
@@ -67,9 +71,27 @@ impl Tally {
     ) {
         if settled == Settled::Delivered {
             self.delivered[message.class as usize] += 1;
+            self.events.delivery((Event::Acked, None), (client, message.qos), message, shared);
         } else {
+            let reason = if let Settled::Dropped(it) = settled { Some(it.as_str()) } else { None };
+            if let Some(reason) = reason.or((settled == Settled::Expired).then_some("expired")) {
+                let event = (Event::DeliveryDropped, Some(reason));
+                self.events.delivery(event, (client, message.qos), message, shared);
+            }
             shared.settle(settled, client, message);
         }
+    }
+
+    /// A PUBLISH of a message that has its own copy was written to a client.
+    #[inline]
+    pub(in crate::shard) fn note_sent(
+        &mut self,
+        to: (&ClientKey, QoS),
+        message: &Message,
+        shared: &NodeShared,
+    ) {
+        shared.note_sent(message, to.1);
+        self.events.delivery((Event::Delivered, None), to, message, shared);
     }
 
     /// A debt of which only the class is known was settled.

@@ -118,6 +118,8 @@ pub(in crate::shard) const UNWANTED_AT_ONCE: usize = 8;
 pub(in crate::shard) enum Effect {
     /// Hand out the deliveries of a plan.
     Deliver(Behind, Deliveries),
+    /// Tell a bridge that its message is stored.
+    Custody(crate::sql::Custody),
     /// Hand out a retained message for a new subscription.
     Replayed(Delivery),
     /// Hand out what groups took from one member for another.
@@ -225,6 +227,7 @@ impl Effect {
             | Self::Gathered(_)
             | Self::Replay(_)
             | Self::MadeUp
+            | Self::Custody(_)
             | Self::Restated { .. } => None,
         }
     }

@@ -1,0 +1,212 @@
+//! Gives messages and events to [SQL rules](crate::sql), and hands out what those publish.
+
+use std::sync::Arc;
+
+use verge_model::Now;
+use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::{CloseCause, QoS, ReasonCode, TopicFilter};
+use verge_rules::{Event, Input, Value};
+
+use crate::planner::Plan;
+use crate::router::Origin;
+use crate::shard::Shard;
+use crate::shard::api::ConnId;
+use crate::shard::publish::Source;
+use crate::shard::turn::Effect;
+use crate::sql::Ingress;
+use crate::sql::input::{MessageInput, Sender, client_fields, extend};
+use crate::sql::run::{Outcome, Run};
+
+impl Shard {
+    /// Whether a message fits the schemas of its topic. `from` is its connection and DUP flag.
+    pub(super) fn is_valid(
+        &mut self,
+        message: &Message,
+        from: Option<(ConnId, bool)>,
+        now: Now,
+    ) -> bool {
+        let active = self.shared.sql.active();
+        let sender = from.and_then(|(id, dup)| {
+            Some(Sender { client: self.authz.client(self.conns.get(&id)?)?, dup })
+        });
+        let input = MessageInput { message, sender, node: &active.node, now: now.wall };
+        active.validates(&input, &mut self.tally.events)
+    }
+
+    /// Runs the rules of a message that has been planned. Its acknowledgement then waits for
+    /// their rows too. Returns the plans for [`Self::hand_out_republished`].
+    pub(super) fn run_rules(
+        &mut self,
+        message: &Message,
+        from: Option<(ConnId, bool)>,
+        plan: &mut Plan,
+        now: Now,
+    ) -> Vec<Plan> {
+        let active = self.shared.sql.active();
+        let sender = from.and_then(|(id, dup)| {
+            Some(Sender { client: self.authz.client(self.conns.get(&id)?)?, dup })
+        });
+        if plan.recipients == 0 && self.shared.sql.wants(Event::Dropped) {
+            let mut fields =
+                MessageInput { message, sender, node: &active.node, now: now.wall }.all();
+            extend(&mut fields, [("reason", "no_subscribers".into())]);
+            self.tally.events.push(Event::Dropped, fields);
+        }
+        let mut run =
+            Run::new((&self.shared, &active), &mut self.planner, &mut self.turn.batch, now);
+        run.message(message, sender);
+        let Outcome { plans, stored, promise } = run.outcome;
+        plan.stored |= stored;
+        self.turn.promise(promise.unwrap_or(verge_storage::Promise::Memory));
+        plans
+    }
+
+    /// Plans a Will or a delayed message, with its rules. An invalid one gets an empty plan.
+    pub(super) fn plan_with_rules(
+        &mut self,
+        message: &Arc<Message>,
+        now: Now,
+    ) -> (Plan, Vec<Plan>) {
+        let has_rules = self.shared.sql.is_active();
+        if has_rules && !self.is_valid(message, None, now) {
+            return Default::default();
+        }
+        let mut plan = self.planner.plan(message, Origin::Here, now, &mut self.turn.batch);
+        let republished =
+            if has_rules { self.run_rules(message, None, &mut plan, now) } else { Vec::new() };
+        (plan, republished)
+    }
+
+    pub(super) fn hand_out_republished(&mut self, plans: Vec<Plan>, source: Source, now: Now) {
+        for plan in plans {
+            self.send_transients(&plan);
+            self.accept(plan, source, false, now);
+        }
+    }
+
+    /// Runs the rules for the events of this turn.
+    #[cold]
+    pub(in crate::shard) fn run_event_rules(&mut self, now: Now) {
+        // What rules publish can end a connection, which is another event.
+        while !self.tally.events.0.is_empty() {
+            let events = std::mem::take(&mut self.tally.events.0);
+            self.with_run(now, |run| {
+                events.into_iter().for_each(|(event, fields)| run.event(event, fields))
+            });
+        }
+    }
+
+    pub(in crate::shard) fn close_windows(&mut self, now: Now) {
+        self.with_run(now, |run| run.close_windows());
+    }
+
+    /// Publishes a message from a bridge.
+    pub(in crate::shard) fn take_ingress(&mut self, ingress: Ingress, now: Now) {
+        let Ingress { source, publication, custody } = ingress;
+        if self.shutting_down || self.shared.storage.is_refusing() {
+            return custody.0(false);
+        }
+        let stored = self.with_run(now, |run| {
+            run.source = Some(source.clone());
+            run.publish(source.text(), publication);
+        });
+        if stored { self.turn.when_durable(Effect::Custody(custody)) } else { custody.0(true) }
+    }
+
+    /// Runs rules outside a PUBLISH. Returns whether they added rows to the batch.
+    fn with_run(&mut self, now: Now, work: impl FnOnce(&mut Run<'_>)) -> bool {
+        let active = self.shared.sql.active();
+        let mut run =
+            Run::new((&self.shared, &active), &mut self.planner, &mut self.turn.batch, now);
+        work(&mut run);
+        let Outcome { plans, stored, promise } = run.outcome;
+        if stored {
+            self.turn.promise(promise.unwrap_or_default().max(self.config.promise));
+        }
+        self.hand_out_republished(plans, Source::Node, now);
+        stored
+    }
+
+    /// Records an event of a connection's client, if a rule selects it.
+    #[inline]
+    pub(in crate::shard) fn raise<const N: usize>(
+        &mut self,
+        event: Event,
+        id: ConnId,
+        more: impl FnOnce() -> [(&'static str, Value); N],
+    ) {
+        if self.shared.sql.wants(event) {
+            self.record(event, id, more().into());
+        }
+    }
+
+    /// Records the events of a CONNACK.
+    pub(in crate::shard) fn raise_connack(&mut self, id: ConnId, reason: ReasonCode) {
+        let code = || {
+            let name =
+                reason.name().to_lowercase().replace(' ', "_").replace("user_name", "username");
+            [("reason_code", name.into())]
+        };
+        self.raise(Event::Authenticated, id, code);
+        self.raise(Event::Connack, id, code);
+    }
+
+    /// Records that the server ends a connection.
+    pub(in crate::shard) fn raise_closed(&mut self, id: ConnId, cause: &CloseCause, now: Now) {
+        let reasons = [
+            (CloseCause::KeepAliveTimeout, "keepalive_timeout"),
+            (CloseCause::Server(ReasonCode::SessionTakenOver), "takenover"),
+            (CloseCause::Server(ReasonCode::AdministrativeAction), "kicked"),
+            (CloseCause::Server(ReasonCode::NotAuthorized), "not_authorized"),
+        ];
+        let named = reasons.into_iter().find(|(it, _)| it == cause);
+        self.raise_disconnected(id, named.map_or(cause.label(), |(_, name)| name), now);
+    }
+
+    /// Records that an accepted client's connection ends.
+    pub(in crate::shard) fn raise_disconnected(&mut self, id: ConnId, reason: &str, now: Now) {
+        if self.shared.sql.is_active() && self.session_of(id).is_some() {
+            self.raise(Event::Disconnected, id, || {
+                [("reason", reason.into()), ("disconnected_at", now.wall.0.into())]
+            });
+        }
+    }
+
+    /// Records a new subscription with its QoS, or a removed one.
+    pub(super) fn raise_subscription(
+        &mut self,
+        id: ConnId,
+        filter: &TopicFilter,
+        qos: Option<QoS>,
+    ) {
+        let event = if qos.is_some() { Event::Subscribed } else { Event::Unsubscribed };
+        self.raise(event, id, || {
+            [("topic", filter.as_str().into()), ("qos", qos.map(QoS::bits).into())]
+        });
+    }
+
+    #[cold]
+    fn record(&mut self, event: Event, id: ConnId, more: Vec<(&'static str, Value)>) {
+        let Some(conn) = self.conns.get(&id) else { return };
+        let mut fields =
+            self.authz.client(conn).map(|client| client_fields(&client)).unwrap_or_default();
+        let session = conn.session().and_then(|no| self.sessions.get(&no));
+        let is_anonymous = conn.client.as_ref().is_none_or(|client| client.principal.is_empty());
+        extend(
+            &mut fields,
+            [
+                ("peername", conn.peer.to_string().into()),
+                ("proto_name", "MQTT".into()),
+                ("proto_ver", conn.version().level().into()),
+                ("keepalive", conn.keep_alive_secs.into()),
+                ("clean_start", conn.clean_start.into()),
+                ("expiry_interval", session.map(|it| it.expiry_secs.unwrap_or(u32::MAX)).into()),
+                ("connected_at", conn.connected_at.0.into()),
+                ("mountpoint", conn.mountpoint().into()),
+                ("is_anonymous", is_anonymous.into()),
+            ],
+        );
+        extend(&mut fields, more);
+        self.tally.events.push(event, fields);
+    }
+}

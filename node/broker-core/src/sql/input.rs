@@ -1,0 +1,193 @@
+//! The fields of messages and events, under EMQX's names.
+
+use bytes::Bytes;
+use verge_access::Client;
+use verge_model::{ClientKey, UnixMillis};
+use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::{OwnedPublishProperties, QoS};
+use verge_rules::{Event, Input, Map, Value};
+
+use crate::shared::NodeShared;
+
+/// The principal of messages that rules publish. No client can authenticate under it.
+pub(crate) const RULE_PRINCIPAL: &str = "\u{1}rule";
+
+/// Most events that one turn of a shard gives to rules.
+const EVENTS_MAX: usize = 100_000;
+
+const MESSAGE_FIELDS: [&str; 15] = [
+    "event",
+    "id",
+    "clientid",
+    "username",
+    "topic",
+    "qos",
+    "payload",
+    "flags",
+    "pub_props",
+    "peerhost",
+    "peername",
+    "client_attrs",
+    "publish_received_at",
+    "timestamp",
+    "node",
+];
+
+/// Who published a message over an open connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Sender<'a> {
+    pub(crate) client: Client<'a>,
+    pub(crate) dup: bool,
+}
+
+/// A message as the input of a rule.
+pub(crate) struct MessageInput<'a> {
+    pub(crate) message: &'a Message,
+    pub(crate) sender: Option<Sender<'a>>,
+    pub(crate) node: &'a str,
+    pub(crate) now: UnixMillis,
+}
+
+impl Input for MessageInput<'_> {
+    fn get(&self, name: &[u8]) -> Value {
+        let (message, client) = (self.message, self.sender.map(|sender| sender.client));
+        let (client_id, principal) = names_of(message);
+        match name {
+            b"payload" => message.payload.clone().into(),
+            b"topic" => message.topic.as_str().into(),
+            b"clientid" => client_id.into(),
+            b"username" => client.and_then(|client| client.username).or(principal).into(),
+            b"qos" => message.qos.bits().into(),
+            b"event" => Event::PUBLISH.into(),
+            b"id" => message.id.to_string().into(),
+            b"timestamp" | b"publish_received_at" => self.now.0.into(),
+            b"node" => self.node.into(),
+            b"flags" => {
+                let dup = self.sender.is_some_and(|sender| sender.dup);
+                Value::object([("retain", message.retain.into()), ("dup", dup.into())])
+            }
+            b"pub_props" => properties(message, self.now),
+            b"peerhost" => client.map(|client| client.peer.ip().to_string()).into(),
+            b"peername" => client.map(|client| client.peer.to_string()).into(),
+            b"client_attrs" => client.as_ref().map_or(Map::new().into(), attributes),
+            _ => Value::Undefined,
+        }
+    }
+
+    fn all(&self) -> Map {
+        MESSAGE_FIELDS.into_iter().map(|name| (name.into(), self.get(name.as_bytes()))).collect()
+    }
+}
+
+/// The events of one turn that rules select.
+#[derive(Debug, Default)]
+pub(crate) struct Events(pub(crate) Vec<(Event, Map)>);
+
+impl Events {
+    pub(crate) fn push(&mut self, event: Event, fields: Map) {
+        match self.0.len() {
+            ..EVENTS_MAX => self.0.push((event, fields)),
+            _ => {
+                tracing::warn!(event = event.name(), "too many events in one turn; rules miss one")
+            }
+        }
+    }
+
+    /// Records what became of a message on its way to a client, if a rule selects that.
+    #[inline]
+    pub(crate) fn delivery(
+        &mut self,
+        (event, reason): (Event, Option<&str>),
+        (receiver, qos): (&ClientKey, QoS),
+        message: &Message,
+        shared: &NodeShared,
+    ) {
+        if shared.sql.wants(event) {
+            self.record_delivery((event, reason), (receiver, qos), message);
+        }
+    }
+
+    #[cold]
+    fn record_delivery(
+        &mut self,
+        (event, reason): (Event, Option<&str>),
+        (receiver, qos): (&ClientKey, QoS),
+        message: &Message,
+    ) {
+        // A rule could otherwise select the delivery of its own output, without end.
+        if message.publisher.ends_with(RULE_PRINCIPAL) {
+            return;
+        }
+        let mut fields =
+            MessageInput { message, sender: None, node: "", now: message.stamp.wall() }.all();
+        let (from_client, from_user) = names_of(message);
+        extend(
+            &mut fields,
+            [
+                ("from_clientid", from_client.into()),
+                ("from_username", from_user.into()),
+                ("clientid", (*receiver.client_id).into()),
+                ("username", Some(&*receiver.principal).filter(|name| !name.is_empty()).into()),
+                ("qos", qos.bits().into()),
+            ],
+        );
+        extend(&mut fields, reason.map(|reason| ("reason", reason.into())));
+        self.push(event, fields);
+    }
+}
+
+pub(crate) fn extend(fields: &mut Map, more: impl IntoIterator<Item = (&'static str, Value)>) {
+    fields.extend(more.into_iter().map(|(name, value)| (name.into(), value)));
+}
+
+/// The fields that every event of a client has.
+pub(crate) fn client_fields(client: &Client<'_>) -> Map {
+    let mut fields = Map::new();
+    extend(
+        &mut fields,
+        [
+            ("clientid", client.client_id.into()),
+            ("username", client.username.into()),
+            ("peerhost", client.peer.ip().to_string().into()),
+            ("peername", client.peer.to_string().into()),
+            ("sockname", client.listener.rsplit("://").next().into()),
+            ("is_superuser", client.login.superuser.into()),
+            ("client_attrs", attributes(client)),
+        ],
+    );
+    fields
+}
+
+/// The ClientId and the principal of a message's publisher.
+fn names_of(message: &Message) -> (&str, Option<&str>) {
+    match message.publisher.split_once('\0') {
+        Some((client_id, name)) => (client_id, Some(name).filter(|name| *name != RULE_PRINCIPAL)),
+        None => (&message.publisher, None),
+    }
+}
+
+fn key(text: &str) -> Bytes {
+    Bytes::copy_from_slice(text.as_bytes())
+}
+
+fn attributes(client: &Client<'_>) -> Value {
+    let all = client.login.attributes.iter();
+    all.map(|(name, value)| (key(name), value.as_str().into())).collect::<Map>().into()
+}
+
+fn properties(message: &Message, now: UnixMillis) -> Value {
+    let kept: &OwnedPublishProperties = &message.properties;
+    let pairs = kept.user_properties.iter().map(|(name, value)| (key(name), Value::from(&**value)));
+    let pair =
+        |(name, value): (Bytes, Value)| Value::object([("key", name.into()), ("value", value)]);
+    let all = [
+        ("Payload-Format-Indicator", kept.payload_format_indicator.map(u8::from).into()),
+        ("Message-Expiry-Interval", message.expiry_interval_left(now).into()),
+        ("Content-Type", kept.content_type.as_deref().into()),
+        ("Response-Topic", kept.response_topic.as_deref().into()),
+        ("Correlation-Data", kept.correlation_data.clone().into()),
+        ("User-Property", pairs.clone().collect::<Map>().into()),
+        ("User-Property-Pairs", pairs.map(pair).collect()),
+    ];
+    Value::object(all.into_iter().filter(|(_, value)| *value != Value::Undefined))
+}

@@ -1,0 +1,138 @@
+//! Runs [SQL rules](verge_rules) for the messages and events of this node.
+//!
+//! A rule runs on the shard that accepts a message. Its outbox rows and republished messages go
+//! into the batch of that message, so one acknowledgement covers them all.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `input` | the fields of messages and events |
+//! | `run` | evaluates rules and plans their effects |
+
+pub(crate) mod input;
+pub(crate) mod run;
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+use parking_lot::RwLock;
+use verge_mqtt_proto::TopicFilter;
+use verge_rules::action::Publication;
+use verge_rules::schema::MessageType;
+use verge_rules::{Destination, Event, RuleSet};
+
+use crate::shared::NodeShared;
+
+/// The events for which every message must take the planner's path.
+const MESSAGE_EVENTS: u32 = Event::Delivered.bit()
+    | Event::Acked.bit()
+    | Event::Dropped.bit()
+    | Event::DeliveryDropped.bit();
+
+/// The rules and validations in force.
+#[derive(Debug, Default)]
+pub struct Engine {
+    active: RwLock<Arc<Active>>,
+    /// The bits of the selected events, and [`Self::ANY`].
+    bits: AtomicU32,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Active {
+    /// The name of this node.
+    pub(crate) node: String,
+    pub(crate) rules: RuleSet,
+    pub(crate) validations: Arc<[Validation]>,
+}
+
+/// Requires a type of the payloads of some topics.
+#[derive(Debug)]
+pub struct Validation {
+    /// Its name in metrics and events.
+    pub name: String,
+    /// The topics.
+    pub filter: TopicFilter,
+    /// The type.
+    pub message_type: MessageType,
+    /// Messages that it refused.
+    pub refused: AtomicU64,
+}
+
+/// A message that another system delivers into this node.
+pub struct Ingress {
+    /// The bridge that it came over. Rules do not send it back there.
+    pub source: Destination,
+    /// The message.
+    pub publication: Publication,
+    /// Told whether it is in this node's custody.
+    pub custody: Custody,
+}
+
+/// The answer to an [`Ingress`].
+pub struct Custody(pub Box<dyn FnOnce(bool) + Send>);
+
+impl fmt::Debug for Custody {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Custody")
+    }
+}
+
+/// What rules need of a topic's messages.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Interest {
+    #[default]
+    None,
+    /// They must see them, so no fast path applies.
+    Reads,
+    /// They may append rows to the outbox.
+    Stores,
+}
+
+impl Engine {
+    /// Set while there is any rule or validation.
+    const ANY: u32 = 1 << 31;
+
+    /// Puts rules and validations in force at all shards of the node with this name.
+    pub fn replace(
+        shared: &NodeShared,
+        node: &str,
+        rules: RuleSet,
+        validations: Arc<[Validation]>,
+    ) {
+        let is_empty = rules.rules().is_empty() && validations.is_empty();
+        let bits = rules.event_bits() | if is_empty { 0 } else { Self::ANY };
+        *shared.sql.active.write() = Arc::new(Active { node: node.to_owned(), rules, validations });
+        shared.sql.bits.store(bits, Ordering::Relaxed);
+        // Shards cache each topic's interest with its recipients.
+        shared.router.changed();
+    }
+
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
+        self.bits.load(Ordering::Relaxed) != 0
+    }
+
+    /// Whether a rule selects an event.
+    #[inline]
+    pub(crate) fn wants(&self, event: Event) -> bool {
+        self.bits.load(Ordering::Relaxed) & event.bit() != 0
+    }
+
+    pub(crate) fn active(&self) -> Arc<Active> {
+        Arc::clone(&self.active.read())
+    }
+
+    pub(crate) fn interest_in(&self, topic: &str) -> Interest {
+        if !self.is_active() {
+            return Interest::None;
+        }
+        let active = self.active.read();
+        let reads = self.bits.load(Ordering::Relaxed) & MESSAGE_EVENTS != 0
+            || active.validations.iter().any(|it| it.filter.matches(topic));
+        let of_rules = active.rules.for_topic(topic).map(|rule| match rule.destinations().next() {
+            Some(_) => Interest::Stores,
+            None => Interest::Reads,
+        });
+        of_rules.max().unwrap_or(if reads { Interest::Reads } else { Interest::None })
+    }
+}

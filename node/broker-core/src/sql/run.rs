@@ -1,0 +1,203 @@
+//! Evaluates rules for one input, and plans their effects into the turn's batch.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use verge_model::Now;
+use verge_mqtt_proto::OwnedPublishProperties;
+use verge_mqtt_proto::message::Message;
+use verge_rules::action::Publication;
+use verge_rules::{Destination, Effect, Event, Input, Map, Rule};
+use verge_storage::record::OutboxRecord;
+use verge_storage::{Batch, Promise};
+
+use super::Active;
+use super::input::{Events, MessageInput, RULE_PRINCIPAL, Sender, extend};
+use crate::planner::{Plan, Planner};
+use crate::router::Origin;
+use crate::shared::NodeShared;
+
+/// Most rules that one message passes through, each publishing for the next.
+const CHAIN_MAX: usize = 8;
+
+/// Most effects that rules have for what other rules published, for one input.
+const CHAINED_EFFECTS_MAX: usize = 1_000;
+
+/// What rules have added to a batch.
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    /// The plans of the messages that they published.
+    pub(crate) plans: Vec<Plan>,
+    /// Whether the batch has rows for them.
+    pub(crate) stored: bool,
+    /// The strictest promise of the topics of those messages.
+    pub(crate) promise: Option<Promise>,
+}
+
+/// The work of rules for one input.
+pub(crate) struct Run<'a> {
+    shared: &'a NodeShared,
+    active: &'a Active,
+    planner: &'a mut Planner,
+    batch: &'a mut Batch,
+    now: Now,
+    /// The rules that led to the present message. None of them runs for it, so there is no loop.
+    chain: Vec<&'a Rule>,
+    chained_effects: usize,
+    /// The bridge that the input came over.
+    pub(crate) source: Option<Destination>,
+    pub(crate) outcome: Outcome,
+}
+
+impl Active {
+    /// Whether a message passes every validation of its topic. A failure is counted.
+    pub(crate) fn validates(&self, input: &MessageInput<'_>, events: &mut Events) -> bool {
+        let Message { topic, payload, retain, .. } = input.message;
+        // An empty retained message removes one, and has no content to validate.
+        let has_content = !(*retain && payload.is_empty());
+        let mut all =
+            self.validations.iter().filter(|it| has_content && it.filter.matches(topic.as_str()));
+        let Some(failed) = all.find(|it| it.message_type.decode(payload).is_err()) else {
+            return true;
+        };
+        failed.refused.fetch_add(1, Ordering::Relaxed);
+        if self.rules.for_event(Event::ValidationFailed).next().is_some() {
+            let mut fields = input.all();
+            extend(&mut fields, [("validation", failed.name.as_str().into())]);
+            events.push(Event::ValidationFailed, fields);
+        }
+        false
+    }
+}
+
+impl<'a> Run<'a> {
+    pub(crate) fn new(
+        (shared, active): (&'a NodeShared, &'a Active),
+        planner: &'a mut Planner,
+        batch: &'a mut Batch,
+        now: Now,
+    ) -> Self {
+        let outcome = Outcome::default();
+        Self {
+            shared,
+            active,
+            planner,
+            batch,
+            now,
+            chain: Vec::new(),
+            chained_effects: 0,
+            source: None,
+            outcome,
+        }
+    }
+
+    /// Runs the rules that select a message.
+    pub(crate) fn message(&mut self, message: &Message, sender: Option<Sender<'_>>) {
+        let input = MessageInput { message, sender, node: &self.active.node, now: self.now.wall };
+        for rule in self.active.rules.rules() {
+            let has_run = || self.chain.iter().any(|earlier| std::ptr::eq(*earlier, &**rule));
+            if rule.query().takes_topic(message.topic.as_str()) && !has_run() {
+                self.apply(rule, rule.run(&input, self.now.wall.0));
+            }
+        }
+    }
+
+    /// Runs the rules that select an event.
+    pub(crate) fn event(&mut self, event: Event, mut fields: Map) {
+        let (node, now) = (self.active.node.as_str(), self.now.wall.0);
+        extend(
+            &mut fields,
+            [("event", event.name().into()), ("timestamp", now.into()), ("node", node.into())],
+        );
+        self.chained_effects = 0;
+        for rule in self.active.rules.for_event(event) {
+            self.apply(rule, rule.run(&fields, now));
+        }
+    }
+
+    /// Runs the actions of the windows that have ended.
+    pub(crate) fn close_windows(&mut self) {
+        for rule in self.active.rules.rules() {
+            for effect in rule.close_windows(self.now.wall.0) {
+                self.chained_effects = 0;
+                self.apply(rule, vec![effect]);
+            }
+        }
+    }
+
+    /// Plans a message of `sender`, which is a rule or a bridge, and runs the rules that select it.
+    pub(crate) fn publish(&mut self, sender: &str, publication: Publication) {
+        let Publication { topic, payload, qos, retain, expiry_secs, user_properties, skips_rules } =
+            publication;
+        let (shared, wall) = (self.shared, self.now.wall);
+        let rules = shared.rules.for_topic(topic.as_str());
+        let pairs = user_properties.into_iter().map(|(name, value)| (name.into(), value.into()));
+        let properties =
+            OwnedPublishProperties { user_properties: pairs.collect(), ..<_>::default() };
+        let message = Arc::new(Message {
+            id: shared.next_message_id(),
+            publisher: [sender, RULE_PRINCIPAL].join("\0").into(),
+            stamp: shared.stamp(wall),
+            expires_at: expiry_secs.map(|secs| wall + Duration::from_secs(secs.into())),
+            topic,
+            qos,
+            retain,
+            class: rules.class,
+            properties: properties.into(),
+            payload,
+            row: None,
+        });
+        let plan = self.planner.plan(&message, Origin::Here, self.now, self.batch);
+        self.outcome.stored |= plan.stored;
+        self.outcome.promise = self.outcome.promise.max(rules.promise.filter(|_| plan.stored));
+        self.outcome.plans.push(plan);
+        if !skips_rules {
+            self.message(&message, None);
+        }
+    }
+
+    fn apply(&mut self, rule: &'a Rule, effects: Vec<Effect>) {
+        let is_chained = !self.chain.is_empty();
+        self.chain.push(rule);
+        for effect in effects {
+            self.chained_effects += usize::from(is_chained);
+            let is_excess = is_chained && self.chained_effects > CHAINED_EFFECTS_MAX;
+            let outcome = if is_excess || self.chain.len() > CHAIN_MAX {
+                Err(format!(
+                    "a chain of more than {CHAIN_MAX} rules or {CHAINED_EFFECTS_MAX} actions"
+                ))
+            } else {
+                self.carry_out(&rule.spec().id, effect)
+            };
+            rule.note_action(outcome, self.now.wall.0);
+        }
+        self.chain.pop();
+    }
+
+    fn carry_out(&mut self, rule: &str, effect: Effect) -> Result<(), String> {
+        match effect {
+            Effect::Publish(publication) => self.publish(rule, publication),
+            Effect::Log(row) => tracing::info!(rule, row, "rule output"),
+            Effect::Append(to, _) if self.source.as_ref() == Some(&to) => {}
+            Effect::Append(..) if self.shared.storage.is_refusing() => {
+                return Err("the disk is full".to_owned());
+            }
+            Effect::Append(to, payload) => {
+                let (id, topic) = (self.shared.next_message_id(), Arc::clone(to.text()));
+                let published_at = self.now.wall;
+                let record = OutboxRecord {
+                    id,
+                    published_at,
+                    client_id: rule.into(),
+                    topic,
+                    qos: 0,
+                    payload,
+                };
+                self.batch.append_outbox(to.stream(), &record);
+                self.outcome.stored = true;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,230 @@
+//! The SQL rules of a node: where they come from, and where their rows go.
+//!
+//! Shards run rules ([`verge_broker_core::sql`]), and append rows to one outbox stream per
+//! destination. The [uplink](crate::uplink) carries those of sinks; the tasks here do the rest.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `catalog` | schemas and destinations that rules can name |
+//! | `backlog` | bounds each stream, and reads it for its destination |
+//! | `webhook` | sends rows to HTTP services |
+//! | [`bridge`] | exchanges messages with other brokers |
+//! | `metrics` | Prometheus counters |
+
+mod backlog;
+pub mod bridge;
+mod catalog;
+mod metrics;
+mod webhook;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use verge_broker_core::shard::api::Mail;
+use verge_broker_core::shared::NodeShared;
+use verge_broker_core::sql::Engine;
+use verge_mesh_proto::settings::Setting;
+use verge_rules::{Rule, RuleSet, RuleSpec};
+
+pub use self::backlog::{Backlog, Outbox};
+use self::bridge::Bridge;
+pub use self::catalog::Catalog;
+use self::webhook::Webhook;
+use crate::clock::wall;
+use crate::config::Config;
+use crate::shard::{ShardMail, ShardMailbox};
+
+/// The start of the key of a replicated rule. Its id follows.
+pub const SETTING_PREFIX: &str = "rule/";
+
+/// The rules that this node knows.
+pub struct Rules {
+    catalog: Catalog,
+    shared: Arc<NodeShared>,
+    /// This node's name, role and region.
+    node: (String, &'static str, String),
+    entries: Mutex<Entries>,
+    running: watch::Sender<RuleSet>,
+    webhooks: Vec<Arc<Webhook>>,
+    bridges: Vec<Arc<Bridge>>,
+    backlogs: backlog::Backlogs,
+}
+
+/// A rule that this node knows.
+#[derive(Debug, Clone)]
+pub struct Entry {
+    /// Its id.
+    pub id: String,
+    /// Whether it is a replicated setting, and not in the configuration.
+    pub is_replicated: bool,
+    /// The rule, or why this node cannot compile it.
+    pub rule: Result<Arc<Rule>, String>,
+    /// Why it does not run here, although it compiles and applies to this node.
+    pub conflict: Option<String>,
+}
+
+#[derive(Default)]
+struct Entries {
+    configured: Vec<Entry>,
+    replicated: BTreeMap<String, Entry>,
+}
+
+impl Rules {
+    /// Reads schemas and secrets, and puts the configured and the stored rules in force.
+    ///
+    /// # Errors
+    /// One line that names the key and the cause.
+    pub fn open(
+        config: &Config,
+        shared: Arc<NodeShared>,
+        stored: &[Setting],
+    ) -> Result<Self, String> {
+        let webhooks = config.webhooks.iter().enumerate().map(|(index, section)| {
+            Webhook::new(&format!("webhooks[{index}]"), section).map(Arc::new)
+        });
+        let bridges = config.bridges.iter().enumerate().map(|(index, section)| {
+            Bridge::new(&format!("bridges[{index}]"), section, config.node.id.as_str())
+                .map(Arc::new)
+        });
+        let this = Self {
+            catalog: Catalog::load(config)?,
+            shared,
+            node: (
+                config.node.id.to_string(),
+                config.node.role.as_str(),
+                config.node.region.clone(),
+            ),
+            entries: Mutex::default(),
+            running: watch::Sender::default(),
+            webhooks: webhooks.collect::<Result<_, _>>()?,
+            bridges: bridges.collect::<Result<_, _>>()?,
+            backlogs: backlog::Backlogs::new(config.uplink.backlog_bytes_max as u64),
+        };
+        this.apply(stored);
+        this.configure(&config.rules);
+        Ok(this)
+    }
+
+    /// What rules can name at this node.
+    #[must_use]
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// Replaces the configured rules. One that has not changed keeps its counts and windows.
+    pub fn configure(&self, specs: &[RuleSpec]) {
+        let mut entries = self.entries.lock();
+        let of = |spec: &RuleSpec| {
+            let earlier = entries.configured.iter().find(|entry| entry.id == spec.id);
+            self.entry(spec.id.clone(), Ok(spec.clone()), earlier, false)
+        };
+        entries.configured = specs.iter().map(of).collect();
+        self.put_in_force(&mut entries);
+    }
+
+    /// Takes the rules among changed settings.
+    pub fn apply(&self, settings: &[Setting]) {
+        let (mut entries, mut has_changed) = (self.entries.lock(), false);
+        for setting in settings {
+            let Some(id) = setting.key.strip_prefix(SETTING_PREFIX) else { continue };
+            let earlier = entries.replicated.remove(id);
+            if let Some(value) = &setting.value {
+                let spec = serde_json::from_slice(value).map_err(|error| error.to_string());
+                let entry = self.entry(id.to_owned(), spec, earlier.as_ref(), true);
+                entries.replicated.insert(id.to_owned(), entry);
+            }
+            has_changed = true;
+        }
+        if has_changed {
+            self.put_in_force(&mut entries);
+        }
+    }
+
+    /// All rules, in the order in which they run.
+    #[must_use]
+    pub fn entries(&self) -> Vec<Entry> {
+        let entries = self.entries.lock();
+        entries.configured.iter().chain(entries.replicated.values()).cloned().collect()
+    }
+
+    /// Whether a rule applies to this node.
+    #[must_use]
+    pub fn applies(&self, spec: &RuleSpec) -> bool {
+        spec.applies_to(self.node.1, &self.node.2)
+    }
+
+    /// The streams of the outbox that rules have written to.
+    #[must_use]
+    pub fn backlogs(&self) -> Vec<Backlog> {
+        self.backlogs.snapshot()
+    }
+
+    /// Starts the tasks that close windows, bound the outbox, and serve webhooks and bridges.
+    pub fn start(self: &Arc<Self>, runtime: &Handle, outbox: &Outbox, shards: &[ShardMailbox]) {
+        runtime.spawn(close_windows(self.running.subscribe(), shards[0].clone()));
+        runtime.spawn(self.backlogs.clone().keep(outbox.clone(), self.running.subscribe()));
+        for webhook in &self.webhooks {
+            let stream = self.backlogs.reader(outbox.clone(), webhook.destination.clone());
+            runtime.spawn(Arc::clone(webhook).run(stream));
+        }
+        for (bridge, shard) in self.bridges.iter().zip(shards.iter().cycle()) {
+            let stream = self.backlogs.reader(outbox.clone(), bridge.destination.clone());
+            runtime.spawn(Arc::clone(bridge).send(stream));
+            runtime.spawn(Arc::clone(bridge).receive(shard.clone()));
+        }
+    }
+
+    fn entry(
+        &self,
+        id: String,
+        spec: Result<RuleSpec, String>,
+        earlier: Option<&Entry>,
+        is_replicated: bool,
+    ) -> Entry {
+        let kept = earlier.and_then(|entry| entry.rule.as_ref().ok());
+        let rule = spec.and_then(|spec| match kept.filter(|rule| *rule.spec() == spec) {
+            Some(rule) => Ok(Arc::clone(rule)),
+            None => Rule::compile(spec, self.catalog.schemas()).map(Arc::new),
+        });
+        if let Err(cause) = &rule {
+            tracing::error!(rule = id, cause, "a rule does not run at this node");
+        }
+        Entry { id, is_replicated, rule, conflict: None }
+    }
+
+    fn put_in_force(&self, Entries { configured, replicated }: &mut Entries) {
+        let mut set = RuleSet::default();
+        for entry in configured.iter_mut().chain(replicated.values_mut()) {
+            let Some(rule) = entry.rule.as_ref().ok().filter(|it| self.applies(it.spec())) else {
+                continue;
+            };
+            let added =
+                self.catalog.has_destinations(rule).and_then(|()| set.push(Arc::clone(rule)));
+            entry.conflict = added.err();
+            if let Some(cause) = &entry.conflict {
+                tracing::error!(rule = entry.id, cause, "a rule does not run at this node");
+            }
+        }
+        Engine::replace(&self.shared, &self.node.0, set.clone(), self.catalog.validations());
+        self.running.send_replace(set);
+    }
+}
+
+/// Tells a shard whenever a window ends.
+async fn close_windows(mut rules: watch::Receiver<RuleSet>, shard: ShardMailbox) {
+    loop {
+        let now = wall().0;
+        let end = rules.borrow_and_update().next_window_end(now);
+        // One more millisecond, because the shard reads the clock by itself.
+        let left = Duration::from_millis(end.map_or(0, |end| end - now + 1));
+        tokio::select! {
+            () = tokio::time::sleep(left), if end.is_some() => {}
+            changed = rules.changed() => if changed.is_err() { return },
+        }
+        shard.put(ShardMail(Mail::CloseWindows));
+    }
+}

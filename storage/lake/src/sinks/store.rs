@@ -1,0 +1,179 @@
+//! The contract of a store, and the helpers that turn rows into its columns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use verge::config::dataflow::SinkSection;
+use verge_rules::template::{FieldPath, Part};
+use verge_rules::{Template, Value, codec};
+
+/// The table, or the start of the key or topic, that holds the progress of exactly-once stores.
+pub(super) const PROGRESS: &str = "verge_progress";
+
+/// A system that stores rows.
+///
+/// An exactly-once store commits rows and [`Progress`] in one transaction. Any other keeps the
+/// default of [`Self::progress`], and gets rows again after a crash.
+#[async_trait]
+pub(super) trait Store: Send {
+    /// Tries the connection, and changes nothing.
+    async fn check(&mut self) -> Result<(), Failure>;
+
+    /// The last stored row of a log, or 0. `None` if the store keeps no progress.
+    async fn progress(&mut self, _log: &str) -> Result<Option<u64>, Failure> {
+        Ok(None)
+    }
+
+    /// Stores rows, of which there may be none, and moves the progress of their logs.
+    async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure>;
+
+    /// Drops the connection after a failure. The next call makes a new one.
+    fn disconnect(&mut self) {}
+}
+
+/// One output of a rule.
+#[derive(Debug, Clone)]
+pub(super) struct Row {
+    /// Its log's place in the commit.
+    pub(super) log: usize,
+    pub(super) seq: u64,
+    /// When the rule made it, in nanoseconds since 1970. Those below a millisecond come from its
+    /// log and number, so that rows of one millisecond differ.
+    pub(super) nanos: u64,
+    pub(super) value: Value,
+}
+
+/// A log's step from one stored row to a later one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Progress {
+    /// `SINK/NODE/LOG`
+    pub(super) log: String,
+    /// If the store has another value, someone else has written, and the write must fail.
+    pub(super) after: u64,
+    pub(super) last: u64,
+}
+
+/// Why a store did not do what it was asked.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Failure {
+    /// It may work later, or after the operator has acted. The rows may or may not be stored.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The content of at least one row can never be stored.
+    #[error("{0}")]
+    Rejected(String),
+}
+
+impl Failure {
+    pub(super) fn of(is_rejected: bool, cause: String) -> Self {
+        if is_rejected { Self::Rejected(cause) } else { Self::Unavailable(cause) }
+    }
+
+    pub(super) fn overtaken() -> Self {
+        Self::Unavailable("another writer has moved this sink's progress".to_owned())
+    }
+}
+
+pub(super) async fn within<T>(
+    time: Duration,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let late = || Failure::Unavailable(format!("no answer within {time:?}"));
+    tokio::time::timeout(time, work).await.map_err(|_| late())?
+}
+
+/// The columns of a sink: those of `columns`, or else the fields of its rows.
+pub(super) struct Columns(Vec<(String, Template)>);
+
+impl Columns {
+    pub(super) fn of(section: &SinkSection) -> Result<Self, String> {
+        templates(&section.columns).map(Self)
+    }
+
+    /// The columns of one row.
+    pub(super) fn values(&self, row: &Row) -> Result<BTreeMap<String, Value>, Failure> {
+        if let (Value::Map(fields), true) = (&row.value, self.0.is_empty()) {
+            return Ok(fields
+                .iter()
+                .map(|(name, it)| (codec::printable(name).into(), it.clone()))
+                .collect());
+        }
+        let value =
+            |(name, template): &(String, Template)| Ok((name.clone(), template.value(&row.value)?));
+        self.0.iter().map(value).collect::<Result<_, String>>().map_err(Failure::Rejected)
+    }
+
+    /// The names of all columns of some rows, and each row's values in their order.
+    pub(super) fn table(&self, rows: &[Row]) -> Result<(Vec<String>, Vec<Vec<Value>>), Failure> {
+        let rows: Vec<_> = rows.iter().map(|row| self.values(row)).collect::<Result<_, _>>()?;
+        let names: BTreeSet<&String> = rows.iter().flat_map(BTreeMap::keys).collect();
+        let names: Vec<String> = names.into_iter().cloned().collect();
+        let cells = |mut row: BTreeMap<String, Value>| {
+            names.iter().map(|it| row.remove(it).unwrap_or_default()).collect()
+        };
+        let cells = rows.into_iter().map(cells).collect();
+        Ok((names, cells))
+    }
+}
+
+pub(super) fn templates(
+    texts: &BTreeMap<String, String>,
+) -> Result<Vec<(String, Template)>, String> {
+    texts.iter().map(|(name, text)| Ok((name.clone(), Template::parse(text)?))).collect()
+}
+
+/// A value as a database reads it from text; `None` is NULL. Floats keep all their digits.
+pub(super) fn cell(value: &Value) -> Option<Bytes> {
+    match value {
+        Value::Undefined | Value::Null => None,
+        Value::Float(number) => Some(number.to_string().into()),
+        Value::Bool(_) | Value::Int(_) | Value::Str(_) | Value::Array(_) | Value::Map(_) => {
+            Some(value.text())
+        }
+    }
+}
+
+/// An identifier in quotes.
+pub(super) fn quoted(name: &str, quote: char) -> String {
+    format!("{quote}{}{quote}", name.replace(quote, &format!("{quote}{quote}")))
+}
+
+/// A table's name, which may have a schema before a dot.
+pub(super) fn quoted_table(section: &SinkSection, quote: char) -> String {
+    let parts = section.table.as_deref().unwrap_or_default().split('.');
+    parts.map(|part| quoted(part, quote)).collect::<Vec<_>>().join(".")
+}
+
+/// A statement whose placeholders have become parameters.
+pub(super) struct Statement {
+    pub(super) text: String,
+    pub(super) parameters: Vec<FieldPath>,
+}
+
+impl Statement {
+    /// `marker` writes the parameter of a number from 1.
+    pub(super) fn of(sql: &str, marker: fn(usize) -> String) -> Result<Self, String> {
+        let (mut text, mut parameters) = (String::new(), Vec::new());
+        for part in Template::parse(sql)?.parts() {
+            match part {
+                Part::Text(piece) => text.push_str(piece),
+                Part::Field(_) if text.matches('\'').count() % 2 == 1 => {
+                    return Err(
+                        "sql: a placeholder is a parameter: write it without quotes".to_owned()
+                    );
+                }
+                Part::Field(path) => {
+                    parameters.push(path.clone());
+                    text.push_str(&marker(parameters.len()));
+                }
+            }
+        }
+        Ok(Self { text, parameters })
+    }
+
+    pub(super) fn values(&self, row: &Row) -> Vec<Value> {
+        self.parameters.iter().map(|path| path.get(&row.value)).collect()
+    }
+}
