@@ -9,8 +9,8 @@ TARGET := $(if $(CARGO_TARGET_DIR),$(CARGO_TARGET_DIR),target)
 BIN := $(TARGET)/release
 # Packages the build needs: a C and C++ compiler and libclang for RocksDB. HAProxy, Mosquitto and
 # its clients, Python's venv and npm are for tests against other people's programs.
-BUILD_PACKAGES := build-essential pkg-config cmake clang libclang-dev
-TEST_PACKAGES := iproute2 nftables haproxy mosquitto mosquitto-clients python3-venv python3-pip $(if $(shell command -v npm),,nodejs npm) openssl shellcheck valgrind postgresql mariadb-server redis-server slapd ldap-utils
+BUILD_PACKAGES := build-essential pkg-config cmake clang libclang-dev libssl-dev zlib1g-dev
+TEST_PACKAGES := iproute2 nftables haproxy mosquitto mosquitto-clients python3-venv python3-pip $(if $(shell command -v npm),,nodejs npm) openssl shellcheck valgrind postgresql mariadb-server redis-server slapd influxdb clickhouse-server
 TEST := $(CARGO) test --release --workspace
 DEMO_ARGS ?=
 BENCH_ARGS ?=
@@ -55,7 +55,7 @@ conformance: build test-deps ## What the standard says, whole, over each transpo
 	python3 tests/conformance/judges/judge.py $(abspath $(BIN)/verge) $(abspath $(TARGET)/judges)
 
 quick: ## The cores' tests, in seconds, without RocksDB.
-	$(CARGO) test -p verge-access -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
+	$(CARGO) test -p verge-access -p verge-rules -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
 
 .PHONY: interop
 INTEROP := $(abspath $(TARGET))/interop
@@ -71,6 +71,7 @@ soak-once: build test-deps ## The large and the timed tests, one at a time, and 
 
 soak: soak-once ## The same, then hundreds of kills, long storms, and simulation until interrupted.
 	VERGE_CRASH_KILLS=$${VERGE_CRASH_KILLS:-250} $(TEST) --test processes crash:: -- --include-ignored --nocapture
+	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} $(TEST) --test processes -- --test-threads 1 rules::sinks rules::kafka::sink
 	$(MAKE) storms
 	@round=1; while :; do \
 		VERGE_SIM_ROUND=$$round $(TEST) --test simulation -- --include-ignored --nocapture || exit 1; \
@@ -106,8 +107,8 @@ bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the 
 bench-lake: build ## A table aged by 30 simulated days of commits, beside a new one: the cost of a commit and of a query.
 	$(TEST) --lib upkeep::bench -- --ignored --nocapture
 
-bench-micro: ## Criterion's measurements of codec, session, router and shard; BENCH=name for some of them.
-	$(CARGO) bench -p verge-mqtt-proto -p verge-broker-core --benches -- $(BENCH)
+bench-micro: ## Criterion's measurements of codec, session, router, shard and rules; BENCH=name for some of them.
+	$(CARGO) bench -p verge-mqtt-proto -p verge-broker-core -p verge-rules --benches -- $(BENCH)
 
 bench-counts: test-deps ## Write how many instructions the hot path takes now; make test fails if it takes 5 % more.
 	VERGE_COUNTS_UPDATE=1 $(TEST) --test counts -- --nocapture

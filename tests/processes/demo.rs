@@ -30,6 +30,7 @@ fn a_short_run_keeps_every_promise_though_a_node_is_killed_and_a_link_cut() {
     assert!(report["faults"]["datagrams_dropped"].as_u64() > Some(0), "{report:#}");
     assert!(report["intruder"]["attempts"].as_u64() > Some(20), "{report:#}");
     assert_eq!(report["intruder"]["got_through"], 0, "{report:#}");
+    assert!(report["windows"]["checked"].as_u64() > Some(100), "{report:#}");
     let flows = report["flows"].as_array().expect("flows are listed");
     assert!(flows.len() > 2 && flows.iter().all(|flow| flow["sent"].as_u64() > Some(0)));
 }

@@ -51,8 +51,12 @@ mod rate;
 mod reload;
 mod resumption;
 mod retained;
+#[cfg(test)]
+mod rules;
 mod scopes;
 mod seaweedfs;
+#[cfg(test)]
+mod servers;
 mod single;
 mod site;
 mod slow;
@@ -62,4 +66,6 @@ mod tls_names;
 mod traffic;
 mod users;
 mod violations;
+#[cfg(test)]
+mod web;
 mod ws;

@@ -2,9 +2,9 @@
 
 use verge_mqtt_proto::ReasonCode::{BadUserNameOrPassword, ServerUnavailable};
 
-use super::servers::{PASSWORD, Server};
 use super::{log_in, may_publish, may_subscribe, node_with, refusal, sha256, topics_before};
 use crate::node::Node;
+use crate::servers::{PASSWORD, Server};
 use crate::site::Site;
 
 /// EMQX's tables and default queries.

@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::ReasonCode::{BadUserNameOrPassword, ServerUnavailable};
 
-use super::web::{self, Response};
 use super::{log_in, may_publish, may_subscribe, node_with, refusal, topics_before};
 use crate::site::Site;
 use crate::time::{SOON, pause};
+use crate::web::{self, Response};
 
 fn ok(body: &Value) -> Response {
     (200, body.to_string().into_bytes())

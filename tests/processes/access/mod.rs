@@ -6,10 +6,8 @@ mod files;
 mod http;
 mod listeners;
 mod revocation;
-mod servers;
 mod settings;
 mod tokens;
-mod web;
 
 use std::fs;
 

@@ -3,13 +3,14 @@
 use std::fs;
 use std::process::Command;
 
-use super::{web, write};
+use super::write;
 use crate::certificates::Certificates;
 use crate::node::Node;
 use crate::ports;
 use crate::programs::{Running, installed, output_of, run};
 use crate::site::Site;
 use crate::time::until;
+use crate::web;
 
 const SCHEMES: [&str; 3] = ["tls", "wss", "quic"];
 

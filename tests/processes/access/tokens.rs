@@ -10,9 +10,10 @@ use ring::hmac;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
-use super::{farewell_of, log_in, may_publish, node_with, refusal, web, write};
+use super::{farewell_of, log_in, may_publish, node_with, refusal, write};
 use crate::site::Site;
 use crate::time::until;
+use crate::web;
 
 const SECRET: &str = "a secret of at least thirty-two bytes";
 

@@ -6,6 +6,7 @@
 mod codec;
 mod connection;
 mod frames;
+mod rules;
 mod shard;
 mod site;
 mod streams;
@@ -24,6 +25,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "codec", run: codec::run },
     Target { name: "connection", run: connection::run },
     Target { name: "frames", run: frames::run },
+    Target { name: "rules", run: rules::run },
     Target { name: "shard", run: shard::run },
     Target { name: "streams", run: streams::run },
     Target { name: "topics", run: topics::run },

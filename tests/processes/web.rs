@@ -7,10 +7,10 @@ use std::sync::Arc;
 use crate::ports;
 
 /// A status and a body.
-pub(super) type Response = (u16, Vec<u8>);
+pub(crate) type Response = (u16, Vec<u8>);
 
 /// Serves until the test program ends. `answer` gets a request's head and body.
-pub(super) fn serve(
+pub(crate) fn serve(
     answer: impl Fn(&str, &[u8]) -> Response + Send + Sync + 'static,
 ) -> SocketAddr {
     let addr = ports::free();

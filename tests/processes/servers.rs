@@ -1,4 +1,4 @@
-//! Debian's database and directory servers, each with a folder and a port of its own.
+//! Database and directory servers, each with a folder and a port of its own.
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
@@ -11,24 +11,27 @@ use tempfile::TempDir;
 
 use crate::ports;
 use crate::programs::{installed, output_of, run};
+use crate::python::python_with;
 use crate::time::until;
 
 /// The password of the account that a node uses.
-pub(super) const PASSWORD: &str = "back-end secret";
+pub(crate) const PASSWORD: &str = "back-end secret";
 
 /// The user that servers run as when the tests run as root, which PostgreSQL refuses.
 const NOBODY: u32 = 65_534;
 
 /// A running server. Dropping it ends it.
-pub(super) struct Server {
-    pub(super) addr: SocketAddr,
+pub(crate) struct Server {
+    pub(crate) addr: SocketAddr,
     dir: TempDir,
     child: Option<Child>,
+    /// The program and its arguments.
+    started_as: (PathBuf, Vec<String>),
 }
 
 impl Server {
     /// PostgreSQL with the user `verge`, after `sql` has run in the database `postgres`.
-    pub(super) fn postgres(sql: &str) -> Self {
+    pub(crate) fn postgres(sql: &str) -> Self {
         let versions = fs::read_dir("/usr/lib/postgresql").expect("run `make test-deps`");
         let bin = versions.map(|entry| entry.unwrap().path()).max().unwrap().join("bin");
         let mut this = Self::new();
@@ -38,19 +41,13 @@ impl Server {
         let port = this.addr.port().to_string();
         let options = ["-D", "data", "-h", "127.0.0.1", "-p", &port, "-k", "", "-F"];
         this.start(&bin.join("postgres"), &options);
-        let psql = |sql: &str| {
-            let mut psql = Command::new(bin.join("psql"));
-            psql.args(["-h", "127.0.0.1", "-p", &port, "-U", "verge", "postgres", "-c", sql]);
-            run(psql.env("PGPASSWORD", PASSWORD))
-        };
-        until("PostgreSQL serves", || psql("SELECT 1").status.success());
-        let done = psql(sql);
-        assert!(done.status.success(), "{done:?}");
+        until("PostgreSQL serves", || run(&mut this.psql("SELECT 1")).status.success());
+        output_of(&mut this.psql(sql));
         this
     }
 
     /// MariaDB with the user `verge`, after `sql` has run in the database `mqtt`.
-    pub(super) fn mariadb(sql: &str) -> Self {
+    pub(crate) fn mariadb(sql: &str) -> Self {
         let mut this = Self::new();
         let data = format!("--datadir={}", this.path("data").display());
         let common = ["--no-defaults", &data, "--innodb-log-file-size=4M"];
@@ -62,27 +59,35 @@ impl Server {
         this.start(Path::new("/usr/sbin/mariadbd"), &options);
         let sql = format!(
             "CREATE DATABASE mqtt; CREATE USER verge@localhost IDENTIFIED BY '{PASSWORD}'; \
-             GRANT SELECT ON mqtt.* TO verge@localhost; USE mqtt; {sql}"
+             GRANT ALL ON mqtt.* TO verge@localhost; USE mqtt; {sql}"
         );
-        output_of(installed("mariadb").args(["--no-defaults", &socket, "-uroot", "-e", &sql]));
+        output_of(&mut this.mariadb_client(&sql));
         this
     }
 
     /// Redis with a password, after these commands.
-    pub(super) fn redis(commands: &[&[&str]]) -> Self {
+    pub(crate) fn redis(commands: &[&[&str]]) -> Self {
         let mut this = Self::new();
         let port = this.addr.port().to_string();
-        let options = ["--bind", "127.0.0.1", "--port", &port, "--requirepass", PASSWORD];
+        let options = [
+            "--bind",
+            "127.0.0.1",
+            "--port",
+            &port,
+            "--requirepass",
+            PASSWORD,
+            "--appendonly",
+            "yes",
+        ];
         this.start(Path::new("/usr/bin/redis-server"), &options);
         for command in commands {
-            let mut cli = installed("redis-cli");
-            output_of(cli.args(["-e", "-p", &port]).args(*command).env("REDISCLI_AUTH", PASSWORD));
+            output_of(&mut this.redis_cli(command));
         }
         this
     }
 
     /// OpenLDAP with the administrator `cn=admin,dc=fleet`, and these entries below `dc=fleet`.
-    pub(super) fn openldap(ldif: &str) -> Self {
+    pub(crate) fn openldap(ldif: &str) -> Self {
         let mut this = Self::new();
         let schemas =
             ["core", "cosine"].map(|it| format!("include /etc/ldap/schema/{it}.schema\n"));
@@ -102,8 +107,99 @@ impl Server {
         this
     }
 
+    /// ClickHouse, over HTTP.
+    pub(crate) fn clickhouse() -> Self {
+        let mut this = Self::new();
+        let config = format!(
+            "<yandex><listen_host>127.0.0.1</listen_host><http_port>{}</http_port><path>./</path>\
+             <mark_cache_size>5368709120</mark_cache_size><users_config>config.xml</users_config>\
+             <logger><console>1</console><level>warning</level></logger>\
+             <timezone>UTC</timezone><profiles><default/></profiles><quotas><default/></quotas>\
+             <users><default><password>{PASSWORD}</password><networks><ip>127.0.0.1</ip></networks>\
+             <profile>default</profile><quota>default</quota></default></users></yandex>",
+            this.addr.port()
+        );
+        fs::write(this.path("config.xml"), config).unwrap();
+        this.start(Path::new("/usr/sbin/clickhouse-server"), &["--config-file=config.xml"]);
+        this
+    }
+
+    /// InfluxDB 1, without accounts.
+    pub(crate) fn influxdb() -> Self {
+        let mut this = Self::new();
+        let config = format!(
+            "reporting-enabled = false\nbind-address = '{}'\n[meta]\ndir = 'meta'\n\
+             [data]\ndir = 'data'\nwal-dir = 'wal'\n[http]\nbind-address = '{}'\n",
+            ports::free(),
+            this.addr
+        );
+        fs::write(this.path("influx.conf"), config).unwrap();
+        this.start(Path::new("/usr/bin/influxd"), &["-config", "influx.conf"]);
+        this
+    }
+
+    /// noida-db, which imitates Kafka. It acknowledges before it saves, so it is never killed.
+    pub(crate) fn kafka_imitation() -> Self {
+        let mut this = Self::new();
+        // A copy, because the server's user may not read the build folder.
+        let program = this.path("noida-db");
+        let locate = "import noida_db; print(noida_db.__path__[0], end='')";
+        let package = output_of(Command::new(python_with("noida-db==0.2.3")).args(["-c", locate]));
+        output_of(installed("cp").arg(Path::new(package.trim()).join("noida-db")).arg(&program));
+        let port = this.addr.port().to_string();
+        this.start(
+            &program,
+            &[
+                "start",
+                "--host",
+                "127.0.0.1",
+                "--data-dir",
+                "data",
+                "--only",
+                "kafka",
+                "--kafka-port",
+                &port,
+            ],
+        );
+        this
+    }
+
+    /// A command that prints the values of a query, a line for each row.
+    pub(crate) fn psql(&self, sql: &str) -> Command {
+        let mut psql = Command::new(self.started_as.0.with_file_name("psql"));
+        psql.args([
+            "-h",
+            "127.0.0.1",
+            "-p",
+            &self.addr.port().to_string(),
+            "-U",
+            "verge",
+            "postgres",
+        ]);
+        psql.args(["-Atc", sql]).env("PGPASSWORD", PASSWORD);
+        psql
+    }
+
+    /// The same for MariaDB.
+    pub(crate) fn mariadb_client(&self, sql: &str) -> Command {
+        let (mut client, socket) = (installed("mariadb"), self.path("socket"));
+        client
+            .args(["--no-defaults", "--default-character-set=utf8mb4", "-uroot", "-Nre", sql, "-S"])
+            .arg(socket);
+        client
+    }
+
+    /// A command that prints Redis's answer as JSON.
+    pub(crate) fn redis_cli(&self, words: &[&str]) -> Command {
+        let mut cli = installed("redis-cli");
+        cli.args(["-e", "--json", "-p", &self.addr.port().to_string()])
+            .args(words)
+            .env("REDISCLI_AUTH", PASSWORD);
+        cli
+    }
+
     /// Shuts the server down, and waits for that.
-    pub(super) fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         let Some(mut child) = self.child.take() else { return };
         // PostgreSQL waits for its clients after SIGTERM, and MariaDB ignores SIGINT.
         let signal = if self.path("data/PG_VERSION").exists() { "INT" } else { "TERM" };
@@ -114,7 +210,7 @@ impl Server {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
-        Self { addr: ports::free(), dir, child: None }
+        Self { addr: ports::free(), dir, child: None, started_as: <_>::default() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -132,6 +228,13 @@ impl Server {
     }
 
     fn start(&mut self, program: &Path, args: &[&str]) {
+        self.started_as = (program.to_owned(), args.iter().map(|arg| (*arg).to_owned()).collect());
+        self.start_again();
+    }
+
+    /// Starts a stopped server on its data.
+    pub(crate) fn start_again(&mut self) {
+        let (program, args) = &self.started_as;
         let log = fs::File::create(self.path("log")).unwrap();
         let mut command = self.command(program);
         command.args(args).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);

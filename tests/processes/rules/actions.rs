@@ -1,0 +1,121 @@
+//! Webhooks and bridges, which buffer on disk.
+
+use std::net::TcpStream;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use serde_json::json;
+use verge_mqtt_proto::QoS;
+
+use super::{configured, connected, rule, send, subscriber};
+use crate::client::Client;
+use crate::programs::Running;
+use crate::site::Site;
+use crate::time::until;
+use crate::{ports, web};
+
+#[test]
+fn a_webhook_gets_its_rows_in_order_after_an_outage_and_a_kill() {
+    let site = Site::new();
+    let (is_up, requests) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
+    let (serves, seen) = (Arc::clone(&is_up), Arc::clone(&requests));
+    let service = web::serve(move |head, body| {
+        assert!(
+            head.contains("authorization: Bearer a$b\r\n")
+                && head.contains("idempotency-key: hooks/"),
+            "{head}"
+        );
+        let status = match (serves.load(Ordering::Relaxed), body) {
+            (false, _) => 503,
+            (true, b"2") => 422,
+            (true, _) => 204,
+        };
+        let line = format!("{} {}", head.split(' ').nth(1).unwrap(), String::from_utf8_lossy(body));
+        seen.lock().unwrap().extend((status == 204).then_some(line));
+        (status, Vec::new())
+    });
+    let toml = format!(
+        "[[webhooks]]\nname = 'w'\nurl = 'http://{service}/cars/${{car}}'\nbody = '${{n}}'\n\
+         secret_env = 'TOKEN'\nheaders = {{ Authorization = 'Bearer ${{secret}}' }}\n{}",
+        rule(
+            "r",
+            "SELECT payload.car AS car, payload.n AS n FROM 't'",
+            "{ type = 'webhook', name = 'w' }"
+        )
+    );
+    let mut node = configured(&site, site.node("hooks"), &toml).env("TOKEN", "a$b").started();
+    let mut client = connected(&node, "client");
+    for (car, number) in [("a", 1), ("b", 2), ("../x?y", 3)] {
+        send(&mut client, "t", &json!({"car": car, "n": number}));
+    }
+    until("the failure shows", || node.ctl(["outbox"]).contains("HTTP status 503"));
+    node.kill();
+    is_up.store(true, Ordering::Relaxed);
+    node.start();
+    until("the rows have arrived", || requests.lock().unwrap().len() == 2);
+    assert_eq!(*requests.lock().unwrap(), ["/cars/a 1", "/cars/..%2Fx%3Fy 3"]);
+    assert_eq!(node.metric("verge_outbox_rejected_rows_total", "webhook:w"), 1);
+}
+
+#[test]
+fn a_backlog_drops_its_oldest_rows_at_its_bound_and_counts_them() {
+    let site = Site::new();
+    let toml = rule("r", "SELECT payload FROM 't'", "{ type = 'sink', name = 'away' }");
+    let node = configured(&site, site.node("bounded"), &toml)
+        .with(["uplink.backlog_bytes_max=100KB"])
+        .started();
+    let mut client = connected(&node, "client");
+    for _ in 0..300 {
+        send(&mut client, "t", &json!("x".repeat(1_000)));
+    }
+    let of = |name: &str| node.metric(name, "sink:away");
+    until("every row waits or is counted", || {
+        of("verge_outbox_rows") + of("verge_outbox_dropped_rows_total") == 300
+    });
+    assert!((80..100).contains(&of("verge_outbox_rows")) && of("verge_outbox_bytes") <= 100_000);
+}
+
+#[test]
+fn a_bridge_exchanges_messages_with_mosquitto_without_a_loop() {
+    let site = Site::new();
+    let other = ports::free();
+    let toml = format!(
+        "[[bridges]]\nname = 'b'\nurl = 'tcp://{other}'\nsubscribe = ['both/#']\n{}",
+        rule("out", "SELECT * FROM 'up/#', 'both/#'", "{ type = 'bridge', name = 'b' }")
+    );
+    let mut node = configured(&site, site.node("bridging"), &toml).started();
+    let mut here = subscriber(&node, "here", "both/#");
+    here.publish_with("up/early", "kept", QoS::AtLeastOnce, true);
+    here.settle();
+    node.kill();
+
+    let config = site.configure(
+        "mosquitto",
+        &format!("listener {} 127.0.0.1\nallow_anonymous true\nlog_dest none\n", other.port()),
+    );
+    let _mosquitto = Running::spawn(Command::new("/usr/sbin/mosquitto").args(["-c", &config]));
+    until("Mosquitto listens", || TcpStream::connect(other).is_ok());
+    let mut there = Client::v5("there");
+    there.connect(other);
+    there.publish_with("both/first", "1", QoS::AtLeastOnce, true);
+    there.settle();
+    there.subscribe("up/#", QoS::AtLeastOnce);
+    node.start();
+    assert_eq!(there.next().text(), "kept");
+    here.connect(node.mqtt);
+    assert_eq!(here.next().topic, "both/first");
+
+    // Mosquitto keeps this for the bridge's session.
+    assert!(node.terminate().success());
+    there.subscribe("both/later", QoS::AtLeastOnce);
+    there.publish("both/later", "2", QoS::AtLeastOnce);
+    assert_eq!(there.next().text(), "2");
+    node.start();
+    here.connect(node.mqtt);
+    while here.next().topic != "both/later" {}
+    here.publish("up/end", "", QoS::AtLeastOnce);
+    here.settle();
+    let before_end = std::iter::repeat_with(|| there.next().topic).take_while(|it| it != "up/end");
+    assert!(!before_end.into_iter().any(|topic| topic == "both/later"), "it was not sent back");
+}

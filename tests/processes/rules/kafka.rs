@@ -1,0 +1,94 @@
+//! The Kafka sink and source, against noida-db, which imitates Kafka.
+
+use serde_json::{Value, json};
+
+use super::sinks::{Subject, contract, lines};
+use super::{configured, subscriber};
+use crate::programs::output_of;
+use crate::python::python_with;
+use crate::servers::Server;
+use crate::site::Site;
+use crate::time::until;
+
+/// Prints the committed records of the topic `t`, and checks their keys and headers.
+const READ: &str = r#"
+consumer = k.Consumer({**server, "group.id": "test", "isolation.level": "read_committed", "enable.partition.eof": True})
+consumer.assign([k.TopicPartition("t", 0, k.OFFSET_BEGINNING)])
+while not (record := consumer.poll(20)).error():
+    number = str(json.loads(record.value())["n"]).encode()
+    assert (record.key(), record.headers()) == (number, [("number", number)])
+    print(record.value().decode())
+"#;
+
+/// Runs Python with Confluent's client as `k`.
+fn python(server: &Server, code: &str) -> String {
+    let head = format!(
+        "import json, confluent_kafka as k, confluent_kafka.admin\nserver = {{'bootstrap.servers': '{}'}}",
+        server.addr
+    );
+    output_of(
+        std::process::Command::new(python_with("confluent-kafka==2.12.0"))
+            .args(["-c", &format!("{head}\n{code}")]),
+    )
+}
+
+fn with_topic() -> Server {
+    let server = Server::kafka_imitation();
+    python(
+        &server,
+        "admin = k.admin.AdminClient(server)\nadmin.create_topics([k.admin.NewTopic('t', 1, 1)])['t'].result()",
+    );
+    server
+}
+
+#[test]
+fn sink() {
+    let site = Site::new();
+    let server = with_topic();
+    let config = format!(
+        "type = 'kafka'\nbrokers = ['{}']\ntopic = 't'\nkey = '${{n}}'\nheaders = {{ number = '${{n}}' }}\n\
+         timeout = '6s'\noptions = {{ 'compression.type' = 'lz4' }}",
+        server.addr
+    );
+    let read = |server: &Server| lines(&python(server, READ));
+    contract(
+        &site,
+        Subject { server, config, poison: json!({"n": 0, "text": "x".repeat(1_200_000)}), read },
+    );
+}
+
+#[test]
+fn a_source_commits_offsets_only_after_a_node_has_the_commands() {
+    let site = Site::new();
+    let server = with_topic();
+    let produce = |records: &Value| {
+        python(
+            &server,
+            &format!(
+                "p = k.Producer(server)\nfor key, value in {records}: p.produce('t', value, key)\nassert p.flush(20) == 0"
+            ),
+        );
+    };
+    let mut node = site.mesh_node("region", "regional", &[]).started();
+    let mut car = subscriber(&node, "car", "cmd/car");
+    car.disconnect();
+    let toml = format!(
+        "[[bridges]]\nname = 'mesh'\nurl = 'tcp://{}'\ntopic = 'cmd/${{key}}'\n\
+         [[sources]]\nname = 'commands'\nbrokers = ['{}']\ntopics = ['t']\nbridge = 'mesh'\n",
+        node.mqtt, server.addr
+    );
+    let mut cloud = configured(&site, site.cloud("cloud", &[&node]), &toml).started();
+    produce(&json!([["car", "1"], ["#", "no topic"]]));
+    until("both are dealt with", || cloud.metric("verge_source_results_total", "rejected") == 1);
+
+    // The node takes no custody of this one, and the cloud tier ends meanwhile.
+    node.signal("STOP");
+    produce(&json!([["car", "2"]]));
+    node.kill();
+    assert!(cloud.terminate().success());
+    node.start();
+    cloud.start();
+    car.connect(node.mqtt);
+    assert_eq!(car.next().text(), "1");
+    while car.next().text() != "2" {}
+}

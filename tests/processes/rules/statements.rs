@@ -1,0 +1,178 @@
+//! What rules see and do inside a node: every path of a message, events, windows and schemas.
+
+use serde_json::{Value, json};
+use verge_mqtt_proto::{QoS, ReasonCode};
+
+use super::{configured, connected, next_row, republish, rule, send, subscriber};
+use crate::client::{Client, Testament};
+use crate::node::{Node, linked, routed};
+use crate::site::Site;
+use crate::time::until;
+
+fn count(node: &Node, id: &str, result: &str) -> u64 {
+    node.metric("verge_rule_results_total", &format!("rule=\"{id}\",result=\"{result}\""))
+}
+
+#[test]
+fn a_rule_runs_once_for_each_message_at_the_node_that_accepts_it() {
+    let site = Site::new();
+    let toml =
+        rule("all", "SELECT clientid, payload.n AS n FROM \"in/#\"", &republish("out/${clientid}"));
+    let a = configured(&site, site.mesh_node("a", "regional", &[]), &toml).started();
+    let b = configured(&site, site.mesh_node("b", "rsu", &[&a]), &toml).started();
+    linked(&[&a, &b]);
+    let (mut original, mut output) =
+        (subscriber(&b, "original", "in/far"), subscriber(&b, "output", "out/#"));
+    routed(&a, "out/#", &b);
+    routed(&a, "in/far", &b);
+
+    // A clean session and a local subscriber make a message fit the fast paths.
+    let [mut car, mut near] = ["car", "near"].map(|id| Client::v5(id).with_clean_start());
+    car.connect(a.mqtt);
+    near.connect(a.mqtt);
+    near.subscribe("in/near", QoS::ExactlyOnce);
+    let mut sent = 0;
+    for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        for topic in ["in/near", "in/far", "in/nobody"] {
+            for _ in 0..20 {
+                car.publish(topic, &json!({ "n": sent }).to_string(), qos);
+                sent += 1;
+            }
+            car.settle();
+        }
+    }
+    send(&mut car, "$delayed/1/in/late", &json!({ "n": sent }));
+    car.testament = Some(Testament {
+        topic: "in/will".into(),
+        text: json!({"n": sent + 1}).to_string(),
+        delay_secs: 0,
+    });
+    car.connect(a.mqtt);
+    car.vanish();
+    let mut numbers: Vec<u64> =
+        (0..sent + 2).map(|_| next_row(&mut output)["n"].as_u64().unwrap()).collect();
+    numbers.sort_unstable();
+    assert_eq!(numbers, (0..sent + 2).collect::<Vec<_>>());
+
+    send(&mut connected(&a, "other"), "in/far", &json!("no object"));
+    let mut broken = connected(&a, "broken");
+    broken.publish("in/far", "no JSON", QoS::AtLeastOnce);
+    broken.settle();
+    assert_eq!(
+        (0..62).map(|_| original.next()).last().unwrap().text(),
+        "no JSON",
+        "it is delivered all the same"
+    );
+    assert_eq!(
+        [count(&a, "all", "matched"), count(&a, "all", "failed"), count(&b, "all", "matched")],
+        [sent + 4, 1, 0]
+    );
+    assert!(a.get("/api/v1/rules/all")["last_error"].as_str().unwrap().contains("invalid JSON"));
+    a.balances();
+}
+
+#[test]
+fn republishing_cannot_loop() {
+    let site = Site::new();
+    let toml = [
+        rule("one", "SELECT topic FROM \"loop/#\"", &republish("loop/one")),
+        rule("two", "SELECT topic FROM \"loop/#\"", &republish("loop/two")),
+        rule("seen", "SELECT topic FROM \"$events/message_delivered\"", &republish("loop/seen")),
+    ];
+    let node = configured(&site, site.node("loops"), &toml.concat()).started();
+    let mut client = subscriber(&node, "client", "#");
+    send(&mut client, "loop/start", &json!(1));
+    // Five messages come of the publication, and five of its delivery.
+    assert_eq!((0..10).filter(|_| client.next().topic.starts_with("loop/")).count(), 10);
+    client.publish("end", "", QoS::AtLeastOnce);
+    assert_eq!(client.next().topic, "end");
+}
+
+#[test]
+fn events_tell_the_life_of_a_client() {
+    let site = Site::new();
+    let sql = "SELECT event, coalesce(reason, coalesce(topic, coalesce(reason_code, peerhost))) AS about \
+               FROM \"$events/client/#\", \"$events/session/+\", \"$events/message/+\" WHERE clientid = 'car'";
+    let node =
+        configured(&site, site.node("events"), &rule("life", sql, &republish("life"))).started();
+    let mut watcher = subscriber(&node, "watcher", "life");
+    let mut car = subscriber(&node, "car", "cmd");
+    send(&mut watcher, "cmd", &json!(1));
+    car.next();
+    send(&mut car, "unheard", &json!(1));
+    car.unsubscribe(&["cmd"]);
+    let _rival = connected(&node, "car");
+    for (event, about) in [
+        ("client.connack", "success"),
+        ("client.connected", "127.0.0.1"),
+        ("session.subscribed", "cmd"),
+        ("message.delivered", "cmd"),
+        ("message.acked", "cmd"),
+        ("message.dropped", "no_subscribers"),
+        ("session.unsubscribed", "cmd"),
+        ("client.disconnected", "takenover"),
+    ] {
+        assert_eq!(next_row(&mut watcher), json!({"event": event, "about": about}));
+    }
+}
+
+#[test]
+fn windows_sum_up_the_messages_of_all_shards() {
+    let site = Site::new();
+    let sql = "SELECT payload.road AS road, count(*) AS n, sum(payload.speed) AS total FROM \"cam/+\" \
+               GROUP BY road, tumbling('300ms')";
+    let node =
+        configured(&site, site.node("windows"), &rule("speed", sql, &republish("roads"))).started();
+    let mut roads = subscriber(&node, "roads", "roads");
+    for number in 0..40 {
+        let id = format!("car-{number}");
+        send(
+            &mut connected(&node, &id),
+            &format!("cam/{id}"),
+            &json!({"road": number % 2, "speed": number}),
+        );
+    }
+    let mut sums = [(0, 0); 2];
+    while sums[0].0 + sums[1].0 < 40 {
+        let row = next_row(&mut roads);
+        let [road, count, total] = ["road", "n", "total"].map(|name| row[name].as_u64().unwrap());
+        sums[road as usize] = (sums[road as usize].0 + count, sums[road as usize].1 + total);
+    }
+    assert_eq!(sums, [(20, 380), (20, 400)]);
+}
+
+#[test]
+fn a_topic_requires_a_protobuf_type() {
+    let site = Site::new();
+    // message Car { optional string vin = 1; }
+    let descriptor =
+        b"\x0a\x17\x0a\x01a\x22\x12\x0a\x03Car\x12\x0b\x0a\x03vin\x18\x01\x20\x01\x28\x09";
+    std::fs::write(site.path("fleet.desc"), descriptor).unwrap();
+    let toml = [
+        "[[schemas]]\nname = 'fleet'\ndescriptor_file = 'fleet.desc'\n\
+         [[validations]]\nname = 'cars'\nfilter = 'car/#'\nschema = 'fleet'\nmessage_type = 'Car'\n",
+        &rule(
+            "vin",
+            "SELECT schema_decode('fleet', payload, 'Car') AS car FROM \"car/#\"",
+            &republish("out"),
+        ),
+        &rule(
+            "bad",
+            "SELECT validation FROM \"$events/schema_validation_failed\"",
+            &republish("out"),
+        ),
+    ];
+    let node = configured(&site, site.node("schemas"), &toml.concat()).started();
+    let (mut out, mut cars) = (subscriber(&node, "out", "out"), subscriber(&node, "cars", "car/#"));
+    let mut car = connected(&node, "car");
+    car.refused = Some(Vec::new());
+    for payload in ["{\"vin\": 1}", "\n\u{2}V1"] {
+        car.publish("car/1", payload, QoS::AtLeastOnce);
+        car.settle();
+    }
+    assert_eq!(car.refused, Some(vec![ReasonCode::PayloadFormatInvalid]));
+    assert_eq!(cars.next().text(), "\n\u{2}V1");
+    let rows: Value = (0..2).map(|_| next_row(&mut out)).collect();
+    assert_eq!(rows, json!([{"validation": "cars"}, {"car": {"vin": "V1"}}]));
+    until("it is counted", || node.metric("verge_validation_refused_total", "cars") == 1);
+}
