@@ -83,7 +83,7 @@ fn the_hot_path_takes_no_more_instructions_than_expected() {
 }
 
 #[test]
-#[ignore = "a benchmark: make bench-acl"]
+#[ignore = "benchmark: make bench-acl"]
 fn cost_of_authorisation() {
     let dir = tempfile::tempdir().unwrap();
     println!("{:<28} {:>10} {:>10} {:>8}", "instructions a message", "no ACL", "ACL", "ratio");

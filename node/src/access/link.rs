@@ -172,7 +172,7 @@ async fn remote(
 ) -> Outcome {
     let section = &backend.section;
     let value = |name: &str| attempt.value(transport, name);
-    // The server vouches only for a name that it was told.
+    // The back end verifies only a name that the request contained.
     let told = ["username", "clientid", "cert_common_name"].into_iter().find(|it| backend.uses(it));
     let name = told.and_then(value);
     let password = attempt.password.as_deref().unwrap_or_default();

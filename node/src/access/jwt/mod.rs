@@ -116,7 +116,7 @@ impl Jwt {
         Ok(Outcome::allow(self.name(claims, attempt).as_deref(), Login { expires_at, ..login }))
     }
 
-    /// The client's name. Its User Name counts only if the token vouches for it, or the operator
+    /// The client's name. Its User Name counts only if the token confirms it, or the operator
     /// has turned the identity claim off.
     fn name(&self, claims: &Fields, attempt: &Attempt) -> Option<String> {
         let identity = self.section.identity_claim.as_str();
