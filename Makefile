@@ -10,8 +10,15 @@ BIN := $(TARGET)/release
 # Packages the build needs: a C and C++ compiler and libclang for RocksDB. HAProxy, Mosquitto and
 # its clients, Python's venv and npm are for tests against other people's programs.
 BUILD_PACKAGES := build-essential pkg-config cmake clang libclang-dev libssl-dev zlib1g-dev
-TEST_PACKAGES := iproute2 nftables haproxy mosquitto mosquitto-clients python3-venv python3-pip $(if $(shell command -v npm),,nodejs npm) openssl shellcheck valgrind postgresql mariadb-server redis-server slapd influxdb clickhouse-server
+PACKAGING_PACKAGES := debhelper python3
+CROSS_PACKAGES := g++-aarch64-linux-gnu qemu-user
+TEST_PACKAGES := $(PACKAGING_PACKAGES) iproute2 nftables haproxy mosquitto mosquitto-clients python3-venv python3-pip \
+	$(if $(shell command -v npm),,nodejs npm) openssl shellcheck valgrind postgresql mariadb-server redis-server \
+	slapd influxdb clickhouse-server chromium prometheus
+INTEROP_PACKAGES := buildah lintian mmdebstrap systemd-container
 TEST := $(CARGO) test --release --workspace
+# What test scripts take: BIN_DIR BUILD_DIR.
+DIRS := $(abspath $(BIN)) $(abspath $(TARGET))
 DEMO_ARGS ?=
 BENCH_ARGS ?=
 PEERS ?= verge,null,mosquitto,rumqttd
@@ -34,10 +41,40 @@ build: deps ## Build the release binaries, verge and verge-cloud.
 	$(CARGO) build --release --workspace --bins
 	@echo "built: $(BIN)/verge $(BIN)/verge-cloud"
 
-.PHONY: dist
+# Leaves out the analytic crates. Their features change some shared crates, which `build` compiles again.
+.PHONY: node dist
+node: deps ## Build only the broker, verge. The demo also needs verge-cloud.
+	$(CARGO) build --release -p verge --bin verge
+	@echo "built: $(BIN)/verge"
+
 dist: deps ## The node's program as it goes to roadside units: optimised as a whole, 19 MB. A build of its own.
 	$(CARGO) build --profile dist -p verge --bin verge --no-default-features
 	@echo "built: $(TARGET)/dist/verge"
+
+.PHONY: cross package image deny
+cross: deps ## The roadside program for 64-bit Arm, and a smoke test of it under qemu-user. A build of its own.
+	@deploy/install-packages.sh $(CROSS_PACKAGES)
+	rocksdb="$$(deploy/build-rocksdb.sh aarch64)" && ROCKSDB_LIB_DIR="$$rocksdb" CARGO="$(CARGO)" \
+		deploy/cross.sh $(TARGET) --profile dist -p verge --bin verge --no-default-features
+	tests/deploy/cross-smoke.sh qemu-aarch64 -L /usr/aarch64-linux-gnu $(abspath $(TARGET))/aarch64-unknown-linux-gnu/dist/verge
+	@echo "built: $(TARGET)/aarch64-unknown-linux-gnu/dist/verge"
+
+package: build ## Debian packages, archives and SBOMs of both programs, in target/package (docs/install.md).
+	@deploy/install-packages.sh $(PACKAGING_PACKAGES)
+	deploy/package.sh $(BIN) $(TARGET)/package
+
+BUILDER ?= $(firstword $(foreach tool,docker podman buildah,$(shell command -v $(tool))) buildah)
+IMAGE ?= localhost/verge:latest
+image: package ## A container image of both programs. BUILDER=docker, podman or buildah; IMAGE=name; BASE=base image.
+	$(BUILDER) build -f deploy/Containerfile $(if $(BASE),--build-arg BASE=$(BASE)) -t $(IMAGE) $(TARGET)/package
+
+DENY := $(abspath $(TARGET))/cargo-deny
+deny: export PATH := $(PATH):$(DENY)/bin
+deny: ## Check the licences and sources of all crates against deny.toml.
+	@command -v cargo-deny >/dev/null \
+		|| { command -v micromamba >/dev/null && micromamba create -q -y -p $(DENY) -c conda-forge cargo-deny; } \
+		|| $(CARGO) install --locked --root $(DENY) cargo-deny
+	$(CARGO) deny --locked --workspace check licenses sources
 
 run: build ## The main job: a mesh on loopback, vehicles driving through it, a report.
 	$(BIN)/verge demo $(DEMO_ARGS)
@@ -49,6 +86,13 @@ test: test-deps ## The short check: one small instance of every kind of test.
 	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 1))} $(TEST)
 	VERGE_REGION_NODES=6 $(TEST) --test processes -- --ignored mesh::region:: mesh::storms::nothing_is_lost_while_sessions_roam
 	$(CARGO) test --manifest-path tests/differential/Cargo.toml --target-dir $(abspath $(TARGET))/differential
+	tests/dashboard/run.sh $(DIRS)
+	tests/deploy/monitoring.sh $(DIRS)
+	tests/deploy/package.sh $(DIRS)
+
+.PHONY: test-install
+test-install: deps ## `cargo install --git` of the last commit, then the demo in an empty folder. A build of its own.
+	CARGO="$(CARGO)" tests/deploy/install-git.sh $(abspath $(TARGET))
 
 conformance: build test-deps ## What the standard says, whole, over each transport; then other people's judges (docs/conformance.md).
 	VERGE_CONFORMANCE=whole $(TEST) --test conformance -- --nocapture
@@ -59,14 +103,20 @@ quick: ## The cores' tests, in seconds, without RocksDB.
 
 .PHONY: interop
 INTEROP := $(abspath $(TARGET))/interop
-interop: build test-deps ## Tests against real servers from conda-forge: SeaweedFS as S3. Needs micromamba.
+interop: build test-deps ## Tests with real servers and tools: S3, MongoDB, packages, image, Compose file, Helm chart. Needs root and micromamba.
 	@command -v micromamba >/dev/null || { echo "make interop needs micromamba on PATH"; exit 2; }
-	test -x $(INTEROP)/bin/weed || micromamba create -q -y -p $(INTEROP) -c conda-forge seaweedfs
-	PATH="$$PATH:$(INTEROP)/bin" $(TEST) --test processes seaweedfs:: -- --ignored
+	@deploy/install-packages.sh $(INTEROP_PACKAGES)
+	test -x $(INTEROP)/bin/weed -a -x $(INTEROP)/bin/mongod || micromamba create -q -y -p $(INTEROP) -c conda-forge seaweedfs mongodb
+	PATH="$$PATH:$(INTEROP)/bin" $(TEST) --test processes -- --ignored seaweedfs:: mongodb::
+	tests/deploy/install.sh $(DIRS)
+	tests/deploy/container.sh $(DIRS)
+	tests/deploy/helm.sh $(DIRS)
+	tests/interop/run.sh $(DIRS)
 
 .PHONY: soak-once
 soak-once: build test-deps ## The large and the timed tests, one at a time, and a whole round of the simulation.
-	$(TEST) --lib --test processes -- --ignored --test-threads 1 --skip abuse:: --skip seaweedfs:: --skip upkeep::bench
+	$(TEST) --lib --test processes -- --ignored --test-threads 1 \
+		--skip abuse:: --skip seaweedfs:: --skip mongodb:: --skip upkeep::bench --skip rules::bench
 	VERGE_SIM_ROUND=0 $(TEST) --test simulation -- --include-ignored
 
 soak: soak-once ## The same, then hundreds of kills, long storms, and simulation until interrupted.
@@ -95,7 +145,7 @@ mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual
 	VERGE_HEAL_SESSIONS=$${VERGE_HEAL_SESSIONS:-1000000} \
 		$(TEST) --test processes mesh::heal:: -- --include-ignored --nocapture --test-threads 1
 
-.PHONY: bench bench-abuse bench-lake bench-micro bench-counts bench-acl bench-scale
+.PHONY: bench bench-abuse bench-lake bench-sinks bench-micro bench-counts bench-acl bench-scale
 bench: build ## The same work against Verge, a null broker, Mosquitto and rumqttd; writes target/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 1.2' for an hour, PEERS=… for others.
 	$(BIN)/verge bench --peers $(PEERS) --page $(TARGET)/benchmarks.md --svg $(TARGET)/benchmarks.svg --json $(TARGET)/benchmarks.json $(BENCH_ARGS)
 
@@ -106,6 +156,9 @@ bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the 
 
 bench-lake: build ## A table aged by 30 simulated days of commits, beside a new one: the cost of a commit and of a query.
 	$(TEST) --lib upkeep::bench -- --ignored --nocapture
+
+bench-sinks: build test-deps ## Measure SQL rules and their sinks against real servers, one at a time.
+	$(TEST) --test processes rules::bench -- --ignored --nocapture --test-threads 1
 
 bench-micro: ## Criterion's measurements of codec, session, router, shard and rules; BENCH=name for some of them.
 	$(CARGO) bench -p verge-mqtt-proto -p verge-broker-core -p verge-rules --benches -- $(BENCH)

@@ -4,10 +4,19 @@
 #
 # Sources, headers and settings are those of the crate librocksdb-sys in Cargo.lock. Where this script does
 # not know the machine, it does nothing, and the crate compiles RocksDB itself.
+#
+# `build-rocksdb.sh aarch64` cross-compiles it instead, and prints its directory for ROCKSDB_LIB_DIR.
 set -eu
 cd "$(dirname "$0")/.."
 
 [ "$(uname -sm)" = "Linux x86_64" ] || exit 0
+machine="${1:-x86_64}"
+case "$machine" in
+    x86_64) tools="" suffix="" ;;
+    aarch64) tools=aarch64-linux-gnu- suffix=-aarch64 ;;
+    *) echo "usage: $0 [aarch64]" >&2; exit 2 ;;
+esac
+export tools
 
 packages="$(cargo metadata --quiet --locked --format-version 1 --filter-platform x86_64-unknown-linux-gnu | tr ',' '\n')"
 sources_of() {
@@ -22,11 +31,11 @@ for needed in "$list" "$lz4/lz4.h" "$zstd/zstd.h"; do
 done
 
 # Counted up when what is compiled, or how, changes here.
-kept="${XDG_CACHE_HOME:-$HOME/.cache}/verge/$(basename "$crate")-3"
+kept="${XDG_CACHE_HOME:-$HOME/.cache}/verge/$(basename "$crate")-3$suffix"
 library="$kept/librocksdb.a"
 
 if [ ! -e "$library" ]; then
-    echo "compiling RocksDB: some minutes, once"
+    echo "compiling RocksDB: some minutes, once" >&2
     work="$(mktemp -d)"
     trap 'rm -rf "$work"' EXIT
     # What a stored message or a row that is read passes is compiled for speed, all else for size: two megabytes
@@ -43,11 +52,16 @@ if [ ! -e "$library" ]; then
              unit = part int((count[part]++) / 26)
              printf "#include \"%s\"\n", $1 > (work "/" unit ".cc") }'
     cp "$crate/build_version.cc" "$work/"
-    # The checksum of the log, twice. RocksDB uses the processor's instruction for it only where it may count on
-    # that everywhere; this way the program asks when it runs, and starts on any x86-64.
-    printf '#define Extend ExtendByTable\n#include "util/crc32c.cc"\n' > "$work/crc-table.cc"
-    printf '#define ROCKSDB_NAMESPACE rocksdb_sse\n#include "util/crc32c.cc"\n' > "$work/crc-sse.cc"
-    cat > "$work/crc.cc" <<CRC
+    if [ "$machine" = aarch64 ]; then
+        # On Arm, RocksDB itself asks the processor before it uses the instructions for the log's checksum.
+        printf '#include "util/crc32c.cc"\n' > "$work/crc-arm.cc"
+        printf '#include "util/crc32c_arm64.cc"\n' > "$work/crc-instructions-arm.cc"
+    else
+        # The checksum of the log, twice. RocksDB uses the processor's instruction for it only where it may count on
+        # that everywhere; this way the program asks when it runs, and starts on any x86-64.
+        printf '#define Extend ExtendByTable\n#include "util/crc32c.cc"\n' > "$work/crc-table.cc"
+        printf '#define ROCKSDB_NAMESPACE rocksdb_sse\n#include "util/crc32c.cc"\n' > "$work/crc-sse.cc"
+        cat > "$work/crc.cc" <<CRC
 #include <cstddef>
 namespace rocksdb_sse::crc32c { uint32_t Extend(uint32_t, const char*, size_t); }
 namespace rocksdb::crc32c {
@@ -58,6 +72,7 @@ uint32_t Extend(uint32_t crc, const char* data, size_t size) {
 }
 }
 CRC
+    fi
     cat > "$work/flags" <<FLAGS
 -fPIE -ffunction-sections -fdata-sections -std=c++20 -include cstdint -w
 -I$crate/rocksdb/include -I$crate/rocksdb -I$crate -I$lz4 -I$zstd
@@ -67,13 +82,24 @@ CRC
 FLAGS
     # Largest first, so that no core waits long for the last.
     (cd "$work" && ls -S ./*.cc | xargs -P "$(nproc)" -I{} sh -c '
-        case {} in *small-*) level=-Os ;; *-sse*) level="-O2 -msse4.2 -mpclmul" ;; *) level=-O2 ;; esac
-        c++ $level @flags -c {} -o {}.o')
-    ar crs "$work/librocksdb.a" "$work"/*.o
+        case {} in
+            *small-*) level=-Os ;;
+            *-sse*) level="-O2 -msse4.2 -mpclmul" ;;
+            *-arm.cc) level="-O2 -march=armv8-a+crc+crypto" ;;
+            *) level=-O2 ;;
+        esac
+        compiler=c++
+        [ -z "$tools" ] || compiler="${tools}g++"
+        $compiler $level @flags -c {} -o {}.o')
+    "${tools}ar" crs "$work/librocksdb.a" "$work"/*.o
     mkdir -p "$kept"
     # In one step: another checkout may look for it at the same time.
     cp "$work/librocksdb.a" "$library.$$"
     mv "$library.$$" "$library"
+fi
+if [ "$machine" = aarch64 ]; then
+    echo "$kept"
+    exit 0
 fi
 
 config="# Written by \`make deps\`: RocksDB is compiled already. Without this file its crate compiles it.

@@ -1,0 +1,44 @@
+#!/usr/bin/env bash
+# The node's package and archive hold what they should, and the unpacked program runs outside the checkout.
+# Needs no root; install.sh installs the packages.
+#
+# Usage: tests/deploy/package.sh BIN_DIR BUILD_DIR
+# shellcheck source=tests/deploy/package-common.sh
+source "$(dirname "$0")/package-common.sh"
+bin="$(realpath "$1")"
+
+step "pack verge"
+pack "$bin" "$work/out" verge
+cd "$work/out"
+sha256sum --quiet --check SHA256SUMS
+same "$(wc -l <SHA256SUMS)" 3
+
+step "the package and the SBOM"
+same "$(dpkg-deb --info verge_*.deb conffiles)" /etc/verge/verge.toml
+[[ "$(dpkg-deb --field verge_*.deb Depends)" = *adduser*libc6*libstdc++6* ]] || fail "Depends"
+dpkg-deb --contents verge_*.deb >"$work/contents"
+for file in bin/verge verge.service man1/verge.1.gz man1/verge-run.1.gz completions/verge _verge verge.fish \
+    copyright THIRD-PARTY-LICENSES.gz sbom.cdx.json; do
+    grep -q "root/root.*/$file\$" "$work/contents" || fail "the package lacks $file"
+done
+python3 - verge-*.cdx.json <<'PYTHON'
+import json, sys
+bill = json.load(open(sys.argv[1]))
+names = {component["name"] for component in bill["components"]}
+assert {"librocksdb-sys", "rustls", "verge-mesh"} <= names
+assert not {"deltalake", "proptest", "bindgen"} & names
+assert all(component["licenses"] for component in bill["components"])
+PYTHON
+
+step "the archive: readiness, reload and stop"
+mkdir "$work/prefix" "$work/node"
+tar -xzf verge-*.tar.gz -C "$work/prefix" --strip-components=1
+verge="$work/prefix/bin/verge"
+bash -n "$work/prefix/share/bash-completion/completions/verge"
+cd "$work/node"
+"$checkout/tests/deploy/package-notify.py" "$verge" "$work/prefix/share/doc/verge/examples/verge.toml"
+
+step "the archive: the demo"
+ln -s "$bin/verge-cloud" "$work/prefix/bin/"
+short_demo "$verge"
+step "passed"
