@@ -30,7 +30,9 @@ LIVE_VERSIONS = 3
 
 def block(language, containing):
     """The manual's only code block in that language with that text."""
-    blocks = re.findall(rf"^```{language}\n(.*?)^```$", MANUAL.read_text(), re.DOTALL | re.MULTILINE)
+    blocks = re.findall(
+        rf"^```{language}\n(.*?)^```$", MANUAL.read_text(), re.DOTALL | re.MULTILINE
+    )
     (found,) = (text for text in blocks if containing in text)
     return found
 
