@@ -68,14 +68,16 @@ class Site(unittest.TestCase):
         self.addCleanup(self.stop, name)
 
     def stop(self, name):
+        """Returns the exit status."""
         if server := self.servers.pop(name, None):
             server.terminate()
             try:
-                server.wait(DEADLINE_SECONDS)
+                return server.wait(DEADLINE_SECONDS)
             except subprocess.TimeoutExpired:
                 server.kill()
                 server.wait()
                 self.fail(f"{name} ignored SIGTERM")
+        return None
 
     def logs(self, tail=None):
         """What all servers printed, or the last `tail` lines of each."""

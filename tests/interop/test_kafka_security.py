@@ -101,7 +101,7 @@ class KafkaSecurity(Site):
 
     def assert_no_password_shows(self):
         self.said += [self.get(path) for path in ("/api/v1/sinks", "/readyz", "/metrics")]
-        self.stop("cloud")
+        self.assertEqual(self.stop("cloud"), 0, self.logs(20))
         everything = "\n".join([self.logs(), *self.said])
         for password in PASSWORD, WRONG_PASSWORD:
             token = base64.b64encode(f"\0{USERNAME}\0{password}".encode()).decode()
