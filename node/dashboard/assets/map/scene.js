@@ -1,0 +1,188 @@
+// What is on the map, and where it is at each moment.
+
+import { emptyMesh } from '../mesh.js';
+import { diagram, shelf } from './layout.js';
+import { between, distance, project } from './viewport.js';
+
+/** @import { Mesh, MeshLink } from '../mesh.js' */
+/** @import { MeshNode, Vehicle } from '../types.js' */
+/** @import { Box } from './layout.js' */
+/** @import { Point, Viewport } from './viewport.js' */
+
+/** @typedef {{ kind: 'node' | 'vehicle', id: string }} Target */
+/** @typedef {Point & { node: MeshNode, radius: number, hasLabel: boolean }} NodeMark */
+
+/**
+ * One picture, in pixels.
+ * @typedef {object} Frame
+ * @property {Map<string, NodeMark>} nodes
+ * @property {(Point & { id: string })[]} vehicles
+ * @property {{ from: Point, to: Point, progress: number }[]} handovers
+ * @property {Box | null} shelf
+ */
+
+/** Vehicles glide to a new position until the next one is due. */
+const GLIDE_MS = 2000;
+const GLIDING_VEHICLES_MAX = 500;
+const HANDOVER_MS = 1800;
+const HANDOVERS_AT_ONCE = 40;
+/** With more links than this, each node shows only its shortest and those that are not up. */
+const ALL_LINKS_MAX = 24;
+const SHORTEST_LINKS = 2;
+const PICK_PX = 14;
+
+const reducedMotion = matchMedia('(prefers-reduced-motion: reduce)');
+
+export class Scene {
+  mesh = emptyMesh();
+  /** False while nothing has a position, and the map is a diagram. */
+  isGeographic = false;
+  /** @type {Set<MeshLink>} */
+  mainLinks = new Set();
+  /** @type {Map<string, { vehicle: Vehicle, node: string, from: Point, to: Point }>} */
+  vehicles = new Map();
+  /** @type {Map<string, Point>} */
+  #places = new Map();
+  /** @type {{ from: string, to: string, start: number }[]} */
+  #handovers = [];
+  #glideStart = -Infinity;
+
+  /**
+   * @param {Mesh} mesh
+   * @param {number} now
+   */
+  update(mesh, now) {
+    this.mesh = mesh;
+    this.#moveVehicles(now);
+    this.isGeographic ||= this.vehicles.size > 0 || mesh.nodes.some((node) => node.position);
+    this.#places = this.isGeographic
+      ? new Map(mesh.nodes.flatMap((it) => (it.position ? [[it.node_id, project(it.position)]] : [])))
+      : diagram(mesh.nodes);
+    this.mainLinks = this.#chooseLinks();
+    const fresh = mesh.newHandovers.slice(0, HANDOVERS_AT_ONCE);
+    this.#handovers = [
+      ...this.#handovers.filter((it) => now < it.start + HANDOVER_MS),
+      ...fresh.map(({ from, to }, index) => ({ from, to, start: now + (index * GLIDE_MS) / fresh.length })),
+    ];
+  }
+
+  /** @param {number} now */
+  isMoving(now) {
+    return now < this.#glideStart + GLIDE_MS || this.#handovers.some((it) => now < it.start + HANDOVER_MS);
+  }
+
+  /**
+   * Fits the view to the nodes, or to the vehicles where the nodes span no area.
+   * @param {Viewport} view
+   */
+  fit(view) {
+    const { box } = this.#shelf(view);
+    const vehicles = this.#places.size < 2 ? [...this.vehicles.values()].map((it) => it.to) : [];
+    view.fit([...this.#places.values(), ...vehicles], box ? box.y + box.height : 0);
+  }
+
+  /**
+   * @param {Viewport} view
+   * @param {number} now
+   * @returns {Frame}
+   */
+  frame(view, now) {
+    const { box, places: shelved, isCompact } = this.#shelf(view);
+    const size = this.mesh.nodes.length > 40 ? 5 : 8;
+    /** @type {Map<string, NodeMark>} */
+    const nodes = new Map();
+    /** @type {Map<string, number>} */
+    const taken = new Map();
+    for (const node of this.mesh.nodes) {
+      const place = this.#places.get(node.node_id);
+      const at = place ? view.toScreen(place) : shelved.get(node.node_id);
+      if (!at) continue;
+      const hasLabel = Boolean(place) || !isCompact;
+      const radius = hasLabel ? size + (node.role === 'rsu' ? 0 : 2) : 5;
+      // Nodes at the same position stand side by side, since no zoom would part them.
+      const spot = `${at.x},${at.y}`;
+      const earlier = taken.get(spot) ?? 0;
+      taken.set(spot, earlier + 1);
+      const [x, y] = [at.x + (earlier % 6) * 3 * size, at.y - Math.floor(earlier / 6) * 3 * size];
+      nodes.set(node.node_id, { x, y, node, radius, hasLabel });
+    }
+    const glide = this.#glide(now);
+    const vehicles = [...this.vehicles].map(([id, it]) =>
+      ({ id, ...view.toScreen(between(it.from, it.to, glide)) }));
+    const handovers = this.#handovers.flatMap((it) => {
+      const [from, to] = [nodes.get(it.from), nodes.get(it.to)];
+      const progress = (now - it.start) / HANDOVER_MS;
+      if (!from || !to || progress < 0 || progress >= 1) return [];
+      return [{ from, to, progress: reducedMotion.matches ? 0.7 : progress }];
+    });
+    return { nodes, vehicles, handovers, shelf: box };
+  }
+
+  /** @param {Viewport} view */
+  #shelf(view) {
+    return shelf(this.mesh.nodes.filter((node) => !this.#places.has(node.node_id)), view.width);
+  }
+
+  /** @param {number} now */
+  #glide(now) {
+    return Math.min(1, (now - this.#glideStart) / GLIDE_MS);
+  }
+
+  /** @param {number} now */
+  #moveVehicles(now) {
+    const [before, glide] = [this.vehicles, this.#glide(now)];
+    let hasMoved = false;
+    this.vehicles = new Map();
+    for (const node of this.mesh.nodes) {
+      for (const vehicle of node.status?.vehicles ?? []) {
+        const [old, to] = [before.get(vehicle.client), project(vehicle)];
+        const from = old ? between(old.from, old.to, glide) : to;
+        hasMoved ||= distance(from, to) > 1e-12;
+        this.vehicles.set(vehicle.client, { vehicle, node: node.node_id, from, to });
+      }
+    }
+    const glides = hasMoved && this.vehicles.size <= GLIDING_VEHICLES_MAX && !reducedMotion.matches;
+    this.#glideStart = glides ? now : -Infinity;
+  }
+
+  #chooseLinks() {
+    const { links, nodes } = this.mesh;
+    if (links.length <= ALL_LINKS_MAX) return new Set(links);
+    const alive = new Set(nodes.filter((it) => it.state === 'alive').map((it) => it.node_id));
+    const length = (/** @type {MeshLink} */ link) => {
+      const [a, b] = [this.#places.get(link.a), this.#places.get(link.b)];
+      return a && b ? distance(a, b) : 2;
+    };
+    /** @type {Map<string, number>} */
+    const seen = new Map();
+    return new Set(links.toSorted((a, b) => length(a) - length(b)).filter((link) => {
+      const ends = [link.a, link.b];
+      for (const id of ends) seen.set(id, (seen.get(id) ?? 0) + 1);
+      // Every link of a node that is down is broken, which its own mark says already.
+      const isNews = link.state !== 'up' && ends.every((id) => alive.has(id));
+      return isNews || ends.some((id) => (seen.get(id) ?? 0) <= SHORTEST_LINKS);
+    }));
+  }
+}
+
+/**
+ * The node at a point, or else the vehicle.
+ * @param {Frame} frame
+ * @param {Point} at
+ * @returns {Target | null}
+ */
+export function targetAt(frame, at) {
+  /**
+   * @template {Point} T
+   * @param {T[]} marks
+   * @param {(mark: T) => number} reach
+   */
+  const nearest = (marks, reach) => marks
+    .filter((mark) => distance(mark, at) <= reach(mark))
+    .sort((a, b) => distance(a, at) - distance(b, at))
+    .at(0);
+  const node = nearest([...frame.nodes.values()], (mark) => mark.radius + 6);
+  if (node) return { kind: 'node', id: node.node.node_id };
+  const vehicle = nearest(frame.vehicles, () => PICK_PX);
+  return vehicle ? { kind: 'vehicle', id: vehicle.id } : null;
+}

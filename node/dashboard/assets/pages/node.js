@@ -1,0 +1,145 @@
+// One node: its figures, settings and links.
+
+import { call, get, may } from '../api.js';
+import { fill, h, patch } from '../dom.js';
+import { NONE, dateTime, millis, nodeRole, position } from '../format.js';
+import { nodeLink } from '../links.js';
+import { absentOf, healthOf, problemsOf, watchMesh } from '../mesh.js';
+import { poll } from '../poll.js';
+import { trafficCharts } from '../ui/chart.js';
+import { changeDialog } from '../ui/dialog.js';
+import { button } from '../ui/forms.js';
+import { localTable, numberColumn } from '../ui/table.js';
+import { badge, card, code, errorSlot, facts, heading, notice } from '../ui/widgets.js';
+import { trafficStats } from './overview.js';
+
+/** @import { List, Member, MeshNode, NodeInfo, Page } from '../types.js' */
+/** @import { TableSpec } from '../ui/table.js' */
+
+const POLL_MS = 10_000;
+const PEER_ROWS = 15;
+
+/** @type {TableSpec<Member>} */
+const PEERS = {
+  label: 'Peers',
+  key: (peer) => peer.node_id,
+  empty: 'This node has no peers.',
+  columns: [
+    { title: 'Peer', cell: (it) => nodeLink(it.node_id), sort: (it) => it.node_id },
+    { title: 'Link', cell: linkBadge, sort: (it) => linkBadge(it).textContent },
+    numberColumn('Fast', (it) => roundTrip(it, 'fast'), millis),
+    numberColumn('Bulk', (it) => roundTrip(it, 'bulk'), millis),
+    numberColumn('Lost packets', (it) => it.links.reduce((sum, link) => sum + link.lost_packets, 0)),
+    numberColumn('To forward', (it) => it.forward_pending),
+  ],
+};
+
+/** @param {Page} page */
+export function nodePage({ root, params, signal }) {
+  const id = params.get('id') ?? '';
+  const [state, problems, about] = [h('span'), h('div', { class: 'slot stack' }), h('div')];
+  const stats = h('div', { class: 'stats' });
+  const charts = trafficCharts(signal);
+  const peers = localTable(PEERS, PEER_ROWS);
+  const errors = errorSlot(signal);
+  const peersCard = card('Peers', [errors.element, peers.element]);
+  const drain = button('Drain', () => askDrain(id), 'danger');
+  const resume = button('Accept clients', () => askResume(id));
+  /** @type {MeshNode | undefined} */
+  let node;
+  /** @type {NodeInfo | undefined} */
+  let info;
+
+  drain.hidden = resume.hidden = true;
+  fill(root, heading([h('bdi', {}, id), state], null, drain, resume), problems, stats, charts.element,
+    h('div', { class: 'split' }, card('Details', about), peersCard));
+
+  const reload = poll(signal, POLL_MS, () => errors.attempt(async () => {
+    if (!node?.status) return;
+    /** @type {[NodeInfo, List<Member>]} */
+    const [answer, members] = await Promise.all([
+      get('node', { node: id }, signal),
+      get('members', { node: id, limit: 1000 }, signal),
+    ]);
+    info = answer;
+    patch(about, details(node, info));
+    peers.show(members.items.filter((it) => !it.is_self));
+  }));
+
+  watchMesh(signal, (mesh) => {
+    const hadStatus = Boolean(node?.status);
+    node = mesh.nodes.find((it) => it.node_id === id);
+    const history = mesh.nodeHistory.get(id) ?? [];
+    stats.hidden = charts.element.hidden = peersCard.hidden = !node?.status;
+    if (!node) return patch(problems, notice('bad', 'The mesh has no node of this name.'));
+    const { tone, label } = healthOf(node);
+    const lines = problemsOf(node, absentOf(mesh.nodes));
+    patch(state, badge(tone, label));
+    patch(problems, lines.map((line) => notice(tone === 'bad' ? 'bad' : 'warn', line)));
+    patch(about, details(node, info));
+    // The API drains only the node that it belongs to.
+    const mayDrain = may('operator') && id === mesh.self;
+    drain.hidden = !mayDrain || node.draining;
+    resume.hidden = !mayDrain || !node.draining;
+    if (!node.status) return;
+    patch(stats, trafficStats(history[history.length - 1], id));
+    charts.show(history);
+    if (!hadStatus) reload();
+  }, { isLive: true });
+}
+
+/**
+ * @param {MeshNode} node
+ * @param {NodeInfo | undefined} info
+ */
+function details(node, info) {
+  return facts({
+    Role: nodeRole(node.role),
+    Region: node.region ?? NONE,
+    Position: position(node.position),
+    Version: info?.version,
+    Started: info && dateTime(info.started_at),
+    Shards: info?.shards,
+    Listeners: info?.listeners.map((url) => h('div', {}, code(url))),
+    'Mesh address': info?.mesh_addr ? code(info.mesh_addr) : undefined,
+  });
+}
+
+/** @param {Member} peer */
+function linkBadge(peer) {
+  const via = Object.values(peer.via).find(Boolean);
+  if (peer.state !== 'alive') return badge(peer.state === 'left' ? 'muted' : 'bad', peer.state);
+  if (via) return badge('warn', `via ${via}`);
+  return peer.linked ? badge('good', 'up') : badge('muted', 'not linked');
+}
+
+/**
+ * @param {Member} peer
+ * @param {string} kind
+ */
+function roundTrip(peer, kind) {
+  return peer.links.find((link) => link.kind === kind)?.rtt_ms;
+}
+
+/** @param {string} id */
+function askDrain(id) {
+  changeDialog({
+    title: `Drain ${id}?`,
+    body: h('p', {}, 'Its clients and sessions move to other nodes. It keeps running, and takes no new clients.'),
+    verb: 'Drain',
+    isDestructive: true,
+    change: () => call('POST', 'drain', { query: { stay: true } }),
+    done: 'The node is draining.',
+  });
+}
+
+/** @param {string} id */
+function askResume(id) {
+  changeDialog({
+    title: `Return ${id} to service?`,
+    body: h('p', {}, 'It takes new clients again. Those that have moved stay where they are.'),
+    verb: 'Accept clients',
+    change: () => call('DELETE', 'drain'),
+    done: 'The node accepts clients.',
+  });
+}

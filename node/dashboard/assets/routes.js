@@ -1,0 +1,62 @@
+// The pages, by the first part of the hash.
+
+import { bansPage } from './pages/bans.js';
+import { clientPage } from './pages/client.js';
+import { clientsPage } from './pages/clients.js';
+import { consolePage } from './pages/console.js';
+import { handoversPage } from './pages/handovers.js';
+import { ledgerPage } from './pages/ledger.js';
+import { nodePage } from './pages/node.js';
+import { nodesPage } from './pages/nodes.js';
+import { overviewPage } from './pages/overview.js';
+import { permissionsPage } from './pages/permissions.js';
+import { retainedPage } from './pages/retained.js';
+import { rulePage } from './pages/rule.js';
+import { rulesPage } from './pages/rules.js';
+import { sessionsPage } from './pages/sessions.js';
+import { sinksPage } from './pages/sinks.js';
+import { sqlPage } from './pages/sql.js';
+import { subscriptionsPage } from './pages/subscriptions.js';
+import { usersPage } from './pages/users.js';
+
+/** @import { Page } from './types.js' */
+/** @import { IconName } from './ui/icons.js' */
+
+/**
+ * @typedef {object} Route
+ * @property {string} path
+ * @property {string} title
+ * @property {(page: Page) => void} show
+ * @property {IconName} [icon] Only pages with an icon are in the menu.
+ * @property {string} [parent] The menu entry of a page that has none.
+ */
+
+/** @type {Record<string, Route[]>} By menu group. */
+export const ROUTES = {
+  Mesh: [
+    { path: '', title: 'Overview', icon: 'map', show: overviewPage },
+    { path: 'nodes', title: 'Nodes', icon: 'server', show: nodesPage },
+    { path: 'node', title: 'Node', parent: 'nodes', show: nodePage },
+    { path: 'handovers', title: 'Handovers', icon: 'swap', show: handoversPage },
+  ],
+  Traffic: [
+    { path: 'clients', title: 'Clients', icon: 'car', show: clientsPage },
+    { path: 'client', title: 'Client', parent: 'clients', show: clientPage },
+    { path: 'sessions', title: 'Sessions', icon: 'layers', show: sessionsPage },
+    { path: 'subscriptions', title: 'Subscriptions', icon: 'feed', show: subscriptionsPage },
+    { path: 'retained', title: 'Retained', icon: 'bookmark', show: retainedPage },
+    { path: 'ledger', title: 'Ledger', icon: 'book', show: ledgerPage },
+  ],
+  Access: [
+    { path: 'users', title: 'Users', icon: 'user', show: usersPage },
+    { path: 'permissions', title: 'Permissions', icon: 'shield', show: permissionsPage },
+    { path: 'bans', title: 'Bans', icon: 'ban', show: bansPage },
+  ],
+  Data: [
+    { path: 'rules', title: 'Rules', icon: 'funnel', show: rulesPage },
+    { path: 'rule', title: 'Rule', parent: 'rules', show: rulePage },
+    { path: 'sinks', title: 'Sinks', icon: 'export', show: sinksPage },
+    { path: 'sql', title: 'SQL', icon: 'database', show: sqlPage },
+    { path: 'console', title: 'Test client', icon: 'terminal', show: consolePage },
+  ],
+};

@@ -1,0 +1,225 @@
+// The shapes of the admin API's answers. Only the type checker reads this file.
+
+/** @typedef {'viewer' | 'operator' | 'administrator'} Role */
+/** @typedef {{ name: string, role: Role, map_tiles: string | null }} Caller */
+/** @typedef {{ lat: number, lon: number }} LatLon */
+/** @typedef {{ node_id: string, reason: string }} Unanswered */
+
+/**
+ * @template T
+ * @typedef {{ items: T[], total: number, unanswered?: Unanswered[] }} List
+ */
+
+/**
+ * What the router gives a page.
+ * @typedef {object} Page
+ * @property {HTMLElement} root
+ * @property {URLSearchParams} params
+ * @property {AbortSignal} signal Aborted when the operator leaves the page.
+ */
+
+/** @typedef {{ peer: string, state: 'up' | 'relayed' | 'down', rtt_ms: number | null }} Link */
+/** @typedef {LatLon & { client: string }} Vehicle */
+
+/**
+ * @typedef {object} Arrival
+ * @property {string} client
+ * @property {string} from
+ * @property {string} to
+ * @property {string} began_at
+ * @property {number | null} served_after_ms
+ */
+
+/** @typedef {Arrival & { side: string, state: string, ended: boolean, entries: number }} Handover */
+
+/**
+ * @typedef {object} Counts
+ * @property {number} clients
+ * @property {number} sessions
+ * @property {number} subscriptions
+ * @property {number} queued
+ * @property {number} forward_pending
+ * @property {number} outbox_rows
+ * @property {number} links_up
+ * @property {number} links_down
+ * @property {number} vehicles_total
+ */
+
+/** @typedef {{ received: number, sent: number, dropped: number }} Traffic */
+
+/**
+ * @typedef {Counts & Traffic & {
+ *   at_ms: number, links: Link[], vehicles: Vehicle[], handovers: Arrival[], warnings: string[],
+ * }} Status
+ */
+
+/**
+ * @typedef {object} MeshNode
+ * @property {string} node_id
+ * @property {'rsu' | 'regional' | 'cloud' | null} role
+ * @property {string | null} region
+ * @property {LatLon | null} position
+ * @property {'alive' | 'suspect' | 'down' | 'left'} state
+ * @property {boolean} draining
+ * @property {string | null} error
+ * @property {Status | null} status
+ */
+
+/** @typedef {{ at_ms: number, node_id: string, nodes: MeshNode[] }} Overview */
+
+/**
+ * @typedef {object} NodeInfo
+ * @property {string} node_id
+ * @property {string[]} listeners
+ * @property {string | null} mesh_addr
+ * @property {string} version
+ * @property {number} shards
+ * @property {string} started_at
+ */
+
+/**
+ * @typedef {object} Member
+ * @property {string} node_id
+ * @property {string} state
+ * @property {boolean} is_self
+ * @property {boolean} linked
+ * @property {Record<string, string | null>} via
+ * @property {number} forward_pending
+ * @property {{ kind: string, rtt_ms: number, sent_packets: number, lost_packets: number }[]} links
+ */
+
+/**
+ * @typedef {object} Client
+ * @property {string} client `ID` or `principal/ID`.
+ * @property {string} node
+ * @property {string} peer
+ * @property {string} listener
+ * @property {number} protocol_version
+ * @property {number} keep_alive_secs
+ * @property {boolean} clean_start
+ * @property {string} connected_at
+ * @property {LatLon | null} position
+ */
+
+/**
+ * @typedef {object} Session
+ * @property {string} client
+ * @property {string} state
+ * @property {number} epoch
+ * @property {number | null} session_expiry_secs
+ * @property {number} subscriptions
+ * @property {number} queued
+ * @property {number} inflight
+ */
+
+/**
+ * @typedef {object} FoundSession
+ * @property {string} client
+ * @property {{ node: string, state: string } | null} owner
+ * @property {string[]} subscriptions
+ * @property {Session[]} here
+ * @property {{ node: string, behind: number } | null} copy
+ */
+
+/** @typedef {{ client: string, node: string, filter: string, qos: number | null }} Subscription */
+
+/**
+ * @typedef {object} Packet
+ * @property {string} node
+ * @property {number} seq
+ * @property {number} at_ms
+ * @property {'in' | 'out'} direction
+ * @property {string} packet
+ * @property {string} summary
+ */
+
+/**
+ * @typedef {object} Message
+ * @property {string} topic
+ * @property {string | null} payload
+ * @property {'plain' | 'base64'} payload_encoding
+ * @property {number} qos
+ * @property {boolean} [retain]
+ * @property {Record<string, unknown>} [properties]
+ */
+
+/** @typedef {Message & { payload_bytes: number, published_at: string, node: string }} Retained */
+
+/**
+ * @typedef {object} Books
+ * @property {{ accepted: number, recovered: number, imported: number, total: number }} opened
+ * @property {{
+ *   delivered: number, expired: number, handed_over: number, discarded: number,
+ *   redelivered: number, had_already: number, total: number, dropped: Record<string, number>,
+ * }} settled
+ * @property {number} held
+ * @property {number} held_bytes
+ * @property {number} balance
+ */
+
+/**
+ * @typedef {{ client: string, node: string, state: string, messages: number, bytes: number }} Holder
+ */
+
+/**
+ * @typedef {Books & {
+ *   classes: Record<string, Books>,
+ *   holders: { by_messages: Holder[] },
+ *   waiting: Record<`${'forward' | 'uplink' | 'delayed' | 'in_transit'}_messages`, number>,
+ *   imbalance?: number | null,
+ *   nodes?: { node_id: string, imbalance: number | null }[],
+ *   unanswered?: Unanswered[],
+ * }} Ledger
+ */
+
+/** @typedef {{ user_id: string, has_password: boolean, is_superuser: boolean, roles: string[] }} User */
+/** @typedef {Record<string, unknown> & { permission: string, action: string }} AclRule */
+/** @typedef {{ subject: string, rules: AclRule[] }} Acl */
+
+/**
+ * @typedef {{ as: string, who: string, by: string, reason: string, at: string, until: string | null }} Ban
+ */
+
+/** @typedef {Record<string, unknown> & { type: string }} Action */
+
+/**
+ * A rule that does not compile has no statement, and one that does not run has no counts.
+ * @typedef {object} Rule
+ * @property {string} id
+ * @property {'running' | 'off' | 'invalid'} state
+ * @property {'replicated' | 'configuration'} source
+ * @property {string | null} last_error
+ * @property {string} [sql]
+ * @property {Action[]} [actions]
+ * @property {boolean} [enable]
+ * @property {string} [description]
+ * @property {string[]} [roles]
+ * @property {string[]} [regions]
+ * @property {number} [matched]
+ * @property {number} [passed]
+ * @property {number} [failed]
+ * @property {number} [actions_failed]
+ */
+
+/**
+ * @typedef {object} Sink
+ * @property {string} name
+ * @property {string} type
+ * @property {string | null} error
+ * @property {number} lag
+ * @property {number} rows
+ * @property {number} rejected
+ * @property {number} failures
+ */
+
+/**
+ * @typedef {object} Backlog
+ * @property {string} destination
+ * @property {number} rows
+ * @property {number} bytes
+ * @property {number} dropped
+ * @property {number} rejected
+ * @property {string | null} error
+ */
+
+export {};

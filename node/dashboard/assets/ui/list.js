@@ -1,0 +1,100 @@
+// A list that the node filters and pages. Its filters are kept in the address.
+
+import { get, scopeOf } from '../api.js';
+import { h, patch } from '../dom.js';
+import { messageOf } from '../format.js';
+import { remember } from '../links.js';
+import { poll } from '../poll.js';
+import { field, iconButton, input, nodeSelect, submitButton } from './forms.js';
+import { PAGE_ROWS, pager, table } from './table.js';
+import { notice, unansweredNotice } from './widgets.js';
+
+/** @import { Query } from '../api.js' */
+/** @import { List, Page } from '../types.js' */
+/** @import { TableSpec } from './table.js' */
+
+/**
+ * @template T
+ * @typedef {object} ListSource
+ * @property {string} path
+ * @property {'mesh' | 'node'} [scope] What is asked until a node is chosen; no choice without it.
+ * @property {{ name: string, label: string, example?: string }[]} [filters]
+ * @property {number} [pollMs] Without it, the list is loaded on request only.
+ * @property {(query: Query, items: T[]) => void} [onLoad]
+ */
+
+/** The API merges no more rows than this from the whole mesh. */
+const MESH_ROWS_MAX = 1000;
+
+/**
+ * @template T
+ * @param {Page} page
+ * @param {ListSource<T> & TableSpec<T>} spec
+ */
+export function remoteList({ params, signal }, spec) {
+  const { path, scope, filters = [], pollMs } = spec;
+  const view = table(spec);
+  const pages = pager(PAGE_ROWS, load);
+  const problems = h('div', { class: 'slot', role: 'alert' });
+  const anyNode = scope === 'mesh' ? 'Whole mesh' : 'This node';
+  const node = scope && nodeSelect(signal, anyNode, params.get('node'));
+  const inputs = filters.map(({ name, example }) =>
+    input({ name, value: params.get(name), placeholder: example }));
+  let wanted = readFilters();
+  let current = Math.max(1, Math.floor(Number(params.get('page'))) || 1);
+  let latest = 0;
+
+  function readFilters() {
+    return Object.fromEntries(inputs.map((it) => [it.name, it.value]));
+  }
+
+  function search() {
+    wanted = readFilters();
+    load(1);
+  }
+
+  /** @returns {Promise<void>} */
+  async function load(page = current) {
+    if (signal.aborted) return;
+    const turn = ++latest;
+    const isMesh = scope === 'mesh' && !node?.value;
+    const query = { ...wanted, node: node?.value, page };
+    current = page;
+    remember({ ...query, page: page > 1 ? page : null });
+    element.setAttribute('aria-busy', 'true');
+    try {
+      /** @type {List<T>} */
+      const list = await get(path, { ...query, ...(isMesh && scopeOf(null)), limit: PAGE_ROWS }, signal);
+      if (turn !== latest) return;
+      const lastPage = Math.max(1, Math.ceil(list.total / PAGE_ROWS));
+      if (page > lastPage) return await load(lastPage);
+      const isFiltered = Object.values(wanted).some(Boolean);
+      view.show(list.items, isFiltered ? 'Nothing matches these filters.' : spec.empty);
+      pages.show(page, list.total, isMesh ? MESH_ROWS_MAX : list.total);
+      patch(problems, unansweredNotice(list.unanswered));
+      spec.onLoad?.(query, list.items);
+    } catch (error) {
+      if (turn !== latest) return;
+      view.show([], '');
+      pages.show(1, 0);
+      patch(problems, notice('bad', messageOf(error)));
+    }
+    element.removeAttribute('aria-busy');
+  }
+
+  node?.addEventListener('change', search);
+  const toolbar = h('form', { class: 'toolbar', onsubmit: (event) => {
+    event.preventDefault();
+    search();
+  } },
+  filters.map((it, index) => field(it.label, inputs[index])),
+  node && field('Node', node),
+  filters.length > 0 && submitButton('Search', ''),
+  iconButton('refresh', 'Refresh', () => load()));
+  const element = h('section', { class: 'card', 'aria-label': spec.label },
+    Boolean(scope || filters.length) && toolbar, problems, view.element, pages.element);
+
+  if (pollMs) poll(signal, pollMs, () => load());
+  else load();
+  return { element, reload: () => load(), node: () => node?.value };
+}
