@@ -64,7 +64,9 @@ class Haproxy(Site):
         }
         (etc / "verge.toml").write_text(replaced((SHIPPED / "verge.toml").read_text(), changes))
         # The machine's disk may be nearly full.
-        self.start(node, "verge", "run", "--config", etc / "verge.toml", "--set=storage.reserve_bytes=0")
+        self.start(
+            node, "verge", "run", "--config", etc / "verge.toml", "--set=storage.reserve_bytes=0"
+        )
 
     def start_haproxy(self):
         cert, key = self.issue("front", "server", "broker.example.com")
@@ -86,7 +88,9 @@ class Haproxy(Site):
         self.assertNotIn("WARNING", self.call("haproxy", "-c", "-f", "haproxy.cfg").stderr)
         self.start("haproxy", "haproxy", "-db", "-f", "haproxy.cfg")
         for node in NODES:
-            self.until(f"{node} is checked", lambda node=node: self.health_of(node) == ("UP", "L7OK"))
+            self.until(
+                f"{node} is checked", lambda node=node: self.health_of(node) == ("UP", "L7OK")
+            )
 
     def items(self, node, path):
         url = f"http://127.0.0.1:{self.admin[node]}/api/v1/{path}"

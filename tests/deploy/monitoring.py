@@ -18,7 +18,9 @@ UNIT_TESTS = ROOT / "tests/deploy/monitoring_alerts.yml"
 NODES = ("regional-1", "rsu-1")
 MEMBERS = (*NODES, "cloud-1")
 # The name is part of a release, so it stays.
-KEPT_NAME = 'verge_storage_stalled_microseconds_total use base unit "seconds" instead of "microseconds"'
+KEPT_NAME = (
+    'verge_storage_stalled_microseconds_total use base unit "seconds" instead of "microseconds"'
+)
 # What Grafana substitutes while "All" is selected.
 VARIABLES = {"$job": "verge", "$node": ".*", "$cloud": ".*", "$__rate_interval": "5m"}
 # The descriptor of `message M {}`.
@@ -96,6 +98,7 @@ bridge = "mesh"
 name = "mesh"
 url = "tcp://127.0.0.1:{mqtt}"
 """
+ONE_MESSAGE = ("-C", "1", "-W", DEADLINE_SECONDS // 2)
 
 
 class Backend(BaseHTTPRequestHandler):
@@ -146,7 +149,9 @@ class Files(Site):
         tested = re.findall(r'alertname="(\w+)"', UNIT_TESTS.read_text())
         self.assertEqual(set(tested), alert_names())
         manual = (ROOT / "docs/operations.md").read_text()
-        self.assertEqual(set(re.findall(r"^\| `(Verge\w+)` \|", manual, re.MULTILINE)), alert_names())
+        self.assertEqual(
+            set(re.findall(r"^\| `(Verge\w+)` \|", manual, re.MULTILINE)), alert_names()
+        )
 
 
 class Mesh(Site):
@@ -174,14 +179,20 @@ class Mesh(Site):
             self.issue("mesh", "node", name)
             role = name.removesuffix("-1")
             config = MEMBER.format(
-                name=name, role=role, mesh=mesh[name], seed=mesh["regional-1"], admin=self.admin[name]
+                name=name,
+                role=role,
+                mesh=mesh[name],
+                seed=mesh["regional-1"],
+                admin=self.admin[name],
             )
             if name in NODES:
                 config += NODE.format(mqtt=self.mqtt[name], small=self.small[name], backend=backend)
             else:
                 config += CLOUD.format(mqtt=self.mqtt["regional-1"], kafka=kafka, backend=backend)
             (self.dir / f"{name}.toml").write_text(config)
-            self.start(name, "verge" if name in NODES else "verge-cloud", "run", "--config", f"{name}.toml")
+            self.start(
+                name, "verge" if name in NODES else "verge-cloud", "run", "--config", f"{name}.toml"
+            )
 
     def start_prometheus(self):
         changes = {f"{name}.example.com:18083": f"127.0.0.1:{self.admin[name]}" for name in MEMBERS}
@@ -198,7 +209,9 @@ class Mesh(Site):
 
     def api(self, path, **parameters):
         try:
-            answer = http(f"http://{self.prometheus}/api/v1/{path}?{urllib.parse.urlencode(parameters)}")
+            answer = http(
+                f"http://{self.prometheus}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
+            )
         except urllib.error.HTTPError as error:
             if error.code != 503:
                 self.fail(f"{parameters}: {error.read().decode()}")
@@ -206,10 +219,14 @@ class Mesh(Site):
         return json.loads(answer)["data"]
 
     def has_data(self, query):
-        return any(sample["value"][1] != "NaN" for sample in self.api("query", query=query)["result"])
+        return any(
+            sample["value"][1] != "NaN" for sample in self.api("query", query=query)["result"]
+        )
 
     def until_data(self, *queries):
-        self.until_empty("queries have data", lambda: [it for it in queries if not self.has_data(it)])
+        self.until_empty(
+            "queries have data", lambda: [it for it in queries if not self.has_data(it)]
+        )
 
     def alerts(self):
         return [rule for group in self.api("rules")["groups"] for rule in group["rules"]]
@@ -223,7 +240,9 @@ class Mesh(Site):
 
     def check_metrics(self, name):
         url = f"https://127.0.0.1:{self.admin[name]}/metrics"
-        text = http(url, headers={"Authorization": f"Bearer {self.secret}"}, ca=self.dir / "admin/ca.pem")
+        text = http(
+            url, headers={"Authorization": f"Bearer {self.secret}"}, ca=self.dir / "admin/ca.pem"
+        )
         done = self.call("promtool", "check", "metrics", stdin=text, check=False)
         findings = (done.stdout + done.stderr).splitlines()
         with self.subTest(f"promtool check metrics: {name}"):
@@ -234,7 +253,7 @@ class Mesh(Site):
         self.until_data("sum(up) == 3", "sum(verge_mesh_member_up) == 4")
         self.client("sub", "regional-1", "-i", "car-1", "-c", "-t", "car/#", "-W", "1")
         self.publish()
-        self.client("sub", "rsu-1", "-i", "car-1", "-c", "-t", "car/#", "-C", "1")
+        self.client("sub", "rsu-1", "-i", "car-1", "-c", "-t", "car/#", *ONE_MESSAGE)
         self.until_data("verge_sink_rows_total > 0", "lake_rows_total > 0", *board_queries())
         for name in MEMBERS:
             self.check_metrics(name)
@@ -259,13 +278,21 @@ class Mesh(Site):
         since = time.time() - 3600
         self.until_empty(
             "every selector matches a series",
-            lambda: [it for it in series if not self.api("series", **{"match[]": it, "start": since})],
+            lambda: [
+                it for it in series if not self.api("series", **{"match[]": it, "start": since})
+            ],
         )
-        self.until_data('ALERTS{alertname="VergeDown"}', 'ALERTS{alertname="VergeMemberDown", peer="rsu-1"}')
+        self.until_data(
+            'ALERTS{alertname="VergeDown"}', 'ALERTS{alertname="VergeMemberDown", peer="rsu-1"}'
+        )
         self.check_metrics("regional-1")
         self.until_empty(
             "every rule is evaluated",
-            lambda: [f"{it['name']}: {it.get('lastError')}" for it in self.alerts() if it["health"] != "ok"],
+            lambda: [
+                f"{it['name']}: {it.get('lastError')}"
+                for it in self.alerts()
+                if it["health"] != "ok"
+            ],
         )
 
 

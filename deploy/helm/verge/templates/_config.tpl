@@ -1,0 +1,130 @@
+{{/* Writes a value as TOML. Helm's toToml would write the number 2 of a values file as 2.0. */}}
+{{- define "verge.tomlValue" -}}
+{{- if kindIs "map" . -}}
+{{- $pairs := list -}}
+{{- range $key, $value := . -}}
+{{- $pairs = append $pairs (printf "%s = %s" (toRawJson $key) (include "verge.tomlValue" $value)) -}}
+{{- end -}}
+{ {{ join ", " $pairs }} }
+{{- else if kindIs "slice" . -}}
+[{{ range $index, $item := . }}{{ if $index }}, {{ end }}{{ include "verge.tomlValue" $item }}{{ end }}]
+{{- else -}}
+{{ toRawJson . }}
+{{- end -}}
+{{- end }}
+
+{{/* Writes a map of sections, each a table or a list of tables. A key whose value is null is left out. */}}
+{{- define "verge.toml" -}}
+{{- range $name, $section := . }}
+{{- $isList := kindIs "slice" $section }}
+{{- range $table := ternary $section (list $section) $isList }}
+{{ printf (ternary "[[%s]]" "[%s]" $isList) $name }}
+{{- range $key, $value := $table }}
+{{- if not (kindIs "invalid" $value) }}
+{{ $key }} = {{ include "verge.tomlValue" $value }}
+{{- end }}
+{{- end }}
+{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* The settings of both tiers, as YAML. */}}
+{{- define "verge.commonSettings" -}}
+{{- $name := include "verge.fullname" . -}}
+node:
+  region: {{ .Values.mesh.region | quote }}
+mesh:
+  listen: 0.0.0.0:7883
+  join: {{ prepend .Values.mesh.join (printf "%s:7883" (include "verge.meshName" .)) | toJson }}
+  cert: /etc/verge/mesh.pem
+  key: /etc/verge/mesh.key
+  ca: /etc/verge/mesh-ca/ca.pem
+  {{- if .Values.mesh.crl }}
+  crl: /etc/verge/mesh-ca/crl.pem
+  {{- end }}
+settings:
+  {{- /* Independent of node.replicas, so that scaling restarts no pod. */}}
+  issuers: {{ default (list (printf "%s-0" $name) (printf "%s-1" $name)) .Values.mesh.issuers | toJson }}
+admin:
+  public_listen: 0.0.0.0:9090
+  {{- if .Values.admin.tlsSecretName }}
+  listen: 0.0.0.0:18083
+  cert: /etc/verge/admin-tls/tls.crt
+  key: /etc/verge/admin-tls/tls.key
+  {{- else }}
+  listen: 127.0.0.1:18083
+  {{- end }}
+  api_keys:
+    {{- range .Values.admin.apiKeys }}
+    - name: {{ .name | quote }}
+      role: {{ .role }}
+      secret_file: /etc/verge/admin/{{ .name }}
+    {{- end }}
+  {{- with .Values.admin.operators }}
+  users_file: /etc/verge/admin/operators
+  operators: {{ toJson . }}
+  {{- end }}
+shutdown:
+  deadline: {{ int .Values.shutdown.deadlineSeconds }}s
+log:
+  format: json
+{{- end }}
+
+{{- define "verge.nodeSettings" -}}
+{{- $clients := .Values.clients -}}
+node:
+  role: regional
+  data_dir: /var/lib/verge/data
+listeners:
+  {{- range $scheme, $listener := $clients.listeners }}
+  {{- if $listener.enabled }}
+  - {{ set (omit $listener "enabled" "port") "url" (printf "%s://0.0.0.0:%d" $scheme (int $listener.port)) | toJson }}
+  {{- end }}
+  {{- end }}
+tls:
+  cert: /etc/verge/tls/tls.crt
+  key: /etc/verge/tls/tls.key
+  {{- if $clients.certificates.secretName }}
+  client_certificate: {{ ternary "required" "optional" $clients.certificates.required }}
+  client_ca: /etc/verge/client-ca/ca.pem
+  {{- if $clients.certificates.crl }}
+  client_crl: /etc/verge/client-ca/crl.pem
+  {{- end }}
+  {{- end }}
+auth:
+  allow_anonymous: never
+  {{- if $clients.usersSecretName }}
+  users_file: /etc/verge/users/users
+  {{- end }}
+  chain:
+    {{- if $clients.certificates.secretName }}
+    - type: certificate
+    {{- end }}
+    {{- if $clients.usersSecretName }}
+    - type: password_file
+    {{- end }}
+    - type: builtin
+authz:
+  no_match: deny
+  {{- if $clients.acl }}
+  acl_file: /etc/verge/acl/acl
+  {{- end }}
+  sources:
+    - type: builtin
+{{- end }}
+
+{{- define "verge.cloudSettings" -}}
+node:
+  role: cloud
+  data_dir: /var/lib/verge/data
+lake:
+  dir: /var/lib/verge/lake
+{{- end }}
+
+{{/* The configuration file of a tier. */}}
+{{- define "verge.config" -}}
+{{- $common := include "verge.commonSettings" .root | fromYaml -}}
+{{- $own := include (printf "verge.%sSettings" .tier) .root | fromYaml -}}
+{{- $given := deepCopy (get .root.Values .tier).config -}}
+{{- include "verge.toml" (mergeOverwrite $common $own $given) | trim -}}
+{{- end }}
