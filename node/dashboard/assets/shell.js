@@ -57,6 +57,7 @@ export function showShell(caller, signal, leave) {
     else fill(root, heading('Not found'), empty('The dashboard has no page at this address.'));
   }
 
+  fill(toasts);
   fill(document.body, skip, menu,
     h('div', { class: 'content', onpointerdown: (event) => {
       if (!event.composedPath().includes(menuButton)) openMenu(false);

@@ -21,7 +21,7 @@ export function diagram(nodes) {
   const clusters = [...regions.values()].map(cluster);
   const reach = Math.max(0, ...clusters.flat().map((it) => Math.hypot(it.x, it.y)));
   const cell = 2 * reach + 2;
-  const columns = Math.min(clusters.length, Math.ceil(Math.sqrt(clusters.length * 2)));
+  const columns = Math.min(clusters.length, Math.ceil(Math.sqrt(clusters.length * 3)));
   /** @type {Map<string, Point>} */
   const places = new Map();
   /** @type {(id: string, x: number, y: number) => unknown} */

@@ -16,6 +16,7 @@ import { Viewport } from './viewport.js';
 
 /** @import { Mesh } from '../mesh.js' */
 /** @import { Target } from './scene.js' */
+/** @import { Point } from './viewport.js' */
 
 const FRAME_MS = 40;
 const SCALE_BAR_PX = 90;
@@ -76,6 +77,14 @@ export function meshMap(signal) {
     redraw();
   }
 
+  /**
+   * Keeps the details away from what they describe.
+   * @param {Point | null} at
+   */
+  function avoid(at) {
+    if (at) details.classList.toggle('right', at.x < view.width / 2);
+  }
+
   function moved() {
     followsMesh = false;
     redraw();
@@ -98,10 +107,13 @@ export function meshMap(signal) {
     hover(at) {
       const before = hovered;
       hovered = at && targetAt(scene.frame(view, performance.now()), at);
-      if (hovered?.id !== before?.id) refresh();
+      if (hovered?.id === before?.id) return;
+      if (!picked) avoid(at);
+      refresh();
     },
     pick(at) {
       picked = at && targetAt(scene.frame(view, performance.now()), at);
+      avoid(at);
       refresh();
     },
   });

@@ -15,8 +15,13 @@ const COLOURS = /** @type {const} */ ([
 ]);
 /** @typedef {Record<typeof COLOURS[number] | 'font', string>} Palette */
 
-const LINK_BEND = 0.1;
-const HANDOVER_BEND = -0.28;
+/** @typedef {Box & { text: string, font: string }} Label */
+
+const LINK_BEND = -0.12;
+const HANDOVER_BEND = 0.35;
+/** The control point of a curve is at most this far from its chord. */
+const BEND_PX_MAX = 110;
+const ORDINARY = 3;
 const LABEL_CHARS = 18;
 /** With more nodes in sight, only those that are large, unwell or picked are named. */
 const NAMED_NODES_MAX = 40;
@@ -55,17 +60,24 @@ export class Painter {
    */
   paint(scene, frame, tiles, focus) {
     const focusedNode = focus?.kind === 'node' ? focus.id : null;
-    const inSight = [...frame.nodes.values()].filter((mark) => this.#isInSight(mark));
-    this.#occupied = inSight.map(({ x, y, radius }) =>
+    const rank = (/** @type {NodeMark} */ mark) => rankOf(mark, focusedNode);
+    const inSight = [...frame.nodes.values()]
+      .filter((mark) => this.#isInSight(mark))
+      .sort((a, b) => rank(a) - rank(b));
+    const named = inSight.filter((it) => inSight.length <= NAMED_NODES_MAX || rank(it) < ORDINARY);
+    this.#occupied = named.map(({ x, y, radius }) =>
       ({ x: x - radius, y: y - radius, width: 2 * radius, height: 2 * radius }));
     this.#background(scene.isGeographic ? tiles : null);
     const times = this.#links(scene, frame, focusedNode);
-    this.#vehicles(scene, frame, focus);
     if (frame.shelf) this.#shelf(frame.shelf);
+    const names = named
+      .filter((mark) => mark.hasLabel || mark.node.node_id === focusedNode)
+      .map((mark) => this.#placeName(mark));
+    for (const { text, at } of times) this.#write(this.#place(text, [at], '10px'), this.palette.muted);
+    this.#vehicles(scene, frame, focus);
     for (const handover of frame.handovers) this.#handover(handover);
     for (const mark of inSight.toReversed()) this.#node(mark, mark.node.node_id === focusedNode);
-    this.#names(inSight, focusedNode);
-    for (const { text, at } of times) this.#label(text, [at], this.palette.muted, '10px');
+    for (const name of names) this.#write(name, this.palette.text);
   }
 
   /** @param {Point} point */
@@ -136,7 +148,10 @@ export class Painter {
    */
   #arc(a, b, bend, share) {
     const middle = between(a, b, 0.5);
-    const control = { x: middle.x + (b.y - a.y) * bend, y: middle.y - (b.x - a.x) * bend };
+    // A positive bend is upwards, whichever end comes first.
+    const capped = Math.min(1, BEND_PX_MAX / Math.abs(bend * distance(a, b)));
+    const turn = bend * capped * (b.x < a.x ? -1 : 1);
+    const control = { x: middle.x + (b.y - a.y) * turn, y: middle.y - (b.x - a.x) * turn };
     const along = (/** @type {number} */ t) => between(between(a, control, t), between(control, b, t), t);
     const [pull, end] = [between(a, control, share), along(share)];
     this.pen.beginPath();
@@ -247,57 +262,65 @@ export class Painter {
     const isGone = node.state === 'down' || node.state === 'left';
     pen.fillStyle = isGone ? palette.surface : colour;
     pen.strokeStyle = isGone ? colour : palette.surface;
-    pen.lineWidth = 2;
+    pen.lineWidth = Math.min(2, radius / 3);
     pen.fill();
     pen.stroke();
     pen.restore();
   }
 
-  /**
-   * @param {NodeMark[]} marks
-   * @param {string | null} focusedNode
-   */
-  #names(marks, focusedNode) {
-    const rank = (/** @type {NodeMark} */ { node }) => [
-      node.node_id === focusedNode, healthOf(node).tone !== 'good', node.role !== 'rsu', true,
-    ].indexOf(true);
-    const named = marks.filter((it) =>
-      rank(it) === 0 || (it.hasLabel && (marks.length <= NAMED_NODES_MAX || rank(it) < 3)));
-    for (const { x, y, radius, node } of named.sort((a, b) => rank(a) - rank(b))) {
-      const id = node.node_id;
-      const text = id.length > LABEL_CHARS ? `…${id.slice(1 - LABEL_CHARS)}` : id;
-      const spots = [{ x, y: y + radius + 13 }, { x, y: y - radius - 13 }];
-      this.#label(text, spots, this.palette.text, '600 11px');
-    }
+  /** @param {NodeMark} mark */
+  #placeName({ x, y, radius, node: { node_id: id } }) {
+    const text = id.length > LABEL_CHARS ? `…${id.slice(1 - LABEL_CHARS)}` : id;
+    return this.#place(text, [{ x, y: y + radius + 13 }, { x, y: y - radius - 13 }], '600 11px');
   }
 
   /**
-   * Writes at the first of `spots` that is free, or not at all.
+   * Reserves the first of `spots` that is free.
    * @param {string} text
    * @param {Point[]} spots
-   * @param {string} colour
-   * @param {string} font
+   * @param {string} size
+   * @returns {Label | undefined}
    */
-  #label(text, spots, colour, font) {
-    const { pen, palette } = this;
-    pen.font = `${font} ${palette.font}`;
-    const width = pen.measureText(text).width + 8;
-    const box = spots
-      .map(({ x, y }) => ({ x: x - width / 2, y: y - 8, width, height: 16 }))
+  #place(text, spots, size) {
+    const font = this.pen.font = `${size} ${this.palette.font}`;
+    const width = this.pen.measureText(text).width + 8;
+    const label = spots
+      .map(({ x, y }) => ({ x: x - width / 2, y: y - 8, width, height: 16, text, font }))
       .find((it) => !this.#occupied.some((other) => overlap(it, other)));
-    if (!box) return;
-    this.#occupied.push(box);
+    if (label) this.#occupied.push(label);
+    return label;
+  }
+
+  /**
+   * @param {Label | undefined} label
+   * @param {string} colour
+   */
+  #write(label, colour) {
+    if (!label) return;
+    const { pen, palette } = this;
     pen.beginPath();
-    pen.roundRect(box.x, box.y, width, box.height, 4);
+    pen.roundRect(label.x, label.y, label.width, label.height, 4);
     pen.fillStyle = palette.map;
     pen.globalAlpha = 0.85;
     pen.fill();
     pen.globalAlpha = 1;
+    pen.font = label.font;
     pen.textAlign = 'center';
     pen.textBaseline = 'middle';
     pen.fillStyle = colour;
-    pen.fillText(text, box.x + width / 2, box.y + 8.5);
+    pen.fillText(label.text, label.x + label.width / 2, label.y + 8.5);
   }
+}
+
+/**
+ * Lower ranks are drawn on top, and named first.
+ * @param {NodeMark} mark
+ * @param {string | null} focusedNode
+ */
+function rankOf({ node }, focusedNode) {
+  if (node.node_id === focusedNode) return 0;
+  if (healthOf(node).tone !== 'good') return 1;
+  return node.role === 'rsu' ? ORDINARY : 2;
 }
 
 /**

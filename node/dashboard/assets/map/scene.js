@@ -1,6 +1,6 @@
 // What is on the map, and where it is at each moment.
 
-import { emptyMesh } from '../mesh.js';
+import { emptyMesh, healthOf } from '../mesh.js';
 import { diagram, shelf } from './layout.js';
 import { between, distance, project } from './viewport.js';
 
@@ -26,10 +26,12 @@ const GLIDE_MS = 2000;
 const GLIDING_VEHICLES_MAX = 500;
 const HANDOVER_MS = 1800;
 const HANDOVERS_AT_ONCE = 40;
-/** With more links than this, each node shows only its shortest and those that are not up. */
+/** With more links, a node shows its shortest, those that are not up, and those between hubs. */
 const ALL_LINKS_MAX = 24;
 const SHORTEST_LINKS = 2;
 const PICK_PX = 14;
+const RADIUS_MIN = 2.5;
+const RADIUS_MAX = 8;
 
 const reducedMotion = matchMedia('(prefers-reduced-motion: reduce)');
 
@@ -46,6 +48,8 @@ export class Scene {
   /** @type {{ from: string, to: string, start: number }[]} */
   #handovers = [];
   #glideStart = -Infinity;
+  /** The usual distance between neighbours, in the world. Marks shrink with it. */
+  #spacing = 1;
 
   /**
    * @param {Mesh} mesh
@@ -58,6 +62,7 @@ export class Scene {
     this.#places = this.isGeographic
       ? new Map(mesh.nodes.flatMap((it) => (it.position ? [[it.node_id, project(it.position)]] : [])))
       : diagram(mesh.nodes);
+    this.#spacing = spacingOf([...this.#places.values()]);
     this.mainLinks = this.#chooseLinks();
     const fresh = mesh.newHandovers.slice(0, HANDOVERS_AT_ONCE);
     this.#handovers = [
@@ -88,7 +93,7 @@ export class Scene {
    */
   frame(view, now) {
     const { box, places: shelved, isCompact } = this.#shelf(view);
-    const size = this.mesh.nodes.length > 40 ? 5 : 8;
+    const size = Math.max(RADIUS_MIN, Math.min(RADIUS_MAX, (this.#spacing * view.scale) / 3));
     /** @type {Map<string, NodeMark>} */
     const nodes = new Map();
     /** @type {Map<string, number>} */
@@ -98,7 +103,8 @@ export class Scene {
       const at = place ? view.toScreen(place) : shelved.get(node.node_id);
       if (!at) continue;
       const hasLabel = Boolean(place) || !isCompact;
-      const radius = hasLabel ? size + (node.role === 'rsu' ? 0 : 2) : 5;
+      const base = place ? size : isCompact ? 4 : RADIUS_MAX;
+      const radius = Math.max(base + (node.role === 'rsu' ? 0 : 2), healthOf(node).tone === 'good' ? 0 : 5);
       // Nodes at the same position stand side by side, since no zoom would part them.
       const spot = `${at.x},${at.y}`;
       const earlier = taken.get(spot) ?? 0;
@@ -149,6 +155,7 @@ export class Scene {
     const { links, nodes } = this.mesh;
     if (links.length <= ALL_LINKS_MAX) return new Set(links);
     const alive = new Set(nodes.filter((it) => it.state === 'alive').map((it) => it.node_id));
+    const hubs = new Set(nodes.filter((it) => it.role !== 'rsu').map((it) => it.node_id));
     const length = (/** @type {MeshLink} */ link) => {
       const [a, b] = [this.#places.get(link.a), this.#places.get(link.b)];
       return a && b ? distance(a, b) : 2;
@@ -160,9 +167,20 @@ export class Scene {
       for (const id of ends) seen.set(id, (seen.get(id) ?? 0) + 1);
       // Every link of a node that is down is broken, which its own mark says already.
       const isNews = link.state !== 'up' && ends.every((id) => alive.has(id));
-      return isNews || ends.some((id) => (seen.get(id) ?? 0) <= SHORTEST_LINKS);
+      const isBackbone = ends.every((id) => hubs.has(id));
+      return isNews || isBackbone || ends.some((id) => (seen.get(id) ?? 0) <= SHORTEST_LINKS);
     }));
   }
+}
+
+/**
+ * The median distance from a point to the nearest other one.
+ * @param {Point[]} points
+ */
+function spacingOf(points) {
+  const gaps = points.map((point) =>
+    points.reduce((least, other) => Math.min(least, distance(point, other) || 1), 1));
+  return gaps.sort((a, b) => a - b).at(gaps.length >> 1) ?? 1;
 }
 
 /**

@@ -30,7 +30,11 @@ export function handoversPage(page) {
     filters: [{ name: 'client', label: 'Client', example: 'Exact client id' }],
     key: (/** @type {Handover} */ it) => it.side + keyOfMove(it),
     empty: 'No session has moved yet.',
-    columns: [{ title: 'Client', cell: (it) => clientLink(it.client) }, ...MOVE_COLUMNS],
+    columns: [
+      { title: 'Client', cell: (it) => clientLink(it.client) },
+      ...MOVE_COLUMNS,
+      { title: 'Listed by', cell: (it) => (it.side === 'taking' ? 'target' : 'source') },
+    ],
   });
   const lead = 'A session follows its client to the next node, with its subscriptions and its queue.';
   fill(page.root, heading('Handovers', lead), list.element);

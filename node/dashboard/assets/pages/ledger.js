@@ -26,6 +26,7 @@ const CLASSES = {
     numberColumn('Handed over', (it) => it.settled.handed_over),
     numberColumn('Expired', (it) => it.settled.expired),
     numberColumn('Dropped', droppedOf),
+    numberColumn('Other', ({ settled }) => settled.discarded + settled.redelivered + settled.had_already),
     numberColumn('Pending', (it) => it.held),
     numberColumn('Balance', (it) => it.balance),
   ],

@@ -26,8 +26,8 @@ export function retainedPage(page) {
       { title: 'Payload', cell: payloadPreview },
       { title: 'Size', kind: 'number', cell: (it) => bytes(it.payload_bytes) },
       { title: 'QoS', kind: 'number', cell: (it) => it.qos },
-      { title: 'Published at', cell: (it) => nodeLink(it.node) },
-      { title: 'Time', kind: 'tight', cell: (it) => dateTime(it.published_at) },
+      { title: 'Node', cell: (it) => nodeLink(it.node) },
+      { title: 'Published', kind: 'tight', cell: (it) => dateTime(it.published_at) },
     ],
     actions: may('operator')
       ? [{ label: 'View', run: view }, { label: 'Delete', isDestructive: true, run: askDelete }]

@@ -94,7 +94,7 @@ function actionEditor(action) {
   const name = input({ value: text('name'), required: true });
   const topic = input({ value: text('topic'), required: true, placeholder: 'alerts/${clientid}' });
   const payload = input({ value: action.payload === '' ? '${.}' : text('payload'), placeholder: '${payload}' });
-  const qos = select([['', 'Of the row'], ...new Set(['0', '1', '2', text('qos') || '0'])], text('qos'));
+  const qos = select([['', 'As row'], ...new Set(['0', '1', '2', text('qos') || '0'])], text('qos'));
   const typeField = field('Type', type);
   const element = row(typeField);
 

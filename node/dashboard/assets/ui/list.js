@@ -34,7 +34,7 @@ const MESH_ROWS_MAX = 1000;
 export function remoteList({ params, signal }, spec) {
   const { path, scope, filters = [], pollMs } = spec;
   const view = table(spec);
-  const pages = pager(PAGE_ROWS, load);
+  const pages = pager(PAGE_ROWS, turnTo);
   const problems = h('div', { class: 'slot', role: 'alert' });
   const anyNode = scope === 'mesh' ? 'Whole mesh' : 'This node';
   const node = scope && nodeSelect(signal, anyNode, params.get('node'));
@@ -50,7 +50,13 @@ export function remoteList({ params, signal }, spec) {
 
   function search() {
     wanted = readFilters();
-    load(1);
+    turnTo(1);
+  }
+
+  /** @param {number} page */
+  function turnTo(page) {
+    remember({ ...wanted, node: node?.value, page: page > 1 ? page : null });
+    load(page);
   }
 
   /** @returns {Promise<void>} */
@@ -60,7 +66,6 @@ export function remoteList({ params, signal }, spec) {
     const isMesh = scope === 'mesh' && !node?.value;
     const query = { ...wanted, node: node?.value, page };
     current = page;
-    remember({ ...query, page: page > 1 ? page : null });
     element.setAttribute('aria-busy', 'true');
     try {
       /** @type {List<T>} */
