@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Lints every shell and Python file that .ci/unlinted.txt does not list: shellcheck and ruff on all
-# of them, and mypy on Python outside tests/.
+# Lints every shell, Python and JavaScript file that .ci/unlinted.txt does not list: shellcheck,
+# ruff and ESLint on all of them, mypy on Python outside tests/, and tsc on the dashboard.
 #
-# Usage: .ci/lint-scripts.sh BUILD_DIR    (ruff and mypy are installed there on first use)
+# Usage: .ci/lint-scripts.sh BUILD_DIR    (ruff, mypy, ESLint and tsc are installed there on first use)
 set -euo pipefail
 build_dir="$1"
 cd "$(dirname "$0")/.."
@@ -29,7 +29,8 @@ pypi_tool() {
 mapfile -t shell < <(scripts sh 'sh|bash')
 mapfile -t python < <(scripts py 'python3?')
 mapfile -t typed < <(scripts py 'python3?' | grep -v '^tests/')
-echo "linting ${#shell[@]} shell and ${#python[@]} Python files"
+mapfile -t javascript < <({ scripts js node; scripts mjs node; scripts cjs node; } | sort -u)
+echo "linting ${#shell[@]} shell, ${#python[@]} Python and ${#javascript[@]} JavaScript files"
 
 shellcheck "${shell[@]}"
 if [ "${#python[@]}" -gt 0 ]; then
@@ -38,3 +39,9 @@ fi
 if [ "${#typed[@]}" -gt 0 ]; then
     pypi_tool mypy==2.5.0 --strict --cache-dir=/dev/null "${typed[@]}"
 fi
+
+VERGE_NPM_DIR="$(tests/dashboard/packages.sh "$build_dir")"
+export VERGE_NPM_DIR
+"$VERGE_NPM_DIR/node_modules/.bin/eslint" --max-warnings 0 \
+    --config tests/dashboard/eslint.config.js "${javascript[@]}"
+"$VERGE_NPM_DIR/node_modules/.bin/tsc" --project tests/dashboard/tsconfig.json

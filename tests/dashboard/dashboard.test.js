@@ -1,0 +1,24 @@
+// All suites run in one process, so that they share one browser and one mesh.
+
+import { after, before, describe } from 'node:test';
+
+import { accessSuite } from './suites/access.js';
+import { clientsSuite } from './suites/clients.js';
+import { dataSuite } from './suites/data.js';
+import { imitationSuite } from './suites/imitation.js';
+import { overviewSuite } from './suites/overview.js';
+import { usabilitySuite } from './suites/usability.js';
+import { startBrowser, stopBrowser } from './support/browser.js';
+import { startMesh, stopMesh } from './support/mesh.js';
+
+describe('dashboard', () => {
+  before(() => Promise.all([startMesh(), startBrowser()]));
+  after(() => Promise.all([stopBrowser(), stopMesh()]));
+
+  describe('overview', overviewSuite);
+  describe('clients', clientsSuite);
+  describe('access', accessSuite);
+  describe('data', dataSuite);
+  describe('usability', usabilitySuite);
+  describe('an imitation of 200 nodes and 100,000 clients', imitationSuite);
+});

@@ -1,0 +1,100 @@
+import assert from 'node:assert/strict';
+import { it } from 'node:test';
+
+import {
+  assertNoMarkup, button, card, confirm, field, go, link, rowWith, screenshot, shows, showsAfterRefresh, visit,
+} from '../support/browser.js';
+import { HOSTILE, eventually } from '../support/common.js';
+import { api, connect, mesh } from '../support/mesh.js';
+
+export function clientsSuite() {
+  it('finds a client with a hostile name at another node, traces it and kicks it', async (t) => {
+    const id = `fleet/${HOSTILE}#1`;
+    const car = await connect(t, mesh.west, id);
+    await car.subscribeAsync(`cmd/${HOSTILE}`, { qos: 1 });
+    const page = await visit(t, 'subscriptions');
+    await field(page, 'Matches topic').fill(`cmd/${HOSTILE}`);
+    await button(page, 'Search').click();
+    await shows(rowWith(page, 'rsu-west'), id, `cmd/${HOSTILE}`);
+    await assertNoMarkup(page);
+
+    await field(page, 'Find a vehicle').fill('onerror');
+    await page.keyboard.press('Enter');
+    await shows(card(page, 'Clients'), id, 'rsu-west', 'MQTT 5.0');
+    await screenshot(page, 'clients');
+    await link(page, id).click();
+    await shows(page.locator('h1'), id, 'connected');
+    await shows(card(page, 'Subscriptions'), `cmd/${HOSTILE} 1`);
+
+    await button(page, 'Start trace').click();
+    await button(page, 'Stop trace').waitFor();
+    await car.publishAsync(`state/${HOSTILE}`, HOSTILE, { qos: 1 });
+    await shows(card(page, 'Packet trace'), 'from client PUBLISH', 'to client PUBACK', '<img src=x');
+    await assertNoMarkup(page);
+    await screenshot(page, 'client');
+    await button(page, 'Stop trace').click();
+    await button(page, 'Start trace').waitFor();
+
+    await button(page, 'Ban').click();
+    assert.equal(await field(page, 'Value').inputValue(), id);
+    await page.keyboard.press('Escape');
+    await button(page, 'Kick').click();
+    await confirm(page, 'Kick');
+    await eventually(() => assert.equal(car.connected, false));
+    await shows(card(page, 'Connection'), 'Not connected');
+  });
+
+  it('shows the queue and the moves of an offline session, and the ledger', async (t) => {
+    for (const node of [mesh.east, mesh.west]) {
+      const car = await connect(t, node, 'car-parked', { isPersistent: true });
+      await car.subscribeAsync('cmd/car-parked', { qos: 1 });
+      await car.endAsync();
+    }
+    const office = await connect(t, mesh.west, 'office');
+    for (const command of ['stop', 'turn', 'go']) await office.publishAsync('cmd/car-parked', command, { qos: 1 });
+
+    const page = await visit(t, 'clients?search=car-parked');
+    await showsAfterRefresh(page, 'Nothing matches');
+    await link(page, 'car-parked').click();
+    await shows(card(page, 'Session'), 'Owner rsu-west', 'offline', 'Queued 3');
+    await shows(card(page, 'Subscriptions'), 'cmd/car-parked');
+    await shows(card(page, 'Moves'), 'rsu-east rsu-west');
+
+    await go(page, 'sessions');
+    await field(page, 'Node').selectOption('rsu-west');
+    await shows(rowWith(page, 'car-parked'), 'offline 1 3');
+    assert.match(page.url(), /node=rsu-west/);
+    await go(page, 'ledger');
+    await shows(card(page, 'Largest queues'), 'car-parked rsu-west offline 3');
+    await shows(page.locator('.stats'), 'the ledger balances');
+    await screenshot(page, 'ledger');
+    await go(page, 'ledger?node=rsu-west');
+    await shows(page.locator('.stats'), 'Pending 3');
+  });
+
+  it('bans a client, and lifts the ban', async (t) => {
+    const car = await connect(t, mesh.east, 'car-stolen');
+    const page = await visit(t, 'client?id=car-stolen');
+    await button(page, 'Ban').click();
+    await field(page, 'Reason').fill(HOSTILE);
+    await screenshot(page, 'ban-dialog');
+    await confirm(page, 'Ban');
+    await eventually(() => assert.equal(car.connected, false));
+
+    await go(page, 'bans');
+    await shows(rowWith(page, 'car-stolen'), 'Client id', HOSTILE, 'administrator-key');
+    await assertNoMarkup(page);
+    await button(page, 'Lift').click();
+    await confirm(page, 'Lift');
+    await shows(card(page, 'Bans'), 'Nobody is banned');
+    assert.equal((await api(mesh.regional, 'GET', 'bans')).total, 0);
+  });
+
+  it('shows the error of a node, and of a name that no URL can hold', async (t) => {
+    const page = await visit(t, `clients?node=${encodeURIComponent(HOSTILE)}`);
+    await page.locator('main .notice.bad').waitFor();
+    await assertNoMarkup(page);
+    await go(page, 'client?id=..');
+    await shows(page.locator('main'), 'cannot put the name ".." in a URL');
+  });
+}

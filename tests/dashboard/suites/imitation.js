@@ -1,0 +1,52 @@
+// The overview and the clients are intercepted here: these tests show the page, not the nodes.
+
+import assert from 'node:assert/strict';
+import { it } from 'node:test';
+
+import { button, card, field, go, open, pixelsOf, screenshot, shows } from '../support/browser.js';
+import { eventually } from '../support/common.js';
+import { imitateLargeMesh } from '../support/large-mesh.js';
+import { mesh } from '../support/mesh.js';
+
+export function imitationSuite() {
+  it('sums the mesh, puts its problems first, and pages its lists', async (t) => {
+    const options = { prepare: imitateLargeMesh, colorScheme: 'dark', reducedMotion: 'no-preference' };
+    const page = await open(t, mesh.west, '', options);
+    // One node is down, and one restarts and so has no rate.
+    await shows(page.locator('.stats'), 'Nodes 200 1 not alive', 'Clients 99,500', 'Messages in 198,000');
+    await shows(card(page, 'Needs attention').locator('li').first(), 'rsu-77 down');
+    await shows(card(page, 'Needs attention'), 'the disk is nearly full', '1 link down: rsu-27', 'draining');
+    await shows(page.locator('.map-caption'), '1,990 of 99,500 vehicles');
+    await eventually(async () => assert.ok((await pixelsOf(page, '--handover')).count > 0));
+    assert.ok(await page.locator('*').count() < 1500);
+    await screenshot(page, 'large');
+
+    await go(page, 'nodes');
+    await shows(page.locator('.pager'), '1–50 of 200');
+    await button(page, 'Backlog').click();
+    await shows(page.locator('tbody tr').first(), 'rsu-197');
+    await screenshot(page, 'large-nodes');
+    await field(page, 'Filter').fill('down');
+    await shows(page.locator('tbody'), /^rsu-77 down/);
+
+    await go(page, 'clients?page=19');
+    await shows(card(page, 'Clients'), '901–950 of 100,000', '1 node did not answer. rsu-77');
+    await button(page, 'Next page').click();
+    await shows(page.locator('.pager'), '951–1,000 of 100,000', 'narrow the search');
+    assert.ok(await button(page, 'Next page').isDisabled());
+    assert.equal(await page.locator('tbody tr').count(), 50);
+    await screenshot(page, 'large-clients');
+    await field(page, 'Client id').fill('car-99999');
+    await button(page, 'Search').click();
+    await shows(page.locator('tbody'), /^car-99999 rsu-199/);
+  });
+
+  it('draws a diagram of nodes without positions', async (t) => {
+    const prepare = (page) => imitateLargeMesh(page, { hasPositions: false });
+    const page = await open(t, mesh.west, '', { prepare });
+    await shows(page.locator('.map-caption'), 'A diagram');
+    // Marks that covered each other would leave fewer pixels.
+    await eventually(async () => assert.ok((await pixelsOf(page, '--good-mark')).count > 196 * 12));
+    await screenshot(page, 'large-diagram');
+  });
+}

@@ -1,0 +1,172 @@
+// A real mesh on loopback: a regional node with credentials, two roadside units and the cloud tier.
+
+import assert from 'node:assert/strict';
+import { execFileSync, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { createServer } from 'node:http';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+
+import { PATIENCE_MS, eventually, require } from './common.js';
+
+export const KEYS = {
+  viewer: 'key-of-the-test-viewer',
+  operator: 'key-of-the-test-operator',
+  administrator: 'key-of-the-test-administrator',
+};
+export const OPERATOR = { name: 'alice', password: 'pässword: 1' };
+
+/** The running nodes, and `outside`: the origin of a stand-in for a tile server and a database. */
+export const mesh = {};
+
+const TILE = '<svg xmlns="http://www.w3.org/2000/svg" width="256" height="256"><path d="M0 0h256v256H0z" fill="#cde"/></svg>';
+const children = new Set();
+let dir;
+let outside;
+
+const COMMON = `
+[mesh]
+dev = true
+listen = "127.0.0.1:0"
+[settings]
+issuers = ["regional-1"]
+`;
+
+const BROKER = `
+[[listeners]]
+url = "tcp://127.0.0.1:0"
+[uplink]
+select = ["v2x/#"]
+[authz]
+no_match = "allow"
+[[authz.sources]]
+type = "builtin"
+`;
+
+const CREDENTIALS = `
+users_file = "operators"
+[[admin.operators]]
+name = "${OPERATOR.name}"
+role = "operator"
+${Object.keys(KEYS).map((role) => `
+[[admin.api_keys]]
+name = "${role}-key"
+role = "${role}"
+secret_file = "${role}.secret"`).join('')}
+[[rules]]
+id = "configured"
+sql = 'SELECT * FROM "to/sink"'
+actions = [{ type = "sink", name = "warehouse" }]
+`;
+
+export async function startMesh() {
+  dir = mkdtempSync(join(tmpdir(), 'verge-dashboard-'));
+  process.on('exit', () => children.forEach((child) => child.kill('SIGKILL')));
+  outside = createServer((request, response) => {
+    if (request.url.startsWith('/tiles/')) response.writeHead(200, { 'Content-Type': 'image/svg+xml' }).end(TILE);
+    else response.writeHead(503).end('closed for the test');
+  });
+  await once(outside.listen(0, '127.0.0.1'), 'listening');
+  mesh.outside = `http://127.0.0.1:${outside.address().port}`;
+
+  for (const [role, key] of Object.entries(KEYS)) writeFileSync(join(dir, `${role}.secret`), key, { mode: 0o600 });
+  execFileSync(process.env.VERGE, ['passwd', 'operators', OPERATOR.name], { cwd: dir, input: `${OPERATOR.password}\n` });
+
+  mesh.regional = await startNode('regional-1', { role: 'regional', position: '48.16,11.56', admin: CREDENTIALS });
+  const seed = mesh.regional.meshAddress;
+  const tiles = `map_tiles = "${mesh.outside}/tiles/{z}/{x}/{y}.svg"`;
+  const sink = `[[sinks]]\nname = "warehouse"\ntype = "clickhouse"\nurl = "${mesh.outside}"\ntable = "rows"`;
+  [mesh.west, mesh.east, mesh.cloud] = await Promise.all([
+    startNode('rsu-west', { seed, position: '48.14,11.50' }),
+    startNode('rsu-east', { seed, position: '48.14,11.62', admin: tiles }),
+    startNode('cloud-1', { seed, role: 'cloud', admin: sink }),
+  ]);
+  for (const node of [mesh.regional, mesh.west, mesh.east]) {
+    await eventually(async () => {
+      const { items } = await api(node, 'GET', 'members');
+      assert.equal(items.filter((it) => it.state === 'alive').length, 4);
+      assert.ok(items.every((it) => it.is_self || it.linked || it.role === 'cloud'));
+    });
+  }
+}
+
+export async function stopMesh() {
+  await Promise.all([...children].map(kill));
+  outside?.close().closeAllConnections();
+  if (dir) rmSync(dir, { recursive: true, force: true });
+}
+
+/** Starts a node on free ports. `admin` continues the `[admin]` table of its configuration. */
+export async function startNode(id, { role = 'rsu', position, seed, admin = '' } = {}) {
+  const isCloud = role === 'cloud';
+  writeFileSync(join(dir, `${id}.toml`), [
+    `[node]\nid = "${id}"\nrole = "${role}"\ndata_dir = "${id}"`,
+    isCloud ? '' : 'region = "munich"\nshards = 1',
+    position ? `position = "${position}"` : '',
+    COMMON,
+    isCloud ? '[lake]\ndir = "lake"' : BROKER,
+    '[admin]\nlisten = "127.0.0.1:0"',
+    admin,
+  ].join('\n'));
+  const args = ['run', '--config', `${id}.toml`, ...(seed ? ['--join', seed] : [])];
+  const child = spawn(isCloud ? process.env.VERGE_CLOUD : process.env.VERGE, args, { cwd: dir });
+  children.add(child);
+  const ready = await new Promise((resolve, reject) => {
+    let output = '';
+    const fail = (why) => reject(new Error(`${id} ${why}:\n${output}`));
+    const read = (chunk) => {
+      output = (output + chunk).slice(-20_000);
+      const line = /^ready .*\n/m.exec(output);
+      if (line) resolve(line[0]);
+    };
+    child.stdout.on('data', read);
+    child.stderr.on('data', read);
+    child.on('error', reject).on('close', (status) => fail(`ended with ${status}`));
+    setTimeout(fail, PATIENCE_MS, 'did not become ready').unref();
+  });
+  const address = (name) => new RegExp(`${name}(?:=|://)([\\d.:]+)`).exec(ready)?.[1];
+  return {
+    id,
+    url: `http://${address('admin')}/`,
+    mqtt: `mqtt://${address('tcp')}`,
+    meshAddress: address('mesh'),
+    kill: () => kill(child),
+  };
+}
+
+async function kill(child) {
+  children.delete(child);
+  if (child.kill('SIGKILL')) await once(child, 'exit');
+}
+
+/** Calls a node's API as an administrator. */
+export async function api(node, method, path, body) {
+  const response = await fetch(`${node.url}api/v1/${path}`, {
+    method,
+    headers: { Authorization: `Bearer ${KEYS.administrator}`, 'Content-Type': 'application/json' },
+    body: JSON.stringify(body),
+  });
+  const text = await response.text();
+  assert.ok(response.ok, `${method} ${path}: ${response.status} ${text}`);
+  return JSON.parse(text);
+}
+
+/** Connects an MQTT 5.0 client, until the end of test `t`. */
+export async function connect(t, node, clientId, { position, isPersistent = false } = {}) {
+  const client = await require('mqtt').connectAsync(node.mqtt, {
+    clientId,
+    protocolVersion: 5,
+    clean: !isPersistent,
+    keepalive: 600,
+    reconnectPeriod: 0,
+    connectTimeout: PATIENCE_MS,
+    properties: {
+      sessionExpiryInterval: isPersistent ? 3600 : 0,
+      ...(position && { userProperties: { 'verge-position': position } }),
+    },
+  });
+  client.on('error', () => {});
+  t.after(() => client.endAsync(true));
+  return client;
+}
