@@ -23,7 +23,6 @@ options=(--quiet --register=no --private-network --link-journal=no --console=pas
 systemd-nspawn "${options[@]}" --directory="$work/root" --bind-ro="$work/packages:/packages" --boot \
     >"$work/console" 2>&1 &
 machine=$!
-tidy() { rmdir "/run/systemd/nspawn/propagate/verge-test-$$" 2>/dev/null || true; }
 inside() {
     nsenter --target "$(pgrep -P "$machine" -x systemd)" --all --root --wd \
         env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin DEBIAN_FRONTEND=noninteractive "$@"
