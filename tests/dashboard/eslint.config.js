@@ -6,7 +6,12 @@ const require = createRequire(`${process.env.VERGE_NPM_DIR}/`);
 const globals = require('globals');
 
 const MARKUP_SINKS = [
-  'innerHTML', 'outerHTML', 'insertAdjacentHTML', 'setHTMLUnsafe', 'createContextualFragment', 'srcdoc',
+  'innerHTML',
+  'outerHTML',
+  'insertAdjacentHTML',
+  'setHTMLUnsafe',
+  'createContextualFragment',
+  'srcdoc',
 ];
 
 export default [

@@ -39,12 +39,21 @@ export function showLogin(enter, reason) {
 
   choose('Operator');
   document.title = 'Sign in · Verge';
-  fill(document.body, h('main', { class: 'login' },
-    h('div', { class: 'card stack' },
-      h('img', { src: 'assets/logo.svg', alt: '', width: 44, height: 44 }),
-      h('div', {}, h('h1', {}, 'Sign in to Verge'), h('p', { class: 'muted' }, location.host)),
-      reason && notice('warn', reason),
-      segmented('Sign in with', ['Operator', 'API key'], choose),
-      form(submit, fields, submitButton('Sign in')))));
+  fill(
+    document.body,
+    h(
+      'main',
+      { class: 'login' },
+      h(
+        'div',
+        { class: 'card stack' },
+        h('img', { src: 'assets/logo.svg', alt: '', width: 44, height: 44 }),
+        h('div', {}, h('h1', {}, 'Sign in to Verge'), h('p', { class: 'muted' }, location.host)),
+        reason && notice('warn', reason),
+        segmented('Sign in with', ['Operator', 'API key'], choose),
+        form(submit, fields, submitButton('Sign in')),
+      ),
+    ),
+  );
   name.focus();
 }

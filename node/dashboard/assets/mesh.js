@@ -29,8 +29,15 @@ const LINK_STATES = ['up', 'relayed', 'down'];
 const ROLE_ORDER = ['cloud', 'regional', 'rsu', null];
 const TRAFFIC = /** @type {const} */ (['received', 'sent', 'dropped']);
 const COUNTS = /** @type {const} */ ([
-  'clients', 'sessions', 'subscriptions', 'queued', 'forward_pending', 'outbox_rows',
-  'links_up', 'links_down', 'vehicles_total',
+  'clients',
+  'sessions',
+  'subscriptions',
+  'queued',
+  'forward_pending',
+  'outbox_rows',
+  'links_up',
+  'links_down',
+  'vehicles_total',
 ]);
 
 /** @type {Set<{ show: (mesh: Mesh) => void, isLive: boolean }>} */
@@ -44,15 +51,24 @@ let pollNow = () => {};
  */
 export function startMesh(signal) {
   mesh = emptyMesh();
-  pollNow = poll(signal, () => (isWatchedLive() ? LIVE_MS : BACKGROUND_MS), async () => {
-    try {
-      mesh = advance(mesh, await get('overview', { scope: 'mesh' }, signal));
-    } catch (error) {
-      if (signal.aborted) return;
-      mesh = { ...mesh, newHandovers: [], error: messageOf(error) };
-    }
-    for (const watcher of watchers) watcher.show(mesh);
-  });
+  pollNow = poll(
+    signal,
+    () => (isWatchedLive() ? LIVE_MS : BACKGROUND_MS),
+    async () => {
+      try {
+        mesh = advance(mesh, await get('overview', { scope: 'mesh' }, signal));
+      } catch (error) {
+        if (signal.aborted) return;
+        mesh = { ...mesh, newHandovers: [], error: messageOf(error) };
+      }
+      for (const watcher of watchers) watcher.show(mesh);
+    },
+  );
+}
+
+/** Polls at once, after a change to a node. */
+export function refreshMesh() {
+  pollNow();
 }
 
 /**
@@ -98,7 +114,8 @@ export function problemsOf(node, absent) {
     node.state === 'suspect' && 'This node does not answer its peers.',
     node.draining && 'This node is draining and takes no clients.',
     node.error,
-    broken?.length && `${plural(broken.length, 'link')} down: ${broken.map((it) => it.peer).join(', ')}`,
+    broken?.length &&
+      `${plural(broken.length, 'link')} down: ${broken.map((it) => it.peer).join(', ')}`,
     ...(node.status?.warnings ?? []),
   ].filter((line) => typeof line === 'string');
 }
@@ -145,7 +162,10 @@ export function advance(old, { at_ms: at, node_id: self, nodes: unsorted }) {
   const total = countsOf(at, null);
   for (const { node_id: id, status } of nodes) {
     const history = old.nodeHistory.get(id) ?? [];
-    const sample = status && { ...countsOf(at, status), ...ratesOf(status, before.get(id), history) };
+    const sample = status && {
+      ...countsOf(at, status),
+      ...ratesOf(status, before.get(id), history),
+    };
     nodeHistory.set(id, sample ? extend(history, sample) : history);
     for (const key of [...COUNTS, ...TRAFFIC]) {
       if (sample?.[key] !== undefined) total[key] = (total[key] ?? 0) + sample[key];
@@ -192,7 +212,10 @@ function ratesOf(now, before, history) {
   const seconds = (now.at_ms - before.at_ms) / 1000;
   // A cached status repeats, and so does its rate.
   return Object.fromEntries(
-    TRAFFIC.map((key) => [key, seconds ? (now[key] - before[key]) / seconds : history.at(-1)?.[key]]),
+    TRAFFIC.map((key) => [
+      key,
+      seconds ? (now[key] - before[key]) / seconds : history.at(-1)?.[key],
+    ]),
   );
 }
 

@@ -24,7 +24,11 @@ export function showShell(caller, signal, leave) {
   const menu = sidebar(signal);
   const menuButton = iconButton('menu', 'Menu', () => openMenu(!menu.classList.contains('open')));
   menuButton.classList.add('menu-button');
-  const skip = h('button', { class: 'button skip', onclick: () => main.focus() }, 'Skip to content');
+  const skip = h(
+    'button',
+    { class: 'button skip', onclick: () => main.focus() },
+    'Skip to content',
+  );
   const { health, outage } = meshState(signal);
   let visit = new AbortController();
 
@@ -45,7 +49,9 @@ export function showShell(caller, signal, leave) {
     visit = new AbortController();
     openMenu(false);
     const { page, params } = currentRoute();
-    const found = Object.values(ROUTES).flat().find((it) => it.path === page);
+    const found = Object.values(ROUTES)
+      .flat()
+      .find((it) => it.path === page);
     for (const link of menu.querySelectorAll('nav a')) {
       const isCurrent = link.getAttribute('href') === href(found?.parent ?? page);
       link.setAttribute('aria-current', isCurrent ? 'page' : 'false');
@@ -58,17 +64,33 @@ export function showShell(caller, signal, leave) {
   }
 
   fill(toasts);
-  fill(document.body, skip, menu,
-    h('div', { class: 'content', onpointerdown: (event) => {
-      if (!event.composedPath().includes(menuButton)) openMenu(false);
-    } },
-    h('header', { class: 'topbar' },
-      menuButton, searchForm(signal), health,
-      iconButton('contrast', 'Switch between light and dark', toggleTheme),
-      h('div', { class: 'caller' }, h('bdi', {}, caller.name), h('small', {}, caller.role)),
-      hasCredentials() && iconButton('leave', 'Sign out', leave)),
-    outage, main),
-    toasts);
+  fill(
+    document.body,
+    skip,
+    menu,
+    h(
+      'div',
+      {
+        class: 'content',
+        onpointerdown: (event) => {
+          if (!event.composedPath().includes(menuButton)) openMenu(false);
+        },
+      },
+      h(
+        'header',
+        { class: 'topbar' },
+        menuButton,
+        searchForm(signal),
+        health,
+        iconButton('contrast', 'Switch between light and dark', toggleTheme),
+        h('div', { class: 'caller' }, h('bdi', {}, caller.name), h('small', {}, caller.role)),
+        hasCredentials() && iconButton('leave', 'Sign out', leave),
+      ),
+      outage,
+      main,
+    ),
+    toasts,
+  );
 
   menu.addEventListener('keydown', (event) => {
     if (event.key !== 'Escape') return;
@@ -77,11 +99,15 @@ export function showShell(caller, signal, leave) {
   });
   // A link to the open page raises no hashchange.
   menu.addEventListener('click', () => openMenu(false));
-  addEventListener('hashchange', () => {
-    route();
-    main.focus();
-    scrollTo(0, 0);
-  }, { signal });
+  addEventListener(
+    'hashchange',
+    () => {
+      route();
+      main.focus();
+      scrollTo(0, 0);
+    },
+    { signal },
+  );
   signal.addEventListener('abort', endVisit);
   route();
 }
@@ -94,28 +120,49 @@ function sidebar(signal) {
     h('p', {}, group),
     ...routes.map((it) => it.icon && h('a', { href: href(it.path) }, icon(it.icon), it.title)),
   ]);
-  return h('aside', { class: 'sidebar' },
-    h('div', { class: 'brand' },
-      h('img', { src: 'assets/logo.svg', alt: '', width: 28, height: 28 }), 'Verge'),
+  return h(
+    'aside',
+    { class: 'sidebar' },
+    h(
+      'div',
+      { class: 'brand' },
+      h('img', { src: 'assets/logo.svg', alt: '', width: 28, height: 28 }),
+      'Verge',
+    ),
     h('nav', { 'aria-label': 'Pages' }, groups),
-    self);
+    self,
+  );
 }
 
 /** @param {AbortSignal} signal */
 function searchForm(signal) {
   const label = 'Find a vehicle';
   const text = input({ type: 'search', placeholder: label, 'aria-label': label });
-  document.addEventListener('keydown', (event) => {
-    const isTyping = document.activeElement?.matches('input, textarea, select');
-    if (event.key !== '/' || isTyping || event.ctrlKey || event.metaKey) return;
-    event.preventDefault();
-    text.focus();
-  }, { signal });
-  return h('form', { class: 'search', role: 'search', onsubmit: (event) => {
-    event.preventDefault();
-    location.hash = href('clients', { search: text.value.trim() });
-    text.value = '';
-  } }, icon('search'), text, h('kbd', { 'aria-hidden': 'true' }, '/'));
+  document.addEventListener(
+    'keydown',
+    (event) => {
+      const isTyping = document.activeElement?.matches('input, textarea, select');
+      if (event.key !== '/' || isTyping || event.ctrlKey || event.metaKey) return;
+      event.preventDefault();
+      text.focus();
+    },
+    { signal },
+  );
+  return h(
+    'form',
+    {
+      class: 'search',
+      role: 'search',
+      onsubmit: (event) => {
+        event.preventDefault();
+        location.hash = href('clients', { search: text.value.trim() });
+        text.value = '';
+      },
+    },
+    icon('search'),
+    text,
+    h('kbd', { 'aria-hidden': 'true' }, '/'),
+  );
 }
 
 /** @param {AbortSignal} signal */
@@ -124,9 +171,10 @@ function meshState(signal) {
   const outage = h('div', { class: 'outage', role: 'alert' });
   watchMesh(signal, ({ nodes, error }) => {
     const alive = nodes.filter((node) => node.state === 'alive').length;
-    const summary = alive === nodes.length
-      ? badge('good', `${plural(alive, 'node')} alive`)
-      : badge('warn', `${count(alive)} of ${plural(nodes.length, 'node')} alive`);
+    const summary =
+      alive === nodes.length
+        ? badge('good', `${plural(alive, 'node')} alive`)
+        : badge('warn', `${count(alive)} of ${plural(nodes.length, 'node')} alive`);
     patch(health, error ? badge('bad', 'No connection') : summary);
     patch(outage, error && notice('bad', error, ' What you see may be out of date. Trying again…'));
   });

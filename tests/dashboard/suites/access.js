@@ -2,7 +2,17 @@ import assert from 'node:assert/strict';
 import { it } from 'node:test';
 
 import {
-  assertNoMarkup, button, card, confirm, field, go, open, rowWith, screenshot, shows, visit,
+  assertNoMarkup,
+  button,
+  card,
+  confirm,
+  field,
+  go,
+  open,
+  rowWith,
+  screenshot,
+  shows,
+  visit,
 } from '../support/browser.js';
 import { HOSTILE } from '../support/common.js';
 import { KEYS, OPERATOR, api, connect, mesh } from '../support/mesh.js';
@@ -21,7 +31,7 @@ async function controlsOf(page) {
   ]) {
     await go(page, hash);
     await shows(page.locator('main'), text);
-    if (await page.locator('main button', { hasText: name }).count() > 0) offered.push(name);
+    if ((await page.locator('main button', { hasText: name }).count()) > 0) offered.push(name);
   }
   return offered;
 }
@@ -43,7 +53,10 @@ export function accessSuite() {
     assert.deepEqual(await controlsOf(page), ['Kick', 'Start trace', 'Add ban', 'Publish']);
 
     await button(page, 'Sign out').click();
-    assert.deepEqual(await page.evaluate(() => [sessionStorage.length, localStorage.length]), [0, 0]);
+    assert.deepEqual(
+      await page.evaluate(() => [sessionStorage.length, localStorage.length]),
+      [0, 0],
+    );
     await button(page, 'API key').click();
     await field(page, 'API key').fill(KEYS.viewer);
     await button(page, 'Sign in').click();
@@ -98,7 +111,10 @@ export function accessSuite() {
     await screenshot(page, 'permissions-dialog');
     await confirm(page, 'Save');
     const { items } = await api(mesh.regional, 'GET', 'acl');
-    assert.deepEqual(items[0].rules, [{ permission: 'deny', action: 'all', topics: ['keys/#', 'secrets/#'] }, kept]);
+    assert.deepEqual(items[0].rules, [
+      { permission: 'deny', action: 'all', topics: ['keys/#', 'secrets/#'] },
+      kept,
+    ]);
 
     const decision = card(page, 'Test a decision');
     await field(decision, 'User name').fill('bob');

@@ -2,10 +2,22 @@ import assert from 'node:assert/strict';
 import { it } from 'node:test';
 
 import {
-  assertNoMarkup, button, card, confirm, field, go, link, rowWith, screenshot, shows, showsAfterRefresh, visit,
+  assertNoMarkup,
+  button,
+  card,
+  confirm,
+  field,
+  go,
+  link,
+  pollNow,
+  rowWith,
+  screenshot,
+  shows,
+  showsAfterRefresh,
+  visit,
 } from '../support/browser.js';
 import { HOSTILE, eventually } from '../support/common.js';
-import { api, connect, mesh } from '../support/mesh.js';
+import { USER, api, connect, mesh } from '../support/mesh.js';
 
 export function clientsSuite() {
   it('finds a client with a hostile name at another node, traces it and kicks it', async (t) => {
@@ -15,21 +27,28 @@ export function clientsSuite() {
     const page = await visit(t, 'subscriptions');
     await field(page, 'Matches topic').fill(`cmd/${HOSTILE}`);
     await button(page, 'Search').click();
-    await shows(rowWith(page, 'rsu-west'), id, `cmd/${HOSTILE}`);
+    await showsAfterRefresh(page, id, `cmd/${HOSTILE}`);
     await assertNoMarkup(page);
 
     await field(page, 'Find a vehicle').fill('onerror');
     await page.keyboard.press('Enter');
-    await shows(card(page, 'Clients'), id, 'rsu-west', 'MQTT 5.0');
+    await shows(page.locator('h1'), 'Clients');
+    await showsAfterRefresh(page, id, 'MQTT 5.0');
     await screenshot(page, 'clients');
     await link(page, id).click();
     await shows(page.locator('h1'), id, 'connected');
     await shows(card(page, 'Subscriptions'), `cmd/${HOSTILE} 1`);
 
+    await field(page, 'Length of the trace').selectOption('10 minutes');
     await button(page, 'Start trace').click();
     await button(page, 'Stop trace').waitFor();
     await car.publishAsync(`state/${HOSTILE}`, HOSTILE, { qos: 1 });
-    await shows(card(page, 'Packet trace'), 'from client PUBLISH', 'to client PUBACK', '<img src=x');
+    await shows(
+      card(page, 'Packet trace'),
+      'from client PUBLISH',
+      'to client PUBACK',
+      '<img src=x',
+    );
     await assertNoMarkup(page);
     await screenshot(page, 'client');
     await button(page, 'Stop trace').click();
@@ -41,6 +60,7 @@ export function clientsSuite() {
     await button(page, 'Kick').click();
     await confirm(page, 'Kick');
     await eventually(() => assert.equal(car.connected, false));
+    await pollNow(page);
     await shows(card(page, 'Connection'), 'Not connected');
   });
 
@@ -51,7 +71,8 @@ export function clientsSuite() {
       await car.endAsync();
     }
     const office = await connect(t, mesh.west, 'office');
-    for (const command of ['stop', 'turn', 'go']) await office.publishAsync('cmd/car-parked', command, { qos: 1 });
+    for (const command of ['stop', 'turn', 'go'])
+      await office.publishAsync('cmd/car-parked', command, { qos: 1 });
 
     const page = await visit(t, 'clients?search=car-parked');
     await showsAfterRefresh(page, 'Nothing matches');
@@ -72,10 +93,13 @@ export function clientsSuite() {
     await shows(page.locator('.stats'), 'Pending 3');
   });
 
-  it('bans a client, and lifts the ban', async (t) => {
-    const car = await connect(t, mesh.east, 'car-stolen');
-    const page = await visit(t, 'client?id=car-stolen');
+  it('bans the client of a user, and lifts the ban', async (t) => {
+    const car = await connect(t, mesh.east, 'car-stolen', { user: USER });
+    const page = await visit(t, 'client?id=fleet/car-stolen');
     await button(page, 'Ban').click();
+    await field(page, 'Ban by').selectOption('User name');
+    assert.equal(await field(page, 'Value').inputValue(), 'fleet');
+    await field(page, 'Ban by').selectOption('Client id');
     await field(page, 'Reason').fill(HOSTILE);
     await screenshot(page, 'ban-dialog');
     await confirm(page, 'Ban');

@@ -2,7 +2,17 @@ import assert from 'node:assert/strict';
 import { it } from 'node:test';
 
 import {
-  assertNoMarkup, button, card, confirm, field, link, rowWith, screenshot, shows, showsAfterRefresh, visit,
+  assertNoMarkup,
+  button,
+  card,
+  confirm,
+  field,
+  link,
+  rowWith,
+  screenshot,
+  shows,
+  showsAfterRefresh,
+  visit,
 } from '../support/browser.js';
 import { HOSTILE, eventually } from '../support/common.js';
 import { api, connect, mesh } from '../support/mesh.js';
@@ -58,7 +68,9 @@ export function dataSuite() {
     car.on('message', (topic, payload) => alerts.push([topic, JSON.parse(payload)]));
     await car.subscribeAsync('alerts/#');
     await car.publishAsync('car/9/state', '{"speed": 50}', { qos: 1 });
-    await eventually(() => assert.deepEqual(alerts, [['alerts/car-fast', { clientid: 'car-fast', speed: 50 }]]));
+    await eventually(() =>
+      assert.deepEqual(alerts, [['alerts/car-fast', { clientid: 'car-fast', speed: 50 }]]),
+    );
     await button(page, 'Refresh').click();
     await shows(rowWith(page, 'speeding'), 'republish 1 1 0');
     await screenshot(page, 'rules');
@@ -81,10 +93,17 @@ export function dataSuite() {
     await client.publishAsync('to/sink', '{}', { qos: 1 });
     await client.publishAsync(`v2x/${HOSTILE}`, '{"speed": 13.9}', { qos: 1 });
     await eventually(async () => {
-      assert.equal((await api(mesh.cloud, 'POST', 'query', { sql: 'SELECT seq FROM messages' })).rows.length, 1);
+      assert.equal(
+        (await api(mesh.cloud, 'POST', 'query', { sql: 'SELECT seq FROM messages' })).rows.length,
+        1,
+      );
     });
     const page = await visit(t, 'sinks');
-    await shows(rowWith(card(page, 'Sinks at the cloud tier'), 'warehouse'), 'clickhouse failing', / 1 0 0 \d+/);
+    await shows(
+      rowWith(card(page, 'Sinks at the cloud tier'), 'warehouse'),
+      'clickhouse failing',
+      / 1 0 0 \d+/,
+    );
     await shows(card(page, 'Outbox'), 'sink:warehouse');
     await screenshot(page, 'sinks');
 
@@ -116,7 +135,9 @@ export function dataSuite() {
 
     const car = await connect(t, mesh.regional, 'car-echo');
     car.on('message', (_topic, _payload, { properties: { responseTopic, correlationData } }) => {
-      car.publish(responseTopic, 'doors locked', { properties: { ...(correlationData && { correlationData }) } });
+      car.publish(responseTopic, 'doors locked', {
+        properties: { ...(correlationData && { correlationData }) },
+      });
     });
     await car.subscribeAsync('ask/car-echo');
     await field(publish, 'Topic').fill('ask/car-echo');
@@ -126,7 +147,10 @@ export function dataSuite() {
 
     await button(page, 'Unsubscribe from test/#').click();
     await eventually(async () => {
-      assert.equal((await api(mesh.regional, 'POST', 'publish', { topic: 'test/x', payload: '' })).reason_code, 16);
+      assert.equal(
+        (await api(mesh.regional, 'POST', 'publish', { topic: 'test/x', payload: '' })).reason_code,
+        16,
+      );
     });
   });
 }

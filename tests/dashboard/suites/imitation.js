@@ -3,22 +3,48 @@
 import assert from 'node:assert/strict';
 import { it } from 'node:test';
 
-import { button, card, field, go, open, pixelsOf, screenshot, shows } from '../support/browser.js';
-import { eventually } from '../support/common.js';
+import {
+  assertNoMarkup,
+  button,
+  card,
+  field,
+  go,
+  open,
+  pixelsOf,
+  screenshot,
+  shows,
+} from '../support/browser.js';
+import { HOSTILE, eventually } from '../support/common.js';
 import { imitateLargeMesh } from '../support/large-mesh.js';
 import { mesh } from '../support/mesh.js';
 
 export function imitationSuite() {
   it('sums the mesh, puts its problems first, and pages its lists', async (t) => {
-    const options = { prepare: imitateLargeMesh, colorScheme: 'dark', reducedMotion: 'no-preference' };
+    const options = {
+      prepare: imitateLargeMesh,
+      colorScheme: 'dark',
+      reducedMotion: 'no-preference',
+    };
     const page = await open(t, mesh.west, '', options);
     // One node is down, and one restarts and so has no rate.
-    await shows(page.locator('.stats'), 'Nodes 200 1 not alive', 'Clients 99,500', 'Messages in 198,000');
+    await shows(
+      page.locator('.stats'),
+      'Nodes 200 1 not alive',
+      'Clients 99,500',
+      'Messages in 198,000',
+    );
     await shows(card(page, 'Needs attention').locator('li').first(), 'rsu-77 down');
-    await shows(card(page, 'Needs attention'), 'the disk is nearly full', '1 link down: rsu-27', 'draining');
+    await shows(
+      card(page, 'Needs attention'),
+      'the disk is nearly full',
+      '1 link down: rsu-27',
+      'draining',
+    );
+    await shows(card(page, 'Needs attention'), `rsu-${HOSTILE}`, `full ${HOSTILE}`);
+    await assertNoMarkup(page);
     await shows(page.locator('.map-caption'), '1,990 of 99,500 vehicles');
     await eventually(async () => assert.ok((await pixelsOf(page, '--handover')).count > 0));
-    assert.ok(await page.locator('*').count() < 1500);
+    assert.ok((await page.locator('*').count()) < 1500);
     await screenshot(page, 'large');
 
     await go(page, 'nodes');

@@ -2,7 +2,18 @@ import assert from 'node:assert/strict';
 import { it } from 'node:test';
 
 import {
-  button, card, confirm, go, link, open, pixelsOf, rowWith, screenshot, shows, visit,
+  button,
+  card,
+  confirm,
+  go,
+  link,
+  open,
+  pixelsOf,
+  pollNow,
+  rowWith,
+  screenshot,
+  shows,
+  visit,
 } from '../support/browser.js';
 import { eventually } from '../support/common.js';
 import { connect, mesh, startNode } from '../support/mesh.js';
@@ -11,7 +22,10 @@ export function overviewSuite() {
   it('guides the operator of one node without clients, drains it, and notices its end', async (t) => {
     const node = await startNode('alone');
     const page = await open(t, node, '');
-    await shows(card(page, 'No clients yet'), `verge sub --url ${node.mqtt.replace('mqtt', 'tcp')}`);
+    await shows(
+      card(page, 'No clients yet'),
+      `verge sub --url ${node.mqtt.replace('mqtt', 'tcp')}`,
+    );
     await shows(page.locator('body'), '1 node alive', 'no node has a position', 'anonymous');
     await eventually(async () => assert.ok((await pixelsOf(page, '--good-mark')).count > 50));
     assert.equal(await button(page, 'Sign out').count(), 0);
@@ -25,13 +39,17 @@ export function overviewSuite() {
     await button(page, 'Accept clients').waitFor();
 
     await node.kill();
+    await pollNow(page);
     await shows(page.locator('.outage'), 'The node does not answer');
   });
 
   it('shows nodes, links, a vehicle and its handover from another node', async (t) => {
     const page = await visit(t, '');
     await shows(page.locator('.topbar'), '4 nodes alive');
-    const first = await connect(t, mesh.west, 'car-map', { position: '48.15,11.54', isPersistent: true });
+    const first = await connect(t, mesh.west, 'car-map', {
+      position: '48.15,11.54',
+      isPersistent: true,
+    });
     await first.subscribeAsync('cmd/car-map', { qos: 1 });
     await first.endAsync();
     await connect(t, mesh.east, 'car-map', { position: '48.15,11.58', isPersistent: true });
@@ -43,7 +61,10 @@ export function overviewSuite() {
       const { count, x, y } = await pixelsOf(page, '--vehicle');
       assert.ok(count > 0);
       await page.locator('canvas').click({ position: { x, y } });
-      assert.match(await page.locator('.map-details').textContent(), /car-map.*rsu-east.*48\.15000, 11\.58000/);
+      assert.match(
+        await page.locator('.map-details').textContent(),
+        /car-map.*rsu-east.*48\.15000, 11\.58000/,
+      );
     });
     await screenshot(page, 'overview');
 
@@ -83,17 +104,29 @@ export function overviewSuite() {
       },
     });
     // One tile holds rsu-west, by the formula of slippy maps.
-    await eventually(() => assert.ok(tiles.some((url) => {
-      const [z, x, y] = url.match(/(\d+)\/(\d+)\/(\d+)\.svg$/).slice(1).map(Number);
-      const lat = (48.14 * Math.PI) / 180;
-      const row = (1 - Math.log(Math.tan(lat) + 1 / Math.cos(lat)) / Math.PI) / 2;
-      return z > 8 && x === Math.floor(((11.5 + 180) / 360) * 2 ** z) && y === Math.floor(row * 2 ** z);
-    })));
+    await eventually(() =>
+      assert.ok(
+        tiles.some((url) => {
+          const [z, x, y] = url
+            .match(/(\d+)\/(\d+)\/(\d+)\.svg$/)
+            .slice(1)
+            .map(Number);
+          const lat = (48.14 * Math.PI) / 180;
+          const row = (1 - Math.log(Math.tan(lat) + 1 / Math.cos(lat)) / Math.PI) / 2;
+          return (
+            z > 8 &&
+            x === Math.floor(((11.5 + 180) / 360) * 2 ** z) &&
+            y === Math.floor(row * 2 ** z)
+          );
+        }),
+      ),
+    );
 
-    const setHidden = (value) => page.evaluate((hidden) => {
-      Object.defineProperty(document, 'hidden', { value: hidden, configurable: true });
-      document.dispatchEvent(new Event('visibilitychange'));
-    }, value);
+    const setHidden = (value) =>
+      page.evaluate((hidden) => {
+        Object.defineProperty(document, 'hidden', { value: hidden, configurable: true });
+        document.dispatchEvent(new Event('visibilitychange'));
+      }, value);
     const requests = () => page.evaluate(() => window.requests);
     await setHidden(true);
     await page.evaluate(() => {
@@ -107,6 +140,6 @@ export function overviewSuite() {
     for (let round = 0; round < 5; round++) await page.clock.fastForward(15_000);
     assert.equal(await requests(), 0);
     await setHidden(false);
-    await eventually(async () => assert.ok(await requests() > 0));
+    await eventually(async () => assert.ok((await requests()) > 0));
   });
 }

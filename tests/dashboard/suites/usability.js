@@ -1,14 +1,26 @@
 import assert from 'node:assert/strict';
 import { it } from 'node:test';
 
-import { button, go, link, open, pixelsOf, screenshot, shows, visit } from '../support/browser.js';
+import {
+  button,
+  go,
+  link,
+  open,
+  pixelsOf,
+  pollNow,
+  screenshot,
+  shows,
+  visit,
+} from '../support/browser.js';
 import { eventually } from '../support/common.js';
 import { connect, mesh } from '../support/mesh.js';
 
 const PHONE = { viewport: { width: 360, height: 740 }, hasTouch: true, isMobile: true };
 
-const focusedText = (page) => page.evaluate(() =>
-  document.activeElement.getAttribute('aria-label') ?? document.activeElement.textContent);
+const focusedText = (page) =>
+  page.evaluate(
+    () => document.activeElement.getAttribute('aria-label') ?? document.activeElement.textContent,
+  );
 
 async function tabTo(page, pattern) {
   for (let presses = 0; presses < 40; presses++) {
@@ -30,8 +42,14 @@ function vehicleAt(page, isThere = () => true) {
 const isNear = (x, y) => (at) => Math.hypot(at.x - x, at.y - y) < 3;
 
 /** The width of a kilometre, by the scale bar. */
-const kilometreOf = (page) => page.locator('.map-scale').evaluate((bar) =>
-  (bar.offsetWidth / parseFloat(bar.textContent)) * (bar.textContent.endsWith('km') ? 1 : 1000));
+const kilometreOf = (page) =>
+  page
+    .locator('.map-scale')
+    .evaluate(
+      (bar) =>
+        (bar.offsetWidth / parseFloat(bar.textContent)) *
+        (bar.textContent.endsWith('km') ? 1 : 1000),
+    );
 
 export function usabilitySuite() {
   it('works by keyboard, and the map by mouse too', async (t) => {
@@ -44,7 +62,7 @@ export function usabilitySuite() {
     await vehicleAt(page, isNear(home.x - 80, home.y));
     const before = await kilometreOf(page);
     await page.keyboard.press('+');
-    await eventually(async () => assert.ok(await kilometreOf(page) > 1.8 * before));
+    await eventually(async () => assert.ok((await kilometreOf(page)) > 1.8 * before));
     await page.keyboard.press('0');
     await vehicleAt(page, isNear(home.x, home.y));
 
@@ -55,7 +73,7 @@ export function usabilitySuite() {
     await page.mouse.up();
     await vehicleAt(page, isNear(home.x + 50, home.y + 20));
     await page.mouse.wheel(0, -200);
-    await eventually(async () => assert.ok(await kilometreOf(page) > 1.8 * before));
+    await eventually(async () => assert.ok((await kilometreOf(page)) > 1.8 * before));
 
     await page.keyboard.press('/');
     await page.keyboard.type('car-keys\n');
@@ -70,14 +88,18 @@ export function usabilitySuite() {
     await go(page, 'nodes');
     await link(page, 'rsu-east').focus();
     await page.waitForResponse(/overview/);
-    await page.waitForResponse(/overview/);
+    await Promise.all([page.waitForResponse(/overview/), pollNow(page)]);
     assert.equal(await focusedText(page), 'rsu-east');
   });
 
   it('fits a phone on every page, names every control, and has a dark theme', async (t) => {
     const id = `car-${'long'.repeat(30)}`;
     await connect(t, mesh.west, id, { position: '48.13,11.56' });
-    const page = await open(t, mesh.regional, '', { ...PHONE, role: 'administrator', colorScheme: 'dark' });
+    const page = await open(t, mesh.regional, '', {
+      ...PHONE,
+      role: 'administrator',
+      colorScheme: 'dark',
+    });
     await shows(page.locator('.map-caption'), /^1 vehicle/);
     await vehicleAt(page);
     await screenshot(page, 'phone');
@@ -85,11 +107,12 @@ export function usabilitySuite() {
     const before = await kilometreOf(page);
     const { y } = await page.locator('canvas').boundingBox();
     const touch = await page.context().newCDPSession(page);
-    const fingers = (spread) => [-spread, spread].map((dx, n) => ({ id: n, x: 180 + dx, y: y + 150 }));
+    const fingers = (spread) =>
+      [-spread, spread].map((dx, n) => ({ id: n, x: 180 + dx, y: y + 150 }));
     await touch.send('Input.dispatchTouchEvent', { type: 'touchStart', touchPoints: fingers(30) });
     await touch.send('Input.dispatchTouchEvent', { type: 'touchMove', touchPoints: fingers(90) });
     await touch.send('Input.dispatchTouchEvent', { type: 'touchEnd', touchPoints: [] });
-    await eventually(async () => assert.ok(await kilometreOf(page) > 2 * before));
+    await eventually(async () => assert.ok((await kilometreOf(page)) > 2 * before));
 
     const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
     const dark = await background();
@@ -97,7 +120,9 @@ export function usabilitySuite() {
     assert.notEqual(await background(), dark);
 
     await button(page, 'Menu').click();
-    const hashes = await page.locator('nav a').evaluateAll((links) => links.map((it) => it.hash.slice(2)));
+    const hashes = await page
+      .locator('nav a')
+      .evaluateAll((links) => links.map((it) => it.hash.slice(2)));
     await link(page, 'Ledger').click();
     await page.locator('nav').waitFor({ state: 'hidden' });
     for (const hash of [...hashes, 'node?id=rsu-west', `client?id=${id}`, 'rule']) {
@@ -107,7 +132,9 @@ export function usabilitySuite() {
         width: document.documentElement.scrollWidth,
         errors: [...document.querySelectorAll('.notice.bad')].map((it) => it.textContent),
         unnamed: [...document.querySelectorAll('input, select, textarea, button')]
-          .filter((it) => !it.labels.length && !it.ariaLabel && !(it.matches('button') && it.textContent))
+          .filter(
+            (it) => !it.labels.length && !it.ariaLabel && !(it.matches('button') && it.textContent),
+          )
           .map((it) => it.className),
       }));
       assert.deepEqual(found, { width: PHONE.viewport.width, errors: [], unnamed: [] }, hash);

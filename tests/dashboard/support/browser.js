@@ -19,8 +19,17 @@ export async function startBrowser() {
     .flatMap((name) => process.env.PATH.split(delimiter).map((dir) => join(dir, name)))
     .find(existsSync);
   assert.ok(executablePath, 'chromium is not on PATH');
-  const args = ['--disable-gpu', '--disable-quic', '--disable-background-networking', '--disable-component-update'];
-  browser = await require('playwright-core').chromium.launch({ executablePath, args, timeout: PATIENCE_MS });
+  const args = [
+    '--disable-gpu',
+    '--disable-quic',
+    '--disable-background-networking',
+    '--disable-component-update',
+  ];
+  browser = await require('playwright-core').chromium.launch({
+    executablePath,
+    args,
+    timeout: PATIENCE_MS,
+  });
 }
 
 export async function stopBrowser() {
@@ -58,15 +67,23 @@ export async function visit(t, hash) {
 /** Goes to another page, and returns when it has replaced the last. */
 export async function go(page, hash) {
   await page.locator('.content main').waitFor();
-  await page.evaluate((to) => new Promise((resolve) => {
-    if (location.hash === to) resolve();
-    addEventListener('hashchange', () => resolve(), { once: true });
-    location.hash = to;
-  }), `#/${hash}`);
+  await page.evaluate(
+    (to) =>
+      new Promise((resolve) => {
+        if (location.hash === to) resolve();
+        addEventListener('hashchange', () => resolve(), { once: true });
+        location.hash = to;
+      }),
+    `#/${hash}`,
+  );
 }
 
 async function newPage(node, { role, prepare, ...options }) {
-  const context = await browser.newContext({ viewport: DESKTOP, reducedMotion: 'reduce', ...options });
+  const context = await browser.newContext({
+    viewport: DESKTOP,
+    reducedMotion: 'reduce',
+    ...options,
+  });
   context.setDefaultTimeout(PATIENCE_MS);
   const page = await context.newPage();
   const faults = [];
@@ -77,10 +94,14 @@ async function newPage(node, { role, prepare, ...options }) {
   });
   page.on('request', (request) => {
     const { origin } = new URL(request.url());
-    if (origin !== new URL(node.url).origin && origin !== tiles) faults.push(`requested ${request.url()}`);
+    if (origin !== new URL(node.url).origin && origin !== tiles)
+      faults.push(`requested ${request.url()}`);
   });
   if (role) {
-    await page.addInitScript((key) => sessionStorage.setItem('verge.authorization', `Bearer ${key}`), KEYS[role]);
+    await page.addInitScript(
+      (key) => sessionStorage.setItem('verge.authorization', `Bearer ${key}`),
+      KEYS[role],
+    );
   }
   if (process.env.VERGE_DASHBOARD_FROM_DISK) await serveFromDisk(page, node.url, tiles);
   await prepare?.(page);
@@ -104,7 +125,10 @@ export function shows(locator, ...parts) {
   return eventually(async () => {
     const text = (await locator.innerText()).replace(/\s+/g, ' ');
     for (const part of parts) {
-      assert.ok(part instanceof RegExp ? part.test(text) : text.includes(part), `no ${part} in: ${text}`);
+      assert.ok(
+        part instanceof RegExp ? part.test(text) : text.includes(part),
+        `no ${part} in: ${text}`,
+      );
     }
   });
 }
@@ -117,6 +141,11 @@ export function showsAfterRefresh(page, ...texts) {
     const text = await page.locator('main').innerText();
     for (const part of texts) assert.ok(text.includes(part), `no ${part} in: ${text}`);
   });
+}
+
+/** Makes the page poll without waiting for its timer, as it does when its tab is shown again. */
+export function pollNow(page) {
+  return page.evaluate(() => document.dispatchEvent(new Event('visibilitychange')));
 }
 
 export const button = (scope, name) => scope.getByRole('button', { name, exact: true });
@@ -145,7 +174,8 @@ export function pixelsOf(page, variable) {
     const { data, width } = canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height);
     let [count, x, y] = [0, 0, 0];
     for (let at = 0; at < data.length; at += 4) {
-      if (data[at] !== colour[0] || data[at + 1] !== colour[1] || data[at + 2] !== colour[2]) continue;
+      if (data[at] !== colour[0] || data[at + 1] !== colour[1] || data[at + 2] !== colour[2])
+        continue;
       count += 1;
       x += (at / 4) % width;
       y += Math.floor(at / 4 / width);

@@ -1,11 +1,21 @@
 // An imitation of the API of a mesh of 200 nodes and 100,000 clients. No node runs behind it.
 
+import { HOSTILE } from './common.js';
+
 const NODES = 200;
 const CLIENTS_PER_NODE = 500;
-const CITIES = { munich: [48.14, 11.57], augsburg: [48.37, 10.9], ingolstadt: [48.76, 11.42], landshut: [48.54, 12.15] };
+const CITIES = {
+  munich: [48.14, 11.57],
+  augsburg: [48.37, 10.9],
+  ingolstadt: [48.76, 11.42],
+  landshut: [48.54, 12.15],
+};
 const START_MS = Date.UTC(2026, 0, 1, 12);
 
-const nameOf = (index) => (index % 50 === 0 ? `regional-${index / 50}` : `rsu-${index}`);
+function nameOf(index) {
+  if (index === 33) return `rsu-${HOSTILE}`;
+  return index % 50 === 0 ? `regional-${index / 50}` : `rsu-${index}`;
+}
 
 /** Roadside units stand along seven roads out of each city. */
 function positionOf(index) {
@@ -51,7 +61,7 @@ function statusOf(index, tick) {
       began_at: new Date(START_MS + (tick + n - 20) * 2000 + index).toISOString(),
       served_after_ms: 12,
     })),
-    warnings: index === 33 ? ['the disk is nearly full'] : [],
+    warnings: index === 33 ? [`the disk is nearly full ${HOSTILE}`] : [],
   };
 }
 
@@ -64,15 +74,19 @@ function overview(tick, hasPositions) {
     state: index === 77 ? 'down' : 'alive',
     draining: index === 160,
     error: index === 77 ? 'it is down' : null,
-    status: index === 77 ? null : { ...statusOf(index, tick), ...(!hasPositions && { vehicles: [], vehicles_total: 0 }) },
+    status:
+      index === 77
+        ? null
+        : { ...statusOf(index, tick), ...(!hasPositions && { vehicles: [], vehicles_total: 0 }) },
   }));
   return { at_ms: START_MS + tick * 2000, node_id: nameOf(0), nodes };
 }
 
 function clients(query) {
   const [page, limit] = [Number(query.get('page')), Number(query.get('limit'))];
-  const all = Array.from({ length: NODES * CLIENTS_PER_NODE }, (_, index) => index)
-    .filter((index) => `car-${index}`.includes(query.get('search') ?? ''));
+  const all = Array.from({ length: NODES * CLIENTS_PER_NODE }, (_, index) => index).filter(
+    (index) => `car-${index}`.includes(query.get('search') ?? ''),
+  );
   const items = all.slice((page - 1) * limit, page * limit).map((index) => ({
     client: `car-${index}`,
     node: nameOf(Math.floor(index / CLIENTS_PER_NODE)),
@@ -81,13 +95,22 @@ function clients(query) {
     protocol_version: 5,
     connected_at: new Date(START_MS).toISOString(),
   }));
-  return { items, page, limit, total: all.length, unanswered: [{ node_id: 'rsu-77', reason: 'it is down' }] };
+  return {
+    items,
+    page,
+    limit,
+    total: all.length,
+    unanswered: [{ node_id: 'rsu-77', reason: 'it is down' }],
+  };
 }
 
 /** Answers a page's requests for the overview and the clients. */
 export async function imitateLargeMesh(page, { hasPositions = true } = {}) {
   let tick = 0;
-  await page.route('**/api/v1/overview?*', (route) => route.fulfill({ json: overview(++tick, hasPositions) }));
+  await page.route('**/api/v1/overview?*', (route) =>
+    route.fulfill({ json: overview(++tick, hasPositions) }),
+  );
   await page.route('**/api/v1/clients?*', (route) =>
-    route.fulfill({ json: clients(new URL(route.request().url()).searchParams) }));
+    route.fulfill({ json: clients(new URL(route.request().url()).searchParams) }),
+  );
 }

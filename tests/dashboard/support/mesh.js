@@ -16,11 +16,13 @@ export const KEYS = {
   administrator: 'key-of-the-test-administrator',
 };
 export const OPERATOR = { name: 'alice', password: 'pässword: 1' };
+export const USER = { name: 'fleet', password: 'of-the-fleet' };
 
 /** The running nodes, and `outside`: the origin of a stand-in for a tile server and a database. */
 export const mesh = {};
 
-const TILE = '<svg xmlns="http://www.w3.org/2000/svg" width="256" height="256"><path d="M0 0h256v256H0z" fill="#cde"/></svg>';
+const TILE =
+  '<svg xmlns="http://www.w3.org/2000/svg" width="256" height="256"><path d="M0 0h256v256H0z" fill="#cde"/></svg>';
 const children = new Set();
 let dir;
 let outside;
@@ -38,6 +40,9 @@ const BROKER = `
 url = "tcp://127.0.0.1:0"
 [uplink]
 select = ["v2x/#"]
+[auth]
+allow_anonymous = "loopback"
+users_file = "users"
 [authz]
 no_match = "allow"
 [[authz.sources]]
@@ -49,11 +54,15 @@ users_file = "operators"
 [[admin.operators]]
 name = "${OPERATOR.name}"
 role = "operator"
-${Object.keys(KEYS).map((role) => `
+${Object.keys(KEYS)
+  .map(
+    (role) => `
 [[admin.api_keys]]
 name = "${role}-key"
 role = "${role}"
-secret_file = "${role}.secret"`).join('')}
+secret_file = "${role}.secret"`,
+  )
+  .join('')}
 [[rules]]
 id = "configured"
 sql = 'SELECT * FROM "to/sink"'
@@ -64,16 +73,24 @@ export async function startMesh() {
   dir = mkdtempSync(join(tmpdir(), 'verge-dashboard-'));
   process.on('exit', () => children.forEach((child) => child.kill('SIGKILL')));
   outside = createServer((request, response) => {
-    if (request.url.startsWith('/tiles/')) response.writeHead(200, { 'Content-Type': 'image/svg+xml' }).end(TILE);
+    if (request.url.startsWith('/tiles/'))
+      response.writeHead(200, { 'Content-Type': 'image/svg+xml' }).end(TILE);
     else response.writeHead(503).end('closed for the test');
   });
   await once(outside.listen(0, '127.0.0.1'), 'listening');
   mesh.outside = `http://127.0.0.1:${outside.address().port}`;
 
-  for (const [role, key] of Object.entries(KEYS)) writeFileSync(join(dir, `${role}.secret`), key, { mode: 0o600 });
-  execFileSync(process.env.VERGE, ['passwd', 'operators', OPERATOR.name], { cwd: dir, input: `${OPERATOR.password}\n` });
+  for (const [role, key] of Object.entries(KEYS))
+    writeFileSync(join(dir, `${role}.secret`), key, { mode: 0o600 });
+  for (const [file, { name, password }] of Object.entries({ operators: OPERATOR, users: USER })) {
+    execFileSync(process.env.VERGE, ['passwd', file, name], { cwd: dir, input: `${password}\n` });
+  }
 
-  mesh.regional = await startNode('regional-1', { role: 'regional', position: '48.16,11.56', admin: CREDENTIALS });
+  mesh.regional = await startNode('regional-1', {
+    role: 'regional',
+    position: '48.16,11.56',
+    admin: CREDENTIALS,
+  });
   const seed = mesh.regional.meshAddress;
   const tiles = `map_tiles = "${mesh.outside}/tiles/{z}/{x}/{y}.svg"`;
   const sink = `[[sinks]]\nname = "warehouse"\ntype = "clickhouse"\nurl = "${mesh.outside}"\ntable = "rows"`;
@@ -100,15 +117,18 @@ export async function stopMesh() {
 /** Starts a node on free ports. `admin` continues the `[admin]` table of its configuration. */
 export async function startNode(id, { role = 'rsu', position, seed, admin = '' } = {}) {
   const isCloud = role === 'cloud';
-  writeFileSync(join(dir, `${id}.toml`), [
-    `[node]\nid = "${id}"\nrole = "${role}"\ndata_dir = "${id}"`,
-    isCloud ? '' : 'region = "munich"\nshards = 1',
-    position ? `position = "${position}"` : '',
-    COMMON,
-    isCloud ? '[lake]\ndir = "lake"' : BROKER,
-    '[admin]\nlisten = "127.0.0.1:0"',
-    admin,
-  ].join('\n'));
+  writeFileSync(
+    join(dir, `${id}.toml`),
+    [
+      `[node]\nid = "${id}"\nrole = "${role}"\ndata_dir = "${id}"`,
+      isCloud ? '' : 'region = "munich"\nshards = 1',
+      position ? `position = "${position}"` : '',
+      COMMON,
+      isCloud ? '[lake]\ndir = "lake"' : BROKER,
+      '[admin]\nlisten = "127.0.0.1:0"',
+      admin,
+    ].join('\n'),
+  );
   const args = ['run', '--config', `${id}.toml`, ...(seed ? ['--join', seed] : [])];
   const child = spawn(isCloud ? process.env.VERGE_CLOUD : process.env.VERGE, args, { cwd: dir });
   children.add(child);
@@ -153,9 +173,11 @@ export async function api(node, method, path, body) {
 }
 
 /** Connects an MQTT 5.0 client, until the end of test `t`. */
-export async function connect(t, node, clientId, { position, isPersistent = false } = {}) {
+export async function connect(t, node, clientId, { position, user, isPersistent = false } = {}) {
   const client = await require('mqtt').connectAsync(node.mqtt, {
     clientId,
+    username: user?.name,
+    password: user?.password,
     protocolVersion: 5,
     clean: !isPersistent,
     keepalive: 600,

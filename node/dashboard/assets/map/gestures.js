@@ -60,14 +60,18 @@ export function listenForGestures(canvas, view, on) {
     on.moved();
   });
 
-  canvas.addEventListener('wheel', (event) => {
-    // Until the map is clicked, the wheel scrolls the page past it.
-    if (document.activeElement !== canvas && !event.ctrlKey && !event.metaKey) return;
-    event.preventDefault();
-    const pixels = event.deltaY * (event.deltaMode === WheelEvent.DOM_DELTA_PIXEL ? 1 : 30);
-    view.zoomBy(Math.max(-1, Math.min(1, -pixels / 200)), pointOf(event));
-    on.moved();
-  }, { passive: false });
+  canvas.addEventListener(
+    'wheel',
+    (event) => {
+      // Until the map is clicked, the wheel scrolls the page past it.
+      if (document.activeElement !== canvas && !event.ctrlKey && !event.metaKey) return;
+      event.preventDefault();
+      const pixels = event.deltaY * (event.deltaMode === WheelEvent.DOM_DELTA_PIXEL ? 1 : 30);
+      view.zoomBy(Math.max(-1, Math.min(1, -pixels / 200)), pointOf(event));
+      on.moved();
+    },
+    { passive: false },
+  );
 
   /** @type {Record<string, (() => void) | undefined>} */
   const moves = {

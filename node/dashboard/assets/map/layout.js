@@ -17,7 +17,10 @@ const RING_NODES_MAX = 16;
  */
 export function diagram(nodes) {
   const clouds = nodes.filter((node) => node.role === 'cloud');
-  const regions = Map.groupBy(nodes.filter((node) => node.role !== 'cloud'), (node) => node.region);
+  const regions = Map.groupBy(
+    nodes.filter((node) => node.role !== 'cloud'),
+    (node) => node.region,
+  );
   const clusters = [...regions.values()].map(cluster);
   const reach = Math.max(0, ...clusters.flat().map((it) => Math.hypot(it.x, it.y)));
   const cell = 2 * reach + 2;
@@ -33,7 +36,9 @@ export function diagram(nodes) {
     for (const { id, x, y } of members) place(id, left + x, top + y);
   });
   const ceiling = Math.min(0, ...clusters.flat().map((it) => it.y)) - 1.2;
-  clouds.forEach((node, index) => place(node.node_id, (index - (clouds.length - 1) / 2) * 2, ceiling));
+  clouds.forEach((node, index) =>
+    place(node.node_id, (index - (clouds.length - 1) / 2) * 2, ceiling),
+  );
   return places;
 }
 
@@ -43,8 +48,11 @@ export function diagram(nodes) {
  */
 function cluster(nodes) {
   /** @type {(node: MeshNode, radius: number, angle: number) => Point & { id: string }} */
-  const polar = (node, radius, angle) =>
-    ({ id: node.node_id, x: radius * Math.cos(angle), y: radius * Math.sin(angle) });
+  const polar = (node, radius, angle) => ({
+    id: node.node_id,
+    x: radius * Math.cos(angle),
+    y: radius * Math.sin(angle),
+  });
   /** @type {(members: MeshNode[], radius: number) => (Point & { id: string })[]} */
   const ring = (members, radius) =>
     members.map((node, index) => polar(node, radius, Math.PI * (1 + (2 * index) / members.length)));
@@ -69,10 +77,15 @@ export function shelf(nodes, mapWidth) {
   const isCompact = nodes.length * 96 > room;
   const [cellWidth, cellHeight] = isCompact ? [16, 16] : [96, 44];
   const columns = Math.min(nodes.length, Math.floor(room / cellWidth));
-  const places = new Map(nodes.map((node, index) => [node.node_id, {
-    x: 20 + ((index % columns) + 0.5) * cellWidth,
-    y: (isCompact ? 44 : 50) + Math.floor(index / columns) * cellHeight,
-  }]));
+  const places = new Map(
+    nodes.map((node, index) => [
+      node.node_id,
+      {
+        x: 20 + ((index % columns) + 0.5) * cellWidth,
+        y: (isCompact ? 44 : 50) + Math.floor(index / columns) * cellHeight,
+      },
+    ]),
+  );
   const width = Math.max(96, columns * cellWidth) + 16;
   const height = 30 + Math.ceil(nodes.length / columns) * cellHeight;
   return { box: nodes.length ? { x: 12, y: 12, width, height } : null, places, isCompact };

@@ -21,11 +21,18 @@ import { Viewport } from './viewport.js';
 const FRAME_MS = 40;
 const SCALE_BAR_PX = 90;
 const LEGEND = [
-  ['rsu', 'Roadside'], ['regional', 'Regional'], ['cloud', 'Cloud'], ['vehicle', 'Vehicle'],
-  ['up', 'Link'], ['relayed', 'Relayed'], ['down', 'Down'], ['handover', 'Handover'],
+  ['rsu', 'Roadside'],
+  ['regional', 'Regional'],
+  ['cloud', 'Cloud'],
+  ['vehicle', 'Vehicle'],
+  ['up', 'Link'],
+  ['relayed', 'Relayed'],
+  ['down', 'Down'],
+  ['handover', 'Handover'],
 ];
-const HELP = 'Map of the mesh. Arrow keys pan, plus and minus zoom, and 0 shows all. '
-  + 'The table view has the same data.';
+const HELP =
+  'Map of the mesh. Arrow keys pan, plus and minus zoom, and 0 shows all. ' +
+  'The table view has the same data.';
 
 /** @param {AbortSignal} signal */
 export function meshMap(signal) {
@@ -57,8 +64,11 @@ export function meshMap(signal) {
     isFrameDue = false;
     if (signal.aborted || canvas.clientWidth === 0) return;
     [view.width, view.height] = [canvas.clientWidth, canvas.clientHeight];
-    const [width, height] = [view.width, view.height].map((it) => Math.round(it * devicePixelRatio));
-    if (canvas.width !== width || canvas.height !== height) Object.assign(canvas, { width, height });
+    const [width, height] = [view.width, view.height].map((it) =>
+      Math.round(it * devicePixelRatio),
+    );
+    if (canvas.width !== width || canvas.height !== height)
+      Object.assign(canvas, { width, height });
     pen.setTransform(devicePixelRatio, 0, 0, devicePixelRatio, 0, 0);
     if (followsMesh) scene.fit(view);
     const now = performance.now();
@@ -117,10 +127,14 @@ export function meshMap(signal) {
       refresh();
     },
   });
-  theme.addEventListener('change', () => {
-    painter = null;
-    redraw();
-  }, { signal });
+  theme.addEventListener(
+    'change',
+    () => {
+      painter = null;
+      redraw();
+    },
+    { signal },
+  );
   const resizes = new ResizeObserver(redraw);
   resizes.observe(canvas);
   signal.addEventListener('abort', () => resizes.disconnect());
@@ -135,16 +149,30 @@ export function meshMap(signal) {
     refresh();
   }
 
-  const element = h('div', { class: 'map' },
-    h('div', { class: 'map-view' }, canvas,
-      h('div', { class: 'map-buttons' },
+  const element = h(
+    'div',
+    { class: 'map' },
+    h(
+      'div',
+      { class: 'map-view' },
+      canvas,
+      h(
+        'div',
+        { class: 'map-buttons' },
         iconButton('plus', 'Zoom in', () => zoom(1)),
         iconButton('minus', 'Zoom out', () => zoom(-1)),
-        iconButton('fit', 'Show the whole mesh', fit)),
-      scaleBar, details),
-    h('div', { class: 'legend' },
+        iconButton('fit', 'Show the whole mesh', fit),
+      ),
+      scaleBar,
+      details,
+    ),
+    h(
+      'div',
+      { class: 'legend' },
       LEGEND.map(([kind, label]) => h('span', {}, h('i', { class: `key-${kind}` }), label)),
-      caption));
+      caption,
+    ),
+  );
   return { element, show };
 }
 
@@ -155,10 +183,12 @@ export function meshMap(signal) {
 function describe({ mesh, vehicles }, { kind, id }) {
   if (kind === 'vehicle') {
     const found = vehicles.get(id);
-    return found && [
-      h('header', {}, clientLink(id)),
-      facts({ Node: nodeLink(found.node), Position: position(found.vehicle) }),
-    ];
+    return (
+      found && [
+        h('header', {}, clientLink(id)),
+        facts({ Node: nodeLink(found.node), Position: position(found.vehicle) }),
+      ]
+    );
   }
   const node = mesh.nodes.find((it) => it.node_id === id);
   if (!node) return null;
@@ -188,7 +218,9 @@ function captionOf({ mesh, vehicles, mainLinks, isGeographic }, tiles) {
     total > 0 && total <= vehicles.size && plural(total, 'vehicle'),
     mainLinks.size < mesh.links.length && 'pick a node for more links',
     isGeographic && tiles && `tiles: ${new URL(tiles, location.href).host}`,
-  ].filter(Boolean).join(' · ');
+  ]
+    .filter(Boolean)
+    .join(' · ');
 }
 
 /**

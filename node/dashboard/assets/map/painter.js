@@ -10,8 +10,18 @@ import { between, distance } from './viewport.js';
 /** @import { Point, Viewport } from './viewport.js' */
 
 const COLOURS = /** @type {const} */ ([
-  'map', 'map-grid', 'surface', 'text', 'muted', 'border', 'link', 'vehicle', 'handover',
-  'good-mark', 'warn-mark', 'bad-mark',
+  'map',
+  'map-grid',
+  'surface',
+  'text',
+  'muted',
+  'border',
+  'link',
+  'vehicle',
+  'handover',
+  'good-mark',
+  'warn-mark',
+  'bad-mark',
 ]);
 /** @typedef {Record<typeof COLOURS[number] | 'font', string>} Palette */
 
@@ -65,15 +75,20 @@ export class Painter {
       .filter((mark) => this.#isInSight(mark))
       .sort((a, b) => rank(a) - rank(b));
     const named = inSight.filter((it) => inSight.length <= NAMED_NODES_MAX || rank(it) < ORDINARY);
-    this.#occupied = named.map(({ x, y, radius }) =>
-      ({ x: x - radius, y: y - radius, width: 2 * radius, height: 2 * radius }));
+    this.#occupied = named.map(({ x, y, radius }) => ({
+      x: x - radius,
+      y: y - radius,
+      width: 2 * radius,
+      height: 2 * radius,
+    }));
     this.#background(scene.isGeographic ? tiles : null);
     const times = this.#links(scene, frame, focusedNode);
     if (frame.shelf) this.#shelf(frame.shelf);
     const names = named
       .filter((mark) => mark.hasLabel || mark.node.node_id === focusedNode)
       .map((mark) => this.#placeName(mark));
-    for (const { text, at } of times) this.#write(this.#place(text, [at], '10px'), this.palette.muted);
+    for (const { text, at } of times)
+      this.#write(this.#place(text, [at], '10px'), this.palette.muted);
     this.#vehicles(scene, frame, focus);
     for (const handover of frame.handovers) this.#handover(handover);
     for (const mark of inSight.toReversed()) this.#node(mark, mark.node.node_id === focusedNode);
@@ -101,8 +116,10 @@ export class Painter {
     const step = 40 * 2 ** (view.zoom % 1);
     const origin = view.toScreen({ x: 0, y: 0 });
     pen.beginPath();
-    for (let x = origin.x % step; x < view.width; x += step) pen.rect(Math.round(x), 0, 1, view.height);
-    for (let y = origin.y % step; y < view.height; y += step) pen.rect(0, Math.round(y), view.width, 1);
+    for (let x = origin.x % step; x < view.width; x += step)
+      pen.rect(Math.round(x), 0, 1, view.height);
+    for (let y = origin.y % step; y < view.height; y += step)
+      pen.rect(0, Math.round(y), view.width, 1);
     pen.fillStyle = palette['map-grid'];
     pen.fill();
   }
@@ -152,7 +169,8 @@ export class Painter {
     const capped = Math.min(1, BEND_PX_MAX / Math.abs(bend * distance(a, b)));
     const turn = bend * capped * (b.x < a.x ? -1 : 1);
     const control = { x: middle.x + (b.y - a.y) * turn, y: middle.y - (b.x - a.x) * turn };
-    const along = (/** @type {number} */ t) => between(between(a, control, t), between(control, b, t), t);
+    const along = (/** @type {number} */ t) =>
+      between(between(a, control, t), between(control, b, t), t);
     const [pull, end] = [between(a, control, share), along(share)];
     this.pen.beginPath();
     this.pen.moveTo(a.x, a.y);
@@ -242,9 +260,10 @@ export class Painter {
     const { pen, palette } = this;
     const { x, y, radius, node } = mark;
     const { tone } = healthOf(node);
-    const colour = tone === 'good' || tone === 'warn' || tone === 'bad'
-      ? palette[`${tone}-mark`]
-      : palette.muted;
+    const colour =
+      tone === 'good' || tone === 'warn' || tone === 'bad'
+        ? palette[`${tone}-mark`]
+        : palette.muted;
     pen.save();
     pen.translate(x, y);
     pen.fillStyle = colour;
@@ -271,7 +290,14 @@ export class Painter {
   /** @param {NodeMark} mark */
   #placeName({ x, y, radius, node: { node_id: id } }) {
     const text = id.length > LABEL_CHARS ? `…${id.slice(1 - LABEL_CHARS)}` : id;
-    return this.#place(text, [{ x, y: y + radius + 13 }, { x, y: y - radius - 13 }], '600 11px');
+    return this.#place(
+      text,
+      [
+        { x, y: y + radius + 13 },
+        { x, y: y - radius - 13 },
+      ],
+      '600 11px',
+    );
   }
 
   /**
@@ -282,7 +308,7 @@ export class Painter {
    * @returns {Label | undefined}
    */
   #place(text, spots, size) {
-    const font = this.pen.font = `${size} ${this.palette.font}`;
+    const font = (this.pen.font = `${size} ${this.palette.font}`);
     const width = this.pen.measureText(text).width + 8;
     const label = spots
       .map(({ x, y }) => ({ x: x - width / 2, y: y - 8, width, height: 16, text, font }))

@@ -60,20 +60,29 @@ export class Scene {
     this.#moveVehicles(now);
     this.isGeographic ||= this.vehicles.size > 0 || mesh.nodes.some((node) => node.position);
     this.#places = this.isGeographic
-      ? new Map(mesh.nodes.flatMap((it) => (it.position ? [[it.node_id, project(it.position)]] : [])))
+      ? new Map(
+          mesh.nodes.flatMap((it) => (it.position ? [[it.node_id, project(it.position)]] : [])),
+        )
       : diagram(mesh.nodes);
     this.#spacing = spacingOf([...this.#places.values()]);
     this.mainLinks = this.#chooseLinks();
     const fresh = mesh.newHandovers.slice(0, HANDOVERS_AT_ONCE);
     this.#handovers = [
       ...this.#handovers.filter((it) => now < it.start + HANDOVER_MS),
-      ...fresh.map(({ from, to }, index) => ({ from, to, start: now + (index * GLIDE_MS) / fresh.length })),
+      ...fresh.map(({ from, to }, index) => ({
+        from,
+        to,
+        start: now + (index * GLIDE_MS) / fresh.length,
+      })),
     ];
   }
 
   /** @param {number} now */
   isMoving(now) {
-    return now < this.#glideStart + GLIDE_MS || this.#handovers.some((it) => now < it.start + HANDOVER_MS);
+    return (
+      now < this.#glideStart + GLIDE_MS ||
+      this.#handovers.some((it) => now < it.start + HANDOVER_MS)
+    );
   }
 
   /**
@@ -104,7 +113,10 @@ export class Scene {
       if (!at) continue;
       const hasLabel = Boolean(place) || !isCompact;
       const base = place ? size : isCompact ? 4 : RADIUS_MAX;
-      const radius = Math.max(base + (node.role === 'rsu' ? 0 : 2), healthOf(node).tone === 'good' ? 0 : 5);
+      const radius = Math.max(
+        base + (node.role === 'rsu' ? 0 : 2),
+        healthOf(node).tone === 'good' ? 0 : 5,
+      );
       // Nodes at the same position stand side by side, since no zoom would part them.
       const spot = `${at.x},${at.y}`;
       const earlier = taken.get(spot) ?? 0;
@@ -113,8 +125,10 @@ export class Scene {
       nodes.set(node.node_id, { x, y, node, radius, hasLabel });
     }
     const glide = this.#glide(now);
-    const vehicles = [...this.vehicles].map(([id, it]) =>
-      ({ id, ...view.toScreen(between(it.from, it.to, glide)) }));
+    const vehicles = [...this.vehicles].map(([id, it]) => ({
+      id,
+      ...view.toScreen(between(it.from, it.to, glide)),
+    }));
     const handovers = this.#handovers.flatMap((it) => {
       const [from, to] = [nodes.get(it.from), nodes.get(it.to)];
       const progress = (now - it.start) / HANDOVER_MS;
@@ -126,7 +140,10 @@ export class Scene {
 
   /** @param {Viewport} view */
   #shelf(view) {
-    return shelf(this.mesh.nodes.filter((node) => !this.#places.has(node.node_id)), view.width);
+    return shelf(
+      this.mesh.nodes.filter((node) => !this.#places.has(node.node_id)),
+      view.width,
+    );
   }
 
   /** @param {number} now */
@@ -162,14 +179,18 @@ export class Scene {
     };
     /** @type {Map<string, number>} */
     const seen = new Map();
-    return new Set(links.toSorted((a, b) => length(a) - length(b)).filter((link) => {
-      const ends = [link.a, link.b];
-      for (const id of ends) seen.set(id, (seen.get(id) ?? 0) + 1);
-      // Every link of a node that is down is broken, which its own mark says already.
-      const isNews = link.state !== 'up' && ends.every((id) => alive.has(id));
-      const isBackbone = ends.every((id) => hubs.has(id));
-      return isNews || isBackbone || ends.some((id) => (seen.get(id) ?? 0) <= SHORTEST_LINKS);
-    }));
+    return new Set(
+      links
+        .toSorted((a, b) => length(a) - length(b))
+        .filter((link) => {
+          const ends = [link.a, link.b];
+          for (const id of ends) seen.set(id, (seen.get(id) ?? 0) + 1);
+          // Every link of a node that is down is broken, which its own mark says already.
+          const isNews = link.state !== 'up' && ends.every((id) => alive.has(id));
+          const isBackbone = ends.every((id) => hubs.has(id));
+          return isNews || isBackbone || ends.some((id) => (seen.get(id) ?? 0) <= SHORTEST_LINKS);
+        }),
+    );
   }
 }
 
@@ -179,7 +200,8 @@ export class Scene {
  */
 function spacingOf(points) {
   const gaps = points.map((point) =>
-    points.reduce((least, other) => Math.min(least, distance(point, other) || 1), 1));
+    points.reduce((least, other) => Math.min(least, distance(point, other) || 1), 1),
+  );
   return gaps.sort((a, b) => a - b).at(gaps.length >> 1) ?? 1;
 }
 
@@ -195,10 +217,11 @@ export function targetAt(frame, at) {
    * @param {T[]} marks
    * @param {(mark: T) => number} reach
    */
-  const nearest = (marks, reach) => marks
-    .filter((mark) => distance(mark, at) <= reach(mark))
-    .sort((a, b) => distance(a, at) - distance(b, at))
-    .at(0);
+  const nearest = (marks, reach) =>
+    marks
+      .filter((mark) => distance(mark, at) <= reach(mark))
+      .sort((a, b) => distance(a, at) - distance(b, at))
+      .at(0);
   const node = nearest([...frame.nodes.values()], (mark) => mark.radius + 6);
   if (node) return { kind: 'node', id: node.node.node_id };
   const vehicle = nearest(frame.vehicles, () => PICK_PX);

@@ -4,8 +4,8 @@ import { fill, h } from '../dom.js';
 import { millis, position } from '../format.js';
 import { clientLink, nodeLink } from '../links.js';
 import { emptyMesh } from '../mesh.js';
-import { nodeTable } from '../pages/nodes.js';
 import { field, input, segmented } from '../ui/forms.js';
+import { nodeTable } from '../ui/node-table.js';
 import { localTable, numberColumn } from '../ui/table.js';
 import { badge } from '../ui/widgets.js';
 
@@ -45,7 +45,11 @@ export function meshTables() {
   const nodes = nodeTable(ROWS, { isBrief: true });
   const links = localTable(LINKS, ROWS);
   const vehicles = localTable(VEHICLES, ROWS);
-  const tables = new Map([['Nodes', nodes.element], ['Links', links.element], ['Vehicles', vehicles.element]]);
+  const tables = new Map([
+    ['Nodes', nodes.element],
+    ['Links', links.element],
+    ['Vehicles', vehicles.element],
+  ]);
   const filter = input({ type: 'search', oninput: () => show(mesh) });
   const body = h('div', {}, nodes.element);
   let mesh = emptyMesh();
@@ -58,11 +62,16 @@ export function meshTables() {
       names.some((name) => name.toLowerCase().includes(wanted));
     nodes.show(mesh, filter.value);
     links.show(mesh.links.filter((link) => matches(link.a, link.b)));
-    vehicles.show(mesh.nodes
-      .flatMap((node) => node.status?.vehicles.map((it) => ({ ...it, node: node.node_id })) ?? [])
-      .filter((it) => matches(it.client, it.node)));
+    vehicles.show(
+      mesh.nodes
+        .flatMap((node) => node.status?.vehicles.map((it) => ({ ...it, node: node.node_id })) ?? [])
+        .filter((it) => matches(it.client, it.node)),
+    );
   }
 
   const choice = segmented('Table', [...tables.keys()], (name) => fill(body, tables.get(name)));
-  return { element: h('div', {}, h('div', { class: 'toolbar' }, choice, field('Filter', filter)), body), show };
+  return {
+    element: h('div', {}, h('div', { class: 'toolbar' }, choice, field('Filter', filter)), body),
+    show,
+  };
 }

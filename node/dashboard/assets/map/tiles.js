@@ -31,7 +31,8 @@ export class Tiles {
   draw(pen, view) {
     const level = Math.min(LEVEL_MAX, Math.round(view.zoom));
     const side = 2 ** level;
-    const index = (/** @type {number} */ at) => Math.max(0, Math.min(side - 1, Math.floor(at * side)));
+    const index = (/** @type {number} */ at) =>
+      Math.max(0, Math.min(side - 1, Math.floor(at * side)));
     const first = view.toWorld({ x: 0, y: 0 });
     const last = view.toWorld({ x: view.width, y: view.height });
     for (let x = index(first.x); x <= index(last.x); x++) {
@@ -43,8 +44,17 @@ export class Tiles {
         if (!found) continue;
         const { image, parts } = found;
         const size = (image.naturalWidth || TILE_PX) / parts;
-        pen.drawImage(image, (x % parts) * size, (y % parts) * size, size, size,
-          left, top, Math.round(to.x) - left, Math.round(to.y) - top);
+        pen.drawImage(
+          image,
+          (x % parts) * size,
+          (y % parts) * size,
+          size,
+          size,
+          left,
+          top,
+          Math.round(to.x) - left,
+          Math.round(to.y) - top,
+        );
       }
     }
   }
@@ -69,7 +79,8 @@ export class Tiles {
 
   /** @param {string} url */
   #request(url) {
-    const image = this.#images.get(url) ?? Object.assign(new Image(), { onload: this.#onLoad, src: url });
+    const image =
+      this.#images.get(url) ?? Object.assign(new Image(), { onload: this.#onLoad, src: url });
     this.#images.delete(url);
     this.#images.set(url, image);
     if (this.#images.size > CACHED_MAX) this.#images.delete([...this.#images.keys()][0]);

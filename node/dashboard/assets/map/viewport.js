@@ -54,13 +54,19 @@ export class Viewport {
   /** @param {Point} world */
   toScreen({ x, y }) {
     const { center, scale } = this;
-    return { x: (x - center.x) * scale + this.width / 2, y: (y - center.y) * scale + this.height / 2 };
+    return {
+      x: (x - center.x) * scale + this.width / 2,
+      y: (y - center.y) * scale + this.height / 2,
+    };
   }
 
   /** @param {Point} screen */
   toWorld({ x, y }) {
     const { center, scale } = this;
-    return { x: (x - this.width / 2) / scale + center.x, y: (y - this.height / 2) / scale + center.y };
+    return {
+      x: (x - this.width / 2) / scale + center.x,
+      y: (y - this.height / 2) / scale + center.y,
+    };
   }
 
   /**

@@ -21,7 +21,11 @@ export const BAN_KINDS = {
 
 /** @type {[string, string][]} */
 const BAN_DURATIONS = [
-  ['10m', '10 minutes'], ['1h', '1 hour'], ['1d', '1 day'], ['7d', '7 days'], ['', 'Until lifted'],
+  ['10m', '10 minutes'],
+  ['1h', '1 hour'],
+  ['1d', '1 day'],
+  ['7d', '7 days'],
+  ['', 'Until lifted'],
 ];
 
 /**
@@ -31,7 +35,13 @@ const BAN_DURATIONS = [
 export function askKick({ client, node }, after) {
   changeDialog({
     title: 'Kick this client?',
-    body: h('p', {}, 'This closes the connection of ', code(client), '. It may connect again at once.'),
+    body: h(
+      'p',
+      {},
+      'This closes the connection of ',
+      code(client),
+      '. It may connect again at once.',
+    ),
     verb: 'Kick',
     isDestructive: true,
     change: () => call('POST', `clients/${segment(client)}/kick`, { query: { node } }),
@@ -49,7 +59,10 @@ export function askBan(known, after) {
   const who = input({ required: true, value: known.clientid });
   const duration = select(BAN_DURATIONS, '1h');
   const reason = input();
-  kind.addEventListener('change', () => (who.value = known[kind.value] ?? (known.clientid ? '' : who.value)));
+  kind.addEventListener(
+    'change',
+    () => (who.value = known[kind.value] ?? (known.clientid ? '' : who.value)),
+  );
   changeDialog({
     title: 'Ban clients',
     body: [
@@ -60,9 +73,15 @@ export function askBan(known, after) {
     ],
     verb: 'Ban',
     isDestructive: true,
-    change: () => call('POST', 'bans', {
-      body: { as: kind.value, who: who.value, reason: reason.value, duration: duration.value || undefined },
-    }),
+    change: () =>
+      call('POST', 'bans', {
+        body: {
+          as: kind.value,
+          who: who.value,
+          reason: reason.value,
+          duration: duration.value || undefined,
+        },
+      }),
     done: 'The ban is in force.',
     after,
   });
@@ -76,15 +95,20 @@ export function askBan(known, after) {
  * @returns {Promise<{ clientid: string, username?: string }>}
  */
 export async function splitName(name, node, signal) {
-  for (let at = name.indexOf('/'), tries = 0; at > 0 && tries < 8; at = name.indexOf('/', at + 1), tries++) {
+  for (
+    let at = name.indexOf('/'), tries = 0;
+    at > 0 && tries < 8;
+    at = name.indexOf('/', at + 1), tries++
+  ) {
     const clientid = name.slice(at + 1);
     if (!clientid) break;
     /** @type {List<Client>} */
     const { items } = await get('clients', { node, client: clientid, limit: 1000 }, signal);
     /** @type {(Client | FoundSession | null)[]} */
-    const named = items.length > 0
-      ? items
-      : [await get(`sessions/${segment(clientid)}`, { node }, signal).catch(ifMissing)];
+    const named =
+      items.length > 0
+        ? items
+        : [await get(`sessions/${segment(clientid)}`, { node }, signal).catch(ifMissing)];
     if (named.some((it) => it?.client === name)) return { clientid, username: name.slice(0, at) };
   }
   return { clientid: name };

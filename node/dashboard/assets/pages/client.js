@@ -8,7 +8,16 @@ import { keyOfMove } from '../mesh.js';
 import { poll } from '../poll.js';
 import { button } from '../ui/forms.js';
 import { localTable } from '../ui/table.js';
-import { badge, card, code, empty, errorSlot, facts, heading, unansweredNotice } from '../ui/widgets.js';
+import {
+  badge,
+  card,
+  code,
+  empty,
+  errorSlot,
+  facts,
+  heading,
+  unansweredNotice,
+} from '../ui/widgets.js';
 import { askBan, askKick, splitName } from './client-actions.js';
 import { MOVE_COLUMNS } from './handovers.js';
 import { traceCard } from './trace.js';
@@ -37,37 +46,59 @@ export function clientPage({ root, params, signal }) {
   const [state, gaps] = [h('span'), h('div', { class: 'slot' })];
   const [connection, session] = [h('div', {}, empty('Loading…')), h('div', {}, empty('Loading…'))];
   const subscriptions = localTable(SUBSCRIPTIONS, ROWS);
-  const moves = localTable({ label: 'Moves', key: keyOfMove, empty: 'No recent moves.', columns: MOVE_COLUMNS }, ROWS);
+  const moves = localTable(
+    { label: 'Moves', key: keyOfMove, empty: 'No recent moves.', columns: MOVE_COLUMNS },
+    ROWS,
+  );
   const errors = errorSlot(signal);
   const kick = button('Kick', () => found?.client && askKick(found.client, reload), 'danger');
-  const ban = button('Ban', () => errors.attempt(async () => {
-    const peerhost = found?.client?.peer.replace(/:\d+$/, '').replace(/[[\]]/g, '');
-    askBan({ ...await splitName(found?.name ?? id, found?.node, signal), peerhost }, reload);
-  }), 'danger');
+  const ban = button(
+    'Ban',
+    () =>
+      errors.attempt(async () => {
+        const peerhost = found?.client?.peer.replace(/:\d+$/, '').replace(/[[\]]/g, '');
+        askBan({ ...(await splitName(found?.name ?? id, found?.node, signal)), peerhost }, reload);
+      }),
+    'danger',
+  );
   /** @type {Found | undefined} */
   let found;
 
   kick.disabled = ban.disabled = true;
-  fill(root, heading([h('bdi', { class: 'name' }, id), state], null, may('operator') && [kick, ban]),
-    errors.element, gaps,
-    h('div', { class: 'columns' },
-      card('Connection', connection), card('Session', session), card('Subscriptions', subscriptions.element)),
+  fill(
+    root,
+    heading([h('bdi', { class: 'name' }, id), state], null, may('operator') && [kick, ban]),
+    errors.element,
+    gaps,
+    h(
+      'div',
+      { class: 'columns' },
+      card('Connection', connection),
+      card('Session', session),
+      card('Subscriptions', subscriptions.element),
+    ),
     card('Moves', moves.element),
-    may('operator') && traceCard(id, signal));
+    may('operator') && traceCard(id, signal),
+  );
 
-  const reload = poll(signal, POLL_MS, () => errors.attempt(async () => {
-    found = await find(id, signal);
-    kick.disabled = !found.client;
-    ban.disabled = false;
-    patch(state, found.client
-      ? badge('good', 'connected')
-      : badge('muted', found.session ? 'offline' : 'not found'));
-    patch(gaps, unansweredNotice(found.unanswered));
-    patch(connection, connectionFacts(found.client));
-    patch(session, sessionFacts(found));
-    subscriptions.show(found.subscriptions);
-    moves.show(found.moves);
-  }));
+  const reload = poll(signal, POLL_MS, () =>
+    errors.attempt(async () => {
+      found = await find(id, signal);
+      kick.disabled = !found.client;
+      ban.disabled = false;
+      patch(
+        state,
+        found.client
+          ? badge('good', 'connected')
+          : badge('muted', found.session ? 'offline' : 'not found'),
+      );
+      patch(gaps, unansweredNotice(found.unanswered));
+      patch(connection, connectionFacts(found.client));
+      patch(session, sessionFacts(found));
+      subscriptions.show(found.subscriptions);
+      moves.show(found.moves);
+    }),
+  );
 }
 
 /**
@@ -84,9 +115,10 @@ async function find(id, signal) {
     get(path, {}, signal).catch(ifMissing),
   ]);
   // A bare id also matches the clients of all users who have that id.
-  const name = registered?.client === id || clients.items.some((it) => it.client === id)
-    ? id
-    : clients.items.at(0)?.client ?? registered?.client ?? id;
+  const name =
+    registered?.client === id || clients.items.some((it) => it.client === id)
+      ? id
+      : (clients.items.at(0)?.client ?? registered?.client ?? id);
   const isSame = (/** @type {{ client: string }} */ it) => it.client === name;
   const client = clients.items.find(isSame);
   const node = client?.node ?? registered?.owner?.node;
@@ -94,8 +126,12 @@ async function find(id, signal) {
 
   let session = registered;
   /** @type {Subscription[]} */
-  let subscriptions = (registered?.subscriptions ?? [])
-    .map((filter) => ({ client: name, node: node ?? '', filter, qos: null }));
+  let subscriptions = (registered?.subscriptions ?? []).map((filter) => ({
+    client: name,
+    node: node ?? '',
+    filter,
+    qos: null,
+  }));
   if (client || (registered && (registered.owner?.state ?? 'alive') === 'alive')) {
     /** @type {[FoundSession | null, List<Subscription>]} */
     const [atOwner, list] = await Promise.all([

@@ -22,15 +22,23 @@ export function clientsPage(page) {
    * @param {Client[]} clients
    */
   async function findSession(query, clients) {
-    const name = searched = String(query.search ?? '');
+    const name = (searched = String(query.search ?? ''));
     patch(offline);
     if (!name || clients.some((it) => it.client === name)) return;
     try {
       /** @type {FoundSession} */
       const { client, owner } = await get(`sessions/${segment(name)}`, {}, page.signal);
       if (name !== searched || clients.some((it) => it.client === client)) return;
-      patch(offline, notice('info', clientLink(client), ' has a session',
-        owner && [' at ', nodeLink(owner.node)], '.'));
+      patch(
+        offline,
+        notice(
+          'info',
+          clientLink(client),
+          ' has a session',
+          owner && [' at ', nodeLink(owner.node)],
+          '.',
+        ),
+      );
     } catch {
       // Most searches are parts of names, and the list reports a node that fails.
     }

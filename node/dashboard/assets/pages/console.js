@@ -4,7 +4,18 @@ import { ApiError, call, jsonLines, may, send } from '../api.js';
 import { fill, h } from '../dom.js';
 import { messageOf, preciseClock } from '../format.js';
 import { showDialog } from '../ui/dialog.js';
-import { button, checkbox, editor, field, form, iconButton, input, row, select, submitButton } from '../ui/forms.js';
+import {
+  button,
+  checkbox,
+  editor,
+  field,
+  form,
+  iconButton,
+  input,
+  row,
+  select,
+  submitButton,
+} from '../ui/forms.js';
 import { localTable } from '../ui/table.js';
 import { badge, block, card, code, heading, notice, payloadPreview } from '../ui/widgets.js';
 
@@ -26,7 +37,10 @@ const MESSAGES = {
   empty: 'Nothing received yet.',
   columns: [
     { title: 'Time', kind: 'tight', cell: (it) => preciseClock(it.at) },
-    { title: 'Topic', cell: (it) => [code(it.topic), ' ', it.retain && badge('muted', 'retained')] },
+    {
+      title: 'Topic',
+      cell: (it) => [code(it.topic), ' ', it.retain && badge('muted', 'retained')],
+    },
     { title: 'Payload', cell: payloadPreview },
     { title: 'QoS', kind: 'number', cell: (it) => it.qos },
   ],
@@ -35,15 +49,21 @@ const MESSAGES = {
 
 /** @param {Page} page */
 export function consolePage({ root, signal }) {
-  const title = heading('Test client', 'Publishes and subscribes at this node, with the permissions of your name.');
+  const title = heading(
+    'Test client',
+    'Publishes and subscribes at this node, with the permissions of your name.',
+  );
   if (!may('operator')) {
     fill(root, title, notice('info', 'Publishing and subscribing need the role operator.'));
     return;
   }
   const messages = inbox();
-  fill(root, title,
+  fill(
+    root,
+    title,
     h('div', { class: 'columns two' }, subscribeCard(signal, messages.add), publishCard(signal)),
-    messages.element);
+    messages.element,
+  );
 }
 
 function inbox() {
@@ -61,12 +81,14 @@ function inbox() {
 
   /** @param {Message[]} batch */
   function add(batch) {
-    const fresh = batch.slice(-MESSAGES_KEPT).map((it) => ({ ...it, number: ++number, at: Date.now() }));
+    const fresh = batch
+      .slice(-MESSAGES_KEPT)
+      .map((it) => ({ ...it, number: ++number, at: Date.now() }));
     messages = [...fresh.reverse(), ...messages].slice(0, MESSAGES_KEPT);
     timer ||= setTimeout(render, RENDER_MS);
   }
 
-  const clear = button('Clear', () => table.show(messages = []));
+  const clear = button('Clear', () => table.show((messages = [])));
   pause.box.addEventListener('change', render);
   render();
   return { element: card('Received', table.element, pause.element, clear), add };
@@ -87,22 +109,34 @@ function subscribeCard(signal, receive) {
   async function subscribe() {
     const wanted = filter.value;
     if (filters.has(wanted)) throw new Error('You have subscribed to this filter already.');
-    if (filters.size >= SUBSCRIPTIONS_MAX) throw new Error(`At most ${SUBSCRIPTIONS_MAX} subscriptions at once.`);
+    if (filters.size >= SUBSCRIPTIONS_MAX)
+      throw new Error(`At most ${SUBSCRIPTIONS_MAX} subscriptions at once.`);
     const own = new AbortController();
     const both = AbortSignal.any([signal, own.signal]);
-    const response = await send('GET', 'subscribe', { query: { filter: wanted, qos: qos.value }, signal: both });
-    const chip = h('li', {}, code(wanted), iconButton('close', `Unsubscribe from ${wanted}`, () => {
-      own.abort();
-      filter.focus();
-    }));
+    const response = await send('GET', 'subscribe', {
+      query: { filter: wanted, qos: qos.value },
+      signal: both,
+    });
+    const chip = h(
+      'li',
+      {},
+      code(wanted),
+      iconButton('close', `Unsubscribe from ${wanted}`, () => {
+        own.abort();
+        filter.focus();
+      }),
+    );
     filters.add(wanted);
     chips.append(chip);
     fill(ended);
-    read(response).catch(messageOf).then((cause) => {
-      filters.delete(wanted);
-      chip.remove();
-      if (!both.aborted) fill(ended, notice('warn', 'The subscription to ', code(wanted), ` ended: ${cause}`));
-    });
+    read(response)
+      .catch(messageOf)
+      .then((cause) => {
+        filters.delete(wanted);
+        chip.remove();
+        if (!both.aborted)
+          fill(ended, notice('warn', 'The subscription to ', code(wanted), ` ended: ${cause}`));
+      });
   }
 
   /** @param {Response} response */
@@ -111,9 +145,20 @@ function subscribeCard(signal, receive) {
     return 'the node closed it';
   }
 
-  return card('Subscribe', h('div', { class: 'body stack' },
-    form(subscribe, row(field('Topic filter', filter), field('Maximum QoS', qos)), h('div', {}, submitButton('Subscribe'))),
-    chips, ended));
+  return card(
+    'Subscribe',
+    h(
+      'div',
+      { class: 'body stack' },
+      form(
+        subscribe,
+        row(field('Topic filter', filter), field('Maximum QoS', qos)),
+        h('div', {}, submitButton('Subscribe')),
+      ),
+      chips,
+      ended,
+    ),
+  );
 }
 
 /** @param {AbortSignal} signal */
@@ -121,7 +166,10 @@ function publishCard(signal) {
   const topic = input({ required: true, value: 'test/hello' });
   const payload = editor('{"hello": "mesh"}', { rows: 3 });
   const qos = select(['0', '1', '2'], '1');
-  const encoding = select([['plain', 'Text'], ['base64', 'Base64']]);
+  const encoding = select([
+    ['plain', 'Text'],
+    ['base64', 'Base64'],
+  ]);
   const retain = checkbox('Retain');
   const request = submitButton('Send as request', '');
   const result = h('div', { class: 'slot stack', role: 'status' });
@@ -138,9 +186,12 @@ function publishCard(signal) {
     };
     if (submitter === request) return ask(body);
     const { reason_code: reason } = await call('POST', 'publish', { body, signal });
-    fill(result, reason === NO_SUBSCRIBERS
-      ? notice('info', 'Published. Nobody subscribes to this topic.')
-      : notice('good', 'Published.'));
+    fill(
+      result,
+      reason === NO_SUBSCRIBERS
+        ? notice('info', 'Published. Nobody subscribes to this topic.')
+        : notice('good', 'Published.'),
+    );
   }
 
   /** @param {object} body */
@@ -155,12 +206,20 @@ function publishCard(signal) {
     }
   }
 
-  return card('Publish', h('div', { class: 'body stack' },
-    form(submit,
-      row(field('Topic', topic), field('QoS', qos), field('Encoding', encoding)),
-      field('Payload', payload),
-      h('div', { class: 'actions' }, submitButton('Publish'), request, retain.element)),
-    result));
+  return card(
+    'Publish',
+    h(
+      'div',
+      { class: 'body stack' },
+      form(
+        submit,
+        row(field('Topic', topic), field('QoS', qos), field('Encoding', encoding)),
+        field('Payload', payload),
+        h('div', { class: 'actions' }, submitButton('Publish'), request, retain.element),
+      ),
+      result,
+    ),
+  );
 }
 
 /** @param {Message} message */

@@ -24,13 +24,33 @@ export function decisionCard() {
     const { authentication, authorization } = await call('POST', 'auth/test', { body });
     const { result: verdict, by, cause } = authorization ?? authentication;
     const word = verdict === 'allow' ? 'Allowed' : authorization ? 'Denied' : 'Refused at login';
-    fill(result, notice(verdict === 'allow' ? 'good' : 'bad',
-      h('strong', {}, word), ` by ${by}`, cause && `: ${cause}`));
+    fill(
+      result,
+      notice(
+        verdict === 'allow' ? 'good' : 'bad',
+        h('strong', {}, word),
+        ` by ${by}`,
+        cause && `: ${cause}`,
+      ),
+    );
   }
 
-  return card('Test a decision', h('div', { class: 'body stack' },
-    form(submit,
-      row(field('User name', user), field('Client id', client), field('Action', action), field('Topic', topic)),
-      h('div', {}, submitButton('Test', ''))),
-    result));
+  return card(
+    'Test a decision',
+    h(
+      'div',
+      { class: 'body stack' },
+      form(
+        submit,
+        row(
+          field('User name', user),
+          field('Client id', client),
+          field('Action', action),
+          field('Topic', topic),
+        ),
+        h('div', {}, submitButton('Test', '')),
+      ),
+      result,
+    ),
+  );
 }

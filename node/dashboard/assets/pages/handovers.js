@@ -36,7 +36,8 @@ export function handoversPage(page) {
       { title: 'Listed by', cell: (it) => (it.side === 'taking' ? 'target' : 'source') },
     ],
   });
-  const lead = 'A session follows its client to the next node, with its subscriptions and its queue.';
+  const lead =
+    'A session follows its client to the next node, with its subscriptions and its queue.';
   fill(page.root, heading('Handovers', lead), list.element);
 }
 

@@ -26,7 +26,10 @@ const CLASSES = {
     numberColumn('Handed over', (it) => it.settled.handed_over),
     numberColumn('Expired', (it) => it.settled.expired),
     numberColumn('Dropped', droppedOf),
-    numberColumn('Other', ({ settled }) => settled.discarded + settled.redelivered + settled.had_already),
+    numberColumn(
+      'Other',
+      ({ settled }) => settled.discarded + settled.redelivered + settled.had_already,
+    ),
     numberColumn('Pending', (it) => it.held),
     numberColumn('Balance', (it) => it.balance),
   ],
@@ -42,7 +45,11 @@ const HOLDERS = {
     { title: 'Node', cell: (it) => nodeLink(it.node) },
     { title: 'State', cell: (it) => sessionState(it.state) },
     numberColumn('Messages', (it) => it.messages),
-    numberColumn('Size', (it) => it.bytes, (it) => bytes(it ?? 0)),
+    numberColumn(
+      'Size',
+      (it) => it.bytes,
+      (it) => bytes(it ?? 0),
+    ),
   ],
 };
 
@@ -53,30 +60,50 @@ export function ledgerPage({ root, params, signal }) {
   const [stats, gaps] = [h('div', { class: 'stats' }), h('div', { class: 'slot' })];
   const [outcomes, waiting] = [h('div'), h('div')];
   const [classes, holders] = [localTable(CLASSES), localTable(HOLDERS)];
-  const books = h('div', { class: 'page' }, gaps, stats, card('By class', classes.element),
-    h('div', { class: 'split' },
-      h('div', { class: 'page' }, card('Outcomes', outcomes), card('Waiting outside sessions', waiting)),
-      card('Largest queues', holders.element)));
-  const lead = 'Every QoS 1 or 2 delivery is pending or has a recorded outcome. Counts begin at each node’s start.';
+  const books = h(
+    'div',
+    { class: 'page' },
+    gaps,
+    stats,
+    card('By class', classes.element),
+    h(
+      'div',
+      { class: 'split' },
+      h(
+        'div',
+        { class: 'page' },
+        card('Outcomes', outcomes),
+        card('Waiting outside sessions', waiting),
+      ),
+      card('Largest queues', holders.element),
+    ),
+  );
+  const lead =
+    'Every QoS 1 or 2 delivery is pending or has a recorded outcome. Counts begin at each node’s start.';
   node.setAttribute('aria-label', 'Node');
   fill(root, heading('Ledger', lead, node), errors.element, books);
 
-  const reload = poll(signal, POLL_MS, () => errors.attempt(async () => {
-    /** @type {Ledger} */
-    const ledger = await get('ledger', scopeOf(node.value), signal);
-    books.hidden = false;
-    patch(gaps, unansweredNotice(ledger.unanswered));
-    patch(stats, totals(ledger));
-    patch(outcomes, outcomeFacts(ledger));
-    patch(waiting, facts({
-      'For other nodes': count(ledger.waiting.forward_messages),
-      'For the cloud tier': count(ledger.waiting.uplink_messages),
-      'In moving sessions': count(ledger.waiting.in_transit_messages),
-      Delayed: count(ledger.waiting.delayed_messages),
-    }));
-    classes.show(Object.entries(ledger.classes).map(([name, it]) => ({ name, ...it })));
-    holders.show(ledger.holders.by_messages);
-  }));
+  const reload = poll(signal, POLL_MS, () =>
+    errors.attempt(async () => {
+      /** @type {Ledger} */
+      const ledger = await get('ledger', scopeOf(node.value), signal);
+      books.hidden = false;
+      patch(gaps, unansweredNotice(ledger.unanswered));
+      patch(stats, totals(ledger));
+      patch(outcomes, outcomeFacts(ledger));
+      patch(
+        waiting,
+        facts({
+          'For other nodes': count(ledger.waiting.forward_messages),
+          'For the cloud tier': count(ledger.waiting.uplink_messages),
+          'In moving sessions': count(ledger.waiting.in_transit_messages),
+          Delayed: count(ledger.waiting.delayed_messages),
+        }),
+      );
+      classes.show(Object.entries(ledger.classes).map(([name, it]) => ({ name, ...it })));
+      holders.show(ledger.holders.by_messages);
+    }),
+  );
   node.addEventListener('change', () => {
     remember({ node: node.value });
     books.hidden = true;
@@ -90,12 +117,16 @@ function totals(ledger) {
   // The balance is briefly off while it is counted. Only an imbalance that lasts is a fault.
   const faulty = (ledger.nodes ?? []).filter((it) => it.imbalance).map((it) => it.node_id);
   const isOff = faulty.length > 0 || Boolean(ledger.imbalance);
-  const verdict = isOff ? `does not balance${faulty.length ? ` at ${faulty.join(', ')}` : ''}` : 'the ledger balances';
+  const verdict = isOff
+    ? `does not balance${faulty.length ? ` at ${faulty.join(', ')}` : ''}`
+    : 'the ledger balances';
   return [
     stat('Opened', count(ledger.opened.total), 'deliveries owed'),
     stat('Delivered', count(ledger.settled.delivered), 'acknowledged by clients'),
     stat('Pending', count(ledger.held), bytes(ledger.held_bytes)),
-    stat('Dropped', count(dropped), dropped ? 'see the outcomes' : 'none', { tone: dropped ? 'warn' : 'muted' }),
+    stat('Dropped', count(dropped), dropped ? 'see the outcomes' : 'none', {
+      tone: dropped ? 'warn' : 'muted',
+    }),
     stat('Balance', count(ledger.balance), verdict, { tone: isOff ? 'bad' : 'good' }),
   ];
 }

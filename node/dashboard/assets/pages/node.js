@@ -4,14 +4,14 @@ import { call, get, may } from '../api.js';
 import { fill, h, patch } from '../dom.js';
 import { NONE, dateTime, millis, nodeRole, position } from '../format.js';
 import { nodeLink } from '../links.js';
-import { absentOf, healthOf, problemsOf, watchMesh } from '../mesh.js';
+import { absentOf, healthOf, problemsOf, refreshMesh, watchMesh } from '../mesh.js';
 import { poll } from '../poll.js';
 import { trafficCharts } from '../ui/chart.js';
 import { changeDialog } from '../ui/dialog.js';
 import { button } from '../ui/forms.js';
+import { trafficStats } from '../ui/stats.js';
 import { localTable, numberColumn } from '../ui/table.js';
 import { badge, card, code, errorSlot, facts, heading, notice } from '../ui/widgets.js';
-import { trafficStats } from './overview.js';
 
 /** @import { List, Member, MeshNode, NodeInfo, Page } from '../types.js' */
 /** @import { TableSpec } from '../ui/table.js' */
@@ -29,7 +29,9 @@ const PEERS = {
     { title: 'Link', cell: linkBadge, sort: (it) => linkBadge(it).textContent },
     numberColumn('Fast', (it) => roundTrip(it, 'fast'), millis),
     numberColumn('Bulk', (it) => roundTrip(it, 'bulk'), millis),
-    numberColumn('Lost packets', (it) => it.links.reduce((sum, link) => sum + link.lost_packets, 0)),
+    numberColumn('Lost packets', (it) =>
+      it.links.reduce((sum, link) => sum + link.lost_packets, 0),
+    ),
     numberColumn('To forward', (it) => it.forward_pending),
   ],
 };
@@ -51,41 +53,56 @@ export function nodePage({ root, params, signal }) {
   let info;
 
   drain.hidden = resume.hidden = true;
-  fill(root, heading([h('bdi', {}, id), state], null, drain, resume), problems, stats, charts.element,
-    h('div', { class: 'split' }, card('Details', about), peersCard));
+  fill(
+    root,
+    heading([h('bdi', {}, id), state], null, drain, resume),
+    problems,
+    stats,
+    charts.element,
+    h('div', { class: 'split' }, card('Details', about), peersCard),
+  );
 
-  const reload = poll(signal, POLL_MS, () => errors.attempt(async () => {
-    if (!node?.status) return;
-    /** @type {[NodeInfo, List<Member>]} */
-    const [answer, members] = await Promise.all([
-      get('node', { node: id }, signal),
-      get('members', { node: id, limit: 1000 }, signal),
-    ]);
-    info = answer;
-    patch(about, details(node, info));
-    peers.show(members.items.filter((it) => !it.is_self));
-  }));
+  const reload = poll(signal, POLL_MS, () =>
+    errors.attempt(async () => {
+      if (!node?.status) return;
+      /** @type {[NodeInfo, List<Member>]} */
+      const [answer, members] = await Promise.all([
+        get('node', { node: id }, signal),
+        get('members', { node: id, limit: 1000 }, signal),
+      ]);
+      info = answer;
+      patch(about, details(node, info));
+      peers.show(members.items.filter((it) => !it.is_self));
+    }),
+  );
 
-  watchMesh(signal, (mesh) => {
-    const hadStatus = Boolean(node?.status);
-    node = mesh.nodes.find((it) => it.node_id === id);
-    const history = mesh.nodeHistory.get(id) ?? [];
-    stats.hidden = charts.element.hidden = peersCard.hidden = !node?.status;
-    if (!node) return patch(problems, notice('bad', 'The mesh has no node of this name.'));
-    const { tone, label } = healthOf(node);
-    const lines = problemsOf(node, absentOf(mesh.nodes));
-    patch(state, badge(tone, label));
-    patch(problems, lines.map((line) => notice(tone === 'bad' ? 'bad' : 'warn', line)));
-    patch(about, details(node, info));
-    // The API drains only the node that it belongs to.
-    const mayDrain = may('operator') && id === mesh.self;
-    drain.hidden = !mayDrain || node.draining;
-    resume.hidden = !mayDrain || !node.draining;
-    if (!node.status) return;
-    patch(stats, trafficStats(history[history.length - 1], id));
-    charts.show(history);
-    if (!hadStatus) reload();
-  }, { isLive: true });
+  watchMesh(
+    signal,
+    (mesh) => {
+      const hadStatus = Boolean(node?.status);
+      node = mesh.nodes.find((it) => it.node_id === id);
+      const history = mesh.nodeHistory.get(id) ?? [];
+      stats.hidden = charts.element.hidden = peersCard.hidden = !node?.status;
+      if (!node) return patch(problems, notice('bad', 'The mesh has no node of this name.'));
+      const { tone, label } = healthOf(node);
+      const lines = problemsOf(node, absentOf(mesh.nodes));
+      patch(state, badge(tone, label));
+      patch(
+        problems,
+        lines.map((line) => notice(tone === 'bad' ? 'bad' : 'warn', line)),
+      );
+      patch(about, details(node, info));
+      // The API drains only the node that it belongs to.
+      const mayDrain = may('operator') && id === mesh.self;
+      drain.hidden = !mayDrain || node.draining;
+      resume.hidden = !mayDrain || !node.draining;
+      if (!node.status) return;
+      patch(stats, trafficStats(history[history.length - 1], id));
+      charts.show(history);
+      if (!hadStatus) reload();
+    },
+    { isLive: true },
+  );
 }
 
 /**
@@ -125,11 +142,16 @@ function roundTrip(peer, kind) {
 function askDrain(id) {
   changeDialog({
     title: `Drain ${id}?`,
-    body: h('p', {}, 'Its clients and sessions move to other nodes. It keeps running, and takes no new clients.'),
+    body: h(
+      'p',
+      {},
+      'Its clients and sessions move to other nodes. It keeps running, and takes no new clients.',
+    ),
     verb: 'Drain',
     isDestructive: true,
     change: () => call('POST', 'drain', { query: { stay: true } }),
     done: 'The node is draining.',
+    after: refreshMesh,
   });
 }
 
@@ -141,5 +163,6 @@ function askResume(id) {
     verb: 'Accept clients',
     change: () => call('DELETE', 'drain'),
     done: 'The node accepts clients.',
+    after: refreshMesh,
   });
 }

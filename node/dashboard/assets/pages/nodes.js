@@ -1,40 +1,14 @@
 // All nodes of the mesh.
 
 import { fill, h } from '../dom.js';
-import { NONE, nodeRole, rate } from '../format.js';
-import { nodeLink, remember } from '../links.js';
-import { healthOf, watchMesh } from '../mesh.js';
+import { remember } from '../links.js';
+import { watchMesh } from '../mesh.js';
 import { field, input } from '../ui/forms.js';
-import { PAGE_ROWS, localTable, numberColumn } from '../ui/table.js';
-import { badge, heading } from '../ui/widgets.js';
+import { nodeTable } from '../ui/node-table.js';
+import { PAGE_ROWS } from '../ui/table.js';
+import { heading } from '../ui/widgets.js';
 
-/** @import { Mesh, Sample } from '../mesh.js' */
-/** @import { MeshNode, Page } from '../types.js' */
-/** @import { Column } from '../ui/table.js' */
-/** @typedef {MeshNode & { now?: Sample }} NodeRow */
-
-/** @type {Column<NodeRow>[]} */
-const BRIEF_COLUMNS = [
-  { title: 'Node', cell: (it) => nodeLink(it.node_id), sort: (it) => it.node_id },
-  {
-    title: 'State',
-    cell: (it) => badge(healthOf(it).tone, healthOf(it).label),
-    sort: (it) => ['bad', 'warn', 'muted', 'good'].indexOf(healthOf(it).tone),
-  },
-  { title: 'Role', cell: (it) => nodeRole(it.role), sort: (it) => nodeRole(it.role) },
-  { title: 'Region', cell: (it) => it.region ?? NONE, sort: (it) => it.region ?? '' },
-  numberColumn('Clients', (it) => it.now?.clients),
-];
-
-/** @type {Column<NodeRow>[]} */
-const MORE_COLUMNS = [
-  numberColumn('Sessions', (it) => it.now?.sessions),
-  numberColumn('In/s', (it) => it.now?.received, rate),
-  numberColumn('Out/s', (it) => it.now?.sent, rate),
-  numberColumn('Backlog', ({ now }) => now && now.queued + now.forward_pending + now.outbox_rows),
-  numberColumn('Links up', (it) => it.now?.links_up),
-  numberColumn('Links down', (it) => it.now?.links_down),
-];
+/** @import { Page } from '../types.js' */
 
 /** @param {Page} page */
 export function nodesPage({ root, params, signal }) {
@@ -49,34 +23,22 @@ export function nodesPage({ root, params, signal }) {
     remember({ search: filter.value });
     render();
   });
-  fill(root, heading('Nodes', 'Every member of the mesh, as this node sees it.'),
-    h('section', { class: 'card' }, h('div', { class: 'toolbar' }, field('Filter', filter)), nodes.element));
-  watchMesh(signal, (mesh) => {
-    render = () => nodes.show(mesh, filter.value);
-    render();
-  }, { isLive: true });
-}
-
-/**
- * @param {number} size Rows on a page.
- * @param {{ isBrief?: boolean }} [options]
- */
-export function nodeTable(size, { isBrief = false } = {}) {
-  const columns = isBrief ? BRIEF_COLUMNS : [...BRIEF_COLUMNS, ...MORE_COLUMNS];
-  const view = localTable({ label: 'Nodes', key: (it) => it.node_id, empty: 'No nodes match.', columns }, size);
-
-  /**
-   * @param {Mesh} mesh
-   * @param {string} filter
-   */
-  function show({ nodes, nodeHistory }, filter) {
-    const wanted = filter.trim().toLowerCase();
-    const matches = (/** @type {MeshNode} */ it) =>
-      [it.node_id, healthOf(it).label, nodeRole(it.role), it.region]
-        .some((text) => text?.toLowerCase().includes(wanted));
-    view.show(nodes.filter(matches).map((node) =>
-      ({ ...node, now: node.status ? nodeHistory.get(node.node_id)?.at(-1) : undefined })));
-  }
-
-  return { element: view.element, show };
+  fill(
+    root,
+    heading('Nodes', 'Every member of the mesh, as this node sees it.'),
+    h(
+      'section',
+      { class: 'card' },
+      h('div', { class: 'toolbar' }, field('Filter', filter)),
+      nodes.element,
+    ),
+  );
+  watchMesh(
+    signal,
+    (mesh) => {
+      render = () => nodes.show(mesh, filter.value);
+      render();
+    },
+    { isLive: true },
+  );
 }

@@ -2,16 +2,17 @@
 
 import { get } from '../api.js';
 import { fill, h, patch } from '../dom.js';
-import { clock, count, millis, plural, rate } from '../format.js';
+import { clock, count, millis } from '../format.js';
 import { clientLink, href, nodeLink } from '../links.js';
 import { meshMap } from '../map/map.js';
 import { meshTables } from '../map/tables.js';
 import { absentOf, healthOf, problemsOf, watchMesh } from '../mesh.js';
 import { trafficCharts } from '../ui/chart.js';
 import { segmented } from '../ui/forms.js';
+import { trafficStats } from '../ui/stats.js';
 import { badge, block, card, empty, stat } from '../ui/widgets.js';
 
-/** @import { Mesh, Sample } from '../mesh.js' */
+/** @import { Mesh } from '../mesh.js' */
 /** @import { NodeInfo, Page } from '../types.js' */
 
 const PROBLEMS_SHOWN = 20;
@@ -34,51 +35,46 @@ export function overviewPage({ root, signal }) {
   });
   attention.hidden = start.element.hidden = tables.element.hidden = true;
 
-  fill(root, h('h1', { class: 'unseen' }, 'Overview'), stats,
-    h('div', { class: 'overview' },
+  fill(
+    root,
+    h('h1', { class: 'unseen' }, 'Overview'),
+    stats,
+    h(
+      'div',
+      { class: 'overview' },
       card('Mesh', [map.element, tables.element], views),
-      h('div', { class: 'side' }, attention, start.element, handovers)),
-    charts.element);
+      h('div', { class: 'side' }, attention, start.element, handovers),
+    ),
+    charts.element,
+  );
 
-  watchMesh(signal, (mesh) => {
-    const now = mesh.history.at(-1);
-    if (!now) return;
-    patch(stats, nodeStat(mesh), trafficStats(now));
-    patch(problems, problemItems(mesh));
-    patch(moves, handoverFeed(mesh));
-    attention.hidden = problems.childElementCount === 0;
-    start.setShown(now.clients === 0 && now.sessions === 0 && mesh.handovers.length === 0);
-    handovers.hidden = !start.element.hidden;
-    map.show(mesh);
-    tables.show(mesh);
-    charts.show(mesh.history);
-  }, { isLive: true });
+  watchMesh(
+    signal,
+    (mesh) => {
+      const now = mesh.history.at(-1);
+      if (!now) return;
+      patch(stats, nodeStat(mesh), trafficStats(now));
+      patch(problems, problemItems(mesh));
+      patch(moves, handoverFeed(mesh));
+      attention.hidden = problems.childElementCount === 0;
+      start.setShown(now.clients === 0 && now.sessions === 0 && mesh.handovers.length === 0);
+      handovers.hidden = !start.element.hidden;
+      map.show(mesh);
+      tables.show(mesh);
+      charts.show(mesh.history);
+    },
+    { isLive: true },
+  );
 }
 
 /** @param {Mesh} mesh */
 function nodeStat({ nodes }) {
   const absent = absentOf(nodes).size;
   const detail = absent ? `${count(absent)} not alive` : nodes.length > 1 ? 'all alive' : 'alive';
-  return stat('Nodes', count(nodes.length), detail, { link: href('nodes'), tone: absent ? 'bad' : 'good' });
-}
-
-/**
- * The figures of the mesh, or of one node.
- * @param {Sample} now
- * @param {string} [node]
- */
-export function trafficStats(now, node) {
-  const to = (/** @type {string} */ page) => ({ link: href(page, { node }) });
-  const dropped = now.dropped ? `${rate(now.dropped)} dropped` : 'per second';
-  const backlog = now.queued + now.forward_pending + now.outbox_rows;
-  return [
-    stat('Clients', count(now.clients), plural(now.sessions, 'session'), to('clients')),
-    stat('Subscriptions', count(now.subscriptions), 'of all sessions', to('subscriptions')),
-    stat('Messages in', rate(now.received), 'per second'),
-    stat('Messages out', rate(now.sent), now.dropped ? `per second, ${dropped}` : dropped,
-      { tone: now.dropped ? 'warn' : 'muted' }),
-    stat('Backlog', count(backlog), 'messages and rows', to('ledger')),
-  ];
+  return stat('Nodes', count(nodes.length), detail, {
+    link: href('nodes'),
+    tone: absent ? 'bad' : 'good',
+  });
 }
 
 /** @param {Mesh} mesh */
@@ -90,9 +86,13 @@ function problemItems({ nodes }) {
     .filter((it) => it.lines.length > 0)
     .sort((a, b) => rank(a.tone) - rank(b.tone));
   const items = unwell.slice(0, PROBLEMS_SHOWN).map(({ id, tone, label, lines }) =>
-    h('li', {},
+    h(
+      'li',
+      {},
       h('div', {}, nodeLink(id), tone === 'good' ? badge('warn', 'link down') : badge(tone, label)),
-      lines.map((line) => h('small', {}, line))));
+      lines.map((line) => h('small', {}, line)),
+    ),
+  );
   const more = unwell.length - items.length;
   return [...items, more > 0 && h('li', { class: 'muted' }, `and ${count(more)} more`)];
 }
@@ -100,16 +100,32 @@ function problemItems({ nodes }) {
 /** @param {Mesh} mesh */
 function handoverFeed({ handovers, nodes }) {
   if (handovers.length === 0) {
-    return empty(nodes.length > 1
-      ? 'None yet. A session appears here when it follows its vehicle to another node.'
-      : 'Sessions move between nodes. Start a second node with --join to form a mesh.');
+    return empty(
+      nodes.length > 1
+        ? 'None yet. A session appears here when it follows its vehicle to another node.'
+        : 'Sessions move between nodes. Start a second node with --join to form a mesh.',
+    );
   }
-  return h('ul', {}, handovers.slice(0, HANDOVERS_SHOWN).map((move) =>
-    h('li', {},
-      h('div', {}, clientLink(move.client), h('small', {}, clock(move.began_at))),
-      h('div', {},
-        h('small', {}, h('bdi', {}, move.from), ' → ', h('bdi', {}, move.to)),
-        move.served_after_ms !== null && h('small', {}, `served in ${millis(move.served_after_ms)}`)))));
+  return h(
+    'ul',
+    {},
+    handovers
+      .slice(0, HANDOVERS_SHOWN)
+      .map((move) =>
+        h(
+          'li',
+          {},
+          h('div', {}, clientLink(move.client), h('small', {}, clock(move.began_at))),
+          h(
+            'div',
+            {},
+            h('small', {}, h('bdi', {}, move.from), ' → ', h('bdi', {}, move.to)),
+            move.served_after_ms !== null &&
+              h('small', {}, `served in ${millis(move.served_after_ms)}`),
+          ),
+        ),
+      ),
+  );
 }
 
 /**
@@ -118,18 +134,37 @@ function handoverFeed({ handovers, nodes }) {
  */
 function firstSteps(signal) {
   const command = h('div');
-  const element = card('No clients yet', h('div', { class: 'body stack' },
-    command,
-    h('p', {}, 'The ', h('a', { href: href('console') }, 'test client'),
-      ' publishes and subscribes from this page.'),
-    h('p', {}, 'A vehicle appears on the map when it sends the MQTT 5.0 user property ',
-      h('code', {}, 'verge-position'), ' with its latitude and longitude.')));
+  const element = card(
+    'No clients yet',
+    h(
+      'div',
+      { class: 'body stack' },
+      command,
+      h(
+        'p',
+        {},
+        'The ',
+        h('a', { href: href('console') }, 'test client'),
+        ' publishes and subscribes from this page.',
+      ),
+      h(
+        'p',
+        {},
+        'A vehicle appears on the map when it sends the MQTT 5.0 user property ',
+        h('code', {}, 'verge-position'),
+        ' with its latitude and longitude.',
+      ),
+    ),
+  );
   let isAsked = false;
 
   /** @param {NodeInfo} node */
   function showCommand({ listeners }) {
     const url = listeners.at(0)?.replace(/0\.0\.0\.0|\[::\]/, location.hostname);
-    fill(command, url && [h('p', {}, 'Connect any MQTT client:'), block(`verge sub --url ${url} -t '#'`)]);
+    fill(
+      command,
+      url && [h('p', {}, 'Connect any MQTT client:'), block(`verge sub --url ${url} -t '#'`)],
+    );
   }
 
   /** @param {boolean} isShown */

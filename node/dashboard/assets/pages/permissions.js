@@ -25,10 +25,16 @@ export function permissionsPage(page) {
     empty: 'There are no built-in permissions. Rules in files and back ends are not listed here.',
     columns: [
       { title: 'Subject', cell: (it) => code(it.subject) },
-      { title: 'Rules, in order', cell: (it) => h('ol', { class: 'lines' }, it.rules.map(ruleLine)) },
+      {
+        title: 'Rules, in order',
+        cell: (it) => h('ol', { class: 'lines' }, it.rules.map(ruleLine)),
+      },
     ],
     actions: mayChange
-      ? [{ label: 'Edit', run: edit }, { label: 'Delete', isDestructive: true, run: askDelete }]
+      ? [
+          { label: 'Edit', run: edit },
+          { label: 'Delete', isDestructive: true, run: askDelete },
+        ]
       : [],
   });
 
@@ -46,8 +52,12 @@ export function permissionsPage(page) {
       body: [
         row(field('Subject', kind), field('Name', name)),
         rules.element,
-        h('small', { class: 'muted' }, 'Topics may hold ${username} and ${clientid}. '
-          + 'Saving replaces all rules that the subject has.'),
+        h(
+          'small',
+          { class: 'muted' },
+          'Topics may hold ${username} and ${clientid}. ' +
+            'Saving replaces all rules that the subject has.',
+        ),
       ],
       verb: 'Save',
       change() {
@@ -63,7 +73,13 @@ export function permissionsPage(page) {
   function askDelete({ subject }) {
     changeDialog({
       title: 'Delete these permissions?',
-      body: h('p', {}, 'This deletes all rules of ', code(subject), ', also for connected clients.'),
+      body: h(
+        'p',
+        {},
+        'This deletes all rules of ',
+        code(subject),
+        ', also for connected clients.',
+      ),
       verb: 'Delete',
       isDestructive: true,
       change: () => call('DELETE', `acl/${segment(subject)}`),
@@ -72,21 +88,27 @@ export function permissionsPage(page) {
     });
   }
 
-  const lead = 'The first rule that applies decides: of the client id, the user, its roles, then everyone.';
-  fill(page.root,
+  const lead =
+    'The first rule that applies decides: of the client id, the user, its roles, then everyone.';
+  fill(
+    page.root,
     heading('Permissions', lead, mayChange && button('Add permissions', () => edit(), 'primary')),
     list.element,
-    mayChange && decisionCard());
+    mayChange && decisionCard(),
+  );
 }
 
 /** @param {AclRule} rule */
 function ruleLine({ permission, action, topic, topics, ...conditions }) {
   const filters = [topics ?? topic].flat().map(plain);
-  return h('li', {},
+  return h(
+    'li',
+    {},
     badge(permission === 'allow' ? 'good' : 'bad', permission),
     action === 'all' ? 'publish and subscribe' : action,
     filters.map(code),
-    Object.keys(conditions).length > 0 && h('small', { class: 'muted' }, `if ${plain(conditions)}`));
+    Object.keys(conditions).length > 0 && h('small', { class: 'muted' }, `if ${plain(conditions)}`),
+  );
 }
 
 /**
@@ -98,17 +120,26 @@ function ruleEditor({ permission, action, topic, topics, ...conditions }) {
   const verdict = select([...new Set(['allow', 'deny', permission])], permission);
   const verb = select([...new Set(['all', 'publish', 'subscribe', action])], action);
   const text = [given].flat().join('\n');
-  const filters = h('textarea', { rows: [given].flat().length, required: true, spellcheck: 'false' }, text);
+  const filters = h(
+    'textarea',
+    { rows: [given].flat().length, required: true, spellcheck: 'false' },
+    text,
+  );
   const kept = Object.keys(conditions).length > 0 ? `Also if ${plain(conditions)}` : undefined;
 
   function read() {
     // As given, `topics = "all"` keeps its special meaning.
-    const where = filters.value === text
-      ? { topic, topics }
-      : { topics: filters.value.split('\n').filter((line) => line.trim()) };
+    const where =
+      filters.value === text
+        ? { topic, topics }
+        : { topics: filters.value.split('\n').filter((line) => line.trim()) };
     return { permission: verdict.value, action: verb.value, ...where, ...conditions };
   }
 
-  const fields = [field('Permission', verdict), field('Action', verb), field('Topics, one a line', filters, kept)];
+  const fields = [
+    field('Permission', verdict),
+    field('Action', verb),
+    field('Topics, one a line', filters, kept),
+  ];
   return { element: row(fields), read };
 }

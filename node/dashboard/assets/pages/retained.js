@@ -30,7 +30,10 @@ export function retainedPage(page) {
       { title: 'Published', kind: 'tight', cell: (it) => dateTime(it.published_at) },
     ],
     actions: may('operator')
-      ? [{ label: 'View', run: view }, { label: 'Delete', isDestructive: true, run: askDelete }]
+      ? [
+          { label: 'View', run: view },
+          { label: 'Delete', isDestructive: true, run: askDelete },
+        ]
       : [],
   });
 
@@ -38,8 +41,13 @@ export function retainedPage(page) {
   function askDelete({ topic }) {
     changeDialog({
       title: 'Delete this retained message?',
-      body: h('p', {}, 'This publishes an empty retained message on ', code(topic),
-        ', which its subscribers receive.'),
+      body: h(
+        'p',
+        {},
+        'This publishes an empty retained message on ',
+        code(topic),
+        ', which its subscribers receive.',
+      ),
       verb: 'Delete',
       isDestructive: true,
       change: () => call('POST', 'publish', { body: { topic, payload: '', qos: 1, retain: true } }),
@@ -54,9 +62,12 @@ export function retainedPage(page) {
 
 /** @param {Retained} message */
 function view({ topic, payload, payload_encoding: encoding, payload_bytes: size }) {
-  showDialog('Retained message',
+  showDialog(
+    'Retained message',
     code(topic),
-    size > PAYLOAD_BYTES_MAX && notice('info', `The first ${bytes(PAYLOAD_BYTES_MAX)} of ${bytes(size)}.`),
+    size > PAYLOAD_BYTES_MAX &&
+      notice('info', `The first ${bytes(PAYLOAD_BYTES_MAX)} of ${bytes(size)}.`),
     encoding === 'base64' && notice('info', 'The payload is not text, and is shown in base64.'),
-    block(payload ?? ''));
+    block(payload ?? ''),
+  );
 }

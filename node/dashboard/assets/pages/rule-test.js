@@ -7,9 +7,16 @@ import { editor, field, form, input, parseJson, row, select, submitButton } from
 import { block, card, notice } from '../ui/widgets.js';
 
 const EVENTS = [
-  'message.publish', 'client.connected', 'client.disconnected', 'client.connack',
-  'session.subscribed', 'session.unsubscribed', 'message.delivered', 'message.acked',
-  'message.dropped', 'delivery.dropped',
+  'message.publish',
+  'client.connected',
+  'client.disconnected',
+  'client.connack',
+  'session.subscribed',
+  'session.unsubscribed',
+  'message.delivered',
+  'message.acked',
+  'message.dropped',
+  'delivery.dropped',
 ];
 
 /** @param {HTMLTextAreaElement} sql */
@@ -33,17 +40,25 @@ export function ruleTester(sql) {
     };
     /** @type {{ rows: unknown[] }} */
     const { rows } = await call('POST', 'rule-test', { body: { sql: sql.value, context } });
-    fill(result, rows.length > 0
-      ? [notice('good', `The rule gives ${plural(rows.length, 'row')}.`), block(JSON.stringify(rows, null, 2))]
-      : notice('warn', 'The rule gives no row for this input.'));
+    fill(
+      result,
+      rows.length > 0
+        ? [
+            notice('good', `The rule gives ${plural(rows.length, 'row')}.`),
+            block(JSON.stringify(rows, null, 2)),
+          ]
+        : notice('warn', 'The rule gives no row for this input.'),
+    );
   }
 
-  const fields = form(submit,
+  const fields = form(
+    submit,
     row(field('Event', event), field('Topic', topic)),
     row(field('Client id', client), field('User name', user)),
     field('Payload', payload),
     field('Other fields', more, 'A JSON object.'),
-    h('div', {}, submitButton('Test', '')));
+    h('div', {}, submitButton('Test', '')),
+  );
   const element = card('Try it', h('div', { class: 'body stack' }, fields, result));
   return { element, run: () => fields.requestSubmit() };
 }

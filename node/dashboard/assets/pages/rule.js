@@ -4,7 +4,17 @@ import { call, get, may, segment } from '../api.js';
 import { fill, h } from '../dom.js';
 import { href } from '../links.js';
 import { toast } from '../ui/dialog.js';
-import { checkbox, editor, field, form, input, namesIn, row, select, submitButton } from '../ui/forms.js';
+import {
+  checkbox,
+  editor,
+  field,
+  form,
+  input,
+  namesIn,
+  row,
+  select,
+  submitButton,
+} from '../ui/forms.js';
 import { repeater } from '../ui/repeater.js';
 import { card, errorSlot, heading, notice } from '../ui/widgets.js';
 import { ruleTester } from './rule-test.js';
@@ -18,7 +28,11 @@ export function rulePage({ root, params, signal }) {
   const id = params.get('id');
   const errors = errorSlot(signal);
   const lead = 'Try the statement on a sample before you save it. A test runs no actions.';
-  fill(root, heading(id === null ? 'New rule' : h('bdi', { class: 'name' }, id), lead), errors.element);
+  fill(
+    root,
+    heading(id === null ? 'New rule' : h('bdi', { class: 'name' }, id), lead),
+    errors.element,
+  );
   if (id === null) {
     root.append(ruleEditor(null));
     return;
@@ -38,8 +52,13 @@ function ruleEditor(rule) {
   const maySave = may('administrator') && !isConfigured;
   const id = input({ value: rule?.id, required: true, disabled: Boolean(rule) });
   const description = input({ value: rule?.description });
-  const sql = editor(rule ? rule.sql ?? '' : EXAMPLE, { rows: 7, required: true });
-  const actions = repeater('action', rule?.actions ?? [], { type: 'republish', payload: '${.}' }, actionEditor);
+  const sql = editor(rule ? (rule.sql ?? '') : EXAMPLE, { rows: 7, required: true });
+  const actions = repeater(
+    'action',
+    rule?.actions ?? [],
+    { type: 'republish', payload: '${.}' },
+    actionEditor,
+  );
   const roles = input({ value: rule?.roles?.join(', '), placeholder: 'All, or rsu, regional' });
   const regions = input({ value: rule?.regions?.join(', '), placeholder: 'All' });
   const enable = checkbox('Enabled', rule?.enable ?? true);
@@ -62,26 +81,49 @@ function ruleEditor(rule) {
     location.hash = href('rules');
   }
 
-  const fields = form(save,
-    isConfigured && notice('info', 'This rule is in the node’s configuration file. Change it there, and reload.'),
+  const fields = form(
+    save,
+    isConfigured &&
+      notice('info', 'This rule is in the node’s configuration file. Change it there, and reload.'),
     rule?.last_error && notice('bad', `Last error: ${rule.last_error}`),
-    h('fieldset', { disabled: !maySave }, row(field('Rule id', id), field('Description', description))),
+    h(
+      'fieldset',
+      { disabled: !maySave },
+      row(field('Rule id', id), field('Description', description)),
+    ),
     field('SQL', sql, 'Ctrl+Enter tests it.'),
-    h('fieldset', { class: 'stack', disabled: !maySave },
-      h('h3', {}, 'Actions'), actions.element,
+    h(
+      'fieldset',
+      { class: 'stack', disabled: !maySave },
+      h('h3', {}, 'Actions'),
+      actions.element,
       row(field('Node roles', roles), field('Regions', regions)),
-      enable.element),
-    h('div', { class: 'actions' },
+      enable.element,
+    ),
+    h(
+      'div',
+      { class: 'actions' },
       maySave && submitButton('Save'),
-      h('a', { class: 'button', href: href('rules') }, maySave ? 'Cancel' : 'Back')));
+      h('a', { class: 'button', href: href('rules') }, maySave ? 'Cancel' : 'Back'),
+    ),
+  );
   // In this editor the shortcut tests, and never saves.
-  fields.addEventListener('keydown', (event) => {
-    if (event.key !== 'Enter' || !(event.ctrlKey || event.metaKey)) return;
-    event.preventDefault();
-    event.stopPropagation();
-    tester.run();
-  }, { capture: true });
-  return h('div', { class: 'columns two' }, card('Definition', h('div', { class: 'body' }, fields)), tester.element);
+  fields.addEventListener(
+    'keydown',
+    (event) => {
+      if (event.key !== 'Enter' || !(event.ctrlKey || event.metaKey)) return;
+      event.preventDefault();
+      event.stopPropagation();
+      tester.run();
+    },
+    { capture: true },
+  );
+  return h(
+    'div',
+    { class: 'columns two' },
+    card('Definition', h('div', { class: 'body' }, fields)),
+    tester.element,
+  );
 }
 
 /**
@@ -93,14 +135,21 @@ function actionEditor(action) {
   const type = select(['republish', 'sink', 'webhook', 'bridge', 'log'], action.type);
   const name = input({ value: text('name'), required: true });
   const topic = input({ value: text('topic'), required: true, placeholder: 'alerts/${clientid}' });
-  const payload = input({ value: action.payload === '' ? '${.}' : text('payload'), placeholder: '${payload}' });
-  const qos = select([['', 'As row'], ...new Set(['0', '1', '2', text('qos') || '0'])], text('qos'));
+  const payload = input({
+    value: action.payload === '' ? '${.}' : text('payload'),
+    placeholder: '${payload}',
+  });
+  const qos = select(
+    [['', 'As row'], ...new Set(['0', '1', '2', text('qos') || '0'])],
+    text('qos'),
+  );
   const typeField = field('Type', type);
   const element = row(typeField);
 
   function showFields() {
     while (typeField.nextSibling) typeField.nextSibling.remove();
-    if (type.value === 'republish') element.append(field('Topic', topic), field('Payload', payload), field('QoS', qos));
+    if (type.value === 'republish')
+      element.append(field('Topic', topic), field('Payload', payload), field('QoS', qos));
     else if (type.value !== 'log') element.append(field('Name', name));
   }
 

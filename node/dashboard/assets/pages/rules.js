@@ -24,11 +24,15 @@ export function rulesPage(page) {
     scope: 'node',
     pollMs: POLL_MS,
     key: (/** @type {Rule} */ it) => `${it.source} ${it.id}`,
-    empty: 'There are no rules. A rule selects messages with SQL, and republishes them or passes them to a sink.',
+    empty:
+      'There are no rules. A rule selects messages with SQL, and republishes them or passes them to a sink.',
     columns: [
       { title: 'Rule', kind: 'wide', cell: summary },
       { title: 'State', cell: (it) => badge(TONES[it.state], it.state) },
-      { title: 'Actions', cell: (it) => it.actions?.map((action) => action.type).join(', ') || NONE },
+      {
+        title: 'Actions',
+        cell: (it) => it.actions?.map((action) => action.type).join(', ') || NONE,
+      },
       numberColumn('Matched', (it) => it.matched),
       numberColumn('Passed', (it) => it.passed),
       {
@@ -39,10 +43,10 @@ export function rulesPage(page) {
     ],
     actions: may('administrator')
       ? [
-        { label: 'Disable', when: (it) => isReplicated(it) && it.enable === true, run: toggle },
-        { label: 'Enable', when: (it) => isReplicated(it) && it.enable === false, run: toggle },
-        { label: 'Delete', isDestructive: true, when: isReplicated, run: askDelete },
-      ]
+          { label: 'Disable', when: (it) => isReplicated(it) && it.enable === true, run: toggle },
+          { label: 'Enable', when: (it) => isReplicated(it) && it.enable === false, run: toggle },
+          { label: 'Delete', isDestructive: true, when: isReplicated, run: askDelete },
+        ]
       : [],
   });
 
@@ -51,12 +55,18 @@ export function rulesPage(page) {
    * @returns {HTMLElement}
    */
   function summary({ id, sql, source, last_error: error }) {
-    return h('div', { class: 'summary' },
-      h('div', {},
+    return h(
+      'div',
+      { class: 'summary' },
+      h(
+        'div',
+        {},
         h('a', { class: 'name', href: href('rule', { id, node: list.node() }) }, id),
-        source === 'configuration' && h('small', { class: 'muted' }, ' in the configuration')),
+        source === 'configuration' && h('small', { class: 'muted' }, ' in the configuration'),
+      ),
       sql && code(sql),
-      error && h('small', { class: 'name bad' }, error));
+      error && h('small', { class: 'name bad' }, error),
+    );
   }
 
   /** @param {Rule} rule */
@@ -85,7 +95,11 @@ export function rulesPage(page) {
     });
   }
 
-  const add = h('a', { class: 'button primary', href: href('rule') }, may('administrator') ? 'Add rule' : 'Try a rule');
+  const add = h(
+    'a',
+    { class: 'button primary', href: href('rule') },
+    may('administrator') ? 'Add rule' : 'Try a rule',
+  );
   const lead = 'Each node runs the rules on the messages that it accepts, and counts for itself.';
   fill(page.root, heading('Rules', lead, add), errors.element, list.element);
 }

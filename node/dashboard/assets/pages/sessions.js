@@ -29,9 +29,14 @@ export function sessionsPage(page) {
       {
         title: 'Expiry',
         kind: 'number',
-        cell: (it) => (it.session_expiry_secs === null ? 'never' : duration(it.session_expiry_secs)),
+        cell: (it) =>
+          it.session_expiry_secs === null ? 'never' : duration(it.session_expiry_secs),
       },
     ],
   });
-  fill(page.root, heading('Sessions', 'What one node keeps for its clients, connected or not.'), list.element);
+  fill(
+    page.root,
+    heading('Sessions', 'What one node keeps for its clients, connected or not.'),
+    list.element,
+  );
 }

@@ -50,7 +50,10 @@ export function sinksPage(page) {
     empty: 'No rule at this node writes to a sink, webhook or bridge.',
     columns: [
       { title: 'Destination', kind: 'tight', cell: (it) => code(it.destination) },
-      { title: 'State', cell: (it) => (it.rows && !it.error ? badge('info', 'rows wait') : stateOf(it.error)) },
+      {
+        title: 'State',
+        cell: (it) => (it.rows && !it.error ? badge('info', 'rows wait') : stateOf(it.error)),
+      },
       numberColumn('Waiting', (it) => it.rows),
       { title: 'Size', kind: 'number', cell: (it) => bytes(it.bytes) },
       numberColumn('Dropped', (it) => it.dropped),
@@ -58,17 +61,26 @@ export function sinksPage(page) {
     ],
   });
   outbox.element.prepend(h('header', {}, h('h2', {}, 'Outbox of a node')));
-  fill(root, heading('Sinks', 'Rows of rules wait in each node’s outbox until their destination has them.'),
-    card('Sinks at the cloud tier', [errors.element, sinks.element], cloud), fullest, outbox.element);
+  fill(
+    root,
+    heading('Sinks', 'Rows of rules wait in each node’s outbox until their destination has them.'),
+    card('Sinks at the cloud tier', [errors.element, sinks.element], cloud),
+    fullest,
+    outbox.element,
+  );
 
-  const reload = poll(signal, POLL_MS, () => errors.attempt(async () => {
-    /** @type {List<Sink> | null} */
-    const list = await get('sinks', { node: cloud.value }, signal).catch(ifMissing).catch((error) => {
-      sinks.show([], '');
-      throw error;
-    });
-    sinks.show(list?.items ?? [], list ? SINKS.empty : NO_CLOUD);
-  }));
+  const reload = poll(signal, POLL_MS, () =>
+    errors.attempt(async () => {
+      /** @type {List<Sink> | null} */
+      const list = await get('sinks', { node: cloud.value }, signal)
+        .catch(ifMissing)
+        .catch((error) => {
+          sinks.show([], '');
+          throw error;
+        });
+      sinks.show(list?.items ?? [], list ? SINKS.empty : NO_CLOUD);
+    }),
+  );
   cloud.addEventListener('change', reload);
 
   watchMesh(signal, ({ nodes }) => {
@@ -77,7 +89,11 @@ export function sinksPage(page) {
       .filter((it) => it.rows > 0)
       .sort((a, b) => b.rows - a.rows)
       .slice(0, FULLEST_SHOWN)
-      .flatMap(({ node, rows }) => [', ', h('a', { href: href('sinks', { node }) }, node), ` (${count(rows)})`]);
+      .flatMap(({ node, rows }) => [
+        ', ',
+        h('a', { href: href('sinks', { node }) }, node),
+        ` (${count(rows)})`,
+      ]);
     patch(fullest, links.length > 0 && notice('info', 'Most rows wait at ', links.slice(1), '.'));
   });
 }
@@ -97,5 +113,10 @@ export function cloudSelect(signal) {
 /** @param {string | null} error */
 function stateOf(error) {
   if (!error) return badge('good', 'healthy');
-  return h('div', { class: 'summary' }, badge('bad', 'failing'), h('small', { class: 'name muted' }, error));
+  return h(
+    'div',
+    { class: 'summary' },
+    badge('bad', 'failing'),
+    h('small', { class: 'name muted' }, error),
+  );
 }

@@ -14,10 +14,13 @@ import { NO_CLOUD, cloudSelect } from './sinks.js';
 
 const ROWS_MAX = 1000;
 const EXAMPLES = {
-  'Latest messages': 'SELECT published_at, origin, client_id, topic, json\nFROM messages\n'
-    + 'ORDER BY published_at DESC\nLIMIT 100',
-  'Last state of each vehicle': 'SELECT client_id, published_at, lat, lon, speed\nFROM last_state\nORDER BY client_id',
-  'Messages by node': 'SELECT origin, count(*) AS messages\nFROM messages\nGROUP BY origin\nORDER BY messages DESC',
+  'Latest messages':
+    'SELECT published_at, origin, client_id, topic, json\nFROM messages\n' +
+    'ORDER BY published_at DESC\nLIMIT 100',
+  'Last state of each vehicle':
+    'SELECT client_id, published_at, lat, lon, speed\nFROM last_state\nORDER BY client_id',
+  'Messages by node':
+    'SELECT origin, count(*) AS messages\nFROM messages\nGROUP BY origin\nORDER BY messages DESC',
 };
 
 /** @param {Page} page */
@@ -29,28 +32,61 @@ export function sqlPage({ root, signal }) {
   async function run() {
     fill(result);
     const started = performance.now();
-    const options = { query: { node: cloud.value }, body: { sql: sql.value, limit: ROWS_MAX }, signal };
+    const options = {
+      query: { node: cloud.value },
+      body: { sql: sql.value, limit: ROWS_MAX },
+      signal,
+    };
     const response = await send('POST', 'query', options).catch(ifMissing);
     if (!response) throw new Error(NO_CLOUD);
     const text = await response.text();
     /** @type {{ rows: Row[], truncated: boolean }} */
     const { rows, truncated } = JSON.parse(text, keepLongIntegers);
     const summary = `${plural(rows.length, 'row')} in ${millis(performance.now() - started)}`;
-    fill(result,
-      truncated && notice('warn', 'The query has more rows than are shown. Narrow it, or add LIMIT and OFFSET.'),
-      card('Result', resultTable(rows),
-        h('small', { class: 'muted' }, summary), button('Download JSON', () => download(text))));
+    fill(
+      result,
+      truncated &&
+        notice(
+          'warn',
+          'The query has more rows than are shown. Narrow it, or add LIMIT and OFFSET.',
+        ),
+      card(
+        'Result',
+        resultTable(rows),
+        h('small', { class: 'muted' }, summary),
+        button('Download JSON', () => download(text)),
+      ),
+    );
   }
 
-  const examples = Object.entries(EXAMPLES).map(([name, text]) => button(name, () => {
-    sql.value = text;
-    sql.focus();
-  }, 'quiet'));
-  fill(root, heading('SQL', 'Read-only queries on the Delta Lake tables of the cloud tier.', cloud),
-    h('section', { class: 'card' }, h('div', { class: 'body' }, form(run,
-      field('Query', sql, 'Ctrl+Enter runs it.'),
-      h('div', { class: 'actions' }, submitButton('Run'), examples)))),
-    result);
+  const examples = Object.entries(EXAMPLES).map(([name, text]) =>
+    button(
+      name,
+      () => {
+        sql.value = text;
+        sql.focus();
+      },
+      'quiet',
+    ),
+  );
+  fill(
+    root,
+    heading('SQL', 'Read-only queries on the Delta Lake tables of the cloud tier.', cloud),
+    h(
+      'section',
+      { class: 'card' },
+      h(
+        'div',
+        { class: 'body' },
+        form(
+          run,
+          field('Query', sql, 'Ctrl+Enter runs it.'),
+          h('div', { class: 'actions' }, submitButton('Run'), examples),
+        ),
+      ),
+    ),
+    result,
+  );
 }
 
 /** @param {Row[]} rows */
@@ -61,12 +97,18 @@ function resultTable(rows) {
   const columns = names.map((name) => ({
     title: name,
     kind: rows.some((row) => typeof row[name] === 'number') ? 'number' : undefined,
-    cell: (row) => ((row[name] ?? null) === null
-      ? h('span', { class: 'muted' }, 'null')
-      : h('code', { class: 'cell' }, plain(row[name]))),
+    cell: (row) =>
+      (row[name] ?? null) === null
+        ? h('span', { class: 'muted' }, 'null')
+        : h('code', { class: 'cell' }, plain(row[name])),
     sort: (row) => (typeof row[name] === 'number' ? row[name] : plain(row[name] ?? '')),
   }));
-  const view = localTable({ label: 'Result', key: (_, index) => String(index), empty: 'No rows.', columns });
+  const view = localTable({
+    label: 'Result',
+    key: (_, index) => String(index),
+    empty: 'No rows.',
+    columns,
+  });
   view.show(rows);
   return view.element;
 }
@@ -78,7 +120,9 @@ function resultTable(rows) {
  * @param {{ source?: string }} [context]
  */
 function keepLongIntegers(_key, value, context) {
-  return Number.isInteger(value) && !Number.isSafeInteger(value) ? context?.source ?? value : value;
+  return Number.isInteger(value) && !Number.isSafeInteger(value)
+    ? (context?.source ?? value)
+    : value;
 }
 
 /** @param {string} json */

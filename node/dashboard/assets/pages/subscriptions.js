@@ -27,5 +27,9 @@ export function subscriptionsPage(page) {
       { title: 'QoS', kind: 'number', cell: (it) => it.qos },
     ],
   });
-  fill(page.root, heading('Subscriptions', 'Enter a topic to see who would receive it.'), list.element);
+  fill(
+    page.root,
+    heading('Subscriptions', 'Enter a topic to see who would receive it.'),
+    list.element,
+  );
 }

@@ -26,7 +26,8 @@ const PACKETS = {
     { title: 'Node', cell: (it) => nodeLink(it.node) },
     {
       title: 'Direction',
-      cell: (it) => (it.direction === 'in' ? badge('info', 'from client') : badge('muted', 'to client')),
+      cell: (it) =>
+        it.direction === 'in' ? badge('info', 'from client') : badge('muted', 'to client'),
     },
     { title: 'Packet', kind: 'tight', cell: (it) => it.packet },
     { title: 'Content', kind: 'wide', cell: (it) => code(it.summary) },
@@ -41,7 +42,11 @@ export function traceCard(client, signal) {
   const view = localTable(PACKETS, ROWS);
   const errors = errorSlot(signal);
   const [state, gaps] = [h('span'), h('div', { class: 'slot' })];
-  const seconds = select([['60', '1 minute'], ['300', '5 minutes'], ['600', '10 minutes']]);
+  const seconds = select([
+    ['60', '1 minute'],
+    ['300', '5 minutes'],
+    ['600', '10 minutes'],
+  ]);
   const toggle = button('Start trace', () => errors.attempt(startOrStop), 'primary');
   const path = () => `traces/${segment(client)}`;
   /** @type {Packet[]} Newest first. The nodes keep fewer. */
@@ -60,7 +65,9 @@ export function traceCard(client, signal) {
 
   async function startOrStop() {
     const starts = !isActive;
-    await call(starts ? 'PUT' : 'DELETE', path(), { query: { seconds: starts ? seconds.value : null } });
+    await call(starts ? 'PUT' : 'DELETE', path(), {
+      query: { seconds: starts ? seconds.value : null },
+    });
     changes++;
     setActive(starts);
     reload();
@@ -72,7 +79,9 @@ export function traceCard(client, signal) {
     const trace = await get(path(), {}, signal);
     if (before !== changes) return;
     const all = new Map([...trace.items, ...packets].map((it) => [PACKETS.key(it, 0), it]));
-    packets = [...all.values()].sort((a, b) => b.at_ms - a.at_ms || b.seq - a.seq).slice(0, PACKETS_KEPT);
+    packets = [...all.values()]
+      .sort((a, b) => b.at_ms - a.at_ms || b.seq - a.seq)
+      .slice(0, PACKETS_KEPT);
     patch(gaps, trace.active && unansweredNotice(trace.unanswered));
     setActive(trace.active);
   }

@@ -25,7 +25,10 @@ export function usersPage(page) {
       { title: 'Superuser', cell: (it) => (it.is_superuser ? badge('warn', 'superuser') : NONE) },
     ],
     actions: mayChange
-      ? [{ label: 'Edit', run: edit }, { label: 'Delete', isDestructive: true, run: askDelete }]
+      ? [
+          { label: 'Edit', run: edit },
+          { label: 'Delete', isDestructive: true, run: askDelete },
+        ]
       : [],
   });
 
@@ -76,5 +79,9 @@ export function usersPage(page) {
   }
 
   const lead = 'Built-in accounts of MQTT clients, replicated to every node.';
-  fill(page.root, heading('Users', lead, mayChange && button('Add user', () => edit(), 'primary')), list.element);
+  fill(
+    page.root,
+    heading('Users', lead, mayChange && button('Add user', () => edit(), 'primary')),
+    list.element,
+  );
 }

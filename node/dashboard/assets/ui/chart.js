@@ -36,7 +36,11 @@ export function trafficCharts(signal) {
     ]),
   ];
   return {
-    element: h('div', { class: 'charts' }, charts.map((it) => it.element)),
+    element: h(
+      'div',
+      { class: 'charts' },
+      charts.map((it) => it.element),
+    ),
     show: (/** @type {Sample[]} */ history) => charts.forEach((it) => it.show(history)),
   };
 }
@@ -63,7 +67,9 @@ function chart(signal, title, format, series) {
     const right = plot.clientWidth - MARGIN.right;
     if (!last || right <= MARGIN.left) return;
     const span = Math.min(HISTORY_MS, Math.max(SPAN_MIN_MS, last.at - samples[0].at));
-    const top = roundUp(Math.max(...samples.flatMap((it) => series.map(({ key }) => it[key] ?? 0))));
+    const top = roundUp(
+      Math.max(...samples.flatMap((it) => series.map(({ key }) => it[key] ?? 0))),
+    );
     const floor = HEIGHT - MARGIN.bottom;
     const x = (/** @type {number} */ at) => right - ((last.at - at) / span) * (right - MARGIN.left);
     const y = (/** @type {number} */ value) => floor - (value / top) * (floor - MARGIN.top);
@@ -88,12 +94,17 @@ function chart(signal, title, format, series) {
       const dot = value !== undefined && svg('circle', { cx: x(picked.at), cy: y(value), r: 2.5 });
       return svg('g', { class: tone }, shapes, dot);
     });
-    const cursor = pointerX !== null
-      && svg('line', { x1: x(picked.at), x2: x(picked.at), y1: MARGIN.top, y2: floor });
+    const cursor =
+      pointerX !== null &&
+      svg('line', { x1: x(picked.at), x2: x(picked.at), y1: MARGIN.top, y2: floor });
     fill(plot, levels, times, cursor, lines);
     patch(when, pointerX !== null && clock(picked.at));
-    patch(legend, series.map(({ key, label, tone }) =>
-      h('span', {}, h('i', { class: tone }), `${label} `, h('b', {}, format(picked[key])))));
+    patch(
+      legend,
+      series.map(({ key, label, tone }) =>
+        h('span', {}, h('i', { class: tone }), `${label} `, h('b', {}, format(picked[key]))),
+      ),
+    );
   }
 
   plot.addEventListener('pointermove', (event) => {

@@ -16,9 +16,12 @@ export const toasts = h('div', { class: 'toasts', role: 'status' });
  */
 export function toast(text, warning) {
   /** @type {HTMLElement} */
-  const note = h('div', { class: `toast ${warning ? 'warn' : 'good'}` },
+  const note = h(
+    'div',
+    { class: `toast ${warning ? 'warn' : 'good'}` },
     h('div', {}, h('strong', {}, text), warning && h('p', {}, `Note: ${warning}`)),
-    iconButton('close', 'Dismiss', () => note.remove()));
+    iconButton('close', 'Dismiss', () => note.remove()),
+  );
   fill(toasts, note);
   if (!warning) setTimeout(() => note.remove(), TOAST_MS);
 }
@@ -29,7 +32,11 @@ export function toast(text, warning) {
  */
 function open(title, content) {
   const dialog = h('dialog', { 'aria-label': title, onclose: () => dialog.remove() });
-  fill(dialog, h('h2', {}, title), content(() => dialog.close()));
+  fill(
+    dialog,
+    h('h2', {}, title),
+    content(() => dialog.close()),
+  );
   document.body.append(dialog);
   dialog.showModal();
 }
@@ -40,7 +47,8 @@ function open(title, content) {
  */
 export function showDialog(title, ...body) {
   open(title, (close) =>
-    h('div', { class: 'stack' }, ...body, h('footer', {}, button('Close', close))));
+    h('div', { class: 'stack' }, ...body, h('footer', {}, button('Close', close))),
+  );
 }
 
 /**

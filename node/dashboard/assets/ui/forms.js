@@ -70,10 +70,13 @@ export function nodeSelect(signal, anyLabel, chosen, { isCloud = false } = {}) {
 export function field(label, control, hint) {
   control.id ||= `field-${++lastId}`;
   if (hint) control.setAttribute('aria-describedby', `${control.id}-hint`);
-  return h('div', { class: 'field' },
+  return h(
+    'div',
+    { class: 'field' },
     h('label', { for: control.id }, label),
     control,
-    hint && h('small', { id: `${control.id}-hint` }, hint));
+    hint && h('small', { id: `${control.id}-hint` }, hint),
+  );
 }
 
 /**
@@ -128,10 +131,19 @@ export function submitButton(label, kind = 'primary') {
  */
 export function segmented(label, choices, choose) {
   const buttons = choices.map((choice, index) =>
-    h('button', { type: 'button', 'aria-pressed': String(index === 0), onclick: () => {
-      buttons.forEach((it, other) => it.setAttribute('aria-pressed', String(other === index)));
-      choose(choice);
-    } }, choice));
+    h(
+      'button',
+      {
+        type: 'button',
+        'aria-pressed': String(index === 0),
+        onclick: () => {
+          buttons.forEach((it, other) => it.setAttribute('aria-pressed', String(other === index)));
+          choose(choice);
+        },
+      },
+      choice,
+    ),
+  );
   return h('div', { class: 'segmented', role: 'group', 'aria-label': label }, buttons);
 }
 
@@ -142,8 +154,13 @@ export function segmented(label, choices, choose) {
  */
 export function form(submit, ...children) {
   const errors = errorSlot();
-  const element = h('form', { class: 'stack' },
-    ...children.slice(0, -1), errors.element, children.at(-1));
+  const element = h(
+    'form',
+    { class: 'stack' },
+    ...children.slice(0, -1),
+    errors.element,
+    children.at(-1),
+  );
   element.addEventListener('submit', async (event) => {
     event.preventDefault();
     if (element.hasAttribute('aria-busy')) return;
@@ -159,7 +176,10 @@ export function form(submit, ...children) {
  * @param {string} text
  */
 export function namesIn(text) {
-  return text.split(',').map((name) => name.trim()).filter(Boolean);
+  return text
+    .split(',')
+    .map((name) => name.trim())
+    .filter(Boolean);
 }
 
 /**

@@ -39,7 +39,8 @@ export function remoteList({ params, signal }, spec) {
   const anyNode = scope === 'mesh' ? 'Whole mesh' : 'This node';
   const node = scope && nodeSelect(signal, anyNode, params.get('node'));
   const inputs = filters.map(({ name, example }) =>
-    input({ name, value: params.get(name), placeholder: example }));
+    input({ name, value: params.get(name), placeholder: example }),
+  );
   let wanted = readFilters();
   let current = Math.max(1, Math.floor(Number(params.get('page'))) || 1);
   let latest = 0;
@@ -69,7 +70,11 @@ export function remoteList({ params, signal }, spec) {
     element.setAttribute('aria-busy', 'true');
     try {
       /** @type {List<T>} */
-      const list = await get(path, { ...query, ...(isMesh && scopeOf(null)), limit: PAGE_ROWS }, signal);
+      const list = await get(
+        path,
+        { ...query, ...(isMesh && scopeOf(null)), limit: PAGE_ROWS },
+        signal,
+      );
       if (turn !== latest) return;
       const lastPage = Math.max(1, Math.ceil(list.total / PAGE_ROWS));
       if (page > lastPage) return await load(lastPage);
@@ -88,16 +93,28 @@ export function remoteList({ params, signal }, spec) {
   }
 
   node?.addEventListener('change', search);
-  const toolbar = h('form', { class: 'toolbar', onsubmit: (event) => {
-    event.preventDefault();
-    search();
-  } },
-  filters.map((it, index) => field(it.label, inputs[index])),
-  node && field('Node', node),
-  filters.length > 0 && submitButton('Search', ''),
-  iconButton('refresh', 'Refresh', () => load()));
-  const element = h('section', { class: 'card', 'aria-label': spec.label },
-    Boolean(scope || filters.length) && toolbar, problems, view.element, pages.element);
+  const toolbar = h(
+    'form',
+    {
+      class: 'toolbar',
+      onsubmit: (event) => {
+        event.preventDefault();
+        search();
+      },
+    },
+    filters.map((it, index) => field(it.label, inputs[index])),
+    node && field('Node', node),
+    filters.length > 0 && submitButton('Search', ''),
+    iconButton('refresh', 'Refresh', () => load()),
+  );
+  const element = h(
+    'section',
+    { class: 'card', 'aria-label': spec.label },
+    Boolean(scope || filters.length) && toolbar,
+    problems,
+    view.element,
+    pages.element,
+  );
 
   if (pollMs) poll(signal, pollMs, () => load());
   else load();

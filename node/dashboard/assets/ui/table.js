@@ -42,11 +42,15 @@ export const PAGE_ROWS = 50;
  */
 export function table({ label, columns, key, empty, actions = [] }) {
   const heads = columns.map((it) => h('th', { scope: 'col', class: it.kind }, it.title));
-  const actionsHead = actions.length > 0
-    && h('th', { scope: 'col' }, h('span', { class: 'unseen' }, 'Actions'));
+  const actionsHead =
+    actions.length > 0 && h('th', { scope: 'col' }, h('span', { class: 'unseen' }, 'Actions'));
   const body = h('tbody');
-  const grid = h('table', { hidden: true, 'aria-label': label },
-    h('thead', {}, h('tr', {}, heads, actionsHead)), body);
+  const grid = h(
+    'table',
+    { hidden: true, 'aria-label': label },
+    h('thead', {}, h('tr', {}, heads, actionsHead)),
+    body,
+  );
   const note = h('p', { class: 'empty loading' }, 'Loading…');
   const element = h('div', { class: 'table' }, grid, note);
   /** @type {Map<string, { row: T, element: HTMLTableRowElement }>} */
@@ -58,8 +62,15 @@ export function table({ label, columns, key, empty, actions = [] }) {
    */
   function cellsOf(id, row) {
     // A button outlives the row that it was made for, so it looks up the latest.
-    const buttons = actions.filter((it) => it.when?.(row) ?? true).map((it) =>
-      button(it.label, () => it.run(shown.get(id)?.row ?? row), it.isDestructive ? 'danger' : 'quiet'));
+    const buttons = actions
+      .filter((it) => it.when?.(row) ?? true)
+      .map((it) =>
+        button(
+          it.label,
+          () => it.run(shown.get(id)?.row ?? row),
+          it.isDestructive ? 'danger' : 'quiet',
+        ),
+      );
     return [
       ...columns.map((it) => h('td', { class: it.kind }, it.cell(row))),
       actions.length > 0 && h('td', { class: 'row-actions' }, buttons),
@@ -117,8 +128,9 @@ export function pager(size, turn) {
     current = page;
     const last = Math.min(page * size, total);
     const isCut = last >= reach && reach < total;
-    range.textContent = `${count((page - 1) * size + 1)}–${count(last)} of ${count(total)}`
-      + (isCut ? '. Choose a node or narrow the search to see more.' : '');
+    range.textContent =
+      `${count((page - 1) * size + 1)}–${count(last)} of ${count(total)}` +
+      (isCut ? '. Choose a node or narrow the search to see more.' : '');
     back.disabled = page === 1;
     next.disabled = last >= Math.min(reach, total);
     back.hidden = next.hidden = total <= size;
@@ -157,15 +169,24 @@ export function localTable(spec, size = PAGE_ROWS) {
   spec.columns.forEach(({ title, kind, sort }, index) => {
     if (!sort) return;
     const head = view.heads[index];
-    head.replaceChildren(h('button', { type: 'button', onclick: () => {
-      const was = head.getAttribute('aria-sort');
-      const isDescending = was ? was === 'ascending' : kind === 'number';
-      for (const other of view.heads) other.removeAttribute('aria-sort');
-      head.setAttribute('aria-sort', isDescending ? 'descending' : 'ascending');
-      order = (a, b) => compare(sort(a), sort(b)) * (isDescending ? -1 : 1);
-      page = 1;
-      render();
-    } }, title));
+    head.replaceChildren(
+      h(
+        'button',
+        {
+          type: 'button',
+          onclick: () => {
+            const was = head.getAttribute('aria-sort');
+            const isDescending = was ? was === 'ascending' : kind === 'number';
+            for (const other of view.heads) other.removeAttribute('aria-sort');
+            head.setAttribute('aria-sort', isDescending ? 'descending' : 'ascending');
+            order = (a, b) => compare(sort(a), sort(b)) * (isDescending ? -1 : 1);
+            page = 1;
+            render();
+          },
+        },
+        title,
+      ),
+    );
   });
 
   /**
@@ -189,7 +210,12 @@ export function localTable(spec, size = PAGE_ROWS) {
  * @returns {Column<T>}
  */
 export function numberColumn(title, value, format = count) {
-  return { title, kind: 'number', cell: (row) => format(value(row)), sort: (row) => value(row) ?? -1 };
+  return {
+    title,
+    kind: 'number',
+    cell: (row) => format(value(row)),
+    sort: (row) => value(row) ?? -1,
+  };
 }
 
 /**

@@ -16,9 +16,12 @@ const PREVIEW_CHARS = 160;
  * @param {...Child} actions
  */
 export function heading(title, lead, ...actions) {
-  return h('header', { class: 'heading' },
+  return h(
+    'header',
+    { class: 'heading' },
     h('div', {}, h('h1', {}, title), lead ? h('p', {}, lead) : null),
-    h('div', { class: 'actions' }, ...actions));
+    h('div', { class: 'actions' }, ...actions),
+  );
 }
 
 /**
@@ -27,9 +30,12 @@ export function heading(title, lead, ...actions) {
  * @param {...Child} actions
  */
 export function card(title, body, ...actions) {
-  return h('section', { class: 'card', 'aria-label': title },
+  return h(
+    'section',
+    { class: 'card', 'aria-label': title },
     h('header', {}, h('h2', {}, title), h('div', { class: 'actions' }, ...actions)),
-    body);
+    body,
+  );
 }
 
 /**
@@ -68,8 +74,13 @@ export function code(text) {
  * @param {{ link?: string, tone?: Tone }} [options]
  */
 export function stat(label, value, detail, { link, tone = 'muted' } = {}) {
-  return h(link ? 'a' : 'div', { class: 'stat', href: link },
-    h('span', {}, label), h('strong', {}, value), h('small', { class: tone }, detail));
+  return h(
+    link ? 'a' : 'div',
+    { class: 'stat', href: link },
+    h('span', {}, label),
+    h('strong', {}, value),
+    h('small', { class: tone }, detail),
+  );
 }
 
 /** @param {Record<string, Child>} entries Those that are `undefined` are left out. */
@@ -85,7 +96,11 @@ export function unansweredNotice(nodes) {
   if (!nodes?.length) return null;
   const shown = nodes.slice(0, UNANSWERED_SHOWN).map((it) => `${it.node_id} (${it.reason})`);
   if (nodes.length > shown.length) shown.push('…');
-  return notice('warn', `Incomplete: ${plural(nodes.length, 'node')} did not answer. `, shown.join(', '));
+  return notice(
+    'warn',
+    `Incomplete: ${plural(nodes.length, 'node')} did not answer. `,
+    shown.join(', '),
+  );
 }
 
 /**
@@ -93,7 +108,8 @@ export function unansweredNotice(nodes) {
  * @param {Message} message
  */
 export function payloadPreview({ payload, payload_encoding: encoding }) {
-  if (!payload) return h('span', { class: 'muted' }, payload === '' ? 'empty' : 'hidden for viewers');
+  if (!payload)
+    return h('span', { class: 'muted' }, payload === '' ? 'empty' : 'hidden for viewers');
   const text = payload.length > PREVIEW_CHARS ? `${payload.slice(0, PREVIEW_CHARS)}…` : payload;
   return h('span', {}, encoding === 'base64' && [badge('muted', 'base64'), ' '], code(text));
 }
