@@ -127,7 +127,7 @@ export function absentOf(nodes) {
 
 /** @param {Arrival} move */
 export function keyOfMove(move) {
-  return JSON.stringify([move.client, move.from, move.to, move.began_at]);
+  return JSON.stringify([move.client, move.to, move.began_at]);
 }
 
 function isWatchedLive() {
@@ -227,9 +227,15 @@ function extend(history, sample) {
   return [...history.filter((it) => it.at < sample.at && it.at >= sample.at - HISTORY_MS), sample];
 }
 
-/** @param {MeshNode[]} nodes */
+/**
+ * Each arrival once. A session that moves quickly also collects logs from its earlier nodes, and
+ * from the node that it returns to.
+ * @param {MeshNode[]} nodes
+ */
 function arrivalsOf(nodes) {
-  return nodes.flatMap((node) => node.status?.handovers ?? []);
+  const all = nodes.flatMap((node) => node.status?.handovers ?? []);
+  const moves = all.filter((move) => move.from !== move.to);
+  return [...Map.groupBy(moves, keyOfMove).values()].map(([first]) => first);
 }
 
 /** @param {MeshNode[]} nodes */

@@ -30,7 +30,12 @@
  * @property {number | null} served_after_ms
  */
 
-/** @typedef {Arrival & { side: string, state: string, ended: boolean, entries: number }} Handover */
+/**
+ * The move of one log of a session.
+ * @typedef {Arrival & {
+ *   side: string, state: string, ended: boolean, entries: number, epoch: number, log_epoch: number,
+ * }} Handover
+ */
 
 /**
  * @typedef {object} Counts

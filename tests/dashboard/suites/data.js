@@ -148,7 +148,7 @@ export function dataSuite() {
     await button(page, 'Unsubscribe from test/#').click();
     await eventually(async () => {
       assert.equal(
-        (await api(mesh.regional, 'POST', 'publish', { topic: 'test/x', payload: '' })).reason_code,
+        (await api(mesh.regional, 'POST', 'publish', { topic: 'test/x', qos: 1 })).reason_code,
         16,
       );
     });

@@ -35,6 +35,7 @@ const ORDINARY = 3;
 const LABEL_CHARS = 18;
 /** With more nodes in sight, only those that are large, unwell or picked are named. */
 const NAMED_NODES_MAX = 40;
+const FEW_VEHICLES = 20;
 const TIMED_LINKS_MAX = 24;
 
 /**
@@ -87,9 +88,16 @@ export class Painter {
     const names = named
       .filter((mark) => mark.hasLabel || mark.node.node_id === focusedNode)
       .map((mark) => this.#placeName(mark));
-    for (const { text, at } of times)
-      this.#write(this.#place(text, [at], '10px'), this.palette.muted);
     this.#vehicles(scene, frame, focus);
+    // A label may cover one of many vehicles, but not one of few.
+    if (frame.vehicles.length <= FEW_VEHICLES) {
+      this.#occupied.push(
+        ...frame.vehicles.map(({ x, y }) => ({ x: x - 4, y: y - 4, width: 8, height: 8 })),
+      );
+    }
+    for (const { text, at } of times) {
+      this.#write(this.#place(text, [at], '10px'), this.palette.muted);
+    }
     for (const handover of frame.handovers) this.#handover(handover);
     for (const mark of inSight.toReversed()) this.#node(mark, mark.node.node_id === focusedNode);
     for (const name of names) this.#write(name, this.palette.text);

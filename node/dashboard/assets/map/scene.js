@@ -2,7 +2,7 @@
 
 import { emptyMesh, healthOf } from '../mesh.js';
 import { diagram, shelf } from './layout.js';
-import { between, distance, project } from './viewport.js';
+import { between, boundsOf, distance, project } from './viewport.js';
 
 /** @import { Mesh, MeshLink } from '../mesh.js' */
 /** @import { MeshNode, Vehicle } from '../types.js' */
@@ -50,6 +50,8 @@ export class Scene {
   #glideStart = -Infinity;
   /** The usual distance between neighbours, in the world. Marks shrink with it. */
   #spacing = 1;
+  /** @type {Point[]} The corners of where vehicles have been. It only grows, so the view rests. */
+  #traffic = [];
 
   /**
    * @param {Mesh} mesh
@@ -65,6 +67,7 @@ export class Scene {
         )
       : diagram(mesh.nodes);
     this.#spacing = spacingOf([...this.#places.values()]);
+    this.#growTraffic();
     this.mainLinks = this.#chooseLinks();
     const fresh = mesh.newHandovers.slice(0, HANDOVERS_AT_ONCE);
     this.#handovers = [
@@ -86,13 +89,16 @@ export class Scene {
   }
 
   /**
-   * Fits the view to the nodes, or to the vehicles where the nodes span no area.
+   * Fits the view to the nodes and the traffic around them, clear of the shelf.
    * @param {Viewport} view
    */
   fit(view) {
     const { box } = this.#shelf(view);
-    const vehicles = this.#places.size < 2 ? [...this.vehicles.values()].map((it) => it.to) : [];
-    view.fit([...this.#places.values(), ...vehicles], box ? box.y + box.height : 0);
+    const points = [...this.#places.values(), ...this.#traffic];
+    view.fit(points, 0);
+    if (box && points.length > 0 && view.toScreen(boundsOf(points)[0]).x < box.x + box.width + 20) {
+      view.fit(points, box.y + box.height);
+    }
   }
 
   /**
@@ -166,6 +172,17 @@ export class Scene {
     }
     const glides = hasMoved && this.vehicles.size <= GLIDING_VEHICLES_MAX && !reducedMotion.matches;
     this.#glideStart = glides ? now : -Infinity;
+  }
+
+  #growTraffic() {
+    let points = [...this.vehicles.values()].map((it) => it.to);
+    if (this.#places.size > 1) {
+      // One vehicle with a wrong position must not shrink the mesh to a dot.
+      const [low, high] = boundsOf([...this.#places.values()]);
+      const [middle, reach] = [between(low, high, 0.5), 1.5 * distance(low, high)];
+      if (reach > 0) points = points.filter((it) => distance(it, middle) <= reach);
+    }
+    if (points.length > 0) this.#traffic = boundsOf([...this.#traffic, ...points]);
   }
 
   #chooseLinks() {

@@ -36,6 +36,15 @@ export function between(a, b, share) {
   return { x: a.x + (b.x - a.x) * share, y: a.y + (b.y - a.y) * share };
 }
 
+/**
+ * The top left and bottom right corners of the box around `points`.
+ * @param {Point[]} points
+ */
+export function boundsOf(points) {
+  const [xs, ys] = [points.map((it) => it.x), points.map((it) => it.y)];
+  return [Math.min, Math.max].map((pick) => ({ x: pick(...xs), y: pick(...ys) }));
+}
+
 export class Viewport {
   center = { x: 0.5, y: 0.5 };
   zoom = 1;
@@ -98,12 +107,10 @@ export class Viewport {
    */
   fit(points, reserved) {
     if (points.length === 0) return;
-    const [xs, ys] = [points.map((it) => it.x), points.map((it) => it.y)];
-    const low = { x: Math.min(...xs), y: Math.min(...ys) };
-    const high = { x: Math.max(...xs), y: Math.max(...ys) };
+    const [low, high] = boundsOf(points);
     const scale = Math.min(
       Math.max(40, this.width - 120) / (high.x - low.x),
-      Math.max(40, this.height - reserved - 90) / (high.y - low.y),
+      Math.max(40, this.height - reserved - 70) / (high.y - low.y),
     );
     this.zoom = Math.max(ZOOM_MIN, Math.min(FIT_ZOOM_MAX, Math.log2(scale / TILE_PX)));
     this.center = between(low, high, 0.5);

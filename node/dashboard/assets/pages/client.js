@@ -140,8 +140,12 @@ async function find(id, signal) {
     ]);
     [session, subscriptions] = [atOwner ?? registered, list.items.filter(isSame)];
   }
-  const moves = handovers.items
-    .filter((it) => isSame(it) && it.side === 'taking')
+  // A move may fetch several logs. The newest is at the node that the client came from.
+  const logs = handovers.items
+    .filter((it) => isSame(it) && it.side === 'taking' && it.from !== it.to)
+    .sort((a, b) => b.log_epoch - a.log_epoch);
+  const moves = [...Map.groupBy(logs, (it) => `${it.to} ${it.epoch}`).values()]
+    .map(([newest]) => newest)
     .sort((a, b) => Date.parse(b.began_at) - Date.parse(a.began_at));
   return { name, node, client, session, subscriptions, moves, unanswered };
 }

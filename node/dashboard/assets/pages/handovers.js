@@ -27,8 +27,8 @@ export function handoversPage(page) {
     label: 'Handovers',
     path: 'handovers',
     scope: 'mesh',
-    filters: [{ name: 'client', label: 'Client', example: 'Exact client id' }],
-    key: (/** @type {Handover} */ it) => it.side + keyOfMove(it),
+    filters: [{ name: 'search', label: 'Client id', example: 'Any part of it' }],
+    key: (/** @type {Handover} */ it) => `${it.side} ${it.log_epoch} ${keyOfMove(it)}`,
     empty: 'No session has moved yet.',
     columns: [
       { title: 'Client', cell: (it) => clientLink(it.client) },

@@ -151,5 +151,6 @@ function runsOf(samples, key) {
 function roundUp(value) {
   const wanted = Math.max(2, value * 1.05);
   const unit = 10 ** Math.floor(Math.log10(wanted));
-  return unit * ([2, 4, 6, 8].find((step) => step * unit >= wanted) ?? 10);
+  const steps = unit === 1 ? [2, 4, 6, 8] : [1.2, 1.6, 2, 3, 4, 5, 6, 8];
+  return unit * (steps.find((step) => step * unit >= wanted) ?? 10);
 }
