@@ -7,9 +7,11 @@ mounts, and the image's user. container.sh starts this in mount and network name
 Usage: compose.py WORK_DIR IMAGE_ROOT    (WORK_DIR has compose.json, image.json and deploy/)
 """
 
+import http.client
 import json
 import os
 import shlex
+import ssl
 import subprocess
 import sys
 import time
@@ -101,6 +103,17 @@ def client(verb, node, name, *arguments):
     return [ROOT / "usr/bin/verge", verb, "--url", url, "--ca", CLIENTS / "ca.pem", "-q", "1", *identity, *arguments]
 
 
+def api(node, path, body):
+    """Posts to a node's admin API, and returns the status and the answer."""
+    key = (CLIENTS.parent / node / "admin.secret").read_text().strip()
+    headers = {"Authorization": f"Bearer {key}", "Content-Type": "application/json"}
+    context = ssl.create_default_context(cafile=CLIENTS / "ca.pem")
+    connection = http.client.HTTPSConnection(node, 18083, context=context, timeout=60)
+    connection.request("POST", f"/api/v1/{path}", json.dumps(body), headers)
+    response = connection.getresponse()
+    return response.status, json.load(response)
+
+
 def use_the_mesh(running):
     for name, service in SERVICES.items():
         eventually(inside(name, service["healthcheck"]["test"][1:]))
@@ -116,6 +129,12 @@ def use_the_mesh(running):
     output(client("pub", "rsu-1", "car-1", "-t", "fleet/v2x/cam/car-1", "-m", '{"speed":13.9}'))
     query = ["verge-cloud", "query", "SELECT speed FROM messages", "--lake", "/var/lib/verge/lake"]
     eventually(inside("cloud-1", query), lambda text: "13.9" in text)
+
+    # The dashboard's node may query the lake and send commands; a roadside unit may not query.
+    status, answer = api("regional-1", "query", {"sql": query[2]})
+    assert status == 200 and answer["rows"] == [{"speed": 13.9}], answer
+    assert api("rsu-1", "query", {"sql": query[2]})[0] == 403
+    assert api("regional-1", "publish", {"topic": "fleet/command/car-2", "payload": "", "qos": 1})[0] in (200, 202)
 
     # A stop hands the node's sessions over.
     session = ["-i", "car-1", "-c", "-t", "fleet/command/car-1/#"]
