@@ -31,10 +31,11 @@ pub(super) const TABLE: &[Function] = &[
     f("cbor_decode", 1..=1, |a| codec::from_cbor(a[0].bytes()?)),
     f("msgpack_encode", 1..=1, |a| Ok(codec::to_msgpack(&a[0]).into())),
     f("msgpack_decode", 1..=1, |a| codec::from_msgpack(a[0].bytes()?)),
-    f("schema_decode", 3..=3, |a| message_type(a)?.decode(a[1].bytes()?)).prepared_by(prepare),
-    f("schema_encode", 3..=3, |a| Ok(message_type(a)?.encode(&a[1])?.into())).prepared_by(prepare),
-    f("schema_check", 3..=3, |a| Ok(message_type(a)?.decode(a[1].bytes()?).is_ok().into()))
-        .prepared_by(prepare),
+    f("schema_decode", 2..=3, schema_decode).prepared_by(prepare),
+    f("schema_encode", 2..=3, schema_encode).prepared_by(prepare),
+    f("schema_check", 2..=3, schema_check).prepared_by(prepare),
+    f("avro_decode", 2..=2, schema_decode).prepared_by(prepare),
+    f("avro_encode", 2..=2, schema_encode).prepared_by(prepare),
     f("base64_encode", 1..=3, |a| Ok(base64(a)?.encode(a[0].bytes()?).into())),
     f("base64_decode", 1..=3, |a| {
         let text: Vec<u8> =
@@ -64,7 +65,8 @@ pub(super) const TABLE: &[Function] = &[
 ];
 
 fn prepare(arguments: &[Expr], schemas: &Schemas) -> Result<Option<Prepared>> {
-    let (schema, name) = literal(arguments, 0).zip(literal(arguments, 2)).ok_or(CONSTANT_TYPE)?;
+    let name = if arguments.len() > 2 { literal(arguments, 2) } else { Some("") };
+    let (schema, name) = literal(arguments, 0).zip(name).ok_or(CONSTANT_TYPE)?;
     Ok(Some(Prepared::Type(schemas.message_type(schema, name)?)))
 }
 
@@ -73,6 +75,23 @@ const CONSTANT_TYPE: &str = "the schema and the message type must be constant st
 fn message_type<'a>(call: &Call<'a>) -> Result<&'a MessageType> {
     let Some(Prepared::Type(of)) = call.prepared else { return Err(CONSTANT_TYPE.to_owned()) };
     call.spend(call[1].bytes().map_or(0, |it| it.len() * 16)).map(|()| of)
+}
+
+fn schema_decode(call: &Call<'_>) -> Result<Value> {
+    message_type(call)?.decode(call[1].bytes()?)
+}
+
+fn schema_encode(call: &Call<'_>) -> Result<Value> {
+    Ok(message_type(call)?.encode(&call[1])?.into())
+}
+
+/// Checks encoded bytes, or a value that was decoded already.
+fn schema_check(call: &Call<'_>) -> Result<Value> {
+    let of = message_type(call)?;
+    Ok(call[1]
+        .bytes()
+        .map_or_else(|_| of.encode(&call[1]).is_ok(), |it| of.decode(it).is_ok())
+        .into())
 }
 
 fn base64(call: &Call<'_>) -> Result<GeneralPurpose> {

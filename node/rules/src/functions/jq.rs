@@ -1,9 +1,10 @@
 //! `jq(program, json)`, run by `jaq`.
 //!
-//! `jaq` cannot be interrupted, so a program may not loop: it cannot use [`LOOPS`] or a recursive
-//! definition, and `range` is bounded. Regular expressions, dates, `@formats` and the C library's
-//! mathematics are left out; SQL has functions for them.
-//! Programs are constants, written by the operator.
+//! A program may not loop: it cannot use [`LOOPS`] or a recursive definition, and `range` is
+//! bounded. Its work counts against the rule's budget ([`fuel`]). Programs are constants, written
+//! by the operator.
+
+mod fuel;
 
 use std::sync::Arc;
 
@@ -20,6 +21,9 @@ use crate::{Result, codec};
 
 const LOOPS: [&str; 5] = ["repeat", "while", "until", "recurse", "combinations"];
 
+/// Native filters that would reach outside the program.
+const WITHHELD: [&str; 3] = ["env", "debug_empty", "stderr_empty"];
+
 /// Takes the place of the unbounded `range`.
 const PRELUDE: &str = "def unbounded($a; $b; $c): range($a; $b; $c); \
     def range($a; $b; $c): limit(10000; unbounded($a; $b; $c)); \
@@ -31,10 +35,14 @@ const NESTING_MAX: usize = 200;
 /// What a byte of input costs, in the unit of the budget.
 const INPUT_COST: usize = 32;
 
+const INVALID: &str = "the program is not valid jq";
+
 pub(super) const TABLE: &[Function] = &[f("jq", 2..=3, run).prepared_by(prepare)];
 
+type Data = data::JustLut<Val>;
+
 #[derive(Clone)]
-pub(crate) struct Program(Arc<jaq_core::Filter<data::JustLut<Val>>>);
+pub(crate) struct Program(Arc<jaq_core::Filter<Data>>);
 
 impl std::fmt::Debug for Program {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -47,11 +55,15 @@ fn prepare(arguments: &[Expr], _: &Schemas) -> Result<Option<Prepared>> {
     check_ends(program)?;
     let code = format!("{PRELUDE} {program}");
     let definitions = jaq_core::defs().chain(jaq_std::defs()).chain(jaq_json::defs());
-    let definitions = needed(definitions.collect(), &code);
+    let mut definitions = needed(definitions.collect(), &code);
+    let mut body = jaq_core::load::parse(&code, |parser| parser.term()).ok_or(INVALID)?;
+    fuel::meter(&mut body);
+    definitions.push(Def { name: "main", args: Vec::new(), body });
     let arena = Arena::default();
-    let modules = Loader::new(definitions).load(&arena, File { code: code.as_str(), path: () });
-    let modules = modules.map_err(|_| "the program is not valid jq")?;
-    let functions = jaq_core::funs().chain(jaq_std::base_funs()).chain(jaq_json::funs());
+    let modules = Loader::new(definitions).load(&arena, File { code: "main", path: () });
+    let modules = modules.map_err(|_| INVALID)?;
+    let standard = jaq_std::funs().filter(|(name, ..)| !WITHHELD.contains(name));
+    let functions = jaq_core::funs().chain(standard).chain(jaq_json::funs()).chain(fuel::filters());
     let filter = Compiler::default().with_funs(functions).compile(modules).map_err(|errors| {
         let names = errors.iter().flat_map(|(_, errors)| errors).map(|(name, _)| *name);
         format!("not defined: {}", names.collect::<Vec<_>>().join(", "))
@@ -64,7 +76,8 @@ fn needed<'a>(all: Vec<Def<&'a str>>, code: &str) -> Vec<Def<&'a str>> {
     let (mut mentioned, mut needed) = (code.to_owned(), Vec::new());
     // A definition calls only earlier ones.
     for definition in all.into_iter().rev() {
-        let mut words = mentioned.split(|ch: char| !ch.is_alphanumeric() && ch != '_');
+        let mut words =
+            mentioned.split(|ch: char| !ch.is_alphanumeric() && !['_', '@'].contains(&ch));
         if words.any(|word| word == definition.name) {
             mentioned += &format!(" {:?}", definition.body);
             needed.insert(0, definition);
@@ -103,14 +116,18 @@ fn run(call: &Call<'_>) -> Result<Value> {
     let json = codec::to_json(&input);
     call.spend(json.len() * INPUT_COST)?;
     let input = jaq_json::read::parse_single(&json).map_err(|error| error.to_string())?;
-    let context = Ctx::<data::JustLut<Val>>::new(&filter.lut, Vars::new([]));
-    let outputs = filter.id.run((context, input)).map(|output| {
-        let text = match output.map_err(|exception| exception.get_err()) {
-            Ok(value) => value.to_string(),
-            Err(Ok(error)) => return Err(error.to_string()),
-            Err(Err(_)) => return Err("the program halted".to_owned()),
-        };
-        call.spend(text.len() + 64).and(codec::from_json(text.as_bytes()))
+    let context = Ctx::<Data>::new(&filter.lut, Vars::new([]));
+    let text_of = |output: jaq_core::ValX<'_, Val>| match output.map_err(|it| it.get_err()) {
+        Ok(value) => Ok(value.to_string()),
+        Err(Ok(error)) => Err(error.to_string()),
+        Err(Err(_)) => Err("the program halted".to_owned()),
+    };
+    let (outputs, used) = fuel::with(call.budget.get(), || {
+        let outputs = filter.id.run((context, input)).map(|output| {
+            let text = text_of(output)?;
+            call.spend(text.len()).and(codec::from_json(text.as_bytes()))
+        });
+        outputs.collect()
     });
-    outputs.collect()
+    call.spend(used).and(outputs)
 }

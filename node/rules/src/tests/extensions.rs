@@ -50,6 +50,67 @@ fn jq_runs_programs_that_end() {
     }
 }
 
+#[cfg(feature = "jq")]
+#[test]
+fn jq_has_regular_expressions_dates_formats_and_updates() {
+    for (program, wanted) in [
+        (r#".id | test("^V[0-9]+$"), sub("V"; "W")"#, json!([true, "W12"])),
+        (".at | todate", json!(["2026-01-01T00:00:00Z"])),
+        (".id | @base64", json!(["VjEy"])),
+        (".a | map(. * . | sqrt | floor)", json!([[1, 2]])),
+        (".a[] |= . + 1 | del(.at) | {a, n: .id}", json!([{"a": [2, 3], "n": "V12"}])),
+        (".id as $id | [{$id}, path(.a[1])]", json!([[{"id": "V12"}, ["a", 1]]])),
+    ] {
+        let payload = r#"{"id": "V12", "at": 1767225600, "a": [1, 2]}"#;
+        assert_eq!(eval(&format!("jq('{program}', payload)"), payload), Ok(wanted), "{program}");
+    }
+}
+
+#[cfg(feature = "jq")]
+#[test]
+fn jq_stops_at_the_budget_of_the_rule() {
+    let payload = json!((0..1_000).collect::<Vec<u32>>()).to_string();
+    for program in [
+        "try (.[] + .[] + .[] + .[] | empty) catch 0",
+        "range(9999) | range(9999) | range(9999) | select(. < 0)",
+        r#"reduce range(60) as $i ("a"; . + .) | length"#,
+    ] {
+        assert!(eval(&format!("jq('{program}', payload)"), &payload).is_err(), "{program}");
+    }
+}
+
+#[cfg(all(feature = "avro", feature = "json-schema"))]
+#[test]
+fn avro_and_json_schemas_decode_encode_and_check() {
+    let mut schemas = crate::Schemas::default();
+    let avro = r#"{"type": "record", "name": "Car", "fields": [{"name": "vin", "type": "string"},
+        {"name": "speed", "type": ["null", "double"], "default": null},
+        {"name": "next", "type": ["null", "Car"], "default": null}]}"#;
+    schemas.add_avro("a", avro).unwrap();
+    schemas
+        .add_json("j", r#"{"required": ["vin"], "properties": {"vin": {"pattern": "^V"}}}"#)
+        .unwrap();
+    assert!(schemas.add_json("remote", r#"{"$ref": "http://127.0.0.1:1/s.json"}"#).is_err());
+    let value = |expression: &str, payload: &[u8]| {
+        let context = crate::Value::object([("topic", "t".into()), ("payload", payload.into())]);
+        let sql = format!("SELECT {expression} AS v FROM 't'");
+        crate::query::try_out(&sql, &context, &schemas, 0).map(|rows| json!(rows[0][&b"v"[..]]))
+    };
+    let car = br#"{"vin": "V1", "speed": 3.5}"#;
+    assert_eq!(
+        value("schema_decode('a', avro_encode('a', json_decode(payload)))", car),
+        Ok(json!({"vin": "V1", "speed": 3.5, "next": null}))
+    );
+    let nested = [b"\0\0\x02".repeat(100_000), b"\0\0\0".to_vec()].concat();
+    for payload in [&b"\x04V"[..], b"\xfe\xff\xff\xff\x0f", b"\x02V\0\0more", &nested] {
+        assert_eq!(value("schema_check('a', payload)", payload), Ok(json!(false)));
+    }
+    assert_eq!(value("schema_check('j', payload)", car), Ok(json!(true)));
+    for payload in ["{}", r#"{"vin": "W"}"#, "no JSON"] {
+        assert_eq!(value("schema_check('j', payload)", payload.as_bytes()), Ok(json!(false)));
+    }
+}
+
 #[cfg(feature = "protobuf")]
 #[test]
 fn protobuf_is_decoded_by_its_descriptor() {
