@@ -25,6 +25,8 @@ pub(crate) struct Server {
     pub(crate) addr: SocketAddr,
     dir: TempDir,
     child: Option<Child>,
+    /// Whether it runs as [`NOBODY`] when the tests run as root.
+    drops_root: bool,
     /// The program and its arguments.
     started_as: (PathBuf, Vec<String>),
 }
@@ -138,6 +140,27 @@ impl Server {
         this
     }
 
+    /// MongoDB without a replica set, which asks for a password once it has a user.
+    pub(crate) fn mongodb() -> Self {
+        let mut this = Self::new();
+        // `make interop` installs it in the build folder, which other users may not read.
+        this.drops_root = false;
+        let program = output_of(installed("sh").args(["-c", "command -v mongod"]));
+        let port = this.addr.port().to_string();
+        let options = [
+            "--dbpath",
+            ".",
+            "--bind_ip",
+            "127.0.0.1",
+            "--port",
+            &port,
+            "--nounixsocket",
+            "--auth",
+        ];
+        this.start(Path::new(program.trim()), &options);
+        this
+    }
+
     /// noida-db, which imitates Kafka. It acknowledges before it saves, so it is never killed.
     pub(crate) fn kafka_imitation() -> Self {
         let mut this = Self::new();
@@ -210,7 +233,7 @@ impl Server {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
-        Self { addr: ports::free(), dir, child: None, started_as: <_>::default() }
+        Self { addr: ports::free(), dir, child: None, drops_root: true, started_as: <_>::default() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -221,7 +244,7 @@ impl Server {
         assert!(program.is_file(), "{} is missing: run `make test-deps`", program.display());
         let mut command = Command::new(program);
         command.current_dir(self.dir.path()).env("TMPDIR", self.dir.path());
-        if rustix::process::geteuid().is_root() {
+        if self.drops_root && rustix::process::geteuid().is_root() {
             command.uid(NOBODY).gid(NOBODY);
         }
         command

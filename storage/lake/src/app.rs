@@ -6,13 +6,15 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use verge::admin::AdminServer;
+use verge::admin::remote::Remote;
 use verge::clock::{Clock, wall};
 use verge::config::Config;
 use verge::descriptors;
 use verge::mesh::links::{advertised, identity_anew, listen_addr};
 use verge::mesh::names::{NameWatch, resolve_own};
+use verge::telemetry::otlp::Exporter;
 use verge_mesh::pem::expiry;
 use verge_mesh::{Links, LinksConfig, MeshIdentity, pki};
 use verge_mesh_proto::uplink::DEFAULT_STREAM_NAME;
@@ -37,6 +39,9 @@ use crate::uplinks::{Uplinks, UplinksError, receiver_config};
 
 /// Submissions waiting for the storage writer; the journal has one under way at a time.
 const WRITER_QUEUE: usize = 16;
+
+/// Responses to the admin requests of other nodes that wait for the mesh. More are dropped.
+const ADMIN_RESPONSES_MAX: usize = 64;
 
 /// How long shutdown waits for a step of upkeep. Cutting one off is as safe as a kill.
 const UPKEEP_STOP_WAIT: Duration = Duration::from_secs(2);
@@ -117,7 +122,15 @@ impl App {
         let (status, _) = watch::channel(Status::default());
         let (ready, ready_reader) = watch::channel(true);
         let tables = sink.share_with_upkeep();
-        let sinks = Sinks::start(&config.sinks, &sink, clock)?;
+        let spans = Arc::default();
+        if let Some(exporter) = Exporter::open(&config, "verge-cloud", &spans)? {
+            tokio::spawn(exporter.run());
+        }
+        let sinks = Sinks::start(&config.sinks, (&sink, &spans), clock)?;
+        let (respond, responses) = mpsc::channel(ADMIN_RESPONSES_MAX);
+        let (remote, inbox) =
+            Remote::new(&config, Box::new(move |to, frame| drop(respond.try_send((to, frame)))));
+        let server = server.with_remote(remote);
         let extras = Extras {
             sinks: sinks.views.clone(),
             source_metrics: start_sources(&config)?,
@@ -129,7 +142,8 @@ impl App {
         let receiver = receiver_config(&config.lake);
         let uplinks = Uplinks::new(member, receiver, sink, clock, node, status)
             .following(settings)
-            .with_sinks(sinks);
+            .with_sinks(sinks)
+            .with_admin(inbox, responses);
         let state = AdminState { status: uplinks.status_reader(), ready: ready_reader, expiries };
         tokio::spawn(admin::run(server, state, extras));
         Ok(Self {

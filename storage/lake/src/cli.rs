@@ -32,11 +32,14 @@ pub enum Command {
     /// Payloads are binary and shown in hexadecimal: encode(payload, 'base64') shows them so, and
     /// arrow_cast(payload, 'Utf8') as text. The column json has the text of JSON payloads.
     Query(QueryArgs),
-    /// Validate a configuration, and try the connection of each of its sinks
+    /// Validate a configuration, and try the connection of each of its sinks and sources
     Check(RunArgs),
     /// Backups of nodes in an object store
     #[command(subcommand)]
     Backup(BackupCommand),
+    /// Completions and manual pages
+    #[command(flatten)]
+    Manual(verge::cli::manual::ManualCommand),
 }
 
 /// Options of `verge-cloud run`.
@@ -133,7 +136,7 @@ mod tests {
         let words = ["verge-cloud", "run"].into_iter().chain(line.split_whitespace());
         match Cli::try_parse_from(words).map_err(|e| e.to_string())?.command {
             Command::Run(args) => args.load(std::iter::empty()).map_err(|e| e.to_string()),
-            Command::Query(_) | Command::Check(_) | Command::Backup(_) => {
+            Command::Query(_) | Command::Check(_) | Command::Backup(_) | Command::Manual(_) => {
                 Err("that is no run".to_owned())
             }
         }

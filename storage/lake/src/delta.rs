@@ -57,6 +57,10 @@ impl DeltaSink {
     /// Returns the tables for upkeep, which writes their checkpoints from now on.
     pub(crate) fn share_with_upkeep(&mut self) -> Arc<Tables> {
         self.has_upkeep = true;
+        self.tables()
+    }
+
+    pub(crate) fn tables(&self) -> Arc<Tables> {
         Arc::clone(&self.tables)
     }
 

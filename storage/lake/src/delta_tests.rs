@@ -43,7 +43,7 @@ async fn files_written_without_a_commit_are_not_rows() {
     let table = sink.tables.lock("messages").await.unwrap();
     let mut builder = TableBuilder::with_capacity(4);
     builder.append(&rows("a", 1, 3, 4..=6), 3);
-    assert!(!table.write_files(builder).await.unwrap().is_empty());
+    assert!(!table.write_files(&builder.finish().unwrap()).await.unwrap().is_empty());
     drop(table);
     drop(sink);
     let mut sink = lake.sink();

@@ -38,7 +38,7 @@ pub mod schema;
 pub mod sink;
 pub mod sinks;
 #[cfg(feature = "kafka")]
-mod sources;
+pub mod sources;
 pub mod status;
 mod table;
 mod tables;

@@ -4,7 +4,8 @@ use std::io::{self, Write};
 use std::mem::ManuallyDrop;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory as _, Parser};
+use futures::FutureExt as _;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -13,6 +14,7 @@ use verge::telemetry;
 use verge_cloud::app::App;
 use verge_cloud::backup::{self, BackupCommand};
 use verge_cloud::cli::{Cli, Command, QueryArgs, RunArgs, default_lake};
+use verge_cloud::delta::DeltaSink;
 use verge_cloud::lake::Lake;
 use verge_cloud::log;
 use verge_cloud::query::{QueryError, query};
@@ -37,6 +39,7 @@ fn main() -> ExitCode {
         Command::Run(args) => run(&args),
         Command::Query(args) => ask(&args),
         Command::Check(args) => check(&args),
+        Command::Manual(command) => command.run(Cli::command()).map_err(|it| (it.status, it.line)),
         Command::Backup(command) => back_up(&command),
     };
     match done {
@@ -66,25 +69,34 @@ fn run(args: &RunArgs) -> Result<(), Failure> {
         // A supervisor that does not read is no reason to end.
         let _ = writeln!(stdout, "{}", app.ready_line()).and_then(|()| stdout.flush());
         drop(stdout);
+        verge::systemd::ready();
         app.run(stop).await.map_err(failed)
     })
 }
 
-/// Prints one line for each sink.
+/// Prints one line for each sink and source.
 fn check(args: &RunArgs) -> Result<(), Failure> {
     let (config, runtime) = (args.load(environment()).map_err(setup)?, runtime()?);
-    let checks = config.sinks.iter().enumerate().map(|(index, sink)| sinks::check(index, sink));
+    let lake = DeltaSink::new(config.lake.dir.parse().map_err(setup)?);
+    let checks = config.sinks.iter().enumerate().map(|(index, sink)| {
+        let title = format!("{} ({})", sink.name, sink.kind.as_str());
+        sinks::check(index, sink, &lake).map(|outcome| (title, outcome)).boxed_local()
+    });
+    #[cfg(feature = "kafka")]
+    let checks = checks.chain(config.sources.iter().enumerate().map(|(index, source)| {
+        let title = format!("{} (source)", source.name);
+        verge_cloud::sources::check(index, &config).map(|outcome| (title, outcome)).boxed_local()
+    }));
     let outcomes = runtime.block_on(futures::future::join_all(checks));
-    for (sink, outcome) in config.sinks.iter().zip(&outcomes) {
+    for (title, outcome) in &outcomes {
         let said: Vec<&str> =
             outcome.as_ref().map_or_else(String::as_str, |()| "ok").split_whitespace().collect();
         // A reader that has gone is no error.
-        let _ =
-            writeln!(io::stdout(), "{} ({}): {}", sink.name, sink.kind.as_str(), said.join(" "));
+        let _ = writeln!(io::stdout(), "{title}: {}", said.join(" "));
     }
-    match outcomes.iter().filter(|outcome| outcome.is_err()).count() {
+    match outcomes.iter().filter(|(_, outcome)| outcome.is_err()).count() {
         0 => Ok(()),
-        count => Err(failed(format!("{count} of {} sinks cannot be used", outcomes.len()))),
+        count => Err(failed(format!("{count} of {} connections cannot be used", outcomes.len()))),
     }
 }
 
@@ -137,6 +149,7 @@ fn stop_on_signal() -> io::Result<watch::Receiver<bool>> {
             _ = term.recv() => {}
             _ = int.recv() => {}
         }
+        verge::systemd::stopping();
         stop.send_replace(true);
         // Kept, so that receivers never see it closed without having been told.
         std::future::pending::<()>().await;

@@ -256,6 +256,7 @@ impl Member {
                 | Output::Retained { .. }
                 | Output::Trail { .. }
                 | Output::Transient { .. }
+                | Output::Admin { .. }
                 | Output::Uplink { .. }
                 | Output::WillAsked { .. }
                 | Output::PublishWill { .. }

@@ -102,7 +102,8 @@ pub(crate) async fn plan(
 
 async fn session(lake: &Lake, runtime: Arc<RuntimeEnv>) -> Result<SessionContext, QueryError> {
     let config = SessionConfig::new().with_information_schema(true);
-    let context = SessionContext::new_with_config_rt(config, runtime);
+    let mut context = SessionContext::new_with_config_rt(config, runtime);
+    datafusion_functions_json::register_all(&mut context)?;
     for name in lake.tables().await? {
         register(&context, lake, &name).await.map_err(|error| QueryError::Table {
             table: name.clone(),

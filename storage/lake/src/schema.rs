@@ -32,6 +32,9 @@ use crate::sink::StreamRows;
 /// The column a table is partitioned by.
 pub const PARTITION_COLUMN: &str = "day";
 
+/// In a table of a sink, the column that says when the rule made the row.
+pub(crate) const RULE_TIME_COLUMN: &str = "rule_time";
+
 /// The end of year 9999, beyond which date types of readers do not go.
 const PUBLISHED_AT_MILLIS_MAX: u64 = 253_402_300_799_999;
 

@@ -20,13 +20,16 @@ use verge::config::dataflow::SourceSection;
 use verge::rules::bridge::Bridge;
 use verge_rules::{Map, Value};
 
-use crate::sinks::kafka::client_config;
+use crate::sinks::kafka::{client_config, reach};
 
 /// Most records that are published before their acknowledgements are awaited.
 const BATCH_MAX: usize = 256;
 
 /// The pause before a source that has failed starts again, from its committed offsets.
 const RESTART_AFTER: Duration = Duration::from_secs(2);
+
+/// How long a check waits for Kafka.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Source {
     section: SourceSection,
@@ -66,6 +69,18 @@ impl Sources {
     }
 }
 
+/// Tries both connections of the source with this index. It joins no consumer group.
+///
+/// # Errors
+/// One line with the cause.
+pub async fn check(index: usize, config: &Config) -> Result<(), String> {
+    let source = Source::new(&format!("sources[{index}]"), &config.sources[index], config)?;
+    let mut session = source.bridge.session("check");
+    source.bridge.connect(&mut session).await.map_err(|cause| format!("bridge: {cause}"))?;
+    let topics = tokio::task::spawn_blocking(move || source.check_topics()).await;
+    topics.map_err(|error| error.to_string())?
+}
+
 impl Source {
     fn new(key: &str, section: &SourceSection, config: &Config) -> Result<Self, String> {
         let secret =
@@ -87,6 +102,14 @@ impl Source {
             bridge: Bridge::new(&format!("bridges[{index}]"), bridge, config.node.id.as_str())?,
             counts: <_>::default(),
         })
+    }
+
+    fn check_topics(&self) -> Result<(), String> {
+        let all = reach(&self.client, CHECK_TIMEOUT)?;
+        // A name that starts with ^ is a pattern.
+        let mut names = self.section.topics.iter().filter(|name| !name.starts_with('^'));
+        let missing = names.find(|name| !all.topics().iter().any(|topic| topic.name() == *name));
+        missing.map_or(Ok(()), |name| Err(format!("Kafka shows no topic {name:?}")))
     }
 
     async fn run(self: Arc<Self>) {

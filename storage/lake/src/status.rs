@@ -1,10 +1,10 @@
 //! The process's status: a snapshot that the uplink task updates and the admin API reads.
 
-use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use serde::Serialize;
+use verge::admin::metrics::Families;
 use verge::clock::instant;
 use verge_mesh_proto::uplink::StreamStatus;
 use verge_mesh_proto::{MemberSnapshot, NodeInfo};
@@ -129,85 +129,45 @@ impl From<StreamStatus> for UplinkView {
 }
 
 impl Status {
-    /// The metrics in Prometheus' text format.
+    /// The metrics in Prometheus's text format.
     #[must_use]
     pub fn metrics(&self) -> String {
-        let mut out = String::new();
-        let c = &self.counters;
-        let up = self.members.iter().filter(|member| member.state == "up").count();
-        let single = [
-            ("mesh_members_up", "gauge", "Members of the mesh alive, without this one", up as u64),
-            (
-                "uplink_held_bytes",
-                "gauge",
-                "Compressed bytes received and not committed",
-                self.held_bytes as u64,
-            ),
-            (
-                "lake_commits_total",
-                "counter",
-                "Commits to tables",
-                c.commits.load(Ordering::Relaxed),
-            ),
-            (
-                "lake_commit_failures_total",
-                "counter",
-                "Commits that failed and were tried again",
-                c.commit_failures.load(Ordering::Relaxed),
-            ),
-            ("lake_rows_total", "counter", "Rows in commits", c.rows.load(Ordering::Relaxed)),
-            (
-                "lake_rows_missing_total",
-                "counter",
-                "Rows that nodes dropped before they were sent",
-                c.rows_missing.load(Ordering::Relaxed),
-            ),
-            (
-                "lake_batches_unreadable_total",
-                "counter",
-                "Batches that could not be read",
-                c.batches_unreadable.load(Ordering::Relaxed),
-            ),
-        ];
-        for (name, kind, help, value) in single {
-            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
-        }
-        type Of = fn(&UplinkView) -> u64;
-        let by_uplink: [(&str, &str, Of); 2] = [
-            ("uplink_watermark_rows", "Last row of a log in its table", |u| {
-                u.watermark.unwrap_or(0)
-            }),
-            ("uplink_lag_rows", "Rows a node has that are not in the table", |u| u.lag),
-        ];
-        for (name, help, value) in by_uplink {
-            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge");
-            for uplink in &self.uplinks {
-                // Names of nodes and tables need no escaping.
-                let UplinkView { origin, log_id, stream, table, .. } = uplink;
-                let _ = writeln!(
-                    out,
-                    "{name}{{origin=\"{origin}\",log_id=\"{log_id}\",stream=\"{stream}\",\
-                     table=\"{table}\"}} {}",
-                    value(uplink)
-                );
-            }
-        }
-        self.write_lake_metrics(&mut out);
-        out
-    }
-
-    fn write_lake_metrics(&self, out: &mut String) {
-        let SinkCounters { health, upkeep, .. } = &*self.counters;
+        let (mut out, counters) = (Families::prefixed(""), &*self.counters);
+        let SinkCounters { health, upkeep, .. } = counters;
         let now = instant();
+        let up = self.members.iter().filter(|member| member.state == "up").count();
         let failing = f64::from(u8::from(health.problem(now).is_some()));
         let lag = health.commit_lag(now).as_secs_f64();
         for (name, help, value) in [
+            ("mesh_members_up", "Members of the mesh alive, without this one", up as f64),
+            (
+                "uplink_held_bytes",
+                "Compressed bytes received and not committed",
+                self.held_bytes as f64,
+            ),
             ("lake_failing", "1 while rows do not reach their tables", failing),
             ("lake_commit_lag_seconds", "Age of the commit under way, with its retries", lag),
         ] {
-            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}");
+            out.add((name, help), &[], value);
         }
         for (name, help, counter) in [
+            ("lake_commits_total", "Commits to tables", &counters.commits),
+            (
+                "lake_commit_failures_total",
+                "Commits that failed and were tried again",
+                &counters.commit_failures,
+            ),
+            ("lake_rows_total", "Rows in commits", &counters.rows),
+            (
+                "lake_rows_missing_total",
+                "Rows that nodes dropped before they were sent",
+                &counters.rows_missing,
+            ),
+            (
+                "lake_batches_unreadable_total",
+                "Batches that could not be read",
+                &counters.batches_unreadable,
+            ),
             ("lake_compactions_total", "Merges of small files", &upkeep.compactions),
             ("lake_compacted_bytes_total", "Bytes of merged files", &upkeep.bytes_compacted),
             ("lake_rows_expired_total", "Rows deleted by retention", &upkeep.rows_expired),
@@ -215,20 +175,35 @@ impl Status {
             ("lake_log_files_trimmed_total", "Old log files deleted", &upkeep.log_files_trimmed),
             ("lake_upkeep_failures_total", "Steps of upkeep that failed", &upkeep.failures),
         ] {
-            let value = counter.load(Ordering::Relaxed);
-            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}");
+            out.add((name, help), &[], counter.load(Ordering::Relaxed) as f64);
         }
-        let tables = upkeep.files();
-        for (name, help, only_small) in [
-            ("lake_files", "Live data files after the last upkeep", false),
-            ("lake_small_files", "Live data files below 32 MiB after the last upkeep", true),
-        ] {
-            let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge");
-            for (table, files) in &tables {
-                let value = if only_small { files.small } else { files.all };
-                let _ = writeln!(out, "{name}{{table=\"{table}\"}} {value}");
-            }
+        for UplinkView { origin, log_id, stream, table, watermark, lag, .. } in &self.uplinks {
+            let stream = stream.to_string();
+            let labels =
+                [("origin", &**origin), ("log_id", log_id), ("stream", &stream), ("table", table)];
+            let watermark = watermark.unwrap_or(0) as f64;
+            out.add(
+                ("uplink_watermark_rows", "Last row of a log in its table"),
+                &labels,
+                watermark,
+            );
+            out.add(
+                ("uplink_lag_rows", "Rows a node has that are not in the table"),
+                &labels,
+                *lag as f64,
+            );
         }
+        for (table, files) in &upkeep.files() {
+            let labels = [("table", table.as_str())];
+            out.add(
+                ("lake_files", "Live data files after the last upkeep"),
+                &labels,
+                files.all as f64,
+            );
+            let small = ("lake_small_files", "Live data files below 32 MiB after the last upkeep");
+            out.add(small, &labels, files.small as f64);
+        }
+        out.text()
     }
 }
 

@@ -8,10 +8,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use deltalake::DeltaTable;
+use deltalake::arrow::array::RecordBatch;
 use deltalake::errors::DeltaTableError;
 use deltalake::kernel::transaction::{CommitData, PROTOCOL};
 use deltalake::kernel::{
-    Action, Add, Metadata, MetadataExt, StructField, StructType, Transaction, cast_record_batch,
+    Action, Add, DataType, Metadata, MetadataExt, StructField, StructType, Transaction,
+    cast_record_batch,
 };
 use deltalake::parquet::basic::{Compression, ZstdLevel};
 use deltalake::parquet::file::properties::WriterProperties;
@@ -24,7 +26,7 @@ use verge_model::UnixMillis;
 use crate::data_file::{DataFile, DataFiles};
 use crate::delta_log;
 use crate::lake::one_line;
-use crate::schema::{PARTITION_COLUMN, TableBuilder, delta_columns};
+use crate::schema::{PARTITION_COLUMN, RULE_TIME_COLUMN, TableBuilder, delta_columns};
 
 /// Commits between checkpoints.
 pub(crate) const CHECKPOINT_COMMITS: u64 = 100;
@@ -49,6 +51,50 @@ pub(crate) enum TableError {
     Failed(String),
 }
 
+/// What a table holds. Its description says which.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shape {
+    /// Whole messages, in the columns of [`schema`](crate::schema).
+    Messages,
+    /// The rows of rules, in columns that are added as they come.
+    Rows,
+}
+
+impl Shape {
+    /// The description of a table that `verge-cloud` created.
+    pub(crate) const fn description(self) -> &'static str {
+        match self {
+            Self::Messages => "publications selected by uplinks of Verge nodes",
+            Self::Rows => "rows of the SQL rules of Verge nodes",
+        }
+    }
+
+    /// The columns of a new table.
+    pub(crate) fn columns(self) -> Vec<StructField> {
+        match self {
+            Self::Messages => delta_columns(),
+            Self::Rows => vec![
+                StructField::new(PARTITION_COLUMN, DataType::DATE, false),
+                StructField::new(RULE_TIME_COLUMN, DataType::TIMESTAMP, false),
+            ],
+        }
+    }
+
+    pub(crate) fn of(metadata: &Metadata) -> Self {
+        if metadata.description() == Some(Self::Rows.description()) {
+            Self::Rows
+        } else {
+            Self::Messages
+        }
+    }
+
+    /// Refuses a table of another shape.
+    pub(crate) fn require(self, metadata: &Metadata) -> Result<(), TableError> {
+        let other = || failed(format!("the table does not hold {}", self.description()));
+        (Self::of(metadata) == self).then_some(()).ok_or_else(other)
+    }
+}
+
 /// An open table.
 pub(crate) struct Table {
     /// A snapshot at or below `version`, with the current schema and protocol.
@@ -69,7 +115,8 @@ impl Table {
     pub(crate) async fn open(base: DeltaTable) -> Result<Self, TableError> {
         let (log_store, store) = (base.log_store(), base.object_store());
         let state = base.snapshot()?;
-        for column in KEY_COLUMNS {
+        let has_messages = Shape::of(state.metadata()) == Shape::Messages;
+        for column in KEY_COLUMNS.into_iter().filter(|_| has_messages) {
             if !state.schema().fields().any(|has| has.name.eq_ignore_ascii_case(column)) {
                 return Err(failed(format!(
                     "not a table of verge-cloud: it has no column '{column}'; rename the uplink \
@@ -94,8 +141,14 @@ impl Table {
             removed_since_checkpoint: 0,
             stale: false,
         };
-        table.add_missing_columns().await?;
+        if has_messages {
+            table.add_columns(delta_columns()).await?;
+        }
         Ok(table)
+    }
+
+    pub(crate) fn require(&self, shape: Shape) -> Result<(), TableError> {
+        shape.require(&self.metadata)
     }
 
     /// The watermark of a log; 0 if the table has none.
@@ -117,7 +170,17 @@ impl Table {
         rows: TableBuilder,
         marks: &BTreeMap<String, u64>,
     ) -> Result<usize, TableError> {
-        let written = self.write_files(rows).await;
+        self.require(Shape::Messages)?;
+        self.append_batch(&rows.finish().map_err(failed)?, marks).await
+    }
+
+    /// The same for rows in columns.
+    pub(crate) async fn append_batch(
+        &mut self,
+        batch: &RecordBatch,
+        marks: &BTreeMap<String, u64>,
+    ) -> Result<usize, TableError> {
+        let written = self.write_files(batch).await;
         self.stale |= written.is_err();
         let mut actions: Vec<Action> = written?.into_iter().map(Action::Add).collect();
         let files = actions.len();
@@ -202,13 +265,12 @@ impl Table {
     }
 
     /// Writes rows to files that no commit names yet. Columns added by other tools are null.
-    pub(crate) async fn write_files(&self, rows: TableBuilder) -> Result<Vec<Add>, TableError> {
-        if rows.is_empty() {
+    pub(crate) async fn write_files(&self, batch: &RecordBatch) -> Result<Vec<Add>, TableError> {
+        if batch.num_rows() == 0 {
             return Ok(Vec::new());
         }
         let mut writer = self.writer()?;
-        let batch = rows.finish().map_err(failed)?;
-        let batch = cast_record_batch(&batch, writer.arrow_schema(), false, true)?;
+        let batch = cast_record_batch(batch, writer.arrow_schema(), false, true)?;
         writer.write(batch).await?;
         Ok(writer.flush().await?)
     }
@@ -252,9 +314,12 @@ impl Table {
         self.stale
     }
 
-    async fn add_missing_columns(&mut self) -> Result<(), TableError> {
+    /// Adds those of `fields` that the table lacks. If there are any, it is then stale.
+    pub(crate) async fn add_columns(
+        &mut self,
+        mut fields: Vec<StructField>,
+    ) -> Result<(), TableError> {
         let schema = self.base.snapshot()?.schema();
-        let mut fields = delta_columns();
         fields.retain(|ours| !schema.fields().any(|has| has.name.eq_ignore_ascii_case(&ours.name)));
         if fields.is_empty() {
             return Ok(());

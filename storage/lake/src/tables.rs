@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use deltalake::checkpoints::create_checkpoint;
-use deltalake::kernel::Snapshot;
+use deltalake::kernel::{Metadata, Snapshot};
 use deltalake::operations::create::CreateBuilder;
 use deltalake::protocol::SaveMode;
 use deltalake::{DeltaTable, DeltaTableError, TableProperty};
@@ -15,14 +15,11 @@ use futures::FutureExt;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMappedMutexGuard, OwnedMutexGuard};
 
 use crate::lake::{Lake, load};
-use crate::schema::{PARTITION_COLUMN, delta_columns};
-use crate::table::{CHECKPOINT_COMMITS, Table, TableError};
+use crate::schema::{PARTITION_COLUMN, RULE_TIME_COLUMN};
+use crate::table::{CHECKPOINT_COMMITS, Shape, Table, TableError};
 
 /// Attempts at one commit while other writers are faster.
 pub(crate) const CONFLICTS_MAX: u32 = 8;
-
-/// The description of a table that `verge-cloud` created.
-const DESCRIPTION: &str = "publications selected by uplinks of Verge nodes";
 
 /// Columns whose least and greatest value are kept for each file; payloads would fill the log.
 const STATISTICS_COLUMNS: &str =
@@ -68,12 +65,17 @@ impl Tables {
 
     /// Locks a table. Loads it if it is closed or stale, and creates it if it does not exist.
     pub(crate) async fn lock(&self, name: &str) -> Result<Locked, TableError> {
+        self.lock_as(name, Shape::Messages).await
+    }
+
+    /// The same, with the shape of a table that is created.
+    pub(crate) async fn lock_as(&self, name: &str, shape: Shape) -> Result<Locked, TableError> {
         let slot = Arc::clone(self.registry().slots.entry(name.to_owned()).or_default());
         let mut guard = slot.lock_owned().await;
         let current = guard.take().filter(|table| !table.is_stale());
         let table = match current {
             Some(table) => table,
-            None => self.open(name).boxed().await?,
+            None => self.open(name, shape).boxed().await?,
         };
         Ok(OwnedMutexGuard::map(guard, move |slot| slot.insert(table)))
     }
@@ -94,10 +96,20 @@ impl Tables {
         if is_known {
             return Ok(true);
         }
+        let metadata = self.metadata(name).await?;
+        let description = Shape::of(&metadata).description();
+        Ok(metadata.name() == Some(name) && metadata.description() == Some(description))
+    }
+
+    /// Checks the shape of an existing table, and changes nothing.
+    #[cfg(feature = "delta")]
+    pub(crate) async fn check(&self, name: &str, shape: Shape) -> Result<(), TableError> {
+        shape.require(&self.metadata(name).await?)
+    }
+
+    async fn metadata(&self, name: &str) -> Result<Metadata, TableError> {
         let log_store = self.lake.table(name)?.build_storage()?;
-        let snapshot = Snapshot::try_new(&*log_store, None).await?;
-        let metadata = snapshot.metadata();
-        Ok(metadata.name() == Some(name) && metadata.description() == Some(DESCRIPTION))
+        Ok(Snapshot::try_new(&*log_store, None).await?.metadata().clone())
     }
 
     /// Ingestion committed `files` new files to a table.
@@ -120,10 +132,10 @@ impl Tables {
         self.wake.notified().await;
     }
 
-    async fn open(&self, name: &str) -> Result<Table, TableError> {
+    async fn open(&self, name: &str, shape: Shape) -> Result<Table, TableError> {
         self.close_surplus();
         for _ in 0..CONFLICTS_MAX {
-            let base = load_or_create(&self.lake, name).await?;
+            let base = load_or_create(&self.lake, name, shape).await?;
             match Table::open(base).await {
                 Ok(table) if !table.is_stale() => {
                     self.registry().opened.insert(name.to_owned());
@@ -150,14 +162,18 @@ impl Tables {
     }
 }
 
-async fn load_or_create(lake: &Lake, name: &str) -> Result<DeltaTable, DeltaTableError> {
+async fn load_or_create(
+    lake: &Lake,
+    name: &str,
+    shape: Shape,
+) -> Result<DeltaTable, DeltaTableError> {
     let table = lake.table(name)?.build()?;
     if !table.verify_deltatable_existence().await? {
         let created = CreateBuilder::new()
             .with_log_store(table.log_store())
             .with_table_name(name)
-            .with_comment(DESCRIPTION)
-            .with_columns(delta_columns())
+            .with_comment(shape.description())
+            .with_columns(shape.columns())
             .with_partition_columns([PARTITION_COLUMN])
             .with_configuration_property(
                 TableProperty::CheckpointInterval,
@@ -165,7 +181,7 @@ async fn load_or_create(lake: &Lake, name: &str) -> Result<DeltaTable, DeltaTabl
             )
             .with_configuration_property(
                 TableProperty::DataSkippingStatsColumns,
-                Some(STATISTICS_COLUMNS),
+                Some(if shape == Shape::Messages { STATISTICS_COLUMNS } else { RULE_TIME_COLUMN }),
             )
             .with_save_mode(SaveMode::ErrorIfExists)
             .await;

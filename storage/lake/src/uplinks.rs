@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use bytes::Bytes;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
+use verge::admin::remote::Inbox;
 use verge::clock::Clock;
 use verge::config::sections::LakeSection;
 use verge_mesh_proto::Output;
@@ -55,6 +57,8 @@ pub struct Uplinks {
     unloaded: BTreeMap<(NodeKey, u16), StreamStatus>,
     /// They take the frames of rules' streams.
     sinks: Option<Sinks>,
+    /// Takes the admin requests of other nodes, and gives the responses.
+    admin: Option<(Inbox, mpsc::Receiver<(NodeKey, Bytes)>)>,
 }
 
 impl Uplinks {
@@ -80,6 +84,7 @@ impl Uplinks {
             settings: None,
             unloaded: BTreeMap::new(),
             sinks: None,
+            admin: None,
         };
         this.publish();
         this
@@ -92,6 +97,14 @@ impl Uplinks {
 
     pub(crate) fn with_sinks(self, sinks: Sinks) -> Self {
         Self { sinks: Some(sinks), ..self }
+    }
+
+    pub(crate) fn with_admin(
+        self,
+        inbox: Inbox,
+        responses: mpsc::Receiver<(NodeKey, Bytes)>,
+    ) -> Self {
+        Self { admin: Some((inbox, responses)), ..self }
     }
 
     /// The snapshots.
@@ -155,6 +168,9 @@ impl Uplinks {
                 // Without a link the node offers its log again when there is one.
                 let _ = self.member.core_mut().send_uplink(peer, frame);
             }
+            Some(Some((peer, frame))) = OptionFuture::from(self.admin.as_mut().map(|it| it.1.recv())) => {
+                self.member.core_mut().send_admin(peer, frame);
+            }
             () = timer => self.receiver.handle_timeout(self.clock.now()),
         }
         self.perform();
@@ -181,6 +197,13 @@ impl Uplinks {
             Output::Uplink { from, bytes } => {
                 if self.open && !self.sinks.as_ref().is_some_and(|sinks| sinks.take(from, &bytes)) {
                     self.receiver.handle_frame(from, &bytes, self.clock.now());
+                }
+            }
+            Output::Admin { from, bytes } => {
+                if let Some(((inbox, _), info)) =
+                    self.admin.as_ref().zip(self.member.core().info(from))
+                {
+                    inbox.put(info.node_id.clone(), bytes);
                 }
             }
             Output::MemberUp(info) => {

@@ -21,7 +21,7 @@ while not (record := consumer.poll(20)).error():
 "#;
 
 /// Runs Python with Confluent's client as `k`.
-fn python(server: &Server, code: &str) -> String {
+pub(crate) fn python(server: &Server, code: &str) -> String {
     let head = format!(
         "import json, confluent_kafka as k, confluent_kafka.admin\nserver = {{'bootstrap.servers': '{}'}}",
         server.addr
@@ -32,7 +32,7 @@ fn python(server: &Server, code: &str) -> String {
     )
 }
 
-fn with_topic() -> Server {
+pub(crate) fn with_topic() -> Server {
     let server = Server::kafka_imitation();
     python(
         &server,
@@ -47,7 +47,7 @@ fn sink() {
     let server = with_topic();
     let config = format!(
         "type = 'kafka'\nbrokers = ['{}']\ntopic = 't'\nkey = '${{n}}'\nheaders = {{ number = '${{n}}' }}\n\
-         timeout = '6s'\noptions = {{ 'compression.type' = 'lz4' }}",
+         timeout = '6s'\noptions = {{ 'compression.type' = 'zstd' }}",
         server.addr
     );
     let read = |server: &Server| lines(&python(server, READ));
@@ -78,6 +78,8 @@ fn a_source_commits_offsets_only_after_a_node_has_the_commands() {
         node.mqtt, server.addr
     );
     let mut cloud = configured(&site, site.cloud("cloud", &[&node]), &toml).started();
+    let checked = output_of(&mut site.verge_cloud(["check", "--config", "cloud.toml"]));
+    assert_eq!(checked, "commands (source): ok\n");
     produce(&json!([["car", "1"], ["#", "no topic"]]));
     until("both are dealt with", || cloud.metric("verge_source_results_total", "rejected") == 1);
 

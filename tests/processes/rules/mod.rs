@@ -1,8 +1,11 @@
 //! SQL rules at real nodes, and their way to other systems.
 
 mod actions;
-mod kafka;
+mod bench;
+mod delta;
+pub(crate) mod kafka;
 mod management;
+mod mongodb;
 mod sinks;
 mod statements;
 
@@ -14,14 +17,14 @@ use crate::node::Node;
 use crate::site::Site;
 
 /// The same node, with a configuration file.
-fn configured(site: &Site, mut node: Node, toml: &str) -> Node {
+pub(crate) fn configured(site: &Site, mut node: Node, toml: &str) -> Node {
     let file = site.configure(&node.name, toml);
     node.args(["--config", &file]);
     node
 }
 
 /// One entry of `[[rules]]`.
-fn rule(id: &str, sql: &str, actions: &str) -> String {
+pub(crate) fn rule(id: &str, sql: &str, actions: &str) -> String {
     format!("[[rules]]\nid = '{id}'\nsql = '''{sql} '''\nactions = [{actions}]\n")
 }
 
@@ -30,24 +33,24 @@ fn republish(topic: &str) -> String {
     format!("{{ type = 'republish', topic = '{topic}', payload = '${{.}}', qos = 1 }}")
 }
 
-fn connected(node: &Node, id: &str) -> Client {
+pub(crate) fn connected(node: &Node, id: &str) -> Client {
     let mut client = Client::v5(id);
     client.connect(node.mqtt);
     client
 }
 
-fn subscriber(node: &Node, id: &str, filter: &str) -> Client {
+pub(crate) fn subscriber(node: &Node, id: &str, filter: &str) -> Client {
     let mut client = connected(node, id);
     client.subscribe(filter, QoS::AtLeastOnce);
     client
 }
 
 /// Publishes at QoS 1, and waits for the acknowledgement.
-fn send(client: &mut Client, topic: &str, payload: &Value) {
+pub(crate) fn send(client: &mut Client, topic: &str, payload: &Value) {
     client.publish(topic, &payload.to_string(), QoS::AtLeastOnce);
     client.settle();
 }
 
-fn next_row(client: &mut Client) -> Value {
+pub(crate) fn next_row(client: &mut Client) -> Value {
     serde_json::from_slice(&client.next().payload).unwrap()
 }

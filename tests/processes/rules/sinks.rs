@@ -18,7 +18,7 @@ use crate::site::Site;
 use crate::time::{millis, pause, until};
 
 /// Text that breaks a sink which does not escape.
-const HOSTILE: &str = "x'); DROP TABLE t; -- \" \\N \\ \t,= ${n} ü\n2nd line";
+pub(super) const HOSTILE: &str = "x'); DROP TABLE t; -- \" \\N \\ \t,= ${n} ü\n2nd line";
 
 /// A sink under test.
 pub(super) struct Subject {
@@ -103,7 +103,7 @@ pub(super) fn contract(site: &Site, mut subject: Subject) {
 }
 
 /// Publishes the numbers after `last` exactly once each, and returns the last of them.
-fn publish_through_kills(mut processes: [&mut Node; 2], mut last: u64) -> u64 {
+pub(super) fn publish_through_kills(mut processes: [&mut Node; 2], mut last: u64) -> u64 {
     let kills = std::env::var("VERGE_SINK_KILLS").map_or(4, |count| count.parse().unwrap());
     let (at, is_over) = (processes[0].mqtt, AtomicBool::new(false));
     std::thread::scope(|scope| {
@@ -268,6 +268,8 @@ fn the_cloud_tier_answers_queries_within_limits() {
     until("the rows are there", || {
         ask(json!({"sql": "SELECT client_id, speed FROM last_state ORDER BY 1"})).1 == last
     });
+    let sql = "SELECT sum(json_get_int(json, 'speed')) AS total FROM messages WHERE json_contains(json, 'speed')";
+    assert_eq!(ask(json!({ "sql": sql })).1["rows"], json!([{"total": 6}]));
     let (_, many) = ask(json!({"sql": "SELECT * FROM range(1000000000)"}));
     assert_eq!(
         (many["rows"].as_array().unwrap().len(), &many["truncated"]),

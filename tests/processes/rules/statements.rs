@@ -176,3 +176,46 @@ fn a_topic_requires_a_protobuf_type() {
     assert_eq!(rows, json!([{"validation": "cars"}, {"car": {"vin": "V1"}}]));
     until("it is counted", || node.metric("verge_validation_refused_total", "cars") == 1);
 }
+
+#[test]
+fn a_topic_requires_a_json_schema() {
+    let site = Site::new();
+    let schema =
+        json!({"type": "object", "required": ["speed"], "properties": {"speed": {"minimum": 0}}});
+    std::fs::write(site.path("state.json"), format!("\u{feff}{schema}\r\n")).unwrap();
+    let toml = "[[schemas]]\nname = 'state'\njson_file = 'state.json'\n\
+                [[validations]]\nname = 'cars'\nfilter = 'car/#'\nschema = 'state'";
+    let node = configured(&site, site.node("schemas"), toml).started();
+    let (mut cars, mut car) = (subscriber(&node, "cars", "car/#"), connected(&node, "car"));
+    car.refused = Some(Vec::new());
+    for payload in ["{}", "{\"speed\": -1}", "fast", &"[".repeat(50_000), "{\"speed\": 1}"] {
+        car.publish("car/1", payload, QoS::AtLeastOnce);
+        car.settle();
+    }
+    assert_eq!(car.refused, Some(vec![ReasonCode::PayloadFormatInvalid; 4]));
+    assert_eq!(cars.next().text(), "{\"speed\": 1}");
+}
+
+#[test]
+fn denials_and_alarms_are_events() {
+    let site = Site::new();
+    std::fs::write(site.path("acl"), "topic readwrite out\n").unwrap();
+    let toml = [
+        rule(
+            "denied",
+            "SELECT action, topic FROM '$events/client_check_authz_complete' WHERE result = 'deny'",
+            &republish("out"),
+        ),
+        rule("alarms", "SELECT name FROM '$events/sys/alarm_activated'", &republish("out")),
+    ];
+    let node = configured(&site, site.mesh_node("a", "rsu", &[]), &toml.concat())
+        .with(["authz.acl_file=acl"])
+        .started();
+    let mut other = site.mesh_node("b", "rsu", &[&node]).started();
+    crate::node::linked(&[&node, &other]);
+    let mut out = subscriber(&node, "out", "out");
+    out.publish("secret", "", QoS::AtMostOnce);
+    assert_eq!(next_row(&mut out), json!({"action": "publish", "topic": "secret"}));
+    other.kill();
+    assert_eq!(next_row(&mut out), json!({"name": "member_down"}));
+}

@@ -3,8 +3,9 @@
 //! One transaction holds the records and, in a compacted topic, the progress of their logs. A new
 //! producer fences the earlier one with the same `transactional.id`, and then reads that topic.
 
+mod client;
+
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -20,9 +21,11 @@ use rdkafka::producer::{
 };
 use rdkafka::{ClientConfig, ClientContext, Message as _, Offset, TopicPartitionList};
 use verge::config::dataflow::SinkSection;
+use verge_broker_core::spans::TRACEPARENT;
 use verge_rules::Template;
 use verge_rules::template::Part;
 
+pub(crate) use self::client::{client_config, reach};
 use super::store::{Failure, PROGRESS, Progress, Row, Store, templates};
 
 /// Longest name of a topic.
@@ -69,34 +72,6 @@ impl ProducerContext for Deliveries {
     }
 }
 
-/// The settings that sinks and sources share. `options` override them.
-pub(crate) fn client_config(
-    brokers: &[String],
-    (username, password): (Option<&str>, Option<&str>),
-    ca_file: Option<&Path>,
-    options: &BTreeMap<String, String>,
-) -> Result<ClientConfig, String> {
-    let mut config = ClientConfig::new();
-    config.set("bootstrap.servers", brokers.join(",")).set("client.id", "verge");
-    let protocols = [["plaintext", "ssl"], ["sasl_plaintext", "sasl_ssl"]];
-    config.set(
-        "security.protocol",
-        protocols[usize::from(username.is_some())][usize::from(ca_file.is_some())],
-    );
-    if let Some(username) = username {
-        config.set("sasl.mechanism", "SCRAM-SHA-512").set("sasl.username", username);
-        config.set("sasl.password", password.unwrap_or_default());
-    }
-    if let Some(path) = ca_file {
-        config.set("ssl.ca.pem", verge::access::files::read("ca_file", path)?);
-    }
-    config.extend(options.clone());
-    match config.create_native_config() {
-        Err(KafkaError::ClientConfig(_, cause, key, _)) => Err(format!("options: {key}: {cause}")),
-        Ok(_) | Err(_) => Ok(config),
-    }
-}
-
 pub(super) fn open(
     section: &SinkSection,
     password: Option<&str>,
@@ -127,7 +102,14 @@ impl Kafka {
         Ok(self.session.insert(session))
     }
 
+    async fn reach(&self) -> Result<(), Failure> {
+        let (client, timeout) = (self.client.clone(), self.timeout);
+        blocking(move || reach(&client, timeout).map(drop).map_err(Failure::Unavailable)).await
+    }
+
     async fn connect(&self) -> Result<Session, Failure> {
+        // The steps below would only time out, without naming the cause.
+        self.reach().await?;
         let admin: AdminClient<DefaultClientContext> = self.client.create()?;
         let topic = NewTopic::new(&self.progress_topic, 1, TopicReplication::Fixed(-1))
             .set("cleanup.policy", "compact");
@@ -167,6 +149,11 @@ impl Kafka {
             let value = template.render(&row.value)?;
             headers = headers.map(|all| all.insert(Header { key, value: Some(&value[..]) }));
         }
+        if let Some(trace) = row.trace.filter(|_| self.headers.iter().all(|it| it.0 != TRACEPARENT))
+        {
+            let header = Header { key: TRACEPARENT, value: Some(&trace.to_string()) };
+            headers = Some(headers.unwrap_or_default().insert(header));
+        }
         let key = self.key.as_ref().map(|key| key.render(&row.value)).transpose()?;
         Ok(Record { topic, key, value: self.value.value(&row.value)?.text(), headers })
     }
@@ -175,11 +162,7 @@ impl Kafka {
 #[async_trait]
 impl Store for Kafka {
     async fn check(&mut self) -> Result<(), Failure> {
-        let (client, timeout) = (self.client.clone(), self.timeout.min(Duration::from_secs(10)));
-        blocking(move || {
-            Ok(client.create::<BaseConsumer>()?.fetch_metadata(None, timeout).map(drop)?)
-        })
-        .await
+        self.reach().await
     }
 
     async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {

@@ -12,12 +12,16 @@
 
 #[cfg(feature = "clickhouse")]
 mod clickhouse;
+#[cfg(feature = "delta")]
+mod delta;
 #[cfg(any(feature = "clickhouse", feature = "influxdb"))]
 mod http;
 #[cfg(feature = "influxdb")]
 mod influxdb;
 #[cfg(feature = "kafka")]
 pub(crate) mod kafka;
+#[cfg(feature = "mongodb")]
+mod mongodb;
 #[cfg(feature = "mysql")]
 mod mysql;
 #[cfg(feature = "postgres")]
@@ -39,6 +43,7 @@ use verge::access::files::Secret;
 use verge::admin::metrics::family;
 use verge::clock::Clock;
 use verge::config::dataflow::{SinkKind, SinkSection};
+use verge_broker_core::spans::Spans;
 use verge_mesh_proto::uplink::{Frame, SINK_PREFIX};
 use verge_model::NodeKey;
 
@@ -90,7 +95,7 @@ impl Sinks {
     /// Starts a task for each sink. None has to be reachable.
     pub(crate) fn start(
         sections: &[SinkSection],
-        lake: &DeltaSink,
+        (lake, spans): (&DeltaSink, &Arc<Spans>),
         clock: Clock,
     ) -> Result<Self, String> {
         let (mut inboxes, mut views, mut tasks) = (BTreeMap::new(), Vec::new(), JoinSet::new());
@@ -98,7 +103,12 @@ impl Sinks {
         for (index, section) in sections.iter().enumerate() {
             let (name, kind) = (section.name.clone(), section.kind.as_str());
             let (view, reader) = watch::channel(SinkView { name, kind, ..SinkView::default() });
-            let writer = Writer::new(open(index, section)?, section, lake.clone(), view.clone());
+            let writer = Writer::new(
+                open(index, section, lake)?,
+                section,
+                (lake.clone(), Arc::clone(spans)),
+                view.clone(),
+            );
             let (inbox, frames) = mpsc::channel(FRAMES_MAX);
             tasks.spawn(task::Task::new(section, writer, answer.clone(), view, clock).run(frames));
             inboxes.insert(format!("{SINK_PREFIX}{}", section.name), inbox);
@@ -164,13 +174,14 @@ impl SinkViews {
 ///
 /// # Errors
 /// One line with the cause.
-pub async fn check(index: usize, section: &SinkSection) -> Result<(), String> {
-    store::within(section.timeout.0.0, open(index, section)?.check())
+pub async fn check(index: usize, section: &SinkSection, lake: &DeltaSink) -> Result<(), String> {
+    store::within(section.timeout.0.0, open(index, section, lake)?.check())
         .await
         .map_err(|it| it.to_string())
 }
 
-fn open(index: usize, section: &SinkSection) -> Result<Box<dyn Store>, String> {
+#[cfg_attr(not(feature = "delta"), expect(unused_variables, reason = "only that sink needs it"))]
+fn open(index: usize, section: &SinkSection, lake: &DeltaSink) -> Result<Box<dyn Store>, String> {
     verge::access::web::install_provider();
     let key = format!("sinks[{index}]");
     let secret = Secret::load(&key, section.secret_file.as_deref(), section.secret_env.as_deref())?;
@@ -179,10 +190,14 @@ fn open(index: usize, section: &SinkSection) -> Result<Box<dyn Store>, String> {
     let opened = match section.kind {
         #[cfg(feature = "clickhouse")]
         SinkKind::Clickhouse => clickhouse::open(section, secret),
+        #[cfg(feature = "delta")]
+        SinkKind::Delta => delta::open(section, lake.tables()),
         #[cfg(feature = "influxdb")]
         SinkKind::Influxdb => influxdb::open(section, secret),
         #[cfg(feature = "kafka")]
         SinkKind::Kafka => kafka::open(section, secret),
+        #[cfg(feature = "mongodb")]
+        SinkKind::Mongodb => mongodb::open(section, secret),
         #[cfg(feature = "mysql")]
         SinkKind::Mysql => mysql::open(section, secret),
         #[cfg(feature = "postgres")]

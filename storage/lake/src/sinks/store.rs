@@ -1,11 +1,13 @@
 //! The contract of a store, and the helpers that turn rows into its columns.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use verge::config::dataflow::SinkSection;
+use verge_broker_core::spans::TraceParent;
 use verge_rules::template::{FieldPath, Part};
 use verge_rules::{Template, Value, codec};
 
@@ -38,11 +40,22 @@ pub(super) trait Store: Send {
 pub(super) struct Row {
     /// Its log's place in the commit.
     pub(super) log: usize,
+    /// `NODE/LOG`
+    pub(super) log_id: Arc<str>,
     pub(super) seq: u64,
     /// When the rule made it, in nanoseconds since 1970. Those below a millisecond come from its
     /// log and number, so that rows of one millisecond differ.
     pub(super) nanos: u64,
     pub(super) value: Value,
+    /// The trace of its message.
+    pub(super) trace: Option<TraceParent>,
+}
+
+impl Row {
+    /// An id that no other row has, and that stays when the row is sent again.
+    pub(super) fn id(&self) -> String {
+        format!("{}/{}", self.log_id, self.seq)
+    }
 }
 
 /// A log's step from one stored row to a later one.

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use verge::clock::wall;
 use verge::config::dataflow::SinkSection;
+use verge_broker_core::spans::{Span, Spans, Step};
+use verge_broker_core::sql::RowSource;
 use verge_mesh_proto::uplink::StreamKey;
-use verge_model::NodeId;
+use verge_model::{NodeId, UnixMillis};
 use verge_rules::{Value, codec};
 use verge_storage::record::OutboxRecord;
 
@@ -17,12 +20,14 @@ use crate::delta::DeltaSink;
 use crate::sink::{Sink as _, StreamRows};
 
 /// The lake's table of rejected rows.
-const DEAD_LETTERS: &str = "dead_letters";
+pub(super) const DEAD_LETTERS: &str = "dead_letters";
 
 pub(super) struct Writer {
     store: Box<dyn Store>,
     name: String,
     id_field: Option<String>,
+    trace_field: Option<String>,
+    spans: Arc<Spans>,
     timeout: Duration,
     lake: DeltaSink,
     view: watch::Sender<SinkView>,
@@ -34,7 +39,7 @@ impl Writer {
     pub(super) fn new(
         store: Box<dyn Store>,
         section: &SinkSection,
-        lake: DeltaSink,
+        (lake, spans): (DeltaSink, Arc<Spans>),
         view: watch::Sender<SinkView>,
     ) -> Self {
         let (name, id_field) = (section.name.clone(), section.id_field.clone());
@@ -42,6 +47,8 @@ impl Writer {
             store,
             name,
             id_field,
+            trace_field: section.trace_field.clone(),
+            spans,
             timeout: section.timeout.0.0,
             lake,
             view,
@@ -74,7 +81,8 @@ impl Writer {
             let log = self.log_name(&stream.origin, stream.stream);
             let before = self.last_stored(&log).await?;
             let new = stream.rows.iter().filter(|(seq, _)| *seq > before);
-            rows.extend(new.map(|(seq, record)| self.row((index, stream), *seq, record)));
+            let log_id = format!("{}/{:016x}", stream.origin, stream.stream.log_id).into();
+            rows.extend(new.map(|(seq, record)| self.row((index, stream, &log_id), *seq, record)));
             logs.push(log);
         }
         // A rejected range is halved until its rejected rows stand alone. The order is kept.
@@ -115,8 +123,25 @@ impl Writer {
             return Err(Failure::Rejected("the row cannot be read".to_owned()));
         }
         within(self.timeout, self.store.write(rows, &progress)).await?;
+        self.record_spans(rows);
         self.stored.extend(progress.into_iter().map(|step| (step.log, (step.last, false))));
         Ok(())
+    }
+
+    fn record_spans(&self, rows: &[Row]) {
+        let end = wall();
+        for (row, parent) in rows.iter().filter_map(|row| Some((row, row.trace?))) {
+            let (destination, start) =
+                (self.name.clone(), UnixMillis(row.nanos / 1_000_000).min(end));
+            self.spans.record(Span {
+                parent,
+                id: rand::random(),
+                step: Step::Sink,
+                destination,
+                start,
+                end,
+            });
+        }
     }
 
     async fn last_stored(&mut self, log: &str) -> Result<u64, Failure> {
@@ -142,7 +167,8 @@ impl Writer {
         let found = stream.rows.iter().find(|(seq, _)| *seq == row.seq);
         let rows = found.map(|(seq, record)| {
             let (topic, payload) = (self.name.as_str().into(), codec::to_json(&letter).into());
-            (*seq, OutboxRecord { topic, payload, ..record.clone() })
+            let client_id = RowSource::parse(&record.client_id).rule.into();
+            (*seq, OutboxRecord { client_id, topic, payload, ..record.clone() })
         });
         let (origin, rows) = (stream.origin.clone(), rows.into_iter().collect());
         let letters = StreamRows { stream: stream.stream, origin, after: 0, last: row.seq, rows };
@@ -150,16 +176,26 @@ impl Writer {
         stored.map(drop).map_err(|error| Failure::Unavailable(error.to_string()))
     }
 
-    fn row(&self, (log, stream): (usize, &StreamRows), seq: u64, record: &OutboxRecord) -> Row {
-        let mut value =
+    fn row(
+        &self,
+        (log, stream, log_id): (usize, &StreamRows, &Arc<str>),
+        seq: u64,
+        record: &OutboxRecord,
+    ) -> Row {
+        let value =
             codec::from_msgpack(&record.payload).unwrap_or_else(|_| record.payload.clone().into());
-        if let (Value::Map(fields), Some(name)) = (&mut value, &self.id_field) {
-            let id = format!("{}/{:016x}/{seq}", stream.origin, stream.stream.log_id);
-            Arc::make_mut(fields).insert(name.clone().into(), id.into());
-        }
         let within_milli = stream.stream.log_id.wrapping_add(seq) % 1_000_000;
         let nanos = record.published_at.0.saturating_mul(1_000_000).saturating_add(within_milli);
-        Row { log, seq, nanos, value }
+        let trace = RowSource::parse(&record.client_id).trace;
+        let mut row = Row { log, log_id: Arc::clone(log_id), seq, nanos, value, trace };
+        let id = self.id_field.clone().map(|name| (name, row.id()));
+        let trace = trace.and_then(|trace| Some((self.trace_field.clone()?, trace.to_string())));
+        if let Value::Map(fields) = &mut row.value {
+            for (name, text) in id.into_iter().chain(trace) {
+                Arc::make_mut(fields).insert(name.into(), text.into());
+            }
+        }
+        row
     }
 
     fn log_name(&self, origin: &NodeId, stream: StreamKey) -> String {

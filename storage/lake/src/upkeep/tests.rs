@@ -71,7 +71,7 @@ async fn what_a_kill_leaves_is_deleted_after_an_hour_and_nothing_else() {
     let mut builder = TableBuilder::with_capacity(1);
     builder.append(&rows("a", 1, 1, 2..=2), 1);
     let table = kept.upkeep.tables.lock("messages").await.unwrap();
-    table.write_files(builder).await.unwrap();
+    table.write_files(&builder.finish().unwrap()).await.unwrap();
     drop(table);
     for name in [format!(".{:032x}.tmp#1", 7), "notes.txt".to_owned()] {
         let file = File::create(kept.path(PARTITION).join(name)).unwrap();

@@ -1,0 +1,57 @@
+//! The sink into a Delta table of the lake. It has no server, and so no outage.
+
+use serde_json::{Value, json};
+
+use super::sinks::{HOSTILE, publish_through_kills};
+use super::{configured, connected, rule, send};
+use crate::programs::run;
+use crate::site::Site;
+use crate::time::until;
+
+/// The rows of a query; `null` while its table is missing.
+fn rows(site: &Site, sql: &str) -> Value {
+    let answer = run(&mut site.verge_cloud(["query", sql, "--lake", "lake", "--format", "json"]));
+    serde_json::from_slice(&answer.stdout).unwrap_or_default()
+}
+
+#[test]
+fn a_table_gets_the_columns_of_its_rule_and_each_row_once() {
+    let site = Site::new();
+    let sql = "SELECT payload.n AS n, payload.text AS text, payload.v AS Speed, payload.v AS day FROM 'up'";
+    let toml = rule("r", sql, "{ type = 'sink', name = 'out' }");
+    let mut node = configured(&site, site.mesh_node("origin", "rsu", &[]), &toml)
+        .with(["uplink.linger=20ms"])
+        .started();
+    let toml = "[[sinks]]\nname = 'out'\ntype = 'delta'\ntable = 't'\ntypes = { n = 'long' }";
+    let mut cloud = configured(&site, site.cloud("cloud", &[&node]), toml)
+        .with(["lake.upkeep_interval=200ms"])
+        .started();
+
+    let mut car = connected(&node, "car");
+    send(&mut car, "up", &json!({"n": 1, "text": HOSTILE}));
+    until("the table has a row", || rows(&site, "SELECT n FROM t") == json!([{"n": 1}]));
+    for row in
+        [json!({"n": 0.5}), json!({"n": 2, "v": 36}), json!({"n": 3, "v": 36.5, "text": [1]})]
+    {
+        send(&mut car, "up", &row);
+    }
+    let wanted = json!([
+        {"n": 1, "text": HOSTILE, "speed": null, "day_": null},
+        {"n": 2, "text": null, "speed": 36.0, "day_": 36.0},
+        {"n": 3, "text": "[1]", "speed": 36.5, "day_": 36.5},
+    ]);
+    until("new fields are columns", || {
+        rows(&site, "SELECT n, text, speed, day_ FROM t ORDER BY n") == wanted
+    });
+
+    let last = publish_through_kills([&mut node, &mut cloud], 3);
+    until("the node has trimmed its outbox", || node.metric("verge_outbox_rows", "sink:out") == 0);
+    let counts = || {
+        rows(&site, "SELECT count(*) AS rows, count(DISTINCT n) AS numbers, max(n) AS last FROM t")
+    };
+    until("the last row has arrived", || counts()[0]["last"] == last);
+    assert_eq!(counts(), json!([{"rows": last, "numbers": last, "last": last}]));
+    let letters = rows(&site, "SELECT json_get_str(json, 'reason') AS reason FROM dead_letters");
+    assert_eq!(letters, json!([{"reason": "n: the value is no long"}]));
+    assert_eq!(cloud.metric("lake_upkeep_failures_total", ""), 0);
+}
