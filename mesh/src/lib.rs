@@ -46,5 +46,5 @@ pub use links::{IdentitySource, LaneInfo, LinkEvents, LinkInfo, Links};
 pub use peer::PeerCertError;
 pub use signing::Signer;
 pub use stats::{LaneCount, LinkStats};
-pub use tls::{ALPN_BULK, ALPN_FAST};
+pub use tls::{ALPN_BULK, ALPN_FAST, provider};
 pub use verge_mesh_proto::{Lane, LinkKind};

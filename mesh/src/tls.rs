@@ -18,8 +18,13 @@ pub const ALPN_FAST: [&[u8]; WIRE_VERSION as usize] = [b"verge-mesh/1", b"verge-
 /// ALPN of the bulk link.
 pub const ALPN_BULK: [&[u8]; WIRE_VERSION as usize] = [b"verge-mesh/1+bulk", b"verge-mesh/2+bulk"];
 
-/// The cryptography of all mesh links, whatever the process's default is.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+/// The cryptography of all links and listeners, whatever the process's default is.
+#[must_use]
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but is small and cross-compiles"
+)]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

@@ -335,6 +335,13 @@ pub enum Output {
         /// The frame.
         bytes: Bytes,
     },
+    /// A request to this node's admin API, or the response to one of its requests.
+    Admin {
+        /// Who sent it.
+        from: NodeKey,
+        /// The frame.
+        bytes: Bytes,
+    },
     /// A frame of the uplink protocol.
     Uplink {
         /// Who sent it.

@@ -133,9 +133,7 @@ fn legacy<'a>(info: &str, data: &'a [u8]) -> Result<Attempt<'a>, String> {
     let Some((_, key_bytes, iv_bytes, decryptor)) = known else {
         return Err(format!("the key is encrypted with the unsupported cipher {name}"));
     };
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    let iv: Option<Vec<u8>> = digits.trim().as_bytes().chunks(2).map(byte).collect();
-    let Some(iv) = iv.filter(|iv| iv.len() == iv_bytes) else {
+    let Some(iv) = hex::decode(digits.trim()).ok().filter(|iv| iv.len() == iv_bytes) else {
         return Err("the key's DEK-Info header is damaged".to_owned());
     };
     Ok(Box::new(move |passphrase: &[u8]| {

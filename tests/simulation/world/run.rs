@@ -371,6 +371,7 @@ impl World {
                     | HubOutput::JoinUnanswered { .. }
                     | HubOutput::DiskBehind { .. }
                     | HubOutput::OutboxAppended { .. }
+                    | HubOutput::Admin { .. }
                     | HubOutput::Uplink { .. }
                     | HubOutput::Found { .. }
                     | HubOutput::MemberUp(_)
@@ -453,7 +454,9 @@ impl World {
                 let id = self.nodes[node].id.clone();
                 self.note(format_args!("{id} sees {other} down"));
             }
-            HubOutput::JoinUnanswered { .. } | HubOutput::Uplink { .. } => {}
+            HubOutput::JoinUnanswered { .. }
+            | HubOutput::Admin { .. }
+            | HubOutput::Uplink { .. } => {}
             HubOutput::OutboxAppended { .. }
             | HubOutput::Commit { .. }
             | HubOutput::Mail { .. }

@@ -274,6 +274,11 @@ impl MeshCore {
         bytes.len() < FRAME_BYTES_MAX && self.fx.send(to, lane, &Frame::Retained(bytes))
     }
 
+    /// Sends an admin request or response. Without a link it is dropped.
+    pub fn send_admin(&mut self, to: NodeKey, bytes: Bytes) {
+        self.fx.send(to, Lane::Bulk, &Frame::Admin(bytes));
+    }
+
     /// Sends a frame of the uplink protocol; `false`: there is no link, or it is too large.
     pub fn send_uplink(&mut self, to: NodeKey, bytes: Bytes) -> bool {
         bytes.len() < FRAME_BYTES_MAX && self.fx.send(to, Lane::Bulk, &Frame::Uplink(bytes))

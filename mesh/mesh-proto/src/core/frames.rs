@@ -51,6 +51,7 @@ impl MeshCore {
             }
             Frame::Handover(bytes) => fx.push(Output::Handover { from: peer, bytes }),
             Frame::Trail(frame) => fx.push(Output::Trail { from: peer, frame }),
+            Frame::Admin(bytes) => fx.push(Output::Admin { from: peer, bytes }),
             Frame::Uplink(bytes) => fx.push(Output::Uplink { from: peer, bytes }),
             Frame::Relayed(relayed) => return self.take_relayed(peer, relayed, now),
             Frame::Region(routes) => {
@@ -185,6 +186,7 @@ impl MeshCore {
             | Frame::ForwardAck(_)
             | Frame::Handover(_)
             | Frame::Trail(_)
+            | Frame::Admin(_)
             | Frame::Uplink(_)
             | Frame::Transient(_)
             | Frame::Retained(_)

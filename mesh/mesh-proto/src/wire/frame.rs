@@ -109,6 +109,8 @@ pub enum Frame {
     Departures(Vec<Departure>),
     /// 80: a step of the replication of settings.
     Settings(SettingsFrame),
+    /// 81: a request to the admin API of the receiver, or the response to one.
+    Admin(Bytes),
 }
 
 /// Operations `first`, `first + 1`, … of one life.
@@ -269,6 +271,7 @@ const REGION: u8 = 75;
 const SERVICE: u8 = 70;
 const DEPARTURES: u8 = 71;
 const SETTINGS: u8 = 80;
+pub(super) const ADMIN: u8 = 81;
 pub(super) const RELAYED: u8 = 76;
 
 /// What stands before a frame that is passed on, with room to spare.
@@ -309,6 +312,7 @@ impl Frame {
             }
             Self::ForwardAck(body) => encode(FORWARD_ACK, body),
             Self::Handover(body) => raw(HANDOVER, body),
+            Self::Admin(body) => raw(ADMIN, body),
             Self::Uplink(body) => raw(UPLINK, body),
             Self::Transient(body) => raw(TRANSIENT, body),
             Self::Suspected(body) => raw(SUSPECTED, body),
@@ -389,6 +393,7 @@ impl Frame {
             }
             FORWARD_ACK => Self::ForwardAck(decode(kind, &bytes)?),
             HANDOVER => Self::Handover(bytes),
+            ADMIN => Self::Admin(bytes),
             UPLINK => Self::Uplink(bytes),
             TRANSIENT => Self::Transient(bytes),
             SUSPECTED => Self::Suspected(bytes),
@@ -533,6 +538,7 @@ mod tests {
             }),
             Frame::ForwardAck(ForwardAck { class: Class::Bulk, log_id: 77, last: 12 }),
             Frame::Handover(Bytes::from_static(b"takeover")),
+            Frame::Admin(Bytes::from_static(b"request")),
             Frame::Uplink(Bytes::from_static(b"batch")),
             Frame::Transient(Bytes::from_static(b"message")),
             Frame::Suspected(Bytes::from_static(b"update")),

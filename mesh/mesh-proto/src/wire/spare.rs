@@ -4,8 +4,8 @@
 //! A node that relays frames between two unlinked nodes applies the same rules.
 
 use super::frame::{
-    BEGUN, BUCKET_KEYS, BUCKET_TAGS, HANDOVER, LOOKUP_ASK, LOOKUP_REPLY, REGISTRY_FORGET, RELAYED,
-    REPAIR_ENTRIES, REPAIR_WANTS, RETAINED, TAKEN_OVER, TRANSIENT,
+    ADMIN, BEGUN, BUCKET_KEYS, BUCKET_TAGS, HANDOVER, LOOKUP_ASK, LOOKUP_REPLY, REGISTRY_FORGET,
+    RELAYED, REPAIR_ENTRIES, REPAIR_WANTS, RETAINED, TAKEN_OVER, TRANSIENT,
 };
 use super::relayed::Relayed;
 use crate::crdt::retained::RetainedFrame;
@@ -17,6 +17,8 @@ use crate::handover::HandoverFrame;
 pub fn may_be_left_out(frame: &[u8]) -> bool {
     match within(frame) {
         [BUCKET_KEYS | BUCKET_TAGS | REPAIR_WANTS | REPAIR_ENTRIES | REGISTRY_FORGET, ..] => true,
+        // Its sender reports that there was no answer.
+        [ADMIN, ..] => true,
         [HANDOVER, step @ ..] => HandoverFrame::is_said_again(step),
         [RETAINED, step @ ..] => RetainedFrame::may_be_left_out(step),
         _ => false,

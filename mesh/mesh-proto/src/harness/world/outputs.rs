@@ -105,6 +105,7 @@ impl World {
             | Output::RemoteHead { .. }
             | Output::RegionRoutes { .. }
             | Output::RegionReach { .. }
+            | Output::Admin { .. }
             | Output::Diverged { .. }
             | Output::Carry { .. } => {}
             Output::Uplink { bytes, .. } => {
