@@ -41,6 +41,7 @@ pub mod router;
 pub mod rule;
 pub mod shard;
 pub mod shared;
+pub mod spans;
 mod spread;
 pub mod sql;
 pub mod sys_topic;

@@ -13,6 +13,7 @@ use parking_lot::RwLock;
 use verge_model::{Circle, NodeKey, Point};
 use verge_mqtt_proto::message::Message;
 
+pub(crate) use self::next::ANY_LISTENER;
 pub use self::next::Next;
 
 /// The user property (3.3.2.3.7) of CONNECT and PUBLISH that says where the client is: `LAT,LON` in

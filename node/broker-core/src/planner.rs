@@ -288,6 +288,9 @@ impl Planner {
     ) -> Plan {
         let mut plan =
             Plan { recipients: matches.locals.len() + matches.remotes.len(), ..Plan::default() };
+        if self.shared.spans.is_on() {
+            self.shared.spans.planned(message, self.shared.node, now.wall);
+        }
         let locals = matches.locals.iter().filter(|found| Some(found.shard) != served);
         self.deliver(locals, message, now, batch, &mut plan);
         plan

@@ -27,6 +27,7 @@ use crate::retained::{Retained, RetainedLimits};
 use crate::router::{Router, SharedSettings};
 use crate::rule::TopicRules;
 use crate::shard::api::SessionNo;
+use crate::spans::Spans;
 use crate::sql::Engine;
 use crate::wills::PublishedWills;
 
@@ -64,6 +65,8 @@ pub struct NodeShared {
     pub rules: TopicRules,
     /// SQL rules and payload validations.
     pub sql: Engine,
+    /// Spans for distributed traces.
+    pub spans: Arc<Spans>,
     /// What goes beyond the standard.
     pub extensions: Extensions,
     /// Wills that were published, here or elsewhere.
@@ -123,6 +126,7 @@ impl NodeShared {
             places: Places::default(),
             rules,
             sql: Engine::default(),
+            spans: Arc::default(),
             extensions: Extensions::default(),
             wills: PublishedWills::default(),
             arrivals: Arrivals::default(),

@@ -47,6 +47,8 @@ pub struct EventSettings {
     pub on: Vec<EventKind>,
     /// Most events of one shard in one second; what is beyond is dropped and counted.
     pub shard_rate_max: u32,
+    /// Whether subscribers at other nodes get them too.
+    pub reach_mesh: bool,
 }
 
 impl EventSettings {

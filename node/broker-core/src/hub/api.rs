@@ -111,6 +111,13 @@ pub enum HubOutput {
         /// The row's place.
         seq: u64,
     },
+    /// A request to this node's admin API, or the response to one of its requests.
+    Admin {
+        /// Who sent it.
+        from: NodeKey,
+        /// The frame.
+        bytes: Bytes,
+    },
     /// A frame of the uplink protocol, for the uplinks.
     Uplink {
         /// Who sent it.

@@ -113,6 +113,9 @@ impl Hub {
                 CoreOutput::Handover { from, bytes } => self.route_handover(from, bytes),
                 CoreOutput::Trail { from, frame } => self.hear_of_trail(from, frame, now),
                 CoreOutput::Retained { from, bytes } => self.handle_retained(from, &bytes, now),
+                CoreOutput::Admin { from, bytes } => {
+                    self.outputs.push_back(HubOutput::Admin { from, bytes });
+                }
                 CoreOutput::Uplink { from, bytes } => {
                     self.outputs.push_back(HubOutput::Uplink { from, bytes });
                 }

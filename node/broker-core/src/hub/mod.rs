@@ -385,6 +385,12 @@ impl Hub {
         self.drain(now);
     }
 
+    /// Sends an admin request or response. Without a link it is dropped.
+    pub fn send_admin(&mut self, to: NodeKey, frame: Bytes, now: Now) {
+        self.core.send_admin(to, frame);
+        self.drain(now);
+    }
+
     /// Sends a frame of the uplink protocol; false if no link leads there.
     pub fn send_uplink(&mut self, to: NodeKey, frame: Bytes, now: Now) -> bool {
         let sent = self.core.send_uplink(to, frame);

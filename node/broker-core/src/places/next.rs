@@ -6,6 +6,11 @@ use verge_model::{ClientKey, LatLon, NodeKey, Point};
 
 use super::{Known, Place, Places};
 
+/// The listener of an offline session, which can move to a node with any listener.
+pub(crate) const ANY_LISTENER: &str = "*://";
+
+const ANY_SCHEME: &str = "*";
+
 /// A node that takes a client.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Next {
@@ -75,7 +80,7 @@ impl Place {
         let of = |url: &String| {
             let (kind, rest) = url.split_once("://")?;
             let authority = rest.split('/').next()?;
-            (kind == scheme).then(|| authority.into())
+            (kind == scheme || scheme == ANY_SCHEME).then(|| authority.into())
         };
         self.doors.iter().find_map(of)
     }
@@ -131,6 +136,7 @@ mod tests {
         assert_eq!(next(TCP, &[NodeKey(2), NodeKey(3)]).as_deref(), Some("10.0.0.6:1883"));
         assert_eq!(next("wss://10.0.0.1:443/mqtt", &[]).as_deref(), Some("10.0.0.2:443"));
         assert_eq!(next("quic://10.0.0.1:14567", &[]), None);
+        assert_eq!(next(ANY_LISTENER, &[]).as_deref(), Some("10.0.0.2:443"));
     }
 
     #[test]

@@ -5,14 +5,17 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use verge_model::{Claim, ClientId, ClientKey, MessageId, NodeKey, Now, UnixMillis};
+use verge_model::{Claim, ClientId, ClientKey, MessageId, NodeKey, Now, Point, UnixMillis};
+use verge_mqtt_proto::ProtocolVersion;
 use verge_mqtt_proto::session::Held;
 use verge_mqtt_proto::topic::filter::TopicFilter;
 
-use crate::shard::Shard;
+use crate::shard::admin_filter::{ClientFilter, by_name};
+use crate::shard::api::ConnId;
 use crate::shard::handover::drain::DrainView;
 use crate::shard::handover::history::HandoverView;
 use crate::shard::session::Ownership;
+use crate::shard::{Conn, Shard};
 
 /// What an administrator may ask a shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +38,14 @@ pub enum Query {
     Counts,
     /// How far the shard is emptied.
     Drain,
+    /// The first connections by name that pass a filter, and how many pass.
+    ClientsOf(Box<ClientFilter>, usize),
+    /// The sessions in memory that pass a filter.
+    SessionsOf(Box<ClientFilter>),
+    /// Their subscriptions.
+    SubscriptionsOf(Box<ClientFilter>),
+    /// Up to so many connections whose clients have reported a position, and how many have.
+    Positioned(usize),
 }
 
 /// A shard's answer.
@@ -58,6 +69,8 @@ pub enum Answer {
     Counts(ShardCounts),
     /// To [`Query::Drain`].
     Drain(DrainView),
+    /// To [`Query::ClientsOf`] and [`Query::Positioned`]: some connections, and the number of all.
+    SomeClients(Vec<ClientView>, usize),
 }
 
 /// A connection, for the administrator.
@@ -77,6 +90,8 @@ pub struct ClientView {
     pub clean_start: bool,
     /// When it connected.
     pub connected_at: UnixMillis,
+    /// Where it last said it is.
+    pub position: Option<Point>,
 }
 
 /// A session, for the administrator.
@@ -163,10 +178,26 @@ pub struct DelayedView {
 impl Shard {
     /// Answers a question, in the order of clients.
     pub(in crate::shard) fn answer(&mut self, query: &Query, now: Now) -> Answer {
+        let all = ClientFilter::default();
         match query {
-            Query::Clients => Answer::Clients(self.clients()),
-            Query::Sessions => Answer::Sessions(self.session_views()),
-            Query::Subscriptions => Answer::Subscriptions(self.subscription_views()),
+            Query::Clients => Answer::Clients(self.clients(&all, usize::MAX).0),
+            Query::ClientsOf(filter, limit) => {
+                let (first, total) = self.clients(filter, *limit);
+                Answer::SomeClients(first, total)
+            }
+            Query::Positioned(limit) => {
+                let conns = self.positions.connections();
+                let total = conns.len();
+                let views =
+                    conns.take(*limit).filter_map(|id| self.client_view(self.conns.get(&id)?));
+                Answer::SomeClients(views.collect(), total)
+            }
+            Query::Sessions => Answer::Sessions(self.session_views(&all)),
+            Query::SessionsOf(filter) => Answer::Sessions(self.session_views(filter)),
+            Query::Subscriptions => Answer::Subscriptions(self.subscription_views(&all)),
+            Query::SubscriptionsOf(filter) => {
+                Answer::Subscriptions(self.subscription_views(filter))
+            }
             Query::Delayed => Answer::Delayed(self.delayed.views()),
             Query::Counts => Answer::Counts(ShardCounts {
                 connected: self.conns.values().filter(|conn| conn.session().is_some()).count()
@@ -215,25 +246,41 @@ impl Shard {
         here.chain(self.holders_away(top)).collect()
     }
 
-    fn clients(&self) -> Vec<ClientView> {
-        let served = self.conns.values().filter(|conn| !conn.is_waiting());
-        let view = |conn: &crate::shard::Conn| {
-            Some(ClientView {
-                client: conn.client.clone()?,
-                peer: conn.peer,
-                listener: conn.listener.name.clone(),
-                protocol_version: conn.version().level(),
-                keep_alive_secs: conn.keep_alive_secs,
-                clean_start: conn.clean_start,
-                connected_at: conn.connected_at,
-            })
-        };
-        let mut views: Vec<_> = served.filter_map(view).collect();
-        views.sort_by(|a, b| a.client.cmp(&b.client));
-        views
+    /// The client of a connection, once it has said CONNECT, and its version.
+    #[must_use]
+    pub fn client_of(&self, conn: ConnId) -> Option<(&ClientKey, ProtocolVersion)> {
+        let conn = self.conns.get(&conn)?;
+        Some((conn.client.as_ref()?, conn.version()))
     }
 
-    fn session_views(&self) -> Vec<SessionView> {
+    fn clients(&self, filter: &ClientFilter, limit: usize) -> (Vec<ClientView>, usize) {
+        let served = self.conns.values().filter(|conn| !conn.is_waiting());
+        let at_address = served.filter(|conn| filter.ip.is_none_or(|ip| ip == conn.peer.ip()));
+        let named = at_address.filter_map(|conn| Some((conn.client.as_ref()?, conn)));
+        let mut found: Vec<_> = named.filter(|(client, _)| filter.matches(client)).collect();
+        let total = found.len();
+        if total > limit {
+            found.select_nth_unstable_by(limit, |a, b| by_name(a.0, b.0));
+            found.truncate(limit);
+        }
+        found.sort_by_key(|(client, _)| *client);
+        (found.into_iter().filter_map(|(_, conn)| self.client_view(conn)).collect(), total)
+    }
+
+    fn client_view(&self, conn: &Conn) -> Option<ClientView> {
+        Some(ClientView {
+            client: conn.client.clone()?,
+            peer: conn.peer,
+            listener: conn.listener.name.clone(),
+            protocol_version: conn.version().level(),
+            keep_alive_secs: conn.keep_alive_secs,
+            clean_start: conn.clean_start,
+            connected_at: conn.connected_at,
+            position: self.positions.of(conn.id),
+        })
+    }
+
+    fn session_views(&self, filter: &ClientFilter) -> Vec<SessionView> {
         let view = |session: &crate::shard::Session| SessionView {
             client: session.client.clone(),
             claim: session.claim,
@@ -245,13 +292,15 @@ impl Shard {
             inflight: session.outbound.inflight_len() as u64,
             open_fragments: session.moving.fragments.len() as u64,
         };
-        let mut views: Vec<_> = self.sessions.values().map(view).collect();
+        let wanted = self.sessions.values().filter(|session| filter.matches(&session.client));
+        let mut views: Vec<_> = wanted.map(view).collect();
         views.sort_by(|a, b| (&a.client, a.claim).cmp(&(&b.client, b.claim)));
         views
     }
 
-    fn subscription_views(&self) -> Vec<SubscriptionView> {
-        let open = self.sessions.values().filter(|session| !session.is_sealed());
+    fn subscription_views(&self, filter: &ClientFilter) -> Vec<SubscriptionView> {
+        let open =
+            self.sessions.values().filter(|it| !it.is_sealed() && filter.matches(&it.client));
         let views = open.flat_map(|session| {
             let live = session.streams.iter().flat_map(|streams| streams.live.values().flatten());
             let all = session.subscriptions.iter().chain(live);

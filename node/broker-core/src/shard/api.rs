@@ -25,6 +25,7 @@ pub use crate::shard::access::guard::Admission;
 pub use crate::shard::admin::{
     Answer, ClientView, DelayedView, HolderView, Query, SessionView, ShardCounts, SubscriptionView,
 };
+pub use crate::shard::admin_filter::ClientFilter;
 pub use crate::shard::connection::streams::api::{StreamCode, StreamEnd, StreamKind, StreamNo};
 pub use crate::shard::connection::vectored_output::{Pieces, Unwritten};
 pub use crate::shard::handover::drain::{DrainPlan, DrainView};
@@ -39,6 +40,9 @@ pub use crate::shard::replication::wills::{WillMail, WillSaid};
 /// So many bytes of a packet may come without the rest while the node's memory is full: most packets have
 /// far fewer.
 pub const PIECES_BYTES: usize = 32 * 1024;
+
+/// The listener of the connections through which the admin API publishes. They raise no events.
+pub const API_LISTENER: &str = "api";
 
 /// A connection of this shard, as its driver numbers it. Never re-used within a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -243,6 +247,8 @@ pub enum Mail {
     Ingress(Box<crate::sql::Ingress>),
     /// A window of an SQL rule has ended.
     CloseWindows,
+    /// An event of the node, such as an alarm, with its fields for SQL rules.
+    Event(verge_rules::Event, verge_rules::Map),
     /// A question of the administrator; the answer goes through the closure.
     Query(Query, Box<dyn FnOnce(Answer) + Send>),
     /// End the connection of this client, with reason "Administrative action" (0x98).
@@ -295,6 +301,7 @@ impl std::fmt::Debug for Mail {
             Self::Publish(_) => "Publish",
             Self::Ingress(_) => "Ingress",
             Self::CloseWindows => "CloseWindows",
+            Self::Event(..) => "Event",
             Self::Query(..) => "Query",
             Self::Kick(_) => "Kick",
             Self::Forgotten(_) => "Forgotten",

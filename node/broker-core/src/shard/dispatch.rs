@@ -119,6 +119,7 @@ impl Shard {
                 }
             }
             Mail::Ingress(ingress) => self.take_ingress(*ingress, now),
+            Mail::Event(event, fields) => self.tally.events.push(event, fields),
             Mail::CloseWindows => self.close_windows(now),
             Mail::Query(query, reply) => {
                 self.tally.flush(&self.shared);

@@ -22,6 +22,7 @@ use verge_rules::schema::MessageType;
 use verge_rules::{Destination, Event, RuleSet};
 
 use crate::shared::NodeShared;
+use crate::spans::TraceParent;
 
 /// The events for which every message must take the planner's path.
 const MESSAGE_EVENTS: u32 = Event::Delivered.bit()
@@ -77,6 +78,28 @@ impl fmt::Debug for Custody {
     }
 }
 
+/// The rule that made an outbox row, and the trace of its message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RowSource<'a> {
+    /// The rule's id.
+    pub rule: &'a str,
+    /// The `traceparent`.
+    pub trace: Option<TraceParent>,
+}
+
+impl<'a> RowSource<'a> {
+    /// Reads the `client_id` of a row's record: `RULE`, or `RULE TRACEPARENT`.
+    #[must_use]
+    pub fn parse(text: &'a str) -> Self {
+        let (rule, trace) = text.split_once(' ').unwrap_or((text, ""));
+        Self { rule, trace: TraceParent::parse(trace) }
+    }
+
+    fn text(self) -> Arc<str> {
+        self.trace.map_or_else(|| self.rule.into(), |trace| format!("{} {trace}", self.rule).into())
+    }
+}
+
 /// What rules need of a topic's messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Interest {
@@ -92,6 +115,9 @@ impl Engine {
     /// Set while there is any rule or validation.
     const ANY: u32 = 1 << 31;
 
+    /// Set while spans are recorded, which the fast paths would not do.
+    const TRACED: u32 = 1 << 30;
+
     /// Puts rules and validations in force at all shards of the node with this name.
     pub fn replace(
         shared: &NodeShared,
@@ -101,6 +127,7 @@ impl Engine {
     ) {
         let is_empty = rules.rules().is_empty() && validations.is_empty();
         let bits = rules.event_bits() | if is_empty { 0 } else { Self::ANY };
+        let bits = bits | if shared.spans.is_on() { Self::TRACED } else { 0 };
         *shared.sql.active.write() = Arc::new(Active { node: node.to_owned(), rules, validations });
         shared.sql.bits.store(bits, Ordering::Relaxed);
         // Shards cache each topic's interest with its recipients.
@@ -127,7 +154,7 @@ impl Engine {
             return Interest::None;
         }
         let active = self.active.read();
-        let reads = self.bits.load(Ordering::Relaxed) & MESSAGE_EVENTS != 0
+        let reads = self.bits.load(Ordering::Relaxed) & (MESSAGE_EVENTS | Self::TRACED) != 0
             || active.validations.iter().any(|it| it.filter.matches(topic));
         let of_rules = active.rules.for_topic(topic).map(|rule| match rule.destinations().next() {
             Some(_) => Interest::Stores,

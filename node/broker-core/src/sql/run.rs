@@ -12,11 +12,12 @@ use verge_rules::{Destination, Effect, Event, Input, Map, Rule};
 use verge_storage::record::OutboxRecord;
 use verge_storage::{Batch, Promise};
 
-use super::Active;
 use super::input::{Events, MessageInput, RULE_PRINCIPAL, Sender, extend};
+use super::{Active, RowSource, Validation};
 use crate::planner::{Plan, Planner};
 use crate::router::Origin;
 use crate::shared::NodeShared;
+use crate::spans::{TRACEPARENT, TraceParent};
 
 /// Most rules that one message passes through, each publishing for the next.
 const CHAIN_MAX: usize = 8;
@@ -45,6 +46,8 @@ pub(crate) struct Run<'a> {
     /// The rules that led to the present message. None of them runs for it, so there is no loop.
     chain: Vec<&'a Rule>,
     chained_effects: usize,
+    /// The trace of the input, which its rows and republished messages keep.
+    trace: Option<TraceParent>,
     /// The bridge that the input came over.
     pub(crate) source: Option<Destination>,
     pub(crate) outcome: Outcome,
@@ -54,20 +57,27 @@ impl Active {
     /// Whether a message passes every validation of its topic. A failure is counted.
     pub(crate) fn validates(&self, input: &MessageInput<'_>, events: &mut Events) -> bool {
         let Message { topic, payload, retain, .. } = input.message;
-        // An empty retained message removes one, and has no content to validate.
-        let has_content = !(*retain && payload.is_empty());
-        let mut all =
-            self.validations.iter().filter(|it| has_content && it.filter.matches(topic.as_str()));
-        let Some(failed) = all.find(|it| it.message_type.decode(payload).is_err()) else {
-            return true;
-        };
-        failed.refused.fetch_add(1, Ordering::Relaxed);
+        let Some(failed) = self.refusal(topic.as_str(), payload, *retain) else { return true };
         if self.rules.for_event(Event::ValidationFailed).next().is_some() {
             let mut fields = input.all();
             extend(&mut fields, [("validation", failed.name.as_str().into())]);
             events.push(Event::ValidationFailed, fields);
         }
         false
+    }
+
+    /// The same for a message from a bridge, which raises no event.
+    pub(crate) fn admits(&self, Publication { topic, payload, retain, .. }: &Publication) -> bool {
+        self.refusal(topic.as_str(), payload, *retain).is_none()
+    }
+
+    fn refusal(&self, topic: &str, payload: &[u8], retain: bool) -> Option<&Validation> {
+        // An empty retained message removes one, and has no content to validate.
+        let has_content = !(retain && payload.is_empty());
+        let mut all = self.validations.iter().filter(|it| has_content && it.filter.matches(topic));
+        let failed = all.find(|it| it.message_type.decode(payload).is_err())?;
+        failed.refused.fetch_add(1, Ordering::Relaxed);
+        Some(failed)
     }
 }
 
@@ -87,6 +97,7 @@ impl<'a> Run<'a> {
             now,
             chain: Vec::new(),
             chained_effects: 0,
+            trace: None,
             source: None,
             outcome,
         }
@@ -95,12 +106,14 @@ impl<'a> Run<'a> {
     /// Runs the rules that select a message.
     pub(crate) fn message(&mut self, message: &Message, sender: Option<Sender<'_>>) {
         let input = MessageInput { message, sender, node: &self.active.node, now: self.now.wall };
+        let outer = std::mem::replace(&mut self.trace, TraceParent::of(message));
         for rule in self.active.rules.rules() {
             let has_run = || self.chain.iter().any(|earlier| std::ptr::eq(*earlier, &**rule));
             if rule.query().takes_topic(message.topic.as_str()) && !has_run() {
                 self.apply(rule, rule.run(&input, self.now.wall.0));
             }
         }
+        self.trace = outer;
     }
 
     /// Runs the rules that select an event.
@@ -132,7 +145,13 @@ impl<'a> Run<'a> {
             publication;
         let (shared, wall) = (self.shared, self.now.wall);
         let rules = shared.rules.for_topic(topic.as_str());
-        let pairs = user_properties.into_iter().map(|(name, value)| (name.into(), value.into()));
+        let has_trace = user_properties.iter().any(|(name, _)| name == TRACEPARENT);
+        let trace =
+            self.trace.filter(|_| !has_trace).map(|it| (TRACEPARENT.into(), it.to_string().into()));
+        let pairs = user_properties
+            .into_iter()
+            .map(|(name, value)| (name.into(), value.into()))
+            .chain(trace);
         let properties =
             OwnedPublishProperties { user_properties: pairs.collect(), ..<_>::default() };
         let message = Arc::new(Message {
@@ -189,7 +208,7 @@ impl<'a> Run<'a> {
                 let record = OutboxRecord {
                     id,
                     published_at,
-                    client_id: rule.into(),
+                    client_id: RowSource { rule, trace: self.trace }.text(),
                     topic,
                     qos: 0,
                     payload,

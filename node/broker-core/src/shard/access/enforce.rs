@@ -152,6 +152,7 @@ impl Shard {
         now: Now,
     ) {
         self.authz.count_denial(Action::Publish);
+        self.raise_authorised(via.conn, Action::Publish, publish.topic.as_str(), false);
         let is_v3 = self.conns.get(&via.conn).is_some_and(|conn| !conn.version().is_v5());
         let closes = match check {
             Check::Deny | Check::Allow => self.authz.policy().disconnects,
@@ -185,6 +186,7 @@ impl Shard {
                 Check::Pending => return Some(!self.with_guard(id, Guard::pause)),
                 Check::Deny if disconnects => {
                     self.authz.count_denial(Action::Subscribe);
+                    self.raise_authorised(id, Action::Subscribe, filter.as_str(), false);
                     let cause = "a subscription was denied";
                     self.disconnect_saying(id, ReasonCode::NotAuthorized, cause, now);
                     return Some(true);
@@ -210,6 +212,7 @@ impl Shard {
         if !is_granted {
             self.authz.count_denial(Action::Subscribe);
         }
+        self.raise_authorised(id, Action::Subscribe, filter.as_str(), is_granted);
         is_granted
     }
 

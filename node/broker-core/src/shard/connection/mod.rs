@@ -38,7 +38,7 @@ use crate::memory::Memory;
 use crate::shard::access::authenticate::Authentication;
 use crate::shard::access::guard::Guard;
 use crate::shard::access::publish_limits::Meter;
-use crate::shard::api::{ConnId, ConnectionInfo, Output, PIECES_BYTES, SessionNo};
+use crate::shard::api::{API_LISTENER, ConnId, ConnectionInfo, Output, PIECES_BYTES, SessionNo};
 use crate::shard::connection::streams::Streams;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::connection::vectored_output::Payloads;
@@ -139,6 +139,11 @@ impl Conn {
             Phase::Serving(no) => Some(no),
             Phase::Fresh | Phase::Authenticating | Phase::Waiting => None,
         }
+    }
+
+    /// Whether the admin API made it for one call.
+    pub(in crate::shard) fn is_of_api(&self) -> bool {
+        &*self.listener.name == API_LISTENER
     }
 
     pub(in crate::shard) fn wants_bytes(&self) -> bool {

@@ -49,6 +49,11 @@ impl Positions {
         self.0.get(&id).copied()
     }
 
+    /// The connections that have a position, in an order that changes little.
+    pub(in crate::shard) fn connections(&self) -> impl ExactSizeIterator<Item = ConnId> {
+        self.0.keys().copied()
+    }
+
     /// A connection ended.
     pub(super) fn forget(&mut self, id: ConnId) {
         self.0.remove(&id);

@@ -17,6 +17,7 @@ use verge_storage::key::OpenKey;
 use verge_storage::{Family, Key as _, KeyRange};
 
 use crate::parked::Counted;
+use crate::places::ANY_LISTENER;
 use crate::places::{Next, POSITION};
 use crate::shard::api::{ConnId, SessionNo, ShardIndex};
 use crate::shard::connection::Phase;
@@ -246,7 +247,7 @@ impl Shard {
                 continue;
             };
             let Some(no) = self.found(&client, now) else { continue };
-            let next = self.next_node(&client, "tcp://", None, &draining.rests());
+            let next = self.next_node(&client, ANY_LISTENER, None, &draining.rests());
             let away = self.sessions.get(&no).is_some_and(|session| session.conn.is_none());
             match next.filter(|_| away && self.can_be_offered(no)) {
                 Some(next) => self.offer(no, next, now),

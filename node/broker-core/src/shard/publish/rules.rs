@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use verge_access::Action;
 use verge_model::Now;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{CloseCause, QoS, ReasonCode, TopicFilter};
@@ -100,11 +101,14 @@ impl Shard {
         self.with_run(now, |run| run.close_windows());
     }
 
-    /// Publishes a message from a bridge.
+    /// Publishes a message from a bridge. One that fails a validation is counted and dropped.
     pub(in crate::shard) fn take_ingress(&mut self, ingress: Ingress, now: Now) {
         let Ingress { source, publication, custody } = ingress;
         if self.shutting_down || self.shared.storage.is_refusing() {
             return custody.0(false);
+        }
+        if !self.shared.sql.active().admits(&publication) {
+            return custody.0(true);
         }
         let stored = self.with_run(now, |run| {
             run.source = Some(source.clone());
@@ -151,6 +155,20 @@ impl Shard {
         self.raise(Event::Connack, id, code);
     }
 
+    /// Records an authorisation decision.
+    pub(in crate::shard) fn raise_authorised(
+        &mut self,
+        id: ConnId,
+        action: Action,
+        topic: &str,
+        is_allowed: bool,
+    ) {
+        let result = if is_allowed { "allow" } else { "deny" };
+        self.raise(Event::Authorised, id, || {
+            [("action", action.as_str().into()), ("topic", topic.into()), ("result", result.into())]
+        });
+    }
+
     /// Records that the server ends a connection.
     pub(in crate::shard) fn raise_closed(&mut self, id: ConnId, cause: &CloseCause, now: Now) {
         let reasons = [
@@ -187,7 +205,7 @@ impl Shard {
 
     #[cold]
     fn record(&mut self, event: Event, id: ConnId, more: Vec<(&'static str, Value)>) {
-        let Some(conn) = self.conns.get(&id) else { return };
+        let Some(conn) = self.conns.get(&id).filter(|conn| !conn.is_of_api()) else { return };
         let mut fields =
             self.authz.client(conn).map(|client| client_fields(&client)).unwrap_or_default();
         let session = conn.session().and_then(|no| self.sessions.get(&no));

@@ -1,7 +1,7 @@
 //! Messages that the node itself publishes: its status and its clients' events.
 //!
-//! They go only to subscribers on this node, and are neither forwarded nor stored. A node publishes
-//! its status again when it starts.
+//! They are not stored, and go only to subscribers on this node, unless `events.scope` sends client
+//! events to the whole mesh. A node publishes its status again when it starts.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use verge_rules::Event;
 
 use crate::extension::counts::Counted;
 use crate::extension::events::{EventKind, EventPayload};
+use crate::router::Origin;
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, NodeMessage, SessionNo};
 use crate::shard::publish::Source;
@@ -20,6 +21,10 @@ use crate::shard::publish::Source;
 impl Shard {
     /// Publishes a message of the node.
     pub(in crate::shard) fn publish_own(&mut self, message: NodeMessage, now: Now) {
+        self.publish_own_to(message, false, now);
+    }
+
+    fn publish_own_to(&mut self, message: NodeMessage, reach_mesh: bool, now: Now) {
         let NodeMessage { topic, payload, retain } = message;
         let message = Arc::new(Message {
             id: self.shared.next_message_id(),
@@ -34,7 +39,11 @@ impl Shard {
             payload,
             row: None,
         });
-        let plan = self.planner.plan_own(&message, now, &mut self.turn.batch);
+        let plan = match reach_mesh {
+            true => self.planner.plan(&message, Origin::Here, now, &mut self.turn.batch),
+            false => self.planner.plan_own(&message, now, &mut self.turn.batch),
+        };
+        self.send_transients(&plan);
         if plan.stored {
             return self.accept(plan, Source::Node, false, now);
         }
@@ -51,7 +60,7 @@ impl Shard {
             self.raise(Event::Connected, id, || []);
         }
         let on = self.shared.extensions.events.is_on(EventKind::Connected);
-        let Some(conn) = self.conns.get(&id).filter(|_| on) else { return };
+        let Some(conn) = self.conns.get(&id).filter(|conn| on && !conn.is_of_api()) else { return };
         let Some(facts) = self.facts(id) else { return };
         let expiry = self.sessions.get(&no).map(|session| session.expiry_secs);
         let payload = EventPayload {
@@ -77,7 +86,7 @@ impl Shard {
     /// A connection ends. Before it is forgotten.
     pub(in crate::shard) fn event_disconnected(&mut self, id: ConnId, reason: &str, now: Now) {
         let on = self.shared.extensions.events.is_on(EventKind::Disconnected);
-        let Some(conn) = self.conns.get(&id).filter(|_| on) else { return };
+        let Some(conn) = self.conns.get(&id).filter(|conn| on && !conn.is_of_api()) else { return };
         let Some(facts) = self.facts(id).filter(|_| conn.session().is_some()) else { return };
         let payload = EventPayload {
             clientid: facts.client_id,
@@ -113,6 +122,9 @@ impl Shard {
         let kind = if qos.is_some() { EventKind::Subscribed } else { EventKind::Unsubscribed };
         let events = &self.shared.extensions.events;
         let Some(session) = self.sessions.get(&no).filter(|_| events.is_on(kind)) else { return };
+        if session.conn.and_then(|id| self.conns.get(&id)).is_some_and(|conn| conn.is_of_api()) {
+            return;
+        }
         let facts = session.conn.and_then(|id| self.facts(id));
         let payload = EventPayload {
             clientid: &session.client.client_id,
@@ -136,7 +148,7 @@ impl Shard {
         // A ClientId that fills a whole topic has none.
         let Some(topic) = topic else { return extensions.counts.add(Counted::EventsDropped) };
         extensions.counts.add(Counted::EventsPublished);
-        let payload = Bytes::from(payload);
-        self.publish_own(NodeMessage { topic, payload, retain: false }, now);
+        let (payload, reach_mesh) = (Bytes::from(payload), extensions.events.reach_mesh);
+        self.publish_own_to(NodeMessage { topic, payload, retain: false }, reach_mesh, now);
     }
 }

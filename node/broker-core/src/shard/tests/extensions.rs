@@ -221,7 +221,7 @@ fn security_only_the_node_publishes_to_sys() {
 
 fn telling(shared: NodeShared) -> NodeShared {
     let on = EventKind::ALL.map(|(kind, _)| kind).to_vec();
-    let events = EventSettings { node: "n".into(), on, shard_rate_max: 6 };
+    let events = EventSettings { node: "n".into(), on, shard_rate_max: 6, reach_mesh: false };
     shared.with_extensions(Extensions { events, ..Extensions::default() })
 }
 
