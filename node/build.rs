@@ -1,4 +1,4 @@
-//! How the program is linked.
+//! Lists the dashboard's files for embedding, and chooses how the program is linked.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,6 +16,11 @@ const PACKED_SINCE: (u32, u32) = (2, 36);
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let of = |name: &str| std::env::var(name).unwrap_or_default();
+    println!("cargo::rerun-if-changed=dashboard");
+    let root = Path::new(&of("CARGO_MANIFEST_DIR")).join("dashboard");
+    let files = embedded(&root, "").expect("node/dashboard can be read");
+    let table = Path::new(&of("OUT_DIR")).join("dashboard.rs");
+    std::fs::write(table, format!("&[{files}]")).expect("the build directory can be written");
     let same_machine = of("HOST") == of("TARGET") && of("CARGO_CFG_TARGET_ENV") == "gnu";
     if same_machine && c_library().is_some_and(|version| version >= PACKED_SINCE) {
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
@@ -23,6 +28,23 @@ fn main() {
     if same_machine && links_with(FOLD, Path::new(&of("OUT_DIR"))) {
         println!("cargo::rustc-link-arg-bins={FOLD}");
     }
+}
+
+/// The source of one `(path, content)` entry for each file below `directory`.
+fn embedded(directory: &Path, prefix: &str) -> std::io::Result<String> {
+    let mut entries = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        let path = format!("{prefix}/{}", entry.file_name().display());
+        entries.push(match entry.file_type()?.is_dir() {
+            true => embedded(&entry.path(), &path)?,
+            false => format!(
+                "({path:?}, include_bytes!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/dashboard\", {path:?}))),\n"
+            ),
+        });
+    }
+    entries.sort();
+    Ok(entries.concat())
 }
 
 /// Whether a program can be linked with this argument, by trying.

@@ -1,5 +1,6 @@
 //! Assembles a node: takes all external inputs and wires the components in dependency order.
 
+mod clients;
 mod extensions;
 mod going;
 mod listeners;
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use verge_broker_core::hub::Hub;
 use verge_broker_core::rule::RuleError;
 use verge_broker_core::shard::Shard;
@@ -27,30 +28,35 @@ use verge_mesh::Links;
 use verge_mesh::pem::expiry;
 use verge_mesh_proto::MeshCore;
 use verge_storage::{Store, StoreError};
-use verge_storage_rocksdb::{RocksStore, Writer, WriterHandle};
+use verge_storage_rocksdb::{RocksStore, Writer};
 
+use self::clients::Clients;
 pub use self::going::Wanted;
-use self::listeners::{Doors, OPENINGS_MAX};
 pub use self::listeners::{Listeners, Opening, ReloadError, Reloaded, Source};
 use self::security::Security;
 pub use self::threads::Alarm;
 use self::threads::{Alarms, Threads};
 use crate::access::{Access, AccessRuntime};
+use crate::admin::dashboard::Dashboard;
+use crate::admin::packet_trace::PacketTraces;
+use crate::admin::remote::Remote;
 use crate::admin::views::{NodeAnswer, rfc3339};
 use crate::admin::{self, Admin, AdminError, AdminServer};
 use crate::authn::{PasswordThreads, UsersFileError, load_salt_secret};
 use crate::backup::manifest::MANIFEST;
 use crate::clock::{self, Clock};
 use crate::config::{Config, ConfigError};
+use crate::listener::inner::InnerListener;
 use crate::listener::quic::keys::KeyError;
-use crate::listener::{Arrival, Doorman, ListenError, Listener, Room};
+use crate::listener::{ListenError, Listener, Room};
 use crate::mesh::links::{IdentitySetupError, links_config};
 use crate::mesh::names::resolve_own;
 use crate::mesh::view::MeshView;
 use crate::mesh::{HubMailbox, MeshError, MeshSetup};
 use crate::rules::{Outbox, Rules};
-use crate::shard::{self, ARRIVALS_MAX, Mailboxes, ShardMail, ShardMailbox, ShardSetup};
-use crate::{descriptors, memory};
+use crate::shard::{Mailboxes, ShardMail, ShardMailbox};
+use crate::telemetry::otlp::Exporter;
+use crate::{descriptors, memory, systemd};
 
 /// Batches that wait for the storage writer; each is a turn of a shard, so this is far more than
 /// shards produce while one fsync takes.
@@ -182,6 +188,8 @@ impl Node {
             .with_store(Arc::clone(&store) as Arc<dyn Store>)
             .with_copies(config.session.copying());
         let shared = Arc::new(shared);
+        let exporter =
+            Exporter::open(&config, "verge", &shared.spans).map_err(StartError::Access)?;
         let rules = Rules::open(&config, Arc::clone(&shared), &stored_settings);
         let rules = Arc::new(rules.map_err(StartError::Access)?);
         let (restored, mesh_restored) =
@@ -275,6 +283,7 @@ impl Node {
         let (want, wanted) = watch::channel(Wanted::default());
         let shard_count = shards.len();
         let room = Room::new(sockets_max);
+        let traces = Arc::<PacketTraces>::default();
         let clients = Clients {
             config: &config,
             shared: &shared,
@@ -284,9 +293,16 @@ impl Node {
             room: room.clone(),
             passwords,
             access: Arc::clone(&access),
+            traces: Arc::clone(&traces),
             alarm: alarm.clone(),
         };
         let doors = clients.serve(shards, &mut threads)?;
+        let inner = InnerListener::new(doors.doorman.clone(), config.storage.promise.0);
+        let hub = mailboxes.hub.clone();
+        let (remote, inbox) =
+            Remote::new(&config, Box::new(move |to, frame| hub.send_admin(to, frame)));
+        mailboxes.hub.pass_admin_to(inbox);
+        let admin_server = admin_server.with_remote(Arc::clone(&remote));
         let guard = Arc::clone(admin_server.guard());
         let listeners = Listeners::start(config.clone(), source, doors, listeners, live);
         let listeners = Arc::new(
@@ -297,6 +313,9 @@ impl Node {
         );
         let outbox = Outbox { store: Arc::clone(&store), writer: writer.clone() };
         rules.start(access_runtime.handle(), &outbox, &mailboxes.shards);
+        if let Some(exporter) = exporter {
+            access_runtime.handle().spawn(exporter.run());
+        }
         let replicated = Arc::clone(&security.settings);
         security.watch(&config, &access_runtime, &listeners, links);
         let admin = Admin {
@@ -329,6 +348,10 @@ impl Node {
             rules,
             settings: replicated,
             guard,
+            remote,
+            inner,
+            traces,
+            dashboard: Dashboard::new(config.admin.access.map_tiles.clone()),
         };
         let admin_addr = admin_server.addr();
         let admin = Arc::new(admin);
@@ -387,6 +410,7 @@ impl Node {
         let mut out = io::stdout().lock();
         // Whoever started the node may not listen.
         let _ = out.write_all(line.as_bytes()).and_then(|()| out.flush());
+        systemd::ready();
     }
 
     /// Waits until the node is to go down.
@@ -449,6 +473,7 @@ impl Node {
     pub fn drain(self) {
         let deadline = clock::instant() + self.config.shutdown.deadline.0.0;
         self.ready.store(false, Ordering::Release);
+        systemd::stopping();
         if self.config.mesh.is_on() {
             self.hand_over(deadline);
         }
@@ -477,58 +502,6 @@ impl Node {
         } else {
             tracing::warn!("not everything ended within shutdown.deadline");
         }
-    }
-}
-
-/// What shard threads are started with.
-struct Clients<'a> {
-    config: &'a Config,
-    shared: &'a Arc<NodeShared>,
-    clock: Clock,
-    writer: WriterHandle,
-    mailboxes: &'a Mailboxes,
-    room: Room,
-    passwords: Option<PasswordThreads>,
-    access: Arc<Access>,
-    alarm: threads::Alarm,
-}
-
-impl Clients<'_> {
-    /// Starts a thread per shard; listeners come later.
-    fn serve(self, shards: Vec<Shard>, threads: &mut Threads) -> io::Result<Doors> {
-        let (doors, arrivals): (Vec<mpsc::Sender<Arrival>>, Vec<_>) =
-            shards.iter().map(|_| mpsc::channel(ARRIVALS_MAX)).unzip();
-        let doorman = Doorman {
-            shards: doors.into(),
-            here: ShardIndex(0),
-            room: self.room,
-            connect_timeout: self.config.session.connect_timeout.0.0,
-            limits: settings::decode_limits(self.config),
-            has_users: self.passwords.is_some(),
-            clock: self.clock,
-            shared: Arc::clone(self.shared),
-            access: Arc::clone(&self.access),
-        };
-        let outputs = settings::outputs(self.config, shards.len());
-        let mut posts = Vec::with_capacity(shards.len());
-        for (index, (core, arrivals)) in (0_u16..).zip(shards.into_iter().zip(arrivals)) {
-            let (post, openings) = mpsc::channel(OPENINGS_MAX);
-            posts.push(post);
-            threads.shards.push(shard::spawn(ShardSetup {
-                core,
-                index: ShardIndex(index),
-                clock: self.clock,
-                writer: self.writer.clone(),
-                mailboxes: self.mailboxes.clone(),
-                arrivals,
-                openings,
-                outputs,
-                passwords: self.passwords.clone(),
-                access: Arc::clone(&self.access),
-                alarm: self.alarm.clone(),
-            })?);
-        }
-        Ok(Doors { openings: posts, doorman })
     }
 }
 

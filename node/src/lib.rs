@@ -41,6 +41,7 @@ pub mod mesh;
 pub mod rules;
 pub mod shard;
 pub mod sys;
+pub mod systemd;
 pub mod telemetry;
 pub mod tools;
 pub mod uplink;

@@ -4,7 +4,7 @@ mod allocator;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory as _, Parser};
 use verge::app::{self, Node, Reason};
 use verge::cli::run::RunArgs;
 use verge::cli::{self, Cli, Command, Failure};
@@ -14,12 +14,14 @@ fn main() -> ExitCode {
     let outcome = match Cli::parse().command {
         Command::Run(args) => run(&args),
         Command::Check { file } => cli::check(&file),
+        Command::Import(command) => cli::import::run(&command),
         Command::Pki(command) => cli::pki::run(&command),
         Command::Passwd(args) => cli::passwd::run(&args),
         Command::Rules(command) => cli::rules::run(&command),
         Command::Ctl(args) => cli::ctl::run(&args),
         Command::Backup(args) => cli::ctl::run_backup(args),
         Command::Restore(args) => cli::storage::run_restore(&args),
+        Command::Manual(command) => command.run(Cli::command()),
         Command::Bench(args) => bench::run(&args),
         Command::Demo(args) => return cli::wait_for(demo::run(args)),
         Command::Pub(args) => return cli::wait_for(client::command::run_pub(args)),

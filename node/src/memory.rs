@@ -7,6 +7,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use procfs::process::StatM;
+use procfs::{Current as _, FromRead as _, Meminfo};
 use verge_broker_core::memory::Memory;
 
 pub use self::shares::{CEILING_BYTES_LEAST, Shares};
@@ -39,23 +41,16 @@ pub fn look(memory: &Memory) {
     }
 }
 
-/// The resident bytes of this process. `status` counts KiB, so the page size does not matter.
+/// The resident bytes of this process.
 pub(crate) fn used() -> Option<u64> {
-    kib_field(&fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")
+    Some(StatM::from_file("/proc/self/statm").ok()?.resident * procfs::page_size())
 }
 
 /// The bytes available to this process; 0 if the system does not say.
 fn of_machine() -> u64 {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let machine = kib_field(&text, "MemTotal:").unwrap_or(0);
+    let machine = Meminfo::current().ok().map(|info| info.mem_total);
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    of_group(Path::new("/sys/fs/cgroup"), &groups).map_or(machine, |group| group.min(machine))
-}
-
-/// The bytes in a line such as `VmRSS:   1234 kB`.
-fn kib_field(text: &str, name: &str) -> Option<u64> {
-    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
-    rest.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+    of_group(Path::new("/sys/fs/cgroup"), &groups).into_iter().chain(machine).min().unwrap_or(0)
 }
 
 /// The lowest memory limit of the process's control group and its ancestors, in version 1 or 2.
@@ -106,9 +101,8 @@ mod tests {
     }
 
     #[test]
-    fn resident_memory_is_read_in_kib() {
-        let status = "VmHWM:\t    9000 kB\nVmRSS:\t    2048 kB\n";
-        assert_eq!(kib_field(status, "VmRSS:"), Some(2 * MIB));
+    fn resident_memory_is_read_in_bytes() {
+        assert!((MIB..of_machine()).contains(&used().unwrap()));
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! It queries the shards as the admin API does, and passes the resulting messages to one shard to
 //! publish.
 
+mod alarms;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,6 +21,7 @@ use verge_broker_core::shard::api::{Answer, Mail, NodeMessage, Query};
 use verge_broker_core::sys_topic::{Loads, SysStatus, sys_topics};
 use verge_mqtt_proto::TopicName;
 
+use self::alarms::Alarms;
 use crate::admin::Admin;
 use crate::admin::views::rfc3339;
 use crate::clock;
@@ -40,6 +43,7 @@ struct Reporter {
     sessions_max: u64,
     books: LedgerWatch,
     drops: DropTeller,
+    alarms: Alarms,
 }
 
 /// Starts the thread: `$SYS` topics now and every `interval`, which is 0 for never. It ends when
@@ -64,6 +68,7 @@ pub fn spawn(
                 sessions_max: 0,
                 books: LedgerWatch::default(),
                 drops: DropTeller::default(),
+                alarms: Alarms::default(),
             };
             // Also while it waits for an answer of shards, which may have ended.
             tokio::select! {
@@ -93,6 +98,9 @@ impl Reporter {
                         metrics.sample(SAMPLE.as_secs_f64());
                     }
                     self.look_at_books().await;
+                    for event in self.alarms.changes(&self.admin, clock::wall()) {
+                        self.admin.mailboxes.shards[0].put(ShardMail(event));
+                    }
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! Logging to standard error, formatted for people or for log collectors.
 
+pub mod otlp;
 mod repeats;
 
 use tracing_subscriber::filter::{LevelFilter, Targets};

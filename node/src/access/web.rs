@@ -22,7 +22,7 @@ pub fn roots(ca_file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>, Str
 
 /// Chooses the cryptography of the MySQL and Redis clients, which take the process's default.
 pub fn install_provider() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = Arc::unwrap_or_clone(verge_mesh::provider()).install_default();
 }
 
 /// The TLS settings of a database client that trusts `ca_file`, or else the system's authorities.
@@ -32,7 +32,7 @@ pub fn install_provider() {
 pub fn client_config(ca_file: Option<&Path>) -> Result<rustls::ClientConfig, String> {
     let mut store = rustls::RootCertStore::empty();
     store.add_parsable_certificates(roots(ca_file).map_err(|cause| format!("ca_file: {cause}"))?);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = verge_mesh::provider();
     let builder =
         rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     Ok(builder.map_err(|it| it.to_string())?.with_root_certificates(store).with_no_client_auth())
@@ -56,7 +56,7 @@ pub fn agent(roots: &[CertificateDer<'_>], timeout: Duration, pool_size: usize) 
 /// The TLS settings of an HTTP client that trusts `roots`.
 pub(crate) fn tls_config(roots: &[CertificateDer<'_>]) -> TlsConfig {
     let roots = roots.iter().map(|der| Certificate::from_der(der).to_owned());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = verge_mesh::provider();
     TlsConfig::builder()
         .root_certs(roots.into())
         .unversioned_rustls_crypto_provider(provider)

@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::{Query as UrlQuery, State};
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::shard::api::{Answer, DrainView, Query};
 
 use super::page::ApiError;
@@ -17,7 +18,7 @@ use crate::app::Wanted;
 const PROGRESS_WAIT: Duration = Duration::from_millis(500);
 
 /// `GET /api/v1/drain`
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 pub struct DrainAnswer {
     /// Whether the node takes no clients, and gives away those it has.
     draining: bool,
@@ -36,14 +37,18 @@ pub struct DrainAnswer {
 }
 
 /// What is asked for.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 pub struct DrainQuery {
     /// The node runs on when it is empty.
     #[serde(default)]
     stay: bool,
 }
 
-/// `POST /api/v1/drain`
+/// Move clients and sessions to other nodes, then end this one
+#[utoipa::path(post, path = "/api/v1/drain", tag = "drain",
+    params(DrainQuery),
+    responses((status = OK, body = DrainAnswer)))]
 pub(super) async fn begin(
     State(admin): Shared,
     UrlQuery(query): UrlQuery<DrainQuery>,
@@ -53,7 +58,9 @@ pub(super) async fn begin(
     Ok(Json(DrainAnswer { draining: true, ..answer }))
 }
 
-/// `DELETE /api/v1/drain`
+/// Take clients again, unless the node is ending
+#[utoipa::path(delete, path = "/api/v1/drain", tag = "drain",
+    responses((status = OK, body = DrainAnswer)))]
 pub(super) async fn undo(State(admin): Shared) -> Result<Json<DrainAnswer>, ApiError> {
     let answer = answer(&admin).await?;
     // A node that goes down does not come back.
@@ -65,7 +72,9 @@ pub(super) async fn undo(State(admin): Shared) -> Result<Json<DrainAnswer>, ApiE
     Ok(Json(DrainAnswer { draining: answer.draining && !serves, ..answer }))
 }
 
-/// `GET /api/v1/drain`
+/// How far the node is drained
+#[utoipa::path(get, path = "/api/v1/drain", tag = "drain",
+    responses((status = OK, body = DrainAnswer)))]
 pub(super) async fn progress(State(admin): Shared) -> Result<Json<DrainAnswer>, ApiError> {
     let answer = tokio::time::timeout(PROGRESS_WAIT, answer(&admin)).await;
     let ending = "the node is about to end";

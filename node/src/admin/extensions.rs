@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Path, Query as UrlQuery, State};
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use utoipa::ToSchema;
 use verge_broker_core::extension::topic_metrics::{RegisterError, TopicView};
 use verge_broker_core::shard::api::{Answer, DelayedView, Query};
 use verge_mqtt_proto::TopicName;
@@ -14,7 +14,7 @@ use super::page::{ApiError, Page, PageQuery};
 use super::views::rfc3339;
 
 /// An entry of `GET /api/v1/delayed`
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
 pub struct DelayedAnswer {
     /// When it is published.
     due_at: String,
@@ -28,6 +28,45 @@ pub struct DelayedAnswer {
     retain: bool,
     payload_bytes: usize,
     accepted_at: String,
+}
+
+/// The counts of a registered topic. Arrays are by QoS, and rates per second.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct TopicCounts {
+    topic: String,
+    /// Since when it is counted, in Unix milliseconds.
+    since: u64,
+    messages_in: [u64; 3],
+    bytes_in: u64,
+    messages_out: [u64; 3],
+    bytes_out: u64,
+    messages_dropped: u64,
+    rate_in: f64,
+    rate_out: f64,
+    rate_dropped: f64,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Deregistered {
+    /// The topic.
+    deregistered: String,
+}
+
+impl From<TopicView> for TopicCounts {
+    fn from(view: TopicView) -> Self {
+        Self {
+            topic: view.topic,
+            since: view.since,
+            messages_in: view.messages_in,
+            bytes_in: view.bytes_in,
+            messages_out: view.messages_out,
+            bytes_out: view.bytes_out,
+            messages_dropped: view.messages_dropped,
+            rate_in: view.rate_in,
+            rate_out: view.rate_out,
+            rate_dropped: view.rate_dropped,
+        }
+    }
 }
 
 impl From<DelayedView> for DelayedAnswer {
@@ -45,7 +84,10 @@ impl From<DelayedView> for DelayedAnswer {
     }
 }
 
-/// Messages that wait to be published, the next first.
+/// Delayed messages, the next first
+#[utoipa::path(get, path = "/api/v1/delayed", tag = "topics",
+    params(PageQuery),
+    responses((status = OK, body = Page<DelayedAnswer>)))]
 pub(super) async fn delayed(
     State(admin): Shared,
     UrlQuery(page): UrlQuery<PageQuery>,
@@ -54,35 +96,43 @@ pub(super) async fn delayed(
     admin.list(Query::Delayed, page, of, |_| true).await
 }
 
-/// Topics that are counted.
+/// The counts of all registered topics
+#[utoipa::path(get, path = "/api/v1/topic-metrics", tag = "topics",
+    params(PageQuery),
+    responses((status = OK, body = Page<TopicCounts>)))]
 pub(super) async fn topics(
     State(admin): Shared,
     UrlQuery(page): UrlQuery<PageQuery>,
-) -> Json<Page<TopicView>> {
-    Json(Page::of(admin.shared.extensions.topic_metrics.views(), page))
+) -> Json<Page<TopicCounts>> {
+    Json(Page::of(admin.shared.extensions.topic_metrics.views(), page).map(TopicCounts::from))
 }
 
-/// One of them.
+/// The counts of one topic
+#[utoipa::path(get, path = "/api/v1/topic-metrics/{topic}", tag = "topics",
+    params(("topic" = String, Path)),
+    responses((status = OK, body = TopicCounts)))]
 pub(super) async fn topic(
     State(admin): Shared,
     Path(topic): Path<String>,
-) -> Result<Json<TopicView>, ApiError> {
+) -> Result<Json<TopicCounts>, ApiError> {
     let view = admin.shared.extensions.topic_metrics.view(&topic);
-    view.map(Json).ok_or_else(|| not_counted(&topic))
+    view.map(|view| Json(view.into())).ok_or_else(|| not_counted(&topic))
 }
 
 /// Body of `POST /api/v1/topic-metrics`
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RegisterQuestion {
     topic: String,
 }
 
-/// Counts one more.
+/// Count a topic from now on
+#[utoipa::path(post, path = "/api/v1/topic-metrics", tag = "topics", request_body = RegisterQuestion,
+    responses((status = CREATED, body = RegisterQuestion)))]
 pub(super) async fn register(
     State(admin): Shared,
     Json(question): Json<RegisterQuestion>,
-) -> Result<(StatusCode, Json<Value>), ApiError> {
+) -> Result<(StatusCode, Json<RegisterQuestion>), ApiError> {
     let refused = |status, why: String| ApiError::new(status, why);
     let topic = TopicName::parse(&question.topic)
         .map_err(|error| refused(StatusCode::BAD_REQUEST, error.to_string()))?;
@@ -94,18 +144,21 @@ pub(super) async fn register(
         };
         refused(status, error.to_string())
     })?;
-    Ok((StatusCode::CREATED, Json(json!({ "topic": question.topic }))))
+    Ok((StatusCode::CREATED, Json(question)))
 }
 
-/// Counts one less.
+/// Stop counting a topic
+#[utoipa::path(delete, path = "/api/v1/topic-metrics/{topic}", tag = "topics",
+    params(("topic" = String, Path)),
+    responses((status = OK, body = Deregistered)))]
 pub(super) async fn deregister(
     State(admin): Shared,
     Path(topic): Path<String>,
-) -> Result<Json<Value>, ApiError> {
+) -> Result<Json<Deregistered>, ApiError> {
     if !admin.shared.extensions.topic_metrics.deregister(&topic) {
         return Err(not_counted(&topic));
     }
-    Ok(Json(json!({ "deregistered": topic })))
+    Ok(Json(Deregistered { deregistered: topic }))
 }
 
 fn not_counted(topic: &str) -> ApiError {

@@ -7,10 +7,12 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use serde::Serialize;
 use tokio::sync::oneshot;
-use verge_broker_core::shard::api::{Answer, Query, SessionView};
+use utoipa::ToSchema;
+use verge_broker_core::shard::api::{Answer, ClientFilter, Query, SessionView};
 use verge_mesh_proto::{FragmentState, RegistryEntry};
 use verge_model::{Claim, ClientKey, NodeKey};
 
+use super::mesh_wide::NodeQuery;
 use super::page::ApiError;
 use super::views::SessionAnswer;
 use super::{Admin, Shared};
@@ -21,7 +23,7 @@ use crate::mesh::view::MeshView;
 const FIND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `GET /api/v1/sessions/{client}`
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
 pub struct FoundAnswer {
     client: String,
     /// Who owns it, as far as its homes know; `null`: nobody does, or only a client that does not
@@ -42,7 +44,7 @@ pub struct FoundAnswer {
 }
 
 /// The second copy of a session.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct CopyAnswer {
     node: String,
     state: &'static str,
@@ -53,7 +55,7 @@ pub struct CopyAnswer {
 }
 
 /// The owner of a session.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct OwnerAnswer {
     node: String,
     epoch: u64,
@@ -66,29 +68,32 @@ pub struct OwnerAnswer {
 }
 
 /// A log of a session.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct FragmentAnswer {
     node: String,
     epoch: u64,
 }
 
 /// A node that keeps a session's entry.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct HomeAnswer {
     node: String,
     state: &'static str,
 }
 
-/// `GET /api/v1/sessions/{client}`, the client named as the API names it (`client` or
-/// `principal/client`), or by its id alone if this node has a session of that id.
+/// One session, wherever in the mesh it is
+///
+/// A ClientId alone finds the session of a named user only if this node has it.
+#[utoipa::path(get, path = "/api/v1/sessions/{client}", tag = "clients",
+    params(("client" = String, Path, description = "A ClientId, or `principal/ClientId`"), NodeQuery),
+    responses((status = OK, body = FoundAnswer)))]
 pub(super) async fn session(
     State(admin): Shared,
     Path(id): Path<String>,
 ) -> Result<Json<FoundAnswer>, ApiError> {
-    let answers = admin.ask(Query::Sessions).await?.into_iter();
+    let answers = admin.ask(Query::SessionsOf(ClientFilter::named(&id).into())).await?.into_iter();
     let of = |answer| if let Answer::Sessions(list) = answer { Some(list) } else { None };
     let mut here: Vec<SessionView> = answers.filter_map(of).flatten().collect();
-    here.retain(|view| *view.client.client_id == *id || view.client.to_string() == id);
     let client = here.first().map_or_else(|| named(&id), |view| view.client.clone());
     here.retain(|view| view.client == client);
     let Found { entry, complete, homes } = find(&admin, client.clone()).await?;

@@ -58,6 +58,13 @@ const OPEN_PATHS: [&str; 21] = [
 const OPERATOR_PATHS: [&str; 4] =
     ["/api/v1/bans", "/api/v1/clients", "/api/v1/drain", "/api/v1/topic-metrics"];
 
+/// The paths that send or show payloads. They need an operator, with any method.
+const MESSAGE_PATHS: [&str; 4] =
+    ["/api/v1/publish", "/api/v1/request", "/api/v1/subscribe", "/api/v1/traces"];
+
+/// The name of a caller without credentials.
+pub(super) const ANONYMOUS: &str = "anonymous";
+
 /// Headers that show that a proxy sent a request.
 pub(crate) const FORWARDING_HEADERS: [&str; 6] =
     ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip", "via"];
@@ -92,6 +99,19 @@ pub struct Caller {
     pub name: String,
     /// What the caller may do.
     pub role: AdminRole,
+    /// How it was admitted.
+    pub standing: Standing,
+}
+
+/// How a caller was admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// By credentials, or on loopback.
+    Trusted,
+    /// From another host, by an API without credentials. It sees no payload, position or other node.
+    Stranger,
+    /// It is another node, over a mesh link.
+    Peer,
 }
 
 impl Rules {
@@ -114,7 +134,8 @@ impl Rules {
                 .filter(|it| it.len() >= SECRET_BYTES_MIN);
             let secret =
                 secret.ok_or(format!("{place}: the secret has under {SECRET_BYTES_MIN} bytes"))?;
-            let caller = Caller { name: key.name.clone(), role: key.role };
+            let caller =
+                Caller { name: key.name.clone(), role: key.role, standing: Standing::Trusted };
             this.keys.push((caller, hmac::sign(&this.blinding, secret.as_bytes())));
         }
         if let Some(path) = &access.users_file {
@@ -180,6 +201,17 @@ impl Guard {
             .then_some("the admin API has no authentication and is not on loopback")
     }
 
+    /// Whether a request comes from no web page, or from one that this API has served.
+    pub(super) fn is_from_own_page(&self, headers: &HeaderMap) -> bool {
+        let Some(origin) = headers.get(header::ORIGIN) else { return true };
+        let origin =
+            origin.to_str().ok().and_then(|it| it.split_once("://")).map(|it| it.1.as_bytes());
+        let rules = self.rules.load();
+        // Any page can point its own name at this address, but it cannot know the credentials.
+        headers.get(header::HOST).is_some_and(|host| Some(host.as_bytes()) == origin)
+            && (rules.has_credentials() || rules.knows_host(headers))
+    }
+
     pub(super) fn tls(&self) -> Option<Arc<rustls::ServerConfig>> {
         self.rules.load().tls.clone()
     }
@@ -192,21 +224,25 @@ impl Guard {
         headers: &HeaderMap,
     ) -> Result<Caller, ApiError> {
         let rules = self.rules.load_full();
-        let anonymous = |role| Ok(Caller { name: "anonymous".to_owned(), role });
+        let anonymous = |role, standing| Ok(Caller { name: ANONYMOUS.to_owned(), role, standing });
         let forbidden = |why: &str| Err(ApiError::new(StatusCode::FORBIDDEN, why));
         if self.is_on_loopback && !rules.knows_host(headers) {
             return forbidden("unknown Host: add the name to admin.hosts");
+        }
+        if super::dashboard::is_file(path) {
+            return anonymous(AdminRole::Viewer, Standing::Stranger);
         }
         if !rules.has_credentials() {
             let is_forwarded = FORWARDING_HEADERS.iter().any(|name| headers.contains_key(*name));
             let is_local = is_loopback(peer) && rules.knows_host(headers) && !is_forwarded;
             return match is_local || is_under(path, &OPEN_PATHS) {
-                true => anonymous(AdminRole::Administrator),
+                true if is_local => anonymous(AdminRole::Administrator, Standing::Trusted),
+                true => anonymous(AdminRole::Administrator, Standing::Stranger),
                 false => forbidden("without admin.api_keys this route answers on loopback only"),
             };
         }
         if matches!(path, "/healthz" | "/readyz") {
-            return anonymous(AdminRole::Viewer);
+            return anonymous(AdminRole::Viewer, Standing::Stranger);
         }
         let given =
             headers.get(header::AUTHORIZATION).and_then(|it| credentials(it.to_str().ok()?));
@@ -240,19 +276,30 @@ impl Guard {
                 tokio::task::spawn_blocking(move || authn.check_password(&check, now)).await;
             verdict.ok().filter(|verdict| *verdict == PasswordVerdict::Right)?;
         }
-        Some(Caller { role: *roles.get(&name)?, name })
+        Some(Caller { role: *roles.get(&name)?, name, standing: Standing::Trusted })
     }
 }
 
 /// The least role that may make a request.
 pub(super) fn role_for(method: &Method, path: &str) -> AdminRole {
-    if matches!(*method, Method::GET | Method::HEAD) || path == "/api/v1/query" {
+    if is_under(path, &MESSAGE_PATHS) {
+        AdminRole::Operator
+    } else if matches!(*method, Method::GET | Method::HEAD)
+        || matches!(path, "/api/v1/query" | "/api/v1/rule-test")
+    {
         AdminRole::Viewer
     } else if is_under(path, &OPERATOR_PATHS) {
         AdminRole::Operator
     } else {
         AdminRole::Administrator
     }
+}
+
+/// Whether a request that needs more than a viewer is recorded when it is allowed. Publishing is
+/// traffic, and reading a trace follows its recorded start.
+pub(super) fn is_audited(method: &Method, path: &str) -> bool {
+    let reads_trace = method == Method::GET && is_under(path, &["/api/v1/traces"]);
+    !reads_trace && !is_under(path, &["/api/v1/publish", "/api/v1/request"])
 }
 
 fn is_under(path: &str, roots: &[&str]) -> bool {
@@ -288,7 +335,7 @@ fn tls_config(access: &AdminAccess) -> Result<Option<Arc<rustls::ServerConfig>>,
         passphrase: Passphrase { name: "admin.key to a key without a passphrase", path: None },
     };
     let pair = KeyPair::load(&files).map_err(|error| error.to_string())?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = verge_mesh::provider();
     let builder =
         rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| format!("admin.cert: {error}"))?.with_no_client_auth();

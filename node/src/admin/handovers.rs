@@ -3,25 +3,32 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use axum::Json;
 use axum::extract::{Query as UrlQuery, State};
-use serde::Serialize;
-use verge_broker_core::shard::api::{Answer, HandoverView, Query};
+use axum::http::Uri;
+use axum::{Extension, Json};
+use serde::{Deserialize, Serialize};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use utoipa::ToSchema;
+use verge_broker_core::shard::api::{Answer, ClientFilter, HandoverView, Query};
 
-use super::page::{Page, PageQuery};
-use super::{Paged, Shared, views};
+use super::clients::NameQuery;
+use super::guard::Caller;
+use super::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
+use super::page::{ApiError, Page, PageQuery};
+use super::{Admin, Shared, views};
 use crate::mesh::view::MeshView;
 
 /// An entry of `GET /api/v1/handovers`
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HandoverAnswer {
     client: String,
     /// `taking` or `giving`.
-    side: &'static str,
+    side: String,
     from: String,
     to: String,
     /// How far it is, or how it ended.
-    state: &'static str,
+    state: String,
     ended: bool,
     /// The epoch of the log that moves.
     log_epoch: u64,
@@ -40,13 +47,18 @@ pub struct HandoverAnswer {
 }
 
 impl HandoverAnswer {
+    /// Its place in a list.
+    fn rank(&self) -> impl Ord {
+        (self.ended, Reverse(OffsetDateTime::parse(&self.began_at, &Rfc3339).ok()))
+    }
+
     fn of(view: HandoverView, mesh: &MeshView) -> Self {
         Self {
             client: view.client.to_string(),
-            side: view.side.as_str(),
+            side: view.side.as_str().to_owned(),
             from: mesh.name_of(view.from),
             to: mesh.name_of(view.to),
-            state: view.state,
+            state: view.state.to_owned(),
             ended: view.ended,
             log_epoch: view.fragment.epoch,
             epoch: view.claim.epoch,
@@ -59,21 +71,39 @@ impl HandoverAnswer {
     }
 }
 
-/// `GET /api/v1/handovers`: those that run, then those that ended; the last ones first.
+/// Handovers that run, then those that ended; the latest first
+#[utoipa::path(get, path = "/api/v1/handovers", tag = "clients",
+    params(PageQuery, NameQuery, ScopeQuery, NodeQuery),
+    responses((status = OK, body = MeshPage<HandoverAnswer>)))]
 pub(super) async fn handovers(
     State(admin): Shared,
-    UrlQuery(query): UrlQuery<PageQuery>,
-) -> Paged<HandoverAnswer> {
-    let answers = admin.ask(Query::Handovers).await?.into_iter();
-    let of = |answer| if let Answer::Handovers(list) = answer { Some(list) } else { None };
-    let mut list: Vec<HandoverView> = answers.filter_map(of).flatten().collect();
-    list.sort_by_key(|view| (view.ended, Reverse(view.began_at)));
-    let mesh = admin.mesh.load();
-    let Page { items, page, limit, total } = Page::of(list, query);
-    let items = items.into_iter().map(|view| HandoverAnswer::of(view, &mesh)).collect();
-    Ok(Json(Page { items, page, limit, total }))
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+    UrlQuery(page): UrlQuery<PageQuery>,
+    UrlQuery(names): UrlQuery<NameQuery>,
+    UrlQuery(scope): UrlQuery<ScopeQuery>,
+) -> Result<Json<MeshPage<HandoverAnswer>>, ApiError> {
+    let own = async |page| {
+        let (filter, mut list) = (ClientFilter::from(names), admin.handover_views().await?);
+        list.retain(|view| filter.matches(&view.client));
+        list.sort_by_key(|view| (view.ended, Reverse(view.began_at)));
+        let mesh = admin.mesh.load();
+        Ok(Page::of(list, page).map(|view| HandoverAnswer::of(view, &mesh)))
+    };
+    Ok(Json(match scope.is_mesh() {
+        true => admin.merged((&caller, &uri, page), own, |a, b| a.rank().cmp(&b.rank())).await?,
+        false => own(page).await?.into(),
+    }))
 }
 
-fn millis(duration: Duration) -> u64 {
+impl Admin {
+    pub(super) async fn handover_views(&self) -> Result<Vec<HandoverView>, ApiError> {
+        let answers = self.ask(Query::Handovers).await?.into_iter();
+        let of = |answer| if let Answer::Handovers(list) = answer { Some(list) } else { None };
+        Ok(answers.filter_map(of).flatten().collect())
+    }
+}
+
+pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

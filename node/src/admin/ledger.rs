@@ -5,11 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use axum::Json;
 use axum::extract::{Query as UrlQuery, State};
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
+use axum::http::{Method, StatusCode};
+use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
+use utoipa::openapi::RefOr;
+use utoipa::openapi::schema::{AnyOfBuilder, Schema};
+use utoipa::{PartialSchema, ToSchema};
 use verge_broker_core::ledger::LedgerSnapshot;
 use verge_broker_core::rule::UPLINK_STREAM;
 use verge_broker_core::shard::api::{Answer, HolderView, Query};
@@ -17,7 +19,11 @@ use verge_model::{Class, NodeKey};
 use verge_mqtt_proto::session::Held;
 use verge_storage::{Family, LogBounds, LogKey};
 
+use super::guard::{Caller, Standing};
+use super::ledger_mesh::MeshLedgerAnswer;
+use super::mesh_wide::{NodeQuery, ScopeQuery};
 use super::page::ApiError;
+use super::remote::Call;
 use super::{Admin, Shared, ledger_mesh};
 use crate::mesh::view::MeshView;
 
@@ -25,7 +31,7 @@ use crate::mesh::view::MeshView;
 pub const HOLDERS_MAX: usize = 10;
 
 /// `GET /api/v1/ledger`
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct LedgerAnswer {
     /// The node whose books these are.
@@ -46,7 +52,7 @@ pub struct LedgerAnswer {
 }
 
 /// Debts opened, settled and held.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct BooksAnswer {
     /// By origin.
@@ -62,7 +68,7 @@ pub struct BooksAnswer {
 }
 
 /// How debts came.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct OpenedAnswer {
     /// Held by an earlier life of the node.
@@ -76,7 +82,7 @@ pub struct OpenedAnswer {
 }
 
 /// How debts ended.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct SettledAnswer {
     /// Acknowledged by the client.
@@ -98,7 +104,7 @@ pub struct SettledAnswer {
 }
 
 /// The outbox.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct UplinkAnswer {
     /// Rows ever put into it.
@@ -110,7 +116,7 @@ pub struct UplinkAnswer {
 }
 
 /// The sessions that hold the most, the first the most of all; at most [`HOLDERS_MAX`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct HoldersAnswer {
     /// By messages.
@@ -120,7 +126,7 @@ pub struct HoldersAnswer {
 }
 
 /// A session that holds much.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct HolderAnswer {
     /// Whose it is.
@@ -139,7 +145,7 @@ pub struct HolderAnswer {
 }
 
 /// What waits elsewhere than in sessions.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct WaitingAnswer {
     /// For other nodes, in all forward logs.
@@ -160,7 +166,7 @@ pub struct WaitingAnswer {
 }
 
 /// A forward log.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct ForwardAnswer {
     /// The node it is for.
@@ -361,35 +367,51 @@ impl Admin {
     }
 }
 
-/// Whose books are wanted.
-#[derive(Debug, Clone, Copy, Deserialize)]
-pub(super) struct LedgerQuery {
-    #[serde(default)]
-    scope: LedgerScope,
+/// The ledger of one node, or with `scope=mesh` the sum of all.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub(super) enum AnyLedger {
+    Node(Box<LedgerAnswer>),
+    Mesh(Box<MeshLedgerAnswer>),
 }
 
-#[derive(Debug, Clone, Copy, Default, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum LedgerScope {
-    /// This node's.
-    #[default]
-    Node,
-    /// Those of all members that answer.
-    Mesh,
+/// `anyOf`, because every field of both has a default, so that an answer fits either.
+impl PartialSchema for AnyLedger {
+    fn schema() -> RefOr<Schema> {
+        let of = [LedgerAnswer::schema(), MeshLedgerAnswer::schema()];
+        Schema::AnyOf(of.into_iter().fold(AnyOfBuilder::new(), AnyOfBuilder::item).build()).into()
+    }
 }
 
-/// `GET /api/v1/ledger`
+impl ToSchema for AnyLedger {
+    fn schemas(all: &mut Vec<(String, RefOr<Schema>)>) {
+        LedgerAnswer::schemas(all);
+        MeshLedgerAnswer::schemas(all);
+    }
+}
+
+/// Total, completed and pending deliveries by class, and the largest queues
+#[utoipa::path(get, path = "/api/v1/ledger", tag = "mesh",
+    params(ScopeQuery, NodeQuery),
+    responses((status = OK, body = AnyLedger)))]
 pub(super) async fn ledger(
     State(admin): Shared,
-    UrlQuery(query): UrlQuery<LedgerQuery>,
-) -> Result<Response, ApiError> {
+    Extension(caller): Extension<Caller>,
+    UrlQuery(scope): UrlQuery<ScopeQuery>,
+) -> Result<Json<AnyLedger>, ApiError> {
     let own = admin.ledger().await?;
-    Ok(match query.scope {
-        LedgerScope::Node => Json(own).into_response(),
-        LedgerScope::Mesh => {
-            Json(ledger_mesh::sum(own, &admin.mesh.load().members).await).into_response()
-        }
-    })
+    if !scope.is_mesh() {
+        return Ok(Json(AnyLedger::Node(own.into())));
+    }
+    let (mut answers, mut members) = (vec![own], admin.mesh.load().members.clone());
+    if caller.standing == Standing::Peer {
+        caller.may_ask_peers()?;
+    } else if caller.standing == Standing::Trusted {
+        let (over_links, _) = admin.gather(&Call::new(&Method::GET, "/api/v1/ledger")).await;
+        members.retain(|member| over_links.iter().all(|(name, _)| *name != member.node_id));
+        answers.extend(over_links.into_iter().map(|(_, answer)| answer));
+    }
+    Ok(Json(AnyLedger::Mesh(ledger_mesh::sum(answers, &members).await.into())))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! `GET /api/v1/ledger?scope=mesh`: sums the ledgers of all members that respond.
 //!
-//! The node queries members at their advertised admin addresses. A handover's source completes
+//! Members that did not answer over their links, such as those of version 0.1.0, are asked at their
+//! admin addresses. A handover's source completes
 //! deliveries as handed over and its target opens them as imported; the difference is in transit.
 
 use std::collections::BTreeMap;
@@ -8,6 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::ledger::{BooksAnswer, HolderAnswer, HoldersAnswer, LedgerAnswer, WaitingAnswer};
 use crate::mesh::view::MemberView;
@@ -23,7 +25,7 @@ const AT_ONCE: usize = 16;
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
 
 /// `GET /api/v1/ledger?scope=mesh`
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct MeshLedgerAnswer {
     /// All classes together, of all nodes.
@@ -45,8 +47,9 @@ pub struct MeshLedgerAnswer {
 
 /// What moves between nodes with sessions. In the present lives of the nodes `imported` is
 /// `handed_over` and `unconfirmed`; a node that was restarted has forgotten its part.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
+#[schema(as = MeshHandover)]
 pub struct HandoverAnswer {
     /// Settled by old owners.
     pub handed_over: u64,
@@ -61,7 +64,7 @@ pub struct HandoverAnswer {
 }
 
 /// The books of one node, in short.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct NodeBooks {
     /// The node.
@@ -81,7 +84,7 @@ pub struct NodeBooks {
 }
 
 /// A member that did not answer.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Unanswered {
     /// The node.
@@ -90,9 +93,12 @@ pub struct Unanswered {
     pub reason: String,
 }
 
-/// Adds to `own` what the other members that serve clients answer.
-pub(super) async fn sum(own: LedgerAnswer, members: &[MemberView]) -> MeshLedgerAnswer {
-    let (mut answers, mut unanswered) = (vec![own], Vec::new());
+/// Adds to `answers` what the other members that serve clients answer.
+pub(super) async fn sum(
+    mut answers: Vec<LedgerAnswer>,
+    members: &[MemberView],
+) -> MeshLedgerAnswer {
+    let mut unanswered = Vec::new();
     let mut asked = Vec::new();
     for member in members.iter().filter(|member| !member.is_self) {
         let reason = match (member.serves_clients(), member.is_alive(), member.admin) {
@@ -241,7 +247,7 @@ mod tests {
             member("cloud", "alive", Some("cloud")),
             member("new", "alive", None),
         ];
-        let sum = sum(answer("self", 0, 0, 0), &members).await;
+        let sum = sum(vec![answer("self", 0, 0, 0)], &members).await;
         let said: Vec<_> =
             sum.unanswered.iter().map(|one| format!("{}: {}", one.node_id, one.reason)).collect();
         assert_eq!(said, ["away: it is down", "new: it has not said where its admin API is"]);

@@ -8,15 +8,17 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, Query as UrlQuery, State};
 use axum::http::StatusCode;
-use serde::Serialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
+use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::record::ForwardRecord;
 use verge_mesh_proto::CustodySnapshot;
-use verge_model::{Class, NodeKey, UnixMillis};
+use verge_model::{Class, LatLon, NodeKey, UnixMillis};
 use verge_storage::{LogKey, Store};
 
+use super::mesh_wide::NodeQuery;
 use super::page::{ApiError, Page, PageQuery};
+use super::views::{self, NearestAnswer};
 use super::{Admin, Shared};
 use crate::mesh::view::MemberView;
 
@@ -33,7 +35,7 @@ const LINKS_END: Duration = Duration::from_secs(15);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// An entry of `GET /api/v1/members`
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
 pub struct MemberAnswer {
     #[serde(flatten)]
     member: MemberView,
@@ -42,7 +44,7 @@ pub struct MemberAnswer {
 }
 
 /// Messages of one class that are kept for a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct CustodyAnswer {
     /// Their class.
     pub class: &'static str,
@@ -54,10 +56,28 @@ pub struct CustodyAnswer {
     pub oldest_ms: Option<u64>,
 }
 
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Forgotten {
+    /// The node.
+    forgotten: String,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct NearestQuery {
+    #[param(minimum = -90, maximum = 90)]
+    lat: f64,
+    #[param(minimum = -180, maximum = 180)]
+    lon: f64,
+}
+
 /// What is kept, by node and class.
 pub(super) type Custody = BTreeMap<(NodeKey, Class), CustodyAnswer>;
 
-/// `GET /api/v1/members`
+/// Nodes of the mesh, with their state, links, lag and custody
+#[utoipa::path(get, path = "/api/v1/members", tag = "mesh",
+    params(PageQuery, NodeQuery),
+    responses((status = OK, body = Page<MemberAnswer>)))]
 pub(super) async fn members(
     State(admin): Shared,
     UrlQuery(query): UrlQuery<PageQuery>,
@@ -74,13 +94,16 @@ pub(super) async fn members(
     Json(Page::of(mesh.members.iter().map(of).collect(), query))
 }
 
-/// `DELETE /api/v1/members/{node}`: the node will not come back.
+/// Decommission a node that is down, everywhere in the mesh
 ///
 /// A node that was killed is seen down before its links are: the answer waits for these.
+#[utoipa::path(delete, path = "/api/v1/members/{node}", tag = "mesh",
+    params(("node" = String, Path)),
+    responses((status = OK, body = Forgotten)))]
 pub(super) async fn forget(
     State(admin): Shared,
     Path(name): Path<String>,
-) -> Result<Json<Value>, ApiError> {
+) -> Result<Json<Forgotten>, ApiError> {
     let refused = |status, why: &str| Err(ApiError::new(status, format!("node '{name}' {why}")));
     let mut looks = LINKS_END.as_millis() / LOOK_EVERY.as_millis();
     let mesh = loop {
@@ -110,9 +133,21 @@ pub(super) async fn forget(
         admin.mailboxes.hub.forget(key, done);
     }
     match forgotten.await {
-        Ok(true) => Ok(Json(json!({ "forgotten": name }))),
+        Ok(true) => Ok(Json(Forgotten { forgotten: name.clone() })),
         Ok(false) | Err(_) => refused(StatusCode::CONFLICT, "has just come back"),
     }
+}
+
+/// Nodes that take clients, the nearest first
+#[utoipa::path(get, path = "/api/v1/nearest", tag = "mesh",
+    params(NearestQuery),
+    responses((status = OK, body = Vec<NearestAnswer>)))]
+pub(super) async fn nearest(
+    State(admin): Shared,
+    UrlQuery(query): UrlQuery<NearestQuery>,
+) -> Result<Json<Vec<NearestAnswer>>, ApiError> {
+    let from = LatLon::new(query.lat, query.lon).map_err(ApiError::invalid)?;
+    Ok(Json(views::nearest(&admin.mesh.load().members, from)))
 }
 
 /// What this node keeps for others, read from its logs on a thread that serves nobody.

@@ -2,67 +2,38 @@
 //!
 //! Node names are used as labels, because a mesh has few of them.
 
-use std::collections::BTreeMap;
-use std::fmt::Write;
-
-use verge_broker_core::histogram::{BOUNDS_MILLIS, Histogram};
-
+use super::Admin;
 use super::members::custody;
-use super::metrics::PREFIX;
-use super::{Admin, metrics};
+use super::metrics::Families;
 use crate::mesh::view::MemberView;
 
-/// A metric: its name, what it is, and whether it only grows.
-type Kind = (&'static str, &'static str, bool);
+/// A metric's name and help text.
+type Kind = (&'static str, &'static str);
 
-const UP: Kind = ("mesh_member_up", "Whether a node is believed alive", false);
-const STATE: Kind = ("mesh_member_state", "1 for the state a node is in", false);
-const LINK_UP: Kind = ("link_up", "Whether a link to a node is up", false);
-const RTT: Kind = ("link_rtt_seconds", "The round trip to a node as estimated now", false);
-const SENT: Kind = ("link_sent_packets_total", "Packets sent since the link came up", true);
-const SENT_BYTES: Kind = ("link_sent_bytes_total", "Bytes of those packets, with UDP and IP", true);
-const LOST: Kind = ("link_lost_packets_total", "Packets lost since the link came up", true);
-const LANE_QUEUED: Kind = ("link_lane_queued_bytes", "Bytes that wait for QUIC", false);
+const UP: Kind = ("mesh_member_up", "Whether a node is believed alive");
+const STATE: Kind = ("mesh_member_state", "1 for the state a node is in");
+const LINK_UP: Kind = ("link_up", "Whether a link to a node is up");
+const RTT: Kind = ("link_rtt_seconds", "The round trip to a node as estimated now");
+const SENT: Kind = ("link_sent_packets_total", "Packets sent since the link came up");
+const SENT_BYTES: Kind = ("link_sent_bytes_total", "Bytes of those packets, with UDP and IP");
+const LOST: Kind = ("link_lost_packets_total", "Packets lost since the link came up");
+const LANE_QUEUED: Kind = ("link_lane_queued_bytes", "Bytes that wait for QUIC");
 const LANE_SENT: Kind =
-    ("link_lane_sent_bytes_total", "Bytes of frames sent since the link came up", true);
+    ("link_lane_sent_bytes_total", "Bytes of frames sent since the link came up");
 const LANE_RECEIVED: Kind =
-    ("link_lane_received_bytes_total", "Bytes of frames received since the link came up", true);
+    ("link_lane_received_bytes_total", "Bytes of frames received since the link came up");
 const ROUTE_LAG: Kind =
-    ("mesh_route_lag_operations", "Route operations a node has not acknowledged", false);
+    ("mesh_route_lag_operations", "Route operations a node has not acknowledged");
 const REGISTRY_LAG: Kind =
-    ("mesh_registry_lag_entries", "Session registry entries a node has not acknowledged", false);
-const CUSTODY: Kind = ("custody_messages", "Messages kept until a node has custody", false);
-const CUSTODY_BYTES: Kind = ("custody_bytes", "Bytes of messages kept for a node", false);
-const CUSTODY_AGE: Kind =
-    ("custody_oldest_seconds", "Age of the oldest message kept for a node", false);
-
-/// Samples under their headers.
-#[derive(Default)]
-struct Samples(BTreeMap<Kind, String>);
-
-impl Samples {
-    fn add(&mut self, kind: Kind, labels: &[(&str, &str)], value: f64) {
-        let samples = self.0.entry(kind).or_default();
-        let _ = writeln!(samples, "{PREFIX}{}{} {value}", kind.0, metrics::Labels(labels));
-    }
-
-    fn text(self) -> String {
-        let mut out = String::new();
-        for ((name, help, grows), samples) in self.0 {
-            let kind = if grows { "counter" } else { "gauge" };
-            let _ = write!(
-                out,
-                "# HELP {PREFIX}{name} {help}\n# TYPE {PREFIX}{name} {kind}\n{samples}"
-            );
-        }
-        out
-    }
-}
+    ("mesh_registry_lag_entries", "Session registry entries a node has not acknowledged");
+const CUSTODY: Kind = ("custody_messages", "Messages kept until a node has custody");
+const CUSTODY_BYTES: Kind = ("custody_bytes", "Bytes of messages kept for a node");
+const CUSTODY_AGE: Kind = ("custody_oldest_seconds", "Age of the oldest message kept for a node");
 
 /// All of them, as text.
 pub(super) async fn text(admin: &Admin) -> String {
     let mesh = admin.mesh.load_full();
-    let mut samples = Samples::default();
+    let mut samples = Families::default();
     for member in mesh.members.iter().filter(|member| !member.is_self) {
         of_member(member, &mut samples);
     }
@@ -74,7 +45,6 @@ pub(super) async fn text(admin: &Admin) -> String {
         let oldest = kept.oldest_ms.unwrap_or_default();
         samples.add(CUSTODY_AGE, &labels, oldest as f64 / 1_000.0);
     }
-    let mut out = samples.text();
     for (name, help, histogram) in [
         (
             "handover_served_seconds",
@@ -87,12 +57,12 @@ pub(super) async fn text(admin: &Admin) -> String {
             &admin.shared.handover_imported,
         ),
     ] {
-        out.push_str(&of_histogram(name, help, histogram));
+        samples.add_histogram((name, help), histogram.view());
     }
-    out
+    samples.text()
 }
 
-fn of_member(member: &MemberView, samples: &mut Samples) {
+fn of_member(member: &MemberView, samples: &mut Families) {
     let peer = [("peer", &*member.node_id)];
     samples.add(UP, &peer, f64::from(u8::from(member.is_alive())));
     samples.add(STATE, &[("peer", &member.node_id), ("state", member.state)], 1.0);
@@ -118,28 +88,17 @@ fn of_member(member: &MemberView, samples: &mut Samples) {
     samples.add(REGISTRY_LAG, &peer, member.lag.registry_entries as f64);
 }
 
-fn of_histogram(name: &str, help: &str, histogram: &Histogram) -> String {
-    let view = histogram.view();
-    let mut out = format!("# HELP {PREFIX}{name} {help}\n# TYPE {PREFIX}{name} histogram\n");
-    for (bound, count) in BOUNDS_MILLIS.iter().zip(view.cumulative) {
-        let bound = *bound as f64 / 1_000.0;
-        let _ = writeln!(out, "{PREFIX}{name}_bucket{{le=\"{bound}\"}} {count}");
-    }
-    let _ = writeln!(out, "{PREFIX}{name}_bucket{{le=\"+Inf\"}} {}", view.count);
-    let _ = writeln!(out, "{PREFIX}{name}_sum {}", view.sum_micros as f64 / 1_000_000.0);
-    let _ = writeln!(out, "{PREFIX}{name}_count {}", view.count);
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use verge_broker_core::histogram::Histogram;
 
     use super::*;
 
     #[test]
     fn samples_of_one_name_share_a_header_and_histograms_add_up() {
-        let mut samples = Samples::default();
+        let mut samples = Families::default();
         samples.add(RTT, &[("peer", "b\""), ("link", "fast")], 0.25);
         samples.add(UP, &[("peer", "b")], 1.0);
         samples.add(RTT, &[("peer", "c"), ("link", "bulk")], 1.5);
@@ -154,14 +113,18 @@ mod tests {
         assert_eq!(samples.text(), wanted);
         let histogram = Histogram::default();
         histogram.note(Duration::from_millis(7));
-        let text = of_histogram("x_seconds", "X", &histogram);
-        assert!(text.contains("verge_x_seconds_bucket{le=\"0.005\"} 0\n"), "{text}");
-        assert!(text.contains("verge_x_seconds_bucket{le=\"0.01\"} 1\n"), "{text}");
-        assert!(
-            text.ends_with(
-                "_bucket{le=\"+Inf\"} 1\nverge_x_seconds_sum 0.007\nverge_x_seconds_count 1\n"
-            ),
-            "{text}"
-        );
+        let mut samples = Families::default();
+        samples.add_histogram(("x_seconds", "X"), histogram.view());
+        let text = samples.text();
+        for line in [
+            "_bucket{le=\"0.005\"} 0",
+            "_bucket{le=\"0.01\"} 1",
+            "_bucket{le=\"1\"} 1",
+            "_bucket{le=\"+Inf\"} 1",
+            "_sum 0.007",
+            "_count 1",
+        ] {
+            assert!(text.contains(&format!("verge_x_seconds{line}\n")), "{text}");
+        }
     }
 }

@@ -3,15 +3,19 @@
 use std::collections::BinaryHeap;
 
 use axum::Json;
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
 /// Most entries of a page.
 pub const PAGE_ENTRIES_MAX: usize = 1_000;
 
 /// Which page is wanted: `?page=&limit=`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 pub struct PageQuery {
     /// From 1.
     #[serde(default = "one")]
@@ -19,6 +23,14 @@ pub struct PageQuery {
     /// Entries of a page.
     #[serde(default = "hundred")]
     pub limit: usize,
+}
+
+impl PageQuery {
+    /// The entries of this page and of those before it.
+    #[must_use]
+    pub fn end(self) -> usize {
+        self.page.max(1).saturating_mul(self.limit.clamp(1, PAGE_ENTRIES_MAX))
+    }
 }
 
 fn one() -> usize {
@@ -30,7 +42,7 @@ fn hundred() -> usize {
 }
 
 /// A page of a list.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Page<T> {
     /// Its entries.
     pub items: Vec<T>,
@@ -52,6 +64,12 @@ impl<T> Page<T> {
         let before = (page - 1).saturating_mul(limit);
         Self { items: list.into_iter().skip(before).take(limit).collect(), page, limit, total }
     }
+
+    /// The same page with converted entries.
+    pub fn map<U>(self, convert: impl FnMut(T) -> U) -> Page<U> {
+        let Self { items, page, limit, total } = self;
+        Page { items: items.into_iter().map(convert).collect(), page, limit, total }
+    }
 }
 
 /// The least entries of a long list that comes in no order: no more are kept than a page and those before it.
@@ -67,8 +85,7 @@ impl<T: Ord> First<T> {
     /// For the page that is wanted.
     #[must_use]
     pub fn for_page(query: PageQuery) -> Self {
-        let kept_max = query.page.max(1).saturating_mul(query.limit.clamp(1, PAGE_ENTRIES_MAX));
-        Self { query, kept: BinaryHeap::new(), kept_max, total: 0 }
+        Self { query, kept: BinaryHeap::new(), kept_max: query.end(), total: 0 }
     }
 
     /// One more entry, which is made only if it `may_be` less than the greatest that is kept.
@@ -102,11 +119,44 @@ impl ApiError {
     pub fn new(status: StatusCode, line: impl Into<String>) -> Self {
         Self { status, line: line.into() }
     }
+
+    /// A refusal with status 400.
+    #[must_use]
+    pub fn invalid(cause: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, cause.to_string())
+    }
+}
+
+/// The body of every error.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct ErrorAnswer {
+    /// The cause, in one line.
+    error: String,
+}
+
+/// A JSON body whose errors are those of the API.
+pub(super) struct Body<T>(pub(super) T);
+
+impl<S: Send + Sync, T> FromRequest<S> for Body<T>
+where
+    Json<T>: FromRequest<S, Rejection = JsonRejection>,
+{
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        match Json::from_request(request, state).await {
+            Ok(Json(value)) => Ok(Self(value)),
+            Err(refusal) if refusal.status() == StatusCode::UNPROCESSABLE_ENTITY => {
+                Err(ApiError::invalid(refusal.body_text()))
+            }
+            Err(refusal) => Err(ApiError::new(refusal.status(), refusal.body_text())),
+        }
+    }
 }
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        (self.status, Json(serde_json::json!({ "error": self.line }))).into_response()
+        (self.status, Json(ErrorAnswer { error: self.line })).into_response()
     }
 }
 

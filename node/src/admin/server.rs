@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
+use axum::body::to_bytes;
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
@@ -25,8 +26,9 @@ use tokio_rustls::TlsAcceptor;
 use verge_broker_core::shard::api::logged;
 
 use super::audit::{self, Audit};
-use super::guard::{Guard, Rules, role_for};
+use super::guard::{Guard, Rules, is_audited, role_for};
 use super::page::ApiError;
+use super::remote::Remote;
 use super::views::rfc3339;
 use crate::clock::wall;
 use crate::config::Config;
@@ -56,6 +58,8 @@ pub struct AdminServer {
     public: Option<TcpListener>,
     guard: Arc<Guard>,
     audit: Arc<Audit>,
+    /// Takes the requests of other nodes.
+    remote: Option<Arc<Remote>>,
 }
 
 impl std::fmt::Debug for AdminServer {
@@ -103,7 +107,14 @@ impl AdminServer {
     pub fn of(socket: TcpListener) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         let addr = socket.local_addr()?;
-        Ok(Self { socket, addr, public: None, guard: Guard::new(addr), audit: Arc::default() })
+        Ok(Self {
+            socket,
+            addr,
+            public: None,
+            guard: Guard::new(addr),
+            audit: Arc::default(),
+            remote: None,
+        })
     }
 
     /// The same, with the credentials, certificate, audit log and public address of `config`.
@@ -125,6 +136,12 @@ impl AdminServer {
         let default = || config.node.data_dir.join("audit.log");
         *self.audit.0.lock() = Some(access.audit_file.clone().unwrap_or_else(default));
         Ok(self)
+    }
+
+    /// The same, which also answers other nodes over the mesh's links.
+    #[must_use]
+    pub fn with_remote(self, remote: Arc<Remote>) -> Self {
+        Self { remote: Some(remote), ..self }
     }
 
     /// Who may use the API.
@@ -161,7 +178,7 @@ impl AdminServer {
 
     /// Serves `routes` on the current runtime. It returns only if a socket cannot be used.
     pub async fn run(self, routes: Router) {
-        let Self { socket, addr, public, guard, audit } = self;
+        let Self { socket, addr, public, guard, audit, remote } = self;
         if let Some(warning) = guard.warning() {
             tracing::warn!(%addr, "{warning}");
         }
@@ -169,10 +186,16 @@ impl AdminServer {
             .fallback(async || {
                 ApiError::new(StatusCode::NOT_FOUND, "no such path; see /openapi.json")
             })
-            .layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
+            .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+            .layer(from_fn(errors_as_json));
+        if let Some(remote) = remote {
+            tokio::spawn(remote.run(routes.clone()));
+        }
         let state = (Arc::clone(&guard), audit);
-        let guarded =
-            routes.clone().layer(from_fn_with_state(state, admit)).layer(from_fn(refuse_web_pages));
+        let guarded = routes
+            .clone()
+            .layer(from_fn_with_state(state, admit))
+            .layer(from_fn_with_state(Arc::clone(&guard), refuse_web_pages));
         let public = async {
             let Some(socket) = public else { return Ok(()) };
             accept(socket, routes.layer(from_fn(public_only)), None).await
@@ -246,7 +269,7 @@ async fn admit(
     };
     let needed = role_for(&method, &path);
     request.extensions_mut().insert(caller.clone());
-    if needed == AdminRole::Viewer {
+    if needed == AdminRole::Viewer || (caller.role >= needed && !is_audited(&method, &path)) {
         return next.run(request).await;
     }
     // A task of its own, so that a change is completed and recorded even if its caller hangs up.
@@ -271,7 +294,25 @@ async fn admit(
         let _ = tokio::task::spawn_blocking(move || audit.record(&entry)).await;
         response
     });
-    changing.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+    changing.await.unwrap_or_else(|error| {
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response()
+    })
+}
+
+/// Gives the API's error body to the refusals of the router and the extractors, which are text.
+async fn errors_as_json(request: Request, next: Next) -> Response {
+    let is_probe = request.uri().path() == "/readyz";
+    let response = next.run(request).await;
+    let status = response.status();
+    let is_json =
+        response.headers().get(header::CONTENT_TYPE).is_some_and(|it| it == "application/json");
+    if status.as_u16() < 400 || is_json || (is_probe && status.is_server_error()) {
+        return response;
+    }
+    let text = to_bytes(response.into_body(), BODY_BYTES_MAX).await.unwrap_or_default();
+    let line = Some(String::from_utf8_lossy(&text)).filter(|line| !line.is_empty());
+    ApiError::new(status, line.unwrap_or(status.canonical_reason().unwrap_or_default().into()))
+        .into_response()
 }
 
 fn with_challenge(mut response: Response) -> Response {
@@ -292,9 +333,13 @@ async fn public_only(request: Request, next: Next) -> Response {
 }
 
 /// A web page in a browser on this machine reaches loopback, too, but must not command a node.
-async fn refuse_web_pages(request: Request, next: Next) -> Response {
+async fn refuse_web_pages(
+    State(guard): State<Arc<Guard>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    if !reads && request.headers().contains_key(header::ORIGIN) {
+    if !reads && !guard.is_from_own_page(request.headers()) {
         let why = "commands from web pages are refused";
         return ApiError::new(StatusCode::FORBIDDEN, why).into_response();
     }

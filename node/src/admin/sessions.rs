@@ -8,28 +8,71 @@ use std::iter::Peekable;
 use std::sync::Arc;
 use std::vec;
 
-use axum::Json;
 use axum::extract::{Query as UrlQuery, State};
-use axum::http::StatusCode;
-use verge_broker_core::shard::api::{Answer, Query, SessionView, SubscriptionView};
+use axum::http::{StatusCode, Uri};
+use axum::{Extension, Json};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use verge_broker_core::router::parts::FilterParts;
+use verge_broker_core::shard::api::{Answer, ClientFilter, Query, SessionView, SubscriptionView};
 use verge_model::ClientKey;
-use verge_mqtt_proto::TopicFilter;
+use verge_mqtt_proto::{TopicFilter, matches};
 use verge_storage::key::OpenKey;
 use verge_storage::{KeyRange, Store, StoreError, StoreRows};
 
-use super::page::{ApiError, Page, PageQuery};
+use super::clients::NameQuery;
+use super::guard::{Caller, Standing};
+use super::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
+use super::page::{ApiError, First, Page, PageQuery};
 use super::views::{SessionAnswer, SubscriptionAnswer};
 use super::{Admin, Paged, Shared};
 
 /// Queued messages of a session that are counted, at most; beyond it the count is this.
 const QUEUED_MAX: usize = 100_000;
 
-/// `GET /api/v1/sessions`
+/// The subscriptions that are wanted.
+#[derive(Debug, Default, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct TopicQuery {
+    /// Those with exactly this filter.
+    filter: Option<String>,
+    /// Those that match this topic name.
+    topic: Option<String>,
+    /// Those with this QoS.
+    #[param(maximum = 255)]
+    qos: Option<u8>,
+}
+
+/// A subscription.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub(super) struct Subscription {
+    #[serde(flatten)]
+    subscription: SubscriptionAnswer,
+    /// The node that has its session.
+    node: String,
+}
+
+impl TopicQuery {
+    fn matches(&self, view: &SubscriptionView) -> bool {
+        let filter = view.filter.as_str();
+        self.filter.as_deref().is_none_or(|wanted| wanted == filter)
+            && self
+                .topic
+                .as_deref()
+                .is_none_or(|topic| matches(FilterParts::of(filter).filter, topic))
+            && self.qos.is_none_or(|qos| qos == view.qos)
+    }
+}
+
+/// This node's sessions, connected or offline
+#[utoipa::path(get, path = "/api/v1/sessions", tag = "clients",
+    params(PageQuery, NodeQuery),
+    responses((status = OK, body = Page<SessionAnswer>)))]
 pub(super) async fn sessions(
     State(admin): Shared,
     UrlQuery(query): UrlQuery<PageQuery>,
 ) -> Paged<SessionAnswer> {
-    let here = resident(&admin).await?;
+    let here = resident(&admin, <_>::default()).await?;
     let parked = parked_count(&admin).await?;
     let (store, mesh) = (Arc::clone(&admin.store), admin.mesh.load_full());
     on_a_thread(move || {
@@ -53,17 +96,94 @@ pub(super) async fn sessions(
     .await
 }
 
-/// `GET /api/v1/subscriptions`
+/// Subscriptions, by client
+#[utoipa::path(get, path = "/api/v1/subscriptions", tag = "clients",
+    params(PageQuery, NameQuery, TopicQuery, ScopeQuery, NodeQuery),
+    responses((status = OK, body = MeshPage<Subscription>)))]
 pub(super) async fn subscriptions(
     State(admin): Shared,
-    UrlQuery(query): UrlQuery<PageQuery>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+    UrlQuery(page): UrlQuery<PageQuery>,
+    UrlQuery(names): UrlQuery<NameQuery>,
+    UrlQuery(topics): UrlQuery<TopicQuery>,
+    UrlQuery(scope): UrlQuery<ScopeQuery>,
+) -> Result<Json<MeshPage<Subscription>>, ApiError> {
+    let clients = ClientFilter::from(names);
+    // Lists that are merged must all be in the order of the names.
+    let is_plain = !scope.is_mesh() && caller.standing != Standing::Peer;
+    let is_plain =
+        is_plain && clients == ClientFilter::default() && topics == TopicQuery::default();
+    let own = async |page| {
+        let Json(page) = match is_plain {
+            true => all_subscriptions(&admin, page).await?,
+            false => some_subscriptions(&admin, page, clients, topics).await?,
+        };
+        Ok(page.map(|subscription| Subscription { subscription, node: admin.node.node_id.clone() }))
+    };
+    Ok(Json(match scope.is_mesh() {
+        true => admin.merged((&caller, &uri, page), own, Subscription::cmp).await?,
+        false => own(page).await?.into(),
+    }))
+}
+
+/// Reads the subscriptions of every offline session that passes `clients`.
+async fn some_subscriptions(
+    admin: &Admin,
+    query: PageQuery,
+    clients: ClientFilter,
+    topics: TopicQuery,
 ) -> Paged<SubscriptionAnswer> {
-    let here = admin.ask(Query::Subscriptions).await?;
+    let here = in_memory(admin, clients.clone()).await?;
+    let (names, store) =
+        (names_of(&resident(admin, clients.clone()).await?), Arc::clone(&admin.store));
+    on_a_thread(move || {
+        let mut first = First::for_page(query);
+        let mut offer = |view: SubscriptionView| {
+            if topics.matches(&view) {
+                first.offer(|_| true, || SubscriptionAnswer::from(view));
+            }
+        };
+        here.into_iter().for_each(&mut offer);
+        for_parked(&*store, &names, |client, no| {
+            if clients.matches(client) {
+                stored(&*store, client, no)?.into_iter().for_each(&mut offer);
+            }
+            Ok(true)
+        })?;
+        Ok(first.page())
+    })
+    .await
+}
+
+async fn in_memory(
+    admin: &Admin,
+    clients: ClientFilter,
+) -> Result<Vec<SubscriptionView>, ApiError> {
+    let answers = admin.ask(Query::SubscriptionsOf(clients.into())).await?.into_iter();
     let of = |answer| if let Answer::Subscriptions(list) = answer { Some(list) } else { None };
-    let here = here.into_iter().filter_map(of);
-    let here: Vec<SubscriptionView> = here.flatten().collect();
-    let names = names_of(&resident(&admin).await?);
-    let parked = parked_count(&admin).await?;
+    Ok(answers.filter_map(of).flatten().collect())
+}
+
+fn stored(
+    store: &dyn Store,
+    client: &ClientKey,
+    no: u64,
+) -> Result<Vec<SubscriptionView>, StoreError> {
+    let mut views = Vec::new();
+    for row in store.subscriptions_of(no) {
+        let Some((key, record)) = readable(row)? else { continue };
+        let Ok(filter) = TopicFilter::try_from(key.filter) else { continue };
+        views.push(SubscriptionView { client: client.clone(), filter, qos: record.qos });
+    }
+    Ok(views)
+}
+
+/// Reads the store only up to the end of the page.
+async fn all_subscriptions(admin: &Admin, query: PageQuery) -> Paged<SubscriptionAnswer> {
+    let here = in_memory(admin, <_>::default()).await?;
+    let names = names_of(&resident(admin, <_>::default()).await?);
+    let parked = parked_count(admin).await?;
     let all = admin.shared.router.subscription_count();
     let total = if parked == 0 { here.len() } else { all.max(here.len()) };
     let store = Arc::clone(&admin.store);
@@ -74,10 +194,7 @@ pub(super) async fn subscriptions(
             while let Some(view) = here.next_if(|view| view.client <= *client) {
                 cut.take(|| Ok(Some(SubscriptionAnswer::from(view))))?;
             }
-            for row in store.subscriptions_of(no) {
-                let Some((key, record)) = readable(row)? else { continue };
-                let Ok(filter) = TopicFilter::try_from(key.filter) else { continue };
-                let view = SubscriptionView { client: client.clone(), filter, qos: record.qos };
+            for view in stored(&*store, client, no)? {
                 cut.take(|| Ok(Some(SubscriptionAnswer::from(view))))?;
             }
             Ok(!cut.is_full())
@@ -122,18 +239,15 @@ impl<T> Cut<T> {
 }
 
 /// Sessions in memory.
-async fn resident(admin: &Admin) -> Result<Vec<SessionView>, ApiError> {
-    let answers = admin.ask(Query::Sessions).await?.into_iter();
+async fn resident(admin: &Admin, clients: ClientFilter) -> Result<Vec<SessionView>, ApiError> {
+    let answers = admin.ask(Query::SessionsOf(clients.into())).await?.into_iter();
     let of = |answer| if let Answer::Sessions(list) = answer { Some(list) } else { None };
     Ok(answers.filter_map(of).flatten().collect())
 }
 
 /// How many others there are.
 async fn parked_count(admin: &Admin) -> Result<usize, ApiError> {
-    let answers = admin.ask(Query::Counts).await?.into_iter();
-    let counts =
-        answers.map(|answer| if let Answer::Counts(counts) = answer { counts.parked } else { 0 });
-    Ok(usize::try_from(counts.sum::<u64>()).unwrap_or(usize::MAX))
+    Ok(usize::try_from(admin.counts().await?.parked).unwrap_or(usize::MAX))
 }
 
 fn names_of(views: &[SessionView]) -> BTreeSet<ClientKey> {

@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 use verge_broker_core::record::ForwardRecord;
 use verge_model::UnixMillis;
 use verge_storage::record::OutboxRecord;
@@ -20,7 +21,7 @@ use crate::clock;
 use crate::mesh::view::MeshView;
 
 /// `GET /api/v1/storage`
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
 pub struct StorageAnswer {
     /// The node.
     pub node_id: String,
@@ -47,7 +48,7 @@ pub struct StorageAnswer {
 }
 
 /// A family of rows.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct FamilyAnswer {
     family: &'static str,
     rows: u64,
@@ -57,7 +58,7 @@ pub struct FamilyAnswer {
 }
 
 /// A log.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct LogAnswer {
     /// `forward` or `outbox`.
     log: &'static str,
@@ -80,7 +81,7 @@ pub struct LogAnswer {
 }
 
 /// What was written.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
 pub struct WrittenAnswer {
     /// Groups of batches committed.
     groups: u64,
@@ -189,7 +190,9 @@ fn answer(admin: &Admin) -> Result<StorageAnswer, StoreError> {
     })
 }
 
-/// `GET /api/v1/storage`
+/// What is on the disk, and what was written
+#[utoipa::path(get, path = "/api/v1/storage", tag = "node",
+    responses((status = OK, body = StorageAnswer)))]
 pub(super) async fn storage(State(admin): Shared) -> Result<Json<StorageAnswer>, ApiError> {
     on_a_thread(move || answer(&admin))
         .await?
@@ -198,12 +201,15 @@ pub(super) async fn storage(State(admin): Shared) -> Result<Json<StorageAnswer>,
 }
 
 /// Where a backup is wanted.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, ToSchema)]
 pub(super) struct BackupRequest {
+    #[schema(value_type = String)]
     dir: PathBuf,
 }
 
-/// `POST /api/v1/backup`
+/// Copy the node's data into a new directory of its machine
+#[utoipa::path(post, path = "/api/v1/backup", tag = "node", request_body = BackupRequest,
+    responses((status = OK, body = Manifest)))]
 pub(super) async fn backup(
     State(admin): Shared,
     Json(request): Json<BackupRequest>,

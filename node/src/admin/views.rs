@@ -1,15 +1,29 @@
 //! The API's response types.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
+use utoipa::ToSchema;
 use verge_broker_core::shard::api::{ClientView, SessionView, SubscriptionView};
 use verge_model::{LatLon, UnixMillis};
 
 use crate::mesh::view::{MemberView, MeshView};
 
+/// A WGS84 position in degrees.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Position {
+    lat: f64,
+    lon: f64,
+}
+
+impl From<LatLon> for Position {
+    fn from(LatLon { lat, lon }: LatLon) -> Self {
+        Self { lat, lon }
+    }
+}
+
 /// `GET /api/v1/node`
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct NodeAnswer {
     /// Its name.
     pub node_id: String,
@@ -18,6 +32,7 @@ pub struct NodeAnswer {
     /// Its region.
     pub region: String,
     /// Where it stands.
+    #[schema(value_type = Option<Position>)]
     pub position: Option<LatLon>,
     /// Where clients connect.
     pub listeners: Vec<String>,
@@ -40,7 +55,7 @@ pub struct NodeAnswer {
 }
 
 /// An entry of `GET /api/v1/nearest`
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
 pub struct NearestAnswer {
     /// The node.
     pub node_id: String,
@@ -49,6 +64,7 @@ pub struct NearestAnswer {
     /// Its region.
     pub region: String,
     /// Where it stands.
+    #[schema(value_type = Position)]
     pub position: LatLon,
     /// How far that is.
     pub distance_m: f64,
@@ -85,7 +101,7 @@ pub fn nearest(members: &[MemberView], from: LatLon) -> Vec<NearestAnswer> {
 }
 
 /// An entry of `GET /api/v1/clients`
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct ClientAnswer {
     client: String,
     peer: String,
@@ -111,7 +127,7 @@ impl From<ClientView> for ClientAnswer {
 }
 
 /// An entry of `GET /api/v1/sessions`
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
 pub struct SessionAnswer {
     client: String,
     state: &'static str,
@@ -147,7 +163,7 @@ impl SessionAnswer {
 }
 
 /// An entry of `GET /api/v1/subscriptions`
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct SubscriptionAnswer {
     client: String,
     filter: String,
@@ -165,7 +181,7 @@ impl From<SubscriptionView> for SubscriptionAnswer {
 }
 
 /// An entry of `GET /api/v1/routes`
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
 pub struct RouteAnswer {
     /// The filter.
     pub filter: String,
@@ -174,7 +190,7 @@ pub struct RouteAnswer {
 }
 
 /// An entry of `GET /api/v1/retained`
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
 pub struct RetainedAnswer {
     /// Its topic.
     pub topic: String,

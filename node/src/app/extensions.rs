@@ -7,7 +7,7 @@ use verge_broker_core::router::{GroupStrategy, SharedSettings};
 
 use crate::clock;
 use crate::config::extensions::{
-    auto_subscriptions, counted_topics, events, rewrites, session_rules,
+    EventScope, auto_subscriptions, counted_topics, events, rewrites, session_rules,
 };
 use crate::config::{Config, ConfigError};
 
@@ -43,6 +43,7 @@ pub(super) fn extensions(config: &Config, shards: u16) -> Result<Extensions, Con
         events: EventSettings {
             node: config.node.id.as_str().into(),
             on: events(config)?,
+            reach_mesh: config.events.scope == EventScope::Mesh,
             shard_rate_max: config.events.rate_max.div_ceil(u32::from(shards)),
         },
         topic_metrics,

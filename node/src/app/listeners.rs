@@ -43,7 +43,7 @@ pub struct Opening {
 }
 
 /// What a reload did.
-#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, utoipa::ToSchema)]
 pub struct Reloaded {
     /// What is new, one line each.
     pub changed: Vec<String>,

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 use verge_model::{Incarnation, NodeId, UnixMillis};
 
 use super::{BackupError, io_error};
@@ -20,23 +21,26 @@ const VERSION: u32 = 1;
 const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 
 /// A backup's manifest.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Manifest {
     /// The manifest's version.
     pub manifest: u32,
     /// The node that was backed up.
+    #[schema(value_type = String)]
     pub node_id: NodeId,
     /// The format of its rows.
     pub format: u32,
     /// The id of its logs.
     pub log_id: String,
     /// Its life when the backup was taken.
+    #[schema(value_type = u32)]
     pub incarnation: Incarnation,
     /// The version of Verge that took it.
     pub version: String,
     /// When it was taken, for people.
     pub taken_at: String,
     /// When it was taken, in Unix milliseconds.
+    #[schema(value_type = u64)]
     pub taken_at_millis: UnixMillis,
     /// Bytes of all files.
     pub bytes: u64,
@@ -45,7 +49,7 @@ pub struct Manifest {
 }
 
 /// A file of a backup.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FileEntry {
     /// Its name; a backup has no folders.
     pub name: String,
@@ -151,7 +155,7 @@ fn digest(path: &Path) -> Result<(u64, String), BackupError> {
         context.update(&buffer[..count]);
         bytes += count as u64;
     }
-    let hex = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(context.finish());
     Ok((bytes, hex))
 }
 

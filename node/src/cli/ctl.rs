@@ -11,6 +11,7 @@ use ureq::http::Method;
 use super::access::{self, AccessCommand};
 use super::api::{Api, escaped};
 use super::drain::{self, DrainArgs};
+use super::table::aligned;
 use super::{Failure, mesh, print_ignoring_closed_pipe, rules};
 
 /// Timeout of `forget-node`, which may wait for links to close.
@@ -260,25 +261,14 @@ pub(super) fn table(columns: Columns, entries: &[Value]) -> String {
     let titles = columns.iter().map(|(title, _)| (*title).to_owned()).collect();
     let rows =
         entries.iter().map(|entry| columns.iter().map(|(_, field)| cell(&entry[*field])).collect());
-    let rows: Vec<Vec<String>> = std::iter::once(titles).chain(rows).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let widths: Vec<usize> = (0..columns.len()).map(|column| width(column).unwrap_or(0)).collect();
-    let mut out = String::new();
-    for row in &rows {
-        let line: Vec<String> =
-            row.iter().zip(&widths).map(|(text, width)| format!("{text:width$}")).collect();
-        let _ = writeln!(out, "{}", line.join("  ").trim_end());
-    }
-    out
+    aligned(std::iter::once(titles).chain(rows), false)
 }
 
 /// Nested values, one a line, as `a.b  value`.
 fn outline(value: &Value) -> String {
     let mut lines = Vec::new();
     flatten("", value, &mut lines);
-    let width = lines.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    let line = |(name, text): &(String, String)| format!("{name:width$}  {text}\n");
-    lines.iter().map(line).collect()
+    aligned(lines.into_iter().map(|(name, text)| vec![name, text]), false)
 }
 
 fn flatten(prefix: &str, value: &Value, lines: &mut Vec<(String, String)>) {

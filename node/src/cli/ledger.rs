@@ -101,17 +101,7 @@ fn by_class(answer: &Value) -> String {
         let numbers = ledger.chain([answer]).map(number);
         lines.push(std::iter::once(title).chain(numbers).collect());
     }
-    let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max();
-    let widths: Vec<usize> = (0..lines[0].len()).map(|n| width(n).unwrap_or(0)).collect();
-    let mut out = String::new();
-    for line in &lines {
-        let _ = write!(out, "{:1$}", line[0], widths[0]);
-        for (number, width) in line.iter().zip(&widths).skip(1) {
-            let _ = write!(out, "  {number:>width$}");
-        }
-        out.push('\n');
-    }
-    out
+    super::table::aligned(lines, true)
 }
 
 #[cfg(test)]

@@ -7,13 +7,16 @@ pub mod access;
 mod api;
 pub mod ctl;
 mod drain;
+pub mod import;
 mod ledger;
+pub mod manual;
 mod mesh;
 pub mod passwd;
 pub mod pki;
 pub mod rules;
 pub mod run;
 pub mod storage;
+mod table;
 
 use std::fmt;
 use std::future::Future;
@@ -52,6 +55,9 @@ pub enum Command {
         /// The configuration file
         file: PathBuf,
     },
+    /// Convert the configuration of another broker
+    #[command(subcommand)]
+    Import(import::ImportCommand),
     /// Create trial certificates for mesh nodes, servers and clients
     #[command(subcommand)]
     Pki(pki::PkiCommand),
@@ -72,6 +78,9 @@ pub enum Command {
     Pub(client::command::PubArgs),
     /// Subscribe and print received messages
     Sub(client::command::SubArgs),
+    /// Completions and manual pages
+    #[command(flatten)]
+    Manual(manual::ManualCommand),
 }
 
 /// A failure as the shell sees it.

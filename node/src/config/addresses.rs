@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use verge_model::NodeId;
 
 use super::endpoint::{Endpoint, HostName};
 use super::security::{ApiKeySection, OperatorSection};
@@ -102,6 +103,10 @@ pub struct AdminAccess {
     pub operators: Vec<OperatorSection>,
     /// The audit log; `audit.log` in the data directory if not set.
     pub audit_file: Option<PathBuf>,
+    /// The nodes that may use this API over mesh links.
+    pub peers: Vec<NodeId>,
+    /// The URL template of the dashboard's map tiles.
+    pub map_tiles: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -135,6 +140,8 @@ struct WrittenAdmin {
     users_file: Option<PathBuf>,
     operators: Vec<OperatorSection>,
     audit_file: Option<PathBuf>,
+    peers: Vec<NodeId>,
+    map_tiles: Option<String>,
 }
 
 /// A name takes precedence over the address that it resolved to.
@@ -200,6 +207,8 @@ impl From<WrittenAdmin> for AdminSection {
             users_file: admin.users_file,
             operators: admin.operators,
             audit_file: admin.audit_file,
+            peers: admin.peers,
+            map_tiles: admin.map_tiles,
         };
         match admin.listen.0 {
             Endpoint::Addr(listen) => Self { listen, listen_name: None, access },
@@ -225,6 +234,8 @@ impl From<AdminSection> for WrittenAdmin {
             users_file: access.users_file,
             operators: access.operators,
             audit_file: access.audit_file,
+            peers: access.peers,
+            map_tiles: access.map_tiles,
         }
     }
 }

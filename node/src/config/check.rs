@@ -17,8 +17,9 @@ use crate::mesh::names::JOIN_NAMES_MAX;
 /// Most shards; far beyond any machine this runs on.
 const SHARDS_MAX: u16 = 256;
 
-/// Smallest largest packet: a CONNECT with everything a plain client sends.
-const PACKET_BYTES_MAX_LEAST: usize = 1_024;
+/// Allowed values of `session.packet_bytes_max`: from a plain CONNECT to half a mesh frame.
+pub(crate) const PACKET_BYTES_MAX_RANGE: std::ops::RangeInclusive<usize> =
+    1_024..=verge_mesh::FRAME_BYTES_MAX / 2;
 
 /// Longest hold of publishers: below what their clients take for the loss of a connection.
 const PUBLISHER_HOLD_MOST: Duration = Duration::from_secs(10);
@@ -141,11 +142,9 @@ fn numbers(config: &Config) -> Result<(), ConfigError> {
         ));
     }
     let packet = session.packet_bytes_max;
-    let most = verge_mesh::FRAME_BYTES_MAX / 2;
-    if !(PACKET_BYTES_MAX_LEAST..=most).contains(&packet) {
-        return wrong(format!(
-            "session.packet_bytes_max = {packet}: between {PACKET_BYTES_MAX_LEAST} and {most}"
-        ));
+    if !PACKET_BYTES_MAX_RANGE.contains(&packet) {
+        let (least, most) = PACKET_BYTES_MAX_RANGE.into_inner();
+        return wrong(format!("session.packet_bytes_max = {packet}: between {least} and {most}"));
     }
     Ok(())
 }

@@ -21,7 +21,11 @@ pub struct SchemaSection {
     /// Its name in rules and validations.
     pub name: String,
     /// A Protobuf descriptor set.
-    pub descriptor_file: PathBuf,
+    pub descriptor_file: Option<PathBuf>,
+    /// A JSON Schema instead.
+    pub json_file: Option<PathBuf>,
+    /// An Avro schema instead.
+    pub avro_file: Option<PathBuf>,
 }
 
 /// `[[validations]]`
@@ -34,7 +38,8 @@ pub struct ValidationSection {
     pub filter: String,
     /// The name of a schema.
     pub schema: String,
-    /// A message type of that schema.
+    /// A message type of that schema, if it is Protobuf's.
+    #[serde(default)]
     pub message_type: String,
 }
 
@@ -104,6 +109,8 @@ pub struct BridgeSection {
     pub subscribe: Vec<String>,
     /// The template of the topics that incoming messages get here.
     pub local_topic: String,
+    /// What is removed from the start of an incoming topic, before that template reads it.
+    pub remote_prefix: String,
 }
 
 /// `[[sinks]]`, which `verge-cloud` reads.
@@ -137,16 +144,20 @@ pub struct SinkSection {
     pub headers: BTreeMap<String, String>,
     /// Properties of librdkafka.
     pub options: BTreeMap<String, String>,
-    /// The table or measurement.
+    /// The table, collection or measurement.
     pub table: Option<String>,
     /// Templates of columns; the row's fields if empty.
     pub columns: BTreeMap<String, String>,
+    /// The types of a Delta table's columns, where their first values should not decide.
+    pub types: BTreeMap<String, String>,
     /// A statement to run for each row, in place of `table`.
     pub sql: Option<String>,
     /// The columns that are InfluxDB's tags.
     pub tags: Vec<String>,
     /// A field to add to each row, with its unique id.
     pub id_field: Option<String>,
+    /// A field to add to each row whose message has a `traceparent`, with that value.
+    pub trace_field: Option<String>,
     /// Most rows of one write.
     pub batch_rows_max: usize,
     /// How long rows wait for a fuller batch.
@@ -171,6 +182,10 @@ pub enum SinkKind {
     Influxdb,
     /// A Redis stream.
     Redis,
+    /// A MongoDB collection.
+    Mongodb,
+    /// A Delta table of the lake.
+    Delta,
 }
 
 /// `[[sources]]`, which `verge-cloud` reads: Kafka records that become messages.
@@ -208,6 +223,8 @@ impl SinkKind {
             Self::Clickhouse => "clickhouse",
             Self::Influxdb => "influxdb",
             Self::Redis => "redis",
+            Self::Mongodb => "mongodb",
+            Self::Delta => "delta",
         }
     }
 }
@@ -261,6 +278,7 @@ impl Default for BridgeSection {
             retain: "${flags.retain}".to_owned(),
             subscribe: Vec::new(),
             local_topic: "${topic}".to_owned(),
+            remote_prefix: String::new(),
         }
     }
 }
@@ -283,9 +301,11 @@ impl Default for SinkSection {
             options: BTreeMap::new(),
             table: None,
             columns: BTreeMap::new(),
+            types: BTreeMap::new(),
             sql: None,
             tags: Vec::new(),
             id_field: None,
+            trace_field: None,
             batch_rows_max: 16_384,
             linger: Text(Span(Duration::from_millis(100))),
             timeout: Text(Span(Duration::from_secs(30))),

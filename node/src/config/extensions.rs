@@ -219,8 +219,20 @@ pub struct SysSection {
 pub struct EventsSection {
     /// Events of clients that are published.
     pub on: Vec<String>,
+    /// Where subscribers get them.
+    pub scope: EventScope,
     /// Most of them in a second.
     pub rate_max: u32,
+}
+
+/// Where subscribers get a node's client events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EventScope {
+    /// At that node.
+    Node,
+    /// At any node.
+    Mesh,
 }
 
 /// `[topic_metrics]`

@@ -119,7 +119,11 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             bytes_max: pick(16 * MIB, 128 * MIB) as u64,
         },
         sys: SysSection { interval: secs(60) },
-        events: EventsSection { on: Vec::new(), rate_max: 1_000 },
+        events: EventsSection {
+            on: Vec::new(),
+            scope: super::extensions::EventScope::Node,
+            rate_max: 1_000,
+        },
         topic_metrics: TopicMetricsSection { topics: Vec::new() },
         rewrite: Vec::new(),
         auto_subscribe: Vec::new(),
@@ -196,6 +200,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             access: AdminAccess::default(),
         },
         log: LogSection { format: LogFormat::Text, level: "info".to_owned() },
+        traces: <_>::default(),
         shutdown: ShutdownSection { deadline: secs(10), server_reference: None },
     }
 }

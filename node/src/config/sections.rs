@@ -113,6 +113,8 @@ pub struct Config {
     pub admin: AdminSection,
     /// The log.
     pub log: LogSection,
+    /// Where spans go.
+    pub traces: TracesSection,
     /// How the node goes down.
     pub shutdown: ShutdownSection,
 }
@@ -445,6 +447,16 @@ pub struct LogSection {
     pub format: LogFormat,
     /// A level, or directives such as `info,verge=debug`.
     pub level: String,
+}
+
+/// `[traces]`
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TracesSection {
+    /// The OTLP/HTTP collector. Without one no spans are recorded.
+    pub otlp_url: Option<String>,
+    /// Its authorities.
+    pub ca_file: Option<PathBuf>,
 }
 
 /// How log lines look.

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 use verge_access::Permission;
 use verge_access::hash::{Algorithm, SaltPosition, Scheme};
 use verge_model::NodeId;
@@ -218,7 +219,7 @@ pub struct SettingsSection {
 }
 
 /// What a caller of the admin API may do. Each role includes the ones before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum AdminRole {
     /// Reads.

@@ -16,6 +16,7 @@ mod admit;
 mod first_packet;
 mod gate;
 mod incoming;
+pub mod inner;
 mod proxy;
 pub mod quic;
 pub(crate) mod room;

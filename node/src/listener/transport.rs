@@ -396,6 +396,6 @@ pub(super) fn accepted(stream: std::net::TcpStream) -> io::Result<Socket> {
 }
 
 /// An IPv4 client of an IPv6 socket is shown by its IPv4 address.
-pub(super) fn canonical(peer: SocketAddr) -> SocketAddr {
+pub(crate) fn canonical(peer: SocketAddr) -> SocketAddr {
     SocketAddr::new(peer.ip().to_canonical(), peer.port())
 }

@@ -270,6 +270,7 @@ impl Driver {
             match self.mail.pop_front() {
                 Some(HubItem::Mail(mail)) => self.hub.handle_mail(mail, now),
                 Some(HubItem::Find(client, answer)) => self.find(client, answer, now),
+                Some(HubItem::Admin(to, frame)) => self.hub.send_admin(to, frame, now),
                 Some(HubItem::Serve(service)) => self.hub.set_service(service, now),
                 Some(HubItem::Forget(node, done)) => {
                     // Who asked may have gone.
@@ -436,6 +437,11 @@ impl Driver {
             HubOutput::OutboxAppended { stream, seq } => {
                 self.uplink.handle_appended_to(stream, seq, now);
                 return true;
+            }
+            HubOutput::Admin { from, bytes } => {
+                if let Some(info) = self.hub.core().info(from) {
+                    self.mailboxes.hub.pass_admin(&info.node_id, bytes);
+                }
             }
             HubOutput::Uplink { from, bytes } => {
                 self.uplink.handle_frame(from, &bytes, now);

@@ -22,8 +22,8 @@ pub mod view;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, OnceLock};
 use std::task::Context;
 use std::thread::{Builder, JoinHandle};
 
@@ -36,13 +36,14 @@ use verge_broker_core::shared::NodeShared;
 use verge_mesh::{BindError, Links, LinksConfig};
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{RegistryEntry, Service};
-use verge_model::{ClientKey, NodeKey};
+use verge_model::{ClientKey, NodeId, NodeKey};
 use verge_storage::{LogKey, Store, StoreError};
 use verge_storage_rocksdb::WriterHandle;
 
 use self::driver::Driver;
 use self::names::NameWatch;
 use self::view::MeshView;
+use crate::admin::remote::Inbox;
 use crate::app::Alarm;
 use crate::clock::Clock;
 use crate::config::sections::{MeshSection, UplinkSection};
@@ -60,6 +61,8 @@ pub enum HubItem {
     Forget(NodeKey, oneshot::Sender<bool>),
     /// Apply and replicate settings that this node has signed; says when they are in effect.
     Issue(Vec<Setting>, oneshot::Sender<()>),
+    /// Send an admin request or response to another node.
+    Admin(NodeKey, Bytes),
     /// Tell other nodes how this one serves.
     Serve(Service),
     /// Leave the mesh and end.
@@ -90,7 +93,7 @@ pub enum HubDone {
 
 /// The mesh thread's mailbox.
 #[derive(Clone)]
-pub struct HubMailbox(Mailbox<HubItem, HubDone>);
+pub struct HubMailbox(Mailbox<HubItem, HubDone>, Arc<OnceLock<Inbox>>);
 
 impl Weigh for HubItem {
     fn weight(&self) -> usize {
@@ -100,7 +103,7 @@ impl Weigh for HubItem {
 
 impl Default for HubMailbox {
     fn default() -> Self {
-        Self(Mailbox::new(HUB_MAIL_MAX))
+        Self(Mailbox::new(HUB_MAIL_MAX), Arc::default())
     }
 }
 
@@ -135,9 +138,23 @@ impl HubMailbox {
         self.0.put(HubItem::Serve(service));
     }
 
+    /// Sends an admin request or response to another node.
+    pub fn send_admin(&self, to: NodeKey, frame: Bytes) {
+        self.0.put(HubItem::Admin(to, frame));
+    }
+
+    /// Passes the admin frames of other nodes to `inbox` from now on.
+    pub fn pass_admin_to(&self, inbox: Inbox) {
+        self.1.get_or_init(|| inbox);
+    }
+
     /// Tells the thread to leave the mesh and end.
     pub fn stop(&self) {
         self.0.put(HubItem::Stop);
+    }
+
+    fn pass_admin(&self, from: &NodeId, frame: Bytes) {
+        self.1.get().into_iter().for_each(|inbox| inbox.put(from.clone(), frame.clone()));
     }
 
     fn complete(&self, done: HubDone) {

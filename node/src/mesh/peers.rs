@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use serde::Serialize;
+use utoipa::ToSchema;
 use verge_mesh::{LaneInfo, LinkInfo, LinkKind};
 use verge_mesh_proto::{Lane, PeerSnapshot};
 use verge_model::{Now, UnixMillis};
@@ -10,11 +11,12 @@ use verge_model::{Now, UnixMillis};
 use crate::admin::views::rfc3339;
 
 /// A link that is up.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
 pub struct LinkView {
     /// `fast` or `bulk`.
     pub kind: &'static str,
     /// Where it leads.
+    #[schema(value_type = String)]
     pub addr: SocketAddr,
     /// Whether this node dialled.
     pub dialled: bool,
@@ -37,7 +39,7 @@ pub struct LinkView {
 }
 
 /// A lane of a link.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct LaneView {
     /// `safety`, `control`, `telemetry` or `bulk`.
     pub lane: &'static str,
@@ -54,7 +56,7 @@ pub struct LaneView {
 }
 
 /// The common peers by way of which links lead to a node that this one does not reach itself.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub struct ViaView {
     /// That of the fast link.
     pub fast: Option<String>,
@@ -63,7 +65,7 @@ pub struct ViaView {
 }
 
 /// How far a peer is behind this node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub struct LagView {
     /// Route operations of this node that it has not acknowledged; `null`: it gets none.
     pub route_operations: Option<u64>,

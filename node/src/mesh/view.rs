@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde::Serialize;
+use utoipa::ToSchema;
 use verge_broker_core::counters::Metric;
 use verge_broker_core::hub::BuddyView;
 use verge_mesh::{LinkInfo, LinkStats};
@@ -14,10 +15,10 @@ use verge_mesh_proto::{
 use verge_model::{LatLon, Millis, NodeKey, Now, Role, UnixMillis};
 
 use super::peers::{LagView, LinkView, ViaView};
-use crate::admin::views::rfc3339;
+use crate::admin::views::{Position, rfc3339};
 
 /// A node of the mesh.
-#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, ToSchema)]
 pub struct MemberView {
     /// Its name.
     pub node_id: String,
@@ -26,16 +27,19 @@ pub struct MemberView {
     /// Its region, once it said so.
     pub region: Option<String>,
     /// Where it stands.
+    #[schema(value_type = Option<Position>)]
     pub position: Option<LatLon>,
     /// `alive`, `suspect` (it does not answer, and is asked whether it lives), `down` or `left`.
     pub state: &'static str,
     /// Since when; `null`: since before this node started.
     pub since: Option<String>,
     /// Where peers reach it.
+    #[schema(value_type = Option<String>)]
     pub mesh_addr: Option<SocketAddr>,
     /// Where clients connect.
     pub listeners: Vec<String>,
     /// Its admin API.
+    #[schema(value_type = Option<String>)]
     pub admin: Option<SocketAddr>,
     /// Its boot counter.
     pub incarnation: Option<u32>,

@@ -8,7 +8,10 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
+use utoipa::ToSchema;
 use verge_broker_core::rule::UPLINK_STREAM;
+use verge_broker_core::spans::TraceParent;
+use verge_broker_core::sql::RowSource;
 use verge_rules::{Destination, RuleSet, Value, codec};
 use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, LogKey, Promise, Store, StoreError};
@@ -38,7 +41,7 @@ pub struct Outbox {
 }
 
 /// One destination's stream. Counts are since the node started.
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Clone, Default, Serialize, ToSchema)]
 pub struct Backlog {
     /// `sink:NAME`, `webhook:NAME` or `bridge:NAME`.
     pub destination: String,
@@ -173,10 +176,17 @@ impl Backlogs {
     }
 }
 
+/// One row of a stream.
+pub(super) struct Row {
+    pub(super) seq: u64,
+    pub(super) value: Value,
+    pub(super) trace: Option<TraceParent>,
+}
+
 impl Reader {
     /// The next rows with their numbers, without waiting for any. They are synced first, so that
     /// no number is given again after a power failure.
-    pub(super) async fn page(&mut self) -> Result<Vec<(u64, Value)>, String> {
+    pub(super) async fn page(&mut self) -> Result<Vec<Row>, String> {
         let (store, from) = (Arc::clone(&self.outbox.store), self.next);
         let log = LogKey::Outbox { stream: self.destination.stream() };
         let read = move || {
@@ -187,8 +197,9 @@ impl Reader {
         let mut rows = Vec::new();
         for (seq, bytes) in blocking(move || read().map_err(|error| error.to_string())).await? {
             let record = OutboxRecord::decode(&bytes).map_err(|error| error.to_string());
+            let trace = record.as_ref().ok().and_then(|it| RowSource::parse(&it.client_id).trace);
             match record.and_then(|record| codec::from_msgpack(&record.payload)) {
-                Ok(row) => rows.push((seq, row)),
+                Ok(value) => rows.push(Row { seq, value, trace }),
                 Err(cause) if rows.is_empty() => {
                     self.reject(&cause);
                     self.done(seq).await;

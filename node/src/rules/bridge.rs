@@ -46,6 +46,7 @@ pub struct Bridge {
     outgoing: Publisher,
     incoming: Publisher,
     filters: Vec<String>,
+    remote_prefix: String,
 }
 
 impl Bridge {
@@ -79,6 +80,7 @@ impl Bridge {
             outgoing: Publisher::compile(&section.outgoing())?,
             incoming: Publisher::compile(&section.incoming())?,
             filters: section.subscribe.clone(),
+            remote_prefix: section.remote_prefix.clone(),
         })
     }
 
@@ -171,7 +173,8 @@ impl Bridge {
         let mut session = self.session("out");
         let mut connection = self.connect(&mut session).await?;
         loop {
-            let (seqs, rows): (Vec<u64>, Vec<Value>) = page.into_iter().unzip();
+            let (seqs, rows): (Vec<u64>, Vec<Value>) =
+                page.into_iter().map(|row| (row.seq, row.value)).unzip();
             if let Some(last) = seqs.last() {
                 self.publish(&mut connection, &rows).await?.iter().for_each(|it| stream.reject(it));
                 stream.done(*last).await;
@@ -221,7 +224,10 @@ impl Bridge {
     /// Returns when this node has custody of a message.
     async fn take(&self, message: Incoming, shard: &ShardMailbox) -> Result<(), String> {
         let row = Value::object([
-            ("topic", message.topic.into()),
+            (
+                "topic",
+                message.topic.strip_prefix(&self.remote_prefix).unwrap_or(&message.topic).into(),
+            ),
             ("payload", message.payload.into()),
             ("qos", message.qos.bits().into()),
             ("retain", message.retain.into()),

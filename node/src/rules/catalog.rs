@@ -1,13 +1,15 @@
 //! The schemas, validations and local destinations of a node's configuration.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use verge_broker_core::sql::Validation;
 use verge_mqtt_proto::TopicFilter;
 use verge_rules::{Destination, Rule, RuleSet, RuleSpec, Schemas};
 
+use crate::access::files;
 use crate::config::Config;
-use crate::config::dataflow::ValidationSection;
+use crate::config::dataflow::{SchemaSection, ValidationSection};
 
 /// Largest descriptor set.
 const DESCRIPTOR_BYTES_MAX: u64 = 16 << 20;
@@ -29,16 +31,7 @@ impl Catalog {
     pub fn load(config: &Config) -> Result<Self, String> {
         let mut schemas = Schemas::default();
         for (index, section) in config.schemas.iter().enumerate() {
-            let path = &section.descriptor_file;
-            let bytes = match std::fs::metadata(path) {
-                Ok(about) if about.len() > DESCRIPTOR_BYTES_MAX => {
-                    Err(format!("more than {DESCRIPTOR_BYTES_MAX} bytes"))
-                }
-                Ok(_) | Err(_) => std::fs::read(path).map_err(|error| error.to_string()),
-            };
-            let added = bytes.and_then(|bytes| schemas.add_protobuf(&section.name, &bytes));
-            added
-                .map_err(|cause| format!("schemas[{index}].descriptor_file = {path:?}: {cause}"))?;
+            add(&mut schemas, section).map_err(|cause| format!("schemas[{index}].{cause}"))?;
         }
         let validations = config.validations.iter().enumerate().map(|(index, section)| {
             validation(section, &schemas).map_err(|cause| format!("validations[{index}]: {cause}"))
@@ -84,6 +77,34 @@ impl Catalog {
         let missing =
             rule.destinations().find(|it| !it.is_sink() && !self.destinations.contains(it));
         missing.map_or(Ok(()), |it| Err(format!("actions: {it} is not configured at this node")))
+    }
+}
+
+fn add(schemas: &mut Schemas, section: &SchemaSection) -> Result<(), String> {
+    let SchemaSection { name, descriptor_file, json_file, avro_file } = section;
+    let text = |key, path| files::read(key, path);
+    let (key, path, added) = match (descriptor_file, json_file, avro_file) {
+        (Some(path), None, None) => {
+            let added = descriptor_set(path).and_then(|bytes| schemas.add_protobuf(name, &bytes));
+            ("descriptor_file", path, added)
+        }
+        (None, Some(path), None) => {
+            ("json_file", path, schemas.add_json(name, &text("json_file", path)?))
+        }
+        (None, None, Some(path)) => {
+            ("avro_file", path, schemas.add_avro(name, &text("avro_file", path)?))
+        }
+        _ => return Err("json_file: give one of it, descriptor_file and avro_file".to_owned()),
+    };
+    added.map_err(|cause| format!("{key} = {path:?}: {cause}"))
+}
+
+fn descriptor_set(path: &Path) -> Result<Vec<u8>, String> {
+    match std::fs::metadata(path) {
+        Ok(about) if about.len() > DESCRIPTOR_BYTES_MAX => {
+            Err(format!("more than {DESCRIPTOR_BYTES_MAX} bytes"))
+        }
+        Ok(_) | Err(_) => std::fs::read(path).map_err(|error| error.to_string()),
     }
 }
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use ureq::Agent;
 use ureq::http::{Method, Request};
+use verge_broker_core::spans::{TRACEPARENT, TraceParent};
 use verge_rules::{Destination, Template, Value};
 
-use super::backlog::Reader;
+use super::backlog::{Reader, Row};
 use crate::access::files::Secret;
 use crate::access::web;
 use crate::config::dataflow::{WebhookMethod, WebhookSection};
@@ -62,8 +63,8 @@ impl Webhook {
         if rows.is_empty() {
             Reader::rest().await;
         }
-        for (seq, row) in rows {
-            match self.request(&row, &stream.id_of(seq)) {
+        for Row { seq, value, trace } in rows {
+            match self.request(&value, &stream.id_of(seq), trace) {
                 Ok(request) => match self.status_of(request).await? {
                     200..300 => {}
                     status if REJECTIONS.contains(&status) => {
@@ -78,11 +79,19 @@ impl Webhook {
         Ok(())
     }
 
-    fn request(&self, row: &Value, id: &str) -> Result<Request<Vec<u8>>, String> {
+    fn request(
+        &self,
+        row: &Value,
+        id: &str,
+        trace: Option<TraceParent>,
+    ) -> Result<Request<Vec<u8>>, String> {
         let url =
             self.url.render_with(row, |value| web::percent_encoded(value).into_bytes().into())?;
         let mut request =
             Request::builder().method(&self.method).uri(&url[..]).header("idempotency-key", id);
+        if let Some(trace) = trace {
+            request = request.header(TRACEPARENT, trace.to_string());
+        }
         // A value with a line break is no header value, and fails the request.
         for (name, template) in &self.headers {
             request = request.header(name, &template.render(row)?[..]);

@@ -150,6 +150,10 @@ impl Driver {
     /// Writes what the transport takes, and says how many bytes; the connection's task goes on when it takes
     /// more.
     pub(super) fn write(&mut self, id: ConnId, now: Now) -> usize {
+        if self.taps.is_on() {
+            let is_begun = self.connections.get_mut(id).is_some_and(|it| it.write_blocked);
+            self.taps.before_write(&mut self.core, id, is_begun, now);
+        }
         let (low, is_short) = (self.core.output_bytes_high() / 2, self.core.memory().is_short());
         let (Some(connection), Some(mut out)) =
             (self.connections.get_mut(id), self.core.unwritten(id))
@@ -189,6 +193,9 @@ impl Driver {
             }
         };
         let after = out.remaining();
+        if self.taps.is_on() {
+            self.taps.after_write(id, after);
+        }
         let blocked = written.is_pending();
         let was_blocked = std::mem::replace(&mut connection.write_blocked, blocked);
         if blocked && !was_blocked {
@@ -286,6 +293,9 @@ impl Driver {
     /// The transport broke or ended.
     pub(super) fn broken(&mut self, id: ConnId, error: &io::Error, now: Now) {
         tracing::debug!(conn = id.0, %error, "transport ended");
+        if self.taps.is_on() {
+            self.taps.close(id, &mut Pieces::default(), now);
+        }
         if self.connections.get_mut(id).is_some_and(|connection| connection.is_silent()) {
             self.core.count_closed("connect_ended");
         }

@@ -16,6 +16,7 @@
 //! | `write_queues`, `large_writes` | outputs that wait to be written |
 //! | `output_budget` | the shared limit on slow connections' unsent output |
 //! | `streams` | the streams of QUIC connections |
+//! | `tap` | copies the packets of traced clients |
 
 mod commit;
 mod connection;
@@ -28,6 +29,7 @@ mod read_priority;
 mod reader;
 mod ready;
 mod streams;
+mod tap;
 mod turn;
 mod write_queues;
 
@@ -49,6 +51,7 @@ use self::mailbox::{Mailbox, Weigh};
 use self::reader::Reader;
 use self::turn::Driver;
 use crate::access::Access;
+use crate::admin::packet_trace::PacketTraces;
 use crate::app::{Alarm, Opening};
 use crate::authn::PasswordThreads;
 use crate::clock::Clock;
@@ -117,6 +120,8 @@ pub struct ShardSetup {
     pub passwords: Option<PasswordThreads>,
     /// Who asks authorisation back ends.
     pub access: Arc<Access>,
+    /// Where the packets of traced clients go.
+    pub traces: Arc<PacketTraces>,
     /// Raised if the thread panics.
     pub alarm: Alarm,
 }
@@ -141,6 +146,7 @@ pub fn spawn(setup: ShardSetup) -> io::Result<JoinHandle<()>> {
             outputs,
             passwords,
             access,
+            traces,
             alarm,
         } = setup;
         let _alarm = alarm;
@@ -150,6 +156,7 @@ pub fn spawn(setup: ShardSetup) -> io::Result<JoinHandle<()>> {
             let disk = (writer, reader);
             let mut driver = Driver::new(core, index, clock, disk, mailboxes, arrivals, outputs);
             (driver.passwords, driver.access) = (passwords, Some(access));
+            driver.taps = tap::Taps::new(traces);
             turn::run(driver).await;
             // A QUIC endpoint on this thread carries the last words of other shards too.
             drop(over);

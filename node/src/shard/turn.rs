@@ -51,6 +51,7 @@ use super::large_writes::Large;
 use super::reader::Reader;
 use super::ready::Sockets;
 use super::streams::Stalls;
+use super::tap::Taps;
 use super::write_queues::Lines;
 use super::{Completion, Mailboxes, Outputs, ShardMail};
 use crate::access::Access;
@@ -74,6 +75,7 @@ pub(super) struct Driver {
     pub(super) core: Shard,
     pub(super) connections: Connections,
     pub(super) sockets: Sockets,
+    pub(super) taps: Taps,
     pub(super) scratch: Box<[u8]>,
     /// The core has more to say, or to be told, in this turn.
     pub(super) again: bool,
@@ -174,6 +176,7 @@ impl Driver {
             connections: Connections::default(),
             sockets: Sockets::new().expect("a thread that has a reactor can have one more"),
             scratch: vec![0; SCRATCH_BYTES].into_boxed_slice(),
+            taps: Taps::default(),
             again: false,
             stalls: Stalls::default(),
             clock,
@@ -471,7 +474,10 @@ impl Driver {
                 }
                 Output::ReadQueue(page) => self.reader.read(page),
                 Output::CheckPassword { conn, check } => self.check_password(conn, check),
-                Output::Close { conn, last, is_over } => {
+                Output::Close { conn, mut last, is_over } => {
+                    if self.taps.is_on() {
+                        self.taps.close(conn, &mut last, now);
+                    }
                     if is_over && last.is_empty() && self.connections.is_bare(conn) {
                         self.connections.remove(conn);
                     } else {

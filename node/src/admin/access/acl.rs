@@ -2,22 +2,41 @@
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
+use serde::Serialize;
 use serde_json::{Value, json};
+use utoipa::ToSchema;
 use verge_access::data;
 use verge_access::directory::ACL_PREFIX;
 use verge_access::policy::Source;
 
-use super::{Body, Changed, invalid};
+use super::{Body, Changed, Outcome, invalid};
 use crate::admin::Shared;
 use crate::admin::page::{Page, PageQuery};
 
-pub(super) async fn list(State(admin): Shared, Query(page): Query<PageQuery>) -> Json<Page<Value>> {
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Acl {
+    subject: String,
+    /// The rules, as they were given.
+    #[schema(value_type = Vec<Value>)]
+    rules: Value,
+}
+
+/// Built-in permissions, by subject
+#[utoipa::path(get, path = "/api/v1/acl", tag = "acl",
+    params(PageQuery),
+    responses((status = OK, body = Page<Acl>)))]
+pub(super) async fn list(State(admin): Shared, Query(page): Query<PageQuery>) -> Json<Page<Acl>> {
     let all = admin.access.directory().acls().into_iter();
-    let all = all.map(|(subject, rules)| json!({ "subject": subject, "rules": rules }));
+    let all = all.map(|(subject, rules)| Acl { subject: subject.to_string(), rules: json!(rules) });
     Json(Page::of(all.collect(), page))
 }
 
+/// Set the rules of a subject
+///
 /// The body is a list of rules, or an object with the list as `rules`.
+#[utoipa::path(put, path = "/api/v1/acl/{*subject}", tag = "acl",
+    params(("subject" = String, Path, description = "`clients/ID`, `users/NAME`, `roles/NAME` or `all`")), request_body = Value,
+    responses((status = OK, body = Outcome)))]
 pub(super) async fn set(
     State(admin): Shared,
     Path(subject): Path<String>,
@@ -37,6 +56,10 @@ pub(super) async fn set(
     admin.set(format!("{ACL_PREFIX}{subject}"), rules, (!is_asked).then_some(warning)).await
 }
 
+/// Delete the rules of a subject
+#[utoipa::path(delete, path = "/api/v1/acl/{*subject}", tag = "acl",
+    params(("subject" = String, Path, description = "`clients/ID`, `users/NAME`, `roles/NAME` or `all`")),
+    responses((status = OK, body = Outcome)))]
 pub(super) async fn remove(State(admin): Shared, Path(subject): Path<String>) -> Changed {
     admin.unset(format!("{ACL_PREFIX}{subject}")).await
 }

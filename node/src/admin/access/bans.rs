@@ -2,15 +2,16 @@
 
 use axum::extract::{Path, Query, State};
 use axum::{Extension, Json};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
+use utoipa::ToSchema;
 use verge_access::ban::{Ban, BanKind};
 use verge_access::directory::ban_key;
 use verge_model::UnixMillis;
 
-use super::{Body, Changed, changed, invalid};
+use super::{Body, Changed, Outcome, invalid, removed};
 use crate::admin::Shared;
 use crate::admin::guard::Caller;
 use crate::admin::page::{Page, PageQuery};
@@ -21,9 +22,25 @@ use crate::config::text::{Span, Text};
 /// The end of the year 9999, the last that RFC 3339 can write.
 const UNTIL_MAX: u64 = 253_402_300_799_000;
 
-#[derive(Deserialize)]
-pub(super) struct NewBan {
+#[derive(Serialize, ToSchema)]
+pub(super) struct BanAnswer {
     #[serde(rename = "as")]
+    #[schema(value_type = String)]
+    kind: BanKind,
+    who: String,
+    /// Who made it.
+    by: String,
+    reason: String,
+    at: String,
+    until: Option<String>,
+}
+
+#[derive(Deserialize, ToSchema)]
+pub(super) struct NewBan {
+    /// `clientid`, `username`, `peerhost`, `clientid_re`, `username_re`, `certificate` or
+    /// `cert_common_name`.
+    #[serde(rename = "as")]
+    #[schema(value_type = String, example = "clientid")]
     kind: BanKind,
     who: String,
     #[serde(default)]
@@ -31,22 +48,37 @@ pub(super) struct NewBan {
     /// RFC 3339, or seconds since 1970.
     #[serde(default)]
     until: Value,
+    #[schema(value_type = Option<Value>, example = "10m")]
     duration: Option<Text<Span>>,
 }
 
-pub(super) async fn list(State(admin): Shared, Query(page): Query<PageQuery>) -> Json<Page<Value>> {
+/// Bans in force
+#[utoipa::path(get, path = "/api/v1/bans", tag = "bans",
+    params(PageQuery),
+    responses((status = OK, body = Page<BanAnswer>)))]
+pub(super) async fn list(
+    State(admin): Shared,
+    Query(page): Query<PageQuery>,
+) -> Json<Page<BanAnswer>> {
     let (policy, now) = (admin.access.policy(), wall().0);
     let mut bans = policy.directory.bans(now);
     bans.extend(policy.flapping.iter().flat_map(|flapping| flapping.bans(now)));
     bans.sort_by(|one, other| (one.kind, &one.who).cmp(&(other.kind, &other.who)));
     let time = |at| rfc3339(UnixMillis(at));
-    let view = |ban: Ban| {
-        json!({"as": ban.kind, "who": ban.who, "by": ban.by, "reason": ban.reason,
-            "at": time(ban.at), "until": ban.until.map(time)})
+    let view = |Ban { kind, who, by, reason, at, until }| BanAnswer {
+        kind,
+        who,
+        by,
+        reason,
+        at: time(at),
+        until: until.map(time),
     };
     Json(Page::of(bans.into_iter().map(view).collect(), page))
 }
 
+/// Ban clients, and end their connections
+#[utoipa::path(post, path = "/api/v1/bans", tag = "bans", request_body = NewBan,
+    responses((status = OK, body = Outcome)))]
 pub(super) async fn add(
     State(admin): Shared,
     Extension(caller): Extension<Caller>,
@@ -66,6 +98,10 @@ pub(super) async fn add(
     admin.set(key, &ban, None).await
 }
 
+/// Lift a ban
+#[utoipa::path(delete, path = "/api/v1/bans/{as}/{*who}", tag = "bans",
+    params(("as" = String, Path), ("who" = String, Path)),
+    responses((status = OK, body = Outcome)))]
 pub(super) async fn remove(
     State(admin): Shared,
     Path((kind, who)): Path<(String, String)>,
@@ -75,7 +111,7 @@ pub(super) async fn remove(
     let key = ban_key(kind, &kind.normalise(&who).map_err(invalid)?);
     let flapping = admin.access.policy().flapping.filter(|_| kind == BanKind::Clientid);
     if flapping.is_some_and(|flapping| flapping.lift(&who)) && !admin.settings.has(&key) {
-        return Ok(changed(key.clone(), json!({ "removed": key })));
+        return removed(key);
     }
     admin.unset(key).await
 }

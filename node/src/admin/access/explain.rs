@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 use verge_access::{Action, Client, Login, Request};
 use verge_broker_core::authn::name::prepare;
 use verge_broker_core::authn::{PasswordCheck, PasswordVerdict};
@@ -20,14 +20,16 @@ use crate::admin::page::ApiError;
 use crate::clock::wall;
 
 /// The client and its request. Without a password or certificate, the user name is taken as proven.
-#[derive(Deserialize)]
+#[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(as = AccessTest)]
 pub(super) struct Test {
     #[serde(default)]
     clientid: String,
     username: Option<String>,
     password: Option<String>,
     cert_common_name: Option<String>,
+    #[schema(value_type = Option<String>)]
     peerhost: Option<IpAddr>,
     listener: Option<String>,
     #[serde(default)]
@@ -40,10 +42,48 @@ pub(super) struct Test {
     retain: bool,
 }
 
+#[derive(Serialize, ToSchema)]
+pub(super) struct Explanation {
+    authentication: Verdict,
+    /// Only with a topic, for a client that is admitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    authorization: Option<Verdict>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Verdict {
+    /// `allow` or `deny`.
+    result: &'static str,
+    /// What decided.
+    by: String,
+    /// Why a client is refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<String>,
+    /// The principal of a client that is admitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<Option<String>>,
+}
+
+impl Verdict {
+    fn new(is_allowed: bool, by: String) -> Self {
+        Self { result: if is_allowed { "allow" } else { "deny" }, by, cause: None, user: None }
+    }
+}
+
+fn refused(by: String, cause: String) -> Explanation {
+    Explanation {
+        authentication: Verdict { cause: Some(cause), ..Verdict::new(false, by) },
+        authorization: None,
+    }
+}
+
+/// Say which link and which rule decide for a client
+#[utoipa::path(post, path = "/api/v1/auth/test", tag = "acl", request_body = Test,
+    responses((status = OK, body = Explanation)))]
 pub(super) async fn test(
     State(admin): Shared,
     Body(test): Body<Test>,
-) -> Result<Json<Value>, ApiError> {
+) -> Result<Json<Explanation>, ApiError> {
     if test.qos > 2 {
         return Err(invalid("qos: 0, 1 or 2"));
     }
@@ -72,13 +112,11 @@ async fn decide(
     attempt: &Attempt,
     test: &Test,
     action: Action,
-) -> Result<Value, ApiError> {
+) -> Result<Explanation, ApiError> {
     let (principal, by, mut login) = authenticate(access, attempt).await?;
     let principal = match principal {
         Ok(principal) => principal,
-        Err(cause) => {
-            return Ok(json!({"authentication": {"result": "deny", "by": by, "cause": cause}}));
-        }
+        Err(cause) => return Ok(refused(by, cause)),
     };
     login.roles.extend(test.roles.iter().cloned());
     let username = Some(&*principal).filter(|name| !name.is_empty());
@@ -86,9 +124,11 @@ async fn decide(
     let client = Client { client_id: &attempt.client_id, username, peer, listener, login: &login };
     if let Some(ban) = access.directory().ban_of(&client, wall().0) {
         let by = format!("ban {} {}", ban.kind.as_str(), ban.who);
-        return Ok(json!({"authentication": {"result": "deny", "by": by, "cause": ban.reason}}));
+        return Ok(refused(by, ban.reason.clone()));
     }
-    let mut answer = json!({"authentication": {"result": "allow", "by": by, "user": username}});
+    let authentication =
+        Verdict { user: Some(username.map(str::to_owned)), ..Verdict::new(true, by) };
+    let mut answer = Explanation { authentication, authorization: None };
     if let Some(topic) = &test.topic {
         let topic =
             topic.strip_prefix("$queue/").map_or(topic.clone(), |it| format!("$share/q/{it}"));
@@ -100,8 +140,7 @@ async fn decide(
         };
         let request = Request { action, topic, qos: test.qos, retain: test.retain };
         let (is_allowed, by) = access.explain(&client, &request).await;
-        answer["authorization"] =
-            json!({"result": if is_allowed { "allow" } else { "deny" }, "by": by});
+        answer.authorization = Some(Verdict::new(is_allowed, by));
     }
     Ok(answer)
 }
@@ -141,6 +180,6 @@ async fn authenticate(
     plain(attempt.allow_anonymous.then(|| claimed.into()).ok_or(refused), "auth.allow_anonymous")
 }
 
-fn without_delay(topic: &str) -> &str {
+pub(in crate::admin) fn without_delay(topic: &str) -> &str {
     topic.strip_prefix("$delayed/").and_then(|rest| rest.split_once('/')).map_or(topic, |it| it.1)
 }

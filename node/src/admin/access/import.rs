@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use bytes::Bytes;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use verge_access::data::scalar;
 use verge_access::directory::{Directory, User};
 use verge_access::hash::{PasswordHash, Scheme};
 
-use super::{Changed, blocking, changed, invalid, users};
+use super::{Changed, Outcome, blocking, changed, invalid, users};
 use crate::access::settings::Change;
 use crate::admin::Shared;
 use crate::authn::users_file::read_text;
@@ -18,6 +18,18 @@ use crate::authn::users_file::read_text;
 /// A row, and where it is in the file.
 type Row = (String, Map<String, Value>);
 
+/// Import users from EMQX's CSV or JSON
+///
+/// The parameters say how the passwords were hashed.
+#[utoipa::path(post, path = "/api/v1/user-imports", tag = "users",
+    params(
+        ("algorithm" = Option<String>, Query, description = "`sha256` if left out"),
+        ("salt_position" = Option<String>, Query, description = "`prefix`, `suffix` or `disable`"),
+        ("mac_fun" = Option<String>, Query, description = "The digest of PBKDF2"),
+        ("iterations" = Option<u32>, Query, description = "The iterations of PBKDF2"),
+    ),
+    request_body(content = String, content_type = "text/plain"),
+    responses((status = OK, body = Outcome)))]
 pub(super) async fn import(
     State(admin): Shared,
     scheme: Result<Query<Scheme>, QueryRejection>,
@@ -28,11 +40,8 @@ pub(super) async fn import(
     let changes = blocking(move || parse(&body, scheme, &directory)).await?.map_err(invalid)?;
     let count = changes.len();
     admin.issue(changes).await?;
-    let mut answer = json!({ "imported": count });
-    if let Some(warning) = users::unused_passwords(&admin) {
-        answer["warning"] = warning.into();
-    }
-    Ok(changed(format!("{count} users"), answer))
+    let warning = users::unused_passwords(&admin).map(str::to_owned);
+    changed(format!("{count} users"), Outcome { imported: Some(count), warning, ..<_>::default() })
 }
 
 /// A later row replaces an earlier one of the same name.

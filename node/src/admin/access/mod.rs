@@ -10,22 +10,23 @@ mod users;
 
 use std::sync::Arc;
 
-use axum::extract::rejection::JsonRejection;
-use axum::extract::{DefaultBodyLimit, FromRequest, Request};
+use axum::extract::DefaultBodyLimit;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post, put};
-use axum::{Extension, Json, Router};
+use axum::{Extension, Json};
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde::Serialize;
 use tokio::sync::oneshot;
+use utoipa::ToSchema;
+use utoipa_axum::router::UtoipaMethodRouterExt as _;
+use utoipa_axum::routes;
 use verge_broker_core::shard::api::Query;
 use verge_mesh_proto::settings::{Setting, VALUE_BYTES_MAX};
 use verge_storage::{Batch, Promise};
 
-use super::Admin;
+pub(super) use self::explain::without_delay;
 use super::audit::Subject;
-use super::page::ApiError;
+use super::page::{ApiError, Body};
+use super::{Admin, Api};
 use crate::access::settings::Change;
 
 /// Largest file of users.
@@ -34,77 +35,46 @@ const IMPORT_BYTES_MAX: usize = 64 << 20;
 /// Settings that are stored and applied together: a few milliseconds of the mesh thread.
 const SETTINGS_AT_ONCE: usize = 512;
 
-type Changed = Result<Response, ApiError>;
+type Changed = Result<(Extension<Subject>, Json<Outcome>), ApiError>;
 
-/// The routes: method, path and summary, for the OpenAPI description.
-pub(super) const ROUTES: &[(&str, &str, &str)] = &[
-    ("get", "/api/v1/users", "Built-in users"),
-    ("post", "/api/v1/users", "Add a user: user_id, password, is_superuser, roles"),
-    ("put", "/api/v1/users/{name}", "Add or change a user; fields that are left out stay"),
-    ("delete", "/api/v1/users/{name}", "Delete a user and end its connections"),
-    ("post", "/api/v1/user-imports", "Import EMQX's CSV or JSON; the query names the hash"),
-    ("get", "/api/v1/acl", "Built-in rules, by subject"),
-    ("put", "/api/v1/acl/{subject}", "Set the rules of clients/ID, users/NAME, roles/NAME or all"),
-    ("delete", "/api/v1/acl/{subject}", "Delete the rules of a subject"),
-    ("get", "/api/v1/bans", "Bans in force"),
-    ("post", "/api/v1/bans", "Ban clients: as, who, reason, and until or duration"),
-    ("delete", "/api/v1/bans/{as}/{who}", "Lift a ban"),
-    ("get", "/api/v1/revoked-nodes", "Revoked nodes"),
-    ("put", "/api/v1/revoked-nodes/{node}", "Revoke a node at every other node"),
-    ("delete", "/api/v1/revoked-nodes/{node}", "Admit a revoked node again"),
-    ("post", "/api/v1/settings/reissue", "Sign all settings anew as this node"),
-    ("get", "/api/v1/rules", "SQL rules, with their counts and last errors at this node"),
-    ("post", "/api/v1/rules", "Add a rule: id, sql, actions, enable, description, roles, regions"),
-    ("get", "/api/v1/rules/{id}", "One rule"),
-    ("put", "/api/v1/rules/{id}", "Add or replace a rule"),
-    ("delete", "/api/v1/rules/{id}", "Delete a replicated rule"),
-    ("get", "/api/v1/outbox", "Rows that wait for sinks, webhooks and bridges"),
-    ("post", "/api/v1/auth/test", "Say which link and which rule decide for a client"),
-];
-
-pub(super) fn routes() -> Router<Arc<Admin>> {
-    let limit = DefaultBodyLimit::max;
-    Router::new()
-        .route("/api/v1/users", get(users::list).post(users::add))
-        .route("/api/v1/users/{*name}", put(users::set).delete(users::remove))
-        .route("/api/v1/user-imports", post(import::import).layer(limit(IMPORT_BYTES_MAX)))
-        .route("/api/v1/acl", get(acl::list))
-        .route(
-            "/api/v1/acl/{*subject}",
-            put(acl::set).delete(acl::remove).layer(limit(VALUE_BYTES_MAX)),
-        )
-        .route("/api/v1/bans", get(bans::list).post(bans::add))
-        .route("/api/v1/bans/{kind}/{*who}", delete(bans::remove))
-        .route("/api/v1/revoked-nodes", get(nodes::list))
-        .route("/api/v1/revoked-nodes/{node}", put(nodes::revoke).delete(nodes::admit))
-        .route("/api/v1/settings/reissue", post(nodes::reissue))
-        .route("/api/v1/rules", get(rules::list).post(rules::add).layer(limit(VALUE_BYTES_MAX)))
-        .route(
-            "/api/v1/rules/{id}",
-            get(rules::show).put(rules::set).delete(rules::remove).layer(limit(VALUE_BYTES_MAX)),
-        )
-        .route("/api/v1/outbox", get(rules::outbox))
-        .route("/api/v1/auth/test", post(explain::test))
+/// What a request changed.
+#[derive(Debug, Default, Serialize, ToSchema)]
+struct Outcome {
+    /// The key of the setting that was set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    set: Option<String>,
+    /// The key of the setting that was removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    removed: Option<String>,
+    /// Users that were imported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    imported: Option<usize>,
+    /// Settings that were signed again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reissued: Option<usize>,
+    /// Why the change has no effect at this node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
-/// A JSON body whose errors are those of the API.
-struct Body<T>(T);
-
-impl<S: Send + Sync, T> FromRequest<S> for Body<T>
-where
-    Json<T>: FromRequest<S, Rejection = JsonRejection>,
-{
-    type Rejection = ApiError;
-
-    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
-        match Json::from_request(request, state).await {
-            Ok(Json(value)) => Ok(Self(value)),
-            Err(refusal) if refusal.status() == StatusCode::UNPROCESSABLE_ENTITY => {
-                Err(invalid(refusal.body_text()))
-            }
-            Err(refusal) => Err(ApiError::new(refusal.status(), refusal.body_text())),
-        }
-    }
+pub(super) fn routes() -> Api {
+    let limit = DefaultBodyLimit::max;
+    Api::new()
+        .routes(routes!(users::list, users::add))
+        .routes(routes!(users::set, users::remove))
+        .routes(routes!(import::import).layer(limit(IMPORT_BYTES_MAX)))
+        .routes(routes!(acl::list))
+        .routes(routes!(acl::set, acl::remove).layer(limit(VALUE_BYTES_MAX)))
+        .routes(routes!(bans::list, bans::add))
+        .routes(routes!(bans::remove))
+        .routes(routes!(nodes::list))
+        .routes(routes!(nodes::revoke, nodes::admit))
+        .routes(routes!(nodes::reissue))
+        .routes(routes!(rules::list, rules::add).layer(limit(VALUE_BYTES_MAX)))
+        .routes(routes!(rules::show, rules::set, rules::remove).layer(limit(VALUE_BYTES_MAX)))
+        .routes(routes!(rules::test).layer(limit(VALUE_BYTES_MAX)))
+        .routes(routes!(rules::outbox))
+        .routes(routes!(explain::test))
 }
 
 impl Admin {
@@ -147,11 +117,8 @@ impl Admin {
     ) -> Changed {
         let value = serde_json::to_vec(value).map_err(|error| invalid(error.to_string()))?;
         self.issue(vec![(key.clone(), Some(Bytes::from(value)))]).await?;
-        let mut answer = json!({ "set": key });
-        if let Some(warning) = warning {
-            answer["warning"] = warning.into();
-        }
-        Ok(changed(key, answer))
+        let warning = warning.map(str::to_owned);
+        changed(key.clone(), Outcome { set: Some(key), warning, ..<_>::default() })
     }
 
     /// Removes one key.
@@ -161,12 +128,16 @@ impl Admin {
             return Err(ApiError::new(StatusCode::NOT_FOUND, format!("there is no {key:?}")));
         }
         self.issue(vec![(key.clone(), None)]).await?;
-        Ok(changed(key.clone(), json!({ "removed": key })))
+        removed(key)
     }
 }
 
-fn changed(subject: String, answer: Value) -> Response {
-    (Extension(Subject(subject)), Json(answer)).into_response()
+fn changed(subject: String, outcome: Outcome) -> Changed {
+    Ok((Extension(Subject(subject)), Json(outcome)))
+}
+
+fn removed(key: String) -> Changed {
+    changed(key.clone(), Outcome { removed: Some(key), ..<_>::default() })
 }
 
 async fn blocking<T: Send + 'static>(

@@ -4,20 +4,38 @@ use std::sync::Arc;
 
 use axum::extract::{Path, Query, State};
 use axum::{Extension, Json};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
+use utoipa::ToSchema;
 use verge_mesh_proto::settings::{REVOKED_NODE_PREFIX, Setting};
 use verge_model::NodeId;
 
-use super::{Changed, blocking, changed, invalid, unavailable};
+use super::{Changed, Outcome, blocking, changed, invalid, unavailable};
 use crate::admin::Shared;
 use crate::admin::guard::Caller;
 use crate::admin::page::{Page, PageQuery};
 
-pub(super) async fn list(State(admin): Shared, Query(page): Query<PageQuery>) -> Json<Page<Value>> {
-    let nodes = admin.settings.revoked_nodes().into_iter();
-    Json(Page::of(nodes.map(|node| json!({ "node": node })).collect(), page))
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct RevokedNode {
+    node: String,
 }
 
+/// Revoked nodes
+#[utoipa::path(get, path = "/api/v1/revoked-nodes", tag = "revocation",
+    params(PageQuery),
+    responses((status = OK, body = Page<RevokedNode>)))]
+pub(super) async fn list(
+    State(admin): Shared,
+    Query(page): Query<PageQuery>,
+) -> Json<Page<RevokedNode>> {
+    let nodes = admin.settings.revoked_nodes().into_iter();
+    Json(Page::of(nodes.map(|node| RevokedNode { node }).collect(), page))
+}
+
+/// Revoke a node at every other node
+#[utoipa::path(put, path = "/api/v1/revoked-nodes/{node}", tag = "revocation",
+    params(("node" = String, Path)),
+    responses((status = OK, body = Outcome)))]
 pub(super) async fn revoke(
     State(admin): Shared,
     Extension(caller): Extension<Caller>,
@@ -32,16 +50,24 @@ pub(super) async fn revoke(
     admin.set(format!("{REVOKED_NODE_PREFIX}{node}"), &json!({ "by": caller.name }), warning).await
 }
 
+/// Admit a revoked node again
+#[utoipa::path(delete, path = "/api/v1/revoked-nodes/{node}", tag = "revocation",
+    params(("node" = String, Path)),
+    responses((status = OK, body = Outcome)))]
 pub(super) async fn admit(State(admin): Shared, Path(node): Path<String>) -> Changed {
     admin.unset(format!("{REVOKED_NODE_PREFIX}{node}")).await
 }
 
-/// Lets new nodes accept settings whose issuer, certificate or authority has been withdrawn.
+/// Sign all settings again as this node
+///
+/// New nodes then accept settings whose issuer, certificate or authority has been withdrawn.
+#[utoipa::path(post, path = "/api/v1/settings/reissue", tag = "revocation",
+    responses((status = OK, body = Outcome)))]
 pub(super) async fn reissue(State(admin): Shared) -> Changed {
     let store = Arc::clone(&admin.store);
     let stored = blocking(move || Setting::load_all(&*store)).await?;
     let stored = stored.map_err(|error| unavailable(&error.to_string()))?;
     let count = stored.len();
     admin.issue(stored.into_iter().map(|setting| (setting.key, setting.value)).collect()).await?;
-    Ok(changed(format!("{count} settings"), json!({ "reissued": count })))
+    changed(format!("{count} settings"), Outcome { reissued: Some(count), ..<_>::default() })
 }

@@ -3,18 +3,26 @@
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 use verge_access::directory::USER_PREFIX;
 use verge_access::hash::PasswordHash;
 use verge_broker_core::authn::name::NAME_BYTES_MAX;
 
-use super::{Body, Changed, blocking, invalid};
+use super::{Body, Changed, Outcome, blocking, invalid};
 use crate::admin::page::{ApiError, Page, PageQuery};
 use crate::admin::{Admin, Shared};
 use crate::config::security::BackendKind;
 
-#[derive(Deserialize)]
+#[derive(Serialize, ToSchema)]
+pub(super) struct UserAnswer {
+    user_id: String,
+    has_password: bool,
+    is_superuser: bool,
+    roles: Vec<String>,
+}
+
+#[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct UserChange {
     user_id: Option<String>,
@@ -23,19 +31,25 @@ pub(super) struct UserChange {
     roles: Option<Vec<String>>,
 }
 
-pub(super) async fn list(State(admin): Shared, Query(page): Query<PageQuery>) -> Json<Page<Value>> {
-    let Page { items, page, limit, total } = Page::of(admin.access.directory().users(), page);
-    let items = items.into_iter().map(|(name, user)| {
-        json!({
-            "user_id": name,
-            "has_password": user.password.is_some(),
-            "is_superuser": user.is_superuser,
-            "roles": user.roles,
-        })
-    });
-    Json(Page { items: items.collect(), page, limit, total })
+/// Built-in users
+#[utoipa::path(get, path = "/api/v1/users", tag = "users",
+    params(PageQuery),
+    responses((status = OK, body = Page<UserAnswer>)))]
+pub(super) async fn list(
+    State(admin): Shared,
+    Query(page): Query<PageQuery>,
+) -> Json<Page<UserAnswer>> {
+    Json(Page::of(admin.access.directory().users(), page).map(|(name, user)| UserAnswer {
+        user_id: name.to_string(),
+        has_password: user.password.is_some(),
+        is_superuser: user.is_superuser,
+        roles: user.roles.clone(),
+    }))
 }
 
+/// Add a user
+#[utoipa::path(post, path = "/api/v1/users", tag = "users", request_body = UserChange,
+    responses((status = OK, body = Outcome)))]
 pub(super) async fn add(State(admin): Shared, Body(change): Body<UserChange>) -> Changed {
     let name = change.user_id.clone().ok_or_else(|| invalid("user_id is missing"))?;
     if admin.access.directory().user(&name).is_some() {
@@ -44,6 +58,10 @@ pub(super) async fn add(State(admin): Shared, Body(change): Body<UserChange>) ->
     change_user(&admin, &name, change).await
 }
 
+/// Add or change a user; fields that are left out stay
+#[utoipa::path(put, path = "/api/v1/users/{*name}", tag = "users",
+    params(("name" = String, Path)), request_body = UserChange,
+    responses((status = OK, body = Outcome)))]
 pub(super) async fn set(
     State(admin): Shared,
     Path(name): Path<String>,
@@ -52,6 +70,10 @@ pub(super) async fn set(
     change_user(&admin, &name, change).await
 }
 
+/// Delete a user, and end its connections
+#[utoipa::path(delete, path = "/api/v1/users/{*name}", tag = "users",
+    params(("name" = String, Path)),
+    responses((status = OK, body = Outcome)))]
 pub(super) async fn remove(State(admin): Shared, Path(name): Path<String>) -> Changed {
     admin.unset(format!("{USER_PREFIX}{name}")).await
 }

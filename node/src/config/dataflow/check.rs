@@ -19,6 +19,14 @@ pub(in crate::config) fn check(config: &Config) -> Result<(), ConfigError> {
     each("sinks", &config.sinks, |it| &it.name, sink)?;
     each("sources", &config.sources, |it| &it.name, |it| source(it, config))?;
     each("validations", &config.validations, |it| &it.name, |_| Ok(()))?;
+    let urls = [
+        ("traces.otlp_", &config.traces.otlp_url),
+        ("admin.map_tiles: ", &config.admin.access.map_tiles),
+    ];
+    for (key, text) in urls {
+        let checked = text.iter().try_for_each(|text| url(text, &["http", "https"]));
+        checked.or_else(|cause| wrong(format!("{key}{cause}")))?;
+    }
     Catalog::load(config).and_then(|catalog| catalog.check(&config.rules)).or_else(wrong)
 }
 
@@ -102,6 +110,8 @@ fn sink(section: &SinkSection) -> Result<(), String> {
         SinkKind::Postgres => (&["postgres", "postgresql"], &["url", "table"]),
         SinkKind::Mysql => (&["mysql"], &["url", "table"]),
         SinkKind::Clickhouse | SinkKind::Influxdb => (&["http", "https"], &["url", "table"]),
+        SinkKind::Mongodb => (&["mongodb"], &["url", "table"]),
+        SinkKind::Delta => (&[], &["table"]),
         SinkKind::Redis => (&["redis", "rediss"], &["url", "topic"]),
     };
     let has_sql = section.sql.is_some();

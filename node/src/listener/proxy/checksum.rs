@@ -1,21 +1,17 @@
 //! The checksum of a PROXY header of version 2 (`PP2_TYPE_CRC32C`, section 2.2.3).
 
-/// Castagnoli's polynomial, bits reversed.
-const POLYNOMIAL: u32 = 0x82f6_3b78;
+use crc::{CRC_32_ISCSI, Crc};
+
+static CRC_32C: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
 
 /// What each checksum has: its type, its length and four bytes.
 const VALUE_BYTES: usize = 4;
 
-/// CRC-32C of `parts`, one after the other. A header has some hundred bytes: bit by bit is enough.
+/// CRC-32C of `parts`, one after the other.
 fn crc32c(parts: [&[u8]; 3]) -> u32 {
-    let mut crc = u32::MAX;
-    for byte in parts.into_iter().flatten() {
-        crc ^= u32::from(*byte);
-        for _ in 0..8 {
-            crc = (crc >> 1) ^ (POLYNOMIAL & (crc & 1).wrapping_neg());
-        }
-    }
-    !crc
+    let mut digest = CRC_32C.digest();
+    parts.into_iter().for_each(|part| digest.update(part));
+    digest.finalize()
 }
 
 /// Whether the value of `len` bytes at `at` is the checksum of the header, in which it counts as

@@ -7,9 +7,9 @@ pub(super) mod stream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use verge_mesh::pem::{KeyPair, KeyPairFiles, Passphrase, PemError, Setting, SettingError};
+use verge_mesh::provider;
 
 use crate::config::sections::{CertificateSection, TlsSection};
 
@@ -87,11 +87,6 @@ fn named_key_pair(entry: &CertificateSection, section: &TlsSection) -> Result<Ke
 
 fn default_passphrase(section: &TlsSection) -> Passphrase<'_> {
     Passphrase { name: "tls.key_passphrase_file", path: section.key_passphrase_file.as_deref() }
-}
-
-/// The cryptography of all listeners.
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 fn needed<'a>(path: Option<&'a Path>, key: &'static str) -> Result<Setting<'a>, TlsError> {

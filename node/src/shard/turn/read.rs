@@ -10,12 +10,14 @@ use std::task::{Context, Poll};
 
 use bytes::Buf as _;
 use tokio::io::ReadBuf;
+use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::ConnId;
 use verge_model::Now;
 use verge_mqtt_proto::codec::fixed_header::FixedHeader;
 
 use super::{Driver, End};
 use crate::shard::large_writes::LARGE_BYTES;
+use crate::shard::tap::Taps;
 
 /// What is read from one socket at once.
 pub(in crate::shard) const READ_BYTES: usize = 64 * 1024;
@@ -163,7 +165,7 @@ impl Driver {
         if connection.is_silent() {
             self.connections.name(id, bytes);
         }
-        let used = self.core.handle_bytes(id, bytes, now);
+        let used = offer((&mut self.core, &mut self.taps), id, bytes, now);
         if let Some(connection) = self.connections.get_mut(id).filter(|_| used > 0) {
             connection.note_spoken();
         }
@@ -190,7 +192,7 @@ impl Driver {
         if connection.is_silent() {
             self.connections.name(id, &partial);
         }
-        let used = self.core.handle_bytes(id, &partial, now);
+        let used = offer((&mut self.core, &mut self.taps), id, &partial, now);
         partial.drain(..used);
         let Some(connection) = self.connections.get_mut(id) else { return };
         connection.keep_partial(partial);
@@ -198,6 +200,18 @@ impl Driver {
             connection.note_spoken();
         }
     }
+}
+
+/// Gives bytes to the core, and those that it consumes to the taps.
+#[inline]
+fn offer((core, taps): (&mut Shard, &mut Taps), id: ConnId, bytes: &[u8], now: Now) -> usize {
+    if !taps.is_on() {
+        return core.handle_bytes(id, bytes, now);
+    }
+    taps.before_input(core, id);
+    let used = core.handle_bytes(id, bytes, now);
+    taps.input(core, id, &bytes[..used], now);
+    used
 }
 
 /// Whether bytes that the core left are as many as a read, and not for want of more.

@@ -273,6 +273,11 @@ impl<'s> Connection<'s> {
         Ok(())
     }
 
+    /// Says in every PUBLISH from now on that the client is here. It needs MQTT 5.0.
+    pub fn report_position(&mut self, position: verge_model::LatLon) {
+        self.session.position = Some(position.to_string());
+    }
+
     /// Whether the server resumed a session it had.
     #[must_use]
     pub fn session_present(&self) -> bool {

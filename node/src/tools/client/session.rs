@@ -27,6 +27,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use verge_broker_core::authn::scram::METHOD;
 use verge_broker_core::authn::scram_client::ClientExchange;
+use verge_broker_core::places::POSITION;
 use verge_broker_core::shard::api::TOKEN;
 use verge_model::Millis;
 use verge_mqtt_proto::packet::connect::RECEIVE_MAXIMUM_DEFAULT;
@@ -76,6 +77,8 @@ enum Request {
 #[derive(Debug)]
 pub struct ClientSession {
     options: SessionOptions,
+    /// The value of `verge-position` in every PUBLISH.
+    pub(super) position: Option<String>,
     outgoing: Outgoing,
     /// QoS 2 messages given to the application and not yet released by the server.
     received: BTreeSet<PacketId>,
@@ -108,6 +111,7 @@ impl ClientSession {
         };
         Self {
             options,
+            position: None,
             outgoing,
             received: BTreeSet::new(),
             next_ticket: 0,
@@ -508,6 +512,9 @@ impl ClientSession {
     /// Writes publications as far as the server and the transport have room.
     fn pump(&mut self) {
         let version = self.options.version;
+        let position = self.position.clone().filter(|_| version.is_v5());
+        let position = position.as_deref().map(|it| (POSITION, it));
+        let pairs = position.as_slice();
         while self.phase == Phase::Open && self.transmit.len() < TRANSMIT_BYTES_MAX {
             let requests = &self.requests;
             let in_use = |id| requests.contains_key(&id);
@@ -518,12 +525,12 @@ impl ClientSession {
             match step {
                 Step::Release(id) => self.acknowledge(AckKind::Pubrel, id, ReasonCode::Success),
                 Step::Fire(ticket, publication) => {
-                    let packet = publish_packet(&publication, None, false);
+                    let packet = publish_packet(&publication, None, false, pairs);
                     let reason = write_within(&mut self.transmit, version, limit, &packet);
                     self.events.push_back(Event::Published(ticket, reason));
                 }
                 Step::Publish { packet_id, dup, publication, ticket } => {
-                    let packet = publish_packet(publication, Some(packet_id), dup);
+                    let packet = publish_packet(publication, Some(packet_id), dup, pairs);
                     let reason = write_within(&mut self.transmit, version, limit, &packet);
                     if reason.is_error() {
                         self.outgoing.abandon(packet_id);
@@ -547,18 +554,22 @@ fn found(known: bool) -> ReasonCode {
     if known { ReasonCode::Success } else { ReasonCode::PacketIdentifierNotFound }
 }
 
-fn publish_packet(
-    publication: &Publication,
+fn publish_packet<'a>(
+    publication: &'a Publication,
     packet_id: Option<PacketId>,
     dup: bool,
-) -> Publish<'_> {
+    pairs: &'a [(&'a str, &'a str)],
+) -> Publish<'a> {
     Publish {
         dup,
         qos: publication.qos,
         retain: publication.retain,
         topic: &publication.topic,
         packet_id,
-        properties: PublishProperties::default(),
+        properties: PublishProperties {
+            user_properties: UserProperties::from_pairs(pairs),
+            ..<_>::default()
+        },
         payload: &publication.payload,
     }
 }

@@ -12,14 +12,20 @@ const TRACE: &str = "grid-200x300.csv.gz";
 /// The roadside units of the main job.
 const RSUS: &str = "edges-4.csv";
 
+/// Both are part of the program.
+const BUILT_IN: [(&str, &[u8]); 2] = [
+    (TRACE, include_bytes!("../../../../edge-configs/traces/grid-200x300.csv.gz")),
+    (RSUS, include_bytes!("../../../../edge-configs/traces/edges-4.csv")),
+];
+
 /// Options of `verge demo`.
 #[derive(Debug, Clone, Args)]
 pub struct DemoArgs {
     /// Traffic to replay: a CSV of t,vehicle,lat,lon,speed,heading, plain or gzip
-    /// [default: edge-configs/traces/grid-200x300.csv.gz]
+    /// [default: built in, 200 vehicles for 300 s]
     #[arg(long, value_name = "FILE")]
     pub trace: Option<PathBuf>,
-    /// Roadside units to start: a CSV of id,lat,lon [default: edge-configs/traces/edges-4.csv]
+    /// Roadside units to start: a CSV of id,lat,lon [default: built in, four units]
     #[arg(long, value_name = "FILE")]
     pub rsus: Option<PathBuf>,
     /// Replay only the first N vehicles
@@ -43,6 +49,9 @@ pub struct DemoArgs {
     /// Also send the rows of the windowed rule to the topic verge-demo of this Kafka server
     #[arg(long, value_name = "HOST:PORT")]
     pub kafka: Option<String>,
+    /// Print the dashboard's address and keep the vehicles driving until interrupted; no report
+    #[arg(long, conflicts_with = "json")]
+    pub watch: bool,
     /// Report as JSON on standard output
     #[arg(long)]
     pub json: bool,
@@ -55,7 +64,26 @@ pub struct DemoArgs {
 }
 
 impl DemoArgs {
-    /// The trace file.
+    /// The trace and the list of roadside units. Those that are built in are written into `dir`.
+    pub(super) fn files(&self, dir: &Path) -> Result<[PathBuf; 2], String> {
+        let one = |named: &Option<PathBuf>, (name, content): (&str, &[u8])| {
+            let Some(path) = named else {
+                let path = dir.join(name);
+                std::fs::write(&path, content)
+                    .map_err(|error| format!("{}: {error}", path.display()))?;
+                return Ok::<_, String>(path);
+            };
+            Ok(path.clone())
+        };
+        Ok([one(&self.trace, BUILT_IN[0])?, one(&self.rsus, BUILT_IN[1])?])
+    }
+
+    /// The trace's name in the report.
+    pub(super) fn trace_name(&self) -> String {
+        self.trace.as_ref().map_or(format!("{TRACES}/{TRACE}"), |path| path.display().to_string())
+    }
+
+    /// The trace file, in a checkout.
     ///
     /// # Errors
     /// None was named and the default one is not here.

@@ -361,6 +361,7 @@ impl Draft<'_> {
         args.extend(words(&["--admin", &reach.admin.to_string()]));
         args.extend(set("log.level", self.log));
         args.extend(set("mesh.dev", "true"));
+        args.extend(set("settings.issuers", REGIONAL));
         args.extend(set("mesh.advertise", &links.advertise.to_string()));
         args
     }

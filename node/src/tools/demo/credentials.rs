@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use verge_broker_core::shard::api::API_LISTENER;
 use verge_mesh::pki;
 
 use super::scenario::{TOPIC_ROOT, command_topic};
@@ -76,6 +77,13 @@ role = "operator"
 permission = "allow"
 action = "publish"
 topics = ["{all_commands}"]
+
+# The dashboard's client.
+[[rules]]
+listener = "{API_LISTENER}"
+permission = "allow"
+action = "all"
+topics = ['#']
 "#
     )
 }

@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
-/// A sequence of pseudo-random numbers (SplitMix64, Steele et al. 2014).
+use rand::{Rng as _, SeedableRng as _};
+use rand_xoshiro::SplitMix64;
+
+/// A sequence of pseudo-random numbers.
 #[derive(Debug, Clone)]
-pub struct Dice {
-    state: u64,
-}
+pub struct Dice(SplitMix64);
 
 impl Dice {
     /// The dice for one purpose within a run.
@@ -20,18 +21,14 @@ impl Dice {
         for byte in purpose.bytes() {
             state = (state ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
         }
-        let mut dice = Self { state };
+        let mut dice = Self(SplitMix64::seed_from_u64(state));
         dice.draw();
         dice
     }
 
     /// The next number.
     pub fn draw(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.0.next_u64()
     }
 
     /// A number below `bound`; 0 if the bound is 0.

@@ -1,62 +1,47 @@
-//! A histogram of durations in a fixed kilobyte, with growing buckets.
+//! A histogram of durations, with less than 1 % error.
 
 use std::time::Duration;
-
-/// Buckets for each power of two: a quantile is off by at most 1/16.
-const STEPS: usize = 16;
-/// Powers of two, from a microsecond to more than an hour.
-const POWERS: usize = 32;
 
 /// Counts of durations.
 #[derive(Debug, Clone)]
 pub struct Histogram {
-    counts: Vec<u64>,
-    total: u64,
+    /// In microseconds, up to more than an hour.
+    counts: hdrhistogram::Histogram<u64>,
     longest: Duration,
 }
 
 impl Default for Histogram {
     fn default() -> Self {
-        Self { counts: vec![0; STEPS * POWERS], total: 0, longest: Duration::ZERO }
+        let counts =
+            hdrhistogram::Histogram::new_with_max(1 << 32, 2).expect("the bounds are valid");
+        Self { counts, longest: Duration::ZERO }
     }
 }
 
 impl Histogram {
     /// Counts a duration.
     pub fn record(&mut self, duration: Duration) {
-        self.counts[bucket(duration)] += 1;
-        self.total += 1;
+        self.counts.saturating_record(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
         self.longest = self.longest.max(duration);
     }
 
     /// How many were counted.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.total
+        self.counts.len()
     }
 
     /// Whether none was.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.total == 0
+        self.counts.is_empty()
     }
 
     /// The duration that this fraction of all do not exceed, rounded up to its bucket's end but not
     /// beyond the longest; none if nothing was counted.
     #[must_use]
     pub fn quantile(&self, fraction: f64) -> Option<Duration> {
-        if self.is_empty() {
-            return None;
-        }
-        let wanted = (fraction * self.total as f64).ceil().max(1.0) as u64;
-        let mut seen = 0;
-        for (bucket, count) in self.counts.iter().enumerate() {
-            seen += count;
-            if seen >= wanted {
-                return Some(end_of(bucket).min(self.longest));
-            }
-        }
-        Some(self.longest)
+        Some(Duration::from_micros(self.counts.value_at_quantile(fraction)).min(self.longest()?))
     }
 
     /// The longest.
@@ -64,19 +49,6 @@ impl Histogram {
     pub fn longest(&self) -> Option<Duration> {
         (!self.is_empty()).then_some(self.longest)
     }
-}
-
-fn bucket(duration: Duration) -> usize {
-    let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).max(1);
-    let power = micros.ilog2() as usize;
-    let within = (((u128::from(micros) - (1 << power)) * STEPS as u128) >> power) as usize;
-    (power * STEPS + within).min(STEPS * POWERS - 1)
-}
-
-fn end_of(bucket: usize) -> Duration {
-    let (power, within) = (bucket / STEPS, bucket % STEPS);
-    let start = 1u64 << power;
-    Duration::from_micros(start + (start * (within as u64 + 1)).div_ceil(STEPS as u64))
 }
 
 #[cfg(test)]

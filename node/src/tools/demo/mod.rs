@@ -24,6 +24,7 @@
 //! | security | `credentials`, `intruder` |
 //! | accounting | [`world`], [`book`], [`moves`], [`tally`], [`histogram`] |
 //! | SQL rule | `windows` |
+//! | `--watch` | `watch` |
 //! | results | [`check`], [`report`], [`progress`] |
 
 pub mod application;
@@ -52,6 +53,7 @@ pub mod scenario;
 pub mod tally;
 pub mod trace;
 pub mod traffic;
+mod watch;
 mod windows;
 pub mod world;
 
@@ -99,7 +101,10 @@ pub async fn run(args: DemoArgs) -> ExitCode {
     let outcome = tokio::select! {
         outcome = demo(&args) => outcome,
         // What was started is dropped with the run, and so ended.
-        () = interrupted() => Err(Failure::BrokeOff("interrupted".to_owned())),
+        () = interrupted() => match args.watch {
+            true => Ok(true),
+            false => Err(Failure::BrokeOff("interrupted".to_owned())),
+        },
     };
     let (line, status) = match outcome {
         Ok(true) => return ExitCode::SUCCESS,
@@ -116,20 +121,22 @@ pub async fn run(args: DemoArgs) -> ExitCode {
 async fn demo(args: &DemoArgs) -> Result<bool, Failure> {
     let setup = |error: &dyn std::fmt::Display| Failure::Setup(error.to_string());
     let programs = Programs::find().map_err(Failure::Setup)?;
-    let trace_path = args.trace_path().map_err(Failure::Setup)?;
-    let rsus_path = args.rsus_path().map_err(Failure::Setup)?;
+    let dir = TempDir::with_prefix("verge-demo-").map_err(|error| setup(&error))?;
+    let [trace_path, rsus_path] = args.files(dir.path()).map_err(Failure::Setup)?;
     let vehicles = args.vehicles.unwrap_or(usize::MAX);
     let trace =
         Trace::load(&trace_path, vehicles, args.until_ms()).map_err(|error| setup(&error))?;
     let sites = trace::load_sites(&rsus_path).map_err(|error| setup(&error))?;
     let scenario = Scenario::plan(trace, sites, args.speed, args.seed, args.calm);
-    let mut run = describe(args, &scenario, &trace_path.display().to_string());
+    let mut run = describe(args, &scenario, &args.trace_name());
 
-    let dir = TempDir::with_prefix("verge-demo-").map_err(|error| setup(&error))?;
     let mut cluster = Cluster::prepare(dir.path(), &scenario.sites, programs, &args.log)
         .await
         .map_err(Failure::Setup)?;
     cluster.write_rules(args.kafka.as_deref()).map_err(Failure::Setup)?;
+    if args.watch {
+        return watch::run(scenario, &mut cluster).await.map_err(Failure::BrokeOff);
+    }
     let outcome = play(args, scenario, &mut cluster, &mut run).await;
     let failed = !matches!(&outcome, Ok(report) if report.passed);
     if args.keep || failed {
@@ -174,12 +181,8 @@ async fn play(
         scenario.sites.len()
     ));
     cluster.start().await?;
-    let tls = TlsOptions { ca: Some(cluster.ca.clone()), ..TlsOptions::default() };
-    let connect = ConnectOptions { timeout: CONNECT_WITHIN, tls: Some(tls.client_config()?) };
+    let (connect, credentials) = issue_credentials(cluster, &scenario)?;
     let (sites, edge) = (cluster.sites.clone(), cluster.edge.clone());
-    let folders = (cluster.ca.as_path(), cluster.client_certificates());
-    let credentials =
-        credentials::issue(folders, &scenario.trace.tracks, &scenario.sites, &connect)?;
     let world = Arc::new(World::new(scenario, sites, edge, connect).with_credentials(credentials));
     let mut clients = spawn_clients(&world);
     traffic::greet(&world, &mut progress).await?;
@@ -220,6 +223,19 @@ async fn play(
     }
     complaints.extend(world.doubled(NAMED_MAX));
     Ok(report(&world, run.clone(), faults, nodes, cloud, complaints).judged())
+}
+
+/// How a client without a certificate connects, and how each client of the run does.
+fn issue_credentials(
+    cluster: &Cluster,
+    scenario: &Scenario,
+) -> Result<(ConnectOptions, credentials::Credentials), String> {
+    let tls = TlsOptions { ca: Some(cluster.ca.clone()), ..TlsOptions::default() };
+    let connect = ConnectOptions { timeout: CONNECT_WITHIN, tls: Some(tls.client_config()?) };
+    let folders = (cluster.ca.as_path(), cluster.client_certificates());
+    let credentials =
+        credentials::issue(folders, &scenario.trace.tracks, &scenario.sites, &connect)?;
+    Ok((connect, credentials))
 }
 
 fn spawn_clients(world: &Arc<World>) -> JoinSet<()> {

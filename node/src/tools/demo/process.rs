@@ -1,6 +1,6 @@
 //! Starts, awaits, kills and measures one node as a child process.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -227,25 +227,13 @@ fn tail(path: &Path) -> io::Result<String> {
 
 /// What `/proc` says of a process; nothing if it is gone.
 fn usage_of(pid: u32) -> Usage {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    Usage { rss_peak_bytes: peak_bytes(&status), cpu_secs: cpu_secs(&stat) }
-}
-
-/// The line `VmHWM: 12345 kB` of `/proc/<pid>/status`. (proc_pid_status(5))
-fn peak_bytes(status: &str) -> u64 {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-    let kilobytes = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-    kilobytes.unwrap_or(0) * 1024
-}
-
-/// Fields 14 and 15, user and system time, of `/proc/<pid>/stat`. (proc_pid_stat(5))
-fn cpu_secs(stat: &str) -> f64 {
-    // The second field, the name in parentheses, may hold spaces and parentheses.
-    let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    let ticks = after_name.split_whitespace().skip(11).take(2);
-    ticks.filter_map(|field| field.parse::<f64>().ok()).sum::<f64>()
-        / rustix::param::clock_ticks_per_second() as f64
+    let process = procfs::process::Process::new(pid.cast_signed()).ok();
+    let peak_kib = process.as_ref().and_then(|it| it.status().ok()?.vmhwm);
+    let ticks = process.and_then(|it| it.stat().ok()).map_or(0, |stat| stat.utime + stat.stime);
+    Usage {
+        rss_peak_bytes: peak_kib.unwrap_or(0) * 1024,
+        cpu_secs: ticks as f64 / procfs::ticks_per_second() as f64,
+    }
 }
 
 #[cfg(test)]
@@ -254,10 +242,6 @@ mod tests {
 
     #[test]
     fn usage_is_read_from_what_the_kernel_writes() {
-        assert_eq!(peak_bytes("Name:\tverge\nVmHWM:\t   20480 kB\nVmRSS:\t 1 kB\n"), 20_480 * 1024);
-        assert_eq!(peak_bytes(""), 0);
-        let stat = "12 (a) b) S 1 12 12 0 -1 4194560 100 0 0 0 150 50 0 0 20 0 4 0 99 1 1";
-        assert_eq!(cpu_secs(stat), 200.0 / rustix::param::clock_ticks_per_second() as f64);
         assert!(usage_of(std::process::id()).rss_peak_bytes > 0);
     }
 

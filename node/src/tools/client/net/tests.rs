@@ -128,7 +128,7 @@ async fn over_tls_the_server_is_who_its_authority_says_or_there_is_no_connection
     pki::init_ca(&other).unwrap();
     let names = ["127.0.0.1".to_owned()];
     let issued = pki::issue_server(&ours, &names, pki::Validity::default(), dir.path()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = verge_mesh::provider();
     let certs = CertificateDer::pem_file_iter(&issued.cert).unwrap().map(Result::unwrap).collect();
     let server = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -1,0 +1,128 @@
+//! The probes, `/api/v1/node` and `/api/v1/reload`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use verge_broker_core::shard::api::Query;
+use verge_storage::Trouble;
+
+use super::mesh_wide::NodeQuery;
+use super::page::ApiError;
+use super::views::NodeAnswer;
+use super::{Admin, Shared};
+use crate::app::Reloaded;
+
+impl Admin {
+    /// What is wrong although the node serves.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let unread = self.shared.storage.is_unread().then(|| {
+            let (kind, advice) = (Trouble::Read.as_str(), Trouble::Read.advice());
+            format!("storage: {kind}: {advice}")
+        });
+        let memory = &self.shared.memory;
+        let full = memory.is_full().then(|| {
+            let (used, max) = (memory.used() >> 20, memory.bytes_max() >> 20);
+            format!(
+                "memory: {used} of {max} MiB are used: new clients and subscriptions are refused"
+            )
+        });
+        let stale =
+            (self.listeners.stale_lists() > 0).then_some("a revocation list is out of date");
+        let security = self.guard.warning().into_iter().chain(stale).map(str::to_owned);
+        let security = security.chain(self.access.state().warnings().to_vec());
+        ledger_warning(self.off_by())
+            .into_iter()
+            .chain(unread)
+            .chain(full)
+            .chain(security)
+            .collect()
+    }
+}
+
+/// What the operator is told of books that are off.
+fn ledger_warning(off_by: i64) -> Option<String> {
+    (off_by != 0).then(|| {
+        let what = if off_by > 0 { "missing" } else { "counted too often" };
+        let count = off_by.unsigned_abs();
+        format!("the ledger does not balance: {count} debts are {what}; see /api/v1/ledger")
+    })
+}
+
+/// `GET /readyz` of a node that serves.
+fn ready_text(warnings: &[String]) -> String {
+    let warnings = warnings.iter().map(|warning| format!("warning: {warning}\n"));
+    std::iter::once("ready\n".to_owned()).chain(warnings).collect()
+}
+
+/// Whether the process runs
+#[utoipa::path(get, path = "/healthz", tag = "node", security(()), responses((status = OK, body = String, content_type = "text/plain")))]
+pub(super) async fn healthz() -> &'static str {
+    "ok\n"
+}
+
+/// Whether the node serves, with its warnings
+#[utoipa::path(get, path = "/readyz", tag = "node", security(()), responses(
+    (status = OK, body = String, content_type = "text/plain"),
+    (status = SERVICE_UNAVAILABLE, body = String, content_type = "text/plain")))]
+pub(super) async fn readyz(State(admin): Shared) -> Response {
+    if let Some(trouble) = admin.shared.storage.trouble() {
+        let words = format!("not ready: storage: {}: {trouble}\n", trouble.as_str());
+        (StatusCode::SERVICE_UNAVAILABLE, words).into_response()
+    } else if admin.ready.load(Ordering::Acquire) {
+        (StatusCode::OK, ready_text(&admin.warnings())).into_response()
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, "not ready\n").into_response()
+    }
+}
+
+/// This node
+#[utoipa::path(get, path = "/api/v1/node", tag = "node", params(NodeQuery), responses((status = OK, body = NodeAnswer)))]
+pub(super) async fn node(State(admin): Shared) -> Json<NodeAnswer> {
+    let ready = admin.ready.load(Ordering::Acquire);
+    let listeners = admin.listeners.urls();
+    Json(NodeAnswer { ready, listeners, warnings: admin.warnings(), ..admin.node.clone() })
+}
+
+/// Read the configuration again, and name the changes that need a restart
+#[utoipa::path(post, path = "/api/v1/reload", tag = "node", responses((status = OK, body = Reloaded)))]
+pub(super) async fn reload(State(admin): Shared) -> Result<Json<Reloaded>, ApiError> {
+    let refused = |error| ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("{error}"));
+    let reloaded = admin.listeners.reload().map_err(refused)?;
+    // A shard reads its mail in order, so it has the new policy when it answers.
+    admin.ask(Query::Drain).await.map(|_| Json(reloaded))
+}
+
+/// Serves nothing but whether the process runs and serves; for processes with another API.
+pub fn health_routes(ready: Arc<AtomicBool>) -> Router {
+    let readyz = move || {
+        let ready = ready.load(Ordering::Acquire);
+        async move {
+            if ready {
+                (StatusCode::OK, "ready\n")
+            } else {
+                (StatusCode::SERVICE_UNAVAILABLE, "not ready\n")
+            }
+        }
+    };
+    Router::new().route("/healthz", get(async || "ok\n")).route("/readyz", get(readyz))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_with_a_warning_is_ready_and_says_it() {
+        assert_eq!(ready_text(&[]), "ready\n");
+        assert_eq!(ledger_warning(0), None);
+        let warnings: Vec<String> = ledger_warning(-2).into_iter().collect();
+        let wanted = "ready\nwarning: the ledger does not balance: 2 debts are counted too often; \
+            see /api/v1/ledger\n";
+        assert_eq!(ready_text(&warnings), wanted);
+    }
+}

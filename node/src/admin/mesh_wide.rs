@@ -1,0 +1,218 @@
+//! `?node=NAME` and `?scope=mesh`: asks one other node, or all of them, through [`super::remote`].
+
+use std::cmp::Ordering;
+use std::time::Duration;
+
+use axum::body::to_bytes;
+use axum::extract::{Query, Request, State};
+use axum::http::{Method, StatusCode, Uri};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use verge_model::{NodeId, Role};
+
+use super::guard::{Caller, Standing};
+use super::ledger_mesh::Unanswered;
+use super::page::{ApiError, PAGE_ENTRIES_MAX, Page, PageQuery};
+use super::remote::{BODY_BYTES_MAX, Call, Reply, is_served};
+use super::{Admin, Shared};
+use crate::mesh::view::MemberView;
+
+/// How long all nodes may take for a list. One that is slower is named.
+const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long one node may take: a little longer than a query.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(35);
+
+/// Which node answers.
+#[derive(Debug, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct NodeQuery {
+    /// The node to ask, over the mesh's links; this one if left out.
+    pub(super) node: Option<String>,
+}
+
+/// Whose entries are wanted.
+#[derive(Debug, Clone, Copy, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ScopeQuery {
+    /// This node's, or those of all nodes that answer.
+    #[serde(default)]
+    #[param(inline)]
+    scope: Scope,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum Scope {
+    #[default]
+    Node,
+    Mesh,
+}
+
+/// A page of a list of one node or of all.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct MeshPage<T> {
+    items: Vec<T>,
+    page: usize,
+    limit: usize,
+    total: usize,
+    /// With `scope=mesh`: the nodes whose entries are missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unanswered: Option<Vec<Unanswered>>,
+}
+
+impl ScopeQuery {
+    pub(super) fn is_mesh(self) -> bool {
+        self.scope == Scope::Mesh
+    }
+}
+
+impl<T> From<Page<T>> for MeshPage<T> {
+    fn from(Page { items, page, limit, total }: Page<T>) -> Self {
+        Self { items, page, limit, total, unanswered: None }
+    }
+}
+
+impl Caller {
+    /// Refuses a caller who may not reach other nodes through this one.
+    pub(super) fn may_ask_peers(&self) -> Result<(), ApiError> {
+        let why = match self.standing {
+            Standing::Trusted => return Ok(()),
+            Standing::Stranger => "without admin.api_keys other nodes are asked from loopback only",
+            Standing::Peer => "a request of another node is not passed on",
+        };
+        Err(ApiError::new(StatusCode::FORBIDDEN, why))
+    }
+}
+
+impl Admin {
+    /// Makes the same call at every other node that serves clients.
+    pub(super) async fn gather<T: DeserializeOwned>(
+        &self,
+        call: &Call,
+    ) -> (Vec<(String, T)>, Vec<Unanswered>) {
+        let mesh = self.mesh.load_full();
+        let is_broker = |it: &&MemberView| it.role.as_deref() != Some(Role::Cloud.as_str());
+        let others =
+            mesh.members.iter().filter(|it| !it.is_self && it.state != "left").filter(is_broker);
+        let asking = others.map(|member| async move {
+            let reply = self.ask_member(member, call.clone(), GATHER_TIMEOUT).await;
+            (member.node_id.clone(), reply.and_then(|reply| parsed(&reply)))
+        });
+        let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
+        for (node_id, answer) in join_all(asking).await {
+            match answer {
+                Ok(answer) => answers.push((node_id, answer)),
+                Err(reason) => unanswered.push(Unanswered { node_id, reason }),
+            }
+        }
+        (answers, unanswered)
+    }
+
+    /// A page of a list of all nodes. `own` gives a page of this node's, in the same `order`.
+    pub(super) async fn merged<T: DeserializeOwned>(
+        &self,
+        (caller, uri, query): (&Caller, &Uri, PageQuery),
+        own: impl AsyncFnOnce(PageQuery) -> Result<Page<T>, ApiError>,
+        order: fn(&T, &T) -> Ordering,
+    ) -> Result<MeshPage<T>, ApiError> {
+        caller.may_ask_peers()?;
+        let limit = query.end();
+        if limit > PAGE_ENTRIES_MAX {
+            let why = format!(
+                "scope=mesh lists the first {PAGE_ENTRIES_MAX} entries: add a filter, or ask one node"
+            );
+            return Err(ApiError::invalid(why));
+        }
+        let call = Call::new(
+            &Method::GET,
+            format!("{}&limit={limit}", without(uri, &["scope", "page", "limit"])),
+        );
+        let (own, (others, unanswered)) =
+            tokio::join!(own(PageQuery { page: 1, limit }), self.gather::<MeshPage<T>>(&call));
+        let Page { mut items, mut total, .. } = own?;
+        for (_, page) in others {
+            total = total.saturating_add(page.total);
+            items.extend(page.items);
+        }
+        items.sort_by(order);
+        Ok(MeshPage { total, unanswered: Some(unanswered), ..Page::of(items, query).into() })
+    }
+
+    /// Passes a request to another node, and returns its response.
+    pub(super) async fn forward(&self, node: &str, request: Request) -> Result<Response, ApiError> {
+        let caller = request.extensions().get::<Caller>();
+        caller.ok_or_else(|| ApiError::invalid("node: not at this address"))?.may_ask_peers()?;
+        if !is_served(request.method(), request.uri().path()) {
+            return Err(ApiError::invalid("node: this route answers only for the node itself"));
+        }
+        let mesh = self.mesh.load_full();
+        let member = mesh.members.iter().find(|member| member.node_id == node);
+        let member = member.ok_or_else(|| {
+            ApiError::new(StatusCode::NOT_FOUND, format!("no node is named {node:?}"))
+        })?;
+        let call = Call::new(request.method(), without(request.uri(), &["node"]));
+        let body =
+            to_bytes(request.into_body(), BODY_BYTES_MAX).await.map_err(ApiError::invalid)?;
+        let time = if body.is_empty() { super::ANSWER_TIMEOUT } else { FORWARD_TIMEOUT };
+        let reply = self.ask_member(member, Call { body, ..call }, time).await;
+        let unreached = |why| ApiError::new(StatusCode::BAD_GATEWAY, format!("node {node}: {why}"));
+        reply.map(IntoResponse::into_response).map_err(unreached)
+    }
+
+    async fn ask_member(
+        &self,
+        member: &MemberView,
+        call: Call,
+        time: Duration,
+    ) -> Result<Reply, String> {
+        if !member.is_alive() {
+            return Err("it is down".to_owned());
+        }
+        let key = member.node_id.parse::<NodeId>().map_err(|error| error.to_string())?.key();
+        let silent = match member.linked {
+            true => "it did not answer in time, or is of version 0.1.0",
+            false => "no link leads there",
+        };
+        self.remote
+            .ask(key, call, time.min(if member.linked { time } else { GATHER_TIMEOUT }))
+            .await
+            .ok_or(silent.to_owned())
+    }
+}
+
+/// Passes a request with `?node=NAME` to that node.
+pub(super) async fn route_by_node(State(admin): Shared, request: Request, next: Next) -> Response {
+    let node = Query::<NodeQuery>::try_from_uri(request.uri()).ok().and_then(|query| query.0.node);
+    let (method, path) = (request.method(), request.uri().path());
+    // Other methods of a path that is served are unknown, or change the whole mesh anyway.
+    let is_other_method = !is_served(method, path)
+        && [Method::GET, Method::POST].iter().any(|it| is_served(it, path));
+    match node.filter(|node| *node != admin.node.node_id && !is_other_method) {
+        Some(node) => admin.forward(&node, request).await.into_response(),
+        None => next.run(request).await,
+    }
+}
+
+fn parsed<T: DeserializeOwned>(reply: &Reply) -> Result<T, String> {
+    if reply.status == StatusCode::OK {
+        return serde_json::from_slice(&reply.body).map_err(|error| format!("its answer: {error}"));
+    }
+    let body: serde_json::Value = serde_json::from_slice(&reply.body).unwrap_or_default();
+    Err(body["error"].as_str().map_or_else(|| format!("status {}", reply.status), str::to_owned))
+}
+
+/// A path with its query, less some parameters.
+pub(super) fn without(uri: &Uri, names: &[&str]) -> String {
+    let pairs = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    let kept = pairs.filter(|(name, _)| !names.contains(&&**name));
+    format!(
+        "{}?{}",
+        uri.path(),
+        url::form_urlencoded::Serializer::new(String::new()).extend_pairs(kept).finish()
+    )
+}

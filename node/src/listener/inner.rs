@@ -1,0 +1,69 @@
+//! Connections from within the process, through which the admin API publishes and subscribes.
+//!
+//! A shard serves one end of a socket pair like any client's socket, so permissions, limits, rules
+//! and acknowledgements apply unchanged.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+
+use tokio::net::UnixStream;
+use verge_broker_core::shard::api::{API_LISTENER, Admission, ConnectionInfo, ShardIndex};
+use verge_model::ClientKey;
+use verge_storage::Promise;
+
+use super::room::Seats;
+use super::transport::Transport;
+use super::{Arrival, Doorman};
+
+/// Most of these connections at once.
+const CONNECTIONS_MAX: usize = 256;
+
+/// Opens such connections.
+#[derive(Debug)]
+pub struct InnerListener {
+    doorman: Doorman,
+    promise: Promise,
+    seats: Seats,
+}
+
+impl InnerListener {
+    /// `promise` is the durability level of what is published.
+    #[must_use]
+    pub fn new(doorman: Doorman, promise: Promise) -> Self {
+        Self { doorman, promise, seats: Seats::default() }
+    }
+
+    /// Connects a client that the caller has authenticated. `connect` is its CONNECT.
+    ///
+    /// # Errors
+    /// There are too many connections, or the system gives no socket.
+    pub async fn open(
+        &self,
+        client: &ClientKey,
+        peer: SocketAddr,
+        connect: Vec<u8>,
+    ) -> io::Result<UnixStream> {
+        let full = || io::Error::other(format!("{CONNECTIONS_MAX} calls are running"));
+        let seat = self.seats.take(CONNECTIONS_MAX).ok_or_else(full)?;
+        let place = self.doorman.room.place(seat, true).map_err(io::Error::other)?;
+        let (ours, theirs) = UnixStream::pair()?;
+        // A shard only reads, writes and polls its sockets, which works for either family.
+        let transport = Transport::bare(OwnedFd::from(theirs.into_std()?).into());
+        let info = ConnectionInfo {
+            peer,
+            listener: API_LISTENER.into(),
+            certificate_subject: None,
+            promise: self.promise,
+            allow_anonymous: true,
+            keep_alive_secs_max: 0,
+        };
+        let admission =
+            Admission { principal: Some(Ok(client.principal.clone())), ..Admission::default() };
+        let admission = Some(Box::new(admission));
+        let shards = u16::try_from(self.doorman.shards.len()).map_err(io::Error::other)?;
+        let arrival = Arrival { transport, info, bytes: connect, place, bench: None, admission };
+        self.doorman.send(ShardIndex::of(client, shards), arrival).await;
+        Ok(ours)
+    }
+}
