@@ -1,18 +1,20 @@
 //! `verge demo`, the main job, made short.
 
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
 
+use crate::node::agent;
 use crate::programs::{Running, output_of};
 use crate::site::Site;
 use crate::time::until;
 
-/// The demo, which looks for its trace in the checkout.
+/// The demo, in a folder outside the checkout.
 fn demo(site: &Site, args: &[&str]) -> Command {
     let mut command = site.verge(["demo"]);
-    command.args(args).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+    command.args(args);
     command
 }
 
@@ -67,4 +69,25 @@ fn what_a_run_has_started_ends_with_it() {
     until("its nodes have ended", || {
         nodes.iter().all(|node| !Path::new("/proc").join(node).join("exe").exists())
     });
+}
+
+#[test]
+fn watched_vehicles_drive_on_and_appear_on_the_map() {
+    let site = Site::new();
+    let mut command =
+        demo(&site, &["--watch", "--vehicles", "20", "--seconds", "60", "--speed", "40"]);
+    let mut demo = Running::spawn(&mut command);
+    let mut line = String::new();
+    BufReader::new(demo.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    let url = line.trim().strip_prefix("dashboard: ").expect("the first line is the address");
+    until("the trace has been driven twice, with positions and handovers", || {
+        let mut answer = agent().get(format!("{url}api/v1/overview?scope=mesh")).call().unwrap();
+        let overview: Value = answer.body_mut().read_json().unwrap();
+        let statuses = || overview["nodes"].as_array().unwrap().iter().map(|node| &node["status"]);
+        statuses().filter_map(|it| it["received"].as_u64()).sum::<u64>() > 2 * 20 * 60
+            && statuses().any(|it| it["vehicles"][0]["lat"].is_f64())
+            && statuses().any(|it| it["handovers"][0]["from"].is_string())
+    });
+    output_of(Command::new("/bin/sh").args(["-c", &format!("kill -INT {}", demo.0.id())]));
+    assert!(demo.0.wait().unwrap().success());
 }

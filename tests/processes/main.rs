@@ -7,6 +7,8 @@
 mod abuse;
 #[cfg(test)]
 mod access;
+#[cfg(test)]
+mod api;
 mod backup;
 mod bad_input;
 mod bench;
@@ -29,6 +31,8 @@ mod formats;
 mod full;
 mod half_open;
 mod handover;
+#[cfg(test)]
+mod import;
 mod interop;
 mod lake;
 mod last_words;

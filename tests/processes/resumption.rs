@@ -64,7 +64,7 @@ fn client(
     for cert in CertificateDer::pem_file_iter(authority).expect("a file of certificates") {
         roots.add(cert.expect("a certificate")).expect("an authority");
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = verge_mesh::provider();
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[version])
         .expect("ring has both")

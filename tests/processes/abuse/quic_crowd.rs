@@ -33,7 +33,7 @@ impl Crowd {
         for certificate in CertificateDer::pem_file_iter(&road.ca).expect("it is there") {
             roots.add(certificate.expect("a certificate")).expect("a certificate");
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = verge_mesh::provider();
         let tls = rustls::ClientConfig::builder_with_provider(provider);
         let tls = tls.with_safe_default_protocol_versions().expect("ring has them");
         let mut tls = tls.with_root_certificates(roots).with_no_client_auth();

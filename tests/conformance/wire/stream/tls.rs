@@ -20,7 +20,7 @@ pub(crate) fn config(authority: &str) -> ClientConfig {
     for certificate in CertificateDer::pem_file_iter(authority).expect("the authority is there") {
         roots.add(certificate.expect("a certificate")).expect("a certificate");
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = verge_mesh::provider();
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.expect("ring has the default versions");
