@@ -7,9 +7,10 @@
 CARGO ?= cargo
 TARGET := $(if $(CARGO_TARGET_DIR),$(CARGO_TARGET_DIR),target)
 BIN := $(TARGET)/release
-# Packages the build needs: a C and C++ compiler and libclang for RocksDB. HAProxy, Mosquitto and
-# its clients, Python's venv and npm are for tests against other people's programs.
-BUILD_PACKAGES := build-essential pkg-config cmake clang libclang-dev libssl-dev zlib1g-dev
+# Packages the build needs: a C and C++ compiler and libclang for RocksDB, and clang and lld for the
+# WebAssembly function of the demo. HAProxy, Mosquitto and its clients, Python's venv and npm are
+# for tests against other people's programs.
+BUILD_PACKAGES := build-essential pkg-config cmake clang lld libclang-dev libssl-dev zlib1g-dev
 PACKAGING_PACKAGES := debhelper python3
 CROSS_PACKAGES := g++-aarch64-linux-gnu qemu-user
 TEST_PACKAGES := $(PACKAGING_PACKAGES) iproute2 nftables haproxy mosquitto mosquitto-clients python3-venv python3-pip \
@@ -21,6 +22,9 @@ TEST := $(CARGO) test --release --workspace
 DIRS := $(abspath $(BIN)) $(abspath $(TARGET))
 DEMO_ARGS ?=
 BENCH_ARGS ?=
+# Cargo features for `dist` and `cross`, which have none by default: FEATURES=etsi.
+FEATURES ?=
+ROADSIDE_FEATURES := --no-default-features $(if $(FEATURES),--features "$(FEATURES)")
 PEERS ?= verge,null,mosquitto,rumqttd
 
 .DEFAULT_GOAL := help
@@ -47,15 +51,15 @@ node: deps ## Build only the broker, verge. The demo also needs verge-cloud.
 	$(CARGO) build --release -p verge --bin verge
 	@echo "built: $(BIN)/verge"
 
-dist: deps ## The node's program as it goes to roadside units: optimised as a whole, 19 MB. A build of its own.
-	$(CARGO) build --profile dist -p verge --bin verge --no-default-features
+dist: deps ## The node's program as it goes to roadside units: optimised as a whole, 19 MB. FEATURES=etsi adds the UPER decoder. A build of its own.
+	$(CARGO) build --profile dist -p verge --bin verge $(ROADSIDE_FEATURES)
 	@echo "built: $(TARGET)/dist/verge"
 
 .PHONY: cross package image deny
-cross: deps ## The roadside program for 64-bit Arm, and a smoke test of it under qemu-user. A build of its own.
+cross: deps ## The roadside program for 64-bit Arm, and a smoke test of it under qemu-user. FEATURES as for dist. A build of its own.
 	@deploy/install-packages.sh $(CROSS_PACKAGES)
 	rocksdb="$$(deploy/build-rocksdb.sh aarch64)" && ROCKSDB_LIB_DIR="$$rocksdb" CARGO="$(CARGO)" \
-		deploy/cross.sh $(TARGET) --profile dist -p verge --bin verge --no-default-features
+		deploy/cross.sh $(TARGET) --profile dist -p verge --bin verge $(ROADSIDE_FEATURES)
 	tests/deploy/cross-smoke.sh qemu-aarch64 -L /usr/aarch64-linux-gnu $(abspath $(TARGET))/aarch64-unknown-linux-gnu/dist/verge
 	@echo "built: $(TARGET)/aarch64-unknown-linux-gnu/dist/verge"
 
@@ -86,6 +90,7 @@ test: test-deps ## The short check: one small instance of every kind of test.
 	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 1))} $(TEST)
 	VERGE_REGION_NODES=6 $(TEST) --test processes -- --ignored mesh::region:: mesh::storms::nothing_is_lost_while_sessions_roam
 	$(CARGO) test --manifest-path tests/differential/Cargo.toml --target-dir $(abspath $(TARGET))/differential
+	tests/v2x/run.sh $(DIRS)
 	tests/dashboard/run.sh $(DIRS)
 	tests/deploy/monitoring.sh $(DIRS)
 	tests/deploy/package.sh $(DIRS)
@@ -99,11 +104,11 @@ conformance: build test-deps ## What the standard says, whole, over each transpo
 	python3 tests/conformance/judges/judge.py $(abspath $(BIN)/verge) $(abspath $(TARGET)/judges)
 
 quick: ## The cores' tests, in seconds, without RocksDB.
-	$(CARGO) test -p verge-access -p verge-rules -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
+	$(CARGO) test -p verge-access -p verge-rules -p verge-v2x -p verge-functions -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
 
 .PHONY: interop
 INTEROP := $(abspath $(TARGET))/interop
-interop: build test-deps ## Tests with real servers and tools: S3, MongoDB, packages, image, Compose file, Helm chart. Needs root and micromamba.
+interop: build test-deps ## Tests with real servers and tools: S3, MongoDB, a function in Rust, packages, image, Compose file, Helm chart. Needs root and micromamba.
 	@command -v micromamba >/dev/null || { echo "make interop needs micromamba on PATH"; exit 2; }
 	@deploy/install-packages.sh $(INTEROP_PACKAGES)
 	test -x $(INTEROP)/bin/weed -a -x $(INTEROP)/bin/mongod || micromamba create -q -y -p $(INTEROP) -c conda-forge seaweedfs mongodb
@@ -116,7 +121,7 @@ interop: build test-deps ## Tests with real servers and tools: S3, MongoDB, pack
 .PHONY: soak-once
 soak-once: build test-deps ## The large and the timed tests, one at a time, and a whole round of the simulation.
 	$(TEST) --lib --test processes -- --ignored --test-threads 1 \
-		--skip abuse:: --skip seaweedfs:: --skip mongodb:: --skip upkeep::bench --skip rules::bench
+		--skip abuse:: --skip seaweedfs:: --skip mongodb:: --skip upkeep::bench --skip rules::bench --skip functions::bench
 	VERGE_SIM_ROUND=0 $(TEST) --test simulation -- --include-ignored
 
 soak: soak-once ## The same, then hundreds of kills, long storms, and simulation until interrupted.
@@ -145,7 +150,7 @@ mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual
 	VERGE_HEAL_SESSIONS=$${VERGE_HEAL_SESSIONS:-1000000} \
 		$(TEST) --test processes mesh::heal:: -- --include-ignored --nocapture --test-threads 1
 
-.PHONY: bench bench-abuse bench-lake bench-sinks bench-micro bench-counts bench-acl bench-scale
+.PHONY: bench bench-abuse bench-lake bench-sinks bench-edge bench-micro bench-counts bench-acl bench-scale
 bench: build ## The same work against Verge, a null broker, Mosquitto and rumqttd; writes target/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 1.2' for an hour, PEERS=… for others.
 	$(BIN)/verge bench --peers $(PEERS) --page $(TARGET)/benchmarks.md --svg $(TARGET)/benchmarks.svg --json $(TARGET)/benchmarks.json $(BENCH_ARGS)
 
@@ -159,6 +164,9 @@ bench-lake: build ## A table aged by 30 simulated days of commits, beside a new 
 
 bench-sinks: build test-deps ## Measure SQL rules and their sinks against real servers, one at a time.
 	$(TEST) --test processes rules::bench -- --ignored --nocapture --test-threads 1
+
+bench-edge: build ## CPU time for routing a CAM beside its decoder, and for an empty function beside a rule.
+	$(TEST) --test processes functions::bench -- --ignored --nocapture
 
 bench-micro: ## Criterion's measurements of codec, session, router, shard and rules; BENCH=name for some of them.
 	$(CARGO) bench -p verge-mqtt-proto -p verge-broker-core -p verge-rules --benches -- $(BENCH)

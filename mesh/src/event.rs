@@ -88,7 +88,7 @@ pub enum SendError {
     #[error("no link to this node")]
     NoLink,
     /// The lane's queue is full, or the hello was said already.
-    #[error("the lane is full")]
+    #[error("the stream is full")]
     Full,
     /// The frame is longer than any link carries.
     #[error("a frame has at most {FRAME_BYTES_MAX} bytes, this one has {0}")]

@@ -1,9 +1,9 @@
-//! How long a node starts that many parked sessions wait in, and what they cost it in memory:
+//! Measures a node's start time and memory with many offline sessions:
 //! `cargo run --release --workspace --example parked -- target/release/verge [SESSIONS…]`
 //!
-//! Each session has a subscription of its own, as a vehicle that is away has. Directories are written row
-//! by row, as shards write them, under the directory for temporary files; resident bytes are those of
-//! the process beyond those of one without sessions.
+//! Each session has its own subscription, like an offline vehicle. The data directories are written
+//! row by row, as shards write them, in the temporary directory. Memory is the resident size minus
+//! that of a node without sessions.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};

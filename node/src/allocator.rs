@@ -23,6 +23,6 @@ fn give_back_of(arena: u32) {
     let decay = key.as_bytes().name();
     let purge = |usual: usize| decay.write(0_usize).and_then(|()| decay.write(usual));
     if let Err(error) = decay.read().and_then(purge) {
-        tracing::trace!(arena, %error, "nothing was given back");
+        tracing::trace!(arena, %error, "no memory was released");
     }
 }

@@ -46,6 +46,7 @@ use crate::authn::{PasswordThreads, UsersFileError, load_salt_secret};
 use crate::backup::manifest::MANIFEST;
 use crate::clock::{self, Clock};
 use crate::config::{Config, ConfigError};
+use crate::functions::Functions;
 use crate::listener::inner::InnerListener;
 use crate::listener::quic::keys::KeyError;
 use crate::listener::{ListenError, Listener, Room};
@@ -187,11 +188,15 @@ impl Node {
             .with_retained(settings::retained(&config))
             .with_store(Arc::clone(&store) as Arc<dyn Store>)
             .with_copies(config.session.copying());
+        shared.places.set_node_range(config.v2x.node_range_m);
         let shared = Arc::new(shared);
         let exporter =
             Exporter::open(&config, "verge", &shared.spans).map_err(StartError::Access)?;
         let rules = Rules::open(&config, Arc::clone(&shared), &stored_settings);
         let rules = Arc::new(rules.map_err(StartError::Access)?);
+        let functions =
+            Functions::open(&config, Arc::clone(&shared), Arc::clone(&rules), &stored_settings);
+        let functions = Arc::new(functions);
         let (restored, mesh_restored) =
             restored::load(&store, &shared, settings::shard_count(&config))?;
         let (sessions, damaged) = (restored.sessions.len(), restored.damaged);
@@ -211,7 +216,7 @@ impl Node {
         for delayed in restored.delayed {
             let shard = usize::from(delayed.shard(count).0);
             if let Err(error) = shards[shard].restore_delayed(delayed, now) {
-                tracing::error!(%error, "a message to be published later was left out");
+                tracing::error!(%error, "a delayed message was skipped");
             }
         }
         let policy = Arc::new(access.policy());
@@ -265,7 +270,7 @@ impl Node {
         let (thread, links) = crate::mesh::spawn_with_settings(
             mesh,
             Some(config.mesh.clone()),
-            security.sink(&rules),
+            security.sink(&rules, &functions),
         )?;
         let mesh_addr = links.as_ref().map(Links::local_addr);
         threads.mesh = Some(thread);
@@ -313,6 +318,8 @@ impl Node {
         );
         let outbox = Outbox { store: Arc::clone(&store), writer: writer.clone() };
         rules.start(access_runtime.handle(), &outbox, &mailboxes.shards);
+        let started = functions.start(mailboxes.shards[0].clone());
+        started.map_err(|error| StartError::Access(format!("no thread for functions: {error}")))?;
         if let Some(exporter) = exporter {
             access_runtime.handle().spawn(exporter.run());
         }
@@ -346,6 +353,7 @@ impl Node {
             listeners: Arc::clone(&listeners),
             access,
             rules,
+            functions,
             settings: replicated,
             guard,
             remote,

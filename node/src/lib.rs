@@ -16,6 +16,7 @@
 //! | [`cli`], [`config`] | command line and configuration |
 //! | [`listener`], [`shard`] | client connections |
 //! | [`access`], [`authn`] | authentication, authorisation and revocation |
+//! | [`rules`], [`functions`] | SQL rules and WebAssembly functions |
 //! | [`mesh`], [`uplink`] | links to other nodes and the cloud tier |
 //! | [`disk`], [`descriptors`] | free space and disk health; the open-file limit |
 //! | [`admin`], [`telemetry`] | admin API and logging |
@@ -35,6 +36,7 @@ pub mod clock;
 pub mod config;
 pub mod descriptors;
 pub mod disk;
+pub mod functions;
 pub mod listener;
 pub mod memory;
 pub mod mesh;

@@ -18,6 +18,7 @@ fn main() -> ExitCode {
         Command::Pki(command) => cli::pki::run(&command),
         Command::Passwd(args) => cli::passwd::run(&args),
         Command::Rules(command) => cli::rules::run(&command),
+        Command::Fn(args) => cli::functions::run(&args),
         Command::Ctl(args) => cli::ctl::run(&args),
         Command::Backup(args) => cli::ctl::run_backup(args),
         Command::Restore(args) => cli::storage::run_restore(&args),

@@ -145,7 +145,7 @@ impl Reporter {
 
     async fn publish(&mut self) {
         let Some(mut status) = self.status().await else {
-            return tracing::debug!("the shards did not say how they are");
+            return tracing::debug!("the shards did not report their state");
         };
         let now = clock::instant();
         self.loads.sample(&status, now.saturating_duration_since(self.sampled));

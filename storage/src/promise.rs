@@ -41,7 +41,7 @@ impl FromStr for Promise {
 
     fn from_str(text: &str) -> Result<Self, String> {
         Self::ALL.into_iter().find(|promise| promise.as_str() == text).ok_or_else(|| {
-            format!("'{text}' is not a promise; promises are memory, buffered and synced")
+            format!("'{text}' is not a durability level; levels are memory, buffered and synced")
         })
     }
 }
@@ -56,6 +56,8 @@ mod tests {
             assert_eq!(promise.to_string().parse(), Ok(promise));
         }
         assert!(Promise::ALL.is_sorted());
-        assert!("fsync".parse::<Promise>().unwrap_err().contains("'fsync' is not a promise"));
+        assert!(
+            "fsync".parse::<Promise>().unwrap_err().contains("'fsync' is not a durability level")
+        );
     }
 }

@@ -139,7 +139,7 @@ impl Restored {
         match row {
             Ok(row) => Ok(Some(row)),
             Err(error @ StoreError::Corrupt { .. }) => {
-                tracing::error!(%error, "passed over");
+                tracing::error!(%error, "skipped a corrupt row");
                 self.corrupt += 1;
                 Ok(None)
             }

@@ -71,7 +71,7 @@ enum MeetError {
     Connection(#[from] ConnectionError),
     #[error("{0}")]
     Peer(#[from] PeerCertError),
-    #[error("the peer greeted wrongly")]
+    #[error("the peer's handshake is invalid")]
     Greeting,
     #[error("{0}")]
     WrongNode(String),

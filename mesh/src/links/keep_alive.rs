@@ -97,6 +97,14 @@ pub(super) async fn watch(shared: Weak<Shared>, timing: Timing) {
 }
 
 impl Silence {
+    /// For how long at least data has been unanswered, if the connection has counted so far now.
+    pub(super) fn unanswered(&self, timing: Timing, frames: Frames) -> Option<Duration> {
+        // The data may have been sent just before the look that first counted it.
+        self.unanswered
+            .checked_sub(timing.keep_alive / LOOKS)
+            .filter(|_| frames.heard == self.frames.heard)
+    }
+
     /// So much time has passed since the last look, and the connection has counted so far.
     pub(super) fn pass(&mut self, step: Duration, frames: Frames) {
         let before = std::mem::replace(&mut self.frames, frames);

@@ -99,17 +99,17 @@ async fn write_queue(
 /// What a peer did against the rules of lanes and frames, or that its connection was lost.
 #[derive(Debug, thiserror::Error)]
 enum ReadLaneError {
-    #[error("lane {number} is not of a {kind} link")]
+    #[error("stream {number} is not of a {kind} link")]
     UnknownLane { number: u8, kind: &'static str },
-    #[error("a second stream of lane {0}")]
+    #[error("stream {0} was opened twice")]
     SecondStream(u8),
-    #[error("something follows the hello")]
+    #[error("data follows the handshake")]
     BehindHello,
-    #[error("the stream ended before its lane was named or within a frame")]
+    #[error("the stream ended before its number or within a frame")]
     Truncated,
     #[error(transparent)]
     FrameTooLong(#[from] frame::FrameTooLong),
-    #[error("lane reset")]
+    #[error("stream reset")]
     Reset,
     #[error("lost")]
     Lost,

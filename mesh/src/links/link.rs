@@ -158,12 +158,24 @@ impl Link {
 
     /// What is known of the other end, so long after this was last asked.
     pub(super) fn silence_after(&self, step: Duration) -> Silence {
+        let (frames, mut silence) = (self.frames(), self.silence.lock());
+        silence.pass(step, frames);
+        *silence
+    }
+
+    /// For how long at least the other end has not acknowledged what was sent.
+    pub(super) fn unanswered(&self, timing: crate::Timing) -> Option<Duration> {
+        let frames = self.frames();
+        self.silence.lock().unanswered(timing, frames)
+    }
+
+    fn frames(&self) -> Frames {
         let ConnectionStats { frame_rx, frame_tx, .. } = self.conn.stats();
         let to_be_acknowledged = |of: FrameStats| of.stream + of.datagram + of.ping;
-        let heard = frame_rx.acks + to_be_acknowledged(frame_rx);
-        let mut silence = self.silence.lock();
-        silence.pass(step, Frames { heard, sent: to_be_acknowledged(frame_tx) });
-        *silence
+        Frames {
+            heard: frame_rx.acks + to_be_acknowledged(frame_rx),
+            sent: to_be_acknowledged(frame_tx),
+        }
     }
 
     /// The peer opens its stream of a lane; false the second time.
@@ -420,7 +432,7 @@ async fn read_all(
                     streams += 1;
                     readers.spawn(read_lane(Arc::clone(shared), Arc::clone(link), stream));
                 }
-                Ok(_) => link.close(CloseCode::Protocol, "more streams than lanes"),
+                Ok(_) => link.close(CloseCode::Protocol, "too many streams"),
                 Err(error) => return End::Lost(link.reason_of(&error)),
             },
             datagram = link.conn.read_datagram(), if greeted && datagrams => match datagram {
@@ -452,7 +464,7 @@ async fn drain(link: &Link, writers: &mut JoinSet<()>, limit: Duration) {
         queue.close();
     }
     if timeout(limit, join(writers)).await.is_err() {
-        tracing::debug!(peer = %link.node, kind = kind_name(link.kind), "lanes were not drained");
+        tracing::debug!(peer = %link.node, kind = kind_name(link.kind), "streams were not flushed");
     }
 }
 

@@ -343,6 +343,14 @@ impl Links {
         links.iter().map(|link| link.info()).collect()
     }
 
+    /// Each peer with a fast link, and for how long at least it has not acknowledged data there.
+    #[must_use]
+    pub fn unanswered(&self) -> Vec<(NodeKey, Option<std::time::Duration>)> {
+        let links = self.shared.table.lock().live();
+        let fast = links.iter().filter(|link| link.kind == LinkKind::Fast);
+        fast.map(|link| (link.key, link.unanswered(self.shared.config.timing))).collect()
+    }
+
     /// Takes no more frames, hands over what is queued within
     /// [`Timing::shutdown`](crate::Timing::shutdown), then closes all connections and the socket.
     pub async fn shutdown(&self) {

@@ -85,8 +85,8 @@ impl Links {
         let mut live = self.shared.table.lock().live();
         live.retain(|link| !current.trusts(link.conn()));
         for link in &live {
-            tracing::warn!(peer = %link.node, "the peer's certificate is not believed any more");
-            link.close(CloseCode::WrongNode, "this certificate is not believed any more");
+            tracing::warn!(peer = %link.node, "the peer's certificate is no longer trusted");
+            link.close(CloseCode::WrongNode, "this certificate is no longer trusted");
         }
         live.len()
     }

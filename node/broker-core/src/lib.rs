@@ -41,6 +41,7 @@ pub mod router;
 pub mod rule;
 pub mod shard;
 pub mod shared;
+mod silences;
 pub mod spans;
 mod spread;
 pub mod sql;

@@ -22,11 +22,11 @@ pub enum Counted {
 
 /// Names and helps, in the order of [`Counted`].
 const METRICS: [(&str, &str); 5] = [
-    ("sessions_parked_total", "Sessions without connection that left memory"),
-    ("sessions_woken_total", "Sessions that were read back from the store when they were touched"),
+    ("sessions_parked_total", "Offline sessions that left memory"),
+    ("sessions_woken_total", "Offline sessions that were loaded from the store on demand"),
     ("sessions_unread_total", "Times the store could not be read for a session"),
-    ("storage_damaged_rows_total", "Stored rows that could not be understood and were left out"),
-    ("clock_leaps_total", "Leaps forward of the wall clock, which age no session"),
+    ("storage_damaged_rows_total", "Stored rows that could not be decoded and were skipped"),
+    ("clock_leaps_total", "Forward jumps of the wall clock, which age no session"),
 ];
 
 /// Counts since this process began, shared by all threads of a node.

@@ -4,6 +4,7 @@
 //! PUBLISH, the last position its client gave that way, and the position of the node it was
 //! published at. Otherwise it has none.
 
+mod nearby;
 mod next;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,12 +14,18 @@ use parking_lot::RwLock;
 use verge_model::{Circle, NodeKey, Point};
 use verge_mqtt_proto::message::Message;
 
+pub use self::nearby::NODE_RANGE_M;
+use self::nearby::Nearby;
 pub(crate) use self::next::ANY_LISTENER;
 pub use self::next::Next;
 
 /// The user property (3.3.2.3.7) of CONNECT and PUBLISH that says where the client is: `LAT,LON` in
 /// degrees.
 pub const POSITION: &str = "verge-position";
+
+/// The user property that makes a message a warning: it concerns all within so many metres of its
+/// position. A node sets it on a DENM.
+pub const RELEVANCE: &str = "verge-relevance";
 
 /// Where a node is.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -33,7 +40,7 @@ pub struct Place {
 
 /// Where this node and those it knows are. Read for messages that a scope asks about only.
 #[derive(Debug, Default)]
-pub struct Places(RwLock<Arc<Known>>, RwLock<Arc<BTreeSet<NodeKey>>>);
+pub struct Places(RwLock<Arc<Known>>, RwLock<Arc<BTreeSet<NodeKey>>>, Nearby);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -102,13 +109,35 @@ impl Places {
     pub fn position_of_message(&self, message: &Message, client: Option<Point>) -> Option<Point> {
         said_in(message).or(client).or_else(|| self.position_of(message.id.node))
     }
+
+    /// The area that a message concerns: that of a warning, or else only its position.
+    pub(crate) fn area_of_message(
+        &self,
+        message: &Message,
+        client: Option<Point>,
+    ) -> Option<Circle> {
+        let point = || self.position_of_message(message, client).map(|at| Circle::around(at, 0));
+        warning_area(message).or_else(point)
+    }
+}
+
+/// The area of a message that is a warning.
+#[inline]
+pub(crate) fn warning_area(message: &Message) -> Option<Circle> {
+    let metres = property(message, RELEVANCE)?.parse().ok()?;
+    Some(Circle::around(said_in(message)?, metres))
 }
 
 /// What a message says of where it was published.
 fn said_in(message: &Message) -> Option<Point> {
-    let properties = message.properties.user_properties.iter();
-    let said = properties.into_iter().find(|(name, _)| **name == *POSITION)?;
-    said.1.parse().ok()
+    property(message, POSITION)?.parse().ok()
+}
+
+/// The value of the first user property of this name.
+#[inline]
+pub(crate) fn property<'a>(message: &'a Message, name: &str) -> Option<&'a str> {
+    let mut all = message.properties.user_properties.iter();
+    all.find(|(it, _)| **it == *name).map(|(_, value)| &**value)
 }
 
 #[cfg(test)]

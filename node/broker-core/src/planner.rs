@@ -12,6 +12,7 @@
 
 mod late;
 mod retained;
+mod v2x;
 
 use std::sync::Arc;
 
@@ -26,6 +27,7 @@ use verge_storage::key::LANE_OWN;
 use verge_storage::record::{MessageRecord, OutboxRecord};
 
 use crate::debts::{put_delivery, put_message};
+use crate::extension::v2x::Reading;
 use crate::late::recent::Recent;
 use crate::places::Places;
 use crate::record::{ForwardRecord, message_to_record};
@@ -121,15 +123,29 @@ impl Planner {
         batch: &mut Batch,
     ) -> Plan {
         if origin == Origin::Here {
-            let shared = Arc::clone(&self.shared);
-            let client = || shared.places.position_of_message(message, None);
-            let topic = self.topic(message.topic.as_str(), &message.publisher, client);
-            let extent = Extent { reach: topic.rules.scope.into(), position: None };
-            let plan = self.plan_accepted(&topic, message, extent, None, now, batch);
-            self.keep(topic);
-            return plan;
+            return self.plan_at(message, None, now, batch);
         }
         self.plan_from(message, origin, Extent::default(), now, batch)
+    }
+
+    /// Plans a message of this node. `v2x` is what its payload says, and where it counts as published.
+    fn plan_at(
+        &mut self,
+        message: &Arc<Message>,
+        v2x: Option<(&Reading, Option<Point>)>,
+        now: Now,
+        batch: &mut Batch,
+    ) -> Plan {
+        let (shared, position) = (Arc::clone(&self.shared), v2x.and_then(|(_, position)| position));
+        let client = || shared.places.area_of_message(message, position);
+        let topic = self.topic(message.topic.as_str(), &message.publisher, client);
+        let extent = Extent { reach: topic.rules.scope.into(), position };
+        let mut plan = self.plan_accepted(&topic, message, extent, None, now, batch);
+        if let Some((reading, _)) = v2x {
+            self.store_warning((reading, &topic), message, now, batch, &mut plan);
+        }
+        self.keep(topic);
+        plan
     }
 
     /// As [`plan`](Self::plan), for a message that came from another node, which says how far it
@@ -174,6 +190,9 @@ impl Planner {
                     self.pass_on(message, targets, now, batch, &mut plan);
                 }
                 self.forward(&self.matches, message, extent, batch, &mut plan);
+                if stored && !targets.plain {
+                    self.announce_warning(message, now, batch, &mut plan);
+                }
             }
         }
         plan
@@ -191,8 +210,8 @@ impl Planner {
         let places = &self.shared.places;
         let in_region = || places.in_region(node);
         let known = || extent.position.or_else(|| places.position_of(node));
-        let position = || places.position_of_message(message, known());
-        let whence = Whence::new(&in_region, &position);
+        let area = || places.area_of_message(message, known());
+        let whence = Whence::of_area(&in_region, &area, places);
         let (topic, publisher) = (message.topic.as_str(), &message.publisher);
         self.matches.audience = audience;
         self.shared.router.matches_from(topic, origin, publisher, &whence, &mut self.matches);
@@ -205,7 +224,7 @@ impl Planner {
         &mut self,
         name: &str,
         publisher: &ClientId,
-        client: impl Fn() -> Option<Point>,
+        client: impl Fn() -> Option<Circle>,
     ) -> Box<Topic> {
         self.topics.take(name, publisher, client, &self.shared)
     }
@@ -235,7 +254,7 @@ impl Planner {
         // A client of another shard may have subscribed, and been sent the old value, since `topic`
         // was matched.
         let matched_again = (message.retain && !topic.is_current(&self.shared)).then(|| {
-            let client = || self.shared.places.position_of_message(message, extent.position);
+            let client = || self.shared.places.area_of_message(message, extent.position);
             self.topics.take(message.topic.as_str(), &message.publisher, client, &self.shared)
         });
         let topic = matched_again.as_deref().unwrap_or(topic);
@@ -440,10 +459,17 @@ impl Planner {
         }
         let record = message_to_record(message);
         let within = self.within(message, extent);
+        let warning = self.warning_in(message);
         let heads = self.shared.router.heads(matches.remotes.iter().map(|remote| remote.node));
         for (RemoteMatch { node, is_region, targets }, routes) in matches.remotes.iter().zip(heads)
         {
-            if !within.holds(*node, *is_region) {
+            // A group has chosen its member, so the message must not be withheld from that node.
+            let is_concerned = |area| {
+                within.places.serves(*node, area)
+                    || matches.encircled.contains(node)
+                    || !targets.groups.is_empty()
+            };
+            if !within.holds(*node, *is_region) || !warning.is_none_or(is_concerned) {
                 continue;
             }
             // Whoever plans it for another region must know all that is known here.

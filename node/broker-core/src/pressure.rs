@@ -166,7 +166,7 @@ impl Pressure {
         vec![
             one(
                 "publishers_held_total",
-                "Times a publisher was not read from until a subscriber's queue had room",
+                "Times backpressure paused a publisher until a subscriber's queue had room",
                 &self.held,
             ),
             one(

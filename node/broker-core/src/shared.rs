@@ -27,6 +27,7 @@ use crate::retained::{Retained, RetainedLimits};
 use crate::router::{Router, SharedSettings};
 use crate::rule::TopicRules;
 use crate::shard::api::SessionNo;
+use crate::silences::Silences;
 use crate::spans::Spans;
 use crate::sql::Engine;
 use crate::wills::PublishedWills;
@@ -61,6 +62,8 @@ pub struct NodeShared {
     pub parked: ParkedCounts,
     /// Where nodes are.
     pub places: Places,
+    /// Which nodes do not answer.
+    pub(crate) silences: Silences,
     /// Class, scope, promise and uplink by topic.
     pub rules: TopicRules,
     /// SQL rules and payload validations.
@@ -124,6 +127,7 @@ impl NodeShared {
             drops: DropExamples::default(),
             parked: ParkedCounts::default(),
             places: Places::default(),
+            silences: Silences::default(),
             rules,
             sql: Engine::default(),
             spans: Arc::default(),

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use verge_model::{ClientId, Point};
+use verge_model::{Circle, ClientId};
 use verge_mqtt_proto::TopicName;
 
 use crate::router::narrow::Whence;
@@ -32,7 +32,7 @@ pub(crate) struct Topic {
     pub(crate) name: TopicName,
     /// What the rules say of it.
     pub(crate) rules: RuleOutcome,
-    /// What SQL rules need of its messages.
+    /// What SQL rules, functions and V2X routing need of its messages.
     pub(crate) interest: Interest,
     /// Who gets a message published to it at this node now.
     pub(crate) matches: Matches,
@@ -73,7 +73,7 @@ impl Topics {
         &mut self,
         name: &str,
         publisher: &ClientId,
-        client: impl Fn() -> Option<Point>,
+        client: impl Fn() -> Option<Circle>,
         shared: &NodeShared,
     ) -> Box<Topic> {
         let place = self.places.get_mut(place_of(name)).and_then(Option::take);
@@ -96,10 +96,14 @@ impl Topics {
             // A group of a topic that stays is served by members of this node.
             let stays = topic.rules.scope == Scope::Node;
             let origin = if stays { Origin::Node } else { Origin::Here };
-            let position = || client().or_else(|| shared.places.position_of(shared.node));
-            let whence = Whence::new(&|| true, &position);
+            let here = || shared.places.position_of(shared.node).map(|at| Circle::around(at, 0));
+            let area = || client().or_else(here);
+            let whence = Whence::of_area(&|| true, &area, &shared.places);
             shared.router.matches_from(name, origin, publisher, &whence, &mut topic.matches);
-            topic.interest = shared.sql.interest_in(name);
+            topic.interest = match shared.sql.interest_in(name) {
+                Interest::None if shared.extensions.v2x.reads(name) => Interest::Reads,
+                interest @ (Interest::None | Interest::Reads | Interest::Stores) => interest,
+            };
             topic.generation = generation;
         } else {
             topic.matches.take_turns(shared.router.pressure());

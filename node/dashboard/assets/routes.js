@@ -4,6 +4,8 @@ import { bansPage } from './pages/bans.js';
 import { clientPage } from './pages/client.js';
 import { clientsPage } from './pages/clients.js';
 import { consolePage } from './pages/console.js';
+import { functionPage } from './pages/function.js';
+import { functionsPage } from './pages/functions.js';
 import { handoversPage } from './pages/handovers.js';
 import { ledgerPage } from './pages/ledger.js';
 import { nodePage } from './pages/node.js';
@@ -55,6 +57,8 @@ export const ROUTES = {
   Data: [
     { path: 'rules', title: 'Rules', icon: 'funnel', show: rulesPage },
     { path: 'rule', title: 'Rule', parent: 'rules', show: rulePage },
+    { path: 'functions', title: 'Functions', icon: 'braces', show: functionsPage },
+    { path: 'function', title: 'Function', parent: 'functions', show: functionPage },
     { path: 'sinks', title: 'Sinks', icon: 'export', show: sinksPage },
     { path: 'sql', title: 'SQL', icon: 'database', show: sqlPage },
     { path: 'console', title: 'Test client', icon: 'terminal', show: consolePage },

@@ -207,6 +207,40 @@
  */
 
 /**
+ * @typedef {object} FunctionSpec
+ * @property {string[]} on
+ * @property {number | null} every_ms
+ * @property {string[]} publish
+ * @property {string[]} sinks
+ * @property {string[]} roles
+ * @property {string[]} regions
+ * @property {string} config
+ */
+
+/**
+ * @typedef {object} FunctionAtNode
+ * @property {string} name
+ * @property {string} node
+ * @property {number} version
+ * @property {number} versions How many are kept.
+ * @property {string} hash
+ * @property {number} bytes
+ * @property {string} deployed_at
+ * @property {FunctionSpec} spec
+ * @property {'idle' | 'running' | 'off' | 'waiting' | 'suspended' | 'invalid'} state
+ * @property {number} calls
+ * @property {number} failed
+ * @property {number} dropped
+ * @property {number} denied
+ * @property {number} outputs
+ * @property {number} queued
+ * @property {number} state_bytes
+ * @property {string | null} last_error
+ */
+
+/** @typedef {{ at: string, node: string, level: 'info' | 'error', text: string }} FunctionLogLine */
+
+/**
  * @typedef {object} Sink
  * @property {string} name
  * @property {string} type

@@ -64,6 +64,30 @@ impl Circle {
         Self { centre, radius: metres.saturating_mul(10) }
     }
 
+    /// Its centre.
+    #[must_use]
+    pub fn centre(&self) -> Point {
+        self.centre
+    }
+
+    /// Its radius, rounded up.
+    #[must_use]
+    pub fn metres(&self) -> u32 {
+        self.radius.div_ceil(10)
+    }
+
+    /// The same circle with a radius that is greater by `metres`.
+    #[must_use]
+    pub fn widened(self, metres: u32) -> Self {
+        Self { radius: self.radius.saturating_add(metres.saturating_mul(10)), ..self }
+    }
+
+    /// Whether the two have a place in common.
+    #[must_use]
+    pub fn touches(&self, other: &Self) -> bool {
+        Self { radius: self.radius.saturating_add(other.radius), ..*self }.holds(other.centre)
+    }
+
     /// Whether it holds a place.
     #[must_use]
     pub fn holds(&self, place: Point) -> bool {

@@ -1,4 +1,4 @@
-//! What a session owes: a message queued, sent and acknowledged, alone and behind others.
+//! Benchmarks one delivery: a message is queued, sent and acknowledged, with and without a backlog.
 
 use std::sync::Arc;
 

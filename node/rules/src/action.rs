@@ -41,6 +41,11 @@ pub enum ActionSpec {
         /// The name in `[[bridges]]`.
         name: String,
     },
+    /// Calls a WebAssembly function with the row.
+    Function {
+        /// The name that it was deployed under.
+        name: String,
+    },
 }
 
 /// How a row becomes a message. Every field is a template, or a constant of its type.
@@ -113,6 +118,8 @@ pub enum Effect {
     Append(Destination, Bytes),
     /// Log a row, in JSON.
     Log(String),
+    /// Call the function of this name with a row, in JSON.
+    Call(Arc<str>, Bytes),
 }
 
 #[derive(Debug)]
@@ -120,6 +127,7 @@ pub(crate) enum Action {
     Republish(Box<Publisher>),
     Log,
     Send(Destination),
+    Call(Arc<str>),
 }
 
 /// Checks the name of a rule or a destination.
@@ -196,6 +204,10 @@ impl Action {
             ActionSpec::Sink { name } => send(Destination::SINK, name),
             ActionSpec::Webhook { name } => send(Destination::WEBHOOK, name),
             ActionSpec::Bridge { name } => send(Destination::BRIDGE, name),
+            ActionSpec::Function { name } => match check_name(name) {
+                Ok(()) => Ok(Self::Call(name.as_str().into())),
+                Err(cause) => Err(format!("name: {cause}")),
+            },
         }
     }
 
@@ -203,6 +215,7 @@ impl Action {
         match self {
             Self::Republish(publisher) => publisher.publication(row).map(Effect::Publish),
             Self::Log => Ok(Effect::Log(String::from_utf8_lossy(&row.text()).into_owned())),
+            Self::Call(name) => Ok(Effect::Call(Arc::clone(name), bounded(row.text())?)),
             Self::Send(to) => {
                 Ok(Effect::Append(to.clone(), bounded(codec::to_msgpack(row).into())?))
             }

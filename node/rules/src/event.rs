@@ -79,11 +79,14 @@ impl Event {
         1 << self as u32
     }
 
-    pub(crate) fn is_topic(filter: &str) -> bool {
+    /// Whether a filter is about events.
+    #[must_use]
+    pub fn is_topic(filter: &str) -> bool {
         filter.starts_with(PREFIX)
     }
 
-    pub(crate) fn matching(filter: &str) -> impl Iterator<Item = Self> {
+    /// The events that a filter selects.
+    pub fn matching(filter: &str) -> impl Iterator<Item = Self> {
         let is_selected = |event: &Self| {
             let rest = filter.strip_prefix(PREFIX);
             rest.is_some_and(|rest| event.topics().iter().any(|topic| matches(rest, topic)))

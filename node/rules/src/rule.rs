@@ -198,7 +198,7 @@ impl Rule {
                     Ok(effect) => {
                         bytes += match &effect {
                             Effect::Publish(message) => message.payload.len(),
-                            Effect::Append(_, row) => row.len(),
+                            Effect::Append(_, row) | Effect::Call(_, row) => row.len(),
                             Effect::Log(line) => line.len(),
                         };
                         effects.push(effect);
@@ -257,21 +257,39 @@ impl RuleSet {
         if self.rules.iter().any(|other| other.spec.id == rule.spec.id) {
             return Err("id: another rule has it".to_owned());
         }
+        if self.rules.len() == RULES_MAX {
+            return Err(format!("more than {RULES_MAX} rules"));
+        }
+        self.reserve(rule.destinations())?;
+        self.events.push(rule.query.events().fold(0, |bits, event| bits | event.bit()));
+        self.rules.push(rule);
+        Ok(())
+    }
+
+    /// Reserves the outbox streams of some destinations.
+    ///
+    /// # Errors
+    /// Another destination has one of them, or there are too many. The set is unchanged then.
+    pub fn reserve<'a>(&mut self, all: impl IntoIterator<Item = &'a Destination>) -> Result<()> {
         let mut streams = self.streams.clone();
-        for to in rule.destinations() {
+        for to in all {
             if let Some(other) = streams.insert(to.stream(), to.clone()).filter(|it| it != to) {
                 return Err(format!(
                     "{to} and {other} would share a stream of the outbox: rename one"
                 ));
             }
         }
-        if self.rules.len() == RULES_MAX || streams.len() > DESTINATIONS_MAX {
-            return Err(format!("more than {RULES_MAX} rules or {DESTINATIONS_MAX} destinations"));
+        if streams.len() > DESTINATIONS_MAX {
+            return Err(format!("more than {DESTINATIONS_MAX} destinations"));
         }
-        self.events.push(rule.query.events().fold(0, |bits, event| bits | event.bit()));
-        self.rules.push(rule);
         self.streams = streams;
         Ok(())
+    }
+
+    /// Whether any stream is reserved.
+    #[must_use]
+    pub fn has_destinations(&self) -> bool {
+        !self.streams.is_empty()
     }
 
     /// The rules, in order.

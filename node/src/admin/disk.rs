@@ -27,15 +27,11 @@ pub fn metrics(admin: &Admin) -> (Vec<Metric>, Vec<Gauge>) {
         ),
         (
             "storage_left_out_total",
-            "Stretches of rows that were left out, since they cannot be read",
+            "Ranges of rows that were skipped because they cannot be read",
             health.left_out(),
         ),
         ("storage_wal_bytes_total", "Bytes written to the write-ahead log", disk.wal_bytes),
-        (
-            "storage_flushed_bytes_total",
-            "Bytes written when memory became files",
-            disk.flushed_bytes,
-        ),
+        ("storage_flushed_bytes_total", "Bytes written by flushes", disk.flushed_bytes),
         (
             "storage_compaction_read_bytes_total",
             "Bytes read by compactions",
@@ -58,12 +54,12 @@ pub fn metrics(admin: &Admin) -> (Vec<Metric>, Vec<Gauge>) {
     let gauges = vec![
         gauge(
             "storage_writable",
-            "1 while messages that must be stored are taken",
+            "1 while the store accepts messages",
             if health.is_refusing() { 0.0 } else { 1.0 },
         ),
         gauge(
             "storage_readable",
-            "0 while reads fail: whoever needs what is there waits",
+            "0 while reads fail; sessions that need them wait",
             if health.is_unread() { 0.0 } else { 1.0 },
         ),
         gauge(
@@ -71,7 +67,7 @@ pub fn metrics(admin: &Admin) -> (Vec<Metric>, Vec<Gauge>) {
             "Bytes free on the file system of the data directory",
             disk.free_bytes as f64,
         ),
-        gauge("storage_reserve_bytes", "Bytes held back of them", disk.reserve_bytes as f64),
+        gauge("storage_reserve_bytes", "Free bytes kept in reserve", disk.reserve_bytes as f64),
     ];
     (counters, gauges)
 }

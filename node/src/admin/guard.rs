@@ -30,7 +30,8 @@ use crate::config::sections::{AdminAccess, AdminSection};
 use crate::config::security::AdminRole;
 
 /// The paths, with all below them, that answer from any address while there are no credentials.
-const OPEN_PATHS: [&str; 21] = [
+const OPEN_PATHS: [&str; 22] = [
+    super::v2x::SERVERS_PATH,
     "/healthz",
     "/readyz",
     "/metrics",
@@ -59,8 +60,11 @@ const OPERATOR_PATHS: [&str; 4] =
     ["/api/v1/bans", "/api/v1/clients", "/api/v1/drain", "/api/v1/topic-metrics"];
 
 /// The paths that send or show payloads. They need an operator, with any method.
-const MESSAGE_PATHS: [&str; 4] =
-    ["/api/v1/publish", "/api/v1/request", "/api/v1/subscribe", "/api/v1/traces"];
+const MESSAGE_PATHS: [&str; 5] =
+    [FUNCTION_LOGS, "/api/v1/publish", "/api/v1/request", "/api/v1/subscribe", "/api/v1/traces"];
+
+/// The logs of functions, which may quote payloads.
+pub(super) const FUNCTION_LOGS: &str = "/api/v1/function-logs";
 
 /// The name of a caller without credentials.
 pub(super) const ANONYMOUS: &str = "anonymous";
@@ -285,7 +289,7 @@ pub(super) fn role_for(method: &Method, path: &str) -> AdminRole {
     if is_under(path, &MESSAGE_PATHS) {
         AdminRole::Operator
     } else if matches!(*method, Method::GET | Method::HEAD)
-        || matches!(path, "/api/v1/query" | "/api/v1/rule-test")
+        || matches!(path, "/api/v1/query" | "/api/v1/rule-test" | super::v2x::SERVERS_PATH)
     {
         AdminRole::Viewer
     } else if is_under(path, &OPERATOR_PATHS) {
@@ -298,7 +302,7 @@ pub(super) fn role_for(method: &Method, path: &str) -> AdminRole {
 /// Whether a request that needs more than a viewer is recorded when it is allowed. Publishing is
 /// traffic, and reading a trace follows its recorded start.
 pub(super) fn is_audited(method: &Method, path: &str) -> bool {
-    let reads_trace = method == Method::GET && is_under(path, &["/api/v1/traces"]);
+    let reads_trace = method == Method::GET && is_under(path, &["/api/v1/traces", FUNCTION_LOGS]);
     !reads_trace && !is_under(path, &["/api/v1/publish", "/api/v1/request"])
 }
 

@@ -49,7 +49,7 @@ fn ledger_warning(off_by: i64) -> Option<String> {
     (off_by != 0).then(|| {
         let what = if off_by > 0 { "missing" } else { "counted too often" };
         let count = off_by.unsigned_abs();
-        format!("the ledger does not balance: {count} debts are {what}; see /api/v1/ledger")
+        format!("the ledger does not balance: {count} deliveries are {what}; see /api/v1/ledger")
     })
 }
 
@@ -121,8 +121,8 @@ mod tests {
         assert_eq!(ready_text(&[]), "ready\n");
         assert_eq!(ledger_warning(0), None);
         let warnings: Vec<String> = ledger_warning(-2).into_iter().collect();
-        let wanted = "ready\nwarning: the ledger does not balance: 2 debts are counted too often; \
-            see /api/v1/ledger\n";
+        let wanted = "ready\nwarning: the ledger does not balance: 2 deliveries are counted too \
+            often; see /api/v1/ledger\n";
         assert_eq!(ready_text(&warnings), wanted);
     }
 }

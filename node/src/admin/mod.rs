@@ -33,6 +33,7 @@ pub mod server;
 mod sessions;
 pub mod storage;
 mod topics;
+mod v2x;
 pub mod views;
 
 use std::sync::Arc;
@@ -100,6 +101,8 @@ pub struct Admin {
     pub access: Arc<Access>,
     /// SQL rules.
     pub rules: Arc<crate::rules::Rules>,
+    /// WebAssembly functions.
+    pub functions: Arc<crate::functions::Functions>,
     /// Its replicated settings.
     pub settings: Arc<Settings>,
     /// Who may use this API.
@@ -143,6 +146,7 @@ fn api() -> Api {
         .routes(routes!(members::members))
         .routes(routes!(members::forget))
         .routes(routes!(members::nearest))
+        .routes(routes!(v2x::servers))
         .routes(routes!(overview::overview))
         .routes(routes!(ledger::ledger))
         .routes(routes!(clients::clients))

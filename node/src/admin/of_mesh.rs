@@ -10,7 +10,7 @@ use crate::mesh::view::MemberView;
 /// A metric's name and help text.
 type Kind = (&'static str, &'static str);
 
-const UP: Kind = ("mesh_member_up", "Whether a node is believed alive");
+const UP: Kind = ("mesh_member_up", "Whether a node is seen as alive");
 const STATE: Kind = ("mesh_member_state", "1 for the state a node is in");
 const LINK_UP: Kind = ("link_up", "Whether a link to a node is up");
 const RTT: Kind = ("link_rtt_seconds", "The round trip to a node as estimated now");
@@ -48,12 +48,12 @@ pub(super) async fn text(admin: &Admin) -> String {
     for (name, help, histogram) in [
         (
             "handover_served_seconds",
-            "From CONNECT until the client of a session of another node was served",
+            "Time from CONNECT until a client with a session at another node was served",
             &admin.shared.handover_served,
         ),
         (
             "handover_imported_seconds",
-            "From CONNECT until all was here that the session had been owed",
+            "Time from CONNECT until all of the session's pending deliveries arrived",
             &admin.shared.handover_imported,
         ),
     ] {
@@ -107,7 +107,7 @@ mod tests {
             # TYPE verge_link_rtt_seconds gauge\n\
             verge_link_rtt_seconds{peer=\"b\\\"\",link=\"fast\"} 0.25\n\
             verge_link_rtt_seconds{peer=\"c\",link=\"bulk\"} 1.5\n\
-            # HELP verge_mesh_member_up Whether a node is believed alive\n\
+            # HELP verge_mesh_member_up Whether a node is seen as alive\n\
             # TYPE verge_mesh_member_up gauge\n\
             verge_mesh_member_up{peer=\"b\"} 1\n";
         assert_eq!(samples.text(), wanted);

@@ -53,7 +53,7 @@ pub(super) async fn metrics(
         ),
         (
             "retained_ahead_total",
-            "Retained messages of other nodes not kept, for their stamps are of the future",
+            "Retained messages of other nodes refused because of a timestamp in the future",
             admin.shared.retained.ahead_count(),
         ),
     ] {
@@ -64,14 +64,14 @@ pub(super) async fn metrics(
     counters.extend(of_disk);
     counters.push(Metric {
         name: "retained_refused_messages_total",
-        help: "Messages not retained, since as many or as large ones are as are kept",
+        help: "Messages not retained because the count or size limit was reached",
         labels: Vec::new(),
         value: admin.shared.retained.refused_count(),
     });
     let gauge = |name, help, value: usize| Gauge { name, help, value: value as f64 };
     let alive = mesh.members.iter().filter(|member| member.is_alive()).count();
     let mut gauges = vec![
-        gauge("mesh_members", "Nodes believed alive, this one included", alive),
+        gauge("mesh_members", "Nodes seen as alive, this one included", alive),
         gauge(
             "router_subscriptions",
             "Subscriptions of this node's sessions",
@@ -81,14 +81,14 @@ pub(super) async fn metrics(
         gauge("retained_bytes", "Bytes of retained messages", admin.shared.retained.bytes()),
         gauge(
             "retained_removals",
-            "Topics of which it is remembered that their retained message was removed",
+            "Tombstones of removed retained messages",
             admin.shared.retained.tombstone_count(),
         ),
     ];
     gauges.extend(gauges_of_disk);
     let memory = &admin.shared.memory;
     gauges.push(gauge("memory_used_bytes", "Resident memory", memory.used() as usize));
-    gauges.push(gauge("memory_max_bytes", "Its ceiling", memory.bytes_max() as usize));
+    gauges.push(gauge("memory_max_bytes", "Memory limit", memory.bytes_max() as usize));
     gauges.push(gauge(
         "memory_full_bytes",
         "Memory above which new clients and subscriptions are refused",
@@ -96,13 +96,13 @@ pub(super) async fn metrics(
     ));
     let (delayed, delayed_bytes) = admin.shared.extensions.delayed.waiting();
     gauges.push(gauge("delayed_messages", "Messages that wait to be published", delayed as usize));
-    gauges.push(gauge("delayed_bytes", "Bytes of them", delayed_bytes as usize));
+    gauges.push(gauge("delayed_bytes", "Bytes of delayed messages", delayed_bytes as usize));
     let held = admin.held().await?;
-    gauges.push(gauge("ledger_held_debts", "Messages owed to sessions now", held.total() as usize));
-    gauges.push(gauge("ledger_held_bytes", "Bytes of them", held.total_bytes() as usize));
+    gauges.push(gauge("ledger_held_debts", "Pending deliveries", held.total() as usize));
+    gauges.push(gauge("ledger_held_bytes", "Pending bytes", held.total_bytes() as usize));
     gauges.push(Gauge {
         name: "ledger_imbalance_debts",
-        help: "Debts that the books miss, or have too often if negative, for some time; 0 is right",
+        help: "Deliveries that the ledger keeps missing, or overcounts if negative; normally 0",
         value: admin.off_by() as f64,
     });
     let stale = admin.listeners.stale_lists();
@@ -129,5 +129,6 @@ pub(super) async fn metrics(
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
     let certificates = metrics::certificates(&admin.listeners.expiries());
     let text = metrics::text(&counters, &gauges) + &certificates + &of_mesh::text(&admin).await;
+    let text = text + &admin.functions.metrics() + &super::v2x::metrics(&admin);
     Ok((kind, text + &admin.access.metrics() + &admin.rules.metrics()).into_response())
 }

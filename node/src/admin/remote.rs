@@ -38,8 +38,10 @@ const SERVING_MAX: usize = 16;
 const QUERY_PATH: &str = "/api/v1/query";
 
 /// The lists that other nodes may read, below `/api/v1/`.
-const READS: [&str; 12] = [
+const READS: [&str; 14] = [
     "clients",
+    "function-logs",
+    "functions",
     "handovers",
     "ledger",
     "members",
@@ -197,13 +199,15 @@ impl Remote {
         Ok(response)
     }
 
-    /// Without `admin.peers`, any member may read lists. Kicks, traces and SQL are then for the
-    /// issuers, since a roadside unit may be stolen. Without issuers, only SQL is refused.
+    /// Without `admin.peers`, any member may read lists. Kicks, traces, logs and SQL are then for
+    /// the issuers, since a roadside unit may be stolen. Without issuers, only SQL is refused.
     fn admits(&self, from: &NodeId, method: &Method, path: &str) -> bool {
         if !self.peers.is_empty() {
             return self.peers.contains(from);
         }
-        let reads_list = method == Method::GET && !path.starts_with("/api/v1/traces");
+        let shows_payloads =
+            ["/api/v1/traces", super::guard::FUNCTION_LOGS].iter().any(|it| path.starts_with(it));
+        let reads_list = method == Method::GET && !shows_payloads;
         self.is_dev
             || reads_list
             || self.issuers.contains(from)

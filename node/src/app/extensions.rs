@@ -34,6 +34,9 @@ pub(super) fn extensions(config: &Config, shards: u16) -> Result<Extensions, Con
         // One that is written twice is counted once.
         let _ = topic_metrics.register(&topic, clock::wall());
     }
+    if !config.v2x.topics.is_empty() && !verge_v2x::READS_UPER {
+        tracing::warn!("v2x.topics: this build lacks the feature etsi, and reads only JSON");
+    }
     Ok(Extensions {
         rewrites: rewrites(config)?,
         auto_subscribe: auto_subscriptions(config)?,
@@ -47,6 +50,7 @@ pub(super) fn extensions(config: &Config, shards: u16) -> Result<Extensions, Con
             shard_rate_max: config.events.rate_max.div_ceil(u32::from(shards)),
         },
         topic_metrics,
+        v2x: config.v2x.compile()?,
         ..Extensions::default()
     })
 }

@@ -14,6 +14,7 @@ use crate::access::ocsp::Ocsp;
 use crate::access::settings::{Issuers, Settings};
 use crate::access::{Access, AccessRuntime};
 use crate::config::Config;
+use crate::functions::Functions;
 use crate::listener::tls::live::Live;
 use crate::mesh::SettingsSink;
 use crate::rules::Rules;
@@ -56,12 +57,13 @@ impl Security {
     }
 
     /// Puts settings that the mesh thread reports into effect.
-    pub(super) fn sink(&self, rules: &Arc<Rules>) -> SettingsSink {
-        let rules = Arc::clone(rules);
+    pub(super) fn sink(&self, rules: &Arc<Rules>, functions: &Arc<Functions>) -> SettingsSink {
+        let (rules, functions) = (Arc::clone(rules), Arc::clone(functions));
         let (access, settings) = (Arc::clone(&self.access), Arc::clone(&self.settings));
         Box::new(move |changed| {
             changed.iter().for_each(|setting| settings.apply(setting));
             rules.apply(changed);
+            functions.apply(changed);
             access.publish();
         })
     }

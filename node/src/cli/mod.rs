@@ -7,6 +7,7 @@ pub mod access;
 mod api;
 pub mod ctl;
 mod drain;
+pub mod functions;
 pub mod import;
 mod ledger;
 pub mod manual;
@@ -66,6 +67,8 @@ pub enum Command {
     /// Try an SQL rule without a node
     #[command(subcommand)]
     Rules(rules::RulesCommand),
+    /// Deploy, list and test WebAssembly functions
+    Fn(functions::FnArgs),
     /// Query or control a running node
     Ctl(ctl::CtlArgs),
     /// Back up a node's data while it runs

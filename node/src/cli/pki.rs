@@ -11,53 +11,53 @@ use super::Failure;
 /// The commands of `verge pki`.
 #[derive(Debug, Subcommand)]
 pub enum PkiCommand {
-    /// Make a certificate authority
+    /// Create a certificate authority (CA)
     Init {
-        /// Its folder
+        /// Directory of the CA
         #[arg(long, value_name = "DIR", default_value = "verge-ca")]
         ca: PathBuf,
     },
     /// Issue a certificate
     Issue {
-        /// Whom it is for: a node of the mesh, a TLS listener, or a client
+        /// Type of certificate: for a mesh node, a TLS listener or a client
         kind: Kind,
         /// The node id; the listener's DNS names and addresses; the client's name
         #[arg(required = true)]
         names: Vec<String>,
-        /// Folder of the authority
+        /// Directory of the CA
         #[arg(long, value_name = "DIR", default_value = "verge-ca")]
         ca: PathBuf,
-        /// Folder for certificate and key
+        /// Directory for the certificate and key
         #[arg(long, value_name = "DIR", default_value = ".")]
         out: PathBuf,
-        /// Days it is valid
+        /// Validity in days
         #[arg(long, value_name = "N")]
         days: Option<u32>,
-        /// File whose first line is the passphrase of the authority's key, if that is encrypted
+        /// File whose first line is the passphrase of the CA's key, if it is encrypted
         #[arg(long, value_name = "FILE")]
         key_passphrase_file: Option<PathBuf>,
     },
-    /// Revoke a certificate and write the list of revocations anew
+    /// Revoke a certificate and rewrite the revocation list
     Revoke {
         /// The certificate
         cert: PathBuf,
-        /// Folder of the authority
+        /// Directory of the CA
         #[arg(long, value_name = "DIR", default_value = "verge-ca")]
         ca: PathBuf,
-        /// File whose first line is the passphrase of the authority's key, if that is encrypted
+        /// File whose first line is the passphrase of the CA's key, if it is encrypted
         #[arg(long, value_name = "FILE")]
         key_passphrase_file: Option<PathBuf>,
     },
 }
 
-/// Whom a certificate is for.
+/// The type of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
-    /// A node, in the mesh.
+    /// A mesh node.
     Node,
-    /// A listener, towards clients.
+    /// A TLS listener.
     Server,
-    /// A client, towards listeners.
+    /// An MQTT client.
     Client,
 }
 

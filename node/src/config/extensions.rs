@@ -42,6 +42,7 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     auto_subscriptions(config)?;
     events(config)?;
     counted_topics(config)?;
+    config.v2x.compile()?;
     Ok(())
 }
 

@@ -250,6 +250,9 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("log.level", LEVEL, "log level, or per-module directives such as info,verge=debug"),
     ("traces.otlp_url", Text, "OTLP/HTTP collector for the spans of messages with a traceparent"),
     ("traces.ca_file", Text, "CA certificates of the collector, in place of the system's"),
+    ("v2x.topics", List(&Text), "filters whose payloads are ETSI messages, routed by their own positions"),
+    ("v2x.relevance_default_m", Count, "relevance distance in metres of a DENM that has none"),
+    ("v2x.node_range_m", Count, "greatest distance in metres of a vehicle from its roadside unit"),
     ("shutdown.deadline", Duration, "maximum time from SIGTERM to exit"),
     ("shutdown.server_reference", Text, "Server Reference sent to clients at shutdown, as \"HOST:PORT\""),
 ];

@@ -27,6 +27,7 @@ pub mod security;
 mod tables;
 pub mod text;
 mod typed;
+pub mod v2x;
 
 pub use check::check;
 pub use compare::{differences, take_over};

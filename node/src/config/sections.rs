@@ -115,6 +115,9 @@ pub struct Config {
     pub log: LogSection,
     /// Where spans go.
     pub traces: TracesSection,
+    /// ETSI messages.
+    #[serde(default)]
+    pub v2x: super::v2x::V2xSection,
     /// How the node goes down.
     pub shutdown: ShutdownSection,
 }

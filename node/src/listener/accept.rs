@@ -158,7 +158,7 @@ pub async fn serve(listener: Arc<Listener>, doorman: Doorman, mut stop: watch::R
             }
             Err(error) => {
                 if rests(&error) {
-                    tracing::warn!(listener = %listener.url, %error, "accepting rests");
+                    tracing::warn!(listener = %listener.url, %error, "accepting is paused");
                     sleep(REST).await;
                 }
             }

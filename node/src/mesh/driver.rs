@@ -199,6 +199,7 @@ impl Driver {
             tokio::task::yield_now().await;
         }
         let mailbox = self.mailboxes.hub.clone();
+        mailbox.set_lingering(self.uplink.lingering());
         let (mail, done, since) = (&mut self.mail, &mut self.done, &mut self.mail_since);
         let mail = std::future::poll_fn(move |cx| {
             if std::mem::take(&mut gives_way) {
@@ -425,9 +426,9 @@ impl Driver {
                 tracing::error!(
                     peer = name,
                     incarnation,
-                    "other nodes know a later life of this one than its disk: the data directory \
-                     is an older copy; stop this node, and make the directory by `verge restore` \
-                     of a backup, or move it away"
+                    "other nodes know a later incarnation of this node: the data directory is an \
+                     older copy; stop this node, and make the directory by `verge restore` of a \
+                     backup, or move it away"
                 );
             }
             HubOutput::ReadForward { peer, class, from_seq, bytes_max } => {
@@ -497,6 +498,9 @@ impl Driver {
         self.count_perished(&links);
         let longest = links.iter().map(|link| link.rtt).max();
         self.hub.note_round_trip(longest.unwrap_or_default());
+        for (peer, time) in self.links.iter().flat_map(Links::unanswered) {
+            self.hub.note_unanswered(peer, time, now);
+        }
         let core = self.hub.core();
         let stats = self.links.as_ref().map_or_else(LinkStats::default, Links::stats);
         let (members, peers) = (core.members(), core.peers());

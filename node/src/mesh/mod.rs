@@ -22,6 +22,7 @@ pub mod view;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, OnceLock};
 use std::task::Context;
@@ -93,7 +94,13 @@ pub enum HubDone {
 
 /// The mesh thread's mailbox.
 #[derive(Clone)]
-pub struct HubMailbox(Mailbox<HubItem, HubDone>, Arc<OnceLock<Inbox>>);
+pub struct HubMailbox(Mailbox<HubItem, HubDone>, Arc<OnceLock<Inbox>>, Arc<Lingering>);
+
+/// The outbox streams whose uplink has a timer running, as bits of their numbers modulo 64.
+type Lingering = AtomicU64;
+
+/// Most outbox rows of one commit, and most such commits, that wait for that timer.
+const UNANNOUNCED_MAX: usize = 64;
 
 impl Weigh for HubItem {
     fn weight(&self) -> usize {
@@ -103,7 +110,7 @@ impl Weigh for HubItem {
 
 impl Default for HubMailbox {
     fn default() -> Self {
-        Self(Mailbox::new(HUB_MAIL_MAX), Arc::default())
+        Self(Mailbox::new(HUB_MAIL_MAX), Arc::default(), Arc::default())
     }
 }
 
@@ -113,9 +120,24 @@ impl HubMailbox {
         self.0.put_all(mail);
     }
 
-    /// Tells that rows were added to logs.
+    /// Tells that rows were added to logs. A few rows for a lingering uplink do not wake the thread.
     pub fn appended(&self, rows: Vec<(LogKey, u64, Bytes)>) {
-        self.0.complete(HubDone::Appended(rows));
+        let streams = rows.iter().try_fold(0, |bits, (log, ..)| match log {
+            LogKey::Outbox { stream } if rows.len() <= UNANNOUNCED_MAX => {
+                Some(bits | bit_of(*stream))
+            }
+            LogKey::Outbox { .. } | LogKey::Forward { .. } => None,
+        });
+        let Some(streams) = streams else { return self.0.complete(HubDone::Appended(rows)) };
+        let waiting = self.0.complete_quietly(HubDone::Appended(rows));
+        // The thread sets the bits before it looks into the box, so it sees the rows or is woken.
+        if waiting >= UNANNOUNCED_MAX || streams & !self.2.load(Ordering::SeqCst) != 0 {
+            self.0.wake();
+        }
+    }
+
+    fn set_lingering(&self, streams: impl Iterator<Item = u16>) {
+        self.2.store(streams.fold(0, |bits, stream| bits | bit_of(stream)), Ordering::SeqCst);
     }
 
     /// Asks what the homes of a session know of it.
@@ -169,6 +191,10 @@ impl HubMailbox {
     ) {
         self.0.take(cx, mail, done);
     }
+}
+
+const fn bit_of(stream: u16) -> u64 {
+    1 << (stream % 64)
 }
 
 /// Puts changed settings into effect. It runs on the mesh thread.

@@ -71,8 +71,8 @@ impl ToShards {
             (false, Some(shard)) => tracing::error!(
                 shard,
                 waiting = self.waiting[shard].mail.len(),
-                "a shard has taken nothing for {} s, as when the disk does not answer; this node \
-                 falls silent, and other nodes will find it dead",
+                "a shard has been stalled for {} s, as when the disk hangs; this node stops \
+                 answering, and other nodes will declare it down",
                 STUCK_AFTER.as_secs()
             ),
             (true, None) => tracing::info!("shards work again, and this node answers other nodes"),

@@ -237,25 +237,25 @@ impl MeshView {
                 "Changes of this node's routes that are kept, since some peer may lack them",
                 core.route_operations_kept,
             ),
-            ("mesh_registry_entries", "Sessions of which this node keeps the entry", core.entries),
+            ("mesh_registry_entries", "Session registry entries at this node", core.entries),
             (
                 "mesh_routes_covered",
-                "Filters that are too many to be told to other nodes, so that a wider one is",
+                "Filters over the route limit that are announced as a wider filter",
                 core.routes_covered,
             ),
             (
                 "mesh_routes_untold",
-                "Filters that are too many and have no wider one: other nodes send nothing for them",
+                "Filters over the route limit with no wider one: peers send nothing for them",
                 core.routes_untold,
             ),
             (
                 "mesh_border_logs",
-                "Logs of sessions that left the region, waiting for what is on its way between regions",
+                "Log segments of sessions that left the region, waiting for messages in transit",
                 core.sweeps_awaited,
             ),
             (
                 "mesh_border_logs_given_up_total",
-                "Such logs that closed while some node was away",
+                "Sweeps that ended while a node was unreachable",
                 core.sweeps_given_up,
             ),
             ("mesh_wills_kept", "Wills kept for clients of other nodes", core.wills_kept),
@@ -287,7 +287,7 @@ impl MeshView {
             ),
             (
                 "link_frames_full_total",
-                "Frames refused because their lane was full",
+                "Frames refused because their stream was full",
                 links.frames_full,
             ),
             ("link_datagrams_sent_total", "Datagrams handed to links", links.datagrams_sent),
@@ -297,14 +297,10 @@ impl MeshView {
             [
                 (
                     "mesh_copies_whole",
-                    "Whether another node was sent second copies of all sessions",
+                    "Whether the backup node was sent replicas of all sessions",
                     u64::from(buddy.whole),
                 ),
-                (
-                    "mesh_copies_behind",
-                    "Changes of sessions that their second copies lack",
-                    buddy.behind,
-                ),
+                ("mesh_copies_behind", "Session changes that the backup node lacks", buddy.behind),
             ]
         });
         let metric = |(name, help, value)| Metric { name, help, labels: Vec::new(), value };

@@ -122,11 +122,7 @@ impl Backlogs {
                     });
                 }
             }
-            let is_fed = rules
-                .borrow_and_update()
-                .rules()
-                .iter()
-                .any(|it| it.destinations().next().is_some());
+            let is_fed = rules.borrow_and_update().has_destinations();
             let is_idle = !is_fed && self.all.lock().values().all(|backlog| backlog.rows == 0);
             if is_idle && rules.changed().await.is_err() {
                 return;

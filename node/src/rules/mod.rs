@@ -28,7 +28,7 @@ use verge_broker_core::shard::api::Mail;
 use verge_broker_core::shared::NodeShared;
 use verge_broker_core::sql::Engine;
 use verge_mesh_proto::settings::Setting;
-use verge_rules::{Rule, RuleSet, RuleSpec};
+use verge_rules::{Destination, Rule, RuleSet, RuleSpec};
 
 pub use self::backlog::{Backlog, Outbox};
 use self::bridge::Bridge;
@@ -71,6 +71,8 @@ pub struct Entry {
 struct Entries {
     configured: Vec<Entry>,
     replicated: BTreeMap<String, Entry>,
+    /// The sinks that functions write to.
+    reserved: Vec<Destination>,
 }
 
 impl Rules {
@@ -144,6 +146,15 @@ impl Rules {
         }
     }
 
+    /// Replaces the sinks that functions write to, so that their streams are bounded too.
+    pub fn reserve(&self, sinks: Vec<Destination>) {
+        let mut entries = self.entries.lock();
+        if entries.reserved != sinks {
+            entries.reserved = sinks;
+            self.put_in_force(&mut entries);
+        }
+    }
+
     /// All rules, in the order in which they run.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry> {
@@ -196,7 +207,7 @@ impl Rules {
         Entry { id, is_replicated, rule, conflict: None }
     }
 
-    fn put_in_force(&self, Entries { configured, replicated }: &mut Entries) {
+    fn put_in_force(&self, Entries { configured, replicated, reserved }: &mut Entries) {
         let mut set = RuleSet::default();
         for entry in configured.iter_mut().chain(replicated.values_mut()) {
             let Some(rule) = entry.rule.as_ref().ok().filter(|it| self.applies(it.spec())) else {
@@ -207,6 +218,11 @@ impl Rules {
             entry.conflict = added.err();
             if let Some(cause) = &entry.conflict {
                 tracing::error!(rule = entry.id, cause, "a rule does not run at this node");
+            }
+        }
+        for sink in reserved.iter() {
+            if let Err(cause) = set.reserve([sink]) {
+                tracing::error!(%sink, cause, "a function's sink has no outbox stream of its own");
             }
         }
         Engine::replace(&self.shared, &self.node.0, set.clone(), self.catalog.validations());

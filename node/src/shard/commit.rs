@@ -1,6 +1,7 @@
 //! Submits a shard's batches to the storage writer.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use verge_broker_core::shard::api::Ticket;
 use verge_storage::{Batch, Promise, StoreError};
@@ -11,6 +12,10 @@ use super::turn::Driver;
 /// Most rows of settled debts that wait for more: while a shard sends queues as fast as they are
 /// acknowledged, each turn settles some, and to wake the writer for them costs more than to write them.
 const SETTLED_ROWS_MAX: usize = 2_048;
+
+/// How long such rows wait for a batch whose commit they can share. A crash meanwhile repeats their
+/// QoS 1 messages, as one just before the acknowledgement would.
+const SETTLED_WAIT: Duration = Duration::from_millis(20);
 
 /// Batches of one shard that the writer has not answered. Beyond it the disk is slower than the clients, and
 /// no socket is read until it has caught up. A turn writes one, so that a thousand clients who each wait for
@@ -51,11 +56,14 @@ impl UnderWay {
 }
 
 impl Driver {
-    /// Gives the writer a batch. What only settles debts, and was promised to nobody, waits for more
-    /// until the thread is done with what there is to do, or something else is written.
+    /// Gives the writer a batch. What only settles debts, and was promised to nobody, waits until
+    /// something else is written, or for [`SETTLED_WAIT`].
     pub(super) fn submit(&mut self, ticket: Ticket, batch: Batch, promise: Promise) {
         let mailbox = &self.mailboxes.shards[usize::from(self.index.0)];
         if promise == Promise::Memory && batch.only_settles() && self.writer.is_unawaited() {
+            if self.settled.is_empty() {
+                self.settle_at = self.clock.now().mono + SETTLED_WAIT;
+            }
             self.settled.extend(batch);
             mailbox.complete((ticket, Ok(())));
             if self.settled.len() >= SETTLED_ROWS_MAX {
@@ -64,10 +72,6 @@ impl Driver {
             return;
         }
         let (mailbox, hub) = (mailbox.clone(), self.mailboxes.hub.clone());
-        if !self.settle() {
-            self.refused = Some((ticket, batch, promise));
-            return;
-        }
         let done = Box::new(move |outcome: Result<verge_storage::Committed, StoreError>| {
             let result = outcome.map(|committed| {
                 if !committed.appended.is_empty() {
@@ -76,13 +80,23 @@ impl Driver {
             });
             mailbox.complete((ticket, result));
         });
-        let Err(refused) = self.writer.submit(batch, promise, done) else { return };
+        let Err(refused) = self.writer.submit_behind(&mut self.settled, batch, promise, done)
+        else {
+            return;
+        };
         match refused.reason {
             RefusedReason::Full => self.refused = Some((ticket, refused.batch, promise)),
             RefusedReason::Ended => {
                 let detail = refused.reason.to_string();
                 (refused.completion)(Err(StoreError::Io { detail }));
             }
+        }
+    }
+
+    /// Gives the writer the settled debts that have waited for long enough.
+    pub(super) fn settle_if_due(&mut self) {
+        if !self.settled.is_empty() && self.settle_at <= self.clock.now().mono {
+            self.settle();
         }
     }
 
@@ -98,6 +112,7 @@ impl Driver {
         match refused.reason {
             RefusedReason::Full => {
                 self.settled = refused.batch;
+                self.settle_at = self.clock.now().mono + super::turn::RETRY;
                 false
             }
             // Their messages are settled again after the restart.

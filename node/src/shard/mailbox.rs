@@ -90,6 +90,13 @@ impl<M: Weigh, C> Mailbox<M, C> {
         wake(inner);
     }
 
+    /// Puts a completion without waking the reader. Returns how many wait now.
+    pub fn complete_quietly(&self, completion: C) -> usize {
+        let mut inner = self.inner.lock();
+        inner.completions.push_back(completion);
+        inner.completions.len()
+    }
+
     /// Takes everything, into queues that are empty. What comes later wakes the reader's task.
     pub fn take(
         &self,

@@ -77,7 +77,7 @@ impl Sockets {
         let told = epoll::modify(self.epoll.get_ref(), socket, data, READS | EventFlags::OUT);
         if let Err(error) = told {
             // It does not happen to a descriptor that is watched; the connection ends by its Keep Alive.
-            tracing::error!(%error, "a socket cannot be watched for room");
+            tracing::error!(%error, "a socket cannot be polled for writing");
         }
     }
 

@@ -68,7 +68,7 @@ const ROUNDS_MAX: usize = 16;
 const ARRIVALS_MAX: usize = 8;
 
 /// How soon what was refused (a full mailbox, a full writer) is tried again.
-const RETRY: Duration = Duration::from_millis(1);
+pub(super) const RETRY: Duration = Duration::from_millis(1);
 
 /// A shard and all that its thread owns.
 pub(super) struct Driver {
@@ -128,6 +128,8 @@ pub(super) struct Driver {
     hub_out: VecDeque<HubItem>,
     /// Debts that were settled, whose rows go with those of more ([`settle`](Self::settle)).
     pub(super) settled: Batch,
+    /// When they are written at the latest.
+    pub(super) settle_at: verge_model::Millis,
     /// A commit the writer refused. Outputs after it wait, since mail must not overtake it.
     pub(super) refused: Option<(Ticket, Batch, Promise)>,
     under_way: UnderWay,
@@ -210,6 +212,7 @@ impl Driver {
             own_mail: VecDeque::new(),
             hub_out: VecDeque::new(),
             settled: Batch::new(),
+            settle_at: verge_model::Millis(0),
             refused: None,
             under_way: UnderWay::default(),
             paused: Vec::new(),
@@ -358,6 +361,10 @@ impl Driver {
         mailbox.take(cx, &mut self.mail, &mut self.completions);
         for mail in self.own_mail.drain(..) {
             self.core.handle_mail(mail, now);
+        }
+        // The ledger must not show as completed what has not even been given to the writer.
+        if self.mail.iter().any(|ShardMail(mail)| matches!(mail, Mail::Query(..))) {
+            self.settle();
         }
         for ShardMail(mail) in self.mail.drain(..) {
             if matches!(mail, Mail::Shutdown) {
@@ -513,7 +520,6 @@ impl Driver {
     /// When the turn is due if nothing happens before.
     fn next_turn(&self) -> Option<Instant> {
         let blocked = self.refused.is_some()
-            || !self.settled.is_empty()
             || !self.hearings.is_empty()
             || !self.storing.is_empty()
             || self.timers_behind.is_some()
@@ -522,7 +528,8 @@ impl Driver {
         let retry = blocked.then(|| self.clock.now().mono + RETRY);
         let (lingering, stall) = (self.connections.next_deadline(), self.stalls.next_deadline());
         let timers = self.core.poll_timeout().filter(|_| self.timers_behind.is_none());
-        let due = [timers, lingering, stall, retry];
+        let settle = (!self.settled.is_empty()).then_some(self.settle_at);
+        let due = [timers, lingering, stall, retry, settle];
         due.into_iter().flatten().min().map(|due| self.clock.instant_of(due))
     }
 }

@@ -167,6 +167,16 @@ impl Uplink {
         streams.flat_map(|stream| [stream.tell_at, stream.outlets.poll_timeout()]).flatten().min()
     }
 
+    /// The streams that wait for their batch to fill, and will look at new rows when that is over.
+    pub(crate) fn lingering(&self) -> impl Iterator<Item = u16> {
+        let is_lingering =
+            |stream: &Option<Stream>| stream.as_ref().is_some_and(|it| it.tell_at.is_some());
+        self.streams
+            .iter()
+            .filter(move |(_, stream)| is_lingering(stream))
+            .map(|(number, _)| *number)
+    }
+
     /// What to do next. Reading begins by itself; its result comes through the receiver.
     pub fn poll_output(&mut self) -> Option<UplinkOutput> {
         loop {

@@ -75,7 +75,7 @@ impl App {
         descriptors::prepare(0);
         let node_id = config.node.id.clone();
         if !config.mesh.is_on() {
-            return Err("the cloud tier lives on a mesh: give --mesh-listen or --join".to_owned());
+            return Err("the cloud tier needs a mesh: give --mesh-listen or --join".to_owned());
         }
         let lake: Lake = config.lake.dir.parse().map_err(|e| format!("lake.dir: {e}"))?;
         let mut sink = DeltaSink::new(lake.clone());

@@ -43,7 +43,7 @@ pub struct PutArgs {
     /// The backup, made by `verge backup`
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
-    /// Where to: s3://bucket/name or file:///directory/name
+    /// Destination: s3://bucket/name or file:///directory/name
     ///
     /// A bucket is reached with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
     /// AWS_ENDPOINT_URL, or with the role of the container or machine. Profiles are not read.
@@ -54,10 +54,10 @@ pub struct PutArgs {
 /// Options of `verge-cloud backup get`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
-    /// Where from
+    /// Source: s3://bucket/name or file:///directory/name
     #[arg(value_name = "URL")]
     pub url: String,
-    /// The directory that becomes the backup; it must not be there, or be empty
+    /// The directory to fill; must be new or empty
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
 }

@@ -12,7 +12,7 @@ use verge_model::Role;
 use crate::backup::BackupCommand;
 use crate::query::Format;
 
-/// The cloud tier: what nodes select, in Delta tables, and SQL on them.
+/// The cloud tier: stores the messages of uplinks in Delta tables, and queries them with SQL.
 #[derive(Debug, Parser)]
 #[command(name = "verge-cloud", version, propagate_version = true)]
 pub struct Cli {
@@ -24,9 +24,9 @@ pub struct Cli {
 /// The commands of `verge-cloud`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Join a mesh and commit what its nodes select
+    /// Join a mesh and store the messages and rows that its nodes send
     Run(RunArgs),
-    /// Ask the tables of a lake
+    /// Query the tables of a lake with SQL
     ///
     /// Tables are named after their directories; uplinks without a name go to `messages`.
     /// Payloads are binary and shown in hexadecimal: encode(payload, 'base64') shows them so, and
@@ -45,28 +45,28 @@ pub enum Command {
 /// Options of `verge-cloud run`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct RunArgs {
-    /// Configuration
+    /// Configuration file
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Name of the node in the mesh
     #[arg(long, value_name = "NAME")]
     pub node_id: Option<String>,
-    /// Directory of what the node keeps beside the tables
+    /// Directory for the node's own state, apart from the tables
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
     /// Directory of the tables, or s3://bucket/prefix
     #[arg(long, value_name = "DIR")]
     pub lake: Option<String>,
-    /// UDP address for links of other nodes
+    /// UDP address for links from other nodes
     #[arg(long, value_name = "A:P")]
     pub mesh_listen: Option<String>,
-    /// A node to join the mesh by; again for more
+    /// Seed node to join the mesh through; repeatable
     #[arg(long, value_name = "A:P")]
     pub join: Vec<String>,
     /// Address of the admin HTTP API
     #[arg(long, value_name = "A:P")]
     pub admin: Option<String>,
-    /// Any setting; again for more
+    /// Set any configuration key; repeatable
     #[arg(long, value_name = "section.key=VALUE")]
     pub set: Vec<String>,
 }
@@ -80,7 +80,7 @@ pub struct QueryArgs {
     /// Directory of the tables, or s3://bucket/prefix
     #[arg(long, value_name = "DIR")]
     pub lake: Option<String>,
-    /// How the answer is written: table, csv or json
+    /// Output format: table, csv or json
     #[arg(long, value_name = "FORMAT", default_value = "table")]
     pub format: Format,
 }

@@ -14,6 +14,8 @@
 //! | `json` | string | the payload's text, if it is JSON |
 //! | `lat`, `lon` | double | JSON numbers `lat` or `latitude`, and `lon`, `lng` or `longitude` |
 //! | `speed`, `heading` | double | JSON numbers of those names; like `lat`, only from an object |
+//!
+//! An ETSI message, in UPER or as the JSON of its-client, fills those four columns too.
 
 use std::sync::Arc;
 
@@ -152,7 +154,9 @@ impl TableBuilder {
             self.payload.append_value(&record.payload);
             let json = json::read(&record.payload);
             self.json.append_option(json.map(|(text, _)| text));
-            let numbers = json.map_or_else(Default::default, |(_, numbers)| numbers);
+            let numbers =
+                json.map(|(_, numbers)| numbers).filter(|it| it.iter().any(Option::is_some));
+            let numbers = numbers.or_else(|| of_v2x(&record.payload)).unwrap_or_default();
             for (column, number) in self.numbers.iter_mut().zip(numbers) {
                 column.append_option(number);
             }
@@ -192,6 +196,19 @@ impl TableBuilder {
         columns.extend(self.numbers.iter_mut().map(|column| Arc::new(column.finish()) as ArrayRef));
         RecordBatch::try_new(arrow_schema(), columns)
     }
+}
+
+/// The well-known numbers of an ETSI message.
+fn of_v2x(payload: &[u8]) -> Option<json::Numbers> {
+    // Other JSON is not worth parsing twice.
+    if payload.trim_ascii_start().starts_with(b"{")
+        && !str::from_utf8(payload).ok()?.contains("\"message\"")
+    {
+        return None;
+    }
+    let summary = verge_v2x::summarize(payload, 0).ok()?;
+    let (lat, lon) = summary.position.map(|it| (it.lat, it.lon)).unzip();
+    Some([lat, lon, summary.speed, summary.heading])
 }
 
 #[cfg(test)]

@@ -34,8 +34,8 @@ pub enum UplinksError {
     SinkEnded,
     /// The data directory is older than what peers know of this node.
     #[error(
-        "peers know life {0} of this node and its data directory does not: give it another node.id, \
-         or bring the directory back"
+        "peers know incarnation {0} of this node and its data directory does not: give it another \
+         node.id, or bring the directory back"
     )]
     DiskBehind(Incarnation),
 }
@@ -237,7 +237,7 @@ impl Uplinks {
             | Output::Lookup(_)
             | Output::Superseded { .. }
             | Output::TakenOver(_) => {
-                tracing::debug!("output that is no concern of the cloud")
+                tracing::debug!("ignored a mesh output for brokers")
             }
             // Done by the member itself.
             Output::Hello { .. }

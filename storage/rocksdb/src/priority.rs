@@ -7,6 +7,6 @@ const NICER: i32 = 10;
 /// Lets this thread, and those it starts from now on, give way to others of the machine.
 pub(crate) fn give_way() {
     if let Err(error) = rustix::process::nice(NICER) {
-        tracing::debug!(%error, "a thread in the background goes as fast as the others");
+        tracing::debug!(%error, "a background thread's priority was not lowered");
     }
 }

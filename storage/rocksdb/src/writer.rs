@@ -99,6 +99,8 @@ pub enum RefusedReason {
 }
 
 struct Submission {
+    /// Deletes that are committed just before `batch`, and that nobody waits for.
+    settled: Batch,
     batch: Batch,
     promise: Promise,
     /// `None`: called already, under the promise `memory`.
@@ -173,6 +175,20 @@ impl WriterHandle {
         promise: Promise,
         completion: Completion,
     ) -> Result<(), Box<Refused>> {
+        self.submit_behind(&mut Batch::new(), batch, promise, completion)
+    }
+
+    /// As [`submit`](Self::submit), and takes the rows of `settled` into the same commit, in front.
+    ///
+    /// # Errors
+    /// As there. `settled` is unchanged then.
+    pub fn submit_behind(
+        &self,
+        settled: &mut Batch,
+        batch: Batch,
+        promise: Promise,
+        completion: Completion,
+    ) -> Result<(), Box<Refused>> {
         let at_once = promise == Promise::Memory && self.is_unawaited() && !appends(&batch);
         let (waiting, called) =
             if at_once { (None, Some(completion)) } else { (Some(completion), None) };
@@ -180,8 +196,9 @@ impl WriterHandle {
         if waiting.is_some() {
             self.shared.awaited.fetch_add(1, Ordering::AcqRel);
         }
-        let weight = weight(&batch);
-        let submission = Submission { batch, promise, completion: waiting };
+        let weight = weight(&batch) + if settled.is_empty() { 0 } else { weight(settled) };
+        let submission =
+            Submission { settled: std::mem::take(settled), batch, promise, completion: waiting };
         let (reason, submission) = match self.queue.try_send(submission) {
             Ok(()) => {
                 self.shared.queued.fetch_add(weight, Ordering::Relaxed);
@@ -197,6 +214,7 @@ impl WriterHandle {
             self.shared.awaited.fetch_sub(1, Ordering::AcqRel);
         }
         self.shared.refused.fetch_add(1, Ordering::Relaxed);
+        *settled = submission.settled;
         let completion = submission.completion.or(called).expect("it is in one of the two");
         Err(Box::new(Refused { reason, batch: submission.batch, completion }))
     }
@@ -264,8 +282,15 @@ fn gather(first: Submission, submissions: &Receiver<Submission>) -> Vec<Submissi
 
 fn commit(store: &dyn Store, group: Vec<Submission>, settling: &mut Settling, shared: &Shared) {
     let sync = group.iter().any(|submission| submission.promise == Promise::Synced);
-    let (mut batches, completions): (Vec<Batch>, Vec<Option<Completion>>) =
-        group.into_iter().map(|submission| (submission.batch, submission.completion)).unzip();
+    let (mut batches, mut completions) = (Vec::new(), Vec::new());
+    for Submission { settled, batch, completion, .. } in group {
+        if !settled.is_empty() {
+            batches.push(settled);
+            completions.push(None);
+        }
+        batches.push(batch);
+        completions.push(completion);
+    }
     let done = batches.iter().map(weight).sum();
     // Debts that ended while nothing could be written go first.
     let settled = settling.take();

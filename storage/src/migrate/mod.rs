@@ -60,7 +60,7 @@ pub const STEPS: &[Step] = &[
 
 /// Peers know the rows of forward logs by their sequences alone: as if they were of life 0.
 const NUMBERED: Part = Part {
-    what: "forward logs note their lives",
+    what: "forward logs record their incarnations",
     run: |rewrite| {
         let mut batch = Batch::new();
         crate::numbering::end_life(rewrite.store(), 0, &mut batch)?;

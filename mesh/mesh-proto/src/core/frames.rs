@@ -44,7 +44,7 @@ impl MeshCore {
     fn take(&mut self, peer: NodeKey, frame: Frame, now: Now) -> Result<(), String> {
         let fx = &mut self.fx;
         match frame {
-            Frame::Hello(_) => return Err("it greets on a lane".into()),
+            Frame::Hello(_) => return Err("it sent a handshake on a stream".into()),
             Frame::Forward(forward) => self.receivers.handle_forward(peer, forward, fx),
             Frame::ForwardAck(ack) => {
                 return self.senders.handle_ack(peer, ack.class, ack.log_id, ack.last, fx);
@@ -65,7 +65,7 @@ impl MeshCore {
             }
             Frame::Retained(bytes) => {
                 if !self.greeted.get(&peer).is_some_and(NodeInfo::serves_clients) {
-                    return Err("it speaks of retained messages, and serves no clients".into());
+                    return Err("it sent retained messages, but serves no clients".into());
                 }
                 fx.push(Output::Retained { from: peer, bytes });
             }
@@ -137,7 +137,7 @@ impl MeshCore {
             self.shares_sessions_with(info) || (crosses && both)
         };
         if !self.greeted.get(&peer).is_some_and(may) {
-            return Err("it speaks of sessions, which this node does not share with it".into());
+            return Err("it sent session data, but shares no sessions with this node".into());
         }
         let fx = &mut self.fx;
         self.replicas.clocks.tell_time(now.mono);

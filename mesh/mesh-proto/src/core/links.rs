@@ -75,7 +75,7 @@ impl MeshCore {
                 return;
             }
             LinkState::Established => {
-                self.violate(key, "it greeted twice on one link", now);
+                self.violate(key, "it sent two handshakes on one link", now);
                 return;
             }
             LinkState::Greeting => {}
@@ -83,7 +83,7 @@ impl MeshCore {
         let hello = match Frame::decode(frame) {
             Ok(Some(Frame::Hello(hello))) => hello,
             Ok(_) => {
-                self.violate(key, "its first frame is no greeting", now);
+                self.violate(key, "its first frame is not a handshake", now);
                 return;
             }
             Err(error) => {
@@ -136,9 +136,9 @@ impl MeshCore {
             return Ok(());
         }
         if known.incarnation > info.incarnation && known.log_id == info.log_id {
-            return Err("it greets as an earlier life of a linked node".into());
+            return Err("its handshake names an earlier incarnation of a linked node".into());
         }
-        let (old, reason) = (known.node_id.clone(), "the node began another life".to_owned());
+        let (old, reason) = (known.node_id.clone(), "the node restarted".to_owned());
         self.end_link(peer, other, now);
         self.refuse(old, other, reason);
         Ok(())

@@ -124,12 +124,12 @@ impl MeshCore {
     ) -> Result<(), String> {
         let kind = relayed.word.lane().link();
         if self.fx.is_relayed(peer, kind) {
-            return Err("it passes on what was passed on".into());
+            return Err("it relayed a frame twice".into());
         }
         let Relayed { from, to, link, word, .. } = relayed;
         if to != self.own.key() {
             if from != peer {
-                return Err("it passes on what another node says".into());
+                return Err("it relayed another node's frame".into());
             }
             self.counters.relayed += 1;
             if !self.fx.pass_on(to, relayed) && word != Word::Gone(kind) {
@@ -180,7 +180,7 @@ impl MeshCore {
     ) -> Result<(), String> {
         let Some(greeting) = greeting_of(&hello).filter(|greeting| greeting.info.key() == from)
         else {
-            return Err("it passes on a greeting that is none, or another node's".into());
+            return Err("it relayed an invalid handshake, or another node's".into());
         };
         // Of two that open at once, the link of the smaller key stays.
         let opening = self.fx.way(from, kind).is_some_and(|way| way.ours);

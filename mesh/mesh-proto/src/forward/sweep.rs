@@ -156,8 +156,8 @@ impl Sweeps {
         if overdue > 0 {
             tracing::warn!(
                 logs = overdue,
-                "some node is away for long: what it holds for sessions that have left this region \
-                 will not reach them; see `verge ctl nodes` at regional nodes"
+                "a node has been unreachable for too long: its messages for sessions that left \
+                 this region will not reach them; see `verge ctl nodes` at regional nodes"
             );
             self.swept += overdue;
             self.given_up += overdue as u64;

@@ -98,7 +98,7 @@ fn who_may_not_be_talked_to_is_told_why() {
     let absurd = Hello { known_incarnation: u32::MAX, ..hello("b") };
     assert_eq!(
         greet(&mut core(), LinkKind::Fast, absurd),
-        ["refused b Fast: it speaks of life 4294967295 of this node, whose life 3 this is"]
+        ["refused b Fast: it knows incarnation 4294967295 of this node, which is at incarnation 3"]
     );
 }
 
@@ -146,19 +146,16 @@ fn both_links_of_a_pair_lead_to_one_life_of_the_peer() {
     );
     assert_eq!(
         greet(&mut core, LinkKind::Bulk, life(1)),
-        ["refused b Bulk: it greets as an earlier life of a linked node"]
+        ["refused b Bulk: its handshake names an earlier incarnation of a linked node"]
     );
-    assert_eq!(
-        greet(&mut core, LinkKind::Bulk, life(3)),
-        ["refused b Fast: the node began another life"]
-    );
+    assert_eq!(greet(&mut core, LinkKind::Bulk, life(3)), ["refused b Fast: the node restarted"]);
     assert!(!core.is_linked(id("b").key(), LinkKind::Fast));
     assert!(core.is_linked(id("b").key(), LinkKind::Bulk));
     // On another disk, in the same minute.
     let mut other_disk = life(3);
     other_disk.info.log_id += 1;
     let heard = greet(&mut core, LinkKind::Fast, other_disk);
-    assert!(heard.contains(&"refused b Bulk: the node began another life".into()), "{heard:?}");
+    assert!(heard.contains(&"refused b Bulk: the node restarted".into()), "{heard:?}");
 }
 
 #[test]
@@ -174,7 +171,7 @@ fn security_nothing_is_taken_before_the_greeting_and_nothing_twice() {
     assert_eq!(core.counters().frames_stray, 3);
 
     core.handle_hello(&peer, LinkKind::Fast, handover, NOW);
-    assert_eq!(transcript(&mut core), ["closed: its first frame is no greeting"]);
+    assert_eq!(transcript(&mut core), ["closed: its first frame is not a handshake"]);
     assert_eq!(
         greet(&mut core, LinkKind::Fast, hello("b")),
         ["closed: it broke the protocol a short while ago"]
@@ -214,7 +211,7 @@ fn nodes_of_other_regions_and_the_cloud_get_no_routes_and_may_not_send_any() {
         core.handle_frame(id("b").key(), Lane::Control, frame, NOW);
         assert_eq!(
             transcript(&mut core),
-            ["closed: it speaks of sessions, which this node does not share with it"]
+            ["closed: it sent session data, but shares no sessions with this node"]
         );
         assert_eq!(core.remote_routes().count(), 0);
     }

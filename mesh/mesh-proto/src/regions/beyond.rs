@@ -70,7 +70,7 @@ impl Beyond {
 /// their whole text, and are left as they are.
 fn cut(filter: &str, levels: Option<usize>) -> Cow<'_, str> {
     let Some(levels) = levels else { return filter.into() };
-    let bare = match filter.strip_prefix("$geo/") {
+    let bare = match filter.strip_prefix("$geo/").or_else(|| filter.strip_prefix("$near/")) {
         Some(rest) => rest.split_once('/').map_or(filter, |(_circle, bare)| bare),
         None => filter,
     };

@@ -234,7 +234,7 @@ impl Regions {
             match frame {
                 Frame::RouteAck(ack) => told.handle_ack(key, ack.head),
                 Frame::RouteChunkAck(ack) => told.handle_chunk_ack(key, ack.head, ack.index),
-                _ => return Err("it says of a region what nobody says of one".into()),
+                _ => return Err("it sent an invalid frame for a region".into()),
             }
             return Ok(());
         }

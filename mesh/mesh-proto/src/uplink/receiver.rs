@@ -223,7 +223,7 @@ impl Receiver {
                 }
             }
             Frame::Resume { .. } | Frame::Ack { .. } => {
-                self.refuse(from, "only the cloud tier says Resume and Ack".into());
+                self.refuse(from, "only the cloud tier sends Resume and Ack".into());
             }
         }
     }
@@ -351,7 +351,7 @@ impl Receiver {
     /// Whether the peer may speak of the log; makes it known.
     fn admit(&mut self, from: NodeKey, key: StreamKey, origin_id: &NodeId, name: &str) -> bool {
         if key.origin != from || origin_id.key() != from {
-            self.refuse(from, format!("it speaks for the log of {origin_id}"));
+            self.refuse(from, format!("it does not own the log of {origin_id}"));
             return false;
         }
         if !self.sink.as_ref().map_or(is_stream_name(name), |sink| sink == name) {
@@ -411,7 +411,7 @@ impl Receiver {
     fn on_batch(&mut self, from: NodeKey, batch: Batch, now: Now) {
         if batch.first == 0 || batch.last < batch.first || batch.raw_len > BATCH_RAW_BYTES_MAX {
             return self
-                .refuse(from, format!("its batch {}..={} is none", batch.first, batch.last));
+                .refuse(from, format!("its batch {}..={} is invalid", batch.first, batch.last));
         }
         let key = batch.stream;
         let size = batch.bytes.len();

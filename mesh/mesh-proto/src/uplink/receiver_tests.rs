@@ -164,12 +164,12 @@ fn security_a_node_speaks_only_for_itself_and_only_of_tables() {
     let mut r = loaded(0);
     let stranger = NodeKey(1);
     let transcript: [(NodeKey, Bytes, &str); 6] = [
-        (stranger, offer(5, "messages", 9), "it speaks for the log of rsu"),
+        (stranger, offer(5, "messages", 9), "it does not own the log of rsu"),
         (rsu().key(), offer(7, "../x", 9), "its stream's name cannot be a table's"),
         (rsu().key(), offer(5, "other", 9), "is named messages, not other"),
         (rsu().key(), Frame::Ack { stream: key(5), last: 1 }.encode(), "only the cloud tier"),
         (rsu().key(), Bytes::from_static(b"\x09"), "version 9"),
-        (rsu().key(), Frame::Batch(raw_batch(4, 3, 9)).encode(), "its batch 4..=3 is none"),
+        (rsu().key(), Frame::Batch(raw_batch(4, 3, 9)).encode(), "its batch 4..=3 is invalid"),
     ];
     for (from, frame, reason) in transcript {
         r.handle_frame(from, &frame, at(0));

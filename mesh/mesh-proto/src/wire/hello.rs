@@ -52,7 +52,7 @@ pub struct Hello {
 impl Hello {
     /// The body of the frame.
     pub(super) fn encode(&self, frame: Vec<u8>) -> Vec<u8> {
-        let written = "a greeting holds only what postcard can write, into memory that grows";
+        let written = "a handshake holds only what postcard can write, into memory that grows";
         let mut bytes = postcard::to_extend(self, frame).expect(written);
         if self.version_max != self.version {
             bytes = postcard::to_extend(&self.version_max, bytes).expect(written);
@@ -101,12 +101,12 @@ impl Hello {
         }
         if self.known_incarnation > receiver.incarnation.saturating_add(INCARNATION_AHEAD_MAX) {
             return Err(format!(
-                "it speaks of life {} of this node, whose life {} this is",
+                "it knows incarnation {} of this node, which is at incarnation {}",
                 self.known_incarnation, receiver.incarnation
             ));
         }
         if self.received.len() > LOGS_PER_ORIGIN_MAX * Class::LOGS.len() {
-            return Err("it names more logs than it may remember".into());
+            return Err("its handshake lists too many forward logs".into());
         }
         Ok(())
     }

@@ -108,11 +108,11 @@ async fn nothing_is_read_before_the_hello() {
 async fn security_a_peer_that_breaks_the_rules_of_lanes_is_cut_off() {
     let too_long = (FRAME_BYTES_MAX as u32 + 1).to_le_bytes();
     let cases: [(&str, &[&[u8]]); 5] = [
-        ("lane 9 is not of a fast link", &[&[9]]),
-        ("lane 2 is not of a fast link", &[&[2]]),
+        ("stream 9 is not of a fast link", &[&[9]]),
+        ("stream 2 is not of a fast link", &[&[2]]),
         ("frame of 8388609 bytes", &[&[0, too_long[0], too_long[1], too_long[2], too_long[3]]]),
-        ("ended before its lane was named or within a frame", &[&[0, 5, 0, 0, 0, 1]]),
-        ("a second stream of lane 1", &[&[1], &[1]]),
+        ("ended before its number or within a frame", &[&[0, 5, 0, 0, 0, 1]]),
+        ("stream 1 was opened twice", &[&[1], &[1]]),
     ];
     let authority = Authority::new();
     for (wanted, streams) in cases {

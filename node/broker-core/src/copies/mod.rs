@@ -81,7 +81,9 @@ impl Copies {
                 this.set_buddy(Some(buddy.origin));
             }
             Ok(_) => {}
-            Err(error) => tracing::error!(%error, "who has copies of sessions could not be read"),
+            Err(error) => {
+                tracing::error!(%error, "the holders of session replicas could not be read")
+            }
         }
         this
     }

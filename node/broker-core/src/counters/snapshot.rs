@@ -99,7 +99,7 @@ impl CountersSnapshot {
         );
         labelled(
             "messages_sent_total",
-            "Messages sent to clients of this node, repetitions left out",
+            "Messages sent to clients of this node, without retransmissions",
             "qos",
             &mut by_qos.into_iter().zip(self.sent),
         );
@@ -118,19 +118,19 @@ impl CountersSnapshot {
         );
         labelled(
             "authentications_failed_total",
-            "Clients that could not prove who they are",
+            "Clients that failed authentication",
             "means",
             &mut each(&self.authentications_failed),
         );
         labelled(
             "connections_closed_total",
-            "Connections closed for what their client did or did not do",
+            "Connections closed because of their client's behaviour",
             "reason",
             &mut each(&self.connections_closed),
         );
         labelled(
             "streams_reset_total",
-            "Streams reset for what their client did or did not do, while the connection went on",
+            "Streams reset because of their client's behaviour, while the connection stayed open",
             "reason",
             &mut each(&self.streams_reset),
         );
@@ -172,7 +172,7 @@ impl CountersSnapshot {
             ),
             (
                 "messages_duplicates_suppressed_total",
-                "Messages that reached a session again and were left out",
+                "Duplicate messages that were not delivered again",
                 self.duplicates_suppressed,
             ),
             (
@@ -187,7 +187,7 @@ impl CountersSnapshot {
             ),
             (
                 "storage_refused_deliveries_total",
-                "Deliveries given up since storage did not take them",
+                "Deliveries dropped because they could not be stored",
                 self.refused_storage,
             ),
             (
@@ -197,47 +197,47 @@ impl CountersSnapshot {
             ),
             (
                 "handover_completed_sessions_total",
-                "Sessions of other nodes taken over with all that was owed to them",
+                "Sessions of other nodes taken over with all their pending deliveries",
                 self.handovers_completed,
             ),
             (
                 "handover_unreachable_sessions_total",
-                "Sessions served from what is replicated, since their owner did not answer",
+                "Sessions served from replicated state because their owner did not answer",
                 self.handovers_unreachable,
             ),
             (
                 "handover_given_sessions_total",
-                "Sessions given to other nodes",
+                "Sessions handed to other nodes",
                 self.handovers_given,
             ),
             (
                 "late_routes_forwarded_messages_total",
-                "Messages forwarded for subscriptions of which this node heard only afterwards",
+                "Messages backfilled for subscriptions whose routes arrived at this node late",
                 self.late_routes_made_up,
             ),
             (
                 "late_routes_missed_total",
-                "Times that subscriptions were heard of too late for all that was published since",
+                "Times that routes arrived too late to backfill all messages published since",
                 self.late_routes_missed,
             ),
             (
                 "handover_order_given_up_total",
-                "Times that messages of or for a client that moved waited no longer for earlier ones",
+                "Times that messages of or for a moved client stopped waiting for earlier ones",
                 self.orders_given_up,
             ),
             (
                 "handover_waited_publishes_total",
-                "Publications that waited for what their client had published at another node",
+                "Publications that waited for their client's earlier ones at another node",
                 self.publishes_waited,
             ),
             (
                 "handover_hurried_logs_total",
-                "Logs of sessions with very many, closed before all nodes that are away were heard",
+                "Log segments closed before all absent nodes answered, as a session had too many",
                 self.handovers_hurried,
             ),
             (
                 "handover_unheard_sessions_total",
-                "Sessions sent newer messages before all their older logs were heard",
+                "Sessions sent newer messages before all their older log segments arrived",
                 self.handovers_unheard,
             ),
             (
@@ -247,12 +247,12 @@ impl CountersSnapshot {
             ),
             (
                 "handover_forgotten_logs_total",
-                "Logs of sessions given up with their nodes, which will not come back",
+                "Log segments of sessions dropped because their node was decommissioned",
                 self.forgotten[0],
             ),
             (
                 "forward_forgotten_messages_total",
-                "Messages given up that were for nodes that will not come back",
+                "Messages dropped because they were for decommissioned nodes",
                 self.forgotten[1],
             ),
             (
@@ -262,7 +262,7 @@ impl CountersSnapshot {
             ),
             (
                 "messages_refused_payload_total",
-                "Messages refused since their payload is not UTF-8 as they say",
+                "Messages refused because a payload marked as UTF-8 is invalid",
                 self.payloads_refused,
             ),
             (

@@ -33,10 +33,7 @@ pub enum Counted {
 /// Names and helps, in the order of [`Counted`].
 const METRICS: [(&str, &str); 10] = [
     ("sys_publish_refused_total", "Publications of clients to $SYS topics, which were refused"),
-    (
-        "rewrite_failed_total",
-        "Topics and filters that a rewrite rule could not make a valid one of",
-    ),
+    ("rewrite_failed_total", "Topics and filters for which a rewrite rule gave an invalid result"),
     ("auto_subscribe_skipped_total", "Configured subscriptions left out for a client"),
     ("exclusive_refused_total", "Subscriptions to exclusive filters that had a subscriber"),
     ("delayed_accepted_messages_total", "Messages accepted to be published later"),
@@ -47,7 +44,7 @@ const METRICS: [(&str, &str); 10] = [
     ),
     ("delayed_full_messages_total", "Messages refused since too many wait to be published"),
     ("client_events_total", "Events of clients that were published"),
-    ("client_events_dropped_total", "Events of clients beyond what is published in a second"),
+    ("client_events_dropped_total", "Client events dropped at the limit per second"),
 ];
 
 /// Counts since this process began, shared by all threads of a node.

@@ -9,6 +9,7 @@
 //! | [`events`] | client events as messages |
 //! | [`topic_metrics`] | per-topic counters |
 //! | [`session_rule`] | per-session durability level |
+//! | [`v2x`] | routing of ETSI messages by their own positions |
 //!
 //! An unused extension costs one branch.
 
@@ -22,6 +23,7 @@ pub mod rewrite;
 pub mod session_rule;
 pub mod template;
 pub mod topic_metrics;
+pub mod v2x;
 
 pub use self::auto_subscribe::AutoSubscription;
 pub use self::counts::ExtensionCounts;
@@ -32,6 +34,7 @@ pub use self::queue::{QueuePolicy, QueueSettings};
 pub use self::rewrite::{RewriteAction, RewriteRule, Rewrites};
 pub use self::session_rule::{SessionRule, SessionRules};
 pub use self::topic_metrics::TopicMetrics;
+pub use self::v2x::V2x;
 
 /// The extensions of a node, shared by its threads.
 #[derive(Debug, Default)]
@@ -52,6 +55,8 @@ pub struct Extensions {
     pub sessions: SessionRules,
     /// Policies of queues.
     pub queues: QueueSettings,
+    /// The topics whose payloads are ETSI messages.
+    pub v2x: V2x,
     /// What happened.
     pub counts: ExtensionCounts,
 }

@@ -69,7 +69,7 @@ impl Hub {
         let (targets, extent, (crosses, routes), message) = match decoded {
             Ok(decoded) => decoded,
             Err(error) => {
-                tracing::error!(peer = %from, %error, "a forwarded message was left out");
+                tracing::error!(peer = %from, %error, "a forwarded message was skipped");
                 return Plan::default();
             }
         };

@@ -184,7 +184,7 @@ impl Hub {
         let Some(buddy) = self.buddy.node() else { return };
         let place = self.core.log_place(buddy, Class::Copies);
         if place.last - place.acked > BEHIND_MAX {
-            tracing::warn!(peer = %buddy, "no other node has copies of sessions now");
+            tracing::warn!(peer = %buddy, "no backup node holds session replicas now");
             self.shared.copies.set_buddy(None);
             self.buddy.stage = Stage::Nobody;
             copies::store_buddy(None, &mut self.batch);
@@ -231,7 +231,7 @@ impl Hub {
         if let Some(old) = self.buddy.node() {
             self.buddy.told.remove(&old);
         }
-        tracing::info!(peer = %buddy, "second copies of sessions go to another node");
+        tracing::info!(peer = %buddy, "the backup node changed");
         self.tell_nothing(buddy);
         self.buddy.disk = self.disk_of(buddy);
         self.store_buddy(buddy, false);
@@ -269,7 +269,7 @@ impl Hub {
                     rest = page.rest;
                 }
                 // Then messages that wait for this node may come twice, should it die.
-                Err(error) => tracing::error!(%error, "places in logs of others were not copied"),
+                Err(error) => tracing::error!(%error, "forward log positions were not replicated"),
             }
         }
         copies::append(buddy, writer, &mut self.batch);
@@ -278,7 +278,7 @@ impl Hub {
     /// All that the buddy must know is in its log.
     pub(super) fn copies_filled(&mut self, buddy: NodeKey) {
         if self.buddy.stage == Stage::Filling(buddy, 1) {
-            tracing::info!(peer = %buddy, "it is sent all sessions");
+            tracing::info!(peer = %buddy, "replicating all sessions");
             self.buddy.stage = Stage::Whole(buddy, self.core.log_place(buddy, Class::Copies).last);
         }
     }
@@ -398,7 +398,7 @@ impl Hub {
             // It will be no better for being sent again.
             Err(error) => {
                 self.shared.counters.bad_frame(1);
-                tracing::error!(peer = %log.origin, %error, "copies of sessions were left out");
+                tracing::error!(peer = %log.origin, %error, "session replicas were skipped");
             }
         }
     }

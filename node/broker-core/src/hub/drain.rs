@@ -73,7 +73,7 @@ impl Hub {
                 }
                 CoreOutput::Relayed { peer, kind: LinkKind::Fast, up } => match up {
                     true => self.linked(peer, now),
-                    false => self.unlinked(peer),
+                    false => self.unlinked(peer, now),
                 },
                 CoreOutput::Relayed { kind: LinkKind::Bulk, .. } => {}
                 CoreOutput::RegionRoutes { region, added, removed } => {
@@ -98,7 +98,7 @@ impl Hub {
                     self.mail_all(|| Mail::Barrier);
                 }
                 CoreOutput::Flushed { owner, head } => {
-                    tracing::debug!(peer = %owner, ?head, "what was planned without its routes is here");
+                    tracing::debug!(peer = %owner, ?head, "messages routed without its routes arrived");
                     self.mail_all(|| Mail::Flushed { owner, head });
                 }
                 CoreOutput::Forwarded { origin, log_id, class, seq, record, again } => {
@@ -153,7 +153,7 @@ impl Hub {
                 let mail = Mail::Handover { from, frame };
                 self.outputs.push_back(HubOutput::Mail { to, mail });
             }
-            Err(error) => tracing::warn!(peer = %from, %error, "a handover frame was left out"),
+            Err(error) => tracing::warn!(peer = %from, %error, "a handover frame was skipped"),
         }
     }
 

@@ -17,7 +17,7 @@ impl Hub {
 
     pub(super) fn forgotten(&mut self, node: NodeKey, messages: u64) {
         self.forget_trails(node);
-        tracing::warn!(peer = %node, messages, "a node is forgotten, with what was kept for it");
+        tracing::warn!(peer = %node, messages, "node decommissioned; its messages are dropped");
         self.shared.counters.forward_forgotten(usize::try_from(messages).unwrap_or(usize::MAX));
         self.refresh_peers();
         self.mail_all(|| Mail::Forgotten(node));
@@ -63,6 +63,8 @@ impl Hub {
         };
         let infos = members.iter().filter_map(|member| self.core.info(member.node_id.key()));
         let infos = infos.chain([self.core.own()]);
+        let regional = infos.clone().filter(|info| info.role == verge_model::Role::Regional);
+        self.shared.places.set_regional(regional.map(NodeInfo::key).collect());
         self.shared.places.set_forgotten(self.core.forgotten().collect());
         self.shared.places.set(own, infos.map(|info| (info.key(), place(info))).collect());
         let peers = members.iter().filter_map(|member| {

@@ -187,6 +187,7 @@ impl Hub {
 
     /// Frames can be sent to the peer.
     fn linked(&mut self, peer: NodeKey, now: Now) {
+        self.shared.silences.end(peer);
         self.set_reachable(peer, true);
         self.mail_all(|| Mail::PeerUp(peer));
         self.refresh_peers();
@@ -194,7 +195,8 @@ impl Hub {
     }
 
     /// No frame reaches the peer.
-    fn unlinked(&mut self, peer: NodeKey) {
+    fn unlinked(&mut self, peer: NodeKey, now: Now) {
+        self.shared.silences.begin(peer, now.mono);
         self.set_reachable(peer, false);
         self.refresh_peers();
         self.mail_all(|| Mail::PeerDown(peer));
@@ -212,6 +214,17 @@ impl Hub {
         self.core.note_round_trip(longest);
     }
 
+    /// The fast link to a peer has sent data that has been unanswered for this long, or has none.
+    pub fn note_unanswered(&mut self, peer: NodeKey, time: Option<std::time::Duration>, now: Now) {
+        match time {
+            Some(time) => {
+                let since = verge_model::Millis(now.mono.0.saturating_sub(time.as_millis() as u64));
+                self.shared.silences.begin(peer, since);
+            }
+            None => self.shared.silences.end(peer),
+        }
+    }
+
     /// A dialled address turned out to be a node that is linked already.
     pub fn handle_dial_answered(&mut self, peer: &NodeId, addr: SocketAddr, now: Now) {
         self.core.handle_dial_answered(peer, addr);
@@ -223,12 +236,13 @@ impl Hub {
         self.core.handle_link_down(peer, kind, now);
         self.drain(now);
         if kind == LinkKind::Fast {
-            self.unlinked(peer);
+            self.unlinked(peer, now);
         }
     }
 
     /// A frame from a peer.
     pub fn handle_frame(&mut self, peer: NodeKey, lane: Lane, frame: Bytes, now: Now) {
+        self.shared.silences.end(peer);
         self.core.handle_frame(peer, lane, frame, now);
         self.drain(now);
     }
@@ -260,7 +274,7 @@ impl Hub {
                 }
                 if let Err(error) = self.core.put_registry(&client, *entry) {
                     let client_id = format!("{:.64}", client.client_id);
-                    tracing::warn!(client_id, %error, "the homes of a session were not told of it");
+                    tracing::warn!(client_id, %error, "a session's registry replicas were not updated");
                 }
             }
             HubMail::Begun(begun) => self.core.session_begun(begun),

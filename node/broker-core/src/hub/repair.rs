@@ -134,7 +134,7 @@ impl Hub {
             Ok(frame) => frame,
             Err(error) => {
                 self.shared.counters.bad_frame(1);
-                return tracing::warn!(%peer, %error, "a frame of retained messages was left out");
+                return tracing::warn!(%peer, %error, "a frame of retained messages was skipped");
             }
         };
         if !self.repairs_with(peer) {
@@ -256,7 +256,7 @@ impl Hub {
             Ok(parts) => parts,
             Err(error) => {
                 self.shared.counters.bad_frame(1);
-                return tracing::warn!(%peer, %error, "a retained message was left out");
+                return tracing::warn!(%peer, %error, "a retained message was skipped");
             }
         };
         let may = match record.extent.reach {

@@ -107,8 +107,9 @@ impl Notice {
         if !self.warned.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 peer = %self.node,
-                "subscriptions there are older than what is kept for them, and may lack messages \
-                 that were published here; see mesh.late_routes_age_max and mesh.late_routes_bytes_max"
+                "the peer's routes arrived too late for a complete backfill: its subscribers may \
+                 miss messages published here; see mesh.late_routes_age_max and \
+                 mesh.late_routes_bytes_max"
             );
         }
     }

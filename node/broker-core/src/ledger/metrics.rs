@@ -5,11 +5,9 @@ use verge_model::Class;
 use super::{Ledger, LedgerSnapshot, Metric, Opened};
 
 const OPENED: (&str, &str) =
-    ("ledger_opened_debts_total", "Messages owed to sessions at QoS 1 and 2, by origin");
-const SETTLED: (&str, &str) =
-    ("ledger_settled_debts_total", "Messages no longer owed to sessions, by outcome");
-const DROPPED: (&str, &str) =
-    ("ledger_dropped_debts_total", "Messages owed to sessions and dropped, by reason");
+    ("ledger_opened_debts_total", "QoS 1 and 2 deliveries opened, by origin");
+const SETTLED: (&str, &str) = ("ledger_settled_debts_total", "Deliveries completed, by outcome");
+const DROPPED: (&str, &str) = ("ledger_dropped_debts_total", "Deliveries dropped, by reason");
 
 impl Ledger {
     /// The books as metrics.

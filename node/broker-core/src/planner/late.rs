@@ -67,8 +67,10 @@ impl Planner {
     /// Appends a message to the log of a node, if its late routes want it.
     fn send_late(&self, notice: &Notice, kept: &Kept, now: Now, batch: &mut Batch) -> bool {
         let Kept { message, extent, at, .. } = kept;
-        let position = || self.shared.places.position_of_message(message, extent.position);
-        if !notice.wants(message.topic.as_str(), *at, &Whence::new(&|| true, &position))
+        let places = &self.shared.places;
+        let area = || places.area_of_message(message, extent.position);
+        if !notice.wants(message.topic.as_str(), *at, &Whence::of_area(&|| true, &area, places))
+            || self.warning_in(message).is_some_and(|area| !places.serves(notice.node, area))
             || message.is_expired(now.wall)
             || !self.within(message, *extent).holds(notice.node, false)
         {

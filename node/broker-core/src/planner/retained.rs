@@ -30,7 +30,8 @@ use crate::retained::RetainedValue;
 use crate::router::{Audience, ForwardTargets, Matches, Origin};
 
 /// Every subscription outside groups.
-static PLAIN: ForwardTargets = ForwardTargets { plain: true, groups: Vec::new(), hops: 0 };
+pub(super) static PLAIN: ForwardTargets =
+    ForwardTargets { plain: true, groups: Vec::new(), hops: 0 };
 
 impl Planner {
     /// Whether a subscription here matches a value that repair found. `message` stands for the value.

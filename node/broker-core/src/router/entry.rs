@@ -7,7 +7,7 @@ use verge_model::{ClientId, NodeKey};
 use verge_mqtt_proto::session::StreamTag;
 
 use super::matches::{Matches, Origin, Sources};
-use super::narrow::{AllNarrowed, Narrow};
+use super::narrow::{AllNarrowed, Narrow, Narrowed};
 use super::parts::FilterParts;
 use super::shared::{Ask, Chosen, Group};
 use super::strategy::SharedSettings;
@@ -276,7 +276,7 @@ impl Many {
         let list = match parts.narrow {
             Narrow::Anywhere => &mut self.plain,
             Narrow::Node => &mut self.local,
-            Narrow::Region | Narrow::Circle(_) => {
+            Narrow::Region | Narrow::Circle(_) | Narrow::Near(_) => {
                 &mut self.narrowed.get_or_insert(parts).subscribers
             }
         };
@@ -338,7 +338,7 @@ impl Many {
         }
         let remotes = match parts.narrow {
             Narrow::Anywhere => &mut self.remotes,
-            Narrow::Node | Narrow::Region | Narrow::Circle(_) => {
+            Narrow::Node | Narrow::Region | Narrow::Circle(_) | Narrow::Near(_) => {
                 &mut self.narrowed.get_or_insert(parts).remotes
             }
         };
@@ -439,7 +439,12 @@ impl Many {
             if narrowed.narrow.is_circle() {
                 (out.varies, out.positioned) = (true, true);
             }
-            if narrowed.narrow.admits(ask.whence, here) {
+            if let Narrow::Near(metres) = narrowed.narrow {
+                lists += collect_near(narrowed, metres, origin, ask, out);
+            } else if narrowed.narrow.admits(ask.whence, here) {
+                if narrowed.narrow.is_circle() {
+                    out.encircled.extend(&narrowed.remotes);
+                }
                 if ask.whom.members {
                     lists += collect_list(narrowed.subscribers.as_slice(), ask.publisher, out);
                 }
@@ -464,7 +469,7 @@ impl Many {
         match (parts.shared, parts.narrow) {
             (_, Narrow::Node) => false,
             (false, Narrow::Anywhere) => !self.plain.is_empty(),
-            (false, Narrow::Region | Narrow::Circle(_)) => {
+            (false, Narrow::Region | Narrow::Circle(_) | Narrow::Near(_)) => {
                 let narrowed = self.narrowed.get(parts);
                 narrowed.is_some_and(|narrowed| !narrowed.subscribers.is_empty())
             }
@@ -486,7 +491,7 @@ impl Many {
         match parts.narrow {
             Narrow::Anywhere => Some(&mut self.plain),
             Narrow::Node => Some(&mut self.local),
-            Narrow::Region | Narrow::Circle(_) => {
+            Narrow::Region | Narrow::Circle(_) | Narrow::Near(_) => {
                 self.narrowed.get_mut(parts).map(|narrowed| &mut narrowed.subscribers)
             }
         }
@@ -532,6 +537,26 @@ fn collect_list(list: &[Subscriber], publisher: &ClientId, out: &mut Matches) ->
         }
     }
     usize::from(out.locals.len() > before)
+}
+
+/// Adds the `$near` subscribers that are near enough, and the nodes where some may be.
+fn collect_near(
+    near: &Narrowed,
+    metres: u32,
+    origin: Origin<'_>,
+    ask: &Ask<'_>,
+    out: &mut Matches,
+) -> usize {
+    let Some((area, places)) = ask.whence.near(metres) else { return 0 };
+    for node in near.remotes.iter().filter(|node| places.serves(**node, area)) {
+        out.encircled.push(*node);
+        add_remotes(&[*node], origin, ask, out);
+    }
+    let members = near.subscribers.as_slice().iter().filter(|_| ask.whom.members);
+    let inside =
+        members.filter(|it| places.of_follower(it.session).is_some_and(|at| area.holds(at)));
+    let lists = inside.map(|it| collect_list(std::slice::from_ref(it), ask.publisher, out));
+    lists.max().unwrap_or(0)
 }
 
 /// Adds the nodes and regions that a message of `origin` is sent to for their subscribers.

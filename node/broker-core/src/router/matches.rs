@@ -124,6 +124,8 @@ pub struct Matches {
     pub varies: bool,
     /// Whether it depends on where the message was published, so that nodes it goes to must know.
     pub positioned: bool,
+    /// The nodes that want it for where it was published.
+    pub(crate) encircled: Vec<NodeKey>,
     /// What it took: nodes of the tree of filters that were looked at.
     pub steps: usize,
     /// Whom a search looks for. It is set before the search, and not cleared by it.
@@ -140,6 +142,7 @@ impl Matches {
         self.groups_unserved = 0;
         self.varies = false;
         self.positioned = false;
+        self.encircled.clear();
     }
 
     /// Whether nobody gets the message.

@@ -22,6 +22,8 @@
 //! - `$region/<filter>`: only messages published in this node's region.
 //! - `$geo/<lat>,<lon>,<metres>/<filter>`: only messages published within that circle. Nodes
 //!   advertise the whole text, so a message with no subscriber in range is not forwarded.
+//! - `$near/<metres>/<filter>`, alone: only messages published that near to the subscriber. The
+//!   route does not change as the subscriber moves: senders go by the position of its node.
 
 pub mod entry;
 pub mod exact;

@@ -1,5 +1,5 @@
-//! Scoped subscriptions (`$local`, `$region`, `$geo`), which match only nearby publications. A
-//! subscription's scope is part of its filter; a publication's scope comes from a topic rule.
+//! Scoped subscriptions (`$local`, `$region`, `$geo`, `$near`), which match only nearby publications.
+//! A subscription's scope is part of its filter; a publication's scope comes from a topic rule.
 
 use std::cell::OnceCell;
 use std::fmt;
@@ -9,6 +9,7 @@ use verge_model::{Circle, NodeKey, Point};
 
 use super::parts::FilterParts;
 use super::subscribers::Subscribers;
+use crate::places::Places;
 
 /// Where a publication that a subscription wants was made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -22,23 +23,48 @@ pub enum Narrow {
     Region,
     /// Within a circle: `$geo/<lat>,<lon>,<metres>/`.
     Circle(Circle),
+    /// Within so many metres of the subscriber: `$near/<metres>/`.
+    Near(u32),
 }
 
 /// Where a message was published, found out when the first filter asks.
 pub struct Whence<'a> {
     in_region: &'a dyn Fn() -> bool,
-    position: &'a dyn Fn() -> Option<Point>,
-    found: OnceCell<Option<Point>>,
+    source: Source<'a>,
+    found: OnceCell<Option<Circle>>,
+}
+
+enum Source<'a> {
+    Position(&'a dyn Fn() -> Option<Point>),
+    Area(&'a dyn Fn() -> Option<Circle>, &'a Places),
 }
 
 impl<'a> Whence<'a> {
     /// `in_region` says whether it was in this node's region, `position` where.
     pub fn new(in_region: &'a dyn Fn() -> bool, position: &'a dyn Fn() -> Option<Point>) -> Self {
-        Self { in_region, position, found: OnceCell::new() }
+        Self { in_region, source: Source::Position(position), found: OnceCell::new() }
     }
 
-    fn position(&self) -> Option<Point> {
-        *self.found.get_or_init(self.position)
+    /// The same for a message that may concern an area. `places` locates `$near` subscribers.
+    pub(crate) fn of_area(
+        in_region: &'a dyn Fn() -> bool,
+        area: &'a dyn Fn() -> Option<Circle>,
+        places: &'a Places,
+    ) -> Self {
+        Self { in_region, source: Source::Area(area, places), found: OnceCell::new() }
+    }
+
+    fn area(&self) -> Option<Circle> {
+        *self.found.get_or_init(|| match self.source {
+            Source::Position(position) => position().map(|at| Circle::around(at, 0)),
+            Source::Area(area, _) => area(),
+        })
+    }
+
+    /// Where a subscriber of `$near/<metres>/` must be to get the message.
+    pub(super) fn near(&self, metres: u32) -> Option<(Circle, &'a Places)> {
+        let Source::Area(_, places) = self.source else { return None };
+        Some((self.area()?.widened(metres), places))
     }
 }
 
@@ -50,21 +76,22 @@ impl fmt::Debug for Whence<'_> {
 
 impl Narrow {
     /// Whether a message from there, published at this node or at another one, is wanted. A message
-    /// without a position is in no circle.
+    /// without a position is in no circle. For `$near`, the caller also checks the subscriber's.
     #[must_use]
     pub fn admits(&self, whence: &Whence<'_>, here: bool) -> bool {
         match self {
             Self::Anywhere => true,
             Self::Node => here,
             Self::Region => here || (whence.in_region)(),
-            Self::Circle(circle) => whence.position().is_some_and(|place| circle.holds(place)),
+            Self::Circle(circle) => whence.area().is_some_and(|area| circle.touches(&area)),
+            Self::Near(_) => whence.area().is_some(),
         }
     }
 
     /// Whether it depends on more than the topic and the node a message is published at.
     #[must_use]
     pub fn is_circle(&self) -> bool {
-        matches!(self, Self::Circle(_))
+        matches!(self, Self::Circle(_) | Self::Near(_))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use verge_model::scope::RADIUS_M_MAX;
 use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::topic::share::{SHARE_PREFIX, Share};
 
@@ -16,6 +17,9 @@ pub const REGION_PREFIX: &str = "$region/";
 
 /// Before a circle and a filter, for what is published there only.
 pub const GEO_PREFIX: &str = "$geo/";
+
+/// Before a distance and a filter, for what is published that near to the subscriber.
+pub const NEAR_PREFIX: &str = "$near/";
 
 /// Before a filter with one subscriber at a time.
 pub const EXCLUSIVE_PREFIX: &str = "$exclusive/";
@@ -71,12 +75,16 @@ impl<'a> FilterParts<'a> {
         let prefixes =
             [LOCAL_PREFIX, REGION_PREFIX, GEO_PREFIX, EXCLUSIVE_PREFIX, SHARE_PREFIX, "$queue/"];
         let nested = self.shared || self.exclusive || self.narrow != Narrow::Anywhere;
+        let is_near = matches!(self.narrow, Narrow::Near(_));
+        if is_near && (self.shared || self.exclusive) {
+            return false;
+        }
         if self.shared && self.filter.starts_with(MARKER_FILTER) {
             return false;
         }
         match first {
             // Taken apart, it would be no part of the filter any more.
-            LOCAL_PREFIX | REGION_PREFIX | GEO_PREFIX => false,
+            LOCAL_PREFIX | REGION_PREFIX | GEO_PREFIX | NEAR_PREFIX => false,
             first => !(nested && prefixes.contains(&first)),
         }
     }
@@ -103,6 +111,9 @@ fn narrowed(text: &str) -> Option<(Narrow, &str)> {
         (Narrow::Node, filter)
     } else if let Some(filter) = text.strip_prefix(REGION_PREFIX) {
         (Narrow::Region, filter)
+    } else if let Some(rest) = text.strip_prefix(NEAR_PREFIX) {
+        let (metres, filter) = rest.split_once('/')?;
+        (Narrow::Near(metres.parse().ok().filter(|metres| *metres <= RADIUS_M_MAX)?), filter)
     } else {
         let (circle, filter) = text.strip_prefix(GEO_PREFIX)?.split_once('/')?;
         (Narrow::Circle(circle.parse().ok()?), filter)
@@ -203,6 +214,10 @@ mod tests {
             "$local/$share/g/a",
             "$region/$exclusive/a",
             "$geo/#",
+            "$near/a",
+            "$near/-1/a",
+            "$near/5/$local/a",
+            "$share/g/$near/5/a",
         ] {
             assert!(!FilterParts::of(text).is_well_formed(), "{text}");
         }

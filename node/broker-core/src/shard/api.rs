@@ -245,6 +245,8 @@ pub enum Mail {
     Publish(Vec<NodeMessage>),
     /// A message from a bridge.
     Ingress(Box<crate::sql::Ingress>),
+    /// The outputs of a function.
+    Outputs(Box<crate::sql::Outputs>),
     /// A window of an SQL rule has ended.
     CloseWindows,
     /// An event of the node, such as an alarm, with its fields for SQL rules.
@@ -300,6 +302,7 @@ impl std::fmt::Debug for Mail {
             Self::Relieved(_) => "Relieved",
             Self::Publish(_) => "Publish",
             Self::Ingress(_) => "Ingress",
+            Self::Outputs(_) => "Outputs",
             Self::CloseWindows => "CloseWindows",
             Self::Event(..) => "Event",
             Self::Query(..) => "Query",

@@ -118,6 +118,7 @@ impl Shard {
                     self.publish_own(message, now);
                 }
             }
+            Mail::Outputs(outputs) => self.take_outputs(*outputs, now),
             Mail::Ingress(ingress) => self.take_ingress(*ingress, now),
             Mail::Event(event, fields) => self.tally.events.push(event, fields),
             Mail::CloseWindows => self.close_windows(now),
@@ -400,11 +401,11 @@ impl Shard {
             Effect::Filled(buddy) => self.handle_copy_mail(CopyMail::Fill(buddy), now),
             Effect::Gathered(gathered) => self.not_gathered(&gathered),
             Effect::EntriesStored { session, fragment } => {
-                tracing::warn!(%error, "entries of an older log were not stored; they come again");
+                tracing::warn!(%error, "log segment entries were not stored; retrying");
                 self.entries_not_stored(session, fragment, now);
             }
             Effect::HeaderStored { session, fragment } => {
-                tracing::warn!(%error, "what a session was elsewhere was not stored; it comes again");
+                tracing::warn!(%error, "a log segment's header was not stored; retrying");
                 self.header_not_stored(session, fragment, now);
             }
             // Its homes are told when the session is written again.
@@ -414,7 +415,7 @@ impl Shard {
             Effect::Vouch(no) => self.vouch(no, now),
             Effect::Resend(no) => self.resend(no, now),
             Effect::Handover { .. } | Effect::Claimed { .. } => {
-                tracing::warn!(%error, "a step of a handover was not stored; it is asked for again");
+                tracing::warn!(%error, "a handover step was not stored; retrying");
             }
         }
     }

@@ -1,7 +1,8 @@
 //! Runs [SQL rules](verge_rules) for the messages and events of this node.
 //!
 //! A rule runs on the shard that accepts a message. Its outbox rows and republished messages go
-//! into the batch of that message, so one acknowledgement covers them all.
+//! into the batch of that message, so one acknowledgement covers them all. The same inputs are
+//! queued as calls of [functions](verge_functions), whose outputs come back as mail.
 //!
 //! | file | responsibility |
 //! |---|---|
@@ -16,10 +17,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
+use verge_functions::Function;
 use verge_mqtt_proto::TopicFilter;
 use verge_rules::action::Publication;
 use verge_rules::schema::MessageType;
-use verge_rules::{Destination, Event, RuleSet};
+use verge_rules::{Destination, Effect, Event, RuleSet};
 
 use crate::shared::NodeShared;
 use crate::spans::TraceParent;
@@ -38,12 +40,20 @@ pub struct Engine {
     bits: AtomicU32,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Active {
     /// The name of this node.
     pub(crate) node: String,
     pub(crate) rules: RuleSet,
     pub(crate) validations: Arc<[Validation]>,
+    pub(crate) functions: Vec<Arc<Function>>,
+}
+
+impl Active {
+    /// The bits of the events that rules and functions select.
+    fn event_bits(&self) -> u32 {
+        self.functions.iter().fold(self.rules.event_bits(), |bits, it| bits | it.event_bits())
+    }
 }
 
 /// Requires a type of the payloads of some topics.
@@ -69,7 +79,19 @@ pub struct Ingress {
     pub custody: Custody,
 }
 
-/// The answer to an [`Ingress`].
+/// What one call of a function has published and written.
+pub struct Outputs {
+    /// The function.
+    pub function: Arc<Function>,
+    /// Its messages and rows.
+    pub effects: Vec<Effect>,
+    /// The functions whose outputs led to the call.
+    pub callers: Vec<Arc<str>>,
+    /// Told whether they are in this node's custody.
+    pub custody: Custody,
+}
+
+/// The answer to an [`Ingress`] or to [`Outputs`].
 pub struct Custody(pub Box<dyn FnOnce(bool) + Send>);
 
 impl fmt::Debug for Custody {
@@ -112,7 +134,7 @@ pub(crate) enum Interest {
 }
 
 impl Engine {
-    /// Set while there is any rule or validation.
+    /// Set while there is any rule, validation or function.
     const ANY: u32 = 1 << 31;
 
     /// Set while spans are recorded, which the fast paths would not do.
@@ -125,11 +147,27 @@ impl Engine {
         rules: RuleSet,
         validations: Arc<[Validation]>,
     ) {
-        let is_empty = rules.rules().is_empty() && validations.is_empty();
-        let bits = rules.event_bits() | if is_empty { 0 } else { Self::ANY };
+        Self::change(shared, |active| {
+            (active.node, active.rules, active.validations) = (node.to_owned(), rules, validations);
+        });
+    }
+
+    /// Puts functions in force at all shards.
+    pub fn replace_functions(shared: &NodeShared, functions: Vec<Arc<Function>>) {
+        Self::change(shared, |active| active.functions = functions);
+    }
+
+    fn change(shared: &NodeShared, change: impl FnOnce(&mut Active)) {
+        let mut guard = shared.sql.active.write();
+        let active = Arc::make_mut(&mut guard);
+        change(active);
+        let is_empty = active.rules.rules().is_empty()
+            && active.validations.is_empty()
+            && active.functions.is_empty();
+        let bits = active.event_bits() | if is_empty { 0 } else { Self::ANY };
         let bits = bits | if shared.spans.is_on() { Self::TRACED } else { 0 };
-        *shared.sql.active.write() = Arc::new(Active { node: node.to_owned(), rules, validations });
         shared.sql.bits.store(bits, Ordering::Relaxed);
+        drop(guard);
         // Shards cache each topic's interest with its recipients.
         shared.router.changed();
     }
@@ -155,7 +193,8 @@ impl Engine {
         }
         let active = self.active.read();
         let reads = self.bits.load(Ordering::Relaxed) & (MESSAGE_EVENTS | Self::TRACED) != 0
-            || active.validations.iter().any(|it| it.filter.matches(topic));
+            || active.validations.iter().any(|it| it.filter.matches(topic))
+            || active.functions.iter().any(|it| it.takes_topic(topic));
         let of_rules = active.rules.for_topic(topic).map(|rule| match rule.destinations().next() {
             Some(_) => Interest::Stores,
             None => Interest::Reads,

@@ -4,18 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use verge_model::Now;
+use bytes::Bytes;
+use verge_functions::{Call, Count, Function, Trigger};
+use verge_model::{Now, client_id_of};
 use verge_mqtt_proto::OwnedPublishProperties;
 use verge_mqtt_proto::message::Message;
 use verge_rules::action::Publication;
-use verge_rules::{Destination, Effect, Event, Input, Map, Rule};
+use verge_rules::{Destination, Effect, Event, Input, Map, Rule, Value};
 use verge_storage::record::OutboxRecord;
 use verge_storage::{Batch, Promise};
 
 use super::input::{Events, MessageInput, RULE_PRINCIPAL, Sender, extend};
 use super::{Active, RowSource, Validation};
 use crate::planner::{Plan, Planner};
-use crate::router::Origin;
 use crate::shared::NodeShared;
 use crate::spans::{TRACEPARENT, TraceParent};
 
@@ -24,6 +25,9 @@ const CHAIN_MAX: usize = 8;
 
 /// Most effects that rules have for what other rules published, for one input.
 const CHAINED_EFFECTS_MAX: usize = 1_000;
+
+/// Most functions that one message passes through, each publishing for the next.
+const CALLERS_MAX: usize = 4;
 
 /// What rules have added to a batch.
 #[derive(Debug, Default)]
@@ -45,6 +49,8 @@ pub(crate) struct Run<'a> {
     now: Now,
     /// The rules that led to the present message. None of them runs for it, so there is no loop.
     chain: Vec<&'a Rule>,
+    /// The functions that led to the input. None of them is called for it.
+    callers: Vec<Arc<str>>,
     chained_effects: usize,
     /// The trace of the input, which its rows and republished messages keep.
     trace: Option<TraceParent>,
@@ -58,7 +64,7 @@ impl Active {
     pub(crate) fn validates(&self, input: &MessageInput<'_>, events: &mut Events) -> bool {
         let Message { topic, payload, retain, .. } = input.message;
         let Some(failed) = self.refusal(topic.as_str(), payload, *retain) else { return true };
-        if self.rules.for_event(Event::ValidationFailed).next().is_some() {
+        if self.event_bits() & Event::ValidationFailed.bit() != 0 {
             let mut fields = input.all();
             extend(&mut fields, [("validation", failed.name.as_str().into())]);
             events.push(Event::ValidationFailed, fields);
@@ -96,6 +102,7 @@ impl<'a> Run<'a> {
             batch,
             now,
             chain: Vec::new(),
+            callers: Vec::new(),
             chained_effects: 0,
             trace: None,
             source: None,
@@ -114,6 +121,11 @@ impl<'a> Run<'a> {
             }
         }
         self.trace = outer;
+        let topic = message.topic.as_str();
+        for function in self.active.functions.iter().filter(|it| it.takes_topic(topic)) {
+            let client_id = client_id_of(&message.publisher);
+            self.call(function, (Trigger::Message, topic, &client_id), message.payload.clone());
+        }
     }
 
     /// Runs the rules that select an event.
@@ -127,6 +139,61 @@ impl<'a> Run<'a> {
         for rule in self.active.rules.for_event(event) {
             self.apply(rule, rule.run(&fields, now));
         }
+        let fields = Value::from(fields);
+        for function in self.active.functions.iter().filter(|it| it.event_bits() & event.bit() != 0)
+        {
+            let client_id =
+                if let Value::Str(id) = fields.field(b"clientid") { id } else { Bytes::new() };
+            self.call(
+                function,
+                (Trigger::Event, event.name(), &String::from_utf8_lossy(&client_id)),
+                fields.text(),
+            );
+        }
+    }
+
+    /// Plans the messages and rows of one call of a function.
+    pub(crate) fn outputs(
+        &mut self,
+        function: &Function,
+        effects: Vec<Effect>,
+        callers: Vec<Arc<str>>,
+    ) {
+        self.callers = callers;
+        self.callers.push(Arc::clone(function.name()));
+        for effect in effects {
+            let outcome = match &effect {
+                _ if self.shared.storage.is_refusing() => Err("the disk is full".to_owned()),
+                Effect::Publish(it) if !self.active.admits(it) => {
+                    Err("a validation refused its message".to_owned())
+                }
+                Effect::Publish(_) | Effect::Append(..) | Effect::Log(_) | Effect::Call(..) => {
+                    self.carry_out(function.name(), effect)
+                }
+            };
+            if let Err(cause) = outcome {
+                function.activity().note_error(Count::Denied, &cause, self.now.wall.0);
+            }
+        }
+    }
+
+    /// Queues a call. Returns false if it is dropped or would close a loop.
+    fn call(
+        &self,
+        function: &Function,
+        (trigger, topic, client_id): (Trigger, &str, &str),
+        payload: Bytes,
+    ) -> bool {
+        if self.callers.contains(function.name()) {
+            return false;
+        }
+        if self.callers.len() == CALLERS_MAX {
+            function.activity().add(Count::Dropped, 1);
+            return false;
+        }
+        let (topic, client_id, callers) =
+            (topic.to_owned(), client_id.to_owned(), self.callers.clone());
+        function.activity().offer(Call { trigger, topic, client_id, payload, callers })
     }
 
     /// Runs the actions of the windows that have ended.
@@ -139,7 +206,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Plans a message of `sender`, which is a rule or a bridge, and runs the rules that select it.
+    /// Plans a message of `sender`, which is a rule, bridge or function, and runs the rules that select it.
     pub(crate) fn publish(&mut self, sender: &str, publication: Publication) {
         let Publication { topic, payload, qos, retain, expiry_secs, user_properties, skips_rules } =
             publication;
@@ -154,7 +221,7 @@ impl<'a> Run<'a> {
             .chain(trace);
         let properties =
             OwnedPublishProperties { user_properties: pairs.collect(), ..<_>::default() };
-        let message = Arc::new(Message {
+        let message = Message {
             id: shared.next_message_id(),
             publisher: [sender, RULE_PRINCIPAL].join("\0").into(),
             stamp: shared.stamp(wall),
@@ -166,8 +233,8 @@ impl<'a> Run<'a> {
             properties: properties.into(),
             payload,
             row: None,
-        });
-        let plan = self.planner.plan(&message, Origin::Here, self.now, self.batch);
+        };
+        let (message, plan) = self.planner.plan_republished(message, self.now, self.batch);
         self.outcome.stored |= plan.stored;
         self.outcome.promise = self.outcome.promise.max(rules.promise.filter(|_| plan.stored));
         self.outcome.plans.push(plan);
@@ -198,6 +265,16 @@ impl<'a> Run<'a> {
         match effect {
             Effect::Publish(publication) => self.publish(rule, publication),
             Effect::Log(row) => tracing::info!(rule, row, "rule output"),
+            Effect::Call(name, row) => {
+                let function = self.active.functions.iter().find(|it| *it.name() == name);
+                let function =
+                    function.ok_or_else(|| format!("no function {name} runs at this node"))?;
+                if !self.call(function, (Trigger::Rule, rule, ""), row) {
+                    return Err(format!(
+                        "function {name} was not called: its queue is full, or it would loop"
+                    ));
+                }
+            }
             Effect::Append(to, _) if self.source.as_ref() == Some(&to) => {}
             Effect::Append(..) if self.shared.storage.is_refusing() => {
                 return Err("the disk is full".to_owned());

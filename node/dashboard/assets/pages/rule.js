@@ -132,7 +132,7 @@ function ruleEditor(rule) {
  */
 function actionEditor(action) {
   const text = (/** @type {string} */ key) => String(action[key] ?? '');
-  const type = select(['republish', 'sink', 'webhook', 'bridge', 'log'], action.type);
+  const type = select(['republish', 'sink', 'webhook', 'bridge', 'function', 'log'], action.type);
   const name = input({ value: text('name'), required: true });
   const topic = input({ value: text('topic'), required: true, placeholder: 'alerts/${clientid}' });
   const payload = input({

@@ -24,7 +24,7 @@ import { notice, unansweredNotice } from './widgets.js';
  */
 
 /** The API merges no more rows than this from the whole mesh. */
-const MESH_ROWS_MAX = 1000;
+export const MESH_ROWS_MAX = 1000;
 
 /**
  * @template T

@@ -53,7 +53,7 @@ pub enum TopicError {
     ShareFilter,
     /// A prefix of the broker's own that is not whole, or stands where it cannot.
     #[error(
-        "a scope is $local/, $region/ or $geo/<lat>,<lon>,<metres>/, once, before a topic filter"
+        "a scope is $local/, $region/, $near/<metres>/ or $geo/<lat>,<lon>,<metres>/, once, before a topic filter"
     )]
     Prefix,
 }

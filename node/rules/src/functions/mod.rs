@@ -12,6 +12,7 @@ mod message;
 mod regex;
 mod text;
 mod time;
+mod v2x;
 
 use std::cell::Cell;
 use std::ops::{Index, RangeInclusive};
@@ -35,6 +36,7 @@ const TABLES: &[&[Function]] = &[
     regex::TABLE,
     text::TABLE,
     time::TABLE,
+    v2x::TABLE,
 ];
 
 #[derive(Debug)]

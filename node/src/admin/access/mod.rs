@@ -1,8 +1,9 @@
-//! The routes that change replicated settings: who may do what, and SQL rules.
+//! The routes that change replicated settings: who may do what, SQL rules and functions.
 
 mod acl;
 mod bans;
 mod explain;
+mod functions;
 mod import;
 mod nodes;
 mod rules;
@@ -74,6 +75,13 @@ pub(super) fn routes() -> Api {
         .routes(routes!(rules::show, rules::set, rules::remove).layer(limit(VALUE_BYTES_MAX)))
         .routes(routes!(rules::test).layer(limit(VALUE_BYTES_MAX)))
         .routes(routes!(rules::outbox))
+        .routes(routes!(functions::list))
+        .routes(
+            routes!(functions::deploy, functions::remove).layer(limit(functions::BODY_BYTES_MAX)),
+        )
+        .routes(routes!(functions::rollback))
+        .routes(routes!(functions::logs))
+        .routes(routes!(functions::test).layer(limit(functions::BODY_BYTES_MAX)))
         .routes(routes!(explain::test))
 }
 

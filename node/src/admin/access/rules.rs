@@ -30,7 +30,7 @@ struct RuleBody {
     id: String,
     #[schema(example = "SELECT clientid FROM 'car/#'")]
     sql: String,
-    /// Each has a `type`: `republish`, `log`, `sink`, `webhook` or `bridge`.
+    /// Each has a `type`: `republish`, `log`, `sink`, `webhook`, `bridge` or `function`.
     #[schema(required = false, value_type = Vec<Object>)]
     actions: Vec<Value>,
     #[schema(required = false)]

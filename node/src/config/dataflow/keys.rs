@@ -9,7 +9,7 @@ pub(in crate::config) const KEYS: &[(&str, Kind, &str)] = &[
     ("rules", Tables, "SQL rules"),
     ("rules.id", Text, "name in metrics and in the API"),
     ("rules.sql", Text, "SELECT or FOREACH statement"),
-    ("rules.actions", Actions, "what to do with each row: republish, log, sink, webhook or bridge"),
+    ("rules.actions", Actions, "what to do with each row: republish, log, sink, webhook, bridge or function"),
     ("rules.enable", Flag, "whether the rule runs"),
     ("rules.description", Text, "note for operators"),
     ("rules.roles", List(&Choice(&["rsu", "regional"])), "roles of the nodes that run it; all if empty"),

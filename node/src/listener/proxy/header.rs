@@ -94,7 +94,7 @@ pub(crate) fn source(header: &[u8], proxy: SocketAddr) -> Result<Source, Malform
                 let (begins, len) = (at + TLV_HEADER_BYTES, value.value.len());
                 at = begins + len;
                 if value.kind == v2::Type::CRC32C as u8 && !checksum::holds(whole, begins, len) {
-                    return Err(Malformed("its checksum is another".to_owned()));
+                    return Err(Malformed("its checksum is wrong".to_owned()));
                 }
                 if value.kind == v2::Type::SSL as u8 {
                     source.subject = verified_name(&value.value).map_err(|e| malformed(&e))?;
@@ -212,7 +212,7 @@ mod tests {
             (&[0xbb, 0x68, 0xa3, 0x88, 0], b"edge.example"),
             (&[], b"edge.example"),
         ] {
-            assert_eq!(of(crc, name), Err(Malformed("its checksum is another".to_owned())));
+            assert_eq!(of(crc, name), Err(Malformed("its checksum is wrong".to_owned())));
         }
     }
 

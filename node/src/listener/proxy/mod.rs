@@ -37,7 +37,7 @@ const V2_BYTES_MAX: usize = 16 * 1024;
 /// Why a proxy's connection comes to nothing.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProxyError {
-    #[error("{0} is no proxy that is trusted: see proxy_trusted of the listener")]
+    #[error("untrusted proxy {0}: not listed in the listener's proxy_trusted")]
     Untrusted(IpAddr),
     #[error("no PROXY header in time")]
     Timeout,

@@ -46,11 +46,11 @@ impl Driver {
             };
         }
         if may_be_left_out(&frame) && links.queued_bytes(peer, lane) > LANE_BUSY_BYTES {
-            return tracing::debug!(%peer, "the lane is busy: a frame is left to be said again");
+            return tracing::debug!(%peer, "the stream is busy; a frame is sent again later");
         }
         if is_of_a_connect(&frame) && links.queued_bytes(peer, lane) > LANE_CROWDED_BYTES {
             let peer = self.name_of(peer);
-            return tracing::warn!(peer, "clients connect faster than a link tells of them");
+            return tracing::warn!(peer, "clients connect faster than a link reports them");
         }
         self.check_sent(peer, Some(links.send(peer, lane, frame)));
     }
@@ -67,7 +67,7 @@ impl Driver {
             None | Some(Ok(()) | Err(SendError::NoLink)) => {}
             Some(Err(error @ (SendError::Full | SendError::TooLarge(_)))) => {
                 let name = self.name_of(peer);
-                tracing::warn!(peer = name, %error, "links closed to begin again");
+                tracing::warn!(peer = name, %error, "links closed to resynchronise");
                 self.close(peer, &error.to_string());
             }
         }

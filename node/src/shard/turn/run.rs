@@ -74,7 +74,7 @@ pub(in crate::shard) async fn run(driver: Driver) {
                     break;
                 }
             }
-            driver.settle();
+            driver.settle_if_due();
             let due = driver.next_turn();
             drop(driver);
             match (due, &mut timer) {

@@ -160,7 +160,7 @@ fn back(broker: &mut Broker, known: &str) -> Result<[f64; 2], String> {
     loop {
         match first_connect(broker.addr, known) {
             Ok(true) => return Ok([secs(ready), secs(now() - start)]),
-            Ok(false) => return Err(format!("{} has forgotten a session", broker.peer.name())),
+            Ok(false) => return Err(format!("{} has lost a session", broker.peer.name())),
             Err(error) if now() > end => return Err(error.to_string()),
             Err(_) => pause(MS),
         }

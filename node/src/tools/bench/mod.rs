@@ -17,6 +17,7 @@
 //! | `flow`, `run` | publishers and subscribers, closed and open loop |
 //! | `conns`, `held`, `subs`, `store` | connections, subscriptions, stored messages |
 //! | `durable`, `live`, `crowd` | disk queues: store, send, live traffic, many sessions, restart |
+//! | `fleet`, `syscalls` | the main job: many vehicles that each send now and then |
 //! | `null` | a minimal broker, as the upper bound |
 //! | `peers`, `settings`, `work`, `suite` | brokers, their settings, workloads, run order |
 //! | `together`, `turns` | workloads for which all brokers run at once and alternate |
@@ -28,6 +29,7 @@ mod conns;
 mod crowd;
 mod durable;
 mod figures;
+mod fleet;
 mod flow;
 mod held;
 mod histogram;
@@ -49,6 +51,7 @@ mod store;
 mod subs;
 mod suite;
 mod svg;
+mod syscalls;
 mod together;
 mod turns;
 mod wire;
@@ -96,13 +99,13 @@ struct SuiteArgs {
         default_values_t = [Peer::Verge, Peer::Null, Peer::Mosquitto, Peer::Rumqttd]
     )]
     peers: Vec<Peer>,
-    /// Only work whose name contains one of these
+    /// Only workloads whose name contains one of these
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     only: Vec<String>,
-    /// Some minutes instead of hours
+    /// Run for minutes instead of hours
     #[arg(long)]
     quick: bool,
-    /// Rounds over all brokers; medians are told
+    /// Rounds over all brokers; medians are reported
     #[arg(long, value_name = "N")]
     rounds: Option<usize>,
     /// Seconds of each measurement
@@ -114,17 +117,17 @@ struct SuiteArgs {
     /// Draw latency against offered rate into this file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
-    /// Write the page for readers to this file; its tables of other work stay
+    /// Write the results page to this file; its tables of other workloads are kept
     #[arg(long, value_name = "FILE")]
     page: Option<PathBuf>,
-    /// List the work and do nothing
+    /// List the workloads and exit
     #[arg(long)]
     list: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum BenchCommand {
-    /// One exchange of messages against a broker of yours
+    /// Run one workload against a running broker
     Run(RunArgs),
     /// The null broker: reads, acknowledges, forwards, on one thread, and nothing else
     Null {
@@ -137,7 +140,7 @@ enum BenchCommand {
 /// Arguments of `verge bench run`.
 #[derive(Debug, Args)]
 struct RunArgs {
-    /// Who gets what
+    /// Which subscribers receive which messages
     #[arg(long, value_enum, default_value_t = Shape::Pairs)]
     shape: Shape,
     /// The broker
@@ -146,7 +149,7 @@ struct RunArgs {
     /// Where publishers connect, if that is another node
     #[arg(long, value_name = "HOST:PORT")]
     publish_at: Option<String>,
-    /// A process of the broker, whose CPU is counted; again for more
+    /// A broker process whose CPU time is counted; repeatable
     #[arg(long, value_name = "PID")]
     pid: Vec<u32>,
     /// Publishers
@@ -164,7 +167,7 @@ struct RunArgs {
     /// Messages a second of all publishers together; without it, as fast as the broker can
     #[arg(long, value_name = "PER_SEC")]
     rate: Option<f64>,
-    /// Messages each publisher has under way at most
+    /// Maximum in-flight messages per publisher
     #[arg(long, value_name = "N", default_value_t = 16)]
     window: u64,
     /// Seconds before the measurement

@@ -37,7 +37,7 @@ pub(super) enum Peer {
     Mosquitto,
     /// rumqttd, from crates.io.
     Rumqttd,
-    /// rmqttd, from crates.io; compiles for long.
+    /// rmqttd, from crates.io; slow to compile.
     Rmqttd,
 }
 
@@ -71,7 +71,12 @@ impl Peer {
     /// Its program, if it is there.
     pub(super) fn program(self) -> Option<PathBuf> {
         let found = match self {
-            Self::Verge | Self::Null => return std::env::current_exe().ok(),
+            // The variable lets another version run the same workloads.
+            Self::Verge => match std::env::var_os("VERGE_BENCH_PROGRAM") {
+                Some(path) => return fs::canonicalize(path).ok(),
+                None => return std::env::current_exe().ok(),
+            },
+            Self::Null => return std::env::current_exe().ok(),
             Self::Mosquitto => {
                 ["/usr/sbin/mosquitto", "/usr/local/sbin/mosquitto"].map(PathBuf::from).to_vec()
             }
@@ -175,6 +180,8 @@ pub(super) struct Manner {
     pub(super) flash: bool,
     /// It speaks to another one.
     pub(super) link: Option<Link>,
+    /// It sends the fleet's positions to the cloud tier.
+    pub(super) uplink: bool,
 }
 
 /// How a broker speaks to another one.
@@ -227,7 +234,7 @@ impl Broker {
         let addr = ports.take().map_err(failed)?;
         let secure = ports.take().map_err(failed)?;
         let tls = files.filter(|_| peer != Peer::Null);
-        let Manner { promise, modest, roomy, flash, link, scheme } = manner;
+        let Manner { promise, modest, roomy, flash, link, scheme, uplink } = manner;
         let held = scheme.filter(|it| peer.speaks(*it)).map(|scheme| Ok((scheme, ports.take()?)));
         let held = held.transpose().map_err(failed)?;
         let wanted = Wanted {
@@ -242,7 +249,10 @@ impl Broker {
             flash,
             link,
         };
-        let args = arguments(peer, &wanted).map_err(failed)?;
+        let mut args = arguments(peer, &wanted).map_err(failed)?;
+        if uplink && peer == Peer::Verge {
+            args.extend(["--set".to_owned(), format!("uplink.select={}", super::fleet::POSITIONS)]);
+        }
         let held = held.map(|(_, addr)| addr);
         let child = spawn(&program, &args, dir.path()).map_err(failed)?;
         let tls = tls.map(|_| secure);
@@ -264,17 +274,72 @@ impl Broker {
         if !matches!(peer, Peer::Verge | Peer::Mosquitto) {
             return Ok(None);
         }
+        let manner = Manner { roomy: true, promise, ..Manner::default() };
+        Self::linked(peer, folder, manner, &mut Ports::new()).map(|(pair, _)| Some(pair))
+    }
+
+    /// Starts a [pair](Self::pair). For Verge the third is `verge-cloud`, if it is installed.
+    ///
+    /// # Errors
+    /// As [`Broker::start`].
+    pub(super) fn with_uplink(
+        peer: Peer,
+        folder: &Path,
+        promise: Promise,
+    ) -> Result<Vec<Self>, String> {
+        let manner = Manner { promise: Some(promise), uplink: true, ..Manner::default() };
+        // The nodes may not have bound their mesh ports yet when the cloud tier chooses its own.
         let mut ports = Ports::new();
+        let (pair, mesh) = Self::linked(peer, folder, manner, &mut ports)?;
+        let program = pair[0].program.with_file_name("verge-cloud");
+        let mut all = Vec::from(pair);
+        if peer == Peer::Verge && program.is_file() {
+            let mut cloud = Self::cloud(program, folder, mesh)
+                .map_err(|error| format!("verge-cloud: {error}"))?;
+            cloud.await_listener(START_SECS)?;
+            all.push(cloud);
+        }
+        Ok(all)
+    }
+
+    /// Two that speak to each other, and the first one's address in the mesh.
+    fn linked(
+        peer: Peer,
+        folder: &Path,
+        manner: Manner,
+        ports: &mut Ports,
+    ) -> Result<([Self; 2], SocketAddr), String> {
         let mut start = |other| {
             let listen = ports.take().map_err(|error| format!("{}: {error}", peer.name()))?;
-            let link = Some(Link { listen, other });
-            let manner = Manner { roomy: true, promise, link, ..Manner::default() };
+            let manner = Manner { link: Some(Link { listen, other }), ..manner };
             Ok::<_, String>((listen, Self::start(peer, folder, None, manner)?))
         };
         let (mesh, first) = start(None)?;
         let other = if peer == Peer::Verge { mesh } else { first.addr };
         let (_, second) = start(Some(other))?;
-        Ok(Some([first, second]))
+        Ok(([first, second], mesh))
+    }
+
+    /// The cloud tier. Its address is that of its admin API.
+    fn cloud(program: PathBuf, folder: &Path, join: SocketAddr) -> io::Result<Self> {
+        let (dir, mut ports) = (tempfile::tempdir_in(folder)?, Ports::new());
+        let (addr, listen) = (ports.take()?, ports.take()?);
+        let line = format!(
+            "run --node-id cloud --admin {addr} --mesh-listen {listen} --join {join} --set mesh.dev=true"
+        );
+        let args: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let child = spawn(&program, &args, dir.path())?;
+        Ok(Self {
+            peer: Peer::Verge,
+            addr,
+            tls: None,
+            held: None,
+            program,
+            args,
+            child,
+            _ports: ports,
+            dir,
+        })
     }
 
     /// Ends it, asked to or as a crash would.

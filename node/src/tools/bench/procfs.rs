@@ -51,6 +51,12 @@ pub(super) fn written_bytes(pids: &[u32]) -> u64 {
     pids.iter().filter_map(|pid| process(*pid)?.io().ok()).map(|io| io.write_bytes).sum()
 }
 
+/// How often the threads of these processes have gone to sleep, and so were woken.
+pub(super) fn wakeups(pids: &[u32]) -> u64 {
+    let tasks = pids.iter().filter_map(|pid| process(*pid)?.tasks().ok()).flatten();
+    tasks.filter_map(|task| task.ok()?.status().ok()?.voluntary_ctxt_switches).sum()
+}
+
 /// Processor time all processes of the machine have used, in seconds.
 pub(super) fn machine_cpu_secs() -> f64 {
     machine(|it| it.user + it.nice + it.system + it.irq.unwrap_or(0) + it.softirq.unwrap_or(0))

@@ -14,10 +14,11 @@ use super::figures::{
     durable_figures, fan_figures, held_figures, idle_figures, kept_figures, restart_figures,
     roam_figures, subscribe_figures, trickle_figures,
 };
+use super::fleet;
 use super::flow::{Exchange, Shape};
 use super::held;
 use super::net::Target;
-use super::peers::{Broker, Peer, ServerFiles};
+use super::peers::{Broker, Manner, Peer, ServerFiles};
 use super::report::{Figures, Results};
 use super::roam;
 use super::run::Timing;
@@ -69,6 +70,10 @@ impl Suite {
             Kind::Exchange(exchange, scheme) => self.exchange(exchange, *scheme, kind.manner()),
             Kind::Hop(exchange) => self.hop(exchange),
             Kind::Churn(security) => self.churn(*security),
+            Kind::Fleet { promise, vehicles } => {
+                let of = |&peer| Some((peer, self.fleet(*promise, *vehicles, peer).transpose()?));
+                self.peers.iter().filter_map(of).collect()
+            }
             Kind::Roam { .. }
             | Kind::Idle(..)
             | Kind::Held(..)
@@ -102,7 +107,11 @@ impl Suite {
         let broker = Broker::start(peer, &self.folder, self.files.as_ref(), kind.manner())?;
         let (pids, plain) = (broker.pids(), self.plain(&broker));
         let figures = match kind {
-            Kind::Exchange(..) | Kind::Hop(_) | Kind::Churn(_) | Kind::Roam { .. } => Ok(None),
+            Kind::Exchange(..)
+            | Kind::Hop(_)
+            | Kind::Churn(_)
+            | Kind::Roam { .. }
+            | Kind::Fleet { .. } => Ok(None),
             Kind::Idle(security, count) => conns::target(&broker, *security, &self.tls)
                 .map(|target| conns::idle(&target, *count, &pids))
                 .transpose()
@@ -152,6 +161,33 @@ impl Suite {
 
     pub(super) fn plain(&self, broker: &Broker) -> Target {
         conns::target(broker, Security::Plain, &self.tls).expect("every broker speaks TCP")
+    }
+
+    /// Commands cross a mesh link or a bridge; the null broker is one process and has no hop. Only
+    /// Verge has an uplink, whose receiver is not counted.
+    fn fleet(
+        &self,
+        promise: Promise,
+        vehicles: usize,
+        peer: Peer,
+    ) -> Result<Option<Figures>, String> {
+        let brokers: Vec<Broker> = match peer {
+            Peer::Null => vec![Broker::start(peer, &self.folder, None, Manner::default())?],
+            Peer::Verge | Peer::Mosquitto => Broker::with_uplink(peer, &self.folder, promise)?,
+            Peer::Rumqttd | Peer::Rmqttd => return Ok(None),
+        };
+        let (near, far) = (&brokers[0], brokers.get(1).unwrap_or(&brokers[0]));
+        let pids: Vec<u32> = brokers.iter().take(2).flat_map(Broker::pids).collect();
+        let targets = [self.plain(near), self.plain(far)];
+        let found = await_link(far.addr, &targets[0])
+            .and_then(|()| fleet::run([&targets[0], &targets[1]], vehicles, self.timing, &pids));
+        let mut figures = found.map_err(|error| error.to_string())?;
+        if peer == Peer::Verge && brokers.len() == 2 {
+            figures
+                .notes
+                .push("verge-cloud is not beside verge, so the outbox was not sent".into());
+        }
+        Ok(Some(figures))
     }
 
     /// Sessions go from one node to the other: no other broker's do.

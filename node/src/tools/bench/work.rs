@@ -18,6 +18,8 @@ pub(super) struct Work {
 /// What is done.
 #[derive(Debug, Clone)]
 pub(super) enum Kind {
+    /// Vehicles that each send now and then, at a durability level.
+    Fleet { promise: Promise, vehicles: usize },
     /// As fast as the broker can, then at half of that.
     Exchange(Exchange, Scheme),
     /// From one broker to another, beside the same within one.
@@ -50,7 +52,7 @@ impl Kind {
     /// How a broker is started for it.
     pub(super) fn manner(&self) -> Manner {
         let promise = match self {
-            Self::Durable { promise, .. } => Some(*promise),
+            Self::Durable { promise, .. } | Self::Fleet { promise, .. } => Some(*promise),
             Self::Trickle { .. } | Self::Fan { .. } | Self::Restart { .. } => Some(Promise::Synced),
             Self::Exchange(..)
             | Self::Hop(_)
@@ -73,7 +75,7 @@ impl Kind {
         let modest = matches!(self, Self::Durable { live: true, .. });
         let flash = matches!(self, Self::Trickle { .. });
         let roomy = matches!(self, Self::Exchange(..));
-        Manner { scheme, promise, modest, roomy, flash, link: None }
+        Manner { scheme, promise, modest, roomy, flash, link: None, uplink: false }
     }
 }
 
@@ -92,6 +94,14 @@ pub(super) const UNDER_WAY_BYTES: usize = 8 << 20;
 /// Everything, or what says most in some minutes.
 pub(super) fn list(quick: bool) -> Vec<Work> {
     let mut list = Vec::new();
+    for vehicles in [200, 2_000] {
+        for promise in Promise::ALL {
+            list.push(work(
+                format!("fleet-{vehicles}-{promise}"),
+                Kind::Fleet { promise, vehicles },
+            ));
+        }
+    }
     let payloads = [(64, "64B"), (256, "256B"), (1024, "1KB"), (64 * 1024, "64KB")];
     let payloads = if quick { &payloads[..1] } else { &payloads };
     let shapes = [

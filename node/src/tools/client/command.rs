@@ -40,7 +40,7 @@ pub struct ServerArgs {
     /// Server: tcp://HOST[:PORT], tls://, quic://, ws://HOST[:PORT][/PATH] or wss://
     #[arg(long, value_name = "URL", default_value = "tcp://127.0.0.1:1883")]
     pub url: Address,
-    /// Client id; the server gives one if there is none
+    /// Client id; the server assigns one if left out
     #[arg(short = 'i', long = "id", value_name = "ID", default_value = "")]
     pub id: String,
     /// Speak MQTT 5.0 (the default)
@@ -52,7 +52,7 @@ pub struct ServerArgs {
     /// Keep the session at the server when this client ends; needs -i
     #[arg(short = 'c', long = "persistent", requires = "id")]
     pub persistent: bool,
-    /// Seconds a session kept by -c lives on
+    /// Seconds after which a session kept by -c expires
     #[arg(long, value_name = "SECONDS", default_value_t = SESSION_EXPIRY_SECS)]
     pub session_expiry: u32,
     /// Keep alive in seconds; 0 for none
@@ -70,15 +70,15 @@ pub struct ServerArgs {
         hide_env_values = true
     )]
     pub password: Option<String>,
-    /// Prove the password by SCRAM-SHA-256, without saying it; needs -u and -P
+    /// Authenticate by SCRAM-SHA-256, without sending the password; needs -u and -P
     #[arg(long, requires = "user", requires = "password", conflicts_with = "v311")]
     pub scram: bool,
-    /// Use this many further streams of a quic:// connection: for publications in turn, or each for
+    /// Use this many further streams of a quic:// connection: round-robin to publish, or each for
     /// a part of the filters. Order holds within a stream only
     #[arg(long, value_name = "N", default_value_t = 0,
           value_parser = clap::value_parser!(u16).range(0..=i64::from(STREAMS_MAX)))]
     pub streams: u16,
-    /// Authorities to trust for tls://, quic:// and wss:// (PEM or DER); the system's if not given
+    /// CA certificates for tls://, quic:// and wss:// (PEM or DER); the system's if not given
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
     /// This client's certificate chain (PEM or DER)

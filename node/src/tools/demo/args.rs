@@ -12,10 +12,14 @@ const TRACE: &str = "grid-200x300.csv.gz";
 /// The roadside units of the main job.
 const RSUS: &str = "edges-4.csv";
 
-/// Both are part of the program.
-const BUILT_IN: [(&str, &[u8]); 2] = [
+/// The incidents of that trace.
+const INCIDENTS: &str = "grid-200x300-incidents.csv";
+
+/// All three are part of the program.
+const BUILT_IN: [(&str, &[u8]); 3] = [
     (TRACE, include_bytes!("../../../../edge-configs/traces/grid-200x300.csv.gz")),
     (RSUS, include_bytes!("../../../../edge-configs/traces/edges-4.csv")),
+    (INCIDENTS, include_bytes!("../../../../edge-configs/traces/grid-200x300-incidents.csv")),
 ];
 
 /// Options of `verge demo`.
@@ -28,6 +32,13 @@ pub struct DemoArgs {
     /// Roadside units to start: a CSV of id,lat,lon [default: built in, four units]
     #[arg(long, value_name = "FILE")]
     pub rsus: Option<PathBuf>,
+    /// Vehicles that break down: a CSV of vehicle,t_stop,t_go,lat,lon
+    /// [default: NAME-incidents.csv beside the trace NAME.csv, if it exists]
+    #[arg(long, value_name = "FILE")]
+    pub incidents: Option<PathBuf>,
+    /// Send no CAMs in UPER, and deploy no stopped-vehicle detector
+    #[arg(long, conflicts_with = "incidents")]
+    pub no_hazards: bool,
     /// Replay only the first N vehicles
     #[arg(long, value_name = "N")]
     pub vehicles: Option<usize>,
@@ -37,13 +48,13 @@ pub struct DemoArgs {
     /// Seconds of the trace replayed in one second
     #[arg(long, value_name = "X", default_value_t = 5.0, value_parser = parse_speed)]
     pub speed: f64,
-    /// What chance begins with: which roadside unit is killed and when, and who parks
+    /// Random seed: decides which roadside unit is killed and when, and which vehicles park
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
     /// Kill no roadside unit and cut no link
     #[arg(long)]
     pub calm: bool,
-    /// Longest wait for what is still owed when the traffic ends, in seconds
+    /// Longest wait for pending messages when the traffic ends, in seconds
     #[arg(long, value_name = "S", default_value_t = 120)]
     pub drain: u64,
     /// Also send the rows of the windowed rule to the topic verge-demo of this Kafka server
@@ -75,7 +86,20 @@ impl DemoArgs {
             };
             Ok(path.clone())
         };
+        if self.trace.is_none() {
+            one(&None, BUILT_IN[2])?;
+        }
         Ok([one(&self.trace, BUILT_IN[0])?, one(&self.rsus, BUILT_IN[1])?])
+    }
+
+    /// The list of incidents for the trace in this file, if there is one.
+    pub(super) fn incidents_path(&self, trace: &Path) -> Option<PathBuf> {
+        self.incidents.clone().or_else(|| {
+            let name =
+                trace.file_name()?.to_str()?.trim_end_matches(".gz").trim_end_matches(".csv");
+            Some(trace.with_file_name(format!("{name}-incidents.csv")))
+                .filter(|path| path.is_file())
+        })
     }
 
     /// The trace's name in the report.
@@ -105,7 +129,7 @@ impl DemoArgs {
         self.seconds.map_or(u32::MAX, |seconds| seconds.saturating_mul(1000).saturating_sub(1))
     }
 
-    /// Longest wait for what is still owed.
+    /// Longest wait for pending messages.
     #[must_use]
     pub fn drain(&self) -> Duration {
         Duration::from_secs(self.drain)

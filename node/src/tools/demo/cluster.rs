@@ -348,6 +348,9 @@ impl Draft<'_> {
         args.extend(set("authz.no_match", "deny"));
         args.extend(words(&["--config", &self.dir.join(RULES_FILE).display().to_string()]));
         args.extend(set("node.shards", "1"));
+        args.extend(set("v2x.topics", &format!("{}/#", super::detector::ROOT)));
+        // A vehicle falls back to any unit, however far.
+        args.extend(set("v2x.node_range_m", &verge_model::scope::RADIUS_M_MAX.to_string()));
         args.extend(set("uplink.select", &format!("{TOPIC_ROOT}/cam/#")));
         Ok(args)
     }

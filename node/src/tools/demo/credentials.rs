@@ -6,6 +6,7 @@ use std::path::Path;
 use verge_broker_core::shard::api::API_LISTENER;
 use verge_mesh::pki;
 
+use super::detector::ROOT as ETSI;
 use super::scenario::{TOPIC_ROOT, command_topic};
 use super::trace::{Site, Track};
 use super::windows::TOPIC as WINDOWS;
@@ -59,12 +60,12 @@ application = {applications:?}
 [[rules]]
 permission = "allow"
 action = "subscribe"
-topics = ["{own_commands}", "{TOPIC_ROOT}/denm/#"]
+topics = ["{own_commands}", "{TOPIC_ROOT}/denm/#", "{ETSI}/denm/#"]
 
 [[rules]]
 permission = "allow"
 action = "publish"
-topics = ["{TOPIC_ROOT}/cam/${{username}}/#"]
+topics = ["{TOPIC_ROOT}/cam/${{username}}/#", "{ETSI}/cam/${{username}}"]
 
 [[rules]]
 role = "application"

@@ -15,18 +15,21 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::{QoS, ReasonCode};
 
 use super::attach;
 use super::book::{Book, Greeter};
 use super::courier;
+use super::detector;
 use super::dice::Dice;
+use super::hazards::Fix;
 use super::intruder::FORGED_COMMAND;
 use super::message::{self, Cam, Command, Denm};
 use super::moves::Way;
 use super::nearest;
 use super::scenario::{Character, Leave, cam_topic, command_topic, denm_filter};
 use super::world::{Phase, World, count};
+use crate::clock::wall;
 use crate::tools::client::net::{Connection, NetError};
 use crate::tools::client::{Address, ClientSession, Event, Incoming, Publication, Ticket};
 
@@ -99,6 +102,7 @@ enum End {
 impl Driver {
     /// One connection from its beginning to its end; how long the vehicle is away then.
     async fn leg(&mut self, session: &mut ClientSession) -> Duration {
+        self.take_leftovers(session);
         self.take_rows();
         let Some((site, address)) = self.choose().await else { return self.back_off() };
         let world = Arc::clone(&self.world);
@@ -163,16 +167,7 @@ impl Driver {
             tokio::select! {
                 event = connection.next() => match event? {
                     Event::Message(message) => self.take(&message, since_us),
-                    Event::Published(ticket, reason) => {
-                        if let Some(number) = self.cams.remove(&ticket) {
-                            let refused = reason.is_error();
-                            self.world.book(self.track, |book| match refused {
-                                true => book.cam_refused(number),
-                                false => book.cam_acked(number, site),
-                            });
-                            self.world.counts.refused.fetch_add(u64::from(refused), Ordering::Relaxed);
-                        }
-                    }
+                    Event::Published(ticket, reason) => self.acknowledged(ticket, reason, site),
                     Event::Disconnected { .. } => return Ok(End::Lost),
                     Event::Connected { .. }
                     | Event::Refused { .. }
@@ -180,6 +175,7 @@ impl Driver {
                     | Event::Unsubscribed(..) => {}
                 },
                 () = until(next_report) => {
+                    self.send_cam(connection, since_us);
                     if self.report(connection, site) {
                         return Ok(End::Leaves(self.world.scenario.leave(&mut self.dice)));
                     }
@@ -196,11 +192,36 @@ impl Driver {
         }
     }
 
-    /// Commands at QoS 2, and warnings for the area where the vehicle begins.
+    /// Takes what the last connection had read. Its acknowledgements are not the next unit's.
+    fn take_leftovers(&mut self, session: &mut ClientSession) {
+        while let Some((event, site)) = session.poll_event().zip(self.at) {
+            if let Event::Published(ticket, reason) = event {
+                self.acknowledged(ticket, reason, site);
+            } else if let Event::Message(message) = event {
+                self.take(&message, u64::MAX);
+            }
+        }
+    }
+
+    fn acknowledged(&mut self, ticket: Ticket, reason: ReasonCode, site: usize) {
+        let Some(number) = self.cams.remove(&ticket) else { return };
+        let refused = reason.is_error();
+        self.world.book(self.track, |book| match refused {
+            true => book.cam_refused(number),
+            false => book.cam_acked(number, site),
+        });
+        self.world.counts.refused.fetch_add(u64::from(refused), Ordering::Relaxed);
+    }
+
+    /// Commands at QoS 2, warnings for the area where the vehicle begins, and those of the detector.
     async fn subscribe(&mut self, connection: &mut Connection<'_>) -> Result<(), NetError> {
         let command = command_topic(&self.world.scenario.trace.tracks[self.track].vehicle);
         let denm = denm_filter(self.world.area(self.track));
-        let filters = [(command.as_str(), QoS::ExactlyOnce), (denm.as_str(), QoS::AtLeastOnce)];
+        let mut filters =
+            vec![(command.as_str(), QoS::ExactlyOnce), (denm.as_str(), QoS::AtLeastOnce)];
+        if self.world.hazards.lock().is_on {
+            filters.push((detector::WARNINGS, QoS::AtLeastOnce));
+        }
         let granted = connection.subscribe(&filters).await?;
         if let Some(reason) = granted.into_iter().find(|reason| reason.is_error()) {
             return Err(NetError::Refused(reason));
@@ -242,10 +263,27 @@ impl Driver {
         leaves
     }
 
+    /// Sends the next row as a CAM in UPER.
+    fn send_cam(&self, connection: &mut Connection<'_>, connected_since_us: u64) {
+        let track = &self.world.scenario.trace.tracks[self.track];
+        let (row, mut hazards) = (&track.rows[self.next_row], self.world.hazards.lock());
+        let cam = hazards.is_on.then(|| detector::cam(self.track, &track.vehicle, row)).flatten();
+        if cam.is_some_and(|cam| connection.publish(cam).is_ok()) {
+            hazards.sent(
+                self.track,
+                Fix { at: wall().0, position: row.position, connection: connected_since_us },
+            );
+        }
+    }
+
     fn take(&self, message: &Incoming, connected_since_us: u64) {
         let world = &self.world;
         if message.payload == FORGED_COMMAND {
             count(&world.counts.intruder_successes);
+        } else if message.topic.starts_with(detector::ROOT) {
+            if let Ok(summary) = verge_v2x::summarize(&message.payload, wall().0) {
+                world.hazards.lock().received(self.track, &summary, wall().0);
+            }
         } else if let Some(denm) = message::decode::<Denm>(&message.payload) {
             if denm.greeting {
                 world.book(self.track, |book| book.greeted(Greeter::Application(denm.site)));

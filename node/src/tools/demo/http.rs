@@ -1,4 +1,4 @@
-//! Reads the admin API of the demo's nodes.
+//! Calls the admin API of the demo's nodes.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,6 +19,22 @@ pub async fn get(address: SocketAddr, path: &str, within: Duration) -> Result<Ve
     let (agent, url) = (web::agent(&[], within, 0), format!("http://{address}{path}"));
     web::blocking(move || {
         web::body(agent.get(&url).call(), ANSWER_BYTES_MAX).map_err(|it| format!("{url}: {it}"))
+    })
+    .await
+}
+
+/// Sends JSON with PUT.
+pub(super) async fn put(
+    address: SocketAddr,
+    path: &str,
+    body: serde_json::Value,
+    within: Duration,
+) -> Result<(), String> {
+    let (agent, url) = (web::agent(&[], within, 0), format!("http://{address}{path}"));
+    web::blocking(move || {
+        web::body(agent.put(&url).send_json(body), ANSWER_BYTES_MAX)
+            .map(drop)
+            .map_err(|it| format!("{url}: {it}"))
     })
     .await
 }

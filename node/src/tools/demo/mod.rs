@@ -24,6 +24,7 @@
 //! | security | `credentials`, `intruder` |
 //! | accounting | [`world`], [`book`], [`moves`], [`tally`], [`histogram`] |
 //! | SQL rule | `windows` |
+//! | CAMs, DENMs and a function | `detector`, `hazards` |
 //! | `--watch` | `watch` |
 //! | results | [`check`], [`report`], [`progress`] |
 
@@ -35,8 +36,10 @@ pub mod check;
 pub mod cluster;
 pub mod courier;
 mod credentials;
+mod detector;
 pub mod dice;
 pub mod fleet;
+mod hazards;
 pub mod histogram;
 pub mod http;
 mod intruder;
@@ -127,6 +130,8 @@ async fn demo(args: &DemoArgs) -> Result<bool, Failure> {
     let trace =
         Trace::load(&trace_path, vehicles, args.until_ms()).map_err(|error| setup(&error))?;
     let sites = trace::load_sites(&rsus_path).map_err(|error| setup(&error))?;
+    let incidents = args.incidents_path(&trace_path).map(|path| trace::load_incidents(&path));
+    let incidents = incidents.transpose().map_err(|error| setup(&error))?;
     let scenario = Scenario::plan(trace, sites, args.speed, args.seed, args.calm);
     let mut run = describe(args, &scenario, &args.trace_name());
 
@@ -137,7 +142,7 @@ async fn demo(args: &DemoArgs) -> Result<bool, Failure> {
     if args.watch {
         return watch::run(scenario, &mut cluster).await.map_err(Failure::BrokeOff);
     }
-    let outcome = play(args, scenario, &mut cluster, &mut run).await;
+    let outcome = play(args, (scenario, incidents), &mut cluster, &mut run).await;
     let failed = !matches!(&outcome, Ok(report) if report.passed);
     if args.keep || failed {
         let _ = writeln!(std::io::stderr(), "data and logs are in {}", dir.keep().display());
@@ -170,7 +175,7 @@ fn describe(args: &DemoArgs, scenario: &Scenario, trace: &str) -> Run {
 /// Everything that happens while nodes run.
 async fn play(
     args: &DemoArgs,
-    scenario: Scenario,
+    (scenario, incidents): (Scenario, Option<Vec<trace::Incident>>),
     cluster: &mut Cluster,
     run: &mut Run,
 ) -> Result<Report, String> {
@@ -184,8 +189,14 @@ async fn play(
     let (connect, credentials) = issue_credentials(cluster, &scenario)?;
     let (sites, edge) = (cluster.sites.clone(), cluster.edge.clone());
     let world = Arc::new(World::new(scenario, sites, edge, connect).with_credentials(credentials));
+    let has_detector = detector::IS_BUILT && !args.no_hazards;
+    *world.hazards.lock() = hazards::Observations::new(has_detector, incidents);
     let mut clients = spawn_clients(&world);
     traffic::greet(&world, &mut progress).await?;
+    if has_detector {
+        progress.tell("deploying the stopped-vehicle detector at the regional node");
+        detector::deploy(world.edge.admin, world.sites.len() + 1).await?;
+    }
     run.greeting_secs = began.elapsed().as_secs_f64();
 
     let began = Instant::now();
@@ -195,8 +206,7 @@ async fn play(
     let began = Instant::now();
     world.enter(Phase::Draining);
     let owed = check::drain(&world, args.drain(), |owed| {
-        progress
-            .show(&format!("traffic is over; {} messages are still owed", number(owed.total())));
+        progress.show(&format!("traffic is over; {} messages are pending", number(owed.total())));
     })
     .await;
     run.drain_secs = began.elapsed().as_secs_f64();
@@ -216,7 +226,7 @@ async fn play(
     complaints.extend(unsent);
     if owed.total() > 0 {
         complaints.push(format!(
-            "after {} s still owed: {} commands, {} positions, {} warnings",
+            "after {} s still pending: {} commands, {} positions, {} warnings",
             args.drain, owed.commands, owed.cams, owed.denms
         ));
         complaints.extend(world.missing(NAMED_MAX));
@@ -289,6 +299,7 @@ fn report(
             checked: get(&counts.windows_checked),
             wrong: get(&counts.windows_wrong),
         },
+        hazards: world.hazards.lock().judge(&world.scenario.trace),
         latencies: vec![
             NamedTimes::new("handover, CONNECT to CONNACK", &times.handover),
             NamedTimes::new("handover from a dead node", &times.handover_from_dead),

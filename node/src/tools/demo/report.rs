@@ -30,6 +30,8 @@ pub struct Report {
     pub intruder: Intruder,
     /// The rows of the windowed rule.
     pub windows: Windows,
+    /// The warnings of the stopped-vehicle detector.
+    pub hazards: Hazards,
     /// Times.
     pub latencies: Vec<NamedTimes>,
     /// What each node that speaks MQTT says, and the tables of it.
@@ -132,6 +134,43 @@ pub struct Windows {
     pub wrong: u64,
 }
 
+/// The warnings of the stopped-vehicle detector. A vehicle counts once for each warning.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub struct Hazards {
+    /// Whether the detector ran.
+    pub deployed: bool,
+    /// Incidents that it warned of; `None` without a list of incidents, as the next two.
+    pub incidents_found: Option<u64>,
+    /// Incidents that lasted long enough, without a warning.
+    pub incidents_missed: Option<u64>,
+    /// Warnings of no listed incident.
+    pub false_alarms: Option<u64>,
+    /// Vehicles in a warning's area that got it.
+    pub vehicles_warned: u64,
+    /// Vehicles that were connected in its area for a second, and did not.
+    pub vehicles_missed: u64,
+    /// Vehicles that got it outside its area.
+    pub vehicles_warned_needlessly: u64,
+}
+
+impl fmt::Display for Hazards {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("stopped-vehicle detector: ")?;
+        match (self.incidents_found, self.incidents_missed, self.false_alarms) {
+            _ if !self.deployed => return f.write_str("not deployed"),
+            (Some(found), Some(missed), Some(alarms)) => {
+                write!(f, "{found} incidents found, {missed} missed, {alarms} false alarms")?
+            }
+            _ => f.write_str("the trace has no list of incidents")?,
+        }
+        let Self { vehicles_warned, vehicles_missed, vehicles_warned_needlessly, .. } = self;
+        write!(
+            f,
+            "; {vehicles_warned} vehicles warned, {vehicles_missed} missed, {vehicles_warned_needlessly} warned needlessly"
+        )
+    }
+}
+
 /// Quantiles of a kind of time, in milliseconds.
 #[derive(Debug, Clone, Serialize)]
 pub struct NamedTimes {
@@ -195,6 +234,10 @@ impl Report {
         if self.windows.wrong > 0 {
             self.complaints.push(format!("{} windows disagree with the trace", self.windows.wrong));
         }
+        if self.hazards.vehicles_warned_needlessly > 0 {
+            let count = self.hazards.vehicles_warned_needlessly;
+            self.complaints.push(format!("{count} vehicles got a warning outside its area"));
+        }
         self.complaints.extend(self.nodes.iter().flat_map(NodeFacts::complaints));
         self.passed = self.complaints.is_empty();
         self
@@ -211,7 +254,7 @@ impl fmt::Display for Report {
         )?;
         writeln!(
             f,
-            "{}: {:.0} s at speed {}, seed {}; greeting {:.1} s, traffic {:.1} s, drain {:.1} s\n",
+            "{}: {:.0} s at speed {}, seed {}; warm-up {:.1} s, traffic {:.1} s, drain {:.1} s\n",
             run.trace,
             run.trace_secs,
             run.speed,
@@ -234,6 +277,7 @@ impl fmt::Display for Report {
         self.write_handovers(f)?;
         let (checked, wrong) = (number(self.windows.checked), self.windows.wrong);
         writeln!(f, "SQL rule: {checked} mean speeds checked against the trace, {wrong} wrong")?;
+        writeln!(f, "{}", self.hazards)?;
         let Intruder { attempts, got_through } = self.intruder;
         writeln!(
             f,
@@ -324,7 +368,15 @@ impl Report {
 
     fn node_table(&self) -> String {
         let mut table = Table::new(&[
-            "node", "debts", "settled", "held", "balance", "selected", "rows", "peak MB", "CPU s",
+            "node",
+            "total",
+            "completed",
+            "pending",
+            "balance",
+            "selected",
+            "rows",
+            "peak MB",
+            "CPU s",
         ]);
         let usage = |usage: &Usage| {
             let mib = usage.rss_peak_bytes as f64 / f64::from(1 << 20);
@@ -495,6 +547,7 @@ mod tests {
                 ..Handovers::default()
             },
             intruder: Intruder::default(),
+            hazards: Hazards::default(),
             windows: Windows::default(),
             latencies: vec![NamedTimes::new("handover", &Histogram::default())],
             nodes: Vec::new(),

@@ -3,6 +3,7 @@
 //! A trace is a CSV of `t,vehicle,lat,lon,speed,heading` ordered by `t`; a list of roadside units
 //! is a CSV of `id,lat,lon`. Both may be gzipped, and are read as spreadsheets save them.
 
+mod incidents;
 mod sites;
 mod table;
 mod text;
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use verge_model::{LatLon, NodeId};
 
+pub use self::incidents::{Incident, load_incidents};
 pub use self::sites::load_sites;
 use self::table::{Candidate, Head, Table, shown};
 

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::book::Book;
 use super::cluster::Reach;
 use super::credentials::Credentials;
+use super::hazards::Observations;
 use super::histogram::Histogram;
 use super::moves::{Moves, Way};
 use super::scenario::Scenario;
@@ -90,6 +91,8 @@ pub struct World {
     /// How a client without a certificate connects.
     pub connect: ConnectOptions,
     credentials: Credentials,
+    /// CAMs and the detector's warnings.
+    pub(super) hazards: Mutex<Observations>,
     /// Counts that have no receiver's book.
     pub counts: Counts,
     /// Locked for a few instructions at a time, like everything behind a lock here, and never
@@ -161,6 +164,7 @@ impl World {
             edge,
             connect,
             credentials: Credentials::new(),
+            hazards: Mutex::default(),
         }
     }
 

@@ -63,7 +63,7 @@ impl Overflow {
                 continue;
             }
             if self.covers.is_empty() {
-                tracing::warn!(%cover, "more than {ROUTES_EXACT_MAX} filters: other nodes are told wider ones, and send messages that nobody wants");
+                tracing::warn!(%cover, "more than {ROUTES_EXACT_MAX} filters: other nodes get wider routes, and forward messages that have no subscriber");
             }
             if !is_new && !self.is_cover(&cover) {
                 self.cover(&cover, &cover);
@@ -72,7 +72,7 @@ impl Overflow {
             return if is_new { Place::Tell(cover) } else { Place::Kept };
         }
         if self.untold == 0 {
-            tracing::error!(%filter, "more than {ROUTES_PER_ORIGIN_MAX} filters: other nodes are not told of this one and its like, and send nothing for them");
+            tracing::error!(%filter, "more than {ROUTES_PER_ORIGIN_MAX} filters: other nodes get no route for this one and similar ones, and forward nothing for them");
         }
         self.untold += 1;
         self.filters.insert(Arc::clone(filter), None);
@@ -124,7 +124,8 @@ fn covers_of(filter: &str) -> Option<[Arc<str>; 2]> {
     if is_group(filter) {
         return None;
     }
-    let circle = || Some(filter.strip_prefix("$geo/")?.split_once('/')?.1);
+    let circled = filter.strip_prefix("$geo/").or_else(|| filter.strip_prefix("$near/"));
+    let circle = || Some(circled?.split_once('/')?.1);
     let bare = filter.strip_prefix("$region/").or_else(circle).unwrap_or(filter);
     let scope = &filter[..filter.len() - bare.len()];
     let all: Arc<str> = format!("{scope}#").into();

@@ -72,7 +72,7 @@ pub enum EntryError {
     #[error("{0} subscriptions, more than {ENTRY_SUBSCRIPTIONS_MAX}")]
     Subscriptions(usize),
     /// It has more than [`ENTRY_FRAGMENTS_MAX`] fragments.
-    #[error("{0} fragments, more than {ENTRY_FRAGMENTS_MAX}")]
+    #[error("{0} log segments, more than {ENTRY_FRAGMENTS_MAX}")]
     Fragments(usize),
     /// It takes more than [`ENTRY_BYTES_MAX`] bytes.
     #[error("{0} bytes, more than {ENTRY_BYTES_MAX}")]
@@ -223,7 +223,7 @@ impl RegistryEntry {
     pub fn merge(&mut self, mut other: Self) -> Result<(), EntryError> {
         self.owner
             .validate_merge(&other.owner)
-            .map_err(|_| EntryError::Contradiction("one claim, two owners"))?;
+            .map_err(|_| EntryError::Contradiction("one epoch, two owners"))?;
         if self.generation == other.generation {
             self.subscriptions
                 .validate_merge(&other.subscriptions)

@@ -142,7 +142,8 @@ impl Shard {
     /// Whether, and when, a client may publish to a topic.
     pub(in crate::shard) fn allowed(&self, topic: TopicName, now: Now) -> Named {
         let counts = &self.shared.extensions.counts;
-        if is_reserved(topic.as_str()) {
+        let v2x = &self.shared.extensions.v2x;
+        if is_reserved(topic.as_str()) || v2x.reserves(topic.as_str()) {
             // "Server implementations MAY use Topic Names that start with a leading $ character for
             // other purposes." (4.7.2)
             counts.add(Counted::SysRefused);
@@ -152,6 +153,9 @@ impl Shard {
             return Named::Topic(topic);
         };
         match DelayedTopic::parse(rest, now.wall) {
+            Some(later) if v2x.reserves(later.topic.as_str()) => {
+                Named::Refused(ReasonCode::NotAuthorized)
+            }
             Some(later) => Named::Later(later),
             None => {
                 counts.add(Counted::DelayedMalformed);

@@ -358,7 +358,7 @@ impl Shard {
             self.trails.disconnected(no);
         }
         self.turn.order.ended(id);
-        self.positions.forget(id);
+        self.positions.forget(id, &self.shared.places);
         self.steering.forget(id);
         self.timers.cancel(conn.armed, Timer::Connection(id));
         let last = conn.take_output();

@@ -34,7 +34,7 @@ impl Shard {
         // What was planned for it alone will not come by its log.
         self.shared.arrivals.forget(no);
         self.shared.counters.handover_forgotten(1);
-        tracing::info!(log = %log, "a log is given up with its node");
+        tracing::info!(log = %log, "dropped a log segment of a decommissioned node");
         self.fragment_finished(no, log, false, now);
     }
 }

@@ -236,7 +236,7 @@ impl Shard {
                 session.will = Some(Box::new(will));
                 session.will_due = (now.mono + wait).into();
             }
-            Err(error) => tracing::warn!(%error, "the Will of a session that came was not read"),
+            Err(error) => tracing::warn!(%error, "the Will of an offered session was not read"),
         }
         self.tell_will(no);
         self.arm(no);

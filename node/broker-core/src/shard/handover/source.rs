@@ -364,7 +364,7 @@ impl Shard {
         }
         if !patient && sealed.linger_until <= now.mono && sealed.closes_at.is_none() {
             self.shared.counters.handover_hurried(1);
-            tracing::warn!(%client, log = %fragment, "closed before all nodes that are away were heard");
+            tracing::warn!(%client, log = %fragment, "log segment closed before all absent nodes answered");
             return self.begin_closing(no, now);
         }
         self.arm(no);

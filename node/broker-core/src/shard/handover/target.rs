@@ -391,7 +391,7 @@ impl Shard {
                 Ok(Some(settled)) => settled,
                 Err(error) => {
                     self.shared.counters.bad_frame(1);
-                    tracing::error!(%error, "an entry of an older log cannot be read: left out");
+                    tracing::error!(%error, "skipped an unreadable log segment entry");
                     Settled::Dropped(DropReason::Unreadable)
                 }
             };

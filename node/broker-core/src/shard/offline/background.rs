@@ -54,7 +54,7 @@ impl Shard {
         self.note_clock(now);
         let wait = self.attend_all(now).unwrap_or_else(|error| {
             self.shared.parked.add(Counted::Unread, 1);
-            tracing::error!(%error, "sessions could not be looked after");
+            tracing::error!(%error, "the scan of offline sessions failed");
             Some(EVERY)
         });
         if let Some(wait) = wait {
@@ -67,7 +67,7 @@ impl Shard {
         if let Some(leap) = self.wall_clock.observe(now) {
             self.turn.life.leaps += 1;
             self.shared.parked.add(Counted::ClockLeapt, 1);
-            tracing::warn!(seconds = leap.as_secs(), "the wall clock leapt forward");
+            tracing::warn!(seconds = leap.as_secs(), "the wall clock jumped forward");
         }
     }
 

@@ -132,7 +132,7 @@ pub(in crate::shard) fn read_subscriptions<S: Store + ?Sized>(
         let Some((key, record)) = readable(row, bad)? else { continue };
         let parsed = (TopicFilter::parse(&key.filter), subscription_from_record(&record));
         let (Ok(filter), Ok((subscription, on_stream))) = parsed else {
-            damaged(&"a subscription that is none", bad);
+            damaged(&"an invalid subscription", bad);
             continue;
         };
         if on_stream {
@@ -262,7 +262,7 @@ pub(in crate::shard) fn readable<T>(
 /// Counts a row that is left out.
 pub(in crate::shard) fn damaged(error: &dyn std::fmt::Display, bad: &mut u64) {
     *bad += 1;
-    tracing::error!(%error, "a stored row was left out");
+    tracing::error!(%error, "a stored row was skipped");
 }
 
 impl Shard {
@@ -374,7 +374,7 @@ impl Shard {
     /// Ends a session that another one of its client has come after.
     fn discard_rows(&mut self, restored: &RestoredSession) {
         let no = SessionNo(restored.no);
-        tracing::warn!(session = no.0, "a session that ended is forgotten");
+        tracing::warn!(session = no.0, "a superseded session is deleted");
         for (filter, _) in &restored.subscriptions {
             self.unroute(no, StreamTag::CONTROL, filter);
         }
@@ -392,7 +392,7 @@ impl Shard {
         let woken = self.wake(no, now);
         if let Err(error) = &woken {
             self.shared.parked.add(Counted::Unread, 1);
-            tracing::error!(%error, "a session could not be read for a message it is owed");
+            tracing::error!(%error, "a session could not be read for a pending delivery");
         }
         woken.is_ok()
     }
@@ -414,7 +414,7 @@ impl Shard {
         session.will = record.will.as_ref().and_then(|will| match will_from_record(will) {
             Ok(will) => Some(Box::new(will)),
             Err(error) => {
-                tracing::error!(%error, "a stored Will was left out");
+                tracing::error!(%error, "a stored Will was skipped");
                 None
             }
         });
@@ -606,7 +606,7 @@ impl Shard {
         if !record.subscription_clock.is_empty() {
             match RegistryEntry::decode(&record.subscription_clock) {
                 Ok(entry) => return Some(Replica::new(entry)),
-                Err(error) => tracing::error!(%error, "a session's replicated entry was left out"),
+                Err(error) => tracing::error!(%error, "a session's registry entry was skipped"),
             }
         }
         let mut entry = RegistryEntry::new(record.claim, false);

@@ -276,7 +276,7 @@ impl Shard {
             Ok(false) => !self.wakes_for(delivery.session, now),
             Err(error) => {
                 self.shared.parked.add(Counted::Unread, 1);
-                tracing::error!(%error, "a session could not be read for a message it is owed");
+                tracing::error!(%error, "a session could not be read for a pending delivery");
                 true
             }
         }

@@ -184,7 +184,7 @@ fn route_of<S: Store + ?Sized>(
 ) -> Result<Option<(TopicFilter, Subscriber)>, StoreError> {
     let parsed = (TopicFilter::try_from(key.filter), subscription_from_record(&record));
     let (Ok(filter), Ok((options, _))) = parsed else {
-        damaged(&"a subscription that is none", bad);
+        damaged(&"an invalid subscription", bad);
         return Ok(None);
     };
     let (client_hash, client) = match record.subscriber {
@@ -224,7 +224,7 @@ fn load_retained<S: Store + ?Sized>(
             }
         };
         let Ok(topic) = verge_mqtt_proto::TopicName::parse(&key.0) else {
-            damaged(&"a retained topic that is none", &mut restored.damaged);
+            damaged(&"an invalid retained topic", &mut restored.damaged);
             continue;
         };
         shared.note_stamp(record.stamp);

@@ -15,6 +15,7 @@
 //! | `delayed` | the schedule and rows of delayed messages |
 //! | `delayed_publish` | accepts and publishes delayed messages |
 //! | `late_routes` | backfills messages for routes that arrived late |
+//! | `locate` | finds the position of a message and of its publisher |
 //! | `publisher_id` | identifies a message's publisher for No Local |
 //! | `rules` | gives messages and events to SQL rules |
 //! | `system_events` | the node's own status and event messages |
@@ -26,6 +27,7 @@ mod fast_acked;
 mod fast_batch;
 pub(super) mod fast_qos0;
 pub(super) mod late_routes;
+mod locate;
 pub(super) mod publisher_id;
 mod rules;
 mod system_events;
@@ -109,7 +111,7 @@ impl Shard {
         via: Via,
         no: SessionNo,
         publish: &InboundPublish<'_>,
-        (pressed, known): (bool, Option<Box<Topic>>),
+        (pressed, mut known): (bool, Option<Box<Topic>>),
         now: Now,
     ) {
         self.tally.received(publish.qos);
@@ -143,13 +145,15 @@ impl Shard {
             let topic = named.as_ref().map_or(publish.topic.as_str(), TopicName::as_str);
             metrics.received(topic, publish.qos, publish.payload.len());
         }
-        let Some(session) = self.sessions.get(&no) else { return };
-        if let Some(properties) = publish.properties.as_deref()
-            && self.positions.note(via.conn, &properties.user_properties)
-        {
-            self.steering.moved(via.conn);
-        }
         let name = named.as_ref().map_or(publish.topic.as_str(), TopicName::as_str);
+        let mut reading = None;
+        if publish.properties.is_some() || self.shared.extensions.v2x.is_on() {
+            (reading, known) = match self.locate((via.conn, no), name, publish, now) {
+                Some((reading, topic)) => (Some(reading), Some(topic)),
+                None => (None, known),
+            };
+        }
+        let Some(session) = self.sessions.get(&no) else { return };
         let mut topic = match known {
             Some(topic) => topic,
             None => {
@@ -189,14 +193,16 @@ impl Shard {
             return self.planner.keep(topic);
         }
         let rules = topic.rules;
-        let Some(message) = self.message_of(no, publish, &topic, now) else { return };
+        let Some(mut message) = self.message_of(no, publish, &topic, now) else { return };
+        let position = reading.as_ref().and_then(|reading| reading.apply_to(&mut message));
         let message = Arc::new(message);
         let from = Some((via.conn, publish.dup));
         if has_rules && !self.is_valid(&message, from, now) {
             self.planner.keep(topic);
             return self.refuse_publish(via, no, publish, ReasonCode::PayloadFormatInvalid, now);
         }
-        let extent = self.extent_of(via.conn, publish, &topic);
+        let mut extent = self.extent_of(via.conn, publish, &topic);
+        extent.position = position.or(extent.position);
         if message.retain {
             self.turn.retained(&topic.matches, searched);
             if let Some(conn) = self.conns.get_mut(&via.conn) {
@@ -210,6 +216,9 @@ impl Shard {
         let batch = &mut self.turn.batch;
         let rows = batch.len();
         let mut plan = self.planner.plan_accepted(&topic, &message, extent, served, now, batch);
+        if let Some(reading) = &reading {
+            self.planner.store_warning((reading, &topic), &message, now, batch, &mut plan);
+        }
         let republished = has_rules.then(|| self.run_rules(&message, from, &mut plan, now));
         self.turn.intake.count_rows(self.turn.batch.len() - rows);
         // Without rows there is nothing to promise.
@@ -233,7 +242,7 @@ impl Shard {
             self.hand_out_republished(plans, Source::Client(via.conn), now);
         }
         // What is published to another topic than the client named holds it afterwards.
-        if named.is_some()
+        if (named.is_some() || has_rules && self.shared.extensions.v2x.reads(name))
             && let Some(awaited) = self.awaited_by(no, &topic, publish, now)
         {
             self.hold(via.conn, awaited);
@@ -320,9 +329,9 @@ impl Shard {
         publish: &InboundPublish<'_>,
         now: Now,
     ) -> Result<Option<Box<Topic>>, SessionNo> {
-        let Some(session) =
-            self.sessions.get(&no).filter(|_| !self.is_named_otherwise(via.conn, publish))
-        else {
+        let is_plain = !self.is_named_otherwise(via.conn, publish)
+            && !self.shared.extensions.v2x.reads(publish.topic.as_str());
+        let Some(session) = self.sessions.get(&no).filter(|_| is_plain) else {
             return Ok(None);
         };
         // What it says itself is noted when it is taken.

@@ -14,9 +14,9 @@ use crate::shard::Shard;
 use crate::shard::api::ConnId;
 use crate::shard::publish::Source;
 use crate::shard::turn::Effect;
-use crate::sql::Ingress;
 use crate::sql::input::{MessageInput, Sender, client_fields, extend};
 use crate::sql::run::{Outcome, Run};
+use crate::sql::{Ingress, Outputs};
 
 impl Shard {
     /// Whether a message fits the schemas of its topic. `from` is its connection and DUP flag.
@@ -114,6 +114,16 @@ impl Shard {
             run.source = Some(source.clone());
             run.publish(source.text(), publication);
         });
+        if stored { self.turn.when_durable(Effect::Custody(custody)) } else { custody.0(true) }
+    }
+
+    /// Publishes and stores what one call of a function has made.
+    pub(in crate::shard) fn take_outputs(&mut self, outputs: Outputs, now: Now) {
+        let Outputs { function, effects, callers, custody } = outputs;
+        if self.shutting_down {
+            return custody.0(false);
+        }
+        let stored = self.with_run(now, |run| run.outputs(&function, effects, callers));
         if stored { self.turn.when_durable(Effect::Custody(custody)) } else { custody.0(true) }
     }
 

@@ -138,6 +138,7 @@ impl Shard {
             Lookup::Confirm(client) => {
                 if let Some(no) = self.open_of(&client) {
                     self.homes_heard(no, entry, now);
+                    self.count_silence(&client, now);
                 }
             }
             Lookup::Waits(log) => self.send_on(*log, entry.as_deref(), complete, now),
@@ -174,6 +175,9 @@ impl Shard {
                 }
                 let (client, is_unknown) = (pending.client.clone(), entry.is_none());
                 self.resume_from(*pending, entry, now);
+                if !is_unknown {
+                    self.count_silence(&client, now);
+                }
                 if is_unknown && are_heard {
                     self.doubt_pointer(&client);
                 }
@@ -267,7 +271,7 @@ impl Shard {
         if let (Some(theirs), Some(ours)) = (entry, &mut session.entry)
             && let Err(error) = ours.merge((*theirs).clone())
         {
-            tracing::warn!(%error, "what the homes know of a session was not merged");
+            tracing::warn!(%error, "a session's registry entry was not merged");
             if owner == Some(claim) {
                 (*ours, is_unknown_here) = (Replica::new(*theirs), true);
             }
@@ -328,7 +332,7 @@ impl Shard {
         }
         let Some(ours) = &mut session.entry else { return };
         if let Err(error) = ours.merge(*theirs) {
-            tracing::warn!(%error, "what the homes know of a session was not merged");
+            tracing::warn!(%error, "a session's registry entry was not merged");
         }
     }
 

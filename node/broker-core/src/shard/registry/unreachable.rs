@@ -2,7 +2,7 @@
 //! the subscriptions in the registry, or does as `handover.unreachable` says.
 
 use serde::{Deserialize, Serialize};
-use verge_model::Now;
+use verge_model::{ClientKey, Now};
 use verge_mqtt_proto::ReasonCode;
 
 use crate::shard::Shard;
@@ -27,6 +27,28 @@ pub enum Unreachable {
 }
 
 impl Shard {
+    /// The registry has named the owner of a session that a CONNECT waits for. If that node is
+    /// silent, the wait counts from when it stopped answering, so that only the first clients pay.
+    ///
+    /// Not with session copies, which are recovered during the wait, and not for a node of another
+    /// region, which may answer without a link of its own.
+    pub(super) fn count_silence(&mut self, client: &ClientKey, now: Now) {
+        let Some(no) = self.open_of(client).filter(|_| !self.shared.copies.are_made()) else {
+            return;
+        };
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let owner = session.moving.claiming.filter(|_| session.moving.homes == Homes::Heard);
+        let owner =
+            owner.map(|claim| claim.node).filter(|node| !self.shared.places.is_abroad(*node));
+        let since = owner.and_then(|node| self.shared.silences.since(node));
+        let (Some(since), Some(pending)) = (since, &mut session.pending) else { return };
+        let due = now.mono.max(since + self.config.handover_unreachable_wait);
+        pending.deadline = pending.deadline.min(due);
+        let moves = session.moving.change();
+        moves.hold_until = moves.hold_until.map(|until| until.min(due));
+        self.arm(no);
+    }
+
     /// The CONNECT that waits for a session has done so for long enough.
     pub(in crate::shard) fn owner_unreachable(&mut self, no: SessionNo, conn: ConnId, now: Now) {
         match self.config.terms.unreachable {

@@ -173,7 +173,7 @@ impl Shard {
         if let Err(error) = self.look_for(asked, taken, is_own, now) {
             // It is asked again.
             self.shared.parked.add(Counted::Unread, 1);
-            tracing::error!(%error, "copies of a session could not be read");
+            tracing::error!(%error, "a session replica could not be read");
         }
     }
 
@@ -305,7 +305,7 @@ impl Shard {
         for queued in waiting {
             batch.put_queue(order(), &queued);
         }
-        tracing::debug!(%client, log = %of, "what is here of a silent node's session is given on");
+        tracing::debug!(%client, log = %of, "handing over an unreachable node's session");
         self.gathering.storing.insert((client.clone(), fragment));
         self.turn.change_owner();
         let gathered = Gathered { no, client, of, claim, from, places };
@@ -336,8 +336,8 @@ impl Shard {
                 self.give_again(no, from, claim, now);
             }
             // The next life of the node gives it.
-            Ok(None) => tracing::error!(%client, "what was gathered of a session is damaged"),
-            Err(error) => tracing::error!(%error, "what was gathered of a session is not read"),
+            Ok(None) => tracing::error!(%client, "a recovered session is damaged"),
+            Err(error) => tracing::error!(%error, "a recovered session could not be read"),
         }
     }
 

@@ -157,7 +157,7 @@ impl Shard {
             }
             Err(error) => {
                 self.shared.parked.add(Counted::Unread, 1);
-                tracing::error!(%error, "a session could not be read for its second copy");
+                tracing::error!(%error, "a session could not be read for its replica");
                 self.filling = Some(filling);
                 AGAIN
             }

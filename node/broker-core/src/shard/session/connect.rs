@@ -511,6 +511,7 @@ impl Shard {
         self.turn.outputs.push_back(Output::Feed(id));
         self.feed_streams(id);
         self.event_connected(id, no, now);
+        self.resume_nearby(id, no, now);
         self.auto_subscribe(id, no, now);
         self.await_repeats(no, unrepeated, now);
         if self.authz.has_policy() {

@@ -259,7 +259,7 @@ impl Session {
         match self.entry.as_ref().map(|entry| entry.encode()) {
             Some(Ok(bytes)) => bytes,
             Some(Err(error)) => {
-                tracing::warn!(%error, "the replicated part of a session is left out");
+                tracing::warn!(%error, "a session's registry entry is skipped");
                 Bytes::new()
             }
             None => Bytes::new(),

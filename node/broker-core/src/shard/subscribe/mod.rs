@@ -9,10 +9,12 @@
 //! |---|---|
 //! | `auto` | subscriptions that every client gets on connecting |
 //! | `chunked` | applies a packet with many filters in chunks |
+//! | `nearby` | moves `$near` subscriptions, and sends stored warnings |
 //! | `retained` | sends retained messages to new subscriptions |
 
 mod auto;
 pub(super) mod chunked;
+mod nearby;
 pub(super) mod retained;
 
 use bytes::BytesMut;
@@ -29,7 +31,7 @@ use std::borrow::Cow;
 use std::num::NonZeroU32;
 
 use crate::extension::counts::Counted;
-use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts};
+use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts, NEAR_PREFIX};
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::reason_strings;
@@ -184,6 +186,10 @@ impl Shard {
         if let Some(code) = terms.refuses_subscription(&filter, subscription_id.is_some()) {
             return (code, None);
         }
+        let v2x = &self.shared.extensions.v2x;
+        if v2x.is_on() && v2x.reserves(FilterParts::of(filter.as_str()).filter) {
+            return (ReasonCode::NotAuthorized, None);
+        }
         if self.authz.is_active()
             && !self.grants_subscription(via.conn, &filter, request.options.qos)
         {
@@ -323,6 +329,9 @@ impl Shard {
         if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX) {
             // A session that was restored, or comes from another node, has it even if it is taken.
             let _taken = self.shared.extensions.exclusive.claim(sole, no);
+        }
+        if filter.as_str().starts_with(NEAR_PREFIX) {
+            self.begin_following(no);
         }
         let outcome = self.shared.router.subscribe(filter, subscriber);
         if self.config.mesh

@@ -22,9 +22,10 @@ use verge_mqtt_proto::session::{Stored, StreamTag, Subscription};
 use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::key::LANE_OWN;
 
+use super::nearby;
 use crate::debts::{delete_delivery, put_delivery};
 use crate::retained::{Page, RetainedValue};
-use crate::router::narrow::{Narrow, Whence};
+use crate::router::narrow::Narrow;
 use crate::router::parts::FilterParts;
 use crate::shard::api::{ConnId, Delivery, Output, SessionNo};
 use crate::shard::turn::Effect;
@@ -155,6 +156,9 @@ impl Shard {
         subscriptions: Vec<(TopicFilter, Subscription)>,
         now: Now,
     ) -> usize {
+        let has_warnings = self.shared.extensions.v2x.is_on();
+        let warnings =
+            if has_warnings { self.send_warnings(no, tag, &subscriptions, None, now) } else { 0 };
         let (replays, is_live) = (&self.replays, self.turn.is_live);
         let mut share = Share::of(match is_live {
             // It gets no more by asking again.
@@ -173,7 +177,7 @@ impl Shard {
         self.turn.replayed(share.owed);
         self.forget_unsubscribed(no);
         self.replay_later(no, now);
-        share.owed
+        share.owed + warnings
     }
 
     /// Sends to those that have room, once a turn.
@@ -256,13 +260,15 @@ impl Shard {
             self.ask_later(no, of, Asked { subscription, after });
             return false;
         }
-        let page = self.retained_page(&of.0, after.as_deref(), limit, now);
+        let page = self.retained_page((no, &of.0), after.as_deref(), limit, now);
         let Page { messages, more, steps } = page;
         let owed = messages.len();
         // To find little, or nothing, may have taken longer than to send much.
         share.left = share.left.saturating_sub(owed.max(steps / STEPS));
         share.owed += owed;
-        self.send_retained(no, of.1, &subscription, messages, now);
+        if owed > 0 {
+            self.send_retained(no, of.1, &subscription, messages, now);
+        }
         if self.turn.is_waiting() {
             share.waits += owed;
         }
@@ -328,28 +334,26 @@ impl Shard {
     /// The next retained messages that a filter wants.
     fn retained_page(
         &self,
-        filter: &TopicFilter,
+        (no, filter): (SessionNo, &TopicFilter),
         after: Option<&str>,
         limit: usize,
         now: Now,
     ) -> Page {
         let parts = FilterParts::of(filter.as_str());
-        let (own, places) = (self.shared.node, &self.shared.places);
+        let places = &self.shared.places;
         let wanted = |value: &RetainedValue| {
             if parts.narrow == Narrow::Anywhere {
                 return true;
             }
             let Some(message) = value.message.as_deref() else { return false };
-            let position = || places.position_of_message(message, value.extent.position);
-            let in_region = || places.in_region(value.node);
-            let whence = Whence::new(&in_region, &position);
-            parts.narrow.admits(&whence, value.node == own)
+            let area = || places.area_of_message(message, value.extent.position);
+            nearby::admits(parts.narrow, value, &area, || places.of_follower(no), &self.shared)
         };
         self.shared.retained.page(parts.filter, after, now.wall, limit, wanted)
     }
 
     /// Owes a session retained messages.
-    fn send_retained(
+    pub(super) fn send_retained(
         &mut self,
         no: SessionNo,
         tag: StreamTag,

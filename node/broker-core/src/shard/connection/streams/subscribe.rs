@@ -137,7 +137,7 @@ impl Shard {
                     }
                     wanted.insert(filter, subscription);
                 }
-                Err(error) => tracing::warn!(%error, "a replicated subscription was left out"),
+                Err(error) => tracing::warn!(%error, "a replicated subscription was skipped"),
             }
         }
         let gone: Vec<_> =

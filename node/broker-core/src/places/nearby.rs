@@ -1,0 +1,78 @@
+//! Which nodes serve an area, and where the subscribers of `$near` are.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use parking_lot::RwLock;
+use rustc_hash::FxHashMap;
+use verge_model::{Circle, NodeKey, Point};
+
+use super::Places;
+use crate::shard::api::{ConnId, SessionNo};
+
+/// How far from a roadside unit its vehicles can be, in metres, unless that is configured.
+pub const NODE_RANGE_M: u32 = 2_000;
+
+/// A subscriber's circle moves in steps of this many metres.
+const STEP_M: u32 = 5;
+
+#[derive(Debug)]
+pub(super) struct Nearby {
+    node_range_m: AtomicU32,
+    regional: RwLock<BTreeSet<NodeKey>>,
+    /// Connected clients with a `$near` subscription and a position.
+    followers: RwLock<FxHashMap<SessionNo, (ConnId, Point)>>,
+}
+
+impl Default for Nearby {
+    fn default() -> Self {
+        Self {
+            node_range_m: NODE_RANGE_M.into(),
+            regional: <_>::default(),
+            followers: <_>::default(),
+        }
+    }
+}
+
+impl Places {
+    /// Sets how far from a roadside unit its vehicles can be.
+    pub fn set_node_range(&self, metres: u32) {
+        self.2.node_range_m.store(metres, Ordering::Relaxed);
+    }
+
+    /// Replaces the regional nodes, whose clients can be anywhere.
+    pub(crate) fn set_regional(&self, nodes: BTreeSet<NodeKey>) {
+        *self.2.regional.write() = nodes;
+    }
+
+    /// Whether a node's clients can be in an area. Those of a node without a position can.
+    pub(crate) fn serves(&self, node: NodeKey, area: Circle) -> bool {
+        let area = area.widened(self.2.node_range_m.load(Ordering::Relaxed));
+        self.position_of(node).is_none_or(|at| area.holds(at))
+            || self.2.regional.read().contains(&node)
+    }
+
+    /// The centre of a session's `$near` circles.
+    pub(crate) fn of_follower(&self, session: SessionNo) -> Option<Point> {
+        self.2.followers.read().get(&session).map(|(_, at)| *at)
+    }
+
+    /// Moves that centre, unless the step is too small. Returns whether it moved.
+    pub(crate) fn follow(&self, session: SessionNo, conn: ConnId, to: Point) -> bool {
+        let is_there =
+            |(by, at): &(ConnId, Point)| *by == conn && Circle::around(*at, STEP_M).holds(to);
+        let moves = !self.2.followers.read().get(&session).is_some_and(is_there);
+        if moves {
+            self.2.followers.write().insert(session, (conn, to));
+        }
+        moves
+    }
+
+    /// Forgets that centre, unless a newer connection has set it.
+    pub(crate) fn unfollow(&self, session: SessionNo, conn: ConnId) {
+        let mut followers = self.2.followers.write();
+        if followers.get(&session).is_some_and(|(by, _)| *by == conn) {
+            followers.remove(&session);
+        }
+    }
+}

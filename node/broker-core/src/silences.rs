@@ -1,0 +1,27 @@
+//! Since when other nodes have not answered this one. The hub writes it, and a shard reads it when
+//! a client comes from one of them.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use verge_model::{Millis, NodeKey};
+
+/// The silent nodes: at most one entry for each node that had a link.
+#[derive(Debug, Default)]
+pub(crate) struct Silences(Mutex<BTreeMap<NodeKey, Millis>>);
+
+impl Silences {
+    /// A node has not answered since `at`, or since an earlier time that is known already.
+    pub(crate) fn begin(&self, node: NodeKey, at: Millis) {
+        self.0.lock().entry(node).and_modify(|since| *since = at.min(*since)).or_insert(at);
+    }
+
+    /// A node has answered.
+    pub(crate) fn end(&self, node: NodeKey) {
+        self.0.lock().remove(&node);
+    }
+
+    pub(crate) fn since(&self, node: NodeKey) -> Option<Millis> {
+        self.0.lock().get(&node).copied()
+    }
+}

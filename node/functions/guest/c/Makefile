@@ -1,0 +1,17 @@
+# Builds each C file here into a WebAssembly module. Needs clang and lld. OUT=DIR builds elsewhere.
+
+CLANG ?= clang
+OUT ?= .
+FLAGS := --target=wasm32 -O2 -nostdlib -ffreestanding -mbulk-memory -Wall -Wextra \
+	-Wl,--no-entry -Wl,--strip-all
+MODULES := $(patsubst %.c,$(OUT)/%.wasm,$(wildcard *.c))
+
+.PHONY: all clean
+all: $(MODULES)
+
+$(OUT)/%.wasm: %.c verge.h
+	@mkdir -p $(OUT)
+	$(CLANG) $(FLAGS) $(CFLAGS) -o $@ $<
+
+clean:
+	rm -f $(MODULES)

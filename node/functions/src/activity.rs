@@ -1,0 +1,180 @@
+//! The queue, counts and log of one function at one node. They outlive its versions.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::function::Call;
+
+/// Most calls that wait, and most bytes of them. More are dropped.
+const QUEUE_CALLS_MAX: usize = 1_024;
+const QUEUE_BYTES_MAX: usize = 4 << 20;
+
+/// Lines of the log that are kept.
+const LOG_LINES_MAX: usize = 200;
+
+/// What a function has counted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Count {
+    /// Calls that ran.
+    Calls,
+    /// Of those, the ones that failed.
+    Failed,
+    /// Calls that did not run: the queue was full, the chain too long or the function suspended.
+    Dropped,
+    /// Outputs that its permissions, a validation or a full disk refused.
+    Denied,
+    /// Outputs of the calls that succeeded.
+    Outputs,
+}
+
+impl Count {
+    /// All counts, with their names in metrics.
+    pub const ALL: [(Self, &str); 5] = [
+        (Self::Calls, "calls"),
+        (Self::Failed, "failed"),
+        (Self::Dropped, "dropped"),
+        (Self::Denied, "denied"),
+        (Self::Outputs, "outputs"),
+    ];
+}
+
+/// One line of a function's log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogLine {
+    /// Milliseconds since 1970.
+    pub at: u64,
+    /// Whether it is the cause of a failure or denial, and not the function's own text.
+    pub is_error: bool,
+    /// The text, without control characters.
+    pub text: String,
+}
+
+/// What the runner last reported.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Status {
+    /// Whether the function has an instance.
+    pub is_instantiated: bool,
+    /// Whether it is switched off after failures.
+    pub is_suspended: bool,
+    /// The size of its key-value state.
+    pub state_bytes: usize,
+    /// The cause of its last failure or denial.
+    pub last_error: Option<String>,
+}
+
+/// What shards, the runner and the admin API share of one function.
+pub struct Activity {
+    queue: Mutex<Queue>,
+    wake: Box<dyn Fn() + Send + Sync>,
+    counts: [AtomicU64; Count::ALL.len()],
+    log: Mutex<VecDeque<LogLine>>,
+    pub(crate) status: Mutex<Status>,
+}
+
+#[derive(Default)]
+struct Queue {
+    calls: VecDeque<Call>,
+    bytes: usize,
+}
+
+impl Activity {
+    /// `wake` is called when the queue stops being empty.
+    #[must_use]
+    pub fn new(wake: impl Fn() + Send + Sync + 'static) -> Self {
+        Self {
+            queue: Mutex::default(),
+            wake: Box::new(wake),
+            counts: <_>::default(),
+            log: Mutex::default(),
+            status: Mutex::default(),
+        }
+    }
+
+    /// Queues a call. It never waits: if the queue is full, the call is dropped and counted.
+    pub fn offer(&self, call: Call) -> bool {
+        let mut queue = self.queue.lock();
+        let bytes = queue.bytes + size_of_call(&call);
+        if queue.calls.len() == QUEUE_CALLS_MAX || bytes > QUEUE_BYTES_MAX {
+            self.add(Count::Dropped, 1);
+            return false;
+        }
+        let was_empty = queue.calls.is_empty();
+        queue.calls.push_back(call);
+        queue.bytes = bytes;
+        drop(queue);
+        if was_empty {
+            (self.wake)();
+        }
+        true
+    }
+
+    pub(crate) fn take(&self) -> Option<Call> {
+        let mut queue = self.queue.lock();
+        let call = queue.calls.pop_front()?;
+        queue.bytes -= size_of_call(&call);
+        Some(call)
+    }
+
+    /// Calls that wait.
+    #[must_use]
+    pub fn queued(&self) -> usize {
+        self.queue.lock().calls.len()
+    }
+
+    /// Adds to a count.
+    pub fn add(&self, count: Count, more: usize) {
+        self.counts[count as usize].fetch_add(more as u64, Ordering::Relaxed);
+    }
+
+    /// One of the counts.
+    #[must_use]
+    pub fn count(&self, count: Count) -> u64 {
+        self.counts[count as usize].load(Ordering::Relaxed)
+    }
+
+    /// Counts and logs a failure or a denial.
+    pub fn note_error(&self, count: Count, cause: &str, at: u64) {
+        self.add(count, 1);
+        self.status.lock().last_error = Some(cause.to_owned());
+        self.append(LogLine { at, is_error: true, text: cause.to_owned() });
+    }
+
+    pub(crate) fn append(&self, line: LogLine) {
+        let mut log = self.log.lock();
+        if log.len() == LOG_LINES_MAX {
+            log.pop_front();
+        }
+        log.push_back(line);
+    }
+
+    /// The last lines of the log, oldest first.
+    #[must_use]
+    pub fn log(&self) -> Vec<LogLine> {
+        self.log.lock().iter().cloned().collect()
+    }
+
+    /// What the runner last reported.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.status.lock().clone()
+    }
+}
+
+impl Default for Activity {
+    fn default() -> Self {
+        Self::new(|| {})
+    }
+}
+
+impl fmt::Debug for Activity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Activity").field("counts", &self.counts).finish_non_exhaustive()
+    }
+}
+
+fn size_of_call(call: &Call) -> usize {
+    call.topic.len() + call.client_id.len() + call.payload.len()
+}

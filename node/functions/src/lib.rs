@@ -1,0 +1,32 @@
+//! WebAssembly functions, run by `wasmi`. The crate does no I/O and reads no clock.
+//!
+//! Shards offer [`Call`]s to a [`Function`], which queues them. One thread takes them through the
+//! function's [`Runner`], and gives the resulting effects back to a shard.
+//!
+//! | what | module |
+//! |---|---|
+//! | triggers and permissions | `function` |
+//! | the queue, counts and log | `activity` |
+//! | timers, idle instances, suspension | `runner` |
+//! | one instance and its limits | `sandbox` |
+//! | the guest interface | `host`, `state` |
+
+mod activity;
+mod function;
+mod host;
+mod runner;
+mod sandbox;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub use self::activity::{Activity, Count, LogLine, Status};
+pub use self::function::{Call, Function, FunctionSpec, Trigger};
+pub use self::runner::{Report, Runner};
+pub use self::sandbox::MODULE_BYTES_MAX;
+
+/// The result of compiling or calling. An error is one line for the operator.
+pub type Result<T> = std::result::Result<T, String>;
+
+/// Most functions of a mesh.
+pub const FUNCTIONS_MAX: usize = 32;

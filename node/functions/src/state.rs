@@ -1,0 +1,97 @@
+//! The key-value state of one function at one node. It is bounded, and only in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+pub(crate) const KEY_BYTES_MAX: usize = 256;
+pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
+const BYTES_MAX: usize = 1 << 20;
+
+/// What an entry counts beyond its key and value.
+const ENTRY_BYTES: usize = 64;
+
+#[derive(Debug, Clone)]
+struct Entry {
+    value: Bytes,
+    /// Milliseconds since 1970.
+    expires_at: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    entries: BTreeMap<Bytes, Entry>,
+    by_expiry: BTreeSet<(u64, Bytes)>,
+    bytes: usize,
+    /// What the keys that the present call has changed held before it.
+    undo: BTreeMap<Bytes, Option<Entry>>,
+}
+
+impl State {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.entries.get(key).map(|entry| entry.value.clone())
+    }
+
+    /// Returns false, and changes nothing, if the state would be too large.
+    pub(crate) fn set(&mut self, key: Bytes, value: Bytes, expires_at: Option<u64>) -> bool {
+        let freed = self.entries.get(&key).map_or(0, |old| size(&key, old));
+        let entry = Entry { value, expires_at };
+        let fits = self.bytes - freed + size(&key, &entry) <= BYTES_MAX;
+        if fits {
+            self.change(key, Some(entry));
+        }
+        fits
+    }
+
+    pub(crate) fn delete(&mut self, key: Bytes) {
+        self.change(key, None);
+    }
+
+    /// Removes the entries whose time is over.
+    pub(crate) fn expire(&mut self, now: u64) {
+        while let Some((_, key)) = self.by_expiry.first().filter(|(at, _)| *at <= now).cloned() {
+            self.replace(&key, None);
+        }
+    }
+
+    /// Keeps the changes of a call.
+    pub(crate) fn commit(&mut self) {
+        self.undo.clear();
+    }
+
+    /// Undoes the changes of a call.
+    pub(crate) fn roll_back(&mut self) {
+        for (key, entry) in std::mem::take(&mut self.undo) {
+            self.replace(&key, entry);
+        }
+    }
+
+    fn change(&mut self, key: Bytes, entry: Option<Entry>) {
+        let old = self.replace(&key, entry);
+        self.undo.entry(key).or_insert(old);
+    }
+
+    fn replace(&mut self, key: &Bytes, entry: Option<Entry>) -> Option<Entry> {
+        let old = self.entries.remove(key);
+        if let Some(old) = &old {
+            self.bytes -= size(key, old);
+            if let Some(at) = old.expires_at {
+                self.by_expiry.remove(&(at, key.clone()));
+            }
+        }
+        if let Some(entry) = entry {
+            self.bytes += size(key, &entry);
+            self.by_expiry.extend(entry.expires_at.map(|at| (at, key.clone())));
+            self.entries.insert(key.clone(), entry);
+        }
+        old
+    }
+}
+
+fn size(key: &[u8], entry: &Entry) -> usize {
+    key.len() + entry.value.len() + ENTRY_BYTES
+}
