@@ -5,6 +5,7 @@ import { after, before, describe } from 'node:test';
 import { accessSuite } from './suites/access.js';
 import { clientsSuite } from './suites/clients.js';
 import { dataSuite } from './suites/data.js';
+import { functionsSuite } from './suites/functions.js';
 import { imitationSuite } from './suites/imitation.js';
 import { overviewSuite } from './suites/overview.js';
 import { usabilitySuite } from './suites/usability.js';
@@ -19,6 +20,7 @@ describe('dashboard', () => {
   describe('clients', clientsSuite);
   describe('access', accessSuite);
   describe('data', dataSuite);
+  describe('functions', functionsSuite);
   describe('usability', usabilitySuite);
   describe('an imitation of 200 nodes and 100,000 clients', imitationSuite);
 });

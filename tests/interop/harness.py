@@ -100,12 +100,13 @@ class Site(unittest.TestCase):
     def start_node(self, config):
         self.mqtt_port = free_port()
         self.mqtt_url = f"tcp://127.0.0.1:{self.mqtt_port}"
+        self.node_admin = f"127.0.0.1:{free_port()}"
         self.mesh = f"127.0.0.1:{free_port(socket.SOCK_DGRAM)}"
         (self.dir / "node.toml").write_text(config)
         self.start(
             "node",
             *("verge", "run", "--config", "node.toml", "--node-id", "rsu-1", "--data-dir", "node"),
-            *("--listen", self.mqtt_url, "--admin", f"127.0.0.1:{free_port()}"),
+            *("--listen", self.mqtt_url, "--admin", self.node_admin),
             *("--mesh-listen", self.mesh, "--set", "mesh.dev=true"),
         )
         log = self.dir / "node.log"

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Tests verge and verge-cloud with other programs: Sail and DuckDB on a live table, and the Kafka
-# client with SASL and TLS against an imitation of Kafka. Needs Python 3.11 or later.
+# Tests verge and verge-cloud with other programs: Sail and DuckDB on a live table, the Kafka client
+# with SASL and TLS against an imitation of Kafka, and a function that Rust's compiler built.
+# Needs Python 3.11 or later.
 #
 # Usage: tests/interop/run.sh BIN_DIR BUILD_DIR [OPTION...]
 #
@@ -14,7 +15,9 @@ fi
 here="$(realpath "$(dirname "$0")")"
 BIN_DIR="$(realpath "$1")"
 export BIN_DIR
-venv="$(realpath -m "$2")/interop-venv"
+BUILD_DIR="$(realpath -m "$2")"
+export BUILD_DIR
+venv="$BUILD_DIR/interop-venv"
 shift 2
 
 # The copy of the list marks a complete installation of these versions.

@@ -57,7 +57,7 @@ fn security_a_client_that_changes_its_subscriptions_without_pause_ends_no_link()
         b.get("/api/v1/sessions/restless").to_string().contains("\"last\"")
             && a.metric("verge_mesh_registry_lag_entries", "") == 0
     });
-    assert!(!a.log().contains("the lane is full"), "{}", a.log());
+    assert!(!a.log().contains("the stream is full"), "{}", a.log());
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn security_a_client_cannot_fill_the_log() {
         subscribe(1, std::iter::once("s".to_owned()), number as u8 % 2)
     });
     until("it says so", || node.log().contains("a line repeats, and is left out"));
-    let lines = node.log().matches("the replicated part of a session is left out").count();
+    let lines = node.log().matches("a session's registry entry is skipped").count();
     assert!((1_000..1_020).contains(&lines), "{lines}");
 }
 

@@ -33,8 +33,35 @@ fn a_short_run_keeps_every_promise_though_a_node_is_killed_and_a_link_cut() {
     assert!(report["intruder"]["attempts"].as_u64() > Some(20), "{report:#}");
     assert_eq!(report["intruder"]["got_through"], 0, "{report:#}");
     assert!(report["windows"]["checked"].as_u64() > Some(100), "{report:#}");
+    assert_eq!(report["hazards"]["deployed"], true, "{report:#}");
     let flows = report["flows"].as_array().expect("flows are listed");
     assert!(flows.len() > 2 && flows.iter().all(|flow| flow["sent"].as_u64() > Some(0)));
+}
+
+#[test]
+fn the_detector_warns_the_vehicles_that_reach_a_breakdown() {
+    let site = Site::new();
+    // One vehicle stands, one enters its area after the warning, and one stays 2 km away.
+    let rows = (0..120).map(|t| {
+        let nearing = 48.115 - 0.0001 * f64::from(130 - t);
+        let far = 11.52 + 0.0001 * f64::from(t);
+        format!("{t},broken,48.115,11.52,0,0\n{t},nearing,{nearing},11.52,11,0\n{t},far,48.135,{far},7,90\n")
+    });
+    let trace: String =
+        ["t,vehicle,lat,lon,speed,heading\n".to_owned()].into_iter().chain(rows).collect();
+    let incidents = "vehicle,t_stop,t_go,lat,lon\nbroken,0,200,48.115,11.52\n";
+    for (name, text) in [("town.csv", &*trace), ("town-incidents.csv", incidents)] {
+        std::fs::write(site.path(name), text).expect("a file can be written");
+    }
+    let args = ["--trace", "town.csv", "--speed", "20", "--calm", "--json"];
+    let run = demo(&site, &args).output().expect("the demo can be started");
+    let report: Value = serde_json::from_slice(&run.stdout)
+        .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&run.stderr)));
+    let expected = serde_json::json!({
+        "deployed": true, "incidents_found": 1, "incidents_missed": 0, "false_alarms": 0,
+        "vehicles_warned": 2, "vehicles_missed": 0, "vehicles_warned_needlessly": 0,
+    });
+    assert_eq!(report["hazards"], expected, "{report:#}");
 }
 
 #[test]

@@ -29,6 +29,8 @@ mod extensions;
 mod faults;
 mod formats;
 mod full;
+#[cfg(test)]
+mod functions;
 mod half_open;
 mod handover;
 #[cfg(test)]

@@ -9,6 +9,8 @@ mod country;
 mod cut_off;
 mod far;
 mod fickle;
+#[cfg(test)]
+mod functions;
 mod heal;
 mod heavy;
 mod land;

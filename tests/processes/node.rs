@@ -249,6 +249,7 @@ impl Node {
         let url = self.url(path);
         let answer = match method {
             "DELETE" => agent().delete(url).call(),
+            "PUT" => agent().put(url).send_json(body),
             _ => agent().post(url).send_json(body),
         };
         answer.expect("the admin API answers").status().as_u16()

@@ -2,7 +2,9 @@ import assert from 'node:assert/strict';
 import { it } from 'node:test';
 
 import {
+  PHONE,
   button,
+  focusedText,
   go,
   link,
   open,
@@ -10,25 +12,11 @@ import {
   pollNow,
   screenshot,
   shows,
+  tabTo,
   visit,
 } from '../support/browser.js';
 import { eventually } from '../support/common.js';
 import { connect, mesh } from '../support/mesh.js';
-
-const PHONE = { viewport: { width: 360, height: 740 }, hasTouch: true, isMobile: true };
-
-const focusedText = (page) =>
-  page.evaluate(
-    () => document.activeElement.getAttribute('aria-label') ?? document.activeElement.textContent,
-  );
-
-async function tabTo(page, pattern) {
-  for (let presses = 0; presses < 40; presses++) {
-    await page.keyboard.press('Tab');
-    if (pattern.test(await focusedText(page))) return;
-  }
-  assert.fail(`Tab does not reach ${pattern}`);
-}
 
 /** Waits until the one vehicle on the map is where `isThere` wants it. */
 function vehicleAt(page, isThere = () => true) {
@@ -125,7 +113,7 @@ export function usabilitySuite() {
       .evaluateAll((links) => links.map((it) => it.hash.slice(2)));
     await link(page, 'Ledger').click();
     await page.locator('nav').waitFor({ state: 'hidden' });
-    for (const hash of [...hashes, 'node?id=rsu-west', `client?id=${id}`, 'rule']) {
+    for (const hash of [...hashes, 'node?id=rsu-west', `client?id=${id}`, 'rule', 'function']) {
       await go(page, hash);
       await page.waitForFunction(() => !document.querySelector('main .loading'));
       const found = await page.evaluate(() => ({

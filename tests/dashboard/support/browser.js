@@ -10,6 +10,7 @@ import { KEYS, mesh } from './mesh.js';
 
 const FILES = fileURLToPath(new URL('../../../node/dashboard', import.meta.url));
 const DESKTOP = { width: 1440, height: 900 };
+export const PHONE = { viewport: { width: 360, height: 740 }, hasTouch: true, isMobile: true };
 
 let browser;
 let shared;
@@ -153,6 +154,19 @@ export const link = (scope, name) => scope.getByRole('link', { name, exact: true
 export const field = (scope, name) => scope.getByLabel(name, { exact: true });
 export const card = (page, name) => page.locator(`section[aria-label="${name}"]`);
 export const rowWith = (scope, text) => scope.locator('tbody tr', { hasText: text });
+
+export const focusedText = (page) =>
+  page.evaluate(
+    () => document.activeElement.getAttribute('aria-label') ?? document.activeElement.textContent,
+  );
+
+export async function tabTo(page, pattern) {
+  for (let presses = 0; presses < 40; presses++) {
+    await page.keyboard.press('Tab');
+    if (pattern.test(await focusedText(page))) return;
+  }
+  assert.fail(`Tab does not reach ${pattern}`);
+}
 
 /** Presses a button of the open dialog, and waits until the change is made. */
 export async function confirm(page, verb) {

@@ -110,7 +110,8 @@ export async function startMesh() {
 
 export async function stopMesh() {
   await Promise.all([...children].map(kill));
-  outside?.close().closeAllConnections();
+  outside?.close();
+  outside?.closeAllConnections();
   if (dir) rmSync(dir, { recursive: true, force: true });
 }
 

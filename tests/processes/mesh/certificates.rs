@@ -86,7 +86,7 @@ fn certificates_and_then_the_authority_are_replaced_without_a_lost_message() {
         trust(country, &read(&new));
         country.linked();
         pause(millis(500));
-        let serials = |node: &Node| node.log().matches("is not believed any more").count();
+        let serials = |node: &Node| node.log().matches("peer's certificate is no longer").count();
         assert!(country.nodes.iter().any(|node| serials(node) > 0), "old links are made anew");
     });
     println!("{outcome:?}");
@@ -125,7 +125,7 @@ fn security_a_revoked_node_is_out_as_soon_as_the_list_is_read() {
         pause(millis(200));
     }
     linked(&[a, b]);
-    until("it is told why", || stolen.log().contains("not believed"));
+    until("it is told why", || stolen.log().contains("this certificate is no longer trusted"));
     // It does not even start again.
     stolen.terminate();
     stolen.spawn();

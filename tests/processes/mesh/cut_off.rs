@@ -149,3 +149,30 @@ fn expect(vehicle: &mut Client, numbers: Range<u32>) {
     vehicle.work(millis(300));
     assert_eq!(vehicle.take(), None);
 }
+
+#[test]
+fn only_the_first_vehicle_waits_for_a_node_that_is_silent() {
+    const WAIT_SECS: u64 = 4;
+    let site = Site::new();
+    let country =
+        Country::new(&site, 2, [&format!("handover.unreachable_wait={WAIT_SECS}s")]).started();
+    let (old, new) = (&country.nodes[0], &country.nodes[1]);
+    let mut vehicles = ["first", "second"].map(Client::v5);
+    for vehicle in &mut vehicles {
+        let topic = vehicle.id().to_owned();
+        vehicle.connect(old.mqtt);
+        vehicle.subscribe(&topic, QoS::AtLeastOnce);
+        vehicle.disconnect();
+        routed(new, &topic, old);
+    }
+    pause(millis(500));
+    country.relay.around(0, Way::CUT);
+    let [first, second] = &mut vehicles;
+    assert!(first.connect(new.mqtt));
+    // The link's silence is known to within two seconds.
+    pause(millis(2_000));
+    let began = crate::time::now();
+    assert!(second.connect(new.mqtt));
+    assert!(began.elapsed().as_secs() < WAIT_SECS, "it has waited as long as the first");
+    assert!(second.told.contains(&("verge-handover".into(), "incomplete".into())));
+}

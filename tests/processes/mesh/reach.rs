@@ -241,7 +241,7 @@ fn many_who_send_much_by_way_of_one_peer_do_not_fill_its_lane() {
     }
     far.signal("CONT");
     (0..SENDERS * EACH).for_each(|_| _ = sub.next());
-    assert!(!region.log().contains("the lane is full"), "{}", region.log());
+    assert!(!region.log().contains("the stream is full"), "{}", region.log());
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn security_clients_with_long_names_do_not_end_a_slow_link() {
     region.signal("CONT");
     assert_eq!(far.next().text(), "stop");
     let log = rsu.log();
-    assert!(log.contains("clients connect faster") && !log.contains("the lane is full"), "{log}");
+    assert!(log.contains("clients connect faster") && !log.contains("the stream is full"), "{log}");
 }
 
 /// A node whose address leads nowhere, linked with a regional one.

@@ -11,6 +11,7 @@ mod shard;
 mod site;
 mod streams;
 mod topics;
+mod v2x;
 
 /// An entry point.
 pub struct Target {
@@ -29,6 +30,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "shard", run: shard::run },
     Target { name: "streams", run: streams::run },
     Target { name: "topics", run: topics::run },
+    Target { name: "v2x", run: v2x::run },
 ];
 
 /// Runs the entry point of this name.
