@@ -90,6 +90,7 @@ test: test-deps ## The short check: one small instance of every kind of test.
 	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 1))} $(TEST)
 	VERGE_REGION_NODES=6 $(TEST) --test processes -- --ignored mesh::region:: mesh::storms::nothing_is_lost_while_sessions_roam
 	$(CARGO) test --manifest-path tests/differential/Cargo.toml --target-dir $(abspath $(TARGET))/differential
+	$(MAKE) --no-print-directory --assume-old=build run DEMO_ARGS='--vehicles 10 --seconds 10 --calm'
 	tests/v2x/run.sh $(DIRS)
 	tests/dashboard/run.sh $(DIRS)
 	tests/deploy/monitoring.sh $(DIRS)

@@ -1,4 +1,4 @@
-//! The manual: its links and paths resolve, and the commands of the tutorial work as printed.
+//! The manual: its links and paths resolve, and the commands of the tutorials work as printed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -21,9 +21,9 @@ const SOURCE_DIRS: [&str; 7] =
 /// Directories that builds and package managers fill.
 const GENERATED_DIRS: [&str; 3] = ["target", "node_modules", "venv"];
 
-/// The ports that the tutorial uses.
-const TUTORIAL_PORTS: [u16; 12] =
-    [1883, 1884, 1885, 8883, 18083, 18084, 18085, 18086, 7400, 7401, 7402, 7403];
+/// The ports that the tutorials use.
+const TUTORIAL_PORTS: [u16; 14] =
+    [1883, 1884, 1885, 8883, 8884, 8885, 18083, 18084, 18085, 18086, 7400, 7401, 7402, 7403];
 
 /// The line that the script prints after each block of commands.
 const END_OF_BLOCK: &str = "--- end of block ---";
@@ -176,13 +176,13 @@ fn with_ports(line: &str, free: &BTreeMap<u16, u16>) -> String {
 }
 
 /// The page's `sh` blocks as one script that uses free ports and leaves no process behind.
-fn script_of(page: &Page) -> String {
+fn script_of(page: &Page, spelled_out: fn(&str) -> String) -> String {
     let free = BTreeMap::from(TUTORIAL_PORTS.map(|port| (port, ports::free().port())));
     let mut lines = vec!["trap 'kill -KILL $(jobs -p) 2>/dev/null || true; wait' EXIT".to_owned()];
     lines.extend(free.iter().map(|(port, instead)| format!("FREE[{port}]={instead}")));
     for (_, block) in page.blocks.iter().filter(|(language, _)| language == "sh") {
         let commands = block.replace("\\\n", "");
-        lines.extend(commands.lines().map(|line| with_ports(&with_addresses(line), &free)));
+        lines.extend(commands.lines().map(|line| with_ports(&spelled_out(line), &free)));
         lines.push(format!("echo '{END_OF_BLOCK}'"));
     }
     lines.join("\n")
@@ -223,11 +223,11 @@ fn logs(dir: &Path) -> String {
     logs.map(|path| format!("{}:\n{}", path.display(), read(&path))).collect::<Vec<_>>().join("\n")
 }
 
-#[test]
-fn the_getting_started_commands_print_what_the_page_shows() {
+/// Runs the commands of a page, checks their output, and returns how many outputs it shows.
+fn follow(path: &str, spelled_out: fn(&str) -> String) -> usize {
     let site = Site::new();
-    let page = Page::read(&Path::new(ROOT).join("docs/getting-started.md"));
-    let output = run_script(&site, &script_of(&page));
+    let page = Page::read(&Path::new(ROOT).join(path));
+    let output = run_script(&site, &script_of(&page, spelled_out));
 
     // A `text` block shows the output of the `sh` block before it.
     let mut outputs = output.split(END_OF_BLOCK);
@@ -241,5 +241,18 @@ fn the_getting_started_commands_print_what_the_page_shows() {
             compared += 1;
         }
     }
+    compared
+}
+
+#[test]
+fn the_getting_started_commands_print_what_the_page_shows() {
+    let compared = follow("docs/getting-started.md", with_addresses);
     assert!(compared >= 4, "the page shows only {compared} outputs");
+}
+
+#[test]
+fn the_secured_mesh_commands_print_what_the_page_shows() {
+    // This page names every address.
+    let compared = follow("docs/secure-mesh.md", str::to_owned);
+    assert!(compared >= 3, "the page shows only {compared} outputs");
 }
