@@ -57,6 +57,8 @@ fn subscriptions_narrow_themselves_to_node_region_and_circle() {
     // Without a word of its own, a message was published where its node stands.
     for restarted in [false, true] {
         if restarted {
+            // The node stores acknowledgements with its next commit, which this SUBACK waits for.
+            sub.subscribe("commit", QoS::AtLeastOnce);
             b.kill();
             b.start();
             linked(&[&a, &b]);

@@ -65,7 +65,9 @@ impl Driver {
                 self.settle_at = self.clock.now().mono + SETTLED_WAIT;
             }
             self.settled.extend(batch);
-            mailbox.complete((ticket, Ok(())));
+            // The next round of this turn takes it, so the task need not wake itself.
+            mailbox.complete_quietly((ticket, Ok(())));
+            self.again = true;
             if self.settled.len() >= SETTLED_ROWS_MAX {
                 self.settle();
             }

@@ -255,19 +255,19 @@ impl Driver {
             || self.mail_out.iter().any(|mail| !mail.is_empty())
     }
 
-    /// Queues the connections whose sockets became ready.
-    fn take_ready(&mut self, cx: &mut Context<'_>) {
-        let connections = &mut self.connections;
+    /// Queues the connections whose sockets became ready. True if there were several.
+    fn take_ready(&mut self, cx: &mut Context<'_>) -> bool {
+        let (connections, mut count) = (&mut self.connections, 0_usize);
         let told = self.sockets.poll(cx, |id, ready| {
+            count += 1;
             connections.became_ready(id, ready);
         });
         if let Err(error) = told {
             // It does not happen to descriptors that are open; connections end by their Keep Alive.
             tracing::error!(%error, "sockets cannot be watched");
         }
-        if std::mem::take(&mut self.has_unasked) {
-            self.take_more();
-        }
+        let has_more = std::mem::take(&mut self.has_unasked) && self.take_more();
+        has_more || count > 1
     }
 
     /// Whether sockets became ready meanwhile, which are in the queue then.

@@ -5,6 +5,7 @@
 //! which takes 10 ms for 10,000. So the rows under a prefix, usually none, are looked up and
 //! deleted one by one, unless there are many.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -27,7 +28,8 @@ const PASSED_MAX: u64 = 1_024;
 /// The writes of a group.
 pub(crate) struct Group<'a> {
     db: &'a DB,
-    families: [&'a ColumnFamily; Family::ALL.len()],
+    /// Looked up by name on first use: most groups write to two or three.
+    families: [OnceCell<&'a ColumnFamily>; Family::ALL.len()],
     batches: &'a [Batch],
     /// The keys that those put, in order, for each family in which they delete a prefix.
     put: BTreeMap<Family, Vec<&'a [u8]>>,
@@ -43,7 +45,7 @@ impl<'a> Group<'a> {
             batches.iter().map(|batch| batch.bytes() + WRITE_BYTES * batch.len()).sum::<usize>();
         Self {
             db,
-            families: Family::ALL.map(|of| family(db, of)),
+            families: Family::ALL.map(|_| OnceCell::new()),
             batches,
             put: BTreeMap::new(),
             batch: WriteBatch::with_capacity_bytes(bytes),
@@ -51,8 +53,8 @@ impl<'a> Group<'a> {
         }
     }
 
-    fn handle(&self, family: Family) -> &'a ColumnFamily {
-        self.families[usize::from(family.number())]
+    fn handle(&self, of: Family) -> &'a ColumnFamily {
+        self.families[usize::from(of.number())].get_or_init(|| family(self.db, of))
     }
 
     /// The keys of a range as it is stored; `None` if they are many, or cannot be read.

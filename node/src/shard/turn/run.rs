@@ -34,7 +34,7 @@ pub(in crate::shard) async fn run(driver: Driver) {
         loop {
             let mut driver = own.borrow_mut();
             driver.has_written_quic = false;
-            driver.take_ready(cx);
+            let are_several = driver.take_ready(cx);
             for pass in 1.. {
                 if driver.hear_backlogged(&once_more) && driver.turn(cx, &own) {
                     return Poll::Ready(());
@@ -62,7 +62,10 @@ pub(in crate::shard) async fn run(driver: Driver) {
                 }
                 // Sockets are read between what is sent to those who are behind.
                 let has_more = driver.has_more() || driver.has_unwritten();
-                if !is_part && !driver.take_more() && !has_more && !driver.has_queued() {
+                // After a single event there is rarely a second, and the runtime waits for it anyway.
+                let is_loaded = are_several || pass > 1 || has_more || driver.has_queued();
+                let is_ready = is_part || (is_loaded && driver.take_more());
+                if !is_ready && !has_more && !driver.has_queued() {
                     break;
                 }
                 if pass == PASSES_MAX
