@@ -126,7 +126,7 @@ impl Reporter {
         }
     }
 
-    /// Looks whether the books balance. Looks are far apart, and not counted while messages flow.
+    /// Looks whether the ledger balances. Looks are far apart, and not counted while messages flow.
     async fn look_at_books(&mut self) {
         let admin = &self.admin;
         let before = admin.shared.ledger.snapshot();

@@ -8,8 +8,10 @@
 //! ```text
 //! number = life × 2³² + sequence
 //!
-//! life 7 1 2 3 4 5 6 the peer has received up to (7, 6) ╳ ╳ ╳ lost in a power failure life 8 4 5
-//! (8, 4) and (8, 5) are greater; (7, 6) maps to row 3 ```
+//! life 7   1 2 3 4 5 6    the peer has received up to (7, 6)
+//!                ╳ ╳ ╳    lost in a power failure
+//! life 8         4 5      (8, 4) and (8, 5) are greater; (7, 6) maps to row 3
+//! ```
 //!
 //! A peer relies only on numbers increasing, within and across incarnations. At each start the node
 //! stores, with the boot counter, where the previous incarnation's rows end.
@@ -119,7 +121,7 @@ fn base(life: Incarnation) -> u64 {
 }
 
 /// Notes in `batch` that what forward logs got since this was last done is of `life`. It is to be durable before
-/// the next life appends a row.
+/// the next incarnation appends a row.
 ///
 /// # Errors
 /// The store's.

@@ -1,4 +1,4 @@
-//! The ground a test stands on: a directory, a home, nodes with ports of their own.
+//! A test's environment: a directory, a home directory, and nodes with their own ports.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

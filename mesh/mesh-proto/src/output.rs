@@ -182,7 +182,7 @@ pub enum Output {
         /// How often it was dialled.
         attempts: u32,
     },
-    /// Peers know a later life of this node, or more of its logs, than its disk does: a copy was
+    /// Peers know a later incarnation of this node, or more of its logs, than its disk does: a copy was
     /// restored, or the disk was wiped. The node must end and start again with an incarnation above
     /// `incarnation` and a new log id; until then nothing is forwarded to that peer.
     DiskBehind {

@@ -43,7 +43,7 @@ const NAMES_PER_FRAME: usize = WILL_FRAME_BYTES / 32;
 
 type Keepers = SmallVec<[NodeKey; WILL_KEEPERS]>;
 
-/// An owner, and whether what it told was in an earlier life than its present one.
+/// An owner, and whether what it told was in an earlier incarnation than its present one.
 type Life = (NodeKey, bool);
 
 /// Wills of this node's clients, and those it keeps for others.

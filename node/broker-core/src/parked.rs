@@ -33,7 +33,7 @@ const METRICS: [(&str, &str); 5] = [
 #[derive(Debug, Default)]
 pub struct ParkedCounts {
     counts: [AtomicU64; METRICS.len()],
-    /// Shards that have not counted yet all that earlier lives owed.
+    /// Shards that have not counted yet all that earlier incarnations owed.
     counting: AtomicU64,
 }
 
@@ -51,7 +51,7 @@ impl ParkedCounts {
         self.counts[counted as usize].load(Ordering::Relaxed)
     }
 
-    /// A shard begins to count what earlier lives owed to sessions.
+    /// A shard begins to count what earlier incarnations owed to sessions.
     pub(crate) fn begin_count(&self) {
         self.counting.fetch_add(1, Ordering::Relaxed);
     }
@@ -61,7 +61,7 @@ impl ParkedCounts {
         self.counting.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Whether sessions are owed something by earlier lives that is not in the books yet.
+    /// Whether sessions are owed something by earlier incarnations that is not in the ledger yet.
     #[must_use]
     pub fn is_counting(&self) -> bool {
         self.counting.load(Ordering::Relaxed) > 0

@@ -33,7 +33,7 @@ use crate::sql::Engine;
 use crate::wills::PublishedWills;
 
 /// Bits of a queue position or session number below the incarnation: numbers given in one life of
-/// a node lie above all of its earlier lives, without a look at what is stored.
+/// a node lie above all of its earlier incarnations, without a look at what is stored.
 pub(crate) const LIFE_BITS: u32 = 40;
 
 /// Shared by reference count between the threads of a node. Everything in it is either read-mostly
@@ -282,7 +282,7 @@ impl NodeShared {
     }
 
     /// The first position this life of the node gives; what has an earlier one was planned in an
-    /// earlier life.
+    /// earlier incarnation.
     #[must_use]
     pub fn first_queue_seq(&self) -> u64 {
         u64::from(self.incarnation) << LIFE_BITS
@@ -303,7 +303,7 @@ impl NodeShared {
         Hlc((last.unwrap_or_else(|last| last) + 1).max(floor))
     }
 
-    /// Takes note of a stamp given elsewhere or in an earlier life: those given from now on are
+    /// Takes note of a stamp given elsewhere or in an earlier incarnation: those given from now on are
     /// greater, whatever the clock says.
     pub fn note_stamp(&self, stamp: Hlc) {
         self.stamp.fetch_max(stamp.0, Ordering::Relaxed);

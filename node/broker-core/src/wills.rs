@@ -33,7 +33,7 @@ struct Known {
 }
 
 impl PublishedWills {
-    /// Takes in what was remembered in an earlier life.
+    /// Takes in what was remembered in an earlier incarnation.
     pub fn restore(&self, names: impl IntoIterator<Item = MessageId>) {
         let mut held = self.names.lock();
         for name in names {

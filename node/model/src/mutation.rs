@@ -76,7 +76,7 @@ pub enum Mutation {
     PublishersNotToldApart,
     /// A message that waited for its link goes to sessions that came meanwhile, too.
     LateCopiesTaken,
-    /// What was handed over stays in the books.
+    /// What was handed over stays in the ledger.
     HandedOverNotSettled,
     /// Groups are not told which nodes are in reach.
     ReachNotTold,

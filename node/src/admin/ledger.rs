@@ -71,7 +71,7 @@ pub struct BooksAnswer {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct OpenedAnswer {
-    /// Held by an earlier life of the node.
+    /// Held by an earlier incarnation of the node.
     pub recovered: u64,
     /// Of messages that were accepted.
     pub accepted: u64,
@@ -160,7 +160,7 @@ pub struct WaitingAnswer {
     pub delayed_bytes: u64,
     /// In logs of sessions that other nodes have taken over and pull.
     pub in_transit_messages: u64,
-    /// In queues that were stored by an earlier life of the node and are not in the books yet, about:
+    /// In queues that were stored by an earlier incarnation of the node and are not in the ledger yet, about:
     /// they are counted little by little after a start, or when their session is touched.
     pub unread_messages_about: u64,
 }

@@ -27,7 +27,7 @@ pub struct Restored {
 }
 
 /// Makes `target`, which must not be there or be empty, a data directory with what the backup `from`
-/// has. The node in it begins a life that none of its earlier lives, those after the backup included,
+/// has. The node in it begins a life that none of its earlier incarnations, those after the backup included,
 /// had; and its logs get the id `log_id`, drawn at random.
 ///
 /// # Errors

@@ -409,7 +409,7 @@ impl Driver {
             }
             HubOutput::Refused { peer, kind, reason } => {
                 tracing::warn!(%peer, ?kind, reason, "peer refused");
-                // The other link of the pair may be that of its later life.
+                // The other link of the pair may be that of its later incarnation.
                 if let Some(links) = &self.links {
                     links.close_link(peer.key(), kind_of(kind), &reason);
                 }

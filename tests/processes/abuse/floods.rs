@@ -1,4 +1,4 @@
-//! Small packets without pause, and crowds that all do the same at the same time.
+//! Floods of small packets, and storms of clients that all do the same at once.
 
 use std::io::{Read as _, Write as _};
 

@@ -2,7 +2,7 @@
 //! would answer them.
 //!
 //! Messages are published where the session is, so that nothing depends on how fast routes spread. The only pause is
-//! after a clean start and after the end of a session, which wait for no other node, until the homes have heard of it.
+//! after a clean start and after the end of a session, which wait for no other node, until the registry replicas know.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
 //! Bounded memory: a mesh that has settled keeps what it is made of, and nothing of what it went
-//! through: no entry at a node that is no home, no message or session that others are still told of, no
+//! through: no entry at a node that is not its replica, no message or session that others are still told of, no
 //! member that is none.
 
 use verge_model::ClientKey;

@@ -5,7 +5,7 @@
 //! | file | holds |
 //! |---|---|
 //! | [`settled`] | liveness: clients are served, nothing waits, nothing is left over |
-//! | [`owner`] | one effective owner a session, and its homes know it |
+//! | [`owner`] | one effective owner a session, and its registry replicas know it |
 //! | [`routes`] | convergence: routes are the union of the sessions' filters, and equal everywhere |
 //! | [`retained`] | the last retained message of a topic stands at every node |
 //! | [`readers`] | a subscriber ends with its node's retained value, and gets no older one after a newer |

@@ -1,5 +1,5 @@
 //! A node of one shard: several clients say anything, connections break, commits fail, time passes,
-//! the process is killed. Whatever comes, nothing panics, the invariants hold, the books balance, and
+//! the process is killed. Whatever comes, nothing panics, the invariants hold, the ledger balances, and
 //! what is written to a client is MQTT in the client's version.
 
 use verge_storage::memory::MemoryDisk;

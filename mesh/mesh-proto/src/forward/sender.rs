@@ -48,7 +48,7 @@ struct Window {
     last: u64,
     /// The last sequence durable at the peer.
     acked: u64,
-    /// The last sequence that ever left for the peer; of an earlier life, all may have.
+    /// The last sequence that ever left for the peer; of an earlier incarnation, all may have.
     sent: u64,
     /// `None`: no link.
     flow: Option<Flow>,

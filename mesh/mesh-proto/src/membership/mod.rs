@@ -53,7 +53,7 @@ use crate::wire::{Frame, Service};
 pub const TWINS: &str = "two nodes call themselves";
 
 /// Whether two greetings of one name are of two nodes, and not of two lives of one: another data
-/// directory, or no later life of the same, at another address.
+/// directory, or no later incarnation of the same, at another address.
 fn is_another(before: &NodeInfo, now: &NodeInfo) -> bool {
     let is_later = before.log_id == now.log_id && now.incarnation > before.incarnation;
     before.mesh_addr != now.mesh_addr && !is_later

@@ -141,7 +141,7 @@ impl Swim {
         self.after(result, now);
     }
 
-    /// Peers know a later life of this node: their knowledge would win for ever.
+    /// Peers know a later incarnation of this node: their knowledge would win for ever.
     pub(crate) fn outrank(&mut self, incarnation: Incarnation, now: Millis) {
         let own = self.foca.identity();
         if own.incarnation > incarnation {

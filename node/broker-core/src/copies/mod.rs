@@ -55,7 +55,7 @@ pub struct Copies {
 #[derive(Debug, Default)]
 struct Disks {
     known: BTreeSet<CopiedLog>,
-    /// Nodes whose disks of earlier lives are among them.
+    /// Nodes whose disks of earlier incarnations are among them.
     read: BTreeSet<NodeKey>,
 }
 

@@ -85,7 +85,7 @@ pub enum HubOutput {
         /// How often it was dialled.
         attempts: u32,
     },
-    /// Peers know a later life of this node than its disk: it must start again above it.
+    /// Peers know a later incarnation of this node than its disk: it must start again above it.
     DiskBehind {
         /// Who said so.
         peer: NodeKey,

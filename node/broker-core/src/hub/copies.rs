@@ -127,7 +127,7 @@ impl Hub {
         let shards = usize::from(self.config.shards);
         self.buddy.awaited = (0..=shards).map(|_| VecDeque::new()).collect();
         if let Some(buddy) = self.shared.copies.buddy() {
-            // It was told all in an earlier life; what it has not taken is in its log.
+            // It was told all in an earlier incarnation; what it has not taken is in its log.
             self.buddy.stage = Stage::Whole(buddy, 0);
             self.buddy.told.insert(buddy);
             if let Ok(Some((stored, _))) = copies::stored_buddy(self.shared.store()) {

@@ -55,7 +55,7 @@ pub struct Process {
     child: Option<Child>,
     /// Length of the output file when the present life began.
     out_start: u64,
-    /// What earlier lives have used.
+    /// What earlier incarnations have used.
     past: Usage,
 }
 

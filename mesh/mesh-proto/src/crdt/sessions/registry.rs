@@ -112,7 +112,7 @@ impl Registry {
         }
     }
 
-    /// Numbers its questions apart from those of earlier lives. A peer that stood still answers these over the next
+    /// Numbers its questions apart from those of earlier incarnations. A peer that stood still answers these over the next
     /// link, and an answer names its question by number only.
     pub(crate) fn in_life(mut self, life: Incarnation) -> Self {
         let first = u64::from(life as u16) << 40;

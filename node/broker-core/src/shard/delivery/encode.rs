@@ -87,13 +87,13 @@ pub(in crate::shard) fn first_publish(
 ) -> Option<StreamNo> {
     let inflight = session.outbound.inflight(packet_id)?;
     let qos = inflight.entry.qos;
-    // One that ends with its connection has no next life, and newer messages would pass what waited for the disk.
+    // One that ends with its connection has no next incarnation, and newer messages would pass what waited for the disk.
     if inflight.entry.stored.is_stored() && session.is_durable() {
         if qos == QoS::ExactlyOnce {
             debts::put_inflight(session.no, &inflight.entry, packet_id, false, &mut turn.batch);
             session.outbound.mark(packet_id);
             if !Mutation::PublishBeforeCommit.is_on() {
-                // Should the node end here, the next life must know the id the client has seen; a
+                // Should the node end here, the next incarnation must know the id the client has seen; a
                 // PUBLISH waits for it.
                 turn.promise(shared.rules.packet_id_promise(conn.listener.promise));
                 let (conn, session) = (conn.id, session.no);

@@ -47,7 +47,7 @@ pub(crate) struct Moves {
     /// for eleven.
     pub(crate) fragments: BTreeMap<Claim, Box<Fragment>>,
     /// Batches under way with parts of older logs. What is in flight is not told again before them:
-    /// the next life must know which ids the client was told of.
+    /// the next incarnation must know which ids the client was told of.
     pub(crate) storing: u32,
     /// When messages stop waiting for imports that come before them, unless those get on.
     pub(crate) hold_until: Option<Millis>,

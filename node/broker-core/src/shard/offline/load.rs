@@ -77,7 +77,7 @@ impl RestoredSession {
     }
 }
 
-/// Reads what belongs to a session beside its header. Of the queue rows of earlier lives some may have been
+/// Reads what belongs to a session beside its header. Of the queue rows of earlier incarnations some may have been
 /// read `ahead`. Those of this life are left out but for those that are `noted`: who planned them says so to
 /// the session. `bad` counts rows that are damaged.
 pub(in crate::shard) fn read<S: Store + ?Sized>(
@@ -229,7 +229,7 @@ pub(in crate::shard) fn place_of(key: QueueKey, record: &QueueRecord) -> Waiting
     Waiting { class: record.class, order, bytes, share: record.share.is_some() }
 }
 
-/// The queue rows of a session that are of an earlier life, or came from another node.
+/// The queue rows of a session that are of an earlier incarnation, or came from another node.
 pub(super) fn queue_before(no: u64, life: u64) -> KeyRange {
     let first = QueueKey { session_no: no, lane: LANE_OWN, seq: life }.encode();
     let end = Some(Bytes::copy_from_slice(&first));
@@ -387,7 +387,7 @@ impl Shard {
     }
 
     /// Whether what is known of a session is known now, for a message it is owed. If not, the message
-    /// stays in its row, for the next life of the node.
+    /// stays in its row, for the next incarnation of the node.
     pub(in crate::shard) fn wakes_for(&mut self, no: SessionNo, now: Now) -> bool {
         let woken = self.wake(no, now);
         if let Err(error) = &woken {

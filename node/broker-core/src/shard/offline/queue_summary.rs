@@ -28,7 +28,7 @@ use crate::spread::Spread;
 /// Bits below the step to a place.
 const CLASS_BITS: u32 = 2;
 const SHARE: u64 = 1 << CLASS_BITS;
-/// Its row is of an earlier life, or came from another node: it is read again with the session.
+/// Its row is of an earlier incarnation, or came from another node: it is read again with the session.
 const READ_AGAIN: u64 = SHARE << 1;
 const STEP_SHIFT: u32 = CLASS_BITS + 2;
 
@@ -186,13 +186,13 @@ impl Slots {
         self.slots.insert(slot, |slot| hash(slot.no));
     }
 
-    /// Something is owed to a session whose rows of earlier lives are not counted yet.
+    /// Something is owed to a session whose rows of earlier incarnations are not counted yet.
     fn begin(&mut self, no: SessionNo) {
         let slot = Slot { uncounted: true, ..Slot::new(no) };
         self.slots.insert(slot, |slot| hash(slot.no));
     }
 
-    /// What earlier lives owe is counted now, to what came since.
+    /// What earlier incarnations owe is counted now, to what came since.
     fn count(&mut self, no: SessionNo, places: &[Waiting], life: u64) {
         let Some(slot) = self.slots.get_mut(hash(no), |slot| slot.no == no) else {
             return self.insert(no, places, life);
@@ -351,7 +351,7 @@ impl Shard {
         Ok(here)
     }
 
-    /// Takes on what an earlier life owed to a session that is not in memory.
+    /// Takes on what an earlier incarnation owed to a session that is not in memory.
     pub(super) fn note_recovered(&mut self, no: SessionNo, places: &[Waiting]) {
         for place in places {
             self.shared.ledger.open(Opened::Recovered, place.class, 1);

@@ -277,7 +277,7 @@ impl Shard {
             }
         }
         if let Some(by) = owner.filter(|by| by.node == self.config.node && is_unknown_here) {
-            // An earlier life of this node made that claim, and its disk does not know.
+            // An earlier incarnation of this node made that claim, and its disk does not know.
             session.moving.change().unproven = None;
             self.claim_beyond(no, by, now);
             if let Some(moves) = self.sessions.get_mut(&no).and_then(|it| it.moving.kept()) {
@@ -375,7 +375,7 @@ impl Shard {
     }
 
     /// A log waits for this node, which does not know the session: it ended here, or it went on and
-    /// where to was forgotten with an earlier life. Its homes know which: what is said not to be
+    /// where to was forgotten with an earlier incarnation. Its homes know which: what is said not to be
     /// wanted is discarded.
     pub(in crate::shard) fn ask_after(&mut self, log: LogThatWaits, now: Now) {
         if !self.has_clean_lookups_max() {

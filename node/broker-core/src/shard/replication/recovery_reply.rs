@@ -335,7 +335,7 @@ impl Shard {
                 self.gathering.note((client, of), places);
                 self.give_again(no, from, claim, now);
             }
-            // The next life of the node gives it.
+            // The next incarnation of the node gives it.
             Ok(None) => tracing::error!(%client, "a recovered session is damaged"),
             Err(error) => tracing::error!(%error, "a recovered session could not be read"),
         }

@@ -89,7 +89,7 @@ pub(crate) struct Sealed {
     pub(crate) nudged: bool,
     /// Whether its packet ids stand for messages that this node has alone, under `strict`.
     pub(crate) unvouched: bool,
-    /// Up to where a new owner was given it; unknown in a node's next life until it asks.
+    /// Up to where a new owner was given it; unknown in a node's next incarnation until it asks.
     pub(crate) given: Option<OrderKey>,
 }
 

@@ -1,4 +1,4 @@
-//! A node is killed: what it acknowledged is there in its next life, QoS 2 once.
+//! A node is killed: what it acknowledged is there in its next incarnation, QoS 2 once.
 
 use std::time::Duration;
 

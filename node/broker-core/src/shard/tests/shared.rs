@@ -1,4 +1,4 @@
-//! Shared subscriptions: what a member leaves goes to another, once, and the books balance.
+//! Shared subscriptions: what a member leaves goes to another, once, and the ledger balances.
 
 use std::time::Duration;
 

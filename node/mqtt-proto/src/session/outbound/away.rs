@@ -81,7 +81,7 @@ impl Outbound {
         was_away
     }
 
-    /// Takes an entry that only the store has: a row of an earlier life.
+    /// Takes an entry that only the store has: a row of an earlier incarnation.
     pub fn push_away(&mut self, class: Class, order: OrderKey, bytes: usize, share: bool) {
         self.queued += 1;
         self.bytes += bytes;

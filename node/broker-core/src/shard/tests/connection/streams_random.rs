@@ -1,5 +1,5 @@
 //! Streams opened, ended, lost and restarted at random: after every step the invariants hold and
-//! the books balance, and in the end a client that answers everything is owed nothing.
+//! the ledger balances, and in the end a client that answers everything is owed nothing.
 
 use verge_mqtt_proto::AckKind::{Puback, Pubcomp, Pubrec, Pubrel};
 

@@ -1,4 +1,4 @@
-//! What earlier lives owed is in the books again, though nobody touches the sessions.
+//! The ledger counts the pending deliveries of earlier incarnations without loading their sessions.
 
 use std::time::Duration;
 

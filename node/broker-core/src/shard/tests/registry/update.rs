@@ -1,5 +1,5 @@
-//! What the homes of a session with many subscriptions are told, how often, and that nothing of it
-//! is lost with the node.
+//! Updates to the registry replicas of a session with many subscriptions: their content, their rate,
+//! and that none is lost with the node.
 
 use crate::shard::api::HubMail;
 use crate::shard::tests::bed::Bed;

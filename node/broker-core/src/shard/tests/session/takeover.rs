@@ -1,4 +1,4 @@
-//! A connection is heard out before another takes its session.
+//! A connection gets a final read before another takes over its session.
 
 use verge_mqtt_proto::ReasonCode;
 

@@ -1,4 +1,4 @@
-//! Floods and crowds are taken in pieces.
+//! Floods and connection storms are read in chunks.
 
 use std::time::Duration;
 
