@@ -17,7 +17,7 @@ const SHORT_PART: u64 = 4;
 /// So small a part of the ceiling is left for what comes while memory is full.
 const HEADROOM_PART: u64 = 8;
 
-/// And at least so many bytes, where that is no more than a third: more than any case of `docs/performance.md` takes.
+/// And at least so many bytes, where that is no more than a third: more than any case of `make bench-abuse` takes.
 const HEADROOM_BYTES_LEAST: u64 = 32 * 1024 * 1024;
 
 /// The memory of a node. Somebody must [look](Memory::note) at it.
