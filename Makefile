@@ -41,7 +41,7 @@ test-deps: deps ## Install what the tests need beyond the build.
 	@deploy/install-packages.sh $(TEST_PACKAGES)
 
 build: deps ## Build the release binaries, verge and verge-cloud.
-	@if [ ! -e $(BIN)/verge ]; then echo "First build: about 40 minutes on 2 idle cores, most of it RocksDB's C++ and the analytic crates; later builds take seconds."; fi
+	@if [ ! -e $(BIN)/verge ]; then echo "First build: about an hour on 2 idle cores, most of it RocksDB's C++ and the analytic crates; later builds take seconds."; fi
 	$(CARGO) build --release --workspace --bins
 	@echo "built: $(BIN)/verge $(BIN)/verge-cloud"
 
@@ -51,7 +51,7 @@ node: deps ## Build only the broker, verge. The demo also needs verge-cloud.
 	$(CARGO) build --release -p verge --bin verge
 	@echo "built: $(BIN)/verge"
 
-dist: deps ## The node's program as it goes to roadside units: optimised as a whole, 19 MB. FEATURES=etsi adds the UPER decoder. A build of its own.
+dist: deps ## The node's program as it goes to roadside units: optimised as a whole. FEATURES=etsi adds the UPER decoder. A build of its own.
 	$(CARGO) build --profile dist -p verge --bin verge $(ROADSIDE_FEATURES)
 	@echo "built: $(TARGET)/dist/verge"
 
