@@ -113,7 +113,7 @@ interop: build test-deps ## Tests with real servers and tools: S3, MongoDB, a fu
 	@command -v micromamba >/dev/null || { echo "make interop needs micromamba on PATH"; exit 2; }
 	@deploy/install-packages.sh $(INTEROP_PACKAGES)
 	test -x $(INTEROP)/bin/weed -a -x $(INTEROP)/bin/mongod || micromamba create -q -y -p $(INTEROP) -c conda-forge seaweedfs mongodb
-	PATH="$$PATH:$(INTEROP)/bin" $(TEST) --test processes -- --ignored seaweedfs:: mongodb::
+	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} PATH="$$PATH:$(INTEROP)/bin" $(TEST) --test processes -- --ignored seaweedfs:: mongodb::
 	tests/deploy/install.sh $(DIRS)
 	tests/deploy/container.sh $(DIRS)
 	tests/deploy/helm.sh $(DIRS)
@@ -127,7 +127,7 @@ soak-once: build test-deps ## The large and the timed tests, one at a time, and 
 
 soak: soak-once ## The same, then hundreds of kills, long storms, and simulation until interrupted.
 	VERGE_CRASH_KILLS=$${VERGE_CRASH_KILLS:-250} $(TEST) --test processes crash:: -- --include-ignored --nocapture
-	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} $(TEST) --test processes -- --test-threads 1 rules::sinks rules::kafka::sink
+	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} $(TEST) --test processes -- --test-threads 1 rules::sinks rules::kafka::sink rules::delta
 	$(MAKE) storms
 	@round=1; while :; do \
 		VERGE_SIM_ROUND=$$round $(TEST) --test simulation -- --include-ignored --nocapture || exit 1; \
