@@ -1,5 +1,6 @@
 #!/bin/sh
 # Installs Debian packages that are not there yet; says what it does, and does nothing if nothing is missing.
+# It never removes a package. Packages that bring a service or a timer belong in unpack-servers.sh.
 set -eu
 
 missing=""
@@ -22,8 +23,15 @@ if [ "$(id -u)" -ne 0 ]; then
     fi
     as_root="sudo"
 fi
-echo "installing$missing"
-export DEBIAN_FRONTEND=noninteractive
 $as_root apt-get update -qq
 # shellcheck disable=SC2086
-$as_root apt-get install -y -qq --no-install-recommends $missing >/dev/null
+removed="$(apt-get -s install --no-install-recommends $missing | awk '/^(Remv|Purg) / { printf " %s", $2 }')"
+if [ -n "$removed" ]; then
+    echo "nothing was installed: apt would remove$removed to install$missing" >&2
+    exit 2
+fi
+echo "installing$missing"
+# needrestart, where it is installed, would restart the machine's services.
+# shellcheck disable=SC2086
+$as_root env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 \
+    apt-get install -y -qq --no-remove --no-install-recommends $missing >/dev/null

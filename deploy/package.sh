@@ -19,6 +19,8 @@ esac
 for name in "${programs[@]}"; do
     [ -x "$1/$name" ] || { echo "$1/$name is missing: run make build" >&2; exit 2; }
 done
+PATH="$PATH:$(realpath "$1/..")/servers/bin"
+command -v dh >/dev/null || { echo "debhelper is missing: run make package" >&2; exit 2; }
 mkdir -p "$2"
 bin="$(realpath "$1")"
 out="$(realpath "$2")"

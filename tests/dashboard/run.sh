@@ -14,6 +14,7 @@ fi
 here="$(cd "$(dirname "$0")" && pwd)"
 bin_dir="$(cd "$1" && pwd)"
 VERGE_NPM_DIR="$("$here/packages.sh" "$2")"
+PATH="$(realpath "$2")/servers/bin:$PATH"
 shift 2
 
 export VERGE="${VERGE:-$bin_dir/verge}" VERGE_CLOUD="${VERGE_CLOUD:-$bin_dir/verge-cloud}" VERGE_NPM_DIR

@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
 # Tests deploy/monitoring with Prometheus, and deploy/haproxy with HAProxy, against real nodes on loopback.
-# Needs Debian's prometheus and haproxy.
+# Takes both from BUILD_DIR/servers (make test-deps), or from the machine.
 #
-# Usage: tests/deploy/monitoring.sh BIN_DIR BUILD_DIR    (nothing is kept in BUILD_DIR)
+# Usage: tests/deploy/monitoring.sh BIN_DIR BUILD_DIR
 set -euo pipefail
 BIN_DIR="$(realpath "${1:?usage: $0 BIN_DIR BUILD_DIR}")"
-export BIN_DIR PATH="$PATH:/usr/sbin"
+PATH="$(realpath -m "${2:?usage: $0 BIN_DIR BUILD_DIR}")/servers/bin:$PATH:/usr/sbin"
+export BIN_DIR
 cd "$(dirname "$0")"
 
 for program in prometheus promtool haproxy; do
-    command -v "$program" >/dev/null || { echo "$0 needs $program on PATH" >&2; exit 2; }
+    command -v "$program" >/dev/null || { echo "$program is missing: run make test-deps" >&2; exit 2; }
 done
 
 # Side by side, because both mostly wait.

@@ -4,6 +4,8 @@ set -euo pipefail
 
 checkout="$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")"
 work="$(mktemp -d)"
+# A test's second argument is BUILD_DIR, where debhelper may be unpacked.
+[ "$#" -lt 2 ] || PATH="$(realpath -m "$2")/servers/bin:$PATH"
 
 # A test that starts more than background jobs redefines this.
 tidy() { :; }

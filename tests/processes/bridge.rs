@@ -2,18 +2,15 @@
 //! Level, and counts on being sent nothing of its own, and retained messages as they are.
 
 use std::net::SocketAddr;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use verge_mqtt_proto::QoS;
 
 use crate::client::Client;
 use crate::ports;
-use crate::programs::Running;
+use crate::programs::{Running, installed};
 use crate::site::Site;
 use crate::time::{millis, until};
-
-/// Where Debian has it; it is on the path of root alone.
-const MOSQUITTO: &str = "/usr/sbin/mosquitto";
 
 /// A Mosquitto whose topics below `b/` are those of the node at `to`.
 fn bridging(site: &Site, version: &str, to: SocketAddr) -> (Running, SocketAddr) {
@@ -26,10 +23,9 @@ fn bridging(site: &Site, version: &str, to: SocketAddr) -> (Running, SocketAddr)
     );
     let path = site.path(version);
     std::fs::write(&path, config).expect("a file can be written");
-    let mut command = Command::new(MOSQUITTO);
+    let mut command = installed("mosquitto");
     command.arg("-c").arg(path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let child = command.spawn();
-    (Running(child.expect("mosquitto is missing: run `make test-deps`")), at)
+    (Running(command.spawn().expect("Mosquitto can be started")), at)
 }
 
 #[test]

@@ -31,12 +31,31 @@ fn built(name: &str) -> PathBuf {
     path
 }
 
-/// A program that the tests need of the system.
+/// Where `deploy/unpack-servers.sh` unpacks.
+pub(crate) fn servers_dir() -> PathBuf {
+    build_dir().with_file_name("servers")
+}
+
+/// The unpacked programs, then `PATH`, then the folders that only root has on it.
+fn search_path() -> Vec<PathBuf> {
+    let mut dirs = vec![servers_dir().join("bin")];
+    dirs.extend(std::env::var_os("PATH").iter().flat_map(std::env::split_paths));
+    dirs.extend(["/usr/sbin", "/sbin"].map(PathBuf::from));
+    dirs
+}
+
+/// The path of a program that is unpacked or on the machine.
+pub(crate) fn located(name: &str) -> PathBuf {
+    let found = search_path().into_iter().map(|dir| dir.join(name)).find(|path| path.is_file());
+    found.unwrap_or_else(|| panic!("{name} is missing: run `make test-deps`"))
+}
+
+/// A program that is unpacked or on the machine, with the others on its `PATH`.
 pub(crate) fn installed(name: &str) -> Command {
-    let found = std::env::var_os("PATH")
-        .is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(name).is_file()));
-    assert!(found, "{name} is missing: run `make test-deps`");
-    Command::new(name)
+    let path = std::env::join_paths(search_path()).expect("the build folder's path has no colon");
+    let mut command = Command::new(located(name));
+    command.env("PATH", path);
+    command
 }
 
 /// Runs to the end. A program that does not end is ended, and the test fails.

@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::Command;
 
 use serde_json::Value;
 use verge_mqtt_proto::{ProtocolVersion, QoS};
@@ -171,13 +170,7 @@ fn haproxy_ends_tls_and_says_who_the_client_is() {
         server.authority
     );
     std::fs::write(&config, text).expect("a file can be written");
-    let path = std::env::var("PATH").unwrap_or_default();
-    let mut haproxy = if std::path::Path::new("/usr/sbin/haproxy").is_file() {
-        Command::new("/usr/sbin/haproxy")
-    } else {
-        installed("haproxy")
-    };
-    let _haproxy = Running::spawn(haproxy.arg("-db").arg("-f").arg(&config).env("PATH", path));
+    let _haproxy = Running::spawn(installed("haproxy").arg("-db").arg("-f").arg(&config));
     until("HAProxy listens", || TcpStream::connect(front).is_ok());
 
     let port = front.port().to_string();

@@ -1,17 +1,18 @@
 //! Python with a client library from PyPI, installed once per build folder.
 
+use std::fs::File;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Mutex;
 
 use crate::programs::{build_dir, installed, output_of};
 
 /// Python that can import `package`, given as `name==version`. The folder's name has it too, so
 /// that another version is another folder.
 pub(crate) fn python_with(package: &str) -> PathBuf {
-    static INSTALLING: Mutex<()> = Mutex::new(());
-    let _one = INSTALLING.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let dir = build_dir().with_file_name(package.replace("==", "-").replace(['[', ']'], "-"));
+    // Tests in other processes may want the same package.
+    let lock = File::create(dir.with_added_extension("lock")).expect("a file can be made");
+    lock.lock().expect("a file can be locked");
     let python = dir.join("bin/python");
     let done = dir.join("installed");
     if !done.exists() {

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -10,14 +9,14 @@ use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
 use crate::ports;
-use crate::programs::{installed, output_of, run};
+use crate::programs::{installed, located, output_of, run, servers_dir};
 use crate::python::python_with;
 use crate::time::until;
 
 /// The password of the account that a node uses.
 pub(crate) const PASSWORD: &str = "back-end secret";
 
-/// The user that servers run as when the tests run as root, which PostgreSQL refuses.
+/// The user that PostgreSQL runs as when the tests run as root, which it refuses.
 const NOBODY: u32 = 65_534;
 
 /// A running server. Dropping it ends it.
@@ -25,7 +24,7 @@ pub(crate) struct Server {
     pub(crate) addr: SocketAddr,
     dir: TempDir,
     child: Option<Child>,
-    /// Whether it runs as [`NOBODY`] when the tests run as root.
+    /// Whether it runs as [`NOBODY`].
     drops_root: bool,
     /// The program and its arguments.
     started_as: (PathBuf, Vec<String>),
@@ -34,10 +33,21 @@ pub(crate) struct Server {
 impl Server {
     /// PostgreSQL with the user `verge`, after `sql` has run in the database `postgres`.
     pub(crate) fn postgres(sql: &str) -> Self {
-        let versions = fs::read_dir("/usr/lib/postgresql").expect("run `make test-deps`");
-        let bin = versions.map(|entry| entry.unwrap().path()).max().unwrap().join("bin");
         let mut this = Self::new();
         fs::write(this.path("password"), PASSWORD).unwrap();
+        let mut bin = located("postgres").canonicalize().unwrap().with_file_name("");
+        if rustix::process::geteuid().is_root() {
+            this.drops_root = true;
+            let unpacked = servers_dir().join("postgresql");
+            if unpacked.join("bin/postgres").is_file() {
+                // A copy, because that user may not read the build folder.
+                output_of(installed("cp").arg("-a").arg(unpacked).arg(this.dir.path()));
+                bin = this.path("postgresql/bin");
+            }
+            for path in [this.dir.path(), &this.path("password")] {
+                std::os::unix::fs::chown(path, Some(NOBODY), Some(NOBODY)).unwrap();
+            }
+        }
         let init = ["-D", "data", "-U", "verge", "-A", "scram-sha-256", "--pwfile=password", "-N"];
         output_of(this.command(&bin.join("initdb")).args(init).args(["-E", "UTF8", "--no-locale"]));
         let port = this.addr.port().to_string();
@@ -53,12 +63,14 @@ impl Server {
         let mut this = Self::new();
         let data = format!("--datadir={}", this.path("data").display());
         let common = ["--no-defaults", &data, "--innodb-log-file-size=4M"];
-        let mut install = this.command(Path::new("/usr/bin/mariadb-install-db"));
+        let mut install = this.command(&located("mariadb-install-db"));
         output_of(install.args(common).args(["--auth-root-authentication-method=normal"]));
         let port = format!("--port={}", this.addr.port());
         let socket = format!("--socket={}", this.path("socket").display());
-        let options = [&common[..], &[&port, &socket, "--bind-address=127.0.0.1"]].concat();
-        this.start(Path::new("/usr/sbin/mariadbd"), &options);
+        // It runs as root only when told to, and ignores `--user` for anyone else.
+        let options =
+            [&common[..], &[&port, &socket, "--bind-address=127.0.0.1", "--user=root"]].concat();
+        this.start(&located("mariadbd"), &options);
         let sql = format!(
             "CREATE DATABASE mqtt; CREATE USER verge@localhost IDENTIFIED BY '{PASSWORD}'; \
              GRANT ALL ON mqtt.* TO verge@localhost; USE mqtt; {sql}"
@@ -81,7 +93,7 @@ impl Server {
             "--appendonly",
             "yes",
         ];
-        this.start(Path::new("/usr/bin/redis-server"), &options);
+        this.start(&located("redis-server"), &options);
         for command in commands {
             output_of(&mut this.redis_cli(command));
         }
@@ -91,10 +103,13 @@ impl Server {
     /// OpenLDAP with the administrator `cn=admin,dc=fleet`, and these entries below `dc=fleet`.
     pub(crate) fn openldap(ldif: &str) -> Self {
         let mut this = Self::new();
-        let schemas =
-            ["core", "cosine"].map(|it| format!("include /etc/ldap/schema/{it}.schema\n"));
+        let unpacked = servers_dir().join("slapd/root");
+        let prefix = if unpacked.is_dir() { unpacked.to_str().unwrap() } else { "" };
+        let schemas = ["core", "cosine"]
+            .map(|it| format!("include \"{prefix}/etc/ldap/schema/{it}.schema\"\n"));
         let config = format!(
-            "{}modulepath /usr/lib/ldap\nmoduleload back_mdb\ndatabase mdb\nsuffix dc=fleet\n\
+            "{}modulepath \"{prefix}/usr/lib/ldap\"\nmoduleload back_mdb\n\
+             database mdb\nsuffix dc=fleet\n\
              rootdn cn=admin,dc=fleet\nrootpw \"{PASSWORD}\"\ndirectory {}\n",
             schemas.concat(),
             this.dir.path().display()
@@ -102,10 +117,10 @@ impl Server {
         fs::write(this.path("slapd.conf"), config).unwrap();
         let root = "dn: dc=fleet\nobjectClass: domain\ndc: fleet\n\n";
         fs::write(this.path("entries.ldif"), [root, ldif].concat()).unwrap();
-        let mut add = this.command(Path::new("/usr/sbin/slapadd"));
+        let mut add = this.command(&located("slapadd"));
         output_of(add.args(["-f", "slapd.conf", "-l", "entries.ldif"]));
         let url = format!("ldap://{}", this.addr);
-        this.start(Path::new("/usr/sbin/slapd"), &["-d", "0", "-f", "slapd.conf", "-h", &url]);
+        this.start(&located("slapd"), &["-d", "0", "-f", "slapd.conf", "-h", &url]);
         this
     }
 
@@ -122,7 +137,7 @@ impl Server {
             this.addr.port()
         );
         fs::write(this.path("config.xml"), config).unwrap();
-        this.start(Path::new("/usr/sbin/clickhouse-server"), &["--config-file=config.xml"]);
+        this.start(&located("clickhouse-server"), &["--config-file=config.xml"]);
         this
     }
 
@@ -136,16 +151,13 @@ impl Server {
             this.addr
         );
         fs::write(this.path("influx.conf"), config).unwrap();
-        this.start(Path::new("/usr/bin/influxd"), &["-config", "influx.conf"]);
+        this.start(&located("influxd"), &["-config", "influx.conf"]);
         this
     }
 
     /// MongoDB without a replica set, which asks for a password once it has a user.
     pub(crate) fn mongodb() -> Self {
         let mut this = Self::new();
-        // `make interop` installs it in the build folder, which other users may not read.
-        this.drops_root = false;
-        let program = output_of(installed("sh").args(["-c", "command -v mongod"]));
         let port = this.addr.port().to_string();
         let options = [
             "--dbpath",
@@ -157,18 +169,16 @@ impl Server {
             "--nounixsocket",
             "--auth",
         ];
-        this.start(Path::new(program.trim()), &options);
+        this.start(&located("mongod"), &options);
         this
     }
 
     /// noida-db, which imitates Kafka. It acknowledges before it saves, so it is never killed.
     pub(crate) fn kafka_imitation() -> Self {
         let mut this = Self::new();
-        // A copy, because the server's user may not read the build folder.
-        let program = this.path("noida-db");
         let locate = "import noida_db; print(noida_db.__path__[0], end='')";
         let package = output_of(Command::new(python_with("noida-db==0.2.3")).args(["-c", locate]));
-        output_of(installed("cp").arg(Path::new(package.trim()).join("noida-db")).arg(&program));
+        let program = Path::new(package.trim()).join("noida-db");
         let port = this.addr.port().to_string();
         this.start(
             &program,
@@ -232,8 +242,13 @@ impl Server {
 
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
-        Self { addr: ports::free(), dir, child: None, drops_root: true, started_as: <_>::default() }
+        Self {
+            addr: ports::free(),
+            dir,
+            child: None,
+            drops_root: false,
+            started_as: <_>::default(),
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -241,10 +256,9 @@ impl Server {
     }
 
     fn command(&self, program: &Path) -> Command {
-        assert!(program.is_file(), "{} is missing: run `make test-deps`", program.display());
         let mut command = Command::new(program);
         command.current_dir(self.dir.path()).env("TMPDIR", self.dir.path());
-        if self.drops_root && rustix::process::geteuid().is_root() {
+        if self.drops_root {
             command.uid(NOBODY).gid(NOBODY);
         }
         command

@@ -1,7 +1,8 @@
 // Chromium, and pages that fail their test on a script error or a request to another origin.
 
 import assert from 'node:assert/strict';
-import { existsSync } from 'node:fs';
+import { existsSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
@@ -13,28 +14,33 @@ const DESKTOP = { width: 1440, height: 900 };
 export const PHONE = { viewport: { width: 360, height: 740 }, hasTouch: true, isMobile: true };
 
 let browser;
+let home;
 let shared;
 
 export async function startBrowser() {
   const executablePath = ['chromium', 'chromium-browser']
     .flatMap((name) => process.env.PATH.split(delimiter).map((dir) => join(dir, name)))
     .find(existsSync);
-  assert.ok(executablePath, 'chromium is not on PATH');
+  assert.ok(executablePath, 'chromium is missing: run make test-deps');
   const args = [
     '--disable-gpu',
     '--disable-quic',
     '--disable-background-networking',
     '--disable-component-update',
   ];
+  // Whatever its profile, Chromium keeps crash reports and a certificate store in the home folder.
+  home = mkdtempSync(join(tmpdir(), 'verge-chromium-'));
   browser = await require('playwright-core').chromium.launch({
     executablePath,
     args,
+    env: { ...process.env, HOME: home, XDG_CONFIG_HOME: home, XDG_DATA_HOME: home },
     timeout: PATIENCE_MS,
   });
 }
 
 export async function stopBrowser() {
   await browser?.close();
+  if (home) rmSync(home, { recursive: true, force: true, maxRetries: 5 });
 }
 
 /**
