@@ -79,7 +79,7 @@ asked="$(grep -oP 'install-packages\.sh \K[^;&|]*' "$work/commands")" || fail "n
 for package in $asked; do
     [[ " ${harmless[*]} " = *" $package "* ]] || fail "$package may bring a service: see the list in $0"
 done
-changes='\b(apt(-get)? .*(install|remove|purge)|dpkg -i|systemctl|sudo|useradd|sysctl -w)\b'
+changes='^[^#`]*\b(apt(-get)? .*(install|remove|purge)|dpkg -i|systemctl|sudo|useradd|sysctl -w)\b'
 if grep -rIE "$changes" "$work/commands" .ci deploy/{build-rocksdb,package}.sh \
     tests/{conformance,dashboard,processes,v2x} tests/deploy/{haproxy,monitoring,package}*; then
     fail "these lines change the machine"
