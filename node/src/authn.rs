@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::Builder;
 
 use parking_lot::Mutex;
-use verge_broker_core::authn::{Authn, PasswordCheck, PasswordVerdict};
+use verge_access::password::{Authn, PasswordCheck, PasswordVerdict};
 
 pub use self::salt_secret::load_salt_secret;
 pub use self::users_file::{UsersFileError, read_users};

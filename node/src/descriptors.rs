@@ -4,8 +4,7 @@ use std::fs::File;
 
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-use crate::listener::room::STANDING_MAX;
+use verge_model::limits::STANDING_MAX;
 
 /// More files than a node has open beside its clients' sockets.
 const OTHERS: u64 = 1_024;

@@ -71,9 +71,9 @@ mod tests {
         use tracing::Level;
         for (text, module, level, logged) in [
             ("verge_mesh=trace", "verge_mesh::links", Level::TRACE, true),
-            ("verge_mesh=trace", "verge::app", Level::INFO, true),
-            ("verge_mesh=trace", "verge::app", Level::DEBUG, false),
-            ("warn,verge=debug", "verge::app", Level::DEBUG, true),
+            ("verge_mesh=trace", "crate::app", Level::INFO, true),
+            ("verge_mesh=trace", "crate::app", Level::DEBUG, false),
+            ("warn,verge=debug", "crate::app", Level::DEBUG, true),
             ("warn,verge=debug", "quinn", Level::INFO, false),
         ] {
             assert_eq!(

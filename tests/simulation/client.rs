@@ -8,8 +8,8 @@ mod fickle;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::BytesMut;
-use verge_broker_core::places::POSITION;
-use verge_broker_core::shard::api::{STEERED, TOKEN};
+use verge_broker_core::shard::api::STEERED;
+use verge_model::wire::{POSITION, TOKEN};
 use verge_mqtt_proto::{
     Ack, AckKind, Connect, ConnectProperties, DecodeLimits, Disconnect, Packet, PacketId,
     ProtocolVersion, Publish, PublishProperties, QoS, ReasonCode, Subscribe, SubscribeFilters,

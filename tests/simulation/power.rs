@@ -1,6 +1,6 @@
 //! What a node's disk keeps when the node ends.
 
-use verge_broker_core::rule::{TopicRule, TopicRules};
+use verge_broker_core::topic_policy::{TopicRule, TopicRules};
 use verge_mqtt_proto::{TopicFilter, matches};
 use verge_storage::Promise;
 use verge_storage::memory::Crash;

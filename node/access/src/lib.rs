@@ -21,6 +21,7 @@ pub mod directory;
 pub mod file;
 pub mod flapping;
 pub mod hash;
+pub mod password;
 pub mod pattern;
 pub mod policy;
 pub mod rule;

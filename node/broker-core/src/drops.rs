@@ -172,7 +172,7 @@ mod tests {
 
     use super::*;
     use crate::ledger::Settled;
-    use crate::rule::TopicRules;
+    use crate::topic_policy::TopicRules;
 
     #[test]
     fn every_drop_is_in_one_count_and_the_first_is_the_example() {

@@ -18,7 +18,6 @@
 //! acknowledgement never covers more than is durable.
 
 pub mod arrivals;
-pub mod authn;
 pub mod copies;
 pub mod counters;
 mod debts;
@@ -38,13 +37,17 @@ pub mod pressure;
 pub mod record;
 pub mod retained;
 pub mod router;
-pub mod rule;
+pub mod rules;
 pub mod shard;
 pub mod shared;
 mod silences;
 pub mod spans;
 mod spread;
-pub mod sql;
 pub mod sys_topic;
+pub mod topic_policy;
 mod topics;
 pub mod wills;
+
+pub use verge_access::password as authn;
+
+pub use crate::{rules as sql, topic_policy as rule};

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+pub use verge_model::wire::POSITION;
 use verge_model::{Circle, NodeKey, Point};
 use verge_mqtt_proto::message::Message;
 
@@ -18,10 +19,6 @@ pub use self::nearby::NODE_RANGE_M;
 use self::nearby::Nearby;
 pub(crate) use self::next::ANY_LISTENER;
 pub use self::next::Next;
-
-/// The user property (3.3.2.3.7) of CONNECT and PUBLISH that says where the client is: `LAT,LON` in
-/// degrees.
-pub const POSITION: &str = "verge-position";
 
 /// The user property that makes a message a warning: it concerns all within so many metres of its
 /// position. A node sets it on a DENM.

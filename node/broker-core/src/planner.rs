@@ -34,9 +34,9 @@ use crate::record::{ForwardRecord, message_to_record};
 use crate::retained::RetainedValue;
 use crate::router::narrow::Whence;
 use crate::router::{Audience, ForwardTargets, GroupMember, Match, Matches, Origin, RemoteMatch};
-use crate::rule::{RuleOutcome, Scope};
 use crate::shard::api::{Delivery, ShardIndex};
 use crate::shared::NodeShared;
+use crate::topic_policy::{RuleOutcome, Scope};
 use crate::topics::{Topic, Topics};
 
 /// How often nodes without a member of a group pass a message of it on. Members have moved further

@@ -25,11 +25,11 @@ use crate::parked::ParkedCounts;
 use crate::places::Places;
 use crate::retained::{Retained, RetainedLimits};
 use crate::router::{Router, SharedSettings};
-use crate::rule::TopicRules;
+use crate::rules::Engine;
 use crate::shard::api::SessionNo;
 use crate::silences::Silences;
 use crate::spans::Spans;
-use crate::sql::Engine;
+use crate::topic_policy::TopicRules;
 use crate::wills::PublishedWills;
 
 /// Bits of a queue position or session number below the incarnation: numbers given in one life of

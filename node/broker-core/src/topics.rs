@@ -11,9 +11,9 @@ use verge_mqtt_proto::TopicName;
 
 use crate::router::narrow::Whence;
 use crate::router::{Matches, Origin};
-use crate::rule::{RuleOutcome, Scope};
+use crate::rules::Interest;
 use crate::shared::NodeShared;
-use crate::sql::Interest;
+use crate::topic_policy::{RuleOutcome, Scope};
 
 /// Places for topics: a few times as many as one thread of a roadside unit meets, 8 B each while
 /// empty. Topics that share a place take turns.
@@ -160,8 +160,8 @@ mod tests {
 
     use super::*;
     use crate::router::Subscriber;
-    use crate::rule::TopicRules;
     use crate::shard::api::{SessionNo, ShardIndex};
+    use crate::topic_policy::TopicRules;
 
     #[test]
     fn an_answer_holds_until_a_subscription_changes() {

@@ -12,9 +12,11 @@ pub mod limits;
 pub mod message_id;
 pub mod mutation;
 pub mod node_id;
+pub mod quic;
 pub mod scope;
 pub mod text;
 pub mod time;
+pub mod wire;
 
 pub use claim::{Claim, Epoch};
 pub use class::Class;

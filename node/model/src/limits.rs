@@ -14,3 +14,9 @@ pub const MQTT_STRING_BYTES_MAX: usize = 65_535;
 
 /// "The maximum value" of a Variable Byte Integer, and so of Remaining Length. (MQTT 5.0, 1.5.5)
 pub const MQTT_REMAINING_LENGTH_MAX: usize = 268_435_455;
+
+/// Clients that are being told that there is no place, at once. More are closed without a word.
+pub const STANDING_MAX: usize = 128;
+
+/// Host names in `mesh.join`. Each has a thread.
+pub const JOIN_NAMES_MAX: usize = 64;

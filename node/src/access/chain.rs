@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use verge_access::password::credentials;
 use verge_access::{Client, Login, Template};
-use verge_broker_core::authn::credentials;
 use verge_broker_core::shard::api::{Admission, logged};
 use verge_mqtt_proto::{Connect, ReasonCode};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use verge_access::password::name::NAME_BYTES_MAX;
 use verge_access::{Login, data};
-use verge_broker_core::authn::name::NAME_BYTES_MAX;
 
 use super::backend::Fields;
 

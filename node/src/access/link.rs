@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use verge_access::directory::Directory;
 use verge_access::hash::PasswordHash;
+use verge_access::password::name::{self, UserName};
+use verge_access::password::{Authn, cache};
 use verge_access::{Credential, Login, data};
-use verge_broker_core::authn::name::{self, UserName};
-use verge_broker_core::authn::{Authn, cache};
 
 use super::backend::{Backend, Fields, Purpose, Reply};
 use super::cache::Cache;

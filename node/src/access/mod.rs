@@ -42,9 +42,9 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use verge_access::directory::Directory;
+use verge_access::password::Authn;
 use verge_access::policy::{Answer, Denials};
 use verge_access::{Client, Decision, Policy, Request};
-use verge_broker_core::authn::Authn;
 use verge_broker_core::shard::api::{Inquiry, Mail};
 
 pub use self::certificate::PeerCertificate;

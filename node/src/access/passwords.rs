@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use verge_broker_core::authn::name::UserName;
-use verge_broker_core::authn::users::Users;
-use verge_broker_core::authn::{Authn, PasswordCheck, PasswordVerdict};
+use verge_access::password::name::UserName;
+use verge_access::password::users::Users;
+use verge_access::password::{Authn, PasswordCheck, PasswordVerdict};
 
 use super::files::FileWatch;
 use crate::authn::users_file::read_users_of;

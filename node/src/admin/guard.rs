@@ -18,8 +18,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::hmac;
 use rustls::sign::SingleCertAndKey;
 use tokio::sync::Semaphore;
-use verge_broker_core::authn::name::prepare;
-use verge_broker_core::authn::{Authn, PasswordCheck, PasswordVerdict};
+use verge_access::password::name::prepare;
+use verge_access::password::{Authn, PasswordCheck, PasswordVerdict};
 use verge_mesh::pem::{KeyPair, KeyPairFiles, Passphrase, Setting};
 
 use super::page::ApiError;

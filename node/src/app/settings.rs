@@ -4,12 +4,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::thread::available_parallelism;
 
-use verge_broker_core::authn::Authn;
+use verge_access::password::Authn;
 use verge_broker_core::hub::HubConfig;
 use verge_broker_core::late::LateWindow;
 use verge_broker_core::retained::RetainedLimits;
-use verge_broker_core::rule::{RuleError, TopicRule, TopicRules};
 use verge_broker_core::shard::api::{ShardConfig, ShardIndex, SteeringTerms, Terms};
+use verge_broker_core::topic_policy::{RuleError, TopicRule, TopicRules};
 use verge_mesh_proto::MeshConfig;
 use verge_mqtt_proto::{ConnectionConfig, DecodeLimits, QoS, TopicFilter};
 use verge_storage::Identity;
@@ -233,7 +233,7 @@ fn on_host(url: &str, host: &str) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use verge_broker_core::rule::Scope;
+    use verge_broker_core::topic_policy::Scope;
     use verge_model::{Class, Role};
     use verge_storage::Promise;
 

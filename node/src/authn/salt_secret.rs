@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use tempfile::NamedTempFile;
-use verge_broker_core::authn::Authn;
-use verge_broker_core::authn::verifier::KEY_BYTES;
+use verge_access::password::Authn;
+use verge_access::password::verifier::KEY_BYTES;
 
 /// The file, in the data directory.
 const FILE: &str = "salt-secret";

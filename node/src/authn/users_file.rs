@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use encoding_rs::{Encoding, WINDOWS_1252};
-use verge_broker_core::authn::users::{Users, UsersError};
+use verge_access::password::users::{Users, UsersError};
 
 /// Largest users file: a million users of two hundred bytes.
 const FILE_BYTES_MAX: u64 = 256 << 20;

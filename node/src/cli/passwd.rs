@@ -6,9 +6,9 @@ use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::PathBuf;
 
 use clap::Args;
-use verge_broker_core::authn::name::UserName;
-use verge_broker_core::authn::users::{self, Users};
-use verge_broker_core::authn::verifier::{ITERATIONS_DEFAULT, SALT_BYTES, Verifier};
+use verge_access::password::name::UserName;
+use verge_access::password::users::{self, Users};
+use verge_access::password::verifier::{ITERATIONS_DEFAULT, SALT_BYTES, Verifier};
 
 use super::Failure;
 

@@ -4,15 +4,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use verge_model::Role;
+use verge_model::limits::JOIN_NAMES_MAX;
+use verge_model::wire::Scheme;
 use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::topic::filter::TopicFilter;
 
 use super::error::ConfigError;
 use super::sections::{ClientCertificate, Config, CopiesPromise, LakeSection, MeshSection};
-use super::text::{Scheme, Span};
+use super::text::Span;
 use super::{extensions, security};
 use crate::memory::CEILING_BYTES_LEAST;
-use crate::mesh::names::JOIN_NAMES_MAX;
 
 /// Most shards; far beyond any machine this runs on.
 const SHARDS_MAX: u16 = 256;

@@ -7,13 +7,14 @@ use verge_broker_core::extension::QueuePolicy;
 use verge_broker_core::router::{Redeliver, ShareStrategy};
 use verge_broker_core::shard::api::{TakeoverWill, Unreachable};
 use verge_model::limits::MQTT_STRING_BYTES_MAX;
+use verge_model::wire::Scheme;
 use verge_model::{NodeId, Role};
 use verge_storage::Promise;
 use verge_storage_rocksdb::Profile;
 
 use super::sections::*;
 use super::security::{AuthzSection, RevocationSection, SettingsSection};
-use super::text::{ListenerUrl, Scheme, Span, SpanOrNever, Text};
+use super::text::{ListenerUrl, Span, SpanOrNever, Text};
 use crate::memory::Shares;
 
 /// The port of the admin API.

@@ -10,9 +10,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use verge_broker_core::copies::Copying;
 use verge_broker_core::extension::QueuePolicy;
-use verge_broker_core::rule::Scope;
 use verge_broker_core::shard::api::{TakeoverWill, Unreachable};
+use verge_broker_core::topic_policy::Scope;
+use verge_model::wire::Scheme;
 use verge_model::{Class, LatLon, NodeId, Role};
+use verge_rules::RuleSpec;
 use verge_storage::Promise;
 use verge_storage_rocksdb::Profile;
 
@@ -26,8 +28,7 @@ pub use super::extensions::{
 };
 pub use super::listeners::{CertificateSection, ClientCertificate, ListenerSection, TlsSection};
 use super::security::{AuthzSection, BackendSection, RevocationSection, SettingsSection};
-use super::text::{Scheme, Span, SpanOrNever, Text};
-use verge_rules::RuleSpec;
+use super::text::{Span, SpanOrNever, Text};
 
 /// All settings of a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
+pub use verge_model::wire::Scheme;
 
 /// A value read by its [`FromStr`] and written by its [`fmt::Display`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -145,80 +146,6 @@ impl fmt::Display for SpanOrNever {
         match self.0 {
             Some(span) => Span(span).fmt(f),
             None => f.write_str("never"),
-        }
-    }
-}
-
-/// How clients' bytes travel.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scheme {
-    /// Plain TCP.
-    Tcp,
-    /// TLS on TCP.
-    Tls,
-    /// QUIC on UDP.
-    Quic,
-    /// WebSocket on TCP (RFC 6455).
-    Ws,
-    /// WebSocket on TLS.
-    Wss,
-}
-
-impl Scheme {
-    /// Every scheme by each of its names; the first name is the one that is printed.
-    const ALL: [(Self, &str); 10] = [
-        (Self::Tcp, "tcp"),
-        (Self::Tls, "tls"),
-        (Self::Quic, "quic"),
-        (Self::Ws, "ws"),
-        (Self::Wss, "wss"),
-        (Self::Tcp, "mqtt"),
-        (Self::Tls, "mqtts"),
-        (Self::Tls, "ssl"),
-        (Self::Tls, "mqtt+ssl"),
-        (Self::Tls, "tcps"),
-    ];
-
-    /// The scheme that is written as `name` before `://`, in any letter case.
-    #[must_use]
-    pub fn from_name(name: &str) -> Option<Self> {
-        let known = Self::ALL.into_iter().find(|(_, known)| known.eq_ignore_ascii_case(name));
-        known.map(|(scheme, _)| scheme)
-    }
-
-    /// The port of a URL that names none. WebSocket uses those of HTTP (RFC 6455, section 3).
-    #[must_use]
-    pub fn default_port(self) -> u16 {
-        match self {
-            Self::Tcp => 1_883,
-            Self::Tls => 8_883,
-            Self::Quic => crate::listener::quic::PORT,
-            Self::Ws => 80,
-            Self::Wss => 443,
-        }
-    }
-
-    /// As it is written before `://`.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        Self::ALL.iter().find(|(scheme, _)| *scheme == self).map_or("", |(_, name)| name)
-    }
-
-    /// Whether a listener of it needs a certificate.
-    #[must_use]
-    pub fn has_tls(self) -> bool {
-        match self {
-            Self::Tls | Self::Wss | Self::Quic => true,
-            Self::Tcp | Self::Ws => false,
-        }
-    }
-
-    /// Whether clients speak WebSocket, and ask for a path.
-    #[must_use]
-    pub fn has_path(self) -> bool {
-        match self {
-            Self::Ws | Self::Wss => true,
-            Self::Tcp | Self::Tls | Self::Quic => false,
         }
     }
 }

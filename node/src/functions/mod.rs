@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use verge_broker_core::rules::Engine;
 use verge_broker_core::shared::NodeShared;
-use verge_broker_core::sql::Engine;
 use verge_functions::{Activity, Count, FUNCTIONS_MAX, Function};
 use verge_mesh_proto::settings::Setting;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
+use verge_broker_core::rules::{Custody, Outputs};
 use verge_broker_core::shard::api::Mail;
-use verge_broker_core::sql::{Custody, Outputs};
 use verge_functions::{Count, Function, Report, Runner};
 
 use crate::clock::wall;

@@ -8,8 +8,9 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 
 use tokio::net::UnixStream;
-use verge_broker_core::shard::api::{API_LISTENER, Admission, ConnectionInfo, ShardIndex};
+use verge_broker_core::shard::api::{Admission, ConnectionInfo, ShardIndex};
 use verge_model::ClientKey;
+use verge_model::wire::API_LISTENER;
 use verge_storage::Promise;
 
 use super::room::Seats;

@@ -25,33 +25,32 @@ pub mod tls;
 pub mod transport;
 pub mod ws;
 
-use std::fmt;
-use std::io;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fmt, io};
 
 use arc_swap::ArcSwap;
 use socket2::{Domain, Protocol, Socket, Type};
 use verge_broker_core::shard::api::{Admission, ConnectionInfo};
+use verge_model::wire::Scheme;
 use verge_mqtt_proto::ReasonCode;
 use verge_storage::Promise;
 
+pub use self::accept::{Doorman, serve, violation};
+pub use self::first_packet::client_id;
+pub use self::gate::Bench;
 use self::gate::{Gate, GateTerms, NoBench};
 use self::quic::keys::QuicKeys;
 use self::room::{Full, Seats};
+pub use self::room::{Place, Room};
 use self::tls::live::{Live, Material};
 use self::transport::Transport;
 use crate::access::{Attempt, ListenerAccess};
 use crate::config::Config;
 use crate::config::sections::{Anonymous, ListenerSection, NodeSection};
-use crate::config::text::{ListenerUrl, Network, Scheme, Text};
+use crate::config::text::{ListenerUrl, Network, Text};
 use crate::memory::Shares;
-
-pub use self::accept::{Doorman, serve, violation};
-pub use self::first_packet::client_id;
-pub use self::gate::Bench;
-pub use self::room::{Place, Room};
 
 /// Connections the system completes before they are accepted.
 const BACKLOG: i32 = 1_024;

@@ -7,9 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
-
-/// Clients that are being told that there is no place, at once. More are closed without a word.
-pub(crate) const STANDING_MAX: usize = 128;
+use verge_model::limits::STANDING_MAX;
 
 /// Counted places.
 #[derive(Debug, Clone, Default)]

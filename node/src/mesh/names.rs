@@ -17,13 +17,12 @@ use std::sync::mpsc::sync_channel;
 use std::thread::Builder;
 use std::time::Duration;
 
+pub use verge_model::limits::JOIN_NAMES_MAX;
+
 pub use self::watch::NameWatch;
 use super::links::listen_addr;
 use crate::config::endpoint::HostName;
 use crate::config::{Config, ConfigError};
-
-/// Host names in `mesh.join`. Each has a thread.
-pub const JOIN_NAMES_MAX: usize = 64;
 
 /// Addresses of one name that are used: as many as can be dialled at once.
 const RECORDS_MAX: usize = verge_mesh::DIALS_MAX;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
+use verge_broker_core::rules::{Custody, Ingress};
 use verge_broker_core::shard::api::Mail;
-use verge_broker_core::sql::{Custody, Ingress};
 use verge_mqtt_proto::{ProtocolVersion, QoS, ReasonCode};
 use verge_rules::action::Publisher;
 use verge_rules::{Destination, Value};

@@ -1,6 +1,6 @@
 //! The SQL rules of a node: where they come from, and where their rows go.
 //!
-//! Shards run rules ([`verge_broker_core::sql`]), and append rows to one outbox stream per
+//! Shards run rules ([`verge_broker_core::rules`]), and append rows to one outbox stream per
 //! destination. The [uplink](crate::uplink) carries those of sinks; the tasks here do the rest.
 //!
 //! | file | responsibility |
@@ -24,9 +24,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use verge_broker_core::rules::Engine;
 use verge_broker_core::shard::api::Mail;
 use verge_broker_core::shared::NodeShared;
-use verge_broker_core::sql::Engine;
 use verge_mesh_proto::settings::Setting;
 use verge_rules::{Destination, Rule, RuleSet, RuleSpec};
 

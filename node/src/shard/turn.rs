@@ -31,7 +31,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
-use verge_broker_core::authn::{PasswordCheck, PasswordVerdict};
+use verge_access::password::{PasswordCheck, PasswordVerdict};
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{ConnId, Mail, Output, ShardIndex, Ticket};
 use verge_model::{Millis, Now};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
-use verge_broker_core::rule::UPLINK_STREAM;
+use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_mesh_proto::uplink::{
     DEFAULT_STREAM_NAME, ENCODING_ZSTD_ROWS, EncodedRows, Frame, Outlets, SINK_PREFIX,
     SenderOutput, StreamConfig, StreamKey, encode_rows,

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use verge_broker_core::rule::TopicRules;
 use verge_broker_core::shard::api::{
     Answer, ConnId, ConnectionInfo, Mail, Output, Query, ShardConfig, StreamCode, StreamEnd,
     StreamKind, StreamNo, Terms, Ticket,
@@ -12,6 +11,7 @@ use verge_broker_core::shard::api::{
 use verge_broker_core::shard::streams::framing::{Framing, PARTIAL_BYTES_MAX};
 use verge_broker_core::shard::{Shard, restore};
 use verge_broker_core::shared::NodeShared;
+use verge_broker_core::topic_policy::TopicRules;
 use verge_model::{Millis, NodeId, Now, UnixMillis};
 use verge_mqtt_proto::{DecodeLimits, ProtocolVersion, decode};
 use verge_storage::memory::{Crash, MemoryDisk};

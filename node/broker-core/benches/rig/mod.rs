@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use verge_access::policy::{Policy, Source};
-use verge_broker_core::rule::TopicRules;
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{
     ConnId, ConnectionInfo, Mail, Output, ShardConfig, ShardIndex, Terms,
 };
 use verge_broker_core::shared::NodeShared;
+use verge_broker_core::topic_policy::TopicRules;
 use verge_model::{ClientKey, Millis, NodeId, Now, UnixMillis};
 use verge_mqtt_proto::{
     Ack, AckKind, Connect, ConnectProperties, DecodeLimits, Packet, PacketId, ProtocolVersion,

@@ -9,13 +9,14 @@ pub(crate) mod stored;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use verge_model::wire::POSITION;
 use verge_model::{Circle, Extent, Now, Point, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{OwnedPublishProperties, TopicFilter};
 use verge_v2x::{Kind, Summary, Warning};
 
 use self::stored::Version;
-use crate::places::{POSITION, RELEVANCE};
+use crate::places::RELEVANCE;
 use crate::shared::NodeShared;
 
 /// The V2X settings and counts of a node.

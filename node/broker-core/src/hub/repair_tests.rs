@@ -13,8 +13,8 @@ use verge_storage::{Batch, Family, Op, Promise};
 use super::*;
 use crate::hub::{HubConfig, HubOutput};
 use crate::retained::RetainedValue;
-use crate::rule::TopicRules;
 use crate::shared::NodeShared;
+use crate::topic_policy::TopicRules;
 
 /// A day, after which a removal is forgotten.
 const DAY: u64 = 24 * 3_600_000;

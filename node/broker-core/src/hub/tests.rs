@@ -15,9 +15,9 @@ use verge_storage::{Promise, StoreError};
 use super::{Hub, HubConfig, HubOutput};
 use crate::record::{ForwardRecord, message_to_record};
 use crate::router::{ForwardTargets, Matches, Origin, Subscriber};
-use crate::rule::TopicRules;
 use crate::shard::api::{HubMail, Mail, SessionNo, ShardIndex, Ticket};
 use crate::shared::NodeShared;
+use crate::topic_policy::TopicRules;
 
 fn hub(restored: Restored) -> (Hub, Arc<NodeShared>) {
     let id: NodeId = "rsu-1".parse().unwrap();

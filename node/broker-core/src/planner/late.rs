@@ -13,9 +13,9 @@ use crate::late::{LateWindow, Notice};
 use crate::record::{ForwardRecord, message_to_record};
 use crate::router::ForwardTargets;
 use crate::router::narrow::Whence;
-use crate::rule::Scope;
 use crate::shard::api::ShardConfig;
 use crate::shared::NodeShared;
+use crate::topic_policy::Scope;
 use crate::topics::Topic;
 
 impl Planner {

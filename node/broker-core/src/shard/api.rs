@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use verge_access::password::{PasswordCheck, PasswordVerdict};
 use verge_access::policy::{Policy, Question};
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::{RouteHead, SessionName, TrailFrame};
+pub use verge_model::wire::{API_LISTENER, TOKEN};
 use verge_model::{Claim, Class, ClientKey, MessageId, NodeKey};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -18,7 +20,6 @@ use verge_mqtt_proto::topic::name::TopicName;
 use verge_storage::Batch;
 use verge_storage::promise::Promise;
 
-use crate::authn::{PasswordCheck, PasswordVerdict};
 pub use crate::shard::access::authorize::{Inquiry, logged};
 pub use crate::shard::access::capabilities::{TakeoverWill, Terms};
 pub use crate::shard::access::guard::Admission;
@@ -32,7 +33,6 @@ pub use crate::shard::handover::drain::{DrainPlan, DrainView};
 pub use crate::shard::handover::history::{HandoverView, Side};
 pub use crate::shard::handover::steer::{STEERED, SteeringTerms};
 pub use crate::shard::queue::prefetch::{QUEUE_READS_MAX, QueuePage, QueueRead};
-pub use crate::shard::registry::roaming_token::TOKEN;
 pub use crate::shard::registry::unreachable::{Unreachable, WITHOUT_OWNER};
 pub use crate::shard::replication::sender::{CopyMail, CopySaid};
 pub use crate::shard::replication::wills::{WillMail, WillSaid};
@@ -40,9 +40,6 @@ pub use crate::shard::replication::wills::{WillMail, WillSaid};
 /// So many bytes of a packet may come without the rest while the node's memory is full: most packets have
 /// far fewer.
 pub const PIECES_BYTES: usize = 32 * 1024;
-
-/// The listener of the connections through which the admin API publishes. They raise no events.
-pub const API_LISTENER: &str = "api";
 
 /// A connection of this shard, as its driver numbers it. Never re-used within a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -244,9 +241,9 @@ pub enum Mail {
     /// Messages of the node itself, for subscribers of this node.
     Publish(Vec<NodeMessage>),
     /// A message from a bridge.
-    Ingress(Box<crate::sql::Ingress>),
+    Ingress(Box<crate::rules::Ingress>),
     /// The outputs of a function.
-    Outputs(Box<crate::sql::Outputs>),
+    Outputs(Box<crate::rules::Outputs>),
     /// A window of an SQL rule has ended.
     CloseWindows,
     /// An event of the node, such as an alarm, with its fields for SQL rules.

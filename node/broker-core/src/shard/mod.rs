@@ -93,8 +93,8 @@ use self::handover::drain::Drain;
 pub use self::handover::history as journal;
 use self::handover::history::Journal;
 use self::handover::offer::Offers;
-use self::handover::peer_events::Walks;
-use self::handover::publish_barrier::Trails;
+use self::handover::peer_events::PeerEvents;
+use self::handover::publish_barrier::PublishBarriers;
 use self::handover::pull_window::PullWindow;
 use self::handover::sealed::SealedLogs;
 use self::handover::steer::Steering;
@@ -106,9 +106,9 @@ use self::offline::scan::Scan;
 pub use self::offline::startup as restore;
 use self::offline::wall_clock::WallClock;
 use self::publish::delayed::Delayed;
-use self::publish::fanout::Wide;
+use self::publish::fanout::Fanout;
 use self::publish::fast_qos0::Frames;
-use self::publish::late_routes::MakingUp;
+use self::publish::late_routes::Backfill;
 use self::publish::publisher_id::Authors;
 use self::queue::backpressure::Holds;
 use self::queue::cleanup::Cleanup;
@@ -189,13 +189,13 @@ pub struct Shard {
     /// Cached publisher names, for No Local.
     authors: Authors,
     /// Deliveries of a wide fan-out that are handed out in chunks.
-    wide: Wide,
+    wide: Fanout,
     /// Delayed messages that are not yet due.
     delayed: Delayed,
     /// The rate limit of client events.
     events: EventBudget,
     /// Backfill for routes that arrived late.
-    making_up: MakingUp,
+    making_up: Backfill,
 
     // Owned by `subscribe`.
     /// New subscriptions with retained messages still to send.
@@ -242,7 +242,7 @@ pub struct Shard {
     /// Sessions that ended recently.
     ended: Ended,
     /// The nodes that are unreachable.
-    apart: registry::partition::Apart,
+    apart: registry::partition::Partition,
 
     // Owned by `handover`.
     /// Sealed log segments being handed over, by client and ownership epoch.
@@ -257,9 +257,9 @@ pub struct Shard {
     /// Outstanding and waiting requests for log segments.
     pull_window: PullWindow,
     /// Progress of applying link and membership changes to moving sessions.
-    walks: Walks,
+    walks: PeerEvents,
     /// Publish barriers: clients whose earlier messages are still on other nodes.
-    trails: Trails,
+    trails: PublishBarriers,
     /// The nodes to which this node has a link.
     peers: BTreeSet<NodeKey>,
     /// Sessions that other nodes were asked to claim.
@@ -311,8 +311,8 @@ impl Shard {
             ended: Ended::default(),
             rewrite: Rewrite::default(),
             importing: BTreeSet::new(),
-            walks: Walks::default(),
-            trails: Trails::default(),
+            walks: PeerEvents::default(),
+            trails: PublishBarriers::default(),
             parking: Parking::default(),
             scan: Scan::default(),
             wall_clock: WallClock::default(),
@@ -320,14 +320,14 @@ impl Shard {
             ahead: ReadAhead::default(),
             reads: Reads::default(),
             cleanup: Cleanup::default(),
-            wide: Wide::default(),
-            making_up: MakingUp::default(),
+            wide: Fanout::default(),
+            making_up: Backfill::default(),
             timers: Timers::default(),
             lookups: BTreeMap::new(),
             seeking: FxHashMap::default(),
             takeovers: FxHashMap::default(),
             starts: FxHashMap::default(),
-            apart: registry::partition::Apart::default(),
+            apart: registry::partition::Partition::default(),
             offers: Offers::default(),
             drain: Drain::default(),
             settling: BTreeMap::new(),

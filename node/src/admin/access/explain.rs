@@ -7,9 +7,9 @@ use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+use verge_access::password::name::prepare;
+use verge_access::password::{PasswordCheck, PasswordVerdict};
 use verge_access::{Action, Client, Login, Request};
-use verge_broker_core::authn::name::prepare;
-use verge_broker_core::authn::{PasswordCheck, PasswordVerdict};
 use verge_broker_core::router::parts::FilterParts;
 use verge_model::Millis;
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use verge_access::directory::USER_PREFIX;
 use verge_access::hash::PasswordHash;
-use verge_broker_core::authn::name::NAME_BYTES_MAX;
+use verge_access::password::name::NAME_BYTES_MAX;
 
 use super::{Body, Changed, Outcome, blocking, invalid};
 use crate::admin::page::{ApiError, Page, PageQuery};

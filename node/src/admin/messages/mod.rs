@@ -23,9 +23,9 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::routes;
 use verge_access::{Action, Client, Login, Request};
 use verge_broker_core::extension::delayed::is_reserved;
-use verge_broker_core::shard::api::API_LISTENER;
 use verge_broker_core::spans::{TRACEPARENT, TraceParent};
 use verge_model::ClientKey;
+use verge_model::wire::API_LISTENER;
 use verge_mqtt_proto::{
     QoS, ReasonCode, RetainHandling, SubscriptionOptions, TopicFilter, TopicName,
 };

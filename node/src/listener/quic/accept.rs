@@ -22,18 +22,18 @@ use rustls::server::danger::ClientCertVerifier;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use verge_broker_core::shard::api::PIECES_BYTES;
+use verge_model::quic::CloseCode;
 
-use super::close::{CloseCode, handshake_label};
+use super::close::handshake_label;
 use super::endpoint::Door;
 use super::transport::QuicTransport;
 use crate::access::PeerCertificate;
 use crate::listener::accept::{Doorman, first_packet};
 use crate::listener::admit::{self, Admitted, Origin};
 use crate::listener::gate::{self, Bench, NoBench};
-use crate::listener::steps;
 use crate::listener::tls::live::Live;
 use crate::listener::transport::{self, Transport};
-use crate::listener::{Arrival, Listener, Place};
+use crate::listener::{Arrival, Listener, Place, steps};
 
 /// Open handshakes beyond which a client must first show that it receives at its address.
 const HANDSHAKES_UNPROVEN_MAX: usize = 512;

@@ -1,23 +1,7 @@
 //! Application error codes for CONNECTION_CLOSE, and labels for quinn's connection errors.
 
-use quinn::{ConnectionError, VarInt};
-
-/// Why this side closes a connection. The numbers are those of the brokers that were first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CloseCode {
-    /// MQTT ended in order, on either side's wish.
-    NoError = 0,
-    /// The control stream ended or broke without a DISCONNECT.
-    ControlStreamDown = 1,
-    /// The node cannot take the connection now.
-    Overloaded = 2,
-}
-
-impl CloseCode {
-    pub(crate) fn varint(self) -> VarInt {
-        VarInt::from_u32(self as u32)
-    }
-}
+use quinn::ConnectionError;
+pub use verge_model::quic::CloseCode;
 
 /// First of the transport error codes that carry a TLS alert, RFC 9001 section 4.8.
 const CRYPTO_ERROR: u64 = 0x100;

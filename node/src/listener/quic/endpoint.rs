@@ -14,12 +14,13 @@ use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use socket2::{Domain, Protocol, Socket, Type};
+use verge_model::quic::ALPN;
 
+use super::accept::ClientCheck;
 use super::connection_id::NodeIds;
 use super::keys::QuicKeys;
 use super::runtime::InSlices;
 use super::tickets::{TICKET_BYTES_MAX, TICKETS_MAX, Tickets};
-use super::{ALPN, accept::ClientCheck};
 use crate::listener::tls::TlsError;
 use crate::listener::tls::live::Live;
 use crate::memory::Shares;

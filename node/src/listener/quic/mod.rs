@@ -39,10 +39,6 @@ pub mod streams;
 pub mod tickets;
 pub mod transport;
 
+pub use verge_model::quic::{ALPN, PORT};
+
 pub use self::transport::QuicTransport;
-
-/// The ALPN of MQTT over QUIC.
-pub const ALPN: &[u8] = b"mqtt";
-
-/// The UDP port that brokers and clients of MQTT over QUIC agree on.
-pub const PORT: u16 = 14_567;

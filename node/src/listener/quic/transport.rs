@@ -19,9 +19,9 @@ use tokio::time::timeout;
 use verge_broker_core::shard::api::Unwritten;
 use verge_broker_core::shard::streams::api::{StreamKind, StreamNo};
 use verge_model::Millis;
+use verge_model::quic::CloseCode;
 use verge_mqtt_proto::CloseCause;
 
-use super::close::CloseCode;
 use super::streams::Streams;
 use crate::listener::transport::{Held, canonical};
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use clap::Args;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
-use verge_broker_core::authn::users::prepare as prepare_name;
+use verge_access::password::users::prepare as prepare_name;
 use verge_mqtt_proto::{ProtocolVersion, QoS, ReasonCode, TopicFilter, TopicName};
 
 use super::address::{Address, Scheme};

@@ -1,7 +1,7 @@
 //! The types that a client session and its application exchange.
 
 use bytes::Bytes;
-use verge_broker_core::authn::scram_client::ServerFault;
+use verge_access::password::scram_client::ServerFault;
 use verge_mqtt_proto::packet::connect::RECEIVE_MAXIMUM_DEFAULT;
 use verge_mqtt_proto::{PacketType, ProtocolVersion, QoS, ReasonCode};
 

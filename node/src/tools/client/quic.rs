@@ -15,11 +15,10 @@ use quinn::{ConnectionError, Endpoint, IdleTimeout, RecvStream, SendStream, Tran
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
+use verge_model::quic::{ALPN, CloseCode};
 
 use super::address::Address;
 use super::net::NetError;
-use crate::listener::quic::ALPN;
-use crate::listener::quic::close::CloseCode;
 
 /// What this side would wait for a silent server. MQTT's keep alive notices it earlier.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1_800);

@@ -25,11 +25,10 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use verge_broker_core::authn::scram::METHOD;
-use verge_broker_core::authn::scram_client::ClientExchange;
-use verge_broker_core::places::POSITION;
-use verge_broker_core::shard::api::TOKEN;
+use verge_access::password::scram::METHOD;
+use verge_access::password::scram_client::ClientExchange;
 use verge_model::Millis;
+use verge_model::wire::{POSITION, TOKEN};
 use verge_mqtt_proto::packet::connect::RECEIVE_MAXIMUM_DEFAULT;
 use verge_mqtt_proto::packet::subscribe::SubscribeFilters;
 use verge_mqtt_proto::packet::unsubscribe::UnsubscribeFilters;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use verge_broker_core::shard::api::API_LISTENER;
 use verge_mesh::pki;
+use verge_model::wire::API_LISTENER;
 
 use super::detector::ROOT as ETSI;
 use super::scenario::{TOPIC_ROOT, command_topic};

@@ -17,12 +17,12 @@
 
 use std::sync::Arc;
 
+use verge_access::password::name::{self, UserName};
+use verge_access::password::scram::{Exchange, METHOD};
+use verge_access::password::{PasswordCheck, PasswordVerdict, credentials};
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::{Auth, Connect, ReasonCode};
 
-use crate::authn::name::{self, UserName};
-use crate::authn::scram::{Exchange, METHOD};
-use crate::authn::{PasswordCheck, PasswordVerdict, credentials};
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, Output};
 use crate::shard::connection::Phase;

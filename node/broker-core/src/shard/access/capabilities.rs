@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use verge_access::password::Authn;
 use verge_model::limits::MQTT_STRING_BYTES_MAX;
 use verge_mqtt_proto::{ConnackProperties, Connect, ReasonCode, TopicFilter};
 
-use crate::authn::Authn;
 use crate::late::LateWindow;
 use crate::shard::handover::steer::SteeringTerms;
 use crate::shard::registry::unreachable::Unreachable;

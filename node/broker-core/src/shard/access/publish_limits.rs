@@ -8,12 +8,12 @@ use verge_mqtt_proto::{AckKind, InboundPublish, PacketId, QoS, ReasonCode};
 
 use crate::meter::Bucket;
 use crate::planner::Deliveries;
-use crate::rule::Scope;
+use crate::rules::Interest;
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, Delivery, SessionNo, Terms};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::turn::Effect;
-use crate::sql::Interest;
+use crate::topic_policy::Scope;
 use crate::topics::Topic;
 
 /// What a client has published lately.

@@ -27,6 +27,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use verge_model::wire::API_LISTENER;
 use verge_model::{ClientKey, Now, UnixMillis};
 use verge_mqtt_proto::topic::alias::OutboundAliases;
 use verge_mqtt_proto::{
@@ -38,7 +39,7 @@ use crate::memory::Memory;
 use crate::shard::access::authenticate::Authentication;
 use crate::shard::access::guard::Guard;
 use crate::shard::access::publish_limits::Meter;
-use crate::shard::api::{API_LISTENER, ConnId, ConnectionInfo, Output, PIECES_BYTES, SessionNo};
+use crate::shard::api::{ConnId, ConnectionInfo, Output, PIECES_BYTES, SessionNo};
 use crate::shard::connection::streams::Streams;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::connection::vectored_output::Payloads;

@@ -1,10 +1,11 @@
 //! The last position that each client reported.
 
 use rustc_hash::FxHashMap;
+use verge_model::wire::POSITION;
 use verge_model::{Circle, Point};
 use verge_mqtt_proto::{InboundPublish, UserProperties};
 
-use crate::places::{POSITION, Places};
+use crate::places::Places;
 use crate::shard::api::{ConnId, SessionNo};
 
 /// Positions by connection: of clients that ever said one, while they are connected, so at most as

@@ -11,14 +11,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_model::wire::POSITION;
 use verge_model::{ClientKey, Millis, NodeKey, Now, Point};
 use verge_mqtt_proto::{Connect, ReasonCode};
 use verge_storage::key::OpenKey;
 use verge_storage::{Family, Key as _, KeyRange};
 
 use crate::parked::Counted;
-use crate::places::ANY_LISTENER;
-use crate::places::{Next, POSITION};
+use crate::places::{ANY_LISTENER, Next};
 use crate::shard::api::{ConnId, SessionNo, ShardIndex};
 use crate::shard::connection::Phase;
 use crate::shard::{Shard, Timer};

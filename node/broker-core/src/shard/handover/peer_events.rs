@@ -19,7 +19,7 @@ const ROWS_A_SESSION: usize = 8;
 
 /// Walks under way: one for a node at most. Their lists together have no more than there are sessions.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Walks(BTreeMap<NodeKey, Walk>);
+pub(in crate::shard) struct PeerEvents(BTreeMap<NodeKey, Walk>);
 
 #[derive(Debug)]
 struct Walk {
@@ -40,7 +40,7 @@ enum News {
     Forgotten,
 }
 
-impl Walks {
+impl PeerEvents {
     pub(in crate::shard) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -23,11 +23,11 @@ use verge_mqtt_proto::{
 };
 
 use crate::hub::WILL_HOPS;
-use crate::rule::Scope;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::streams::api::{StreamEnd, Via};
 use crate::shard::turn::Effect;
 use crate::shard::{Shard, Timer};
+use crate::topic_policy::Scope;
 
 /// A message passes two carriers at most: one out of its region, one into another.
 const HOPS_MAX: u8 = 2;
@@ -37,7 +37,7 @@ const ASIDE_BYTES_MAX: usize = 64 * 1024;
 
 /// Trails that are open, each for `handover.hold` at most.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Trails(BTreeMap<SessionNo, Trail>);
+pub(in crate::shard) struct PublishBarriers(BTreeMap<SessionNo, Trail>);
 
 #[derive(Debug, Default)]
 struct Trail {
@@ -58,7 +58,7 @@ enum Aside {
     Finished,
 }
 
-impl Trails {
+impl PublishBarriers {
     #[inline]
     pub(in crate::shard) fn is_any(&self) -> bool {
         !self.0.is_empty()

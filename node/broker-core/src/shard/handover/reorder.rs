@@ -36,12 +36,12 @@ use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Hold;
 use verge_storage::key::LANE_OWN;
 
-use crate::rule::Scope;
 use crate::shard::Shard;
 use crate::shard::api::{Delivery, SessionNo};
 use crate::shard::handover::merge::put_behind;
 use crate::shard::handover::state::Fragment;
 use crate::shard::session::Session;
+use crate::topic_policy::Scope;
 
 /// Most publishers that a session tells apart, at some 250 bytes each. Further ones count as one.
 const PUBLISHERS_MAX: usize = 256;

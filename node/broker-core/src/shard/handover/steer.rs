@@ -1,6 +1,6 @@
 //! Redirects vehicles to the nearest node.
 //!
-//! A client that reports its position ([`POSITION`](crate::places::POSITION)) and opts in
+//! A client that reports its position ([`POSITION`](verge_model::wire::POSITION)) and opts in
 //! ([`STEERED`]) is redirected once another node has been nearer, by more than a margin, for some
 //! time. That node has claimed the session by then ([`offer`](crate::shard::handover::offer)), so
 //! the CONNECT there does not wait. A client that returns anyway is left alone for a while, since

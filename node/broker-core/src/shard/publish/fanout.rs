@@ -40,7 +40,7 @@ type Debts = SmallVec<[Delivery; 1]>;
 
 /// Debts that wait for their turn.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Wide {
+pub(in crate::shard) struct Fanout {
     debts: FxHashMap<SessionNo, Debts>,
     /// How many they are.
     waiting: usize,
@@ -60,7 +60,7 @@ pub(in crate::shard) enum Asker {
     Copies(NodeKey),
 }
 
-impl Wide {
+impl Fanout {
     /// Whether nothing waits.
     #[inline]
     pub(in crate::shard) fn is_empty(&self) -> bool {

@@ -16,6 +16,7 @@ use verge_storage::key::LANE_OWN;
 
 use crate::extension::events::EventKind;
 use crate::router::Match;
+use crate::rules::Interest;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
 use crate::shard::api::{ConnId, SessionNo, StreamNo};
@@ -23,7 +24,6 @@ use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::write_publish;
 use crate::shard::publish::fast_qos0::{identify, publish_of};
 use crate::shard::publish::{expiry_of, kept_of};
-use crate::sql::Interest;
 use crate::topics::Topic;
 
 /// Largest payload that is copied for a member of a group. Larger ones are shared with its output.

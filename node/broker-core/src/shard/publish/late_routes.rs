@@ -8,7 +8,7 @@ use crate::shard::turn::Effect;
 
 /// How far that is.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct MakingUp {
+pub(in crate::shard) struct Backfill {
     /// Whether a batch is on its way to the disk.
     storing: bool,
     /// Whether the hub waits to hear that all that was planned is stored. A log that its session has left

@@ -45,7 +45,7 @@ use verge_mqtt_proto::{
 use verge_storage::Promise;
 
 use crate::planner::Plan;
-use crate::rule::Scope;
+use crate::rules::Interest;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
 use crate::shard::access::resolve_topic::Named;
@@ -53,7 +53,7 @@ use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::turn::Effect;
 use crate::shard::turn::publish_order::Behind;
-use crate::sql::Interest;
+use crate::topic_policy::Scope;
 use crate::topics::Topic;
 
 /// Whose message is accepted.

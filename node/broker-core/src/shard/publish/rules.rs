@@ -1,4 +1,4 @@
-//! Gives messages and events to [SQL rules](crate::sql), and hands out what those publish.
+//! Gives messages and events to [SQL rules](crate::rules), and hands out what those publish.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use verge_rules::{Event, Input, Value};
 
 use crate::planner::Plan;
 use crate::router::Origin;
+use crate::rules::input::{MessageInput, Sender, client_fields, extend};
+use crate::rules::run::{Outcome, Run};
+use crate::rules::{Ingress, Outputs};
 use crate::shard::Shard;
 use crate::shard::api::ConnId;
 use crate::shard::publish::Source;
 use crate::shard::turn::Effect;
-use crate::sql::input::{MessageInput, Sender, client_fields, extend};
-use crate::sql::run::{Outcome, Run};
-use crate::sql::{Ingress, Outputs};
 
 impl Shard {
     /// Whether a message fits the schemas of its topic. `from` is its connection and DUP flag.

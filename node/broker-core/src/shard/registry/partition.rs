@@ -20,14 +20,14 @@ const CLAIMED_MAX: usize = 65_536;
 
 /// Who cannot be heard.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Apart {
+pub(in crate::shard) struct Partition {
     /// Members that had a link in this life of the node, and have none.
     lost: BTreeSet<NodeKey>,
     /// Sessions that were claimed anew since the last of them was lost: it has heard of none of those claims.
     claimed: FxHashSet<SessionNo>,
 }
 
-impl Apart {
+impl Partition {
     pub(in crate::shard) fn lose(&mut self, node: NodeKey) {
         self.lost.insert(node);
         self.claimed = FxHashSet::default();

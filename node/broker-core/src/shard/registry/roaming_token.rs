@@ -19,9 +19,6 @@ use crate::shard::Shard;
 use crate::shard::api::SessionNo;
 use crate::shard::handover::state::Homes;
 
-/// The user property of CONNACK that a client may return in its next CONNECT.
-pub const TOKEN: &str = "verge-token";
-
 /// Of a claim that rests on a client's word alone.
 #[derive(Debug, Default)]
 pub(crate) struct Unproven {

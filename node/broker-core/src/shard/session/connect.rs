@@ -15,8 +15,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use verge_access::password::credentials;
+use verge_access::password::scram::METHOD;
 use verge_mesh_proto::SessionName;
 use verge_mesh_proto::crdt::sessions::{FragmentState, RegistryEntry};
+use verge_model::wire::TOKEN;
 use verge_model::{Claim, ClientKey, Millis, Now};
 use verge_mqtt_proto::session::{StreamTag, Will};
 use verge_mqtt_proto::topic::alias::OutboundAliases;
@@ -26,8 +29,6 @@ use verge_mqtt_proto::{
 };
 use verge_storage::StoreError;
 
-use crate::authn::credentials;
-use crate::authn::scram::METHOD;
 use crate::parked::Counted;
 use crate::shard::access::authenticate::Authentication;
 use crate::shard::access::authorize::logged;
@@ -35,7 +36,7 @@ use crate::shard::access::publish_limits::Meter;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo, Side};
 use crate::shard::connection::{Conn, Phase};
 use crate::shard::handover::state::Fragment;
-use crate::shard::registry::roaming_token::{self, TOKEN};
+use crate::shard::registry::roaming_token;
 use crate::shard::registry::unreachable::WITHOUT_OWNER;
 use crate::shard::registry::update::Replica;
 use crate::shard::session::Session;

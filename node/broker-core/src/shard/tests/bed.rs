@@ -18,16 +18,15 @@ use crate::ledger::LedgerSnapshot;
 use crate::planner::Planner;
 use crate::record::{message_from_afar, message_to_record};
 use crate::router::{ForwardTargets, Origin};
-use crate::rule::TopicRules;
-use crate::shard::Shard;
 use crate::shard::api::{
     Answer, ConnId, ConnectionInfo, HubMail, Mail, Output, Query, QueuePage, ShardConfig,
     ShardIndex, SteeringTerms, StreamNo, Terms, Ticket,
 };
-use crate::shard::restore;
 use crate::shard::tests::connection::streams::StreamWire;
 use crate::shard::tests::queue::prefetch::Reads;
+use crate::shard::{Shard, restore};
 use crate::shared::NodeShared;
+use crate::topic_policy::TopicRules;
 
 /// The bed. Time stands still unless a test moves it.
 pub(super) struct Bed {

@@ -1,6 +1,7 @@
 //! A client, as far as a transcript needs one: what it sends, and how what it got reads.
 
 use bytes::BytesMut;
+use verge_access::password::scram::METHOD;
 use verge_mqtt_proto::{
     Ack, AckKind, Auth, Connect, ConnectProperties, DecodeLimits, Disconnect, Packet, PacketId,
     ProtocolVersion, Publish, PublishProperties, QoS, ReasonCode, RetainHandling, Subscribe,
@@ -8,7 +9,6 @@ use verge_mqtt_proto::{
     UserProperties, Will, WillProperties, decode,
 };
 
-use crate::authn::scram::METHOD;
 use crate::shard::api::ConnId;
 
 /// A connection, by its client.

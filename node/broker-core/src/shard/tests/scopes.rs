@@ -11,7 +11,7 @@ use super::client::{post, v4, v5, want};
 use super::mesh::Mesh;
 use crate::places::Place;
 use crate::record::ForwardRecord;
-use crate::rule::{Scope, TopicRule, TopicRules};
+use crate::topic_policy::{Scope, TopicRule, TopicRules};
 
 const HERE: &[(&str, &str)] = &[("verge-position", "48.0001,11.5")];
 const THERE: &[(&str, &str)] = &[("verge-position", "48.1,11.5")];

@@ -6,11 +6,11 @@ use std::mem::take;
 use verge_model::{Class, ClientKey};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
+use verge_rules::Event;
 
 use crate::ledger::{Opened, Qos0Drop, Settled};
+use crate::rules::input::Events;
 use crate::shared::NodeShared;
-use crate::sql::input::Events;
-use verge_rules::Event;
 
 /// Counts of one turn; by class in the order of [`Class::ALL`].
 #[derive(Debug, Default)]

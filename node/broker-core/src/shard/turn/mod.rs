@@ -119,7 +119,7 @@ pub(in crate::shard) enum Effect {
     /// Hand out the deliveries of a plan.
     Deliver(Behind, Deliveries),
     /// Tell a bridge that its message is stored.
-    Custody(crate::sql::Custody),
+    Custody(crate::rules::Custody),
     /// Hand out a retained message for a new subscription.
     Replayed(Delivery),
     /// Hand out what groups took from one member for another.

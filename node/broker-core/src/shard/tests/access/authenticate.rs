@@ -6,11 +6,11 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ring::{digest, hmac, pbkdf2};
+use verge_access::password::Authn;
+use verge_access::password::users::{Users, prepare};
+use verge_access::password::verifier::{ITERATIONS_MIN, Verifier};
 use verge_mqtt_proto::ReasonCode;
 
-use crate::authn::Authn;
-use crate::authn::users::{Users, prepare};
-use crate::authn::verifier::{ITERATIONS_MIN, Verifier};
 use crate::shard::api::Terms;
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{Client, Who, post, v4, v5, want};

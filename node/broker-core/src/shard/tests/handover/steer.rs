@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
+use verge_model::wire::POSITION;
 
-use crate::places::POSITION;
 use crate::shard::api::{STEERED, SteeringTerms};
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{Client, Who, post, v5, want};

@@ -7,10 +7,10 @@ use verge_mqtt_proto::{AckKind, TopicFilter};
 use crate::extension::session_rule::SessionRule;
 use crate::extension::{Extensions, QueuePolicy, QueueSettings, SessionRules};
 use crate::ledger::DropReason;
-use crate::rule::{TopicRule, TopicRules};
 use crate::shard::tests::bed::{Bed, LIMIT};
 use crate::shard::tests::client::{Client, post, v4, v5, want};
 use crate::shared::NodeShared;
+use crate::topic_policy::{TopicRule, TopicRules};
 
 const SECOND: Duration = Duration::from_secs(1);
 const AGE: Duration = Duration::from_secs(60);

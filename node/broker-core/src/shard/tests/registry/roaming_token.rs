@@ -1,9 +1,10 @@
 //! Roaming tokens that are true, out of date, and made up.
 
+use verge_model::wire::TOKEN;
 use verge_model::{Claim, ClientKey};
 use verge_storage::StoreRows as _;
 
-use crate::shard::registry::roaming_token::{self, TOKEN};
+use crate::shard::registry::roaming_token;
 use crate::shard::tests::client::{Client, v5};
 use crate::shard::tests::handover::moves::subscribed;
 use crate::shard::tests::mesh::Mesh;

@@ -4,12 +4,12 @@ use bytes::BytesMut;
 use verge_model::Class;
 use verge_mqtt_proto::{AckKind, TopicFilter};
 
-use crate::rule::{TopicRule, TopicRules};
 use crate::shard::api::Flow::{self, Broadcast, Bulk, Sparse};
 use crate::shard::api::{Mail, Output};
 use crate::shard::tests::bed::Bed;
 use crate::shard::tests::client::{Client, post, v5, want};
 use crate::shared::NodeShared;
+use crate::topic_policy::{TopicRule, TopicRules};
 
 /// Topics, and how many want each.
 const WANTED: [(&str, usize); 3] = [("all", 300), ("around", 40), ("one", 2)];

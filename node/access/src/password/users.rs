@@ -19,10 +19,10 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use thiserror::Error;
-use verge_access::hash::PasswordHash;
 
 use super::name::{self, UserName};
 use super::verifier::{ITERATIONS_DEFAULT, KEY_BYTES, SCHEME, Verifier, VerifierError};
+use crate::hash::PasswordHash;
 
 /// Most users of a file: some hundred megabytes of memory. Larger fleets have certificates.
 const USERS_MAX: usize = 1_000_000;
