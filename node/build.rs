@@ -1,5 +1,4 @@
-//! Lists the dashboard's files for embedding, builds the demo's function, and chooses how the
-//! program is linked.
+//! Lists the dashboard's files for embedding, and chooses how the program is linked.
 
 use std::path::Path;
 use std::process::Command;
@@ -22,12 +21,6 @@ fn main() {
     let files = embedded(&root, "").expect("node/dashboard can be read");
     let table = Path::new(&of("OUT_DIR")).join("dashboard.rs");
     std::fs::write(table, format!("&[{files}]")).expect("the build directory can be written");
-    println!("cargo::rerun-if-changed=functions/guest/c");
-    let module = Path::new(&of("OUT_DIR")).join("stopped_vehicle.wasm");
-    if !build_detector(&module) {
-        println!("cargo::warning=clang cannot build WebAssembly here; the demo has no detector");
-        std::fs::write(module, "").expect("the build directory can be written");
-    }
     let same_machine = of("HOST") == of("TARGET") && of("CARGO_CFG_TARGET_ENV") == "gnu";
     if same_machine && c_library().is_some_and(|version| version >= PACKED_SINCE) {
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
@@ -35,26 +28,6 @@ fn main() {
     if same_machine && links_with(FOLD, Path::new(&of("OUT_DIR"))) {
         println!("cargo::rustc-link-arg-bins={FOLD}");
     }
-}
-
-/// Compiles the stopped-vehicle detector. Without `lld` installed, clang finds Rust's own.
-fn build_detector(module: &Path) -> bool {
-    let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
-    let Ok(answer) = Command::new(rustc).args(["--print", "target-libdir"]).output() else {
-        return false;
-    };
-    let linkers = Path::new(String::from_utf8_lossy(&answer.stdout).trim()).join("../bin/gcc-ld");
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let Ok(path) = std::env::join_paths(std::env::split_paths(&path).chain([linkers])) else {
-        return false;
-    };
-    Command::new("clang")
-        .env("PATH", path)
-        .args(["--target=wasm32", "-O2", "-nostdlib", "-ffreestanding", "-mbulk-memory"])
-        .args(["-Wl,--no-entry", "-Wl,--strip-all", "functions/guest/c/stopped_vehicle.c", "-o"])
-        .arg(module)
-        .status()
-        .is_ok_and(|status| status.success())
 }
 
 /// The source of one `(path, content)` entry for each file below `directory`.

@@ -24,9 +24,19 @@ use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{Mail, ShardIndex};
 use verge_broker_core::shared::NodeShared;
 use verge_broker_core::topic_policy::RuleError;
+use verge_config::{Config, ConfigError};
 use verge_mesh::Links;
 use verge_mesh::pem::expiry;
 use verge_mesh_proto::MeshCore;
+use verge_runtime::clock::{self, Clock, rfc3339};
+pub use verge_runtime::command::environment;
+use verge_runtime::{descriptors, systemd};
+use verge_service::admin::remote::Remote;
+use verge_service::admin::server::{AdminError, AdminServer};
+use verge_service::backup::manifest::MANIFEST;
+use verge_service::mesh::links::{IdentitySetupError, links_config};
+use verge_service::mesh::names::resolve_own;
+use verge_service::telemetry::otlp::Exporter;
 use verge_storage::{Store, StoreError};
 use verge_storage_rocksdb::{RocksStore, Writer};
 
@@ -39,25 +49,18 @@ use self::threads::{Alarms, Threads};
 use crate::access::{Access, AccessRuntime};
 use crate::admin::dashboard::Dashboard;
 use crate::admin::packet_trace::PacketTraces;
-use crate::admin::remote::Remote;
-use crate::admin::views::{NodeAnswer, rfc3339};
-use crate::admin::{self, Admin, AdminError, AdminServer};
+use crate::admin::views::NodeAnswer;
+use crate::admin::{self, Admin};
 use crate::authn::{PasswordThreads, UsersFileError, load_salt_secret};
-use crate::backup::manifest::MANIFEST;
-use crate::clock::{self, Clock};
-use crate::config::{Config, ConfigError};
 use crate::functions::Functions;
 use crate::listener::inner::InnerListener;
 use crate::listener::quic::keys::KeyError;
 use crate::listener::{ListenError, Listener, Room};
-use crate::mesh::links::{IdentitySetupError, links_config};
-use crate::mesh::names::resolve_own;
+use crate::memory;
 use crate::mesh::view::MeshView;
 use crate::mesh::{HubMailbox, MeshError, MeshSetup};
 use crate::rules::{Outbox, Rules};
 use crate::shard::{Mailboxes, ShardMail, ShardMailbox};
-use crate::telemetry::otlp::Exporter;
-use crate::{descriptors, memory, systemd};
 
 /// Batches that wait for the storage writer; each is a turn of a shard, so this is far more than
 /// shards produce while one fsync takes.
@@ -511,10 +514,4 @@ impl Node {
             tracing::warn!("not everything ended within shutdown.deadline");
         }
     }
-}
-
-/// The environment, as far as it is text.
-pub fn environment() -> impl Iterator<Item = (String, String)> {
-    std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }

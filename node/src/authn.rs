@@ -4,7 +4,6 @@
 //! checks is bounded; when it is full, the client is refused with Server busy.
 
 mod salt_secret;
-pub(crate) mod users_file;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,11 +13,12 @@ use std::thread::Builder;
 
 use parking_lot::Mutex;
 use verge_access::password::{Authn, PasswordCheck, PasswordVerdict};
+use verge_runtime::clock::Clock;
+use verge_runtime::files::{FileWatch, LOOK_EVERY};
+use verge_service::access::users_file;
+pub use verge_service::access::users_file::{UsersFileError, read_users};
 
 pub use self::salt_secret::load_salt_secret;
-pub use self::users_file::{UsersFileError, read_users};
-use crate::access::files::{FileWatch, LOOK_EVERY};
-use crate::clock::Clock;
 
 /// Threads that check passwords: a storm of clients leaves the other cores to those that are served.
 const THREADS: usize = 2;

@@ -7,13 +7,11 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
+use verge_runtime::thread::on_this_thread;
+pub use verge_service::disk::LOOK_EVERY;
 use verge_storage_rocksdb::RocksStore;
 
 use crate::app::Alarm;
-use crate::shard::on_this_thread;
-
-/// How often the disk is looked at: a disk that takes 100 MB/s loses a reserve of 64 MB in as long.
-pub const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Starts the thread. It ends when `stop` is true.
 ///

@@ -30,11 +30,7 @@ pub mod access;
 pub mod admin;
 pub mod app;
 pub mod authn;
-pub mod backup;
 pub mod cli;
-pub mod clock;
-pub mod config;
-pub mod descriptors;
 pub mod disk;
 pub mod functions;
 pub mod listener;
@@ -43,9 +39,12 @@ pub mod mesh;
 pub mod rules;
 pub mod shard;
 pub mod sys;
-pub mod systemd;
-pub mod telemetry;
 pub mod tools;
 pub mod uplink;
 
-pub use self::tools::{bench, client, demo};
+pub use verge_config as config;
+pub use verge_runtime::{clock, descriptors, systemd};
+pub use verge_service::{backup, telemetry};
+pub use verge_tools::{bench, demo};
+
+pub use self::tools::client;

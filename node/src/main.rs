@@ -7,8 +7,10 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, Parser};
 use verge::app::{self, Node, Reason};
 use verge::cli::run::RunArgs;
-use verge::cli::{self, Cli, Command, Failure};
-use verge::{bench, client, demo, telemetry};
+use verge::cli::{self, Cli, Command};
+use verge::{bench, client, demo};
+use verge_runtime::command::Failure;
+use verge_service::telemetry;
 
 fn main() -> ExitCode {
     let outcome = match Cli::parse().command {

@@ -20,12 +20,13 @@ use verge_broker_core::ledger::watch::{Change, LedgerWatch};
 use verge_broker_core::shard::api::{Answer, Mail, NodeMessage, Query};
 use verge_broker_core::sys_topic::{Loads, SysStatus, sys_topics};
 use verge_mqtt_proto::TopicName;
+use verge_runtime::clock;
+use verge_runtime::clock::rfc3339;
+use verge_runtime::thread::on_this_thread;
 
 use self::alarms::Alarms;
 use crate::admin::Admin;
-use crate::admin::views::rfc3339;
-use crate::clock;
-use crate::shard::{ShardMail, on_this_thread};
+use crate::shard::ShardMail;
 
 /// How often rates of topics are taken, and the books looked at.
 const SAMPLE: Duration = Duration::from_secs(5);

@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use ring::hmac;
-
-use crate::clock::instant;
+use verge_runtime::clock::instant;
 
 /// The hash of everything that a result depends on.
 pub(super) type Key = [u8; 32];

@@ -6,7 +6,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use rustls::pki_types::CertificateDer;
 use verge_access::{Certificate, Credential, Login};
+use verge_config::security::CertificateField;
 use verge_mesh::revocation::{Path, Refusal};
+use verge_runtime::clock::now_secs;
+use verge_service::access::ocsp::Watched;
 use x509_parser::der_parser::oid;
 use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::{
@@ -14,8 +17,6 @@ use x509_parser::oid_registry::{
 };
 
 use super::Access;
-use super::ocsp::Watched;
-use crate::config::security::CertificateField;
 use crate::listener::tls::common_name;
 use crate::listener::tls::live::Live;
 
@@ -148,9 +149,4 @@ impl Credential for Standing {
     fn withdrawn(&self) -> Option<&'static str> {
         self.live.revocation()?.check(&self.path, now_secs()).err().map(Refusal::as_str)
     }
-}
-
-/// The wall clock in seconds since 1970.
-pub(crate) fn now_secs() -> i64 {
-    i64::try_from(crate::clock::wall().0 / 1_000).unwrap_or(i64::MAX)
 }

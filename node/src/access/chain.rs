@@ -7,13 +7,13 @@ use std::sync::Arc;
 use verge_access::password::credentials;
 use verge_access::{Client, Login, Template};
 use verge_broker_core::shard::api::{Admission, logged};
+use verge_config::sections::ListenerSection;
+use verge_config::security::OnFailure;
 use verge_mqtt_proto::{Connect, ReasonCode};
 
 use super::grant::{Grant, Outcome};
 use super::link::Link;
 use super::{Access, PeerCertificate, State};
-use crate::config::sections::ListenerSection;
-use crate::config::security::OnFailure;
 
 /// The access settings of one listener.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -8,16 +8,16 @@ use verge_access::hash::PasswordHash;
 use verge_access::password::name::{self, UserName};
 use verge_access::password::{Authn, cache};
 use verge_access::{Credential, Login, data};
+use verge_config::security::{BackendKind, BackendSection, UserIdType};
+use verge_runtime::clock::wall;
+use verge_runtime::files::Secret;
 
 use super::backend::{Backend, Fields, Purpose, Reply};
 use super::cache::Cache;
-use super::files::Secret;
 use super::grant::{Outcome, login_of, time_of};
 use super::jwt::Jwt;
 use super::passwords::{PasswordFile, PasswordFiles};
 use super::{Access, Attempt};
-use crate::clock::wall;
-use crate::config::security::{BackendKind, BackendSection, UserIdType};
 
 const WRONG_PASSWORD: &str = "the password is wrong";
 const DELETED: &str = "the user was deleted";

@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use verge_access::Action;
+use verge_service::admin::metrics::family;
 
 use super::Access;
-use crate::admin::metrics::family;
 
 const RESULTS: [&str; 4] = ["allow", "deny", "pass", "failed"];
 

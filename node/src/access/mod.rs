@@ -22,18 +22,13 @@ mod backend;
 mod cache;
 mod certificate;
 mod chain;
-pub mod crl;
-pub mod files;
 mod grant;
 mod jwt;
 mod link;
 mod metrics;
-pub mod ocsp;
 mod passwords;
-pub mod settings;
 mod sources;
 mod state;
-pub mod web;
 
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
@@ -46,15 +41,18 @@ use verge_access::password::Authn;
 use verge_access::policy::{Answer, Denials};
 use verge_access::{Client, Decision, Policy, Request};
 use verge_broker_core::shard::api::{Inquiry, Mail};
+use verge_config::Config;
+pub use verge_connect::web;
+use verge_runtime::clock::Clock;
+pub(crate) use verge_runtime::clock::now_secs;
+pub use verge_runtime::files;
+use verge_service::access::ocsp::Ocsp;
+pub use verge_service::access::{crl, ocsp, settings};
 
 pub use self::certificate::PeerCertificate;
-pub(crate) use self::certificate::now_secs;
 pub use self::chain::{Attempt, ListenerAccess, Verdict};
-use self::ocsp::Ocsp;
 use self::passwords::Hashing;
 pub use self::state::State;
-use crate::clock::Clock;
-use crate::config::Config;
 use crate::shard::{ShardMail, ShardMailbox};
 
 /// Most threads that wait for HTTP responses and files, or hash passwords.

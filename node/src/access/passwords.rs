@@ -9,10 +9,9 @@ use tokio::sync::Semaphore;
 use verge_access::password::name::UserName;
 use verge_access::password::users::Users;
 use verge_access::password::{Authn, PasswordCheck, PasswordVerdict};
-
-use super::files::FileWatch;
-use crate::authn::users_file::read_users_of;
-use crate::clock::Clock;
+use verge_runtime::clock::Clock;
+use verge_runtime::files::FileWatch;
+use verge_service::access::users_file::read_users_of;
 
 /// Passwords that are hashed at once, so that a connection storm leaves the other cores alone.
 const AT_ONCE: usize = 2;

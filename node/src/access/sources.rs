@@ -10,10 +10,10 @@ use arc_swap::ArcSwap;
 use serde_json::Value;
 use verge_access::policy::{self, Answer, Question, Remote};
 use verge_access::{Action, Client, Permission, RuleSet, data};
+use verge_config::security::{AuthzSection, BackendKind, BackendSection, OnFailure};
+use verge_runtime::files::{FileWatch, Secret, read_acl};
 
 use super::backend::{Backend, Fields, Purpose, Reply};
-use super::files::{FileWatch, Secret, read_acl};
-use crate::config::security::{AuthzSection, BackendKind, BackendSection, OnFailure};
 
 /// How long a connection keeps a failure before it asks again.
 const FAILURE_TTL: Duration = Duration::from_secs(1);

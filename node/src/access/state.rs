@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use verge_access::flapping::Flapping;
 use verge_access::{Permission, Policy};
+use verge_config::Config;
+use verge_config::sections::{AuthSection, ClientCertificate};
+use verge_config::security::{BackendKind, DenyAction};
 
 use super::link::Link;
 use super::passwords::{PasswordFile, PasswordFiles};
 use super::sources::Sources;
-use crate::config::Config;
-use crate::config::sections::{AuthSection, ClientCertificate};
-use crate::config::security::{BackendKind, DenyAction};
 
 /// A configuration whose files were read. A reload replaces it as a whole.
 pub struct State {

@@ -8,10 +8,10 @@ use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::shard::api::{Answer, ClientFilter, ClientView, Mail, Query, ShardIndex};
+use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::page::{ApiError, Page, PageQuery};
 
-use super::guard::{Caller, Standing};
 use super::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
-use super::page::{ApiError, Page, PageQuery};
 use super::views::{ClientAnswer, Position};
 use super::{Admin, Shared};
 use crate::shard::ShardMail;

@@ -6,9 +6,9 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use verge_model::Role;
+use verge_service::admin::page::{ApiError, PageQuery};
 
 use super::mesh_wide::NodeQuery;
-use super::page::{ApiError, PageQuery};
 use super::{Admin, Shared};
 
 /// The sinks of a cloud node. Counts are since its start.

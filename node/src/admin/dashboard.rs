@@ -6,12 +6,12 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use serde::Serialize;
 use utoipa::ToSchema;
+use verge_config::security::AdminRole;
+use verge_service::admin::guard::Caller;
+use verge_service::admin::page::ApiError;
 
 use super::Shared;
-use super::guard::Caller;
 use super::overview::Cache;
-use super::page::ApiError;
-use crate::config::security::AdminRole;
 
 /// Each file's path in URLs, and its content.
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/dashboard.rs"));
@@ -52,11 +52,6 @@ impl Dashboard {
             format!("default-src 'self'; img-src 'self' data:{origin}; frame-ancestors 'none'");
         Self { map_tiles, policy, overview: Cache::default() }
     }
-}
-
-/// Whether a path is one of the dashboard's files. They hold no data, and need no credentials.
-pub(super) fn is_file(path: &str) -> bool {
-    path == "/" || path.starts_with("/assets/")
 }
 
 pub(super) async fn file(State(admin): Shared, uri: Uri) -> Result<Response, ApiError> {

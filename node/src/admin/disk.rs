@@ -1,9 +1,9 @@
 //! Disk metrics.
 
 use verge_broker_core::counters::Metric;
+use verge_service::admin::metrics::Gauge;
 
 use super::Admin;
-use super::metrics::Gauge;
 
 /// Counters and gauges of the disk and of what is written to it.
 #[must_use]

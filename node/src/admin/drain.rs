@@ -8,8 +8,8 @@ use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::shard::api::{Answer, DrainView, Query};
+use verge_service::admin::page::ApiError;
 
-use super::page::ApiError;
 use super::{Admin, Shared};
 use crate::app::Wanted;
 

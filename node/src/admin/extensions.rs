@@ -8,10 +8,10 @@ use utoipa::ToSchema;
 use verge_broker_core::extension::topic_metrics::{RegisterError, TopicView};
 use verge_broker_core::shard::api::{Answer, DelayedView, Query};
 use verge_mqtt_proto::TopicName;
+use verge_runtime::clock::rfc3339;
+use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use super::Shared;
-use super::page::{ApiError, Page, PageQuery};
-use super::views::rfc3339;
 
 /// An entry of `GET /api/v1/delayed`
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
@@ -137,7 +137,7 @@ pub(super) async fn register(
     let topic = TopicName::parse(&question.topic)
         .map_err(|error| refused(StatusCode::BAD_REQUEST, error.to_string()))?;
     let metrics = &admin.shared.extensions.topic_metrics;
-    metrics.register(&topic, crate::clock::wall()).map_err(|error| {
+    metrics.register(&topic, verge_runtime::clock::wall()).map_err(|error| {
         let status = match error {
             RegisterError::Exists => StatusCode::CONFLICT,
             RegisterError::Full => StatusCode::BAD_REQUEST,

@@ -11,9 +11,9 @@ use utoipa::ToSchema;
 use verge_broker_core::shard::api::{Answer, ClientFilter, Query, SessionView};
 use verge_mesh_proto::{FragmentState, RegistryEntry};
 use verge_model::{Claim, ClientKey, NodeKey};
+use verge_service::admin::page::ApiError;
 
 use super::mesh_wide::NodeQuery;
-use super::page::ApiError;
 use super::views::SessionAnswer;
 use super::{Admin, Shared};
 use crate::mesh::Found;

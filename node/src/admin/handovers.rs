@@ -11,11 +11,11 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use utoipa::ToSchema;
 use verge_broker_core::shard::api::{Answer, ClientFilter, HandoverView, Query};
+use verge_service::admin::guard::Caller;
+use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use super::clients::NameQuery;
-use super::guard::Caller;
 use super::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
-use super::page::{ApiError, Page, PageQuery};
 use super::{Admin, Shared, views};
 use crate::mesh::view::MeshView;
 

@@ -9,10 +9,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use verge_broker_core::shard::api::Query;
+use verge_service::admin::page::ApiError;
 use verge_storage::Trouble;
 
 use super::mesh_wide::NodeQuery;
-use super::page::ApiError;
 use super::views::NodeAnswer;
 use super::{Admin, Shared};
 use crate::app::Reloaded;

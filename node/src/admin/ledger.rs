@@ -17,13 +17,13 @@ use verge_broker_core::shard::api::{Answer, HolderView, Query};
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_model::{Class, NodeKey};
 use verge_mqtt_proto::session::Held;
+use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::page::ApiError;
+use verge_service::admin::remote::Call;
 use verge_storage::{Family, LogBounds, LogKey};
 
-use super::guard::{Caller, Standing};
 use super::ledger_mesh::MeshLedgerAnswer;
 use super::mesh_wide::{NodeQuery, ScopeQuery};
-use super::page::ApiError;
-use super::remote::Call;
 use super::{Admin, Shared, ledger_mesh};
 use crate::mesh::view::MeshView;
 

@@ -14,10 +14,10 @@ use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::record::ForwardRecord;
 use verge_mesh_proto::CustodySnapshot;
 use verge_model::{Class, LatLon, NodeKey, UnixMillis};
+use verge_service::admin::page::{ApiError, Page, PageQuery};
 use verge_storage::{LogKey, Store};
 
 use super::mesh_wide::NodeQuery;
-use super::page::{ApiError, Page, PageQuery};
 use super::views::{self, NearestAnswer};
 use super::{Admin, Shared};
 use crate::mesh::view::MemberView;
@@ -157,7 +157,7 @@ pub(super) async fn custody(admin: &Admin) -> Custody {
         return Custody::new();
     }
     let store = Arc::clone(&admin.store);
-    let now = crate::clock::wall();
+    let now = verge_runtime::clock::wall();
     let read = tokio::task::spawn_blocking(move || {
         held.iter().map(|held| ((held.peer, held.class), weighed(&*store, held, now))).collect()
     });

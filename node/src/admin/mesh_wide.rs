@@ -1,4 +1,4 @@
-//! `?node=NAME` and `?scope=mesh`: asks one other node, or all of them, through [`super::remote`].
+//! `?node=NAME` and `?scope=mesh`: asks one other node, or all of them, through [`verge_service::admin::remote`].
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use verge_model::{NodeId, Role};
+use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::page::{ApiError, PAGE_ENTRIES_MAX, Page, PageQuery};
+use verge_service::admin::remote::{BODY_BYTES_MAX, Call, Reply, is_served};
 
-use super::guard::{Caller, Standing};
 use super::ledger_mesh::Unanswered;
-use super::page::{ApiError, PAGE_ENTRIES_MAX, Page, PageQuery};
-use super::remote::{BODY_BYTES_MAX, Call, Reply, is_served};
 use super::{Admin, Shared};
 use crate::mesh::view::MemberView;
 
@@ -74,18 +74,6 @@ impl ScopeQuery {
 impl<T> From<Page<T>> for MeshPage<T> {
     fn from(Page { items, page, limit, total }: Page<T>) -> Self {
         Self { items, page, limit, total, unanswered: None }
-    }
-}
-
-impl Caller {
-    /// Refuses a caller who may not reach other nodes through this one.
-    pub(super) fn may_ask_peers(&self) -> Result<(), ApiError> {
-        let why = match self.standing {
-            Standing::Trusted => return Ok(()),
-            Standing::Stranger => "without admin.api_keys other nodes are asked from loopback only",
-            Standing::Peer => "a request of another node is not passed on",
-        };
-        Err(ApiError::new(StatusCode::FORBIDDEN, why))
     }
 }
 
@@ -155,11 +143,12 @@ impl Admin {
         let member = member.ok_or_else(|| {
             ApiError::new(StatusCode::NOT_FOUND, format!("no node is named {node:?}"))
         })?;
-        let call = Call::new(request.method(), without(request.uri(), &["node"]));
+        let mut call = Call::new(request.method(), without(request.uri(), &["node"]));
         let body =
             to_bytes(request.into_body(), BODY_BYTES_MAX).await.map_err(ApiError::invalid)?;
         let time = if body.is_empty() { super::ANSWER_TIMEOUT } else { FORWARD_TIMEOUT };
-        let reply = self.ask_member(member, Call { body, ..call }, time).await;
+        call.body = body;
+        let reply = self.ask_member(member, call, time).await;
         let unreached = |why| ApiError::new(StatusCode::BAD_GATEWAY, format!("node {node}: {why}"));
         reply.map(IntoResponse::into_response).map_err(unreached)
     }

@@ -5,7 +5,6 @@
 //! its OpenAPI description.
 
 mod access;
-mod audit;
 mod clients;
 mod cloud;
 pub mod dashboard;
@@ -13,7 +12,6 @@ pub mod disk;
 pub mod drain;
 pub mod extensions;
 pub mod find;
-pub mod guard;
 pub mod handovers;
 mod health;
 pub mod ledger;
@@ -21,15 +19,11 @@ pub mod ledger_mesh;
 pub mod members;
 mod mesh_wide;
 mod messages;
-pub mod metrics;
 pub mod of_mesh;
 mod of_node;
 pub mod openapi;
 mod overview;
 pub mod packet_trace;
-pub mod page;
-pub mod remote;
-pub mod server;
 mod sessions;
 pub mod storage;
 mod topics;
@@ -41,7 +35,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use axum::extract::State;
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{FromRequest, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::routing::get;
@@ -51,24 +46,24 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use verge_broker_core::shard::api::{Answer, Mail, Query, ShardCounts};
 use verge_broker_core::shared::NodeShared;
+use verge_service::access::settings::Settings;
+use verge_service::admin::guard::Guard;
+use verge_service::admin::page::{ApiError, Page, PageQuery};
+use verge_service::admin::remote::Remote;
+pub use verge_service::admin::server::{AdminError, AdminServer};
+pub use verge_service::admin::{guard, metrics, page, remote, server};
 use verge_storage::Store;
 use verge_storage_rocksdb::{RocksStore, WriterHandle};
 
 use self::dashboard::Dashboard;
-use self::guard::Guard;
+pub use self::health::health_routes;
 use self::packet_trace::PacketTraces;
-use self::page::{ApiError, Page, PageQuery};
-use self::remote::Remote;
 use self::views::NodeAnswer;
 use crate::access::Access;
-use crate::access::settings::Settings;
 use crate::app::{Listeners, Wanted};
 use crate::listener::inner::InnerListener;
 use crate::mesh::view::MeshView;
 use crate::shard::{Mailboxes, ShardMail};
-
-pub use self::health::health_routes;
-pub use self::server::{AdminError, AdminServer};
 
 /// How long a shard may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -227,5 +222,25 @@ impl Admin {
             }
         }
         Ok(sum)
+    }
+}
+
+/// A JSON body whose errors are those of the API.
+pub(crate) struct Body<T>(T);
+
+impl<S: Send + Sync, T> FromRequest<S> for Body<T>
+where
+    Json<T>: FromRequest<S, Rejection = JsonRejection>,
+{
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        match Json::from_request(request, state).await {
+            Ok(Json(value)) => Ok(Self(value)),
+            Err(refusal) if refusal.status() == StatusCode::UNPROCESSABLE_ENTITY => {
+                Err(ApiError::invalid(refusal.body_text()))
+            }
+            Err(refusal) => Err(ApiError::new(refusal.status(), refusal.body_text())),
+        }
     }
 }

@@ -2,9 +2,10 @@
 //!
 //! Node names are used as labels, because a mesh has few of them.
 
+use verge_service::admin::metrics::Families;
+
 use super::Admin;
 use super::members::custody;
-use super::metrics::Families;
 use crate::mesh::view::MemberView;
 
 /// A metric's name and help text.

@@ -9,9 +9,9 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 use verge_broker_core::counters::Metric;
 use verge_broker_core::shard::api::ShardCounts;
+use verge_service::admin::metrics::{self, Gauge};
+use verge_service::admin::page::ApiError;
 
-use super::metrics::{self, Gauge};
-use super::page::ApiError;
 use super::{Shared, disk, of_mesh};
 
 /// Deprecated, because Prometheus's base unit is the second.

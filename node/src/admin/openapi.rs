@@ -2,8 +2,7 @@
 
 use serde_json::{Value, json};
 use utoipa::PartialSchema as _;
-
-use super::page::ErrorAnswer;
+use verge_service::admin::page::ErrorAnswer;
 
 /// The description.
 #[must_use]

@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::shard::api::{ClientView, HandoverView, Query, Side};
+use verge_runtime::clock::{instant, rfc3339, wall};
+use verge_service::admin::guard::Caller;
+use verge_service::admin::page::ApiError;
+use verge_service::admin::remote::Call;
 
-use super::guard::Caller;
 use super::mesh_wide::{NodeQuery, ScopeQuery};
-use super::page::ApiError;
-use super::remote::Call;
-use super::views::{Position, rfc3339};
+use super::views::Position;
 use super::{Admin, Shared};
-use crate::clock::{instant, wall};
 use crate::mesh::view::MemberView;
 
 /// Vehicles of one answer, shared among the nodes.

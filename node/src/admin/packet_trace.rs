@@ -15,14 +15,14 @@ use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::shard::api::ClientFilter;
 use verge_model::{ClientKey, UnixMillis};
 use verge_mqtt_proto::{DecodeLimits, ProtocolVersion, decode};
+use verge_runtime::clock::wall;
+use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::page::ApiError;
+use verge_service::admin::remote::Call;
 
-use super::guard::{Caller, Standing};
 use super::ledger_mesh::Unanswered;
 use super::mesh_wide::without;
-use super::page::ApiError;
-use super::remote::Call;
 use super::{Admin, Shared};
-use crate::clock::wall;
 
 /// Clients that are traced at once.
 const TRACES_MAX: usize = 16;

@@ -17,13 +17,13 @@ use verge_broker_core::router::parts::FilterParts;
 use verge_broker_core::shard::api::{Answer, ClientFilter, Query, SessionView, SubscriptionView};
 use verge_model::ClientKey;
 use verge_mqtt_proto::{TopicFilter, matches};
+use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::page::{ApiError, First, Page, PageQuery};
 use verge_storage::key::OpenKey;
 use verge_storage::{KeyRange, Store, StoreError, StoreRows};
 
 use super::clients::NameQuery;
-use super::guard::{Caller, Standing};
 use super::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
-use super::page::{ApiError, First, Page, PageQuery};
 use super::views::{SessionAnswer, SubscriptionAnswer};
 use super::{Admin, Paged, Shared};
 

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use verge_broker_core::record::ForwardRecord;
 use verge_model::UnixMillis;
+use verge_runtime::clock;
+use verge_runtime::clock::rfc3339;
+use verge_service::admin::page::ApiError;
+use verge_service::backup::{BackupError, Manifest, take};
 use verge_storage::record::OutboxRecord;
 use verge_storage::{LogKey, Record, Store, StoreError, StoreRows, identity};
 
-use super::page::ApiError;
-use super::views::rfc3339;
 use super::{Admin, Shared};
-use crate::backup::{BackupError, Manifest, take};
-use crate::clock;
 use crate::mesh::view::MeshView;
 
 /// `GET /api/v1/storage`

@@ -6,15 +6,16 @@ use axum::extract::{Query as UrlQuery, State};
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
+use verge_config::security::AdminRole;
 use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::message::Message;
+use verge_runtime::clock::rfc3339;
+use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::page::{ApiError, First, Page, PageQuery};
 
-use super::guard::{Caller, Standing};
 use super::messages::body::Encoding;
-use super::page::{ApiError, First, Page, PageQuery};
-use super::views::{RetainedAnswer, RouteAnswer, rfc3339};
+use super::views::{RetainedAnswer, RouteAnswer};
 use super::{Paged, Shared};
-use crate::config::security::AdminRole;
 
 /// Retained messages looked at for one answer.
 const RETAINED_MAX: usize = 100_000;
@@ -72,7 +73,7 @@ pub(super) async fn retained(
     let filter = TopicFilter::parse(query.filter.as_deref().unwrap_or("#"));
     let filter = filter.map_err(|error| ApiError::invalid(format!("filter: {error}")))?;
     let messages =
-        admin.shared.retained.matches(filter.as_str(), crate::clock::wall(), RETAINED_MAX);
+        admin.shared.retained.matches(filter.as_str(), verge_runtime::clock::wall(), RETAINED_MAX);
     let mesh = admin.mesh.load();
     let shows_payload = caller.role >= AdminRole::Operator && caller.standing == Standing::Trusted;
     let answer = |message: Arc<Message>| {

@@ -6,14 +6,12 @@ use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use verge_broker_core::extension::v2x::Counted;
+use verge_client::Address;
 use verge_model::LatLon;
+use verge_service::admin::metrics::family;
+use verge_service::admin::page::ApiError;
 
-use super::metrics::family;
-use super::page::{ApiError, Body};
-use super::{Admin, Shared, views};
-use crate::tools::client::Address;
-
-pub(super) const SERVERS_PATH: &str = "/vis/v2/provide_v2x_msg_distribution_server_info";
+use super::{Admin, Body, Shared, views};
 
 /// MEC 030's numbers for MQTT 3.1, 3.1.1 and 5.0.
 const MQTT: [u8; 3] = [0, 1, 2];

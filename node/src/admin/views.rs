@@ -6,6 +6,7 @@ use time::format_description::well_known::Rfc3339;
 use utoipa::ToSchema;
 use verge_broker_core::shard::api::{ClientView, SessionView, SubscriptionView};
 use verge_model::{LatLon, UnixMillis};
+pub use verge_runtime::clock::rfc3339;
 
 use crate::mesh::view::{MemberView, MeshView};
 
@@ -202,16 +203,6 @@ pub struct RetainedAnswer {
     pub published_at: String,
     /// The node that accepted it.
     pub node: String,
-}
-
-/// A stamp as people and programs read it.
-#[must_use]
-pub fn rfc3339(stamp: UnixMillis) -> String {
-    let nanos = i128::from(stamp.0) * 1_000_000;
-    OffsetDateTime::from_unix_timestamp_nanos(nanos)
-        .ok()
-        .and_then(|at| at.format(&Rfc3339).ok())
-        .unwrap_or_else(|| stamp.0.to_string())
 }
 
 #[cfg(test)]

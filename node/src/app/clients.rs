@@ -7,6 +7,8 @@ use tokio::sync::mpsc;
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::ShardIndex;
 use verge_broker_core::shared::NodeShared;
+use verge_config::Config;
+use verge_runtime::clock::Clock;
 use verge_storage_rocksdb::WriterHandle;
 
 use super::listeners::{Doors, OPENINGS_MAX};
@@ -15,8 +17,6 @@ use super::threads::{Alarm, Threads};
 use crate::access::Access;
 use crate::admin::packet_trace::PacketTraces;
 use crate::authn::PasswordThreads;
-use crate::clock::Clock;
-use crate::config::Config;
 use crate::listener::{Arrival, Doorman, Room};
 use crate::shard::{self, ARRIVALS_MAX, Mailboxes, ShardSetup};
 

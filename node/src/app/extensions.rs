@@ -4,12 +4,11 @@ use verge_broker_core::extension::{
     DelayedBounds, EventSettings, Extensions, QueueSettings, TopicMetrics,
 };
 use verge_broker_core::router::{GroupStrategy, SharedSettings};
-
-use crate::clock;
-use crate::config::extensions::{
+use verge_config::extensions::{
     EventScope, auto_subscriptions, counted_topics, events, rewrites, session_rules,
 };
-use crate::config::{Config, ConfigError};
+use verge_config::{Config, ConfigError};
+use verge_runtime::clock;
 
 /// How shared subscriptions choose.
 pub(super) fn shared(config: &Config, seed: u64) -> SharedSettings {

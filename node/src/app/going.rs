@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use verge_broker_core::shard::api::{Answer, DrainPlan, DrainView, Mail, Query};
 use verge_mesh_proto::Service;
+use verge_runtime::clock;
 
 use super::Node;
-use crate::clock;
 use crate::shard::{Mailboxes, ShardMail};
 
 /// How often it is looked how far the shards are.

@@ -14,17 +14,17 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use verge_broker_core::shard::api::ShardIndex;
+use verge_config::{Config, ConfigError};
 use verge_mesh::Links;
 use verge_mesh::pem::expiry::{self, Expiry};
 use verge_mesh::revocation::Revocation;
+use verge_runtime::clock::now_secs;
+use verge_service::access::crl::CrlWatch;
+use verge_service::admin::guard::{Guard, Rules};
+use verge_service::mesh::links::{IdentitySetupError, identity_anew};
 
-use crate::access::crl::CrlWatch;
-use crate::access::now_secs;
-use crate::admin::guard::{Guard, Rules};
-use crate::config::{self, Config, ConfigError};
 use crate::listener::tls::live::{Live, Material};
 use crate::listener::{Doorman, ListenError, Listener};
-use crate::mesh::links::{IdentitySetupError, identity_anew};
 
 /// Listeners that wait for their shard's thread to serve them; far more than a node has.
 pub(super) const OPENINGS_MAX: usize = 256;
@@ -257,9 +257,9 @@ impl State {
 
     fn reload(&mut self, wanted: Config, doors: &Doors) -> Result<Reloaded, ReloadError> {
         let (taken, waiting): (Vec<String>, Vec<String>) =
-            config::differences(&self.config, &wanted)
+            verge_config::differences(&self.config, &wanted)
                 .into_iter()
-                .partition(|key| config::is_reloaded(key));
+                .partition(|key| verge_config::is_reloaded(key));
         let mut done = Reloaded {
             changed: Vec::new(),
             waiting: waiting.iter().map(|key| format!("{key}: from the next start on")).collect(),
@@ -359,7 +359,7 @@ impl State {
         }
         expiry::warn(&self.listener_expiries());
         for key in taken {
-            config::take_over(&mut self.config, &wanted, &key);
+            verge_config::take_over(&mut self.config, &wanted, &key);
         }
         Ok(done)
     }

@@ -3,17 +3,17 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
+use verge_config::Config;
 use verge_mesh::revocation::Revocation;
 use verge_mesh::{Links, LinksConfig};
 use verge_mesh_proto::settings::Setting;
+use verge_service::access::crl::{CrlWatch, MeshLinks, Subscriber};
+use verge_service::access::ocsp::Ocsp;
+use verge_service::access::settings::{Issuers, Settings};
 use verge_storage::Store;
 
 use super::{Listeners, StartError};
-use crate::access::crl::{CrlWatch, MeshLinks, Subscriber};
-use crate::access::ocsp::Ocsp;
-use crate::access::settings::{Issuers, Settings};
 use crate::access::{Access, AccessRuntime};
-use crate::config::Config;
 use crate::functions::Functions;
 use crate::listener::tls::live::Live;
 use crate::mesh::SettingsSink;

@@ -10,16 +10,16 @@ use verge_broker_core::late::LateWindow;
 use verge_broker_core::retained::RetainedLimits;
 use verge_broker_core::shard::api::{ShardConfig, ShardIndex, SteeringTerms, Terms};
 use verge_broker_core::topic_policy::{RuleError, TopicRule, TopicRules};
+use verge_config::Config;
+use verge_config::memory::Shares;
+use verge_config::sections::SteeringSection;
 use verge_mesh_proto::MeshConfig;
 use verge_mqtt_proto::{ConnectionConfig, DecodeLimits, QoS, TopicFilter};
+use verge_runtime::clock::wall;
+use verge_service::mesh::links::advertised;
 use verge_storage::Identity;
 use verge_storage::identity::first_life;
 
-use crate::clock::wall;
-use crate::config::Config;
-use crate::config::sections::SteeringSection;
-use crate::memory::Shares;
-use crate::mesh::links::advertised;
 use crate::shard::Outputs;
 use crate::shard::mailbox::{SHARD_MAIL_MAX, SHARD_MAIL_PART};
 
@@ -238,7 +238,7 @@ mod tests {
     use verge_storage::Promise;
 
     use super::*;
-    use crate::config::Loader;
+    use verge_config::Loader;
 
     #[test]
     fn a_core_is_left_for_the_rest() {

@@ -5,8 +5,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
-
-use crate::clock;
+use verge_runtime::clock;
 
 /// Alarms that wait to be heard; one is enough to end the node.
 const ALARMS_MAX: usize = 64;

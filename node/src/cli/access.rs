@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use ureq::http::Method;
+use verge_runtime::command::Failure;
+use verge_runtime::files;
 
-use super::Failure;
 use super::api::{Api, escaped};
 use super::ctl::Columns;
 use super::passwd::read_password;
-use crate::access::files;
 
 const USERS: Columns = &[
     ("USER", "user_id"),

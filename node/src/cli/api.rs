@@ -11,11 +11,11 @@ use clap::Args;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use ureq::http::{Method, Request};
-
-use super::Failure;
-use crate::access::{files, web};
-use crate::config::endpoint::Endpoint;
-use crate::config::profile::ADMIN_PORT;
+use verge_config::endpoint::Endpoint;
+use verge_config::profile::ADMIN_PORT;
+use verge_connect::web;
+use verge_runtime::command::Failure;
+use verge_runtime::files;
 
 /// Longest wait for an answer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);

@@ -7,12 +7,13 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use ureq::http::Method;
+use verge_runtime::command::{Failure, print_ignoring_closed_pipe};
 
 use super::access::{self, AccessCommand};
 use super::api::{Api, escaped};
 use super::drain::{self, DrainArgs};
 use super::table::aligned;
-use super::{Failure, mesh, print_ignoring_closed_pipe, rules};
+use super::{mesh, rules};
 
 /// Timeout of `forget-node`, which may wait for links to close.
 const FORGET_TIMEOUT: Duration = Duration::from_secs(30);

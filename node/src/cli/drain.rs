@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::Value;
+use verge_runtime::command::{Failure, print_ignoring_closed_pipe};
 
 use super::ctl::{CtlArgs, delete, get, post};
-use super::{Failure, print_ignoring_closed_pipe};
 
 /// How often progress is polled.
 const LOOK: Duration = Duration::from_millis(250);

@@ -11,11 +11,11 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use ureq::http::Method;
 use verge_functions::{Call, FunctionSpec, MODULE_BYTES_MAX, Trigger};
+use verge_runtime::command::{Failure, print_ignoring_closed_pipe};
+use verge_service::admin::page::PAGE_ENTRIES_MAX;
 
 use super::api::{Api, escaped};
 use super::ctl::{Columns, table};
-use super::{Failure, print_ignoring_closed_pipe};
-use crate::admin::page::PAGE_ENTRIES_MAX;
 use crate::functions::trial::Trial;
 
 /// Largest file of `--payload-file`: the largest MQTT packet that a node can accept.

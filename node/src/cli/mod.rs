@@ -10,7 +10,6 @@ mod drain;
 pub mod functions;
 pub mod import;
 mod ledger;
-pub mod manual;
 mod mesh;
 pub mod passwd;
 pub mod pki;
@@ -25,15 +24,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-
-use crate::config::{self, Loader};
-use crate::tools::{bench, client, demo};
-
-/// The exit status of a setup error.
-pub const EXIT_SETUP: u8 = 2;
-
-/// The exit status of a command that ran and failed.
-pub const EXIT_FAILED: u8 = 1;
+use verge_config::Loader;
+use verge_runtime::command::print_ignoring_closed_pipe;
+pub use verge_runtime::command::{EXIT_FAILED, EXIT_SETUP, Failure};
+pub use verge_service::manual;
+use verge_tools::{bench, demo};
 
 /// An MQTT broker for connected vehicles that runs alone or as a mesh with session handover.
 #[derive(Debug, Parser)]
@@ -78,44 +73,12 @@ pub enum Command {
     /// Benchmark Verge and other brokers with the same workloads
     Bench(Box<bench::BenchArgs>),
     /// Publish a message
-    Pub(client::command::PubArgs),
+    Pub(verge_tools::command::PubArgs),
     /// Subscribe and print received messages
-    Sub(client::command::SubArgs),
+    Sub(verge_tools::command::SubArgs),
     /// Completions and manual pages
     #[command(flatten)]
     Manual(manual::ManualCommand),
-}
-
-/// A failure as the shell sees it.
-#[derive(Debug)]
-pub struct Failure {
-    /// The exit status.
-    pub status: u8,
-    /// One line.
-    pub line: String,
-}
-
-impl Failure {
-    /// Something is not set up as it must be.
-    #[must_use]
-    pub fn setup(error: impl fmt::Display) -> Self {
-        Self { status: EXIT_SETUP, line: error.to_string() }
-    }
-
-    /// Something was tried and failed.
-    #[must_use]
-    pub fn failed(error: impl fmt::Display) -> Self {
-        Self { status: EXIT_FAILED, line: error.to_string() }
-    }
-
-    /// Tells the user, and gives the exit status.
-    #[must_use]
-    pub fn report(&self, program: &str) -> ExitCode {
-        // Whatever an error is made of, the user gets one line.
-        let line: Vec<&str> = self.line.split_whitespace().collect();
-        eprintln!("{program}: {}", line.join(" "));
-        ExitCode::from(self.status)
-    }
 }
 
 /// `verge check`.
@@ -126,9 +89,9 @@ pub fn check(file: &std::path::Path) -> Result<(), Failure> {
     let mut loader = Loader::new();
     loader.file(file).map_err(Failure::setup)?;
     let loaded = loader.finish(verge_model::Role::Rsu).map_err(Failure::setup)?;
-    config::check(&loaded.config)
+    verge_config::check(&loaded.config)
         .map_err(|error| Failure::setup(format!("{}: {error}", file.display())))?;
-    print_ignoring_closed_pipe(&config::explain(&loaded));
+    print_ignoring_closed_pipe(&verge_config::explain(&loaded));
     Ok(())
 }
 
@@ -140,30 +103,6 @@ pub fn wait_for(command: impl Future<Output = ExitCode>) -> ExitCode {
             Failure::setup(format!("cannot start the async runtime: {error}")).report("verge")
         }
     }
-}
-
-/// Waits until the command is told to end (SIGINT, SIGTERM) or its terminal has gone (SIGHUP). Never, if
-/// the system gives no signals: they end the process then.
-pub(crate) async fn interrupted() {
-    use tokio::signal::unix::{SignalKind, signal};
-    let (Ok(mut int), Ok(mut term), Ok(mut hangup)) = (
-        signal(SignalKind::interrupt()),
-        signal(SignalKind::terminate()),
-        signal(SignalKind::hangup()),
-    ) else {
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        _ = int.recv() => {}
-        _ = term.recv() => {}
-        _ = hangup.recv() => {}
-    }
-}
-
-/// Prints text; a reader that has gone, such as `head`, is no error.
-pub(crate) fn print_ignoring_closed_pipe(text: &str) {
-    use std::io::Write;
-    let _ = std::io::stdout().lock().write_all(text.as_bytes());
 }
 
 #[cfg(test)]

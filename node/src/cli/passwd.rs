@@ -9,8 +9,7 @@ use clap::Args;
 use verge_access::password::name::UserName;
 use verge_access::password::users::{self, Users};
 use verge_access::password::verifier::{ITERATIONS_DEFAULT, SALT_BYTES, Verifier};
-
-use super::Failure;
+use verge_runtime::command::Failure;
 
 /// Longest password, in bytes: the limit of a CONNECT field.
 const PASSWORD_BYTES_MAX: usize = 65_535;

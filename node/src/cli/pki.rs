@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use clap::{Subcommand, ValueEnum};
 use verge_mesh::pki::{self, CaFolder, Validity};
 use verge_model::NodeId;
-
-use super::Failure;
+use verge_runtime::command::Failure;
 
 /// The commands of `verge pki`.
 #[derive(Debug, Subcommand)]

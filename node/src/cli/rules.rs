@@ -5,15 +5,15 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use ureq::http::Method;
+use verge_config::Loader;
+use verge_config::catalog::Catalog;
 use verge_rules::query::try_out;
 use verge_rules::{Schemas, codec};
+use verge_runtime::clock::wall;
+use verge_runtime::command::{Failure, print_ignoring_closed_pipe};
 
 use super::api::{Api, escaped};
 use super::ctl::Columns;
-use super::{Failure, print_ignoring_closed_pipe};
-use crate::clock::wall;
-use crate::config::Loader;
-use crate::rules::Catalog;
 
 const RULES: Columns = &[
     ("ID", "id"),

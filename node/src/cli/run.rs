@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use verge_config::{CommandLine, ConfigError, Loaded, Loader, Source};
 use verge_model::Role;
-
-use crate::config::{self, CommandLine, ConfigError, Loaded, Loader, Source};
 
 /// Options of `verge run`.
 #[derive(Debug, Clone, Default, Args)]
@@ -73,7 +72,7 @@ impl RunArgs {
                 "{place}: node.role = \"cloud\": run this with `verge-cloud run`"
             )));
         }
-        config::check(&loaded.config)?;
+        verge_config::check(&loaded.config)?;
         Ok(loaded)
     }
 }

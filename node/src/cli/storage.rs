@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::Value;
+use verge_runtime::clock;
+use verge_runtime::command::{Failure, print_ignoring_closed_pipe};
+use verge_service::backup::restore::{Restored, restore};
 
 use super::ctl::{Columns, cell, table};
-use super::{Failure, print_ignoring_closed_pipe};
-use crate::backup::restore::{Restored, restore};
-use crate::clock;
 
 const FAMILIES: Columns = &[
     ("FAMILY", "family"),

@@ -12,8 +12,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use verge_functions::{FunctionSpec, MODULE_BYTES_MAX};
 use verge_mesh_proto::settings::VALUE_BYTES_MAX;
-
-use crate::access::settings::Change;
+use verge_service::access::settings::Change;
 
 /// The start of the key of a function. Its name follows.
 pub const FUNCTION_PREFIX: &str = "function/";

@@ -17,13 +17,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use verge_broker_core::rules::Engine;
 use verge_broker_core::shared::NodeShared;
+use verge_config::Config;
 use verge_functions::{Activity, Count, FUNCTIONS_MAX, Function};
 use verge_mesh_proto::settings::Setting;
+use verge_service::admin::metrics::family;
 
 use self::deployment::{Deployment, FUNCTION_PREFIX, MODULE_PREFIX, Version};
 use self::worker::{Inbox, Program};
-use crate::admin::metrics::family;
-use crate::config::Config;
 use crate::rules::Rules;
 use crate::shard::ShardMailbox;
 

@@ -8,8 +8,7 @@ use serde_json::{Value, json};
 use utoipa::ToSchema;
 use verge_functions::{Call, Function, FunctionSpec, Runner};
 use verge_rules::{Effect, codec};
-
-use crate::clock::wall;
+use verge_runtime::clock::wall;
 
 /// An instance whose outputs go nowhere.
 pub struct Trial(Runner);

@@ -12,8 +12,8 @@ use parking_lot::{Condvar, Mutex};
 use verge_broker_core::rules::{Custody, Outputs};
 use verge_broker_core::shard::api::Mail;
 use verge_functions::{Count, Function, Report, Runner};
+use verge_runtime::clock::wall;
 
-use crate::clock::wall;
 use crate::shard::{ShardMail, ShardMailbox};
 
 /// Added to the thread's niceness.

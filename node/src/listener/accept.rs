@@ -14,19 +14,18 @@ use tokio::time::{sleep, timeout};
 use verge_broker_core::shard::api::ShardIndex;
 use verge_broker_core::shared::NodeShared;
 use verge_mqtt_proto::DecodeLimits;
+use verge_runtime::clock::Clock;
 
 use super::admit::{Admitted, Origin, admit};
 use super::first_packet::{Verdict, judge};
 use super::gate::{self, Bench, NoBench, Refusal};
 use super::incoming::Incoming;
 use super::proxy::{self, ProxyError, Source};
-use super::steps;
 use super::transport::{self, Socket, Transport};
 use super::ws::head::Page;
 use super::ws::{self, Violation, Ws};
-use super::{Arrival, Door, Listener, Place, Room, quic, tls};
+use super::{Arrival, Door, Listener, Place, Room, quic, steps, tls};
 use crate::access::{Access, PeerCertificate};
-use crate::clock::Clock;
 
 /// How long a listener rests when the system gives no more sockets.
 const REST: Duration = Duration::from_millis(100);

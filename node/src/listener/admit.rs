@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use verge_broker_core::shard::api::{Admission, ConnectionInfo, ShardIndex};
+use verge_config::sections::Anonymous;
 use verge_model::ClientKey;
 use verge_mqtt_proto::{Packet, ProtocolVersion, decode};
 
 use super::{Doorman, Listener};
 use crate::access::{Attempt, PeerCertificate};
-use crate::config::sections::Anonymous;
 
 /// What the transport has established about a client.
 pub(super) struct Origin {

@@ -33,6 +33,10 @@ use std::{fmt, io};
 use arc_swap::ArcSwap;
 use socket2::{Domain, Protocol, Socket, Type};
 use verge_broker_core::shard::api::{Admission, ConnectionInfo};
+use verge_config::Config;
+use verge_config::memory::Shares;
+use verge_config::sections::{Anonymous, ListenerSection, NodeSection};
+use verge_config::text::{ListenerUrl, Network, Text};
 use verge_model::wire::Scheme;
 use verge_mqtt_proto::ReasonCode;
 use verge_storage::Promise;
@@ -47,10 +51,6 @@ pub use self::room::{Place, Room};
 use self::tls::live::{Live, Material};
 use self::transport::Transport;
 use crate::access::{Attempt, ListenerAccess};
-use crate::config::Config;
-use crate::config::sections::{Anonymous, ListenerSection, NodeSection};
-use crate::config::text::{ListenerUrl, Network, Text};
-use crate::memory::Shares;
 
 /// Connections the system completes before they are accepted.
 const BACKLOG: i32 = 1_024;

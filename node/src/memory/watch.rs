@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use verge_broker_core::memory::Memory;
 use verge_broker_core::shared::NodeShared;
+use verge_runtime::clock::instant;
 
 use super::{LOOK_EVERY, MIB, look};
 use crate::app::Alarm;
-use crate::clock::instant;
 
 /// The next look comes before the ceiling is reached at so many bytes in a millisecond: four times what a thread can
 /// fill of new pages.

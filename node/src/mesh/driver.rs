@@ -21,15 +21,15 @@ use verge_mesh::{LinkEvent, LinkEvents, LinkKind, LinkStats, Links};
 use verge_mesh_proto::Addresses;
 use verge_mesh_proto::membership::TWINS;
 use verge_model::{ClientKey, Millis, NodeId, NodeKey, Now, Role};
+use verge_runtime::clock::Clock;
+use verge_service::mesh::links::{core_kind, core_lane, kind_of, lane_of};
+use verge_service::mesh::names::NameWatch;
 use verge_storage::{Batch, Promise, Store};
 use verge_storage_rocksdb::WriterHandle;
 
-use super::links::{core_kind, core_lane, kind_of, lane_of};
-use super::names::NameWatch;
 use super::to_shards::ToShards;
 use super::view::{MeshView, Seen};
 use super::{Found, HubDone, HubItem, SettingsSink};
-use crate::clock::Clock;
 use crate::shard::Mailboxes;
 use crate::uplink::{RowsRead, Uplink, UplinkOutput};
 

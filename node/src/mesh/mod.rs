@@ -13,8 +13,6 @@
 //! | [`view`] | what the loop publishes for the admin API |
 
 mod driver;
-pub mod links;
-pub mod names;
 pub mod peers;
 mod to_shards;
 pub mod view;
@@ -34,22 +32,24 @@ use tokio::sync::oneshot;
 use verge_broker_core::hub::Hub;
 use verge_broker_core::shard::api::{HubMail, Ticket};
 use verge_broker_core::shared::NodeShared;
+use verge_config::sections::{MeshSection, UplinkSection};
 use verge_mesh::{BindError, Links, LinksConfig};
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{RegistryEntry, Service};
 use verge_model::{ClientKey, NodeId, NodeKey};
+use verge_runtime::clock::Clock;
+use verge_runtime::thread::on_this_thread;
+use verge_service::admin::remote::Inbox;
+use verge_service::mesh::names::NameWatch;
+pub use verge_service::mesh::{links, names};
 use verge_storage::{LogKey, Store, StoreError};
 use verge_storage_rocksdb::WriterHandle;
 
 use self::driver::Driver;
-use self::names::NameWatch;
 use self::view::MeshView;
-use crate::admin::remote::Inbox;
 use crate::app::Alarm;
-use crate::clock::Clock;
-use crate::config::sections::{MeshSection, UplinkSection};
+use crate::shard::Mailboxes;
 use crate::shard::mailbox::{HUB_MAIL_MAX, Mailbox, Weigh};
-use crate::shard::{Mailboxes, on_this_thread};
 use crate::uplink::Uplink;
 
 /// A piece of mail for the mesh thread.

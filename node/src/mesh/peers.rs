@@ -7,8 +7,7 @@ use utoipa::ToSchema;
 use verge_mesh::{LaneInfo, LinkInfo, LinkKind};
 use verge_mesh_proto::{Lane, PeerSnapshot};
 use verge_model::{Now, UnixMillis};
-
-use crate::admin::views::rfc3339;
+use verge_runtime::clock::rfc3339;
 
 /// A link that is up.
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]

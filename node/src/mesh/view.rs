@@ -13,9 +13,10 @@ use verge_mesh_proto::{
     Counters, CustodySnapshot, MemberSnapshot, MemberState, NodeInfo, PeerSnapshot, Service,
 };
 use verge_model::{LatLon, Millis, NodeKey, Now, Role, UnixMillis};
+use verge_runtime::clock::rfc3339;
 
 use super::peers::{LagView, LinkView, ViaView};
-use crate::admin::views::{Position, rfc3339};
+use crate::admin::views::Position;
 
 /// A node of the mesh.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, ToSchema)]

@@ -12,12 +12,11 @@ use utoipa::ToSchema;
 use verge_broker_core::rules::RowSource;
 use verge_broker_core::spans::TraceParent;
 use verge_broker_core::topic_policy::UPLINK_STREAM;
+use verge_connect::web::blocking;
 use verge_rules::{Destination, RuleSet, Value, codec};
 use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, LogKey, Promise, Store, StoreError};
 use verge_storage_rocksdb::WriterHandle;
-
-use crate::access::web::blocking;
 
 /// How often the streams are measured.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);

@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use verge_rules::rule::Count;
+use verge_service::admin::metrics::family;
 
 use super::{Backlog, Rules};
-use crate::admin::metrics::family;
 
 impl Rules {
     /// The metrics in Prometheus's text format.

@@ -5,15 +5,13 @@
 //!
 //! | file | responsibility |
 //! |---|---|
-//! | `catalog` | schemas and destinations that rules can name |
 //! | `backlog` | bounds each stream, and reads it for its destination |
 //! | `webhook` | sends rows to HTTP services |
-//! | [`bridge`] | exchanges messages with other brokers |
+//! | `bridge_tasks` | exchanges messages with other brokers |
 //! | `metrics` | Prometheus counters |
 
 mod backlog;
-pub mod bridge;
-mod catalog;
+mod bridge_tasks;
 mod metrics;
 mod webhook;
 
@@ -27,15 +25,16 @@ use tokio::sync::watch;
 use verge_broker_core::rules::Engine;
 use verge_broker_core::shard::api::Mail;
 use verge_broker_core::shared::NodeShared;
+use verge_config::Config;
+pub use verge_config::catalog::Catalog;
 use verge_mesh_proto::settings::Setting;
 use verge_rules::{Destination, Rule, RuleSet, RuleSpec};
+use verge_runtime::clock::wall;
+pub use verge_service::bridge;
+use verge_service::bridge::Bridge;
 
 pub use self::backlog::{Backlog, Outbox};
-use self::bridge::Bridge;
-pub use self::catalog::Catalog;
 use self::webhook::Webhook;
-use crate::clock::wall;
-use crate::config::Config;
 use crate::shard::{ShardMail, ShardMailbox};
 
 /// The start of the key of a replicated rule. Its id follows.
@@ -183,9 +182,9 @@ impl Rules {
             runtime.spawn(Arc::clone(webhook).run(stream));
         }
         for (bridge, shard) in self.bridges.iter().zip(shards.iter().cycle()) {
-            let stream = self.backlogs.reader(outbox.clone(), bridge.destination.clone());
-            runtime.spawn(Arc::clone(bridge).send(stream));
-            runtime.spawn(Arc::clone(bridge).receive(shard.clone()));
+            let stream = self.backlogs.reader(outbox.clone(), bridge.destination().clone());
+            runtime.spawn(bridge_tasks::send(Arc::clone(bridge), stream));
+            runtime.spawn(bridge_tasks::receive(Arc::clone(bridge), shard.clone()));
         }
     }
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use ureq::Agent;
 use ureq::http::{Method, Request};
 use verge_broker_core::spans::{TRACEPARENT, TraceParent};
+use verge_config::dataflow::{WebhookMethod, WebhookSection};
+use verge_connect::web;
 use verge_rules::{Destination, Template, Value};
+use verge_runtime::files::Secret;
 
 use super::backlog::{Reader, Row};
-use crate::access::files::Secret;
-use crate::access::web;
-use crate::config::dataflow::{WebhookMethod, WebhookSection};
 
 /// Statuses that refuse one row. Any other failure may be the service's, and the row is sent again.
 const REJECTIONS: [u16; 6] = [400, 409, 413, 414, 415, 422];

@@ -44,6 +44,8 @@ use tokio::task::LocalSet;
 use tokio::time::timeout;
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{Mail, ShardIndex, Ticket};
+use verge_runtime::clock::Clock;
+use verge_runtime::thread::on_this_thread;
 use verge_storage::StoreError;
 use verge_storage_rocksdb::WriterHandle;
 
@@ -54,7 +56,6 @@ use crate::access::Access;
 use crate::admin::packet_trace::PacketTraces;
 use crate::app::{Alarm, Opening};
 use crate::authn::PasswordThreads;
-use crate::clock::Clock;
 use crate::listener::{self, Arrival};
 use crate::mesh::HubMailbox;
 
@@ -180,13 +181,4 @@ async fn serve(mut openings: mpsc::Receiver<Opening>, mut over: oneshot::Receive
     }
     // The other shards say goodbye to their clients meanwhile.
     let _ = timeout(DRAIN, async { while serving.join_next().await.is_some() {} }).await;
-}
-
-/// Runs a future, and the tasks it spawns, on a runtime of this thread's own.
-pub(crate) fn on_this_thread(future: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .expect("a process that starts can have one more reactor");
-    LocalSet::new().block_on(&runtime, future);
 }

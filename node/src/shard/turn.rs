@@ -35,6 +35,7 @@ use verge_access::password::{PasswordCheck, PasswordVerdict};
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{ConnId, Mail, Output, ShardIndex, Ticket};
 use verge_model::{Millis, Now};
+use verge_runtime::clock::Clock;
 use verge_storage::{Batch, Promise};
 use verge_storage_rocksdb::{Backlog, Courtesy, WriterHandle};
 
@@ -56,7 +57,6 @@ use super::write_queues::Lines;
 use super::{Completion, Mailboxes, Outputs, ShardMail};
 use crate::access::Access;
 use crate::authn::PasswordThreads;
-use crate::clock::Clock;
 use crate::listener::transport::Transport;
 use crate::listener::{self, Arrival};
 use crate::mesh::HubItem;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use verge_broker_core::topic_policy::UPLINK_STREAM;
+use verge_config::sections::UplinkSection;
 use verge_mesh_proto::uplink::{
     DEFAULT_STREAM_NAME, ENCODING_ZSTD_ROWS, EncodedRows, Frame, Outlets, SINK_PREFIX,
     SenderOutput, StreamConfig, StreamKey, encode_rows,
@@ -16,8 +17,6 @@ use verge_mesh_proto::uplink::{
 use verge_model::{Millis, NodeKey, Now};
 use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, LogBounds, LogKey, Store, StoreError};
-
-use crate::config::sections::UplinkSection;
 
 /// zstd's level: above it, time grows faster than the batch shrinks.
 const COMPRESSION_LEVEL: i32 = 3;

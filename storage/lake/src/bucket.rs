@@ -34,7 +34,7 @@ const CREDENTIALS: [&str; 4] = [
 ];
 
 /// The store an address means, and the place in it.
-pub(crate) fn open(url: &Url) -> object_store::Result<(Box<dyn ObjectStore>, Path)> {
+pub fn open(url: &Url) -> object_store::Result<(Box<dyn ObjectStore>, Path)> {
     let settings: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .filter(|(name, _)| name.starts_with("AWS_"))

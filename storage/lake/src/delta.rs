@@ -19,9 +19,9 @@ use verge_mesh_proto::uplink::StreamKey;
 use verge_model::NodeId;
 
 use crate::bucket;
+use crate::ingest::{Mark, SinkError, StreamRows, TableWriter};
 use crate::lake::Lake;
 use crate::schema::TableBuilder;
-use crate::sink::{Mark, Sink, SinkError, StreamRows};
 use crate::table::TableError;
 use crate::tables::{CONFLICTS_MAX, Tables};
 
@@ -35,7 +35,7 @@ pub struct DeltaSink {
 
 impl DeltaSink {
     /// A sink for the tables of a lake. It writes checkpoints, but does not compact or vacuum:
-    /// [`App`](crate::app::App) adds that.
+    /// [`App`](verge_cloud::app::App) adds that.
     #[must_use]
     pub fn new(lake: Lake) -> Self {
         Self { tables: Arc::new(Tables::new(lake)), has_upkeep: false }
@@ -55,12 +55,13 @@ impl DeltaSink {
     }
 
     /// Returns the tables for upkeep, which writes their checkpoints from now on.
-    pub(crate) fn share_with_upkeep(&mut self) -> Arc<Tables> {
+    pub fn share_with_upkeep(&mut self) -> Arc<Tables> {
         self.has_upkeep = true;
         self.tables()
     }
 
-    pub(crate) fn tables(&self) -> Arc<Tables> {
+    /// The tables, for other writers in this process.
+    pub fn tables(&self) -> Arc<Tables> {
         Arc::clone(&self.tables)
     }
 
@@ -102,7 +103,7 @@ impl DeltaSink {
     }
 }
 
-impl Sink for DeltaSink {
+impl TableWriter for DeltaSink {
     async fn resume_point(
         &mut self,
         name: &str,
@@ -142,5 +143,4 @@ fn sink_error(table: &str, error: TableError) -> SinkError {
 }
 
 #[cfg(test)]
-#[path = "delta_tests.rs"]
 mod tests;

@@ -28,7 +28,7 @@ const DIRECTORIES: usize = 3;
 
 /// The files of this machine, of which what is put is durable when the call returns.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Disk(LocalFileSystem);
+pub struct Disk(LocalFileSystem);
 
 /// A file that is written in parts.
 #[derive(Debug)]
@@ -188,7 +188,7 @@ pub(crate) fn sweep(table: &std::path::Path, cutoff: SystemTime) -> io::Result<u
 }
 
 /// Flushes files and directories to the disk.
-pub(crate) async fn sync(paths: Vec<PathBuf>) -> Result<()> {
+pub async fn sync(paths: Vec<PathBuf>) -> Result<()> {
     let sync_one = |path: &PathBuf| match File::open(path).and_then(|file| file.sync_all()) {
         // A parent directory that this user may not read was not created by this process.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied && path.is_dir() => Ok(()),

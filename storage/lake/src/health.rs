@@ -28,20 +28,29 @@ struct State {
 /// Counts of upkeep since the start.
 #[derive(Debug, Default)]
 pub struct UpkeepCounters {
-    pub(crate) compactions: AtomicU64,
-    pub(crate) bytes_compacted: AtomicU64,
-    pub(crate) rows_expired: AtomicU64,
-    pub(crate) files_vacuumed: AtomicU64,
-    pub(crate) log_files_trimmed: AtomicU64,
-    pub(crate) failures: AtomicU64,
+    /// Merges of small files.
+    pub compactions: AtomicU64,
+    /// Bytes of merged files.
+    pub bytes_compacted: AtomicU64,
+    /// Rows deleted by retention.
+    pub rows_expired: AtomicU64,
+    /// Unused files deleted.
+    pub files_vacuumed: AtomicU64,
+    /// Old log files deleted.
+    pub log_files_trimmed: AtomicU64,
+    /// Steps that failed.
+    pub failures: AtomicU64,
     files: Mutex<BTreeMap<String, FileCounts>>,
 }
 
 /// The live files of a table after its last upkeep.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct FileCounts {
-    pub(crate) all: usize,
-    pub(crate) small: usize,
+#[non_exhaustive]
+pub struct FileCounts {
+    /// All data files.
+    pub all: usize,
+    /// Those that compaction would merge.
+    pub small: usize,
 }
 
 impl Health {
@@ -93,7 +102,8 @@ impl UpkeepCounters {
         locked(&self.files).insert(table.to_owned(), FileCounts { all: files.len(), small });
     }
 
-    pub(crate) fn files(&self) -> BTreeMap<String, FileCounts> {
+    /// The data files of each table.
+    pub fn files(&self) -> BTreeMap<String, FileCounts> {
         locked(&self.files).clone()
     }
 }
@@ -108,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_problem_lasts_until_rows_arrive_again() {
-        let (health, start) = (Health::default(), verge::clock::instant());
+        let (health, start) = (Health::default(), verge_runtime::clock::instant());
         let at = |secs| start + Duration::from_secs(secs);
         health.handle_commit_started(at(0));
         assert_eq!(health.problem(at(60)), None);

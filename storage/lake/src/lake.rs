@@ -124,7 +124,7 @@ pub(crate) async fn load(unloaded: DeltaTable) -> DeltaResult<DeltaTable> {
 }
 
 /// A text of a library, in one line.
-pub(crate) fn one_line(text: &str) -> String {
+pub fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 

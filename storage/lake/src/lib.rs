@@ -1,49 +1,26 @@
-//! The cloud tier of a Verge mesh: stores the messages that nodes select in Delta Lake tables,
-//! exactly once, and runs SQL on them.
+//! Delta Lake tables: exactly-once ingestion, upkeep and SQL queries.
 //!
-//! ```text
-//! nodes ══ mesh links ══▶ member ─▶ uplinks (receiver) ─▶ receive (task) ─▶ sink: delta ─▶ lake
-//!                                      │ status                                             ▲
-//!                                      ▼                                              query │
-//!                                    admin
-//! ```
-//!
-//! A node numbers the publications it selects and sends them in batches. A sink stores the rows and
-//! the last number atomically, and only then is the batch acknowledged. After a crash of either
-//! side, sending resumes from the number in the table. [`sink::Sink`] states that contract,
-//! [`delta`] implements it with Delta Lake tables, and `verge_mesh_proto::uplink` has the protocol.
-//!
-//! Beside ingestion, an upkeep task compacts the tables, applies retention, writes checkpoints,
-//! vacuums and trims the log.
+//! [`ingest::TableWriter`] stores rows together with the last sequence number of their log, and
+//! [`delta`] implements it. Beside ingestion, [`upkeep`] compacts the tables, applies retention,
+//! writes checkpoints, vacuums and trims the log.
 
-pub mod admin;
-pub mod app;
-mod ask;
-pub mod backup;
-mod bucket;
-pub mod cli;
+pub mod bucket;
+pub mod commit;
 mod data_file;
 pub mod delta;
 mod delta_log;
-mod disk;
+pub mod disk;
 pub mod health;
+pub mod ingest;
 pub mod json;
 pub mod lake;
 pub mod log;
-pub mod member;
 pub mod query;
-pub mod receive;
-pub mod reload;
+#[cfg(feature = "delta")]
+pub mod rule_sink;
 pub mod schema;
-pub mod sink;
-pub mod sinks;
-#[cfg(feature = "kafka")]
-pub mod sources;
-pub mod status;
 mod table;
-mod tables;
+pub mod tables;
 #[cfg(test)]
 mod testing;
-mod trust;
-mod upkeep;
-pub mod uplinks;
+pub mod upkeep;

@@ -83,7 +83,7 @@ pub async fn query(
 }
 
 /// Plans a read-only query on the tables of `lake`.
-pub(crate) async fn plan(
+pub async fn plan(
     lake: &Lake,
     sql: &str,
     runtime: Arc<RuntimeEnv>,

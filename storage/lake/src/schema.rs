@@ -28,8 +28,8 @@ use deltalake::arrow::error::ArrowError;
 use deltalake::kernel::{DataType, PrimitiveType, StructField};
 use verge_model::UnixMillis;
 
+use crate::ingest::StreamRows;
 use crate::json;
-use crate::sink::StreamRows;
 
 /// The column a table is partitioned by.
 pub const PARTITION_COLUMN: &str = "day";

@@ -20,8 +20,8 @@ use deltalake::parquet::file::properties::WriterProperties;
 use deltalake::protocol::{DeltaOperation, SaveMode};
 use deltalake::writer::{DeltaWriter, RecordBatchWriter};
 use futures::TryStreamExt;
-use verge::clock::wall;
 use verge_model::UnixMillis;
+use verge_runtime::clock::wall;
 
 use crate::data_file::{DataFile, DataFiles};
 use crate::delta_log;

@@ -38,7 +38,7 @@ pub(crate) type Locked = OwnedMappedMutexGuard<Option<Table>, Table>;
 type Slot = Arc<AsyncMutex<Option<Table>>>;
 
 /// The tables that this process writes or maintains.
-pub(crate) struct Tables {
+pub struct Tables {
     lake: Lake,
     /// Never held across an await.
     registry: Mutex<Registry>,

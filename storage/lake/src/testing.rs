@@ -11,9 +11,9 @@ use verge_model::{MessageId, NodeId, UnixMillis};
 use verge_storage::record::OutboxRecord;
 
 use crate::delta::DeltaSink;
+use crate::ingest::{StreamRows, TableWriter};
 use crate::lake::Lake;
 use crate::query::{Format, query};
-use crate::sink::{Sink, StreamRows};
 
 pub(crate) struct TempLake {
     pub(crate) dir: TempDir,

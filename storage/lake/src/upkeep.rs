@@ -29,14 +29,14 @@ use deltalake::kernel::Add;
 use deltalake::protocol::DeltaOperation;
 use futures::FutureExt;
 use tokio::sync::watch;
-use verge::clock::wall;
-use verge::config::sections::LakeSection;
+use verge_config::sections::LakeSection;
 use verge_mesh_proto::uplink::is_stream_name;
 use verge_model::UnixMillis;
+use verge_runtime::clock::wall;
 
 use self::rewrite::Rewritten;
+use crate::commit::SinkCounters;
 use crate::data_file::DataFiles;
-use crate::receive::SinkCounters;
 use crate::table::{TableError, UNCOMMITTED_AGE, failed};
 use crate::tables::{CONFLICTS_MAX, Tables};
 
@@ -62,7 +62,7 @@ struct Settings {
 }
 
 /// The task's state.
-pub(crate) struct Upkeep {
+pub struct Upkeep {
     tables: Arc<Tables>,
     counters: Arc<SinkCounters>,
     stop: watch::Receiver<bool>,
@@ -75,7 +75,8 @@ pub(crate) struct Upkeep {
 }
 
 impl Upkeep {
-    pub(crate) fn new(
+    /// Upkeep of these tables, until `stop` is true.
+    pub fn new(
         tables: Arc<Tables>,
         counters: Arc<SinkCounters>,
         stop: watch::Receiver<bool>,
@@ -85,7 +86,7 @@ impl Upkeep {
     }
 
     /// Runs until `stop` is true. The first round starts at once.
-    pub(crate) async fn run(mut self, mut section: watch::Receiver<LakeSection>) {
+    pub async fn run(mut self, mut section: watch::Receiver<LakeSection>) {
         let mut stop = self.stop.clone();
         while !self.is_stopping() {
             let settings = Settings::of(&section.borrow_and_update());

@@ -7,10 +7,10 @@ use ureq::Agent;
 use ureq::http::{HeaderName, Request, Response};
 use url::form_urlencoded;
 use verge_access::Template;
+use verge_config::security::{BackendSection, HttpMethod};
+use verge_connect::web;
 
 use super::{Driver, Fields, Purpose, Reply, Values, ca_certificates};
-use crate::access::web;
-use crate::config::security::{BackendSection, HttpMethod};
 
 /// Largest response.
 const BODY_BYTES_MAX: u64 = 1 << 20;

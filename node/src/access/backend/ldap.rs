@@ -5,9 +5,9 @@ use std::sync::Arc;
 use ldap3::{LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, SearchOptions};
 use serde_json::Value;
 use verge_access::Template;
+use verge_config::security::BackendSection;
 
 use super::{Driver, Fields, Purpose, Reply, Values, tls_config};
-use crate::config::security::BackendSection;
 
 /// Result codes (RFC 4511, appendix A).
 const NO_SUCH_OBJECT: u32 = 32;

@@ -24,12 +24,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use verge_access::Template;
+use verge_config::security::{BackendKind, BackendSection};
+use verge_runtime::clock::instant;
+use verge_runtime::files::Secret;
 
 use self::pool::{Fetch, Pool};
 use super::cache::{Cache, Key};
-use super::files::Secret;
-use crate::clock::instant;
-use crate::config::security::{BackendKind, BackendSection};
 
 /// For this long after a failure, results within `offline_grace` are used without a new attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
@@ -124,7 +124,7 @@ impl<T: Clone> Backend<T> {
         secret: Option<Secret>,
         purpose: Purpose,
     ) -> Result<Self, String> {
-        super::web::install_provider();
+        verge_connect::web::install_provider();
         let password = secret.as_ref().map(Secret::expose);
         let pool: Box<dyn Fetch> = match section.kind {
             BackendKind::Http => Pool::boxed(http::Http::new(section, password, purpose)?, section),
@@ -210,11 +210,12 @@ impl<T: Clone> Backend<T> {
 /// The TLS configuration for a server whose authority is in `ca_file`, or known to the system.
 #[cfg(any(feature = "ldap", feature = "postgres"))]
 fn tls_config(section: &BackendSection) -> Result<rustls::ClientConfig, String> {
-    super::web::client_config(section.ca_file.as_deref())
+    verge_connect::web::client_config(section.ca_file.as_deref())
 }
 
 fn ca_certificates(
     section: &BackendSection,
 ) -> Result<Vec<rustls::pki_types::CertificateDer<'static>>, String> {
-    super::web::roots(section.ca_file.as_deref()).map_err(|cause| format!("ca_file: {cause}"))
+    verge_connect::web::roots(section.ca_file.as_deref())
+        .map_err(|cause| format!("ca_file: {cause}"))
 }

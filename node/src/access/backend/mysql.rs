@@ -4,10 +4,10 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Opts, OptsBuilder, Row, SslOpts};
 use serde_json::Value;
 use verge_access::data::RULES_MAX;
+use verge_config::security::BackendSection;
 
 use super::sql::Statement;
 use super::{Driver, Fields, Purpose, Reply, Values, ca_certificates};
-use crate::config::security::BackendSection;
 
 pub(super) struct Mysql {
     options: Opts,

@@ -4,9 +4,9 @@ use std::pin::Pin;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use verge_config::security::BackendSection;
 
 use super::{Driver, Reply, Values};
-use crate::config::security::BackendSection;
 
 /// Most requests that run or wait for a connection. Further ones fail at once.
 const REQUESTS_MAX: usize = 8_192;

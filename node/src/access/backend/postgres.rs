@@ -11,10 +11,10 @@ use tokio_postgres::types::{Format, FromSql, IsNull, ToSql, Type, to_sql_checked
 use tokio_postgres::{Client, Config, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use verge_access::data::RULES_MAX;
+use verge_config::security::BackendSection;
 
 use super::sql::Statement;
 use super::{Driver, Fields, Purpose, Reply, Values, tls_config};
-use crate::config::security::BackendSection;
 
 type BoxError = Box<dyn Error + Sync + Send>;
 

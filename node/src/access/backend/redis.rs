@@ -6,10 +6,10 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, IntoConnectionInfo, TlsCertificates};
 use serde_json::Value;
 use verge_access::Template;
+use verge_config::security::BackendSection;
+use verge_runtime::files;
 
 use super::{Driver, Fields, Purpose, Reply, Values};
-use crate::access::files;
-use crate::config::security::BackendSection;
 
 pub(super) struct Redis {
     client: Client,

@@ -1,9 +1,9 @@
 //! Turns a query with placeholders into a statement with parameters.
 
 use verge_access::template::Part;
+use verge_config::security::BackendSection;
 
 use super::Purpose;
-use crate::config::security::BackendSection;
 
 /// A statement, and the placeholder that each of its parameters stands for.
 pub(super) struct Statement {

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use jsonwebtoken::Header;
 use tokio::sync::Mutex;
+use verge_config::security::BackendSection;
+use verge_connect::web;
+use verge_runtime::clock::instant;
 
 use super::keys::Key;
-use crate::access::web;
-use crate::clock::instant;
-use crate::config::security::BackendSection;
 
 /// Shortest time between two downloads, so that clients cannot flood the issuer.
 const DOWNLOAD_PERIOD_MIN: Duration = Duration::from_secs(1);

@@ -9,12 +9,11 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind, Hea
 use ring::{hmac, signature};
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::PemObject;
+use verge_runtime::files::{self, Secret};
 use x509_parser::oid_registry::{
     OID_KEY_TYPE_EC_PUBLIC_KEY, OID_PKCS1_RSAENCRYPTION, OID_SIG_ED25519,
 };
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
-
-use crate::access::files::{self, Secret};
 
 pub(super) struct Key {
     pub(super) id: Option<String>,

@@ -11,15 +11,15 @@ use std::sync::Arc;
 use jsonwebtoken::Header;
 use serde_json::Value;
 use verge_access::{Login, Template, data};
+use verge_config::security::{BackendSection, TokenPlace};
+use verge_runtime::clock::wall;
+use verge_runtime::files::Secret;
 
 use self::key_set::KeySet;
 use self::keys::Key;
 use super::Attempt;
 use super::backend::Fields;
-use super::files::Secret;
 use super::grant::{Outcome, login_of, time_of};
-use crate::clock::wall;
-use crate::config::security::{BackendSection, TokenPlace};
 
 pub(super) struct Jwt {
     section: BackendSection,

@@ -8,10 +8,10 @@ use utoipa::ToSchema;
 use verge_access::data;
 use verge_access::directory::ACL_PREFIX;
 use verge_access::policy::Source;
+use verge_service::admin::page::{Page, PageQuery};
 
 use super::{Body, Changed, Outcome, invalid};
 use crate::admin::Shared;
-use crate::admin::page::{Page, PageQuery};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Acl {

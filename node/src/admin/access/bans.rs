@@ -9,15 +9,14 @@ use time::format_description::well_known::Rfc3339;
 use utoipa::ToSchema;
 use verge_access::ban::{Ban, BanKind};
 use verge_access::directory::ban_key;
+use verge_config::text::{Span, Text};
 use verge_model::UnixMillis;
+use verge_runtime::clock::{rfc3339, wall};
+use verge_service::admin::guard::Caller;
+use verge_service::admin::page::{Page, PageQuery};
 
 use super::{Body, Changed, Outcome, invalid, removed};
 use crate::admin::Shared;
-use crate::admin::guard::Caller;
-use crate::admin::page::{Page, PageQuery};
-use crate::admin::views::rfc3339;
-use crate::clock::wall;
-use crate::config::text::{Span, Text};
 
 /// The end of the year 9999, the last that RFC 3339 can write.
 const UNTIL_MAX: u64 = 253_402_300_799_000;

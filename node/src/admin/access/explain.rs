@@ -12,12 +12,12 @@ use verge_access::password::{PasswordCheck, PasswordVerdict};
 use verge_access::{Action, Client, Login, Request};
 use verge_broker_core::router::parts::FilterParts;
 use verge_model::Millis;
+use verge_runtime::clock::wall;
+use verge_service::admin::page::ApiError;
 
 use super::{Body, blocking, invalid, unavailable};
 use crate::access::{Access, Attempt, PeerCertificate};
 use crate::admin::Shared;
-use crate::admin::page::ApiError;
-use crate::clock::wall;
 
 /// The client and its request. Without a password or certificate, the user name is taken as proven.
 #[derive(Deserialize, ToSchema)]

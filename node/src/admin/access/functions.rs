@@ -11,14 +11,13 @@ use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 use verge_functions::{Call, Count, FUNCTIONS_MAX, FunctionSpec, MODULE_BYTES_MAX, Trigger};
 use verge_model::UnixMillis;
+use verge_runtime::clock::{rfc3339, wall};
+use verge_service::admin::guard::Caller;
+use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use super::{Body, Changed, Outcome, blocking, changed, invalid, removed};
-use crate::admin::guard::Caller;
 use crate::admin::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
-use crate::admin::page::{ApiError, Page, PageQuery};
-use crate::admin::views::rfc3339;
 use crate::admin::{Admin, Shared};
-use crate::clock::wall;
 use crate::functions::deployment::{Deployment, FUNCTION_PREFIX};
 use crate::functions::trial::{Trial, TrialReport};
 use crate::functions::{Entry, Readiness};

@@ -9,11 +9,11 @@ use serde_json::{Map, Value};
 use verge_access::data::scalar;
 use verge_access::directory::{Directory, User};
 use verge_access::hash::{PasswordHash, Scheme};
+use verge_runtime::files::read_text;
+use verge_service::access::settings::Change;
 
 use super::{Changed, Outcome, blocking, changed, invalid, users};
-use crate::access::settings::Change;
 use crate::admin::Shared;
-use crate::authn::users_file::read_text;
 
 /// A row, and where it is in the file.
 type Row = (String, Map<String, Value>);

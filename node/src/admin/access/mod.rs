@@ -22,13 +22,13 @@ use utoipa_axum::router::UtoipaMethodRouterExt as _;
 use utoipa_axum::routes;
 use verge_broker_core::shard::api::Query;
 use verge_mesh_proto::settings::{Setting, VALUE_BYTES_MAX};
+use verge_service::access::settings::Change;
+use verge_service::admin::audit::Subject;
+use verge_service::admin::page::ApiError;
 use verge_storage::{Batch, Promise};
 
 pub(super) use self::explain::without_delay;
-use super::audit::Subject;
-use super::page::{ApiError, Body};
-use super::{Admin, Api};
-use crate::access::settings::Change;
+use super::{Admin, Api, Body};
 
 /// Largest file of users.
 const IMPORT_BYTES_MAX: usize = 64 << 20;
@@ -141,7 +141,7 @@ impl Admin {
 }
 
 fn changed(subject: String, outcome: Outcome) -> Changed {
-    Ok((Extension(Subject(subject)), Json(outcome)))
+    Ok((Extension(Subject::from(subject)), Json(outcome)))
 }
 
 fn removed(key: String) -> Changed {

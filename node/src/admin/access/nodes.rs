@@ -9,11 +9,11 @@ use serde_json::json;
 use utoipa::ToSchema;
 use verge_mesh_proto::settings::{REVOKED_NODE_PREFIX, Setting};
 use verge_model::NodeId;
+use verge_service::admin::guard::Caller;
+use verge_service::admin::page::{Page, PageQuery};
 
 use super::{Changed, Outcome, blocking, changed, invalid, unavailable};
 use crate::admin::Shared;
-use crate::admin::guard::Caller;
-use crate::admin::page::{Page, PageQuery};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct RevokedNode {

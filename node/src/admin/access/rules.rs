@@ -8,19 +8,18 @@ use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
+use verge_config::security::AdminRole;
 use verge_model::UnixMillis;
 use verge_rules::query::try_out;
 use verge_rules::rule::{Count, RULES_MAX};
 use verge_rules::{Rule, RuleSpec, codec};
+use verge_runtime::clock::{rfc3339, wall};
+use verge_service::admin::guard::Caller;
+use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use super::{Body, Changed, Outcome, blocking, invalid};
 use crate::admin::Shared;
-use crate::admin::guard::Caller;
 use crate::admin::mesh_wide::NodeQuery;
-use crate::admin::page::{ApiError, Page, PageQuery};
-use crate::admin::views::rfc3339;
-use crate::clock::wall;
-use crate::config::security::AdminRole;
 use crate::rules::{Backlog, Entry, Rules, SETTING_PREFIX};
 
 /// The schema of a [`RuleSpec`], whose crate does not depend on `utoipa`.

@@ -8,11 +8,11 @@ use utoipa::ToSchema;
 use verge_access::directory::USER_PREFIX;
 use verge_access::hash::PasswordHash;
 use verge_access::password::name::NAME_BYTES_MAX;
+use verge_config::security::BackendKind;
+use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use super::{Body, Changed, Outcome, blocking, invalid};
-use crate::admin::page::{ApiError, Page, PageQuery};
 use crate::admin::{Admin, Shared};
-use crate::config::security::BackendKind;
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct UserAnswer {

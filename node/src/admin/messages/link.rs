@@ -12,9 +12,9 @@ use verge_mqtt_proto::{
     Ack, AckKind, Connect, DecodeLimits, Packet, PacketId, ProtocolVersion, ReasonCode, Subscribe,
     SubscribeFilters, SubscriptionOptions, SubscriptionRequest, UserProperties, decode,
 };
+use verge_service::admin::page::ApiError;
 
 use super::body::Message;
-use crate::admin::page::ApiError;
 use crate::listener::inner::InnerListener;
 
 /// The shard has applied the node's limits to what it sends.
@@ -52,39 +52,6 @@ enum Answer {
 /// The packet id of the publication at a place of a call.
 pub(super) fn packet_id(place: usize) -> PacketId {
     PacketId::new(place as u16 + 1).expect("a call has far fewer than 65,535 messages")
-}
-
-/// The HTTP status for a reason code.
-pub(super) fn status_of(reason: ReasonCode) -> StatusCode {
-    use ReasonCode as R;
-    let statuses: [(&[R], _); 5] = [
-        (&[R::Success], StatusCode::OK),
-        (&[R::NoMatchingSubscribers], StatusCode::ACCEPTED),
-        (&[R::NotAuthorized, R::Banned, R::AdministrativeAction], StatusCode::FORBIDDEN),
-        (&[R::QuotaExceeded, R::MessageRateTooHigh], StatusCode::TOO_MANY_REQUESTS),
-        (
-            &[
-                R::UnspecifiedError,
-                R::ImplementationSpecificError,
-                R::ServerBusy,
-                R::ServerUnavailable,
-                R::ServerShuttingDown,
-                R::UseAnotherServer,
-                R::ConnectionRateExceeded,
-            ],
-            StatusCode::SERVICE_UNAVAILABLE,
-        ),
-    ];
-    statuses
-        .into_iter()
-        .find(|(of, _)| of.contains(&reason))
-        .map_or(StatusCode::BAD_REQUEST, |it| it.1)
-}
-
-impl From<ReasonCode> for ApiError {
-    fn from(reason: ReasonCode) -> Self {
-        Self::new(status_of(reason), format!("{} (0x{:02X})", reason.name(), reason.byte()))
-    }
 }
 
 impl Link {

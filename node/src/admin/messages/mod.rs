@@ -29,13 +29,13 @@ use verge_model::wire::API_LISTENER;
 use verge_mqtt_proto::{
     QoS, ReasonCode, RetainHandling, SubscriptionOptions, TopicFilter, TopicName,
 };
+use verge_runtime::clock::instant;
+use verge_service::admin::guard::{ANONYMOUS, Caller};
+use verge_service::admin::page::{ApiError, status_of};
 
 use self::body::Message;
-use self::link::{Link, packet_id, status_of};
-use super::guard::{ANONYMOUS, Caller};
-use super::page::{ApiError, Body};
-use super::{Admin, Api, Shared};
-use crate::clock::instant;
+use self::link::{Link, packet_id};
+use super::{Admin, Api, Body, Shared};
 
 const BODY_BYTES_MAX: usize = 8 << 20;
 

@@ -1,10 +1,10 @@
 //! Maps Mosquitto's options to Verge's keys. Where the two differ, the result is the stricter one.
 
 use toml::{Table, Value};
+use verge_config::check::PACKET_BYTES_MAX_RANGE;
 
 use super::bridge::Bridge;
 use super::file::Line;
-use crate::config::check::PACKET_BYTES_MAX_RANGE;
 
 /// Options that are a number with the same meaning here, and whose 0 means no limit.
 const LIMITS: [(&str, &str, &str); 5] = [

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::access::files;
+use verge_runtime::files;
 
 /// Most files of one `include_dir`.
 const INCLUDED_MAX: usize = 1_000;

@@ -12,8 +12,7 @@ mod tests;
 use std::path::PathBuf;
 
 use clap::Subcommand;
-
-use super::{Failure, print_ignoring_closed_pipe};
+use verge_runtime::command::{Failure, print_ignoring_closed_pipe};
 
 /// `verge import`
 #[derive(Debug, Subcommand)]

@@ -10,9 +10,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 use tempfile::NamedTempFile;
-
-use crate::authn::users_file::read_text;
-use crate::cli::Failure;
+use verge_runtime::command::Failure;
+use verge_runtime::files::read_text;
 
 /// Most symbolic links followed, as in Linux.
 const LINKS_MAX: usize = 40;

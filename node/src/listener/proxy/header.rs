@@ -4,9 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ppp::{HeaderResult, PartialResult, v1, v2};
+use verge_config::text::{Network, Text};
 
 use super::checksum;
-use crate::config::text::{Network, Text};
 
 /// The client's side of TLS, in the first byte of `PP2_TYPE_SSL` (section 2.2.6).
 const CLIENT_SSL: u8 = 0x01;

@@ -14,11 +14,11 @@ use std::time::Duration;
 use ppp::{v1, v2};
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
+use verge_config::text::{Network, Text};
 
 pub(super) use self::header::Source;
 use self::header::{Malformed, source};
 use super::transport::Socket;
-use crate::config::text::{Network, Text};
 
 /// How long a proxy may take for its header, which it sends with the connection. The protocol asks
 /// for at least three seconds.

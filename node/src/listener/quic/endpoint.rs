@@ -14,6 +14,7 @@ use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::QuicServerConfig;
 use quinn::{Endpoint, EndpointConfig, IdleTimeout, TransportConfig, VarInt};
 use socket2::{Domain, Protocol, Socket, Type};
+use verge_config::memory::Shares;
 use verge_model::quic::ALPN;
 
 use super::accept::ClientCheck;
@@ -23,7 +24,6 @@ use super::runtime::InSlices;
 use super::tickets::{TICKET_BYTES_MAX, TICKETS_MAX, Tickets};
 use crate::listener::tls::TlsError;
 use crate::listener::tls::live::Live;
-use crate::memory::Shares;
 
 /// QUIC version 1, RFC 9000; clients of others are told so.
 const VERSIONS: [u32; 1] = [1];

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use bytes::Buf as _;
 use quinn::{Connection, SendStream, WriteError};
 use verge_broker_core::shard::api::Unwritten;
+use verge_runtime::clock::instant;
 
 use super::endpoint::SEND_WINDOW;
-use crate::clock::instant;
 
 /// [`SEND_WINDOW`] while the node's memory is short: half of what an idle connection costs, and 300 KB a second where a
 /// round trip takes 50 ms.

@@ -17,10 +17,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
+use verge_runtime::clock::instant;
 use verge_storage_rocksdb::Courtesy;
 
 use super::gather::{self, Counted};
-use crate::clock::instant;
 
 /// How long they work before a pause, which costs two system calls.
 const SLICE: Duration = Duration::from_micros(100);

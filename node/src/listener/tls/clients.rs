@@ -6,13 +6,13 @@ use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use verge_config::sections::{ClientCertificate, TlsSection};
 use verge_mesh::pem::expiry::Expiry;
 use verge_mesh::pem::version1::Version1;
 use verge_mesh::pem::{Setting, Trust};
 use verge_mesh::revocation::Revocation;
 
 use super::{TlsError, needed, provider};
-use crate::config::sections::{ClientCertificate, TlsSection};
 
 /// The authorities of client certificates.
 #[derive(Debug)]

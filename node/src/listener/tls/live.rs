@@ -16,13 +16,13 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, NoServerSessionStorage, ProducesTickets, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme};
+use verge_config::sections::{ClientCertificate, TlsSection};
 use verge_mesh::pem::expiry::Expiry;
 use verge_mesh::pem::version1::Version1;
 use verge_mesh::revocation::Revocation;
 
 use super::clients::Clients;
 use super::{TlsError, default_key_pair, named_key_pair, provider};
-use crate::config::sections::{ClientCertificate, TlsSection};
 
 /// Tickets given with each handshake: a client opens one connection at a time.
 const TICKETS: usize = 1;

@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
+use verge_config::sections::{CertificateSection, TlsSection};
 use verge_mesh::pem::{KeyPair, KeyPairFiles, Passphrase, PemError, Setting, SettingError};
 use verge_mesh::provider;
-
-use crate::config::sections::{CertificateSection, TlsSection};
 
 /// Why the listeners' TLS cannot be set up: one line for the operator.
 #[derive(Debug, thiserror::Error)]

@@ -8,10 +8,10 @@ use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream as ClientStream;
+use verge_client::tls::TlsOptions;
 
 use super::provider;
 use super::stream::{TlsStream, accept};
-use crate::tools::client::tls::TlsOptions;
 
 const VERSIONS: [&SupportedProtocolVersion; 2] = [&TLS12, &TLS13];
 

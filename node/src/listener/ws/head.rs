@@ -9,8 +9,8 @@ use tokio_tungstenite::tungstenite::error::{CapacityError, ProtocolError};
 use tokio_tungstenite::tungstenite::handshake::machine::TryParse;
 use tokio_tungstenite::tungstenite::handshake::server::{Request, create_response, write_response};
 use tokio_tungstenite::tungstenite::http::HeaderValue;
+use verge_service::admin::guard::FORWARDING_HEADERS;
 
-use crate::admin::guard::FORWARDING_HEADERS;
 use crate::listener::accept::farewell;
 
 /// Largest request: browsers with their cookies stay below, and servers commonly stop here.

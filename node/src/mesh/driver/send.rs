@@ -8,9 +8,9 @@ use verge_mesh::{LinkInfo, SendError};
 use verge_mesh_proto::wire::{is_of_a_connect, is_transient, may_be_left_out};
 use verge_mesh_proto::{LANE_BUSY_BYTES, LANE_CROWDED_BYTES};
 use verge_model::{NodeId, NodeKey, Role};
+use verge_service::mesh::links::core_lane;
 
 use super::Driver;
-use crate::mesh::links::core_lane;
 
 impl Driver {
     /// Links dial the bulk link of a pair themselves, for as long as its fast link stands.

@@ -67,7 +67,7 @@ impl Rests {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::instant;
+    use verge_runtime::clock::instant;
 
     const PIECE: Duration = Duration::from_micros(100);
 

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use verge_broker_core::shard::api::{ConnId, Pieces};
 use verge_model::Now;
 use verge_mqtt_proto::PacketType;
+use verge_runtime::clock::instant;
 
 use super::Driver;
 use super::queue::LONG_TURN;
-use crate::clock::instant;
 use crate::shard::connection::CLOSE_LINGER;
 use crate::shard::once_more::OnceMore;
 

@@ -5,11 +5,11 @@ use std::task::Context;
 use std::time::Duration;
 
 use verge_broker_core::shard::api::ConnId;
+use verge_runtime::clock::instant;
 
 use super::Driver;
 use super::backoff::Rests;
 use super::early_flush::Apart;
-use crate::clock::instant;
 use crate::listener::steps;
 use crate::listener::transport::Transport;
 use crate::shard::once_more::OnceMore;

@@ -7,9 +7,9 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use tokio::time::Sleep;
+use verge_runtime::clock::instant;
 
 use super::Driver;
-use crate::clock::instant;
 use crate::listener::{self, quic};
 use crate::shard::once_more::OnceMore;
 

@@ -18,13 +18,13 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
-use verge::clock::wall;
 use verge_model::UnixMillis;
+use verge_runtime::clock::wall;
 
 use super::Settings;
 use super::tests::{DEFAULTS, Kept};
+use crate::ingest::StreamRows;
 use crate::query::Format;
-use crate::sink::StreamRows;
 use crate::testing::{commit, rows};
 
 const HOUR: u64 = 3_600;

@@ -8,8 +8,8 @@ use deltalake::DeltaTable;
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error as ObjectError, ObjectMeta, ObjectStore};
-use verge::clock::wall;
 use verge_model::UnixMillis;
+use verge_runtime::clock::wall;
 
 use super::{Settings, before, history};
 use crate::delta_log::{self, LOG};

@@ -161,5 +161,4 @@ fn day_of(millis: u64) -> i32 {
 }
 
 #[cfg(test)]
-#[path = "plan_tests.rs"]
 mod tests;

@@ -10,9 +10,9 @@ use deltalake::operations::create::CreateBuilder;
 
 use super::*;
 use crate::delta::DeltaSink;
+use crate::ingest::TableWriter;
 use crate::query::Format;
 use crate::schema::{PARTITION_COLUMN, TableBuilder, delta_columns};
-use crate::sink::Sink;
 use crate::testing::{TempLake, commit, resume, rows};
 
 /// The default settings.

@@ -1,0 +1,34 @@
+//! The cloud tier of a Verge mesh: stores the messages that nodes select in Delta Lake tables,
+//! exactly once, and runs SQL on them.
+//!
+//! ```text
+//! nodes ══ mesh links ══▶ member ─▶ uplinks (receiver) ─▶ receive (task) ─▶ sink: delta ─▶ lake
+//!                                      │ status                                             ▲
+//!                                      ▼                                              query │
+//!                                    admin
+//! ```
+//!
+//! A node numbers the publications it selects and sends them in batches. A sink stores the rows and
+//! the last number atomically, and only then is the batch acknowledged. After a crash of either
+//! side, sending resumes from the number in the table. [`sink::TableWriter`] states that contract,
+//! [`delta`] implements it with Delta Lake tables, and `verge_mesh_proto::uplink` has the protocol.
+//!
+//! Beside ingestion, an upkeep task compacts the tables, applies retention, writes checkpoints,
+//! vacuums and trims the log.
+
+pub mod admin;
+pub mod app;
+pub mod backup;
+pub mod cli;
+pub mod member;
+pub mod reload;
+pub mod sinks;
+#[cfg(feature = "kafka")]
+pub mod sources;
+pub mod status;
+mod trust;
+pub mod uplinks;
+
+pub use verge_lake::{
+    commit as receive, delta, health, ingest as sink, json, lake, log, query, schema,
+};

@@ -1,0 +1,158 @@
+//! `verge-cloud`: the cloud tier of a mesh of Verge nodes.
+
+use std::io::{self, Write};
+use std::mem::ManuallyDrop;
+use std::process::ExitCode;
+
+use clap::{CommandFactory as _, Parser};
+use futures::FutureExt as _;
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::watch;
+use verge_cloud::app::App;
+use verge_cloud::backup::{self, BackupCommand};
+use verge_cloud::cli::{Cli, Command, QueryArgs, RunArgs, default_lake};
+use verge_cloud::reload::Reloader;
+use verge_cloud::sinks;
+use verge_lake::delta::DeltaSink;
+use verge_lake::lake::Lake;
+use verge_lake::log;
+use verge_lake::query::{QueryError, query};
+use verge_runtime::command::environment;
+use verge_service::telemetry;
+
+/// A failure as the shell sees it: status and line.
+type Failure = (u8, String);
+
+/// Something is not set up as it must be, or is no SQL.
+fn setup(error: impl ToString) -> Failure {
+    (2, error.to_string())
+}
+
+/// Something was tried and failed.
+fn failed(error: impl ToString) -> Failure {
+    (1, error.to_string())
+}
+
+fn main() -> ExitCode {
+    let done = match Cli::parse().command {
+        Command::Run(args) => run(&args),
+        Command::Query(args) => ask(&args),
+        Command::Check(args) => check(&args),
+        Command::Manual(command) => command.run(Cli::command()).map_err(|it| (it.status, it.line)),
+        Command::Backup(command) => back_up(&command),
+    };
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err((status, line)) => {
+            let line: Vec<&str> = line.split_whitespace().collect();
+            eprintln!("verge-cloud: {}", line.join(" "));
+            ExitCode::from(status)
+        }
+    }
+}
+
+fn run(args: &RunArgs) -> Result<(), Failure> {
+    let config = args.load(environment()).map_err(setup)?;
+    let mut section = config.log.clone();
+    section.level = log::with_quiet_libraries(&section.level);
+    telemetry::init(&section).map_err(setup)?;
+    log::quiet_caught_panics();
+    let runtime = runtime()?;
+    runtime.block_on(async {
+        let stop = stop_on_signal().map_err(failed)?;
+        // Registered before the start, which can take long, so that SIGHUP never ends the process.
+        let hangups = signal(SignalKind::hangup()).map_err(failed)?;
+        let app = App::start(config).await.map_err(setup)?;
+        tokio::spawn(reload_on_signal(hangups, args.clone(), app.reloader()));
+        let mut stdout = io::stdout().lock();
+        // A supervisor that does not read is no reason to end.
+        let _ = writeln!(stdout, "{}", app.ready_line()).and_then(|()| stdout.flush());
+        drop(stdout);
+        verge_runtime::systemd::ready();
+        app.run(stop).await.map_err(failed)
+    })
+}
+
+/// Prints one line for each sink and source.
+fn check(args: &RunArgs) -> Result<(), Failure> {
+    let (config, runtime) = (args.load(environment()).map_err(setup)?, runtime()?);
+    let lake = DeltaSink::new(config.lake.dir.parse().map_err(setup)?);
+    let checks = config.sinks.iter().enumerate().map(|(index, sink)| {
+        let title = format!("{} ({})", sink.name, sink.kind.as_str());
+        sinks::check(index, sink, &lake).map(|outcome| (title, outcome)).boxed_local()
+    });
+    #[cfg(feature = "kafka")]
+    let checks = checks.chain(config.sources.iter().enumerate().map(|(index, source)| {
+        let title = format!("{} (source)", source.name);
+        verge_cloud::sources::check(index, &config).map(|outcome| (title, outcome)).boxed_local()
+    }));
+    let outcomes = runtime.block_on(futures::future::join_all(checks));
+    for (title, outcome) in &outcomes {
+        let said: Vec<&str> =
+            outcome.as_ref().map_or_else(String::as_str, |()| "ok").split_whitespace().collect();
+        // A reader that has gone is no error.
+        let _ = writeln!(io::stdout(), "{title}: {}", said.join(" "));
+    }
+    match outcomes.iter().filter(|(_, outcome)| outcome.is_err()).count() {
+        0 => Ok(()),
+        count => Err(failed(format!("{count} of {} connections cannot be used", outcomes.len()))),
+    }
+}
+
+fn ask(args: &QueryArgs) -> Result<(), Failure> {
+    let lake = match &args.lake {
+        Some(lake) => lake.clone(),
+        None => default_lake(environment()).map_err(setup)?,
+    };
+    let lake: Lake = lake.parse().map_err(setup)?;
+    let runtime = runtime()?;
+    let mut out = io::BufWriter::new(io::stdout());
+    match runtime.block_on(query(&lake, &args.sql, args.format, &mut out)) {
+        // A reader that has gone, such as `head`, is no error.
+        Err(QueryError::Write(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        done => done.map_err(setup),
+    }
+}
+
+/// Backups in an object store.
+fn back_up(command: &BackupCommand) -> Result<(), Failure> {
+    let runtime = Runtime::new().map_err(failed)?;
+    let said = runtime.block_on(backup::run(command)).map_err(setup)?;
+    // A reader that has gone is no error.
+    let _ = io::stdout().lock().write_all(said.as_bytes());
+    Ok(())
+}
+
+/// A runtime that lasts until the process exits. The Delta kernel blocks threads on tasks of this
+/// runtime, and panics if a shutdown cancels those tasks.
+fn runtime() -> Result<ManuallyDrop<Runtime>, Failure> {
+    Runtime::new().map(ManuallyDrop::new).map_err(failed)
+}
+
+async fn reload_on_signal(mut hangups: Signal, args: RunArgs, reloader: Reloader) {
+    while hangups.recv().await.is_some() {
+        let (args, reloader) = (args.clone(), reloader.clone());
+        // The outcome, or a panic, is in the log.
+        let _ =
+            tokio::task::spawn_blocking(move || reloader.reload(args.load(environment()))).await;
+    }
+}
+
+/// Becomes true with the first SIGTERM or SIGINT.
+fn stop_on_signal() -> io::Result<watch::Receiver<bool>> {
+    let mut term = signal(SignalKind::terminate())?;
+    let mut int = signal(SignalKind::interrupt())?;
+    let (stop, stopped) = watch::channel(false);
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = term.recv() => {}
+            _ = int.recv() => {}
+        }
+        verge_runtime::systemd::stopping();
+        stop.send_replace(true);
+        // Kept, so that receivers never see it closed without having been told.
+        std::future::pending::<()>().await;
+    });
+    Ok(stopped)
+}

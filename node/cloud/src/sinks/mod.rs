@@ -1,0 +1,189 @@
+//! Sinks: the systems that the rows of SQL rules go to.
+//!
+//! Each sink has a task with its own uplink receiver, so one that is down holds up no other. It
+//! acknowledges rows only after its [`Sink`] has them, and nodes keep them until then.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `writer` | skips stored rows, and moves rejected ones to the dead-letter table |
+//! | `task` | the uplink protocol of one sink |
+
+mod task;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::Serialize;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use verge_broker_core::spans::Spans;
+use verge_config::dataflow::{SinkKind, SinkSection};
+use verge_lake::delta::DeltaSink;
+use verge_mesh_proto::uplink::{Frame, SINK_PREFIX};
+use verge_model::NodeKey;
+use verge_runtime::clock::Clock;
+use verge_runtime::files::Secret;
+use verge_service::admin::metrics::family;
+use verge_sinks::sink::Sink;
+
+use self::writer::Writer;
+
+/// Frames that wait for one sink, and answers that wait for the mesh. A frame beyond it is dropped,
+/// and its node sends it again.
+const FRAMES_MAX: usize = 256;
+
+/// A frame, and the node that it is from or for.
+type Addressed = (NodeKey, Bytes);
+
+/// The state of one sink. Counts are since the start.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct SinkView {
+    /// Its name.
+    pub name: String,
+    /// Its type.
+    #[serde(rename = "type")]
+    pub kind: &'static str,
+    /// Why its last attempt failed; `None` while it is healthy.
+    pub error: Option<String>,
+    /// Rows that nodes are known to hold for it.
+    pub lag: u64,
+    /// Rows that it has written.
+    pub rows: u64,
+    /// Rows that went to the dead-letter table.
+    pub rejected: u64,
+    /// Attempts that failed.
+    pub failures: u64,
+}
+
+/// The states of all sinks.
+#[derive(Debug, Clone, Default)]
+pub struct SinkViews(Arc<Vec<watch::Receiver<SinkView>>>);
+
+/// The running sinks. Dropping it ends them.
+pub(crate) struct Sinks {
+    /// By the name of their streams.
+    inboxes: BTreeMap<String, mpsc::Sender<Addressed>>,
+    answers: mpsc::Receiver<Addressed>,
+    pub(crate) views: SinkViews,
+    _tasks: JoinSet<()>,
+}
+
+impl Sinks {
+    /// Starts a task for each sink. None has to be reachable.
+    pub(crate) fn start(
+        sections: &[SinkSection],
+        (lake, spans): (&DeltaSink, &Arc<Spans>),
+        clock: Clock,
+    ) -> Result<Self, String> {
+        let (mut inboxes, mut views, mut tasks) = (BTreeMap::new(), Vec::new(), JoinSet::new());
+        let (answer, answers) = mpsc::channel(FRAMES_MAX);
+        for (index, section) in sections.iter().enumerate() {
+            let (name, kind) = (section.name.clone(), section.kind.as_str());
+            let (view, reader) = watch::channel(SinkView { name, kind, ..SinkView::default() });
+            let writer = Writer::new(
+                open(index, section, lake)?,
+                section,
+                (lake.clone(), Arc::clone(spans)),
+                view.clone(),
+            );
+            let (inbox, frames) = mpsc::channel(FRAMES_MAX);
+            tasks.spawn(task::Task::new(section, writer, answer.clone(), view, clock).run(frames));
+            inboxes.insert(format!("{SINK_PREFIX}{}", section.name), inbox);
+            views.push(reader);
+        }
+        Ok(Self { inboxes, answers, views: SinkViews(Arc::new(views)), _tasks: tasks })
+    }
+
+    /// Passes on a frame that is about a sink's stream. Returns false for any other frame.
+    pub(crate) fn take(&self, from: NodeKey, bytes: &Bytes) -> bool {
+        let name = match Frame::decode(bytes) {
+            Ok(Frame::Offer { name, .. }) => name,
+            Ok(Frame::Batch(batch)) => batch.name,
+            Ok(Frame::Resume { .. } | Frame::Ack { .. }) | Err(_) => return false,
+        };
+        match (self.inboxes.get(&name), name.strip_prefix(SINK_PREFIX)) {
+            (Some(inbox), _) => drop(inbox.try_send((from, bytes.clone()))),
+            (None, Some(sink)) => {
+                tracing::warn!(node = %from, sink, "no such sink here; its rows wait at the node")
+            }
+            (None, None) => return false,
+        }
+        true
+    }
+
+    /// The next frame for a node. It never completes without sinks.
+    pub(crate) async fn answer(&mut self) -> Addressed {
+        match self.answers.recv().await {
+            Some(answer) => answer,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl SinkViews {
+    /// The present states.
+    #[must_use]
+    pub fn snapshot(&self) -> Vec<SinkView> {
+        self.0.iter().map(|view| view.borrow().clone()).collect()
+    }
+
+    /// The metrics in Prometheus's text format.
+    #[must_use]
+    pub fn metrics(&self) -> String {
+        let views = self.snapshot();
+        let of = |name, help, value: fn(&SinkView) -> u64| {
+            family(name, help, views.iter().map(|it| (vec![("sink", it.name.as_str())], value(it))))
+        };
+        [
+            of("sink_up", "Whether the sink's last attempt succeeded", |it| {
+                it.error.is_none().into()
+            }),
+            of("sink_lag_rows", "Rows that nodes are known to hold for the sink", |it| it.lag),
+            of("sink_rows_total", "Rows written", |it| it.rows),
+            of("sink_rejected_rows_total", "Rows moved to the dead-letter table", |it| it.rejected),
+            of("sink_failures_total", "Attempts that failed, and were repeated", |it| it.failures),
+        ]
+        .concat()
+    }
+}
+
+/// Tries the connection of the sink with this index, without disturbing a process that uses it.
+///
+/// # Errors
+/// One line with the cause.
+pub async fn check(index: usize, section: &SinkSection, lake: &DeltaSink) -> Result<(), String> {
+    verge_sinks::sink::within(section.timeout.0.0, open(index, section, lake)?.check())
+        .await
+        .map_err(|it| it.to_string())
+}
+
+#[cfg_attr(not(feature = "delta"), expect(unused_variables, reason = "only that sink needs it"))]
+fn open(index: usize, section: &SinkSection, lake: &DeltaSink) -> Result<Box<dyn Sink>, String> {
+    verge_connect::web::install_provider();
+    let key = format!("sinks[{index}]");
+    let secret = Secret::load(&key, section.secret_file.as_deref(), section.secret_env.as_deref())?;
+    let secret = secret.as_ref().map(Secret::expose);
+    #[allow(unreachable_patterns, reason = "the other arms depend on features")]
+    let opened = match section.kind {
+        #[cfg(feature = "clickhouse")]
+        SinkKind::Clickhouse => verge_sinks::clickhouse::open(section, secret),
+        #[cfg(feature = "delta")]
+        SinkKind::Delta => verge_lake::rule_sink::open(section, lake.tables()),
+        #[cfg(feature = "influxdb")]
+        SinkKind::Influxdb => verge_sinks::influxdb::open(section, secret),
+        #[cfg(feature = "kafka")]
+        SinkKind::Kafka => verge_sinks::kafka::open(section, secret),
+        #[cfg(feature = "mongodb")]
+        SinkKind::Mongodb => verge_sinks::mongodb::open(section, secret),
+        #[cfg(feature = "mysql")]
+        SinkKind::Mysql => verge_sinks::mysql::open(section, secret),
+        #[cfg(feature = "postgres")]
+        SinkKind::Postgres => verge_sinks::postgres::open(section, secret),
+        #[cfg(feature = "redis")]
+        SinkKind::Redis => verge_sinks::redis::open(section, secret),
+        other => Err(format!("type: this build lacks the feature \"{}\"", other.as_str())),
+    };
+    opened.map_err(|cause| format!("{key}.{cause}"))
+}

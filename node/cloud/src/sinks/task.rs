@@ -1,0 +1,137 @@
+//! The uplink protocol of one sink: feeds its frames to a receiver, and commits what that holds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::sleep_until;
+use verge_config::dataflow::SinkSection;
+use verge_lake::commit::unpack;
+use verge_mesh_proto::uplink::{
+    Commit, Frame, Receiver, ReceiverConfig, ReceiverOutput, SINK_PREFIX, STREAMS_MAX, StreamKey,
+};
+use verge_runtime::clock::Clock;
+
+use super::writer::Writer;
+use super::{Addressed, SinkView};
+
+/// How often a sink that has failed is tried, while it has nothing to commit.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
+
+pub(super) struct Task {
+    receiver: Receiver,
+    writer: Writer,
+    answers: mpsc::Sender<Addressed>,
+    view: watch::Sender<SinkView>,
+    clock: Clock,
+    /// The first and the next row of each log that was offered and whose progress is not known.
+    offered: BTreeMap<StreamKey, (u64, u64)>,
+}
+
+impl Task {
+    pub(super) fn new(
+        section: &SinkSection,
+        writer: Writer,
+        answers: mpsc::Sender<Addressed>,
+        view: watch::Sender<SinkView>,
+        clock: Clock,
+    ) -> Self {
+        let config = ReceiverConfig {
+            commit_interval: section.linger.0.0,
+            commit_rows_max: section.batch_rows_max as u64,
+            ..ReceiverConfig::default()
+        };
+        let receiver = Receiver::of_sink(config, format!("{SINK_PREFIX}{}", section.name));
+        Self { receiver, writer, answers, view, clock, offered: BTreeMap::new() }
+    }
+
+    pub(super) async fn run(mut self, mut frames: mpsc::Receiver<Addressed>) {
+        self.writer.probe().await;
+        loop {
+            let due = self.receiver.poll_timeout();
+            let needs_probe = due.is_none() && self.view.borrow().error.is_some();
+            let wake = self.clock.instant_of(due.unwrap_or(self.clock.now().mono + PROBE_EVERY));
+            tokio::select! {
+                frame = frames.recv() => match frame {
+                    Some(frame) => self.take(frame),
+                    None => return,
+                },
+                () = sleep_until(wake.into()), if due.is_some() => {}
+                () = sleep_until(wake.into()), if needs_probe => self.writer.probe().await,
+            }
+            for _ in 0..frames.len() {
+                frames.try_recv().into_iter().for_each(|frame| self.take(frame));
+            }
+            self.receiver.handle_timeout(self.clock.now());
+            self.perform().await;
+        }
+    }
+
+    fn take(&mut self, (from, bytes): Addressed) {
+        if let Ok(Frame::Offer { stream, first, next, .. }) = Frame::decode(&bytes)
+            && stream.origin == from
+            && self.offered.len() < STREAMS_MAX
+        {
+            self.offered.insert(stream, (first, next));
+        }
+        self.receiver.handle_frame(from, &bytes, self.clock.now());
+    }
+
+    async fn perform(&mut self) {
+        let mut is_down = false;
+        while let Some(output) = self.receiver.poll_output() {
+            match output {
+                // The receiver is gone only when the process ends.
+                ReceiverOutput::Send { peer, frame } => {
+                    drop(self.answers.send((peer, frame)).await)
+                }
+                ReceiverOutput::Load { stream, origin_id, .. } => {
+                    let last = if is_down {
+                        None
+                    } else {
+                        self.writer.resume_point(&origin_id, stream).await
+                    };
+                    is_down = last.is_none();
+                    // What the node no longer has was acknowledged earlier, or dropped.
+                    let trimmed =
+                        self.offered.get(&stream).map_or(0, |(first, _)| first.saturating_sub(1));
+                    match last {
+                        Some(last) => self.receiver.handle_loaded(stream, last.max(trimmed)),
+                        None => self.receiver.handle_load_failed(stream),
+                    }
+                }
+                ReceiverOutput::Commit(commit) => self.commit(commit).await,
+                ReceiverOutput::Refused { from, reason } => {
+                    tracing::warn!(node = %from, reason, "uplink frame refused");
+                }
+            }
+        }
+        let mut lag = 0;
+        for stream in self.receiver.streams() {
+            self.offered.remove(&stream.stream);
+            lag += stream.lag();
+        }
+        lag = self
+            .offered
+            .values()
+            .fold(lag, |lag, (first, next)| lag.saturating_add(next.saturating_sub(*first)));
+        self.view.send_modify(|view| view.lag = lag);
+    }
+
+    async fn commit(&mut self, Commit { id, parts }: Commit) {
+        let readable = parts.iter().filter_map(|part| {
+            let origin = &part.origin_id;
+            unpack(part)
+                .inspect_err(
+                    |error| tracing::error!(%origin, %error, "uplink batch cannot be read"),
+                )
+                .ok()
+        });
+        let group: Vec<_> = readable.collect();
+        let marks: Vec<_> = group.iter().map(|stream| (stream.stream, stream.last)).collect();
+        match self.writer.commit(&group).await {
+            Some(()) => self.receiver.handle_committed(id, &marks, self.clock.now()),
+            None => self.receiver.handle_commit_failed(id, self.clock.now()),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! `verge check`: every setting with its value, where it came from, and what it means.
+
+use std::fmt::Write;
+
+use serde_json::Value;
+
+use super::keys::{KEYS, Kind, has_field, meaning};
+use super::load::{self, Loaded};
+use super::sections::Config;
+use super::security::{BackendKind, backend_keys};
+
+/// What is printed in place of a value that may be a secret.
+const HIDDEN: &str = "(hidden)";
+
+/// The whole configuration as text: valid TOML, with a comment on each line.
+#[must_use]
+pub fn explain(loaded: &Loaded) -> String {
+    let tree = load::tree(&loaded.config);
+    let mut out = summary(&loaded.config);
+    let mut open = String::new();
+    // The keys of a list's entries are not in the tree.
+    let top_level = KEYS.iter().filter(|(key, ..)| load::at(&tree, key).is_some());
+    let (lists, values): (Vec<_>, Vec<_>) =
+        top_level.partition(|(_, kind, _)| *kind == Kind::Tables);
+    let width = 46;
+    for (key, ..) in values {
+        let (section, name) = key.split_once('.').unwrap_or((key.as_str(), ""));
+        if section != open {
+            section.clone_into(&mut open);
+            let _ = writeln!(out, "\n[{section}]");
+        }
+        let value = load::at(&tree, key).cloned().unwrap_or_default();
+        let line = match value.is_null() {
+            true => format!("# {name} is not set"),
+            false => format!("{name} = {value}"),
+        };
+        let place = loaded.sources.get(key).map(|place| format!(" (from {place})"));
+        let _ = writeln!(out, "{line:width$} # {}{}", meaning(key), place.unwrap_or_default());
+    }
+    for (key, ..) in lists {
+        for item in load::at(&tree, key).and_then(|list| list.as_array()).into_iter().flatten() {
+            let _ = writeln!(out, "\n[[{key}]] # {}", meaning(key));
+            for (name, value) in item.as_object().into_iter().flatten() {
+                if value.is_null() || !applies(key, item, name) {
+                    continue;
+                }
+                let line = format!("{name} = {}", toml_of(name, value));
+                let _ = writeln!(out, "{line:width$} # {}", meaning(&format!("{key}.{name}")));
+            }
+        }
+    }
+    out
+}
+
+/// Whether a field of an entry means anything for the entry's type.
+fn applies(list: &str, entry: &Value, field: &str) -> bool {
+    let is_of_type = |kind: &BackendKind| entry["type"] == kind.as_str();
+    has_field(list, field)
+        && (list != "sinks"
+            || super::dataflow::applies(entry["type"].as_str().unwrap_or_default(), field))
+        && backend_keys(list)
+            .filter(|(name, ..)| *name == field)
+            .all(|(_, _, kinds, ..)| kinds.is_empty() || kinds.iter().any(is_of_type))
+}
+
+/// A value in TOML. Headers without placeholders may be credentials, and are hidden.
+fn toml_of(field: &str, value: &Value) -> String {
+    if let (Some(items), "actions") = (value.as_array(), field) {
+        return format!(
+            "[{}]",
+            items.iter().map(|it| toml_of(field, it)).collect::<Vec<_>>().join(", ")
+        );
+    }
+    let Some(table) = value.as_object() else { return value.to_string() };
+    let entry = |(name, text): (&String, &Value)| {
+        let is_hidden = field == "headers"
+            && !name.eq_ignore_ascii_case("content-type")
+            && !text.as_str().is_some_and(|text| text.contains("${"))
+            || field == "options"
+                && ["password", "secret", "key.pem"].iter().any(|it| name.contains(it));
+        let shown = if is_hidden { Value::from(HIDDEN) } else { text.clone() };
+        format!("{} = {shown}", Value::from(name.as_str()))
+    };
+    format!("{{ {} }}", table.iter().map(entry).collect::<Vec<_>>().join(", "))
+}
+
+/// Comment lines that summarise the node.
+fn summary(config: &Config) -> String {
+    let mut out = String::new();
+    let node = &config.node;
+    let _ = writeln!(out, "# Node {} of region {}, role {}.", node.id, node.region, node.role);
+    for listener in &config.listeners {
+        let promise = listener.promise.unwrap_or(config.storage.promise).0;
+        let _ = writeln!(
+            out,
+            "# Clients connect at {}; the durability level is {promise}.",
+            listener.url.0
+        );
+    }
+    let mesh = match (config.mesh.written_listen(), config.mesh.seeds()) {
+        (None, 0) => "# No mesh: mesh.listen and mesh.join are not set.".to_owned(),
+        (Some(listen), 0) => format!("# Other nodes join at {listen}."),
+        (Some(listen), seeds) => format!("# Mesh address {listen}; joins through {seeds} seed(s)."),
+        (None, seeds) => format!("# Joins through {seeds} seed(s), from an ephemeral port."),
+    };
+    let _ = writeln!(out, "{mesh}");
+    if !config.uplink.select.is_empty() {
+        let _ = writeln!(out, "# Sent to the cloud tier: {}.", config.uplink.select.join(", "));
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use verge_model::Role;
+
+    use super::*;
+    use crate::Loader;
+
+    #[test]
+    fn an_explanation_is_a_configuration_again() {
+        let named = json!({"names": ["a.example", "*.b.example"], "cert": "a.pem", "key": "a.key"});
+        let listener = json!({"url": "ws://127.0.0.1:80", "proxy_protocol": true,
+            "proxy_trusted": ["10.0.0.0/8", "::1"], "connecting_max": 7, "connecting_per_address_max": 3, "connect_rate_max": 50});
+        let mut loader = Loader::new();
+        loader.set("node.id=rsu-1").unwrap();
+        loader.set("node.position=48.1,11.5").unwrap();
+        loader.set("uplink.select=a/#,b/+").unwrap();
+        loader.flag("test", "tls.certificates", vec![named]);
+        loader.flag("test", "listeners", vec![listener]);
+        let loaded = loader.finish(Role::Regional).unwrap();
+        let text = explain(&loaded);
+        let line = text.lines().find(|line| line.starts_with("connect_rate_max = 50 ")).unwrap();
+        assert!(line.contains("# maximum CONNECTs per second"), "{line}");
+        assert!(text.contains("\"rsu-1\"") && text.contains("(from --set)"), "{text}");
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), text).unwrap();
+        let mut again = Loader::new();
+        again.file(file.path()).unwrap();
+        assert_eq!(again.finish(Role::Rsu).unwrap().config, loaded.config);
+    }
+}

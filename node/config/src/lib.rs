@@ -1,0 +1,40 @@
+//! Configuration: role profile < file < environment < command line.
+//!
+//! A file is TOML with the sections of [`sections`]. `VERGE__SECTION__KEY` in the environment
+//! overrides it, `--set section.key=VALUE` and the other options override both. An unknown key is
+//! an error that names the nearest known one; every error is one line.
+//!
+//! To add a key, give it a field in [`sections`], a default in [`profile`] and a row in `keys`.
+//! The row selects the spellings that `typed` accepts, and supplies the explanation for
+//! `verge check` and for the reference in the manual.
+
+mod addresses;
+pub mod catalog;
+pub mod check;
+pub mod compare;
+pub mod dataflow;
+pub mod endpoint;
+pub mod error;
+pub mod explain;
+pub mod extensions;
+mod keys;
+mod listeners;
+pub mod load;
+pub mod memory;
+pub mod profile;
+#[cfg(test)]
+mod reference;
+pub mod sections;
+pub mod security;
+mod tables;
+pub mod text;
+mod typed;
+pub mod v2x;
+
+pub use check::check;
+pub use compare::{differences, take_over};
+pub use error::{ConfigError, Source};
+pub use explain::explain;
+pub use keys::is_reloaded;
+pub use load::{CommandLine, Loaded, Loader};
+pub use sections::Config;

@@ -1,0 +1,9 @@
+//! What every program needs from the operating system: clocks, files, signals, limits and systemd.
+
+pub mod clock;
+pub mod command;
+pub mod descriptors;
+pub mod files;
+pub mod memory;
+pub mod systemd;
+pub mod thread;

@@ -1,0 +1,6 @@
+//! Revocation, signed settings and the users file.
+
+pub mod crl;
+pub mod ocsp;
+pub mod settings;
+pub mod users_file;

@@ -1,0 +1,157 @@
+//! Signs this node's changes of the replicated settings, and verifies those of other nodes.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rustls::pki_types::UnixTime;
+use verge_access::directory::Directory;
+use verge_config::Config;
+use verge_mesh::{IdentitySource, Links, MeshIdentity};
+use verge_mesh_proto::settings::{Authority, REVOKED_NODE_PREFIX, SETTINGS_MAX, Setting};
+use verge_model::NodeId;
+use verge_runtime::clock::wall;
+
+/// A key and its new value; `None` removes it.
+pub type Change = (String, Option<Bytes>);
+
+/// The nodes that may issue settings, and this node's means to check their signatures.
+pub struct Issuers {
+    names: Vec<NodeId>,
+    /// The identity at startup; `None` without a mesh.
+    initial: Option<MeshIdentity>,
+    /// The identity after reloads, once the links exist.
+    current: OnceLock<IdentitySource>,
+}
+
+/// This node's view of the settings.
+pub struct Settings {
+    node: NodeId,
+    issuers: Arc<Issuers>,
+    directory: Arc<Directory>,
+    known: Mutex<Known>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// The greatest stamp that was seen or given.
+    stamp: u64,
+    /// Whether each key has a value.
+    keys: BTreeMap<String, bool>,
+}
+
+impl Issuers {
+    /// The issuers of `settings.issuers`.
+    #[must_use]
+    pub fn new(config: &Config, identity: Option<MeshIdentity>) -> Arc<Self> {
+        let names = config.settings.issuers.clone();
+        Arc::new(Self { names, initial: identity, current: OnceLock::new() })
+    }
+
+    /// Uses the links' identity from now on, which follows reloads.
+    pub fn follow(&self, links: &Links) {
+        self.current.get_or_init(|| links.identity_source());
+    }
+
+    fn identity(&self) -> Option<MeshIdentity> {
+        self.current.get().and_then(|current| current()).or_else(|| self.initial.clone())
+    }
+}
+
+impl Authority for Issuers {
+    fn verify(&self, setting: &Setting) -> Result<(), String> {
+        if !self.names.contains(&setting.issuer) {
+            return Err("its issuer is not in settings.issuers".to_owned());
+        }
+        let identity = self.identity().ok_or("this node is in no mesh")?;
+        let proof = (&setting.certificates[..], &setting.signature[..]);
+        let at = UnixTime::since_unix_epoch(Duration::from_millis(setting.stamp));
+        match identity.signer_of(&setting.signed_bytes(), proof, at)? {
+            signer if signer == setting.issuer => Ok(()),
+            signer => Err(format!("it is signed by {signer}")),
+        }
+    }
+}
+
+impl Settings {
+    /// A view without settings, which keeps `directory` up to date.
+    #[must_use]
+    pub fn new(node: NodeId, issuers: Arc<Issuers>, directory: Arc<Directory>) -> Self {
+        Self { node, issuers, directory, known: Mutex::default() }
+    }
+
+    /// Puts a setting into effect.
+    pub fn apply(&self, setting: &Setting) {
+        let mut known = self.known.lock();
+        known.stamp = known.stamp.max(setting.stamp);
+        known.keys.insert(setting.key.clone(), setting.value.is_some());
+        if let Err(cause) = self.directory.apply(&setting.key, setting.value.as_deref()) {
+            tracing::error!(key = setting.key, cause, "a setting is not understood");
+        }
+    }
+
+    /// Whether a key has a value.
+    #[must_use]
+    pub fn has(&self, key: &str) -> bool {
+        self.known.lock().keys.get(key) == Some(&true)
+    }
+
+    /// The names of the revoked nodes.
+    #[must_use]
+    pub fn revoked_nodes(&self) -> Vec<String> {
+        let known = self.known.lock();
+        let from =
+            known.keys.range(REVOKED_NODE_PREFIX.to_owned()..).filter(|(_, is_set)| **is_set);
+        from.map_while(|(key, _)| key.strip_prefix(REVOKED_NODE_PREFIX)).map(Into::into).collect()
+    }
+
+    /// Whether this node may issue settings. One without a mesh may.
+    ///
+    /// # Errors
+    /// Where to make the change instead.
+    pub fn may_issue(&self) -> Result<(), String> {
+        let names: Vec<&str> = self.issuers.names.iter().map(NodeId::as_str).collect();
+        if self.issuers.initial.is_none() || names.contains(&self.node.as_str()) {
+            Ok(())
+        } else if names.is_empty() {
+            Err("no node may change settings: set settings.issuers on every node".to_owned())
+        } else {
+            Err(format!("this node may not change settings: use {}", names.join(" or ")))
+        }
+    }
+
+    /// Stamps and signs changes. It takes up to a millisecond for each.
+    ///
+    /// # Errors
+    /// This node may not issue settings, or a limit would be exceeded.
+    pub fn sign(&self, changes: Vec<Change>) -> Result<Vec<Setting>, String> {
+        self.may_issue()?;
+        let mut known = self.known.lock();
+        let added = changes.iter().filter(|(key, _)| !known.keys.contains_key(key)).count();
+        if known.keys.len() + added > SETTINGS_MAX {
+            return Err(format!("there would be more than {SETTINGS_MAX} settings"));
+        }
+        known.stamp = wall().0.max(known.stamp.saturating_add(1));
+        let stamp = known.stamp;
+        drop(known);
+        let identity = self.issuers.identity();
+        let signer =
+            identity.as_ref().map(MeshIdentity::signer).transpose().map_err(|it| it.to_string())?;
+        let certificates =
+            Bytes::from(identity.as_ref().map(MeshIdentity::certificates).unwrap_or_default());
+        let sign = |(key, value): Change| {
+            let (issuer, certificates) = (self.node.clone(), certificates.clone());
+            let mut setting =
+                Setting { key, stamp, issuer, value, certificates, signature: Bytes::new() };
+            if let Some(signer) = &signer {
+                setting.signature =
+                    signer.sign(&setting.signed_bytes()).map_err(|it| it.to_string())?.into();
+            }
+            let too_large = "a name is over 1 KiB, or a value over 256 KiB".to_owned();
+            if setting.is_within_limits() { Ok(setting) } else { Err(too_large) }
+        };
+        changes.into_iter().map(sign).collect()
+    }
+}

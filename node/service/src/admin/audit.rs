@@ -1,0 +1,66 @@
+//! The audit log: one JSON line for each request that changes something, or was refused that.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+use serde::Serialize;
+use verge_config::security::AdminRole;
+
+/// Size at which the file is renamed to `NAME.1`, which replaces the previous one.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// What a change was about, if the path does not say. A handler adds it to its response.
+#[derive(Debug, Clone)]
+pub struct Subject(pub(crate) String);
+
+impl From<String> for Subject {
+    fn from(text: String) -> Self {
+        Self(text)
+    }
+}
+
+/// One line. It never holds a request's body, which may have a password.
+#[derive(Debug, Serialize)]
+pub(crate) struct Entry {
+    pub(crate) at: String,
+    pub(crate) caller: String,
+    pub(crate) role: AdminRole,
+    pub(crate) peer: String,
+    pub(crate) method: String,
+    pub(crate) path: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) subject: Option<String>,
+    pub(crate) status: u16,
+}
+
+/// The file, if there is one. The lock orders appending and rotation.
+#[derive(Debug, Default)]
+pub(crate) struct Audit(pub(crate) Mutex<Option<PathBuf>>);
+
+impl Audit {
+    /// Writes an entry to the file and to the node's log. It blocks.
+    pub(crate) fn record(&self, entry: &Entry) {
+        let Entry { caller, method, path, subject, status, .. } = entry;
+        tracing::info!(caller, method, path, subject, status, "admin API change");
+        if let Some(file) = &*self.0.lock()
+            && let Err(error) = append(file, entry)
+        {
+            tracing::error!(file = %file.display(), %error, "the audit log was not written");
+        }
+    }
+}
+
+/// Opens the file for each entry, so that it may be rotated by other programs too.
+fn append(path: &Path, entry: &Entry) -> io::Result<()> {
+    if fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() >= FILE_BYTES_MAX) {
+        fs::rename(path, path.with_added_extension("1"))?;
+    }
+    open(path)?.write_all((serde_json::to_string(entry)? + "\n").as_bytes())
+}
+
+pub(crate) fn open(path: &Path) -> io::Result<fs::File> {
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)
+}

@@ -1,0 +1,318 @@
+//! Admin requests between nodes, over the mesh's links.
+//!
+//! Any node can thus show the whole mesh, without knowing other nodes' admin addresses or
+//! credentials. The asking node has checked its caller's role. The answering node serves only the
+//! routes of [`is_served`], and only to the nodes that it trusts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::http::{Method, Request, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use hyper::service::Service as _;
+use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use verge_config::Config;
+use verge_config::security::AdminRole;
+use verge_model::{NodeId, NodeKey};
+
+use super::guard::{Caller, Standing};
+use super::page::ApiError;
+
+/// Largest body of a request or response.
+pub const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// Frames that wait for the admin thread: an answer from each node of a large mesh. More are dropped.
+const INBOX_MAX: usize = 1_024;
+
+/// Requests of other nodes that run at once. More get 429.
+const SERVING_MAX: usize = 16;
+
+const QUERY_PATH: &str = "/api/v1/query";
+
+/// The lists that other nodes may read, below `/api/v1/`.
+const READS: [&str; 14] = [
+    "clients",
+    "function-logs",
+    "functions",
+    "handovers",
+    "ledger",
+    "members",
+    "node",
+    "outbox",
+    "overview",
+    "rules",
+    "sessions",
+    "sinks",
+    "subscriptions",
+    "traces",
+];
+
+/// Hands a frame to the link to a node.
+pub type Transmit = Box<dyn Fn(NodeKey, Bytes) + Send + Sync>;
+
+/// Asks other nodes, and answers them.
+pub struct Remote {
+    transmit: Transmit,
+    peers: Vec<NodeId>,
+    /// `settings.issuers`
+    issuers: Vec<NodeId>,
+    /// All members are one user's, on loopback.
+    is_dev: bool,
+    next_id: AtomicU64,
+    waiting: Mutex<BTreeMap<(NodeKey, u64), oneshot::Sender<Reply>>>,
+    frames: Mutex<Option<mpsc::Receiver<(NodeId, Bytes)>>>,
+}
+
+/// Where the mesh's thread puts the frames of other nodes.
+#[derive(Debug, Clone)]
+pub struct Inbox(mpsc::Sender<(NodeId, Bytes)>);
+
+/// A request to another node.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Call {
+    /// The HTTP method.
+    pub method: String,
+    /// The path and query.
+    pub uri: String,
+    /// The body.
+    pub body: Bytes,
+}
+
+/// Its status and JSON body.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Reply {
+    /// The HTTP status.
+    pub status: u16,
+    /// The body.
+    pub body: Bytes,
+}
+
+/// The body of an admin frame, in postcard. Add variants only at the end.
+#[derive(Serialize, Deserialize)]
+enum Frame {
+    Call(u64, Call),
+    Reply(u64, Reply),
+}
+
+impl Inbox {
+    /// Takes a frame, unless too many wait.
+    pub fn put(&self, from: NodeId, frame: Bytes) {
+        if frame.len() <= 2 * BODY_BYTES_MAX {
+            let _ = self.0.try_send((from, frame));
+        }
+    }
+}
+
+impl Remote {
+    /// The two ends: for the admin API, and for the mesh's thread.
+    #[must_use]
+    pub fn new(config: &Config, transmit: Transmit) -> (Arc<Self>, Inbox) {
+        let (inbox, frames) = mpsc::channel(INBOX_MAX);
+        let this = Self {
+            transmit,
+            peers: config.admin.access.peers.clone(),
+            issuers: config.settings.issuers.clone(),
+            is_dev: config.mesh.dev,
+            // A reply to a call from before a restart must match none.
+            next_id: AtomicU64::new(rand::random()),
+            waiting: Mutex::default(),
+            frames: Mutex::new(Some(frames)),
+        };
+        (Arc::new(this), Inbox(inbox))
+    }
+
+    /// Another node's reply; `None` if there was none within `time`.
+    pub async fn ask(&self, node: NodeKey, call: Call, time: Duration) -> Option<Reply> {
+        let (id, (reply, replied)) =
+            (self.next_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        self.waiting.lock().insert((node, id), reply);
+        let _waiting = Waiting(self, (node, id));
+        self.send(node, &Frame::Call(id, call));
+        tokio::time::timeout(time, replied).await.ok()?.ok()
+    }
+
+    /// Takes frames, and answers calls with `routes`. It never returns.
+    pub(crate) async fn run(self: Arc<Self>, routes: Router) {
+        let (mut frames, places) =
+            (self.frames.lock().take(), Arc::new(Semaphore::new(SERVING_MAX)));
+        while let Some(frames) = &mut frames
+            && let Some((from, bytes)) = frames.recv().await
+        {
+            match postcard::from_bytes(&bytes) {
+                Ok(Frame::Reply(id, reply)) => {
+                    if let Some(waiting) = self.waiting.lock().remove(&(from.key(), id)) {
+                        let _ = waiting.send(reply);
+                    }
+                }
+                Ok(Frame::Call(id, call)) => {
+                    let (this, routes) = (Arc::clone(&self), routes.clone());
+                    let place = Arc::clone(&places).try_acquire_owned();
+                    tokio::spawn(async move {
+                        let response = match &place {
+                            Ok(_) => this.answer(&from, call, routes).await.into_response(),
+                            Err(_) => {
+                                ApiError::new(StatusCode::TOO_MANY_REQUESTS, "the node is busy")
+                                    .into_response()
+                            }
+                        };
+                        this.send(from.key(), &Frame::Reply(id, Reply::of(response).await));
+                    });
+                }
+                Err(error) => tracing::debug!(%from, %error, "an admin frame is not understood"),
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn answer(
+        &self,
+        from: &NodeId,
+        call: Call,
+        routes: Router,
+    ) -> Result<Response, ApiError> {
+        let caller = Caller {
+            name: format!("node {from}"),
+            role: AdminRole::Operator,
+            standing: Standing::Peer,
+        };
+        let request = Request::builder().method(call.method.as_str()).uri(call.uri);
+        let request = request.header(header::CONTENT_TYPE, "application/json").extension(caller);
+        let request = request.body(Body::from(call.body)).map_err(ApiError::invalid)?;
+        let (method, path) = (request.method(), request.uri().path());
+        if !self.admits(from, method, path) {
+            let why = format!("add {from} to admin.peers of the node that was asked");
+            return Err(ApiError::new(StatusCode::FORBIDDEN, why));
+        }
+        if !is_served(method, path) {
+            return Err(ApiError::new(
+                StatusCode::FORBIDDEN,
+                "this route is not served to other nodes",
+            ));
+        }
+        if method != Method::GET {
+            tracing::info!(%from, %method, path, "admin request of another node");
+        }
+        let Ok(response) = TowerToHyperService::new(routes).call(request).await;
+        Ok(response)
+    }
+
+    /// Without `admin.peers`, any member may read lists. Kicks, traces, logs and SQL are then for
+    /// the issuers, since a roadside unit may be stolen. Without issuers, only SQL is refused.
+    fn admits(&self, from: &NodeId, method: &Method, path: &str) -> bool {
+        if !self.peers.is_empty() {
+            return self.peers.contains(from);
+        }
+        let shows_payloads =
+            ["/api/v1/traces", super::guard::FUNCTION_LOGS].iter().any(|it| path.starts_with(it));
+        let reads_list = method == Method::GET && !shows_payloads;
+        self.is_dev
+            || reads_list
+            || self.issuers.contains(from)
+            || (self.issuers.is_empty() && path != QUERY_PATH)
+    }
+
+    fn send(&self, node: NodeKey, frame: &Frame) {
+        if let Ok(bytes) = postcard::to_stdvec(frame) {
+            (self.transmit)(node, bytes.into());
+        }
+    }
+}
+
+/// Whether other nodes may make this request.
+pub fn is_served(method: &Method, path: &str) -> bool {
+    let list = path.strip_prefix("/api/v1/").and_then(|rest| rest.split('/').next());
+    match *method {
+        Method::GET => list.is_some_and(|list| READS.contains(&list)),
+        Method::POST => path == QUERY_PATH || (list == Some("clients") && path.ends_with("/kick")),
+        Method::PUT | Method::DELETE => list == Some("traces"),
+        _ => false,
+    }
+}
+
+/// Forgets a call when its caller stops waiting.
+struct Waiting<'a>(&'a Remote, (NodeKey, u64));
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.lock().remove(&self.1);
+    }
+}
+
+impl Call {
+    /// A request without a body.
+    pub fn new(method: &Method, uri: impl Into<String>) -> Self {
+        Self { method: method.to_string(), uri: uri.into(), body: Bytes::new() }
+    }
+}
+
+impl Reply {
+    async fn of(response: Response) -> Self {
+        let status = response.status().as_u16();
+        match to_bytes(response.into_body(), BODY_BYTES_MAX).await {
+            Ok(body) => Self { status, body },
+            Err(_) => Self {
+                status: StatusCode::BAD_REQUEST.as_u16(),
+                body: r#"{"error":"the answer is too large for a mesh link: ask for fewer rows"}"#
+                    .into(),
+            },
+        }
+    }
+}
+
+impl IntoResponse for Reply {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY);
+        (status, [(header::CONTENT_TYPE, "application/json")], self.body).into_response()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn security_without_peers_only_issuers_kick_trace_and_query() {
+        let mut config = verge_config::Loader::new().finish(verge_model::Role::Rsu).unwrap().config;
+        let (office, road): (NodeId, NodeId) = ("office".parse().unwrap(), "road".parse().unwrap());
+        let requests = [
+            (Method::GET, "/api/v1/clients"),
+            (Method::POST, "/api/v1/clients/car/kick"),
+            (Method::GET, "/api/v1/traces/car"),
+            (Method::POST, QUERY_PATH),
+        ];
+        let admitted = |config: &Config, from| {
+            let (remote, _) = Remote::new(config, Box::new(|_, _| ()));
+            requests.each_ref().map(|(method, path)| remote.admits(from, method, path))
+        };
+        assert_eq!(admitted(&config, &road), [true, true, true, false]);
+        config.settings.issuers = vec![office.clone()];
+        assert_eq!(admitted(&config, &road), [true, false, false, false]);
+        assert_eq!(admitted(&config, &office), [true; 4]);
+    }
+
+    #[test]
+    fn security_other_nodes_cannot_publish_or_change_settings() {
+        for (method, path, is_allowed) in [
+            (Method::GET, "/api/v1/sessions/car", true),
+            (Method::POST, "/api/v1/clients/car/kick", true),
+            (Method::GET, "/api/v1/users", false),
+            (Method::GET, "/api/v1/subscribe", false),
+            (Method::POST, "/api/v1/rules", false),
+            (Method::POST, "/api/v1/publish", false),
+            (Method::POST, "/api/v1/drain", false),
+            (Method::DELETE, "/api/v1/members/a", false),
+        ] {
+            assert_eq!(is_served(&method, path), is_allowed, "{method} {path}");
+        }
+    }
+}

@@ -1,0 +1,358 @@
+//! The HTTP server. It runs on its own thread, so requests do not slow MQTT clients.
+//!
+//! Shared with `verge-cloud`, which serves its own routes with it.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
+
+use axum::body::to_bytes;
+use axum::extract::{DefaultBodyLimit, Request, State};
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Router};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use verge_broker_core::shard::api::logged;
+use verge_config::Config;
+use verge_config::security::AdminRole;
+use verge_runtime::clock::{rfc3339, wall};
+use verge_runtime::thread::on_this_thread;
+
+use super::audit::{self, Audit};
+use super::guard::{Guard, Rules, is_audited, role_for};
+use super::page::ApiError;
+use super::remote::Remote;
+
+/// Largest request body, unless a route allows more.
+const BODY_BYTES_MAX: usize = 16 * 1024;
+
+/// How long the server rests when the system gives no more sockets.
+const REST: Duration = Duration::from_millis(100);
+
+/// Most open connections of one address. Further ones wait to be accepted.
+const CONNECTIONS_MAX: usize = 1_024;
+
+/// Time for a TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What `admin.public_listen` serves.
+const PUBLIC_PATHS: [&str; 4] = ["/healthz", "/readyz", "/metrics", "/api/v1/nearest"];
+
+/// The admin API has its address, and waits to be served.
+pub struct AdminServer {
+    socket: TcpListener,
+    addr: SocketAddr,
+    /// The socket of `admin.public_listen`.
+    public: Option<TcpListener>,
+    guard: Arc<Guard>,
+    audit: Arc<Audit>,
+    /// Takes the requests of other nodes.
+    remote: Option<Arc<Remote>>,
+}
+
+impl std::fmt::Debug for AdminServer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AdminServer").field("addr", &self.addr).finish_non_exhaustive()
+    }
+}
+
+/// Why the admin API cannot be opened: one line for the operator.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", self.line())]
+pub struct AdminError {
+    addr: SocketAddr,
+    source: io::Error,
+}
+
+impl AdminError {
+    fn line(&self) -> String {
+        let Self { addr, source } = self;
+        if source.kind() == io::ErrorKind::AddrInUse {
+            format!(
+                "port in use: admin API {addr}: choose another with --admin, one for each node of \
+                 this machine"
+            )
+        } else {
+            format!("admin API {addr}: {source}: check --admin")
+        }
+    }
+}
+
+impl AdminServer {
+    /// Opens the address.
+    ///
+    /// # Errors
+    /// It cannot be listened on.
+    pub fn bind(addr: SocketAddr) -> Result<Self, AdminError> {
+        let failed = |source| AdminError { addr, source };
+        TcpListener::bind(addr).and_then(Self::of).map_err(failed)
+    }
+
+    /// The API on a socket that is open already.
+    ///
+    /// # Errors
+    /// The socket cannot be used.
+    pub fn of(socket: TcpListener) -> io::Result<Self> {
+        socket.set_nonblocking(true)?;
+        let addr = socket.local_addr()?;
+        Ok(Self {
+            socket,
+            addr,
+            public: None,
+            guard: Guard::new(addr),
+            audit: Arc::default(),
+            remote: None,
+        })
+    }
+
+    /// The same, with the credentials, certificate, audit log and public address of `config`.
+    ///
+    /// # Errors
+    /// One line that names the key and the cause.
+    pub fn secured(mut self, config: &Config) -> Result<Self, String> {
+        let access = &config.admin.access;
+        self.guard.replace(Rules::load(&config.admin)?);
+        if let Some(addr) = access.public_listen {
+            let socket =
+                TcpListener::bind(addr).and_then(|it| it.set_nonblocking(true).map(|()| it));
+            self.public =
+                Some(socket.map_err(|error| format!("admin.public_listen = {addr}: {error}"))?);
+        }
+        if let Some(path) = &access.audit_file {
+            audit::open(path).map_err(|error| format!("admin.audit_file = {path:?}: {error}"))?;
+        }
+        let default = || config.node.data_dir.join("audit.log");
+        *self.audit.0.lock() = Some(access.audit_file.clone().unwrap_or_else(default));
+        Ok(self)
+    }
+
+    /// The same, which also answers other nodes over the mesh's links.
+    #[must_use]
+    pub fn with_remote(self, remote: Arc<Remote>) -> Self {
+        Self { remote: Some(remote), ..self }
+    }
+
+    /// Who may use the API.
+    #[must_use]
+    pub fn guard(&self) -> &Arc<Guard> {
+        &self.guard
+    }
+
+    /// The address, with the port it really has.
+    #[must_use]
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    /// Serves `routes` until `stop` is true.
+    ///
+    /// # Errors
+    /// The system gives no thread.
+    pub fn serve(
+        self,
+        routes: Router,
+        mut stop: watch::Receiver<bool>,
+    ) -> io::Result<JoinHandle<()>> {
+        Builder::new().name("admin".into()).spawn(move || {
+            on_this_thread(async move {
+                tokio::select! {
+                    () = self.run(routes) => {}
+                    // An error says that the sender is gone, and with it the node.
+                    _ = stop.wait_for(|stop| *stop) => {}
+                }
+            });
+        })
+    }
+
+    /// Serves `routes` on the current runtime. It returns only if a socket cannot be used.
+    pub async fn run(self, routes: Router) {
+        let Self { socket, addr, public, guard, audit, remote } = self;
+        if let Some(warning) = guard.warning() {
+            tracing::warn!(%addr, "{warning}");
+        }
+        let routes = routes
+            .fallback(async || {
+                ApiError::new(StatusCode::NOT_FOUND, "no such path; see /openapi.json")
+            })
+            .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+            .layer(from_fn(errors_as_json));
+        if let Some(remote) = remote {
+            tokio::spawn(remote.run(routes.clone()));
+        }
+        let state = (Arc::clone(&guard), audit);
+        let guarded = routes
+            .clone()
+            .layer(from_fn_with_state(state, admit))
+            .layer(from_fn_with_state(Arc::clone(&guard), refuse_web_pages));
+        let public = async {
+            let Some(socket) = public else { return Ok(()) };
+            accept(socket, routes.layer(from_fn(public_only)), None).await
+        };
+        if let Err(error) = tokio::try_join!(accept(socket, guarded, Some(&guard)), public) {
+            tracing::error!(%error, "admin API ended");
+        }
+    }
+}
+
+/// Accepts connections, with TLS while `guard` has a certificate.
+async fn accept(socket: TcpListener, routes: Router, guard: Option<&Guard>) -> io::Result<()> {
+    let socket = tokio::net::TcpListener::from_std(socket)?;
+    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let place = Arc::clone(&places).acquire_owned().await.map_err(io::Error::other)?;
+        let (stream, peer) = match socket.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::debug!(%error, "admin API: no connection");
+                sleep(REST).await;
+                continue;
+            }
+        };
+        let (routes, tls) = (routes.clone(), guard.and_then(Guard::tls));
+        tokio::spawn(async move {
+            let _place = place;
+            let Some(tls) = tls else { return answer(Box::new(stream), peer, routes).await };
+            match timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await {
+                Ok(Ok(stream)) => answer(Box::new(stream), peer, routes).await,
+                Ok(Err(error)) => tracing::info!(%peer, %error, "admin API: TLS handshake failed"),
+                Err(_) => tracing::debug!(%peer, "admin API: no TLS handshake in time"),
+            }
+        });
+    }
+}
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// Serves a connection by HTTP/1.1, which every client speaks. `axum::serve` would bring HTTP/2 along,
+/// more than half a megabyte of program that nobody asked for.
+async fn answer(stream: Box<dyn Stream>, peer: SocketAddr, routes: Router) {
+    let routes = TowerToHyperService::new(routes);
+    let with_peer = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(peer);
+        routes.call(request)
+    });
+    // With a timer, who does not finish what it asks is left after half a minute.
+    let served = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .serve_connection(TokioIo::new(stream), with_peer);
+    if let Err(error) = served.await {
+        tracing::debug!(%error, "admin API: a connection ended early");
+    }
+}
+
+/// Checks a request's credentials and role, and records every change in the audit log.
+async fn admit(
+    State((guard, audit)): State<(Arc<Guard>, Arc<Audit>)>,
+    Extension(peer): Extension<SocketAddr>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let headers = request.headers().clone();
+    let caller = match guard.identify(peer, &path, &headers).await {
+        Ok(caller) => caller,
+        Err(refusal) => return with_challenge(refusal.into_response()),
+    };
+    let needed = role_for(&method, &path);
+    request.extensions_mut().insert(caller.clone());
+    if needed == AdminRole::Viewer || (caller.role >= needed && !is_audited(&method, &path)) {
+        return next.run(request).await;
+    }
+    // A task of its own, so that a change is completed and recorded even if its caller hangs up.
+    let changing = tokio::spawn(async move {
+        let response = if caller.role < needed {
+            let why = format!("this needs the role {needed:?}").to_lowercase();
+            ApiError::new(StatusCode::FORBIDDEN, why).into_response()
+        } else {
+            next.run(request).await
+        };
+        let entry = audit::Entry {
+            at: rfc3339(wall()),
+            caller: caller.name,
+            role: caller.role,
+            peer: peer.to_string(),
+            method: method.to_string(),
+            path: logged(&path).to_owned(),
+            subject: response.extensions().get::<audit::Subject>().map(|it| it.0.clone()),
+            status: response.status().as_u16(),
+        };
+        // A failure to write is in the node's log.
+        let _ = tokio::task::spawn_blocking(move || audit.record(&entry)).await;
+        response
+    });
+    changing.await.unwrap_or_else(|error| {
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response()
+    })
+}
+
+/// Gives the API's error body to the refusals of the router and the extractors, which are text.
+async fn errors_as_json(request: Request, next: Next) -> Response {
+    let is_probe = request.uri().path() == "/readyz";
+    let response = next.run(request).await;
+    let status = response.status();
+    let is_json =
+        response.headers().get(header::CONTENT_TYPE).is_some_and(|it| it == "application/json");
+    if status.as_u16() < 400 || is_json || (is_probe && status.is_server_error()) {
+        return response;
+    }
+    let text = to_bytes(response.into_body(), BODY_BYTES_MAX).await.unwrap_or_default();
+    let line = Some(String::from_utf8_lossy(&text)).filter(|line| !line.is_empty());
+    ApiError::new(status, line.unwrap_or(status.canonical_reason().unwrap_or_default().into()))
+        .into_response()
+}
+
+fn with_challenge(mut response: Response) -> Response {
+    if response.status() == StatusCode::UNAUTHORIZED {
+        let challenge = HeaderValue::from_static("Basic realm=\"verge\", Bearer");
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+    }
+    response
+}
+
+async fn public_only(request: Request, next: Next) -> Response {
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    if reads && PUBLIC_PATHS.contains(&request.uri().path()) {
+        return next.run(request).await;
+    }
+    ApiError::new(StatusCode::NOT_FOUND, "this address serves only probes and metrics")
+        .into_response()
+}
+
+/// A web page in a browser on this machine reaches loopback, too, but must not command a node.
+async fn refuse_web_pages(
+    State(guard): State<Arc<Guard>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    if !reads && !guard.is_from_own_page(request.headers()) {
+        let why = "commands from web pages are refused";
+        return ApiError::new(StatusCode::FORBIDDEN, why).into_response();
+    }
+    next.run(request).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_in_use_is_named() {
+        let held = AdminServer::bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let said = AdminServer::bind(held.addr()).unwrap_err().to_string();
+        assert!(said.starts_with(&format!("port in use: admin API {}: ", held.addr())), "{said}");
+    }
+}

@@ -1,0 +1,156 @@
+//! MySQL and MariaDB, exactly once with InnoDB: rows and progress are one transaction.
+
+use async_trait::async_trait;
+use mysql_async::prelude::Queryable as _;
+use mysql_async::{Conn, Opts, OptsBuilder, SslOpts, Transaction, TxOpts};
+use verge_config::dataflow::SinkSection;
+use verge_connect::web;
+use verge_rules::Value;
+
+use crate::sink::{
+    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, cell, quoted, quoted_table,
+};
+
+/// Most rows and bytes of one INSERT.
+const INSERT_MAX: (usize, usize) = (256, 1 << 20);
+
+/// Most parameters of a statement.
+const PARAMETERS_MAX: usize = 65_535;
+
+/// `ER_NO_SUCH_TABLE`
+const NO_SUCH_TABLE: u16 = 1146;
+
+/// Errors of a value whose SQLSTATE does not say so: truncation, a wrong value, a CHECK constraint.
+const VALUE_ERRORS: [u16; 3] = [1265, 1366, 3819];
+
+struct Mysql {
+    options: Opts,
+    table: String,
+    columns: Columns,
+    statement: Option<Statement>,
+    connection: Option<Conn>,
+}
+
+/// Prepares the sink of an entry of `[[sinks]]`, without connecting.
+pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sink>, String> {
+    let options = Opts::from_url(section.url.as_deref().unwrap_or_default());
+    let options = OptsBuilder::from_opts(options.map_err(|error| format!("url: {error}"))?);
+    let mut options = options.pass(password).prefer_socket(false);
+    if let Some(path) = &section.ca_file {
+        let roots = web::roots(Some(path)).map_err(|cause| format!("ca_file: {cause}"))?;
+        let tls = SslOpts::default()
+            .with_root_certs(roots.iter().map(|der| der.to_vec().into()).collect());
+        options = options.ssl_opts(tls.with_disable_built_in_roots(true));
+    }
+    Ok(Box::new(Mysql {
+        options: options.into(),
+        table: quoted_table(section, '`'),
+        columns: Columns::of(section)?,
+        statement: section
+            .sql
+            .as_deref()
+            .map(|sql| Statement::of(sql, |_| "?".to_owned()))
+            .transpose()?,
+        connection: None,
+    }))
+}
+
+async fn connected<'a>(
+    connection: &'a mut Option<Conn>,
+    options: &Opts,
+) -> Result<&'a mut Conn, Failure> {
+    let open = match connection.take() {
+        Some(open) => open,
+        None => Conn::new(options.clone()).await?,
+    };
+    Ok(connection.insert(open))
+}
+
+#[async_trait]
+impl Sink for Mysql {
+    async fn check(&mut self) -> Result<(), Failure> {
+        let probe = format!("SELECT * FROM {} LIMIT 0", self.table);
+        let sql = self.statement.as_ref().map_or(probe, |statement| statement.text.clone());
+        Ok(connected(&mut self.connection, &self.options).await?.prep(sql).await.map(drop)?)
+    }
+
+    async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {
+        let connection = connected(&mut self.connection, &self.options).await?;
+        let insert = format!("INSERT IGNORE INTO {PROGRESS} VALUES (?, 0)");
+        match connection.exec_drop(&insert, (log,)).await {
+            Err(mysql_async::Error::Server(error)) if error.code == NO_SUCH_TABLE => {
+                let columns = "log varbinary(255) PRIMARY KEY, seq bigint unsigned NOT NULL";
+                connection
+                    .query_drop(format!("CREATE TABLE {PROGRESS} ({columns}) ENGINE = InnoDB"))
+                    .await?;
+                connection.exec_drop(&insert, (log,)).await?;
+            }
+            inserted => inserted?,
+        }
+        let select = format!("SELECT seq FROM {PROGRESS} WHERE log = ?");
+        Ok(Some(connection.exec_first(select, (log,)).await?.unwrap_or(0)))
+    }
+
+    async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
+        let connection = connected(&mut self.connection, &self.options).await?;
+        let mut transaction = connection.start_transaction(TxOpts::default()).await?;
+        let advance = format!("UPDATE {PROGRESS} SET seq = ? WHERE log = ? AND seq = ?");
+        for Progress { log, after, last } in progress {
+            transaction.exec_drop(&advance, (last, log, after)).await?;
+            if transaction.affected_rows() != 1 {
+                return Err(Failure::overtaken());
+            }
+        }
+        match &self.statement {
+            Some(statement) => {
+                for row in rows {
+                    let parameters: Vec<_> = statement.values(row).iter().map(parameter).collect();
+                    transaction.exec_drop(&statement.text, parameters).await?;
+                }
+            }
+            None => insert(&mut transaction, &self.table, self.columns.table(rows)?).await?,
+        }
+        Ok(transaction.commit().await?)
+    }
+
+    fn disconnect(&mut self) {
+        self.connection = None;
+    }
+}
+
+async fn insert(
+    transaction: &mut Transaction<'_>,
+    table: &str,
+    (names, rows): (Vec<String>, Vec<Vec<Value>>),
+) -> Result<(), Failure> {
+    let tuple = format!("({})", vec!["?"; names.len()].join(", "));
+    let rows_max = INSERT_MAX.0.min(PARAMETERS_MAX / names.len().max(1));
+    let names = names.iter().map(|name| quoted(name, '`')).collect::<Vec<_>>().join(", ");
+    let (mut parameters, mut count, mut bytes) = (Vec::new(), 0, 0);
+    for (index, row) in rows.iter().enumerate() {
+        for value in row.iter().map(parameter) {
+            bytes += value.bin_len() as usize;
+            parameters.push(value);
+        }
+        count += 1;
+        if count >= rows_max || bytes >= INSERT_MAX.1 || index + 1 == rows.len() {
+            let sql =
+                format!("INSERT INTO {table} ({names}) VALUES {}", vec![&*tuple; count].join(", "));
+            transaction.exec_drop(sql, std::mem::take(&mut parameters)).await?;
+            (count, bytes) = (0, 0);
+        }
+    }
+    Ok(())
+}
+
+fn parameter(value: &Value) -> mysql_async::Value {
+    if let Value::Bool(flag) = value { (*flag).into() } else { cell(value).map(Vec::from).into() }
+}
+
+impl From<mysql_async::Error> for Failure {
+    fn from(error: mysql_async::Error) -> Self {
+        let is_rejected = matches!(&error, mysql_async::Error::Server(it)
+            if it.state.starts_with("22") || it.state.starts_with("23") || VALUE_ERRORS.contains(&it.code));
+        Self::of(is_rejected, error.to_string())
+    }
+}

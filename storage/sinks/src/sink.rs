@@ -1,0 +1,219 @@
+//! The contract of a sink, and the helpers that turn rows into its columns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use verge_broker_core::spans::TraceParent;
+use verge_config::dataflow::SinkSection;
+use verge_rules::template::{FieldPath, Part};
+use verge_rules::{Template, Value, codec};
+
+/// The table, or the start of the key or topic, that holds the progress of exactly-once sinks.
+pub(crate) const PROGRESS: &str = "verge_progress";
+
+/// A system that stores rows.
+///
+/// An exactly-once sink commits rows and [`Progress`] in one transaction. Any other keeps the
+/// default of [`Self::progress`], and gets rows again after a crash.
+#[async_trait]
+pub trait Sink: Send {
+    /// Tries the connection, and changes nothing.
+    async fn check(&mut self) -> Result<(), Failure>;
+
+    /// The last stored row of a log, or 0. `None` if the sink keeps no progress.
+    async fn progress(&mut self, _log: &str) -> Result<Option<u64>, Failure> {
+        Ok(None)
+    }
+
+    /// Stores rows, of which there may be none, and moves the progress of their logs.
+    async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure>;
+
+    /// Drops the connection after a failure. The next call makes a new one.
+    fn disconnect(&mut self) {}
+}
+
+/// One output of a rule.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Row {
+    /// Its log's place in the commit.
+    pub log: usize,
+    /// `NODE/LOG`
+    pub log_id: Arc<str>,
+    /// Its number in its log.
+    pub seq: u64,
+    /// When the rule made it, in nanoseconds since 1970. Those below a millisecond come from its
+    /// log and number, so that rows of one millisecond differ.
+    pub nanos: u64,
+    /// Its fields.
+    pub value: Value,
+    /// The trace of its message.
+    pub trace: Option<TraceParent>,
+}
+
+impl Row {
+    /// A row without a trace.
+    #[must_use]
+    pub fn new((log, log_id): (usize, Arc<str>), seq: u64, nanos: u64, value: Value) -> Self {
+        Self { log, log_id, seq, nanos, value, trace: None }
+    }
+
+    /// An id that no other row has, and that stays when the row is sent again.
+    pub fn id(&self) -> String {
+        format!("{}/{}", self.log_id, self.seq)
+    }
+}
+
+/// A log's step from one stored row to a later one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    /// `SINK/NODE/LOG`
+    pub log: String,
+    /// If the sink has another value, someone else has written, and the write must fail.
+    pub after: u64,
+    /// The last row once the write has succeeded.
+    pub last: u64,
+}
+
+impl Progress {
+    /// The step of `log` from `after` to `last`.
+    #[must_use]
+    pub fn new(log: String, after: u64, last: u64) -> Self {
+        Self { log, after, last }
+    }
+}
+
+/// Why a sink did not do what it was asked.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Failure {
+    /// It may work later, or after the operator has acted. The rows may or may not be stored.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The content of at least one row can never be stored.
+    #[error("{0}")]
+    Rejected(String),
+}
+
+impl Failure {
+    /// A rejection, or else unavailability.
+    pub fn of(is_rejected: bool, cause: String) -> Self {
+        if is_rejected { Self::Rejected(cause) } else { Self::Unavailable(cause) }
+    }
+
+    /// The failure for a progress other than [`Progress::after`].
+    pub fn overtaken() -> Self {
+        Self::Unavailable("another writer has moved this sink's progress".to_owned())
+    }
+}
+
+/// Limits the time of a call to a sink.
+pub async fn within<T>(
+    time: Duration,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let late = || Failure::Unavailable(format!("no answer within {time:?}"));
+    tokio::time::timeout(time, work).await.map_err(|_| late())?
+}
+
+/// The columns of a sink: those of `columns`, or else the fields of its rows.
+pub struct Columns(Vec<(String, Template)>);
+
+impl Columns {
+    /// Parses the templates of `columns`.
+    pub fn of(section: &SinkSection) -> Result<Self, String> {
+        templates(&section.columns).map(Self)
+    }
+
+    /// The columns of one row.
+    pub fn values(&self, row: &Row) -> Result<BTreeMap<String, Value>, Failure> {
+        if let (Value::Map(fields), true) = (&row.value, self.0.is_empty()) {
+            return Ok(fields
+                .iter()
+                .map(|(name, it)| (codec::printable(name).into(), it.clone()))
+                .collect());
+        }
+        let value =
+            |(name, template): &(String, Template)| Ok((name.clone(), template.value(&row.value)?));
+        self.0.iter().map(value).collect::<Result<_, String>>().map_err(Failure::Rejected)
+    }
+
+    /// The names of all columns of some rows, and each row's values in their order.
+    pub fn table(&self, rows: &[Row]) -> Result<(Vec<String>, Vec<Vec<Value>>), Failure> {
+        let rows: Vec<_> = rows.iter().map(|row| self.values(row)).collect::<Result<_, _>>()?;
+        let names: BTreeSet<&String> = rows.iter().flat_map(BTreeMap::keys).collect();
+        let names: Vec<String> = names.into_iter().cloned().collect();
+        let cells = |mut row: BTreeMap<String, Value>| {
+            names.iter().map(|it| row.remove(it).unwrap_or_default()).collect()
+        };
+        let cells = rows.into_iter().map(cells).collect();
+        Ok((names, cells))
+    }
+}
+
+pub(crate) fn templates(
+    texts: &BTreeMap<String, String>,
+) -> Result<Vec<(String, Template)>, String> {
+    texts.iter().map(|(name, text)| Ok((name.clone(), Template::parse(text)?))).collect()
+}
+
+/// A value as a database reads it from text; `None` is NULL. Floats keep all their digits.
+pub fn cell(value: &Value) -> Option<Bytes> {
+    match value {
+        Value::Undefined | Value::Null => None,
+        Value::Float(number) => Some(number.to_string().into()),
+        Value::Bool(_) | Value::Int(_) | Value::Str(_) | Value::Array(_) | Value::Map(_) => {
+            Some(value.text())
+        }
+    }
+}
+
+/// An identifier in quotes.
+pub(crate) fn quoted(name: &str, quote: char) -> String {
+    format!("{quote}{}{quote}", name.replace(quote, &format!("{quote}{quote}")))
+}
+
+/// A table's name, which may have a schema before a dot.
+pub(crate) fn quoted_table(section: &SinkSection, quote: char) -> String {
+    let parts = section.table.as_deref().unwrap_or_default().split('.');
+    parts.map(|part| quoted(part, quote)).collect::<Vec<_>>().join(".")
+}
+
+/// A statement whose placeholders have become parameters.
+pub(crate) struct Statement {
+    pub(crate) text: String,
+    pub(crate) parameters: Vec<FieldPath>,
+}
+
+impl Statement {
+    /// `marker` writes the parameter of a number from 1.
+    pub(crate) fn of(sql: &str, marker: fn(usize) -> String) -> Result<Self, String> {
+        let (mut text, mut parameters) = (String::new(), Vec::new());
+        for part in Template::parse(sql)?.parts() {
+            match part {
+                Part::Text(piece) => text.push_str(piece),
+                Part::Field(_) if text.matches('\'').count() % 2 == 1 => {
+                    return Err(
+                        "sql: a placeholder is a parameter: write it without quotes".to_owned()
+                    );
+                }
+                Part::Field(path) => {
+                    parameters.push(path.clone());
+                    text.push_str(&marker(parameters.len()));
+                }
+            }
+        }
+        Ok(Self { text, parameters })
+    }
+
+    pub(crate) fn values(&self, row: &Row) -> Vec<Value> {
+        self.parameters.iter().map(|path| path.get(&row.value)).collect()
+    }
+}
+
+/// The lake's table of rejected rows.
+pub const DEAD_LETTERS: &str = "dead_letters";
