@@ -3,7 +3,6 @@
 mod clients;
 mod extensions;
 mod going;
-mod listeners;
 mod restored;
 mod security;
 mod settings;
@@ -41,26 +40,29 @@ use verge_storage::{Store, StoreError};
 use verge_storage_rocksdb::{RocksStore, Writer};
 
 use self::clients::Clients;
-pub use self::going::Wanted;
-pub use self::listeners::{Listeners, Opening, ReloadError, Reloaded, Source};
 use self::security::Security;
-pub use self::threads::Alarm;
-use self::threads::{Alarms, Threads};
+use self::threads::Threads;
+use crate::access::users::{PasswordThreads, UsersFileError, load_salt_secret};
 use crate::access::{Access, AccessRuntime};
 use crate::admin::dashboard::Dashboard;
-use crate::admin::packet_trace::PacketTraces;
+pub use crate::admin::drain::Wanted;
 use crate::admin::views::NodeAnswer;
 use crate::admin::{self, Admin};
-use crate::authn::{PasswordThreads, UsersFileError, load_salt_secret};
+pub use crate::alarm::Alarm;
+use crate::alarm::Alarms;
 use crate::functions::Functions;
+pub use crate::listener::Opening;
 use crate::listener::inner::InnerListener;
 use crate::listener::quic::keys::KeyError;
 use crate::listener::{ListenError, Listener, Room};
+use crate::mailbox::hub::HubMailbox;
+use crate::mailbox::shard::{Mailboxes, ShardMail, ShardMailbox};
 use crate::memory;
 use crate::mesh::view::MeshView;
-use crate::mesh::{HubMailbox, MeshError, MeshSetup};
+use crate::mesh::{MeshError, MeshSetup};
+use crate::packet_trace::PacketTraces;
+pub use crate::reload::{Listeners, ReloadError, Reloaded, Source};
 use crate::rules::{Outbox, Rules};
-use crate::shard::{Mailboxes, ShardMail, ShardMailbox};
 
 /// Batches that wait for the storage writer; each is a turn of a shard, so this is far more than
 /// shards produce while one fsync takes.

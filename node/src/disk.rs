@@ -11,7 +11,7 @@ use verge_runtime::thread::on_this_thread;
 pub use verge_service::disk::LOOK_EVERY;
 use verge_storage_rocksdb::RocksStore;
 
-use crate::app::Alarm;
+use crate::alarm::Alarm;
 
 /// Starts the thread. It ends when `stop` is true.
 ///

@@ -10,35 +10,39 @@
 //!                          └────────┴──── storage ────┘          admin ◀─ operators
 //! ```
 //!
+//! A module imports only from the rows below its own:
+//!
 //! | module | purpose |
 //! |---|---|
-//! | [`app`] | assembles a node |
-//! | [`cli`], [`config`] | command line and configuration |
-//! | [`listener`], [`shard`] | client connections |
-//! | [`access`], [`authn`] | authentication, authorisation and revocation |
-//! | [`rules`], [`functions`] | SQL rules and WebAssembly functions |
-//! | [`mesh`], [`uplink`] | links to other nodes and the cloud tier |
-//! | [`disk`], [`descriptors`] | free space and disk health; the open-file limit |
-//! | [`admin`], [`telemetry`] | admin API and logging |
-//! | [`backup`] | backup and restore |
-//! | [`tools`] | an MQTT client, the demo and the benchmark |
+//! | [`app`], [`cli`] | assembles a node; the command line |
+//! | [`sys`] | `$SYS` topics |
+//! | [`admin`] | the routes of the admin API |
+//! | [`shard`], [`mesh`], `reload` | the drivers of shards and hub; reconfiguration |
+//! | [`listener`], [`functions`] | client connections; WebAssembly functions |
+//! | [`access`], [`rules`], [`uplink`] | access control; SQL rules; rows for the cloud tier |
+//! | [`disk`], [`memory`], `packet_trace` | monitors |
+//! | [`mailbox`], `tls`, `alarm`, `payload` | what threads share |
 //!
-//! `verge-cloud` reuses the parts that are not about MQTT: configuration, clock, logging, links and
-//! the admin server.
+//! The re-exports keep the paths of earlier releases.
 
 pub mod access;
 pub mod admin;
+mod alarm;
 pub mod app;
-pub mod authn;
 pub mod cli;
 pub mod disk;
 pub mod functions;
 pub mod listener;
+pub mod mailbox;
 pub mod memory;
 pub mod mesh;
+mod packet_trace;
+mod payload;
+mod reload;
 pub mod rules;
 pub mod shard;
 pub mod sys;
+mod tls;
 pub mod tools;
 pub mod uplink;
 
@@ -48,3 +52,4 @@ pub use verge_service::{backup, telemetry};
 pub use verge_tools::{bench, demo};
 
 pub use self::tools::client;
+pub use crate::access::users as authn;

@@ -26,7 +26,7 @@ use verge_runtime::thread::on_this_thread;
 
 use self::alarms::Alarms;
 use crate::admin::Admin;
-use crate::shard::ShardMail;
+use crate::mailbox::shard::ShardMail;
 
 /// How often rates of topics are taken, and the books looked at.
 const SAMPLE: Duration = Duration::from_secs(5);

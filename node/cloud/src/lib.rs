@@ -2,19 +2,14 @@
 //! exactly once, and runs SQL on them.
 //!
 //! ```text
-//! nodes ══ mesh links ══▶ member ─▶ uplinks (receiver) ─▶ receive (task) ─▶ sink: delta ─▶ lake
-//!                                      │ status                                             ▲
-//!                                      ▼                                              query │
-//!                                    admin
+//! nodes ══ mesh links ══▶ member ─▶ uplinks ─┬─▶ verge-lake ◀─ admin
+//!                                            └─▶ sinks ─▶ verge-sinks
 //! ```
 //!
 //! A node numbers the publications it selects and sends them in batches. A sink stores the rows and
 //! the last number atomically, and only then is the batch acknowledged. After a crash of either
 //! side, sending resumes from the number in the table. [`sink::TableWriter`] states that contract,
 //! [`delta`] implements it with Delta Lake tables, and `verge_mesh_proto::uplink` has the protocol.
-//!
-//! Beside ingestion, an upkeep task compacts the tables, applies retention, writes checkpoints,
-//! vacuums and trims the log.
 
 pub mod admin;
 pub mod app;

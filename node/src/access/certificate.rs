@@ -17,8 +17,8 @@ use x509_parser::oid_registry::{
 };
 
 use super::Access;
-use crate::listener::tls::common_name;
-use crate::listener::tls::live::Live;
+use crate::tls::common_name;
+use crate::tls::live::Live;
 
 /// The `UID` attribute (RFC 4519, section 2.39).
 const OID_UID: Oid<'static> = oid!(0.9.2342.19200300.100.1.1);

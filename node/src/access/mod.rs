@@ -13,10 +13,8 @@
 //! |---|---|
 //! | `chain`, `link`, `grant`, `jwt` | the authentication chain |
 //! | `sources` | authorisation sources |
-//! | `backend`, `cache`, `web` | HTTP, SQL, Redis and LDAP servers |
-//! | `certificate`, [`crl`], [`ocsp`] | client certificates and revocation |
-//! | [`settings`] | signs and verifies replicated settings |
-//! | [`files`] | security files and secrets |
+//! | `backend`, `cache` | HTTP, SQL, Redis and LDAP servers |
+//! | `certificate`, [`users`] | client certificates; the users file and password checks |
 
 mod backend;
 mod cache;
@@ -29,6 +27,7 @@ mod metrics;
 mod passwords;
 mod sources;
 mod state;
+pub mod users;
 
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
@@ -53,7 +52,7 @@ pub use self::certificate::PeerCertificate;
 pub use self::chain::{Attempt, ListenerAccess, Verdict};
 use self::passwords::Hashing;
 pub use self::state::State;
-use crate::shard::{ShardMail, ShardMailbox};
+use crate::mailbox::shard::{ShardMail, ShardMailbox};
 
 /// Most threads that wait for HTTP responses and files, or hash passwords.
 const BLOCKING_THREADS_MAX: usize = 300;

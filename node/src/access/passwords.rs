@@ -65,7 +65,7 @@ impl PasswordFiles {
     pub(super) fn reload_changed(&self) -> bool {
         let changed = self.open.values().filter(|file| file.watch.has_changed());
         changed
-            .filter(|file| crate::authn::reload(&file.key, file.watch.path(), &file.authn))
+            .filter(|file| super::users::reload(&file.key, file.watch.path(), &file.authn))
             .count()
             > 0
     }

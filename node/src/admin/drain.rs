@@ -11,7 +11,6 @@ use verge_broker_core::shard::api::{Answer, DrainView, Query};
 use verge_service::admin::page::ApiError;
 
 use super::{Admin, Shared};
-use crate::app::Wanted;
 
 /// How long shards may take to say how far they are: those that have ended never do, and the end of the
 /// node waits for who still asks.
@@ -95,4 +94,16 @@ async fn answer(admin: &Admin) -> Result<DrainAnswer, ApiError> {
         empty: view.through && view.sessions + view.connected + view.leaving == 0,
         alone: view.alone,
     })
+}
+
+/// What an operator wants of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Wanted {
+    /// That it serves.
+    #[default]
+    Serving,
+    /// That it is emptied, and runs on.
+    Empty,
+    /// That it is emptied, and ends.
+    Ended,
 }

@@ -15,7 +15,7 @@ use verge_storage::Trouble;
 use super::mesh_wide::NodeQuery;
 use super::views::NodeAnswer;
 use super::{Admin, Shared};
-use crate::app::Reloaded;
+use crate::reload::Reloaded;
 
 impl Admin {
     /// What is wrong although the node serves.

@@ -1,7 +1,9 @@
 //! `GET /api/v1/ledger`: deliveries by class and reason, the largest queues, and messages pending
 //! outside sessions.
 //!
-//! `?scope=mesh` returns the sum over all members that respond ([`super::ledger_mesh`]).
+//! `?scope=mesh` returns the sum over all members that respond ([`self::mesh`]).
+
+pub mod mesh;
 
 use std::collections::BTreeMap;
 
@@ -22,9 +24,9 @@ use verge_service::admin::page::ApiError;
 use verge_service::admin::remote::Call;
 use verge_storage::{Family, LogBounds, LogKey};
 
-use super::ledger_mesh::MeshLedgerAnswer;
+use self::mesh::MeshLedgerAnswer;
 use super::mesh_wide::{NodeQuery, ScopeQuery};
-use super::{Admin, Shared, ledger_mesh};
+use super::{Admin, Shared};
 use crate::mesh::view::MeshView;
 
 /// Sessions named for holding the most, by messages and by bytes: what fits a screen.
@@ -411,7 +413,7 @@ pub(super) async fn ledger(
         members.retain(|member| over_links.iter().all(|(name, _)| *name != member.node_id));
         answers.extend(over_links.into_iter().map(|(_, answer)| answer));
     }
-    Ok(Json(AnyLedger::Mesh(ledger_mesh::sum(answers, &members).await.into())))
+    Ok(Json(AnyLedger::Mesh(mesh::sum(answers, &members).await.into())))
 }
 
 #[cfg(test)]

@@ -13,11 +13,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use verge_model::{NodeId, Role};
-use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{ApiError, PAGE_ENTRIES_MAX, Page, PageQuery};
 use verge_service::admin::remote::{BODY_BYTES_MAX, Call, Reply, is_served};
 
-use super::ledger_mesh::Unanswered;
+use super::ledger::mesh::Unanswered;
 use super::{Admin, Shared};
 use crate::mesh::view::MemberView;
 

@@ -5,26 +5,23 @@
 //! its OpenAPI description.
 
 mod access;
-mod clients;
 mod cloud;
 pub mod dashboard;
-pub mod disk;
 pub mod drain;
 pub mod extensions;
-pub mod find;
-pub mod handovers;
+pub(crate) mod functions;
 mod health;
 pub mod ledger;
-pub mod ledger_mesh;
 pub mod members;
 mod mesh_wide;
 mod messages;
-pub mod of_mesh;
-mod of_node;
 pub mod openapi;
 mod overview;
 pub mod packet_trace;
+pub(crate) mod rules;
+mod scrape;
 mod sessions;
+mod settings;
 pub mod storage;
 mod topics;
 mod v2x;
@@ -56,14 +53,19 @@ use verge_storage::Store;
 use verge_storage_rocksdb::{RocksStore, WriterHandle};
 
 use self::dashboard::Dashboard;
+use self::drain::Wanted;
 pub use self::health::health_routes;
-use self::packet_trace::PacketTraces;
+pub use self::ledger::mesh as ledger_mesh;
+pub use self::scrape::{disk, mesh as of_mesh};
+use self::sessions::clients;
+pub use self::sessions::{find, handovers};
 use self::views::NodeAnswer;
 use crate::access::Access;
-use crate::app::{Listeners, Wanted};
 use crate::listener::inner::InnerListener;
+use crate::mailbox::shard::{Mailboxes, ShardMail};
 use crate::mesh::view::MeshView;
-use crate::shard::{Mailboxes, ShardMail};
+use crate::packet_trace::PacketTraces;
+use crate::reload::Listeners;
 
 /// How long a shard may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -133,7 +135,7 @@ fn api() -> Api {
         .routes(routes!(health::readyz))
         .routes(routes!(health::node))
         .routes(routes!(health::reload))
-        .routes(routes!(of_node::metrics))
+        .routes(routes!(scrape::metrics))
         .routes(routes!(dashboard::whoami))
         .routes(routes!(drain::begin, drain::progress, drain::undo))
         .routes(routes!(storage::storage))
@@ -159,6 +161,8 @@ fn api() -> Api {
         .routes(routes!(cloud::sinks))
         .routes(routes!(cloud::query))
         .merge(messages::routes())
+        .merge(functions::routes())
+        .merge(rules::routes())
         .merge(access::routes())
 }
 

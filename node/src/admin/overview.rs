@@ -17,9 +17,8 @@ use verge_service::admin::page::ApiError;
 use verge_service::admin::remote::Call;
 
 use super::mesh_wide::{NodeQuery, ScopeQuery};
-use super::views::Position;
 use super::{Admin, Shared};
-use crate::mesh::view::MemberView;
+use crate::mesh::view::{MemberView, Position};
 
 /// Vehicles of one answer, shared among the nodes.
 const VEHICLES_MAX: usize = 2_000;
@@ -219,7 +218,7 @@ async fn status(admin: &Admin, vehicles_max: usize) -> Result<NodeStatus, ApiErr
         from: mesh.name_of(view.from),
         to: mesh.name_of(view.to),
         began_at: rfc3339(view.began_at),
-        served_after_ms: view.served_after.map(super::handovers::millis),
+        served_after_ms: view.served_after.map(super::sessions::handovers::millis),
     };
     let dropped = counters.dropped_qos0.values().flatten().sum::<u64>()
         + admin.shared.ledger.snapshot().dropped.values().sum::<u64>();

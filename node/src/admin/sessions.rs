@@ -3,6 +3,10 @@
 //! Shards report the sessions in memory. A thread that serves no clients reads the rest from the
 //! store, ordered by client, up to the requested page.
 
+pub(crate) mod clients;
+pub mod find;
+pub mod handovers;
+
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -22,7 +26,7 @@ use verge_service::admin::page::{ApiError, First, Page, PageQuery};
 use verge_storage::key::OpenKey;
 use verge_storage::{KeyRange, Store, StoreError, StoreRows};
 
-use super::clients::NameQuery;
+use self::clients::NameQuery;
 use super::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
 use super::views::{SessionAnswer, SubscriptionAnswer};
 use super::{Admin, Paged, Shared};

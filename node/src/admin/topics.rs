@@ -13,9 +13,9 @@ use verge_runtime::clock::rfc3339;
 use verge_service::admin::guard::{Caller, Standing};
 use verge_service::admin::page::{ApiError, First, Page, PageQuery};
 
-use super::messages::body::Encoding;
 use super::views::{RetainedAnswer, RouteAnswer};
 use super::{Paged, Shared};
+use crate::payload::Encoding;
 
 /// Retained messages looked at for one answer.
 const RETAINED_MAX: usize = 100_000;

@@ -1,27 +1,12 @@
 //! The API's response types.
 
 use serde::{Deserialize, Serialize};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use utoipa::ToSchema;
 use verge_broker_core::shard::api::{ClientView, SessionView, SubscriptionView};
-use verge_model::{LatLon, UnixMillis};
+use verge_model::LatLon;
 pub use verge_runtime::clock::rfc3339;
 
-use crate::mesh::view::{MemberView, MeshView};
-
-/// A WGS84 position in degrees.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
-pub(crate) struct Position {
-    lat: f64,
-    lon: f64,
-}
-
-impl From<LatLon> for Position {
-    fn from(LatLon { lat, lon }: LatLon) -> Self {
-        Self { lat, lon }
-    }
-}
+use crate::mesh::view::{MemberView, MeshView, Position};
 
 /// `GET /api/v1/node`
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -242,6 +227,6 @@ mod tests {
 
     #[test]
     fn stamps_are_rfc_3339() {
-        assert_eq!(rfc3339(UnixMillis(1_700_000_000_123)), "2023-11-14T22:13:20.123Z");
+        assert_eq!(rfc3339(verge_model::UnixMillis(1_700_000_000_123)), "2023-11-14T22:13:20.123Z");
     }
 }

@@ -11,14 +11,16 @@ use verge_config::Config;
 use verge_runtime::clock::Clock;
 use verge_storage_rocksdb::WriterHandle;
 
-use super::listeners::{Doors, OPENINGS_MAX};
 use super::settings;
-use super::threads::{Alarm, Threads};
+use super::threads::Threads;
 use crate::access::Access;
-use crate::admin::packet_trace::PacketTraces;
-use crate::authn::PasswordThreads;
+use crate::access::users::PasswordThreads;
+use crate::alarm::Alarm;
 use crate::listener::{Arrival, Doorman, Room};
-use crate::shard::{self, ARRIVALS_MAX, Mailboxes, ShardSetup};
+use crate::mailbox::shard::Mailboxes;
+use crate::packet_trace::PacketTraces;
+use crate::reload::{Doors, OPENINGS_MAX};
+use crate::shard::{self, ARRIVALS_MAX, ShardSetup};
 
 /// What shard threads are started with.
 pub(super) struct Clients<'a> {

@@ -9,7 +9,8 @@ use verge_mesh_proto::Service;
 use verge_runtime::clock;
 
 use super::Node;
-use crate::shard::{Mailboxes, ShardMail};
+use crate::admin::drain::Wanted;
+use crate::mailbox::shard::{Mailboxes, ShardMail};
 
 /// How often it is looked how far the shards are.
 const LOOK: Duration = Duration::from_millis(50);
@@ -27,18 +28,6 @@ const LEAVING_MAX: Duration = Duration::from_secs(4);
 
 /// Over which time clients are told when nobody waits for the node's end.
 const AT_LEISURE: Duration = Duration::from_secs(10);
-
-/// What an operator wants of a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Wanted {
-    /// That it serves.
-    #[default]
-    Serving,
-    /// That it is emptied, and runs on.
-    Empty,
-    /// That it is emptied, and ends.
-    Ended,
-}
 
 impl Node {
     /// Begins to empty the node, or lets it serve again.

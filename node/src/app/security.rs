@@ -12,12 +12,13 @@ use verge_service::access::ocsp::Ocsp;
 use verge_service::access::settings::{Issuers, Settings};
 use verge_storage::Store;
 
-use super::{Listeners, StartError};
+use super::StartError;
 use crate::access::{Access, AccessRuntime};
 use crate::functions::Functions;
-use crate::listener::tls::live::Live;
 use crate::mesh::SettingsSink;
+use crate::reload::Listeners;
 use crate::rules::Rules;
+use crate::tls::live::Live;
 
 /// What a starting node has read from its data directory, before any client or peer is served.
 pub(super) struct Security {

@@ -20,8 +20,8 @@ use verge_service::mesh::links::advertised;
 use verge_storage::Identity;
 use verge_storage::identity::first_life;
 
+use crate::mailbox::{SHARD_MAIL_MAX, SHARD_MAIL_PART};
 use crate::shard::Outputs;
-use crate::shard::mailbox::{SHARD_MAIL_MAX, SHARD_MAIL_PART};
 
 /// Threads that serve clients: as configured, or [`default_shards`].
 pub(super) fn shard_count(config: &Config) -> u16 {

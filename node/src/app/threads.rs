@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use verge_runtime::clock;
 
-/// Alarms that wait to be heard; one is enough to end the node.
-const ALARMS_MAX: usize = 64;
+use crate::alarm::Alarm;
+use crate::alarm::Alarms;
 
 /// How long what was started is waited for when a node does not start.
 const FAILED_START_WAIT: Duration = Duration::from_secs(5);
@@ -44,41 +44,6 @@ impl Drop for Threads {
     }
 }
 
-/// Raised when its thread panics: a node without one of its threads must not go on as if it served.
-#[derive(Debug, Clone)]
-pub struct Alarm(mpsc::Sender<String>);
-
-impl Drop for Alarm {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let name = std::thread::current().name().unwrap_or("without a name").to_owned();
-            // If it is full, the node has heard already.
-            let _ = self.0.try_send(name);
-        }
-    }
-}
-
-/// Hears alarms.
-#[derive(Debug)]
-pub(super) struct Alarms(mpsc::Receiver<String>);
-
-impl Alarms {
-    /// The alarm to give to threads, and who hears it.
-    pub(super) fn new() -> (Alarm, Self) {
-        let (sender, receiver) = mpsc::channel(ALARMS_MAX);
-        (Alarm(sender), Self(receiver))
-    }
-
-    /// The name of a thread that panicked.
-    pub(super) async fn recv(&mut self) -> String {
-        match self.0.recv().await {
-            Some(name) => name,
-            // All threads ended well, which only a drain makes them do.
-            None => std::future::pending().await,
-        }
-    }
-}
-
 /// Waits for threads to end. False if some have not at the deadline.
 pub(super) fn join_by(
     threads: impl IntoIterator<Item = JoinHandle<()>>,
@@ -100,20 +65,6 @@ pub(super) fn join_by(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_thread_that_panics_is_heard_and_one_that_ends_is_not() {
-        let (alarm, mut alarms) = Alarms::new();
-        let held = alarm.clone();
-        Builder::new().name("fine".into()).spawn(move || drop(held)).unwrap().join().unwrap();
-        let broken = Builder::new().name("broken".into());
-        let broken = broken.spawn(move || {
-            let _alarm = alarm;
-            panic!("as asked");
-        });
-        assert!(broken.unwrap().join().is_err());
-        assert_eq!(alarms.0.try_recv(), Ok("broken".to_owned()));
-    }
 
     #[test]
     fn joining_ends_with_the_threads_or_at_the_deadline() {

@@ -24,8 +24,8 @@ use verge_service::admin::metrics::family;
 
 use self::deployment::{Deployment, FUNCTION_PREFIX, MODULE_PREFIX, Version};
 use self::worker::{Inbox, Program};
+use crate::mailbox::shard::ShardMailbox;
 use crate::rules::Rules;
-use crate::shard::ShardMailbox;
 
 /// The functions that this node knows.
 pub struct Functions {

@@ -14,7 +14,7 @@ use verge_broker_core::shard::api::Mail;
 use verge_functions::{Count, Function, Report, Runner};
 use verge_runtime::clock::wall;
 
-use crate::shard::{ShardMail, ShardMailbox};
+use crate::mailbox::shard::{ShardMail, ShardMailbox};
 
 /// Added to the thread's niceness.
 const NICER: i32 = 5;

@@ -24,7 +24,7 @@ use super::proxy::{self, ProxyError, Source};
 use super::transport::{self, Socket, Transport};
 use super::ws::head::Page;
 use super::ws::{self, Violation, Ws};
-use super::{Arrival, Door, Listener, Place, Room, quic, steps, tls};
+use super::{Arrival, Door, Listener, Place, Room, quic, steps};
 use crate::access::{Access, PeerCertificate};
 
 /// How long a listener rests when the system gives no more sockets.
@@ -324,7 +324,8 @@ async fn introduced(
             }
         }
         Some(config) => {
-            let stream = tls::stream::accept(config, socket).await.map_err(NoConnection::Tls)?;
+            let stream =
+                super::tls::stream::accept(config, socket).await.map_err(NoConnection::Tls)?;
             // What was proven here counts before what a proxy says.
             let chain = stream.session().peer_certificates().unwrap_or_default();
             let verified = match &listener.live {

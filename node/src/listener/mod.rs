@@ -32,6 +32,7 @@ use std::{fmt, io};
 
 use arc_swap::ArcSwap;
 use socket2::{Domain, Protocol, Socket, Type};
+use tokio::sync::watch;
 use verge_broker_core::shard::api::{Admission, ConnectionInfo};
 use verge_config::Config;
 use verge_config::memory::Shares;
@@ -48,9 +49,9 @@ use self::gate::{Gate, GateTerms, NoBench};
 use self::quic::keys::QuicKeys;
 use self::room::{Full, Seats};
 pub use self::room::{Place, Room};
-use self::tls::live::{Live, Material};
 use self::transport::Transport;
 use crate::access::{Attempt, ListenerAccess};
+use crate::tls::live::{Live, Material};
 
 /// Connections the system completes before they are accepted.
 const BACKLOG: i32 = 1_024;
@@ -419,6 +420,16 @@ pub struct Arrival {
     pub bench: Option<Box<Bench>>,
     /// Its login, if the listener has established any.
     pub admission: Option<Box<Admission>>,
+}
+
+/// A listener to be served by a shard's thread.
+pub struct Opening {
+    /// The listener.
+    pub listener: Arc<Listener>,
+    /// Its doorman.
+    pub doorman: Doorman,
+    /// True when it is to stop.
+    pub stop: watch::Receiver<bool>,
 }
 
 #[cfg(test)]

@@ -15,7 +15,6 @@ use verge_model::Millis;
 
 use super::quic::QuicTransport;
 use super::quic::transport::Moved;
-
 use super::tls::stream::TlsStream;
 use super::ws::Ws;
 

@@ -12,7 +12,7 @@ use verge_broker_core::shared::NodeShared;
 use verge_runtime::clock::instant;
 
 use super::{LOOK_EVERY, MIB, look};
-use crate::app::Alarm;
+use crate::alarm::Alarm;
 
 /// The next look comes before the ceiling is reached at so many bytes in a millisecond: four times what a thread can
 /// fill of new pages.

@@ -27,10 +27,11 @@ use verge_service::mesh::names::NameWatch;
 use verge_storage::{Batch, Promise, Store};
 use verge_storage_rocksdb::WriterHandle;
 
+use super::SettingsSink;
 use super::to_shards::ToShards;
 use super::view::{MeshView, Seen};
-use super::{Found, HubDone, HubItem, SettingsSink};
-use crate::shard::Mailboxes;
+use crate::mailbox::hub::{Found, HubDone, HubItem};
+use crate::mailbox::shard::Mailboxes;
 use crate::uplink::{RowsRead, Uplink, UplinkOutput};
 
 /// Link events taken in one turn: what shares one commit.

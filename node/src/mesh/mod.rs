@@ -5,8 +5,6 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | [`links`] | link setup from the configuration |
-//! | [`names`] | host names and their current addresses |
 //! | `driver` | the loop |
 //! | `to_shards` | mail queued for shards, and detection of stuck shards |
 //! | [`peers`] | links, lag and custody as the admin API shows them |
@@ -17,185 +15,31 @@ pub mod peers;
 mod to_shards;
 pub mod view;
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, OnceLock};
-use std::task::Context;
 use std::thread::{Builder, JoinHandle};
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
-use tokio::sync::oneshot;
 use verge_broker_core::hub::Hub;
-use verge_broker_core::shard::api::{HubMail, Ticket};
 use verge_broker_core::shared::NodeShared;
 use verge_config::sections::{MeshSection, UplinkSection};
 use verge_mesh::{BindError, Links, LinksConfig};
 use verge_mesh_proto::settings::Setting;
-use verge_mesh_proto::{RegistryEntry, Service};
-use verge_model::{ClientKey, NodeId, NodeKey};
 use verge_runtime::clock::Clock;
 use verge_runtime::thread::on_this_thread;
-use verge_service::admin::remote::Inbox;
 use verge_service::mesh::names::NameWatch;
 pub use verge_service::mesh::{links, names};
-use verge_storage::{LogKey, Store, StoreError};
+use verge_storage::{Store, StoreError};
 use verge_storage_rocksdb::WriterHandle;
 
 use self::driver::Driver;
 use self::view::MeshView;
-use crate::app::Alarm;
-use crate::shard::Mailboxes;
-use crate::shard::mailbox::{HUB_MAIL_MAX, Mailbox, Weigh};
+use crate::alarm::Alarm;
+pub use crate::mailbox::hub::{Found, HubDone, HubItem, HubMailbox};
+use crate::mailbox::shard::Mailboxes;
 use crate::uplink::Uplink;
-
-/// A piece of mail for the mesh thread.
-pub enum HubItem {
-    /// For the hub.
-    Mail(HubMail),
-    /// The operator asks what the homes of a session know of it.
-    Find(ClientKey, oneshot::Sender<Found>),
-    /// Forget a node that will not come back; whether that was done.
-    Forget(NodeKey, oneshot::Sender<bool>),
-    /// Apply and replicate settings that this node has signed; says when they are in effect.
-    Issue(Vec<Setting>, oneshot::Sender<()>),
-    /// Send an admin request or response to another node.
-    Admin(NodeKey, Bytes),
-    /// Tell other nodes how this one serves.
-    Serve(Service),
-    /// Leave the mesh and end.
-    Stop,
-}
-
-/// What the homes of a session know of it.
-#[derive(Debug)]
-pub struct Found {
-    /// Their entries, merged; `None` if nobody knows it.
-    pub entry: Option<Box<RegistryEntry>>,
-    /// Whether all of them answered.
-    pub complete: bool,
-    /// The homes.
-    pub homes: Vec<NodeKey>,
-}
-
-/// What came back from the storage writer.
-#[derive(Debug)]
-pub enum HubDone {
-    /// Rows were added to logs, by whosever batch.
-    Appended(Vec<(LogKey, u64, Bytes)>),
-    /// A batch of the hub was committed, or was not; with the rows it added to logs.
-    Committed(Ticket, Result<Vec<(LogKey, u64, Bytes)>, StoreError>),
-    /// A batch that deletes what nobody needs was committed.
-    Tidied,
-}
-
-/// The mesh thread's mailbox.
-#[derive(Clone)]
-pub struct HubMailbox(Mailbox<HubItem, HubDone>, Arc<OnceLock<Inbox>>, Arc<Lingering>);
-
-/// The outbox streams whose uplink has a timer running, as bits of their numbers modulo 64.
-type Lingering = AtomicU64;
-
-/// Most outbox rows of one commit, and most such commits, that wait for that timer.
-const UNANNOUNCED_MAX: usize = 64;
-
-impl Weigh for HubItem {
-    fn weight(&self) -> usize {
-        1
-    }
-}
-
-impl Default for HubMailbox {
-    fn default() -> Self {
-        Self(Mailbox::new(HUB_MAIL_MAX), Arc::default(), Arc::default())
-    }
-}
-
-impl HubMailbox {
-    /// Moves mail into the box while there is room.
-    pub fn put_all(&self, mail: &mut VecDeque<HubItem>) {
-        self.0.put_all(mail);
-    }
-
-    /// Tells that rows were added to logs. A few rows for a lingering uplink do not wake the thread.
-    pub fn appended(&self, rows: Vec<(LogKey, u64, Bytes)>) {
-        let streams = rows.iter().try_fold(0, |bits, (log, ..)| match log {
-            LogKey::Outbox { stream } if rows.len() <= UNANNOUNCED_MAX => {
-                Some(bits | bit_of(*stream))
-            }
-            LogKey::Outbox { .. } | LogKey::Forward { .. } => None,
-        });
-        let Some(streams) = streams else { return self.0.complete(HubDone::Appended(rows)) };
-        let waiting = self.0.complete_quietly(HubDone::Appended(rows));
-        // The thread sets the bits before it looks into the box, so it sees the rows or is woken.
-        if waiting >= UNANNOUNCED_MAX || streams & !self.2.load(Ordering::SeqCst) != 0 {
-            self.0.wake();
-        }
-    }
-
-    fn set_lingering(&self, streams: impl Iterator<Item = u16>) {
-        self.2.store(streams.fold(0, |bits, stream| bits | bit_of(stream)), Ordering::SeqCst);
-    }
-
-    /// Asks what the homes of a session know of it.
-    pub fn find(&self, client: ClientKey, answer: oneshot::Sender<Found>) {
-        self.0.put(HubItem::Find(client, answer));
-    }
-
-    /// Forgets a node that will not come back, unless it is there.
-    pub fn forget(&self, node: NodeKey, done: oneshot::Sender<bool>) {
-        self.0.put(HubItem::Forget(node, done));
-    }
-
-    /// Applies and replicates settings that this node has signed.
-    pub fn issue(&self, settings: Vec<Setting>, done: oneshot::Sender<()>) {
-        self.0.put(HubItem::Issue(settings, done));
-    }
-
-    /// Tells other nodes how this one serves.
-    pub fn serve(&self, service: Service) {
-        self.0.put(HubItem::Serve(service));
-    }
-
-    /// Sends an admin request or response to another node.
-    pub fn send_admin(&self, to: NodeKey, frame: Bytes) {
-        self.0.put(HubItem::Admin(to, frame));
-    }
-
-    /// Passes the admin frames of other nodes to `inbox` from now on.
-    pub fn pass_admin_to(&self, inbox: Inbox) {
-        self.1.get_or_init(|| inbox);
-    }
-
-    /// Tells the thread to leave the mesh and end.
-    pub fn stop(&self) {
-        self.0.put(HubItem::Stop);
-    }
-
-    fn pass_admin(&self, from: &NodeId, frame: Bytes) {
-        self.1.get().into_iter().for_each(|inbox| inbox.put(from.clone(), frame.clone()));
-    }
-
-    fn complete(&self, done: HubDone) {
-        self.0.complete(done);
-    }
-
-    fn take(
-        &self,
-        cx: &mut Context<'_>,
-        mail: &mut VecDeque<HubItem>,
-        done: &mut VecDeque<HubDone>,
-    ) {
-        self.0.take(cx, mail, done);
-    }
-}
-
-const fn bit_of(stream: u16) -> u64 {
-    1 << (stream % 64)
-}
 
 /// Puts changed settings into effect. It runs on the mesh thread.
 pub type SettingsSink = Box<dyn Fn(&[Setting]) + Send>;

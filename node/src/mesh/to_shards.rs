@@ -7,7 +7,7 @@ use std::time::Duration;
 use verge_broker_core::shard::api::{Mail, ShardIndex};
 use verge_model::Millis;
 
-use crate::shard::{ShardMail, ShardMailbox};
+use crate::mailbox::shard::{ShardMail, ShardMailbox};
 
 /// Mail that found no room, above which no more is made: only datagrams are taken from links, so that peers wait,
 /// and know that this node lives.

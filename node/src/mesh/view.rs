@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use verge_broker_core::counters::Metric;
 use verge_broker_core::hub::BuddyView;
@@ -16,7 +16,6 @@ use verge_model::{LatLon, Millis, NodeKey, Now, Role, UnixMillis};
 use verge_runtime::clock::rfc3339;
 
 use super::peers::{LagView, LinkView, ViaView};
-use crate::admin::views::Position;
 
 /// A node of the mesh.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, ToSchema)]
@@ -306,5 +305,18 @@ impl MeshView {
         });
         let metric = |(name, help, value)| Metric { name, help, labels: Vec::new(), value };
         table.into_iter().chain(copies).map(metric).collect()
+    }
+}
+
+/// A WGS84 position in degrees.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Position {
+    lat: f64,
+    lon: f64,
+}
+
+impl From<LatLon> for Position {
+    fn from(LatLon { lat, lon }: LatLon) -> Self {
+        Self { lat, lon }
     }
 }

@@ -18,7 +18,7 @@ use verge_runtime::files::Secret;
 use verge_service::bridge::Bridge;
 
 use super::backlog::Reader;
-use crate::shard::{ShardMail, ShardMailbox};
+use crate::mailbox::shard::{ShardMail, ShardMailbox};
 
 /// The pause before the incoming connection is made again.
 const RECONNECT_AFTER: Duration = Duration::from_secs(2);

@@ -35,7 +35,7 @@ use verge_service::bridge::Bridge;
 
 pub use self::backlog::{Backlog, Outbox};
 use self::webhook::Webhook;
-use crate::shard::{ShardMail, ShardMailbox};
+use crate::mailbox::shard::{ShardMail, ShardMailbox};
 
 /// The start of the key of a replicated rule. Its id follows.
 pub const SETTING_PREFIX: &str = "rule/";

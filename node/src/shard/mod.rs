@@ -5,7 +5,6 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | [`mailbox`] | messages between threads |
 //! | `turn` | the loop |
 //! | `connection` | the connection table |
 //! | `ready` | socket readiness |
@@ -22,7 +21,6 @@ mod commit;
 mod connection;
 mod flush;
 mod large_writes;
-pub mod mailbox;
 mod once_more;
 mod output_budget;
 mod read_priority;
@@ -33,31 +31,28 @@ mod tap;
 mod turn;
 mod write_queues;
 
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::LocalSet;
 use tokio::time::timeout;
 use verge_broker_core::shard::Shard;
-use verge_broker_core::shard::api::{Mail, ShardIndex, Ticket};
+use verge_broker_core::shard::api::ShardIndex;
 use verge_runtime::clock::Clock;
 use verge_runtime::thread::on_this_thread;
-use verge_storage::StoreError;
 use verge_storage_rocksdb::WriterHandle;
 
-use self::mailbox::{Mailbox, Weigh};
 use self::reader::Reader;
 use self::turn::Driver;
 use crate::access::Access;
-use crate::admin::packet_trace::PacketTraces;
-use crate::app::{Alarm, Opening};
-use crate::authn::PasswordThreads;
-use crate::listener::{self, Arrival};
-use crate::mesh::HubMailbox;
+use crate::access::users::PasswordThreads;
+use crate::alarm::Alarm;
+use crate::listener::{self, Arrival, Opening};
+pub use crate::mailbox;
+pub use crate::mailbox::shard::{Completion, Mailboxes, ShardMail, ShardMailbox};
+use crate::packet_trace::PacketTraces;
 
 /// Connections on their way to one shard; accepting waits beyond it.
 pub const ARRIVALS_MAX: usize = 1_024;
@@ -65,30 +60,6 @@ pub const ARRIVALS_MAX: usize = 1_024;
 /// How long listeners are waited for when the node goes down: a QUIC endpoint, for the last words to
 /// clients of other shards.
 const DRAIN: Duration = Duration::from_secs(3);
-
-/// A piece of mail for a shard.
-pub struct ShardMail(pub Mail);
-
-impl Weigh for ShardMail {
-    fn weight(&self) -> usize {
-        self.0.weight()
-    }
-}
-
-/// A commit that came back to its shard.
-pub type Completion = (Ticket, Result<(), StoreError>);
-
-/// A shard's mailbox.
-pub type ShardMailbox = Mailbox<ShardMail, Completion>;
-
-/// The mailboxes of a node.
-#[derive(Clone)]
-pub struct Mailboxes {
-    /// By shard.
-    pub shards: Arc<[ShardMailbox]>,
-    /// The hub's.
-    pub hub: HubMailbox,
-}
 
 /// What connections that do not read may be owed, in bytes.
 #[derive(Debug, Clone, Copy)]

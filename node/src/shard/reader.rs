@@ -7,8 +7,8 @@ use std::thread::Builder;
 use verge_broker_core::shard::api::{Mail, QUEUE_READS_MAX, QueueRead, ShardIndex};
 use verge_storage_rocksdb::Courtesy;
 
-use super::{ShardMail, ShardMailbox};
-use crate::app::Alarm;
+use crate::alarm::Alarm;
+use crate::mailbox::shard::{ShardMail, ShardMailbox};
 
 /// The thread. It ends with this handle.
 pub(super) struct Reader {

@@ -13,7 +13,7 @@ use verge_broker_core::shard::api::{ConnId, Pieces};
 use verge_model::{ClientKey, Now};
 use verge_mqtt_proto::ProtocolVersion;
 
-use crate::admin::packet_trace::{Direction, PacketTraces};
+use crate::packet_trace::{Direction, PacketTraces};
 
 /// An output with more pieces than this is not recorded.
 const PIECES_MAX: usize = 256;

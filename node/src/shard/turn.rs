@@ -46,6 +46,7 @@ use self::memory_limit::Shortage;
 pub(super) use self::read::READ_BYTES;
 use self::read::SCRATCH_BYTES;
 pub(super) use self::run::run;
+use super::Outputs;
 use super::commit::UnderWay;
 use super::connection::Connections;
 use super::large_writes::Large;
@@ -54,12 +55,12 @@ use super::ready::Sockets;
 use super::streams::Stalls;
 use super::tap::Taps;
 use super::write_queues::Lines;
-use super::{Completion, Mailboxes, Outputs, ShardMail};
 use crate::access::Access;
-use crate::authn::PasswordThreads;
+use crate::access::users::PasswordThreads;
 use crate::listener::transport::Transport;
 use crate::listener::{self, Arrival};
-use crate::mesh::HubItem;
+use crate::mailbox::hub::HubItem;
+use crate::mailbox::shard::{Completion, Mailboxes, ShardMail};
 
 /// Rounds of one turn: what outputs cause is done in the same turn, within reason.
 const ROUNDS_MAX: usize = 16;

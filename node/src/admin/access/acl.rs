@@ -10,8 +10,8 @@ use verge_access::directory::ACL_PREFIX;
 use verge_access::policy::Source;
 use verge_service::admin::page::{Page, PageQuery};
 
-use super::{Body, Changed, Outcome, invalid};
-use crate::admin::Shared;
+use crate::admin::settings::{Changed, Outcome, invalid};
+use crate::admin::{Body, Shared};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Acl {

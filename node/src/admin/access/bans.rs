@@ -15,8 +15,8 @@ use verge_runtime::clock::{rfc3339, wall};
 use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{Page, PageQuery};
 
-use super::{Body, Changed, Outcome, invalid, removed};
-use crate::admin::Shared;
+use crate::admin::settings::{Changed, Outcome, invalid, removed};
+use crate::admin::{Body, Shared};
 
 /// The end of the year 9999, the last that RFC 3339 can write.
 const UNTIL_MAX: u64 = 253_402_300_799_000;

@@ -15,9 +15,9 @@ use verge_model::Millis;
 use verge_runtime::clock::wall;
 use verge_service::admin::page::ApiError;
 
-use super::{Body, blocking, invalid, unavailable};
 use crate::access::{Access, Attempt, PeerCertificate};
-use crate::admin::Shared;
+use crate::admin::settings::{blocking, invalid, unavailable};
+use crate::admin::{Body, Shared};
 
 /// The client and its request. Without a password or certificate, the user name is taken as proven.
 #[derive(Deserialize, ToSchema)]

@@ -12,8 +12,9 @@ use verge_access::hash::{PasswordHash, Scheme};
 use verge_runtime::files::read_text;
 use verge_service::access::settings::Change;
 
-use super::{Changed, Outcome, blocking, changed, invalid, users};
+use super::users;
 use crate::admin::Shared;
+use crate::admin::settings::{Changed, Outcome, blocking, changed, invalid};
 
 /// A row, and where it is in the file.
 type Row = (String, Map<String, Value>);

@@ -12,8 +12,8 @@ use verge_model::NodeId;
 use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{Page, PageQuery};
 
-use super::{Changed, Outcome, blocking, changed, invalid, unavailable};
 use crate::admin::Shared;
+use crate::admin::settings::{Changed, Outcome, blocking, changed, invalid, unavailable};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct RevokedNode {

@@ -11,8 +11,8 @@ use verge_access::password::name::NAME_BYTES_MAX;
 use verge_config::security::BackendKind;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 
-use super::{Body, Changed, Outcome, blocking, invalid};
-use crate::admin::{Admin, Shared};
+use crate::admin::settings::{Changed, Outcome, blocking, invalid};
+use crate::admin::{Admin, Body, Shared};
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct UserAnswer {

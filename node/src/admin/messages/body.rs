@@ -11,6 +11,8 @@ use verge_mqtt_proto::{
     Packet, PacketId, ProtocolVersion, Publish, PublishProperties, QoS, TopicName, UserProperties,
 };
 
+use crate::payload::Encoding;
+
 /// A message.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub(in crate::admin) struct Message {
@@ -27,15 +29,6 @@ pub(in crate::admin) struct Message {
     pub(super) retain: bool,
     #[serde(default)]
     pub(super) properties: Properties,
-}
-
-/// How a payload is written.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::admin) enum Encoding {
-    #[default]
-    Plain,
-    Base64,
 }
 
 /// The properties of MQTT 5.0.
@@ -56,16 +49,6 @@ pub(super) struct Properties {
     content_type: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) user_properties: BTreeMap<String, String>,
-}
-
-impl Encoding {
-    /// The start of a payload: as it is if it is text, and else in base64.
-    pub(in crate::admin) fn show(payload: &[u8], bytes_max: usize) -> (String, Self) {
-        match str::from_utf8(payload) {
-            Ok(text) => (text[..text.floor_char_boundary(bytes_max)].to_owned(), Self::Plain),
-            Err(_) => (BASE64.encode(&payload[..payload.len().min(bytes_max)]), Self::Base64),
-        }
-    }
 }
 
 impl Message {

@@ -31,9 +31,9 @@ use crate::access::PeerCertificate;
 use crate::listener::accept::{Doorman, first_packet};
 use crate::listener::admit::{self, Admitted, Origin};
 use crate::listener::gate::{self, Bench, NoBench};
-use crate::listener::tls::live::Live;
 use crate::listener::transport::{self, Transport};
 use crate::listener::{Arrival, Listener, Place, steps};
+use crate::tls::live::Live;
 
 /// Open handshakes beyond which a client must first show that it receives at its address.
 const HANDSHAKES_UNPROVEN_MAX: usize = 512;

@@ -22,8 +22,8 @@ use super::connection_id::NodeIds;
 use super::keys::QuicKeys;
 use super::runtime::InSlices;
 use super::tickets::{TICKET_BYTES_MAX, TICKETS_MAX, Tickets};
-use crate::listener::tls::TlsError;
-use crate::listener::tls::live::Live;
+use crate::tls::TlsError;
+use crate::tls::live::Live;
 
 /// QUIC version 1, RFC 9000; clients of others are told so.
 const VERSIONS: [u32; 1] = [1];

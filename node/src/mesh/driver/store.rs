@@ -8,7 +8,7 @@ use verge_storage::{Batch, LogKey, Promise, StoreError};
 use verge_storage_rocksdb::{Refused, RefusedReason};
 
 use super::{Commit, Driver, RETRY, VIEW_PERIOD};
-use crate::mesh::{HubDone, HubMailbox};
+use crate::mailbox::hub::{HubDone, HubMailbox};
 
 /// Rows of a forward log read at once.
 const FORWARD_ROWS_MAX: usize = 4_096;

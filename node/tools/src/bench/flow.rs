@@ -18,8 +18,8 @@ use verge_mqtt_proto::{
 
 use super::histogram::Histogram;
 use super::message::{Arrival, HEADER_BYTES, Header, Stream, filling};
+use super::net::poll::{SEC, now};
 use super::net::{App, Client, Net};
-use super::poll::{SEC, now};
 
 /// Who gets what.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]

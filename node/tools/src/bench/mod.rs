@@ -12,50 +12,33 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `poll`, `wire`, `quic`, `conn`, `net` | tens of thousands of connections on one thread |
-//! | `message`, `histogram`, `procfs` | delivery records, latencies, resource usage |
+//! | `net` | tens of thousands of connections on one thread |
+//! | `message`, `histogram`, `procfs`, `syscalls` | delivery records, latencies, resource usage |
 //! | `flow`, `run` | publishers and subscribers, closed and open loop |
-//! | `conns`, `held`, `subs`, `store` | connections, subscriptions, stored messages |
-//! | `durable`, `live`, `crowd` | disk queues: store, send, live traffic, many sessions, restart |
-//! | `fleet`, `syscalls` | the main job: many vehicles that each send now and then |
+//! | `workloads` | connections, subscriptions, disk queues, roaming, and a fleet of vehicles |
 //! | `null` | a minimal broker, as the upper bound |
 //! | `peers`, `settings`, `work`, `suite` | brokers, their settings, workloads, run order |
 //! | `together`, `turns` | workloads for which all brokers run at once and alternate |
 //! | `interrupt` | cleanup after an interruption |
-//! | `figures`, `report`, `svg`, `page` | results |
+//! | `report` | results |
 
-mod conn;
-mod conns;
-mod crowd;
-mod durable;
-mod figures;
-mod fleet;
 mod flow;
-mod held;
 mod histogram;
 mod interrupt;
-mod live;
 mod message;
 mod net;
 mod null;
-mod page;
 mod peers;
-mod poll;
 mod procfs;
-mod quic;
 mod report;
-mod roam;
 mod run;
 mod settings;
-mod store;
-mod subs;
 mod suite;
-mod svg;
 mod syscalls;
 mod together;
 mod turns;
-mod wire;
 mod work;
+mod workloads;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -69,11 +52,12 @@ use verge_runtime::descriptors;
 
 use self::flow::{Exchange, Shape};
 use self::net::Target;
-use self::page::Page;
+use self::net::wire::Over;
 use self::peers::{Peer, ServerFiles};
+use self::report::page::Page;
+use self::report::svg;
 use self::run::{Outcome, Timing};
 use self::suite::Suite;
-use self::wire::Over;
 
 /// Clients that any work has at once, with room.
 const CLIENTS_MAX: usize = 32_000;

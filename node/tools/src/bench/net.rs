@@ -1,6 +1,11 @@
 //! Serves many connections on one thread. Input is read into one buffer and decoded in place, and
 //! each connection is written once per turn.
 
+pub(crate) mod conn;
+pub(crate) mod poll;
+pub(crate) mod quic;
+pub(crate) mod wire;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 
@@ -12,10 +17,10 @@ use verge_mqtt_proto::{
     UserProperties, decode,
 };
 
-use super::conn::{Conn, State};
+use self::conn::{Conn, State};
+use self::poll::{MS, Poller, Ready, SEC, now};
+use self::wire::{Over, Wire};
 use super::histogram::Histogram;
-use super::poll::{MS, Poller, Ready, SEC, now};
-use super::wire::{Over, Wire};
 
 /// Bytes waiting to be written with which a publisher holds back.
 const BACKLOG_BYTES: usize = 1 << 20;

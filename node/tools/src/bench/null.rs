@@ -15,8 +15,8 @@ use verge_mqtt_proto::{
     QoS, ReasonCode, Suback, Unsuback, decode,
 };
 
+use super::net::poll::{SEC, now};
 use super::net::{App, Net};
-use super::poll::{SEC, now};
 
 /// Those who want one filter.
 #[derive(Default)]

@@ -11,9 +11,9 @@ use verge_client::address::Scheme;
 use verge_storage::Promise;
 
 use super::interrupt;
-use super::poll::{MS, SEC, now};
+use super::net::poll::{MS, SEC, now};
 use super::settings::{Wanted, arguments};
-use crate::demo::ports::Ports;
+use crate::demo::cluster::ports::Ports;
 
 /// How long a broker may take to listen.
 const START_SECS: u64 = 20;
@@ -250,7 +250,10 @@ impl Broker {
         };
         let mut args = arguments(peer, &wanted).map_err(failed)?;
         if uplink && peer == Peer::Verge {
-            args.extend(["--set".to_owned(), format!("uplink.select={}", super::fleet::POSITIONS)]);
+            args.extend([
+                "--set".to_owned(),
+                format!("uplink.select={}", super::workloads::fleet::POSITIONS),
+            ]);
         }
         let held = held.map(|(_, addr)| addr);
         let child = spawn(&program, &args, dir.path()).map_err(failed)?;

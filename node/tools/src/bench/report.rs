@@ -2,6 +2,9 @@
 //! table, JSON or a page.
 
 mod earlier;
+pub(crate) mod figures;
+pub(crate) mod page;
+pub(crate) mod svg;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

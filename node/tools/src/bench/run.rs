@@ -5,8 +5,8 @@ use std::io;
 use verge_mqtt_proto::QoS;
 
 use super::flow::{Counts, Exchange, Flow};
+use super::net::poll::{MS, SEC, now};
 use super::net::{Net, Target};
-use super::poll::{MS, SEC, now};
 use super::procfs::{Usage, machine_cpu_secs, stolen_secs};
 use super::turns::Sliced;
 

@@ -7,8 +7,8 @@ use std::{fs, io};
 use verge_client::address::Scheme;
 use verge_storage::Promise;
 
-use super::held::PATH;
 use super::peers::{Link, Peer, ServerFiles};
+use super::workloads::held::PATH;
 
 /// Most connections of any workload, with room.
 const CONNECTIONS_MAX: usize = 100_000;

@@ -7,25 +7,20 @@ use rustls::ClientConfig;
 use verge_mqtt_proto::QoS;
 use verge_storage::Promise;
 
-use super::conns::{self, Security};
-use super::crowd;
-use super::durable::{self, Watched};
-use super::figures::{
+use super::flow::{Exchange, Shape};
+use super::net::Target;
+use super::peers::{Broker, Manner, Peer, ServerFiles};
+use super::report::figures::{
     durable_figures, fan_figures, held_figures, idle_figures, kept_figures, restart_figures,
     roam_figures, subscribe_figures, trickle_figures,
 };
-use super::fleet;
-use super::flow::{Exchange, Shape};
-use super::held;
-use super::net::Target;
-use super::peers::{Broker, Manner, Peer, ServerFiles};
 use super::report::{Figures, Results};
-use super::roam;
 use super::run::Timing;
-use super::store;
-use super::subs;
 use super::together::await_link;
 use super::work::{Kind, Work};
+use super::workloads::conns::{self, Security};
+use super::workloads::durable::{self, Watched};
+use super::workloads::{crowd, fleet, held, roam, store, subs};
 
 /// What is compared, and how.
 pub(super) struct Suite {

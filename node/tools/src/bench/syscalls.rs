@@ -5,8 +5,8 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::interrupt;
+use super::net::poll::MS;
 use super::peers::pause;
-use super::poll::MS;
 
 const EVENTS: &str = "raw_syscalls:sys_enter,syscalls:sys_enter_fsync,syscalls:sys_enter_fdatasync";
 

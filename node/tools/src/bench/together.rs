@@ -7,17 +7,17 @@ use std::net::SocketAddr;
 use verge_client::address::Scheme;
 use verge_mqtt_proto::QoS;
 
-use super::conns::{self, Churn, Security};
-use super::figures::{churn_figures, exchange_figures, hop_figures};
 use super::flow::{Exchange, Shape};
 use super::net::Target;
+use super::net::poll::{SEC, now};
 use super::peers::{Broker, Manner, Peer};
-use super::poll::{SEC, now};
+use super::report::figures::{churn_figures, exchange_figures, hop_figures};
 use super::report::{Figures, Point};
 use super::run::{self, Outcome, Running, Timing};
 use super::suite::Suite;
 use super::turns::in_turns;
 use super::work::UNDER_WAY_BYTES;
+use super::workloads::conns::{self, Churn, Security};
 
 /// Fractions of a broker's own maximum that a sweep offers.
 const SWEEP: [f64; 7] = [0.1, 0.25, 0.4, 0.55, 0.7, 0.85, 0.95];

@@ -4,9 +4,9 @@ use verge_client::address::Scheme;
 use verge_mqtt_proto::QoS;
 use verge_storage::Promise;
 
-use super::conns::Security;
 use super::flow::{Exchange, Shape};
 use super::peers::Manner;
+use super::workloads::conns::Security;
 
 /// One piece of work.
 #[derive(Debug, Clone)]

@@ -6,9 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::cluster::Cluster;
-use super::http;
-use super::process::Usage;
+use super::cluster::process::Usage;
+use super::cluster::{Cluster, http};
 use super::world::{Owed, World};
 
 /// How often what is owed is looked at.

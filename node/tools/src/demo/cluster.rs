@@ -1,5 +1,11 @@
 //! The mesh of a run: a process for each roadside unit, one regional node, and the cloud tier.
 
+pub(crate) mod credentials;
+pub mod http;
+pub mod ports;
+pub mod process;
+pub mod relay;
+
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,12 +17,12 @@ use verge_client::{Address, Scheme};
 use verge_mesh::pki;
 use verge_model::{LatLon, Role};
 
-use super::ports::Ports;
-use super::process::{Process, Spec, Usage};
-use super::relay::Relays;
+use self::ports::Ports;
+use self::process::{Process, Spec, Usage};
+use self::relay::Relays;
 use super::scenario::TOPIC_ROOT;
 use super::trace::Site;
-use super::{credentials, windows};
+use super::windows;
 
 /// The regional node's name.
 pub const REGIONAL: &str = "regional";

@@ -11,7 +11,7 @@ use verge_client::Publication;
 use verge_mqtt_proto::QoS;
 use verge_v2x::{Kind, Summary};
 
-use super::http;
+use super::cluster::http;
 use super::trace::Row;
 
 /// The first level of the topics of CAMs and DENMs.

@@ -28,29 +28,17 @@
 //! | `--watch` | `watch` |
 //! | results | [`check`], [`report`], [`progress`] |
 
-pub mod application;
 pub mod args;
-pub mod attach;
 pub mod book;
 pub mod check;
+mod clients;
 pub mod cluster;
-pub mod courier;
-mod credentials;
 mod detector;
 pub mod dice;
-pub mod fleet;
 mod hazards;
 pub mod histogram;
-pub mod http;
-mod intruder;
-pub mod message;
 pub mod moves;
-pub mod nearest;
-pub mod operator;
-pub mod ports;
-pub mod process;
 pub mod progress;
-pub mod relay;
 pub mod report;
 pub mod scenario;
 pub mod tally;
@@ -74,13 +62,17 @@ use verge_client::tls::TlsOptions;
 use verge_runtime::command::interrupted;
 
 pub use self::args::DemoArgs;
-use self::cluster::{Cluster, Programs};
+use self::clients::intruder;
+pub use self::clients::{application, courier, fleet, message, nearest, operator};
+use self::cluster::{Cluster, Programs, credentials};
+pub use self::cluster::{http, ports, process, relay};
 use self::progress::Progress;
 use self::report::{
     Faults, Handovers, Intruder, NamedFlow, NamedTimes, Report, Run, Windows, number,
 };
 use self::scenario::Scenario;
 use self::trace::Trace;
+pub use self::trace::attach;
 use self::world::{Phase, World};
 
 /// How long a node may take to accept a client.

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::check::NodeFacts;
+use super::cluster::process::Usage;
 use super::histogram::Histogram;
 use super::moves::Moves;
-use super::process::Usage;
 use super::tally::Flow;
 
 /// The whole report.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use verge_model::LatLon;
 use verge_mqtt_proto::ProtocolVersion;
 
-use super::attach::{Attachments, HYSTERESIS_M};
 use super::dice::Dice;
+use super::trace::attach::{Attachments, HYSTERESIS_M};
 use super::trace::{Site, Trace};
 
 /// Levels of a position topic's quadkey: tiles of about 10 m, as its-client publishes.

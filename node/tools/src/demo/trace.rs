@@ -3,6 +3,7 @@
 //! A trace is a CSV of `t,vehicle,lat,lon,speed,heading` ordered by `t`; a list of roadside units
 //! is a CSV of `id,lat,lon`. Both may be gzipped, and are read as spreadsheets save them.
 
+pub mod attach;
 mod incidents;
 mod sites;
 mod table;

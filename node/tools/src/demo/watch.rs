@@ -12,10 +12,10 @@ use verge_client::{Address, ClientSession, Publication};
 use verge_mqtt_proto::{ProtocolVersion, QoS};
 use verge_runtime::command::print_ignoring_closed_pipe;
 
+use super::clients::courier;
+use super::clients::message::{self, Cam};
 use super::cluster::{Cluster, Reach};
-use super::courier;
 use super::dice::Dice;
-use super::message::{self, Cam};
 use super::scenario::{Scenario, TOPIC_ROOT, cam_topic, command_topic};
 
 /// The pause after a failed connection, and between two looks at the nodes.
@@ -37,7 +37,7 @@ pub(super) async fn run(scenario: Scenario, cluster: &mut Cluster) -> Result<boo
         );
     }
     for site in sites.iter() {
-        let name = super::credentials::application(&site.id);
+        let name = super::cluster::credentials::application(&site.id);
         if let Some(options) = credentials.remove(&name) {
             clients.spawn(listen(name, site.tls.clone(), options));
         }

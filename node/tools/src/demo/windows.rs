@@ -5,8 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::Cluster;
-use super::http;
+use super::cluster::{Cluster, http};
 use super::scenario::TOPIC_ROOT;
 use super::trace::Track;
 

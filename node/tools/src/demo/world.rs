@@ -11,7 +11,7 @@ use verge_client::net::ConnectOptions;
 
 use super::book::Book;
 use super::cluster::Reach;
-use super::credentials::Credentials;
+use super::cluster::credentials::Credentials;
 use super::hazards::Observations;
 use super::histogram::Histogram;
 use super::moves::{Moves, Way};

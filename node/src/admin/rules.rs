@@ -1,0 +1,211 @@
+//! SQL rules: lists those of this node, and changes the replicated ones.
+
+use std::collections::BTreeMap;
+
+use axum::extract::{DefaultBodyLimit, Path, Query, State};
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use utoipa::ToSchema;
+use utoipa_axum::router::UtoipaMethodRouterExt as _;
+use utoipa_axum::routes;
+use verge_config::security::AdminRole;
+use verge_mesh_proto::settings::VALUE_BYTES_MAX;
+use verge_model::UnixMillis;
+use verge_rules::query::try_out;
+use verge_rules::rule::{Count, RULES_MAX};
+use verge_rules::{Rule, RuleSpec, codec};
+use verge_runtime::clock::{rfc3339, wall};
+use verge_service::admin::guard::Caller;
+use verge_service::admin::page::{ApiError, Page, PageQuery};
+
+use super::settings::{Changed, Outcome, blocking, invalid};
+use super::{Api, Body};
+use crate::admin::Shared;
+use crate::admin::mesh_wide::NodeQuery;
+use crate::rules::{Backlog, Entry, Rules, SETTING_PREFIX};
+
+/// The schema of a [`RuleSpec`], whose crate does not depend on `utoipa`.
+#[derive(Serialize, ToSchema)]
+struct RuleBody {
+    #[schema(required = false)]
+    id: String,
+    #[schema(example = "SELECT clientid FROM 'car/#'")]
+    sql: String,
+    /// Each has a `type`: `republish`, `log`, `sink`, `webhook`, `bridge` or `function`.
+    #[schema(required = false, value_type = Vec<Object>)]
+    actions: Vec<Value>,
+    #[schema(required = false)]
+    enable: bool,
+    #[schema(required = false)]
+    description: String,
+    /// The roles of the nodes that run it; all if empty.
+    #[schema(required = false)]
+    roles: Vec<String>,
+    /// Their regions; all if empty.
+    #[schema(required = false)]
+    regions: Vec<String>,
+}
+
+/// A rule at one node. Unless it is invalid, it also has the fields that it was given.
+#[derive(Serialize, ToSchema)]
+pub(super) struct RuleAnswer {
+    /// Its `id`, its other fields, and while it runs its counts and `last_error_at`.
+    #[serde(flatten)]
+    fields: BTreeMap<String, Value>,
+    /// `configuration` or `replicated`.
+    source: &'static str,
+    /// `running`, `off` or `invalid`.
+    state: &'static str,
+    last_error: Option<String>,
+}
+
+/// A statement, and the fields of one message or event.
+#[derive(Deserialize, ToSchema)]
+pub(super) struct RuleTest {
+    sql: String,
+    #[serde(default)]
+    #[schema(example = json!({"topic": "car/7", "payload": "{\"speed\": 40}"}))]
+    context: BTreeMap<String, Value>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct RuleRows {
+    #[schema(value_type = Vec<Object>)]
+    rows: verge_rules::Value,
+}
+
+/// Run a statement on one message or event, without its actions
+#[utoipa::path(post, path = "/api/v1/rule-test", tag = "rules", request_body = RuleTest,
+    responses((status = OK, body = RuleRows)))]
+pub(super) async fn test(
+    State(admin): Shared,
+    Extension(caller): Extension<Caller>,
+    Body(test): Body<RuleTest>,
+) -> Result<Json<RuleRows>, ApiError> {
+    // One operation of jq can take any amount of memory before it is charged.
+    if caller.role < AdminRole::Administrator && test.sql.to_ascii_lowercase().contains("jq") {
+        return Err(ApiError::new(
+            StatusCode::FORBIDDEN,
+            "a statement with jq needs the role administrator",
+        ));
+    }
+    let run = move || {
+        let context = codec::from_json(json!(test.context).to_string().as_bytes())?;
+        try_out(&test.sql, &context, admin.rules.catalog().schemas(), wall().0)
+    };
+    let rows: verge_rules::Value = blocking(run).await?.map_err(invalid)?.into_iter().collect();
+    Ok(Json(RuleRows { rows }))
+}
+
+/// SQL rules, with their counts and last errors at this node
+#[utoipa::path(get, path = "/api/v1/rules", tag = "rules",
+    params(PageQuery, NodeQuery),
+    responses((status = OK, body = Page<RuleAnswer>)))]
+pub(super) async fn list(
+    State(admin): Shared,
+    Query(page): Query<PageQuery>,
+) -> Json<Page<RuleAnswer>> {
+    Json(Page::of(admin.rules.entries().iter().map(|it| view(&admin.rules, it)).collect(), page))
+}
+
+/// One rule
+#[utoipa::path(get, path = "/api/v1/rules/{id}", tag = "rules",
+    params(("id" = String, Path), NodeQuery),
+    responses((status = OK, body = RuleAnswer)))]
+pub(super) async fn show(
+    State(admin): Shared,
+    Path(id): Path<String>,
+) -> Result<Json<RuleAnswer>, ApiError> {
+    let entry = admin.rules.entries().into_iter().find(|entry| entry.id == id);
+    let missing = || ApiError::new(StatusCode::NOT_FOUND, format!("there is no rule {id:?}"));
+    Ok(Json(view(&admin.rules, &entry.ok_or_else(missing)?)))
+}
+
+/// Add a rule at every node
+#[utoipa::path(post, path = "/api/v1/rules", tag = "rules", request_body = RuleBody,
+    responses((status = OK, body = Outcome)))]
+pub(super) async fn add(admin: Shared, Body(spec): Body<RuleSpec>) -> Changed {
+    if admin.rules.entries().iter().any(|entry| entry.id == spec.id) {
+        return Err(ApiError::new(StatusCode::CONFLICT, "id: another rule has it"));
+    }
+    set(admin, Path(spec.id.clone()), Body(spec)).await
+}
+
+/// Add or replace a rule at every node
+#[utoipa::path(put, path = "/api/v1/rules/{id}", tag = "rules",
+    params(("id" = String, Path)), request_body = RuleBody,
+    responses((status = OK, body = Outcome)))]
+pub(super) async fn set(
+    State(admin): Shared,
+    Path(id): Path<String>,
+    Body(spec): Body<RuleSpec>,
+) -> Changed {
+    let mut others = admin.rules.entries();
+    others.retain(|entry| !(entry.is_replicated && entry.id == id));
+    if others.iter().any(|entry| entry.id == id) {
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            "this rule is in the node's configuration",
+        ));
+    }
+    if others.len() >= RULES_MAX {
+        return Err(invalid(format!("there would be more than {RULES_MAX} rules")));
+    }
+    let (spec, catalog) = (RuleSpec { id, ..spec }, admin.rules.catalog());
+    let rule = Rule::compile(spec.clone(), catalog.schemas()).map_err(invalid)?;
+    let warning = catalog.has_destinations(&rule).err().filter(|_| admin.rules.applies(&spec));
+    admin.set(format!("{SETTING_PREFIX}{}", spec.id), &spec, warning.as_deref()).await
+}
+
+/// Delete a replicated rule
+#[utoipa::path(delete, path = "/api/v1/rules/{id}", tag = "rules",
+    params(("id" = String, Path)),
+    responses((status = OK, body = Outcome)))]
+pub(super) async fn remove(State(admin): Shared, Path(id): Path<String>) -> Changed {
+    admin.unset(format!("{SETTING_PREFIX}{id}")).await
+}
+
+/// Rows that wait for sinks, webhooks and bridges
+#[utoipa::path(get, path = "/api/v1/outbox", tag = "rules",
+    params(PageQuery, NodeQuery),
+    responses((status = OK, body = Page<Backlog>)))]
+pub(super) async fn outbox(
+    State(admin): Shared,
+    Query(page): Query<PageQuery>,
+) -> Json<Page<Backlog>> {
+    Json(Page::of(admin.rules.backlogs(), page))
+}
+
+fn view(rules: &Rules, entry: &Entry) -> RuleAnswer {
+    let (view, state, last_error) = match (&entry.rule, &entry.conflict) {
+        (Err(cause), _) => (json!({ "id": entry.id }), "invalid", Some(cause.clone())),
+        (Ok(rule), _) if !rules.applies(rule.spec()) => (json!(rule.spec()), "off", None),
+        (Ok(rule), Some(cause)) => (json!(rule.spec()), "invalid", Some(cause.clone())),
+        (Ok(rule), None) => {
+            let (mut view, (at, error)) = (json!(rule.spec()), rule.last_error().unzip());
+            for (count, name) in Count::ALL {
+                view[name] = rule.count(count).into();
+            }
+            view["last_error_at"] = at.map(|at| rfc3339(UnixMillis(at))).into();
+            (view, "running", error)
+        }
+    };
+    let source = if entry.is_replicated { "replicated" } else { "configuration" };
+    RuleAnswer {
+        fields: serde_json::from_value(view).unwrap_or_default(),
+        source,
+        state,
+        last_error,
+    }
+}
+
+pub(super) fn routes() -> Api {
+    let limit = DefaultBodyLimit::max;
+    Api::new()
+        .routes(routes!(list, add).layer(limit(VALUE_BYTES_MAX)))
+        .routes(routes!(show, set, remove).layer(limit(VALUE_BYTES_MAX)))
+        .routes(routes!(test).layer(limit(VALUE_BYTES_MAX)))
+        .routes(routes!(outbox))
+}

@@ -1,0 +1,137 @@
+//! `GET /metrics`: collects the metrics of all parts of a node.
+
+pub mod disk;
+pub mod mesh;
+
+use std::sync::atomic::Ordering;
+
+use axum::extract::{Query, State};
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use verge_broker_core::counters::Metric;
+use verge_broker_core::shard::api::ShardCounts;
+use verge_service::admin::metrics::{self, Gauge};
+use verge_service::admin::page::ApiError;
+
+use super::Shared;
+
+/// Deprecated, because Prometheus's base unit is the second.
+const STALLED_MICROS: &str = "storage_stalled_microseconds_total";
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct MetricsQuery {
+    /// `false` leaves out the metrics that another name has replaced.
+    deprecated: Option<bool>,
+}
+
+/// Metrics in Prometheus's text format
+#[utoipa::path(get, path = "/metrics", tag = "node", params(MetricsQuery),
+    responses((status = OK, body = String, content_type = "text/plain")))]
+pub(super) async fn metrics(
+    State(admin): Shared,
+    Query(query): Query<MetricsQuery>,
+) -> Result<Response, ApiError> {
+    let mut counters = admin.shared.counters.snapshot().metrics();
+    counters.extend(admin.shared.ledger.metrics());
+    counters.extend(admin.shared.parked.metrics());
+    counters.extend(admin.shared.extensions.counts.metrics());
+    counters.extend(admin.shared.router.pressure().metrics());
+    let mesh = admin.mesh.load();
+    counters.extend(mesh.metrics());
+    let writer = admin.writer.counts();
+    for (name, help, value) in [
+        ("storage_groups_total", "Groups of batches committed", writer.groups),
+        ("storage_batches_total", "Batches committed", writer.batches),
+        ("storage_written_bytes_total", "Bytes of keys and values committed", writer.bytes),
+        ("storage_fsyncs_total", "Groups that were synced", writer.fsyncs),
+        ("storage_groups_failed_total", "Groups that were not committed", writer.failures),
+        ("storage_refused_total", "Batches that found the writer's queue full", writer.refused),
+        (
+            "retained_learnt_total",
+            "Retained messages and removals learnt from nodes that had them",
+            admin.shared.retained.learnt_count(),
+        ),
+        (
+            "retained_ahead_total",
+            "Retained messages of other nodes refused because of a timestamp in the future",
+            admin.shared.retained.ahead_count(),
+        ),
+    ] {
+        let labels = Vec::new();
+        counters.push(Metric { name, help, labels, value });
+    }
+    let (of_disk, gauges_of_disk) = disk::metrics(&admin);
+    counters.extend(of_disk);
+    counters.push(Metric {
+        name: "retained_refused_messages_total",
+        help: "Messages not retained because the count or size limit was reached",
+        labels: Vec::new(),
+        value: admin.shared.retained.refused_count(),
+    });
+    let gauge = |name, help, value: usize| Gauge { name, help, value: value as f64 };
+    let alive = mesh.members.iter().filter(|member| member.is_alive()).count();
+    let mut gauges = vec![
+        gauge("mesh_members", "Nodes seen as alive, this one included", alive),
+        gauge(
+            "router_subscriptions",
+            "Subscriptions of this node's sessions",
+            admin.shared.router.subscription_count(),
+        ),
+        gauge("retained_messages", "Topics with a retained message", admin.shared.retained.count()),
+        gauge("retained_bytes", "Bytes of retained messages", admin.shared.retained.bytes()),
+        gauge(
+            "retained_removals",
+            "Tombstones of removed retained messages",
+            admin.shared.retained.tombstone_count(),
+        ),
+    ];
+    gauges.extend(gauges_of_disk);
+    let memory = &admin.shared.memory;
+    gauges.push(gauge("memory_used_bytes", "Resident memory", memory.used() as usize));
+    gauges.push(gauge("memory_max_bytes", "Memory limit", memory.bytes_max() as usize));
+    gauges.push(gauge(
+        "memory_full_bytes",
+        "Memory above which new clients and subscriptions are refused",
+        memory.bytes_full() as usize,
+    ));
+    let (delayed, delayed_bytes) = admin.shared.extensions.delayed.waiting();
+    gauges.push(gauge("delayed_messages", "Messages that wait to be published", delayed as usize));
+    gauges.push(gauge("delayed_bytes", "Bytes of delayed messages", delayed_bytes as usize));
+    let held = admin.held().await?;
+    gauges.push(gauge("ledger_held_debts", "Pending deliveries", held.total() as usize));
+    gauges.push(gauge("ledger_held_bytes", "Pending bytes", held.total_bytes() as usize));
+    gauges.push(Gauge {
+        name: "ledger_imbalance_debts",
+        help: "Deliveries that the ledger keeps missing, or overcounts if negative; normally 0",
+        value: admin.off_by() as f64,
+    });
+    let stale = admin.listeners.stale_lists();
+    gauges.push(gauge(
+        "revocation_stale_issuers",
+        "Issuers whose revocation lists are out of date",
+        stale,
+    ));
+    let ShardCounts { connected, sessions, .. } = admin.counts().await?;
+    gauges.push(gauge("clients_connected", "Connected clients", connected as usize));
+    gauges.push(gauge(
+        "sessions",
+        "Sessions of this node, connected or offline",
+        sessions as usize,
+    ));
+    let stalled = counters.iter().position(|it| it.name == STALLED_MICROS);
+    let value = stalled.map_or(0.0, |at| counters[at].value as f64 / 1e6);
+    let help = "Time for which writes waited for flushes and compactions";
+    gauges.push(Gauge { name: "storage_stalled_seconds_total", help, value });
+    counters.retain(|it| it.name != STALLED_MICROS || query.deprecated != Some(false));
+    let value = admin.shared.spans.dropped.load(Ordering::Relaxed);
+    let help = "Spans that were not exported";
+    counters.push(Metric { name: "spans_dropped_total", help, labels: Vec::new(), value });
+    let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
+    let certificates = metrics::certificates(&admin.listeners.expiries());
+    let text = metrics::text(&counters, &gauges) + &certificates + &mesh::text(&admin).await;
+    let text = text + &admin.functions.metrics() + &super::v2x::metrics(&admin);
+    Ok((kind, text + &admin.access.metrics() + &admin.rules.metrics()).into_response())
+}

@@ -1,0 +1,136 @@
+//! `/api/v1/clients`: lists connections, and ends them.
+
+use std::net::IpAddr;
+
+use axum::extract::{Path, Query as UrlQuery, State};
+use axum::http::{StatusCode, Uri};
+use axum::{Extension, Json};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+use verge_broker_core::shard::api::{Answer, ClientFilter, ClientView, Mail, Query, ShardIndex};
+use verge_service::admin::guard::{Caller, Standing};
+use verge_service::admin::page::{ApiError, Page, PageQuery};
+
+use crate::admin::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
+use crate::admin::views::ClientAnswer;
+use crate::admin::{Admin, Shared};
+use crate::mailbox::shard::ShardMail;
+use crate::mesh::view::Position;
+
+/// The names by which clients are selected.
+#[derive(Debug, Clone, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct NameQuery {
+    /// A ClientId, or `principal/ClientId`.
+    #[serde(alias = "clientid")]
+    client: Option<String>,
+    /// A part of that name.
+    search: Option<String>,
+    /// The principal.
+    username: Option<String>,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct AddressQuery {
+    /// The client's IP address.
+    #[param(value_type = Option<String>)]
+    ip: Option<IpAddr>,
+}
+
+/// A connection.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Client {
+    #[serde(flatten)]
+    connection: ClientAnswer,
+    /// The node that serves it.
+    node: String,
+    /// Where the client last said it is.
+    position: Option<Position>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Kicked {
+    /// Connections that were ended.
+    kicked: usize,
+}
+
+impl From<NameQuery> for ClientFilter {
+    fn from(NameQuery { client, search, username }: NameQuery) -> Self {
+        Self { client, search, username, ip: None }
+    }
+}
+
+/// Connected clients, by name
+#[utoipa::path(get, path = "/api/v1/clients", tag = "clients",
+    params(PageQuery, NameQuery, AddressQuery, ScopeQuery, NodeQuery),
+    responses((status = OK, body = MeshPage<Client>)))]
+pub(in crate::admin) async fn clients(
+    State(admin): Shared,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+    UrlQuery(page): UrlQuery<PageQuery>,
+    UrlQuery(names): UrlQuery<NameQuery>,
+    UrlQuery(address): UrlQuery<AddressQuery>,
+    UrlQuery(scope): UrlQuery<ScopeQuery>,
+) -> Result<Json<MeshPage<Client>>, ApiError> {
+    let filter = Box::new(ClientFilter { ip: address.ip, ..names.into() });
+    let shows_position = caller.standing != Standing::Stranger;
+    let order = |a: &Client, b: &Client| (&a.connection, &a.node).cmp(&(&b.connection, &b.node));
+    let own = async |page: PageQuery| {
+        let (views, total) = admin.some_clients(Query::ClientsOf(filter, page.end())).await?;
+        let client = |view: ClientView| Client {
+            position: view.position.filter(|_| shows_position).map(|it| it.degrees().into()),
+            node: admin.node.node_id.clone(),
+            connection: view.into(),
+        };
+        let mut list: Vec<Client> = views.into_iter().map(client).collect();
+        list.sort_by(order);
+        Ok(Page { total, ..Page::of(list, page) })
+    };
+    Ok(Json(match scope.is_mesh() {
+        true => admin.merged((&caller, &uri, page), own, order).await?,
+        false => own(page).await?.into(),
+    }))
+}
+
+/// End a client's connection
+#[utoipa::path(post, path = "/api/v1/clients/{id}/kick", tag = "clients",
+    params(("id" = String, Path, description = "A ClientId, or `principal/ClientId`"), NodeQuery),
+    responses((status = OK, body = Kicked)))]
+pub(in crate::admin) async fn kick(
+    State(admin): Shared,
+    Path(id): Path<String>,
+) -> Result<Json<Kicked>, ApiError> {
+    let (views, kicked) =
+        admin.some_clients(Query::ClientsOf(ClientFilter::named(&id).into(), usize::MAX)).await?;
+    if kicked == 0 {
+        return Err(ApiError::new(
+            StatusCode::NOT_FOUND,
+            format!("client '{id}' is not connected"),
+        ));
+    }
+    let count = u16::try_from(admin.mailboxes.shards.len()).expect("shards are counted in 16 bits");
+    for ClientView { client, .. } in views {
+        let shard = usize::from(ShardIndex::of(&client, count).0);
+        admin.mailboxes.shards[shard].put(ShardMail(Mail::Kick(client)));
+    }
+    Ok(Json(Kicked { kicked }))
+}
+
+impl Admin {
+    /// The connections that all shards give for a query, and the number of all that pass it.
+    pub(in crate::admin) async fn some_clients(
+        &self,
+        query: Query,
+    ) -> Result<(Vec<ClientView>, usize), ApiError> {
+        let (mut views, mut total) = (Vec::new(), 0);
+        for answer in self.ask(query).await? {
+            if let Answer::SomeClients(some, count) = answer {
+                views.extend(some);
+                total += count;
+            }
+        }
+        Ok((views, total))
+    }
+}

@@ -1,0 +1,357 @@
+//! The listeners of a running node, and their reconfiguration.
+//!
+//! ```text
+//! SIGHUP, POST /api/v1/reload ─▶ read files ─▶ prepare: certificates, sockets ─▶ apply
+//!                                    │ error            │ error
+//!                                    └──────────────────┴──▶ one-line message; nothing changes
+//! ```
+//!
+//! Open connections stay, unless the new permissions or revocation lists refuse them.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+use verge_broker_core::shard::api::ShardIndex;
+use verge_config::{Config, ConfigError};
+use verge_mesh::Links;
+use verge_mesh::pem::expiry::{self, Expiry};
+use verge_mesh::revocation::Revocation;
+use verge_runtime::clock::now_secs;
+use verge_service::access::crl::CrlWatch;
+use verge_service::admin::guard::{Guard, Rules};
+use verge_service::mesh::links::{IdentitySetupError, identity_anew};
+
+use crate::listener::Opening;
+use crate::listener::{Doorman, ListenError, Listener};
+use crate::tls::live::{Live, Material};
+
+/// Listeners that wait for their shard's thread to serve them; far more than a node has.
+pub(crate) const OPENINGS_MAX: usize = 256;
+
+/// Reads the configuration again, from where it was read at the start.
+pub type Source = Box<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;
+
+/// What a reload did.
+#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, utoipa::ToSchema)]
+pub struct Reloaded {
+    /// What is new, one line each.
+    pub changed: Vec<String>,
+    /// What is written otherwise than it is in effect, one line each.
+    pub waiting: Vec<String>,
+}
+
+/// Why a reload changed nothing.
+#[derive(Debug, thiserror::Error)]
+pub enum ReloadError {
+    /// The configuration is wrong.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// A listener or its certificates are.
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    /// The mesh's certificates are.
+    #[error(transparent)]
+    Mesh(#[from] IdentitySetupError),
+    /// A security file or a secret is.
+    #[error("{0}")]
+    Access(String),
+}
+
+/// What listeners are started with.
+pub struct Doors {
+    /// By shard: where its thread takes listeners to serve.
+    pub openings: Vec<mpsc::Sender<Opening>>,
+    /// The doorman of all, as of shard 0.
+    pub doorman: Doorman,
+}
+
+/// The listeners of a node.
+pub struct Listeners {
+    doors: Doors,
+    source: Source,
+    /// A lock, since the admin API and a signal may ask at once. Nobody else waits for it.
+    state: Mutex<State>,
+}
+
+struct State {
+    /// As it is in effect.
+    config: Config,
+    live: Option<Arc<Live>>,
+    serving: Vec<Serving>,
+    /// Where the mesh's certificates are used, if there is a mesh.
+    links: Option<Links>,
+    /// The admin API's credentials, which are read again too.
+    guard: Option<Arc<Guard>>,
+    /// The SQL rules, which are read again too.
+    rules: Option<Arc<crate::rules::Rules>>,
+    /// The shard that gets the next listener.
+    next: usize,
+}
+
+struct Serving {
+    listener: Arc<Listener>,
+    stop: watch::Sender<bool>,
+}
+
+impl Listeners {
+    /// Serves what was opened for `config`.
+    #[must_use]
+    pub fn start(
+        config: Config,
+        source: Source,
+        doors: Doors,
+        opened: Vec<Listener>,
+        live: Option<Arc<Live>>,
+    ) -> Self {
+        let mut state = State {
+            config,
+            live,
+            serving: Vec::new(),
+            links: None,
+            guard: None,
+            rules: None,
+            next: 0,
+        };
+        for listener in opened {
+            state.serve(listener, &doors);
+        }
+        Self { doors, source, state: Mutex::new(state) }
+    }
+
+    /// The same, with links whose certificates are read again as well.
+    #[must_use]
+    pub fn with_mesh(self, links: Option<Links>) -> Self {
+        self.state.lock().links = links;
+        self
+    }
+
+    /// The same, with an admin API whose credentials are read again as well.
+    #[must_use]
+    pub fn with_admin(self, guard: Arc<Guard>) -> Self {
+        self.state.lock().guard = Some(guard);
+        self
+    }
+
+    /// The same, with SQL rules that are read again as well.
+    #[must_use]
+    pub fn with_rules(self, rules: Arc<crate::rules::Rules>) -> Self {
+        self.state.lock().rules = Some(rules);
+        self
+    }
+
+    /// The listener of a URL, or the first.
+    #[must_use]
+    pub fn find(&self, url: Option<&str>) -> Option<Arc<Listener>> {
+        let state = self.state.lock();
+        let mut all = state.serving.iter().map(|one| &one.listener);
+        all.find(|listener| url.is_none_or(|url| **listener.url() == *url)).cloned()
+    }
+
+    /// The revocation check of client certificates, and `tls.client_crl`.
+    pub(crate) fn client_revocation(&self) -> Option<(Arc<Revocation>, Option<PathBuf>)> {
+        let state = self.state.lock();
+        Some((state.live.as_ref()?.revocation()?, state.config.tls.client_crl.clone()))
+    }
+
+    /// `mesh.crl`, unless the development authority is in use.
+    pub(crate) fn mesh_crl(&self) -> Option<PathBuf> {
+        let mesh = &self.state.lock().config.mesh;
+        mesh.crl.clone().filter(|_| !mesh.dev)
+    }
+
+    /// The number of issuers, of clients and of nodes, whose revocation lists are out of date.
+    #[must_use]
+    pub fn stale_lists(&self) -> usize {
+        let mesh = self.state.lock().links.as_ref().map(Links::revocation);
+        let checks = self.client_revocation().map(|(check, _)| check).into_iter().chain(mesh);
+        checks.map(|check| check.stale_issuers(now_secs())).sum()
+    }
+
+    /// Where clients connect, with real ports.
+    #[must_use]
+    pub fn urls(&self) -> Vec<String> {
+        self.state.lock().serving.iter().map(|one| one.listener.url().to_string()).collect()
+    }
+
+    /// How many connections there are, and may be.
+    #[must_use]
+    pub fn seats(&self) -> (usize, usize) {
+        let all =
+            self.state.lock().serving.iter().map(|one| one.listener.seats()).collect::<Vec<_>>();
+        all.into_iter()
+            .fold((0, 0), |(taken, places), (more, seats)| (taken + more, places + seats))
+    }
+
+    /// The validity of the certificates that listeners and mesh links use.
+    #[must_use]
+    pub fn expiries(&self) -> Vec<Expiry> {
+        let state = self.state.lock();
+        let mesh = state.links.as_ref().map(Links::expiries).unwrap_or_default();
+        [state.listener_expiries(), mesh].concat()
+    }
+
+    /// Whether clients are refused whatever their listeners allow: for lack of files, or of memory.
+    #[must_use]
+    pub fn lack_room(&self) -> bool {
+        self.doors.doorman.room.is_full() || self.doors.doorman.shared.memory.is_full()
+    }
+
+    /// No listener accepts any more.
+    pub fn stop(&self) {
+        for one in &self.state.lock().serving {
+            one.stop.send_replace(true);
+        }
+    }
+
+    /// Reads the configuration again and takes over what can be.
+    ///
+    /// # Errors
+    /// What is wrong; nothing has changed.
+    pub fn reload(&self) -> Result<Reloaded, ReloadError> {
+        let outcome = (self.source)().map_err(ReloadError::from).and_then(|wanted| {
+            let mut state = self.state.lock();
+            state.reload(wanted, &self.doors)
+        });
+        match &outcome {
+            Ok(done) => tracing::info!(
+                changed = done.changed.join("; "),
+                waiting = done.waiting.join("; "),
+                "configuration was read again"
+            ),
+            Err(error) => tracing::warn!(%error, "nothing of the configuration was taken over"),
+        }
+        outcome
+    }
+}
+
+impl State {
+    fn serve(&mut self, listener: Listener, doors: &Doors) {
+        let index = self.next % doors.openings.len();
+        self.next += 1;
+        let here = ShardIndex(u16::try_from(index).expect("shards are counted in 16 bits"));
+        let listener = Arc::new(listener);
+        let (stop, stopped) = watch::channel(false);
+        let doorman = Doorman { here, ..doors.doorman.clone() };
+        let opening = Opening { listener: Arc::clone(&listener), doorman, stop: stopped };
+        if doors.openings[index].try_send(opening).is_err() {
+            tracing::error!(listener = %listener.url(), "listener cannot be served");
+        }
+        self.serving.push(Serving { listener, stop });
+    }
+
+    fn listener_expiries(&self) -> Vec<Expiry> {
+        let has_tls = self.serving.iter().any(|one| one.listener.asked().scheme.has_tls());
+        self.live.as_deref().filter(|_| has_tls).map(Live::expiries).unwrap_or_default()
+    }
+
+    fn reload(&mut self, wanted: Config, doors: &Doors) -> Result<Reloaded, ReloadError> {
+        let (taken, waiting): (Vec<String>, Vec<String>) =
+            verge_config::differences(&self.config, &wanted)
+                .into_iter()
+                .partition(|key| verge_config::is_reloaded(key));
+        let mut done = Reloaded {
+            changed: Vec::new(),
+            waiting: waiting.iter().map(|key| format!("{key}: from the next start on")).collect(),
+        };
+
+        // Everything that may be wrong, before anything changes.
+        let has_tls = wanted.listeners.iter().any(|section| section.url.0.scheme.has_tls());
+        let material = has_tls.then(|| Material::load(&wanted.tls)).transpose();
+        let mut material = material.map_err(ListenError::from)?;
+        let access = doors.doorman.access.prepare(&wanted).map_err(ReloadError::Access)?;
+        let admin = Rules::load(&wanted.admin).map_err(ReloadError::Access)?;
+        if let Some(rules) = &self.rules {
+            rules.catalog().check(&wanted.rules).map_err(ReloadError::Access)?;
+        }
+        // The first authorities of clients start with the downloaded lists, as at startup.
+        if let Some(check) = material.as_ref().and_then(Material::revocation)
+            && self.live.as_ref().is_none_or(|live| live.revocation().is_none())
+        {
+            CrlWatch::for_clients(&self.config, Some(check)).map_err(ReloadError::Access)?;
+        }
+        let live = match (&self.live, material.take()) {
+            (None, Some(material)) => Some(Live::new(material)),
+            (Some(live), read) => {
+                material = read;
+                Some(Arc::clone(live))
+            }
+            (None, None) => None,
+        };
+        let identity = match &self.links {
+            Some(_) => identity_anew(&wanted.mesh, &self.config.node.id)?,
+            None => None,
+        };
+        let mut left: Vec<usize> = (0..self.serving.len()).collect();
+        let (mut kept, mut opened) = (Vec::new(), Vec::new());
+        let mut added = Vec::new();
+        for section in &wanted.listeners {
+            let known = left
+                .iter()
+                .position(|place| *self.serving[*place].listener.asked() == section.url.0);
+            match known {
+                Some(place) => kept.push((left.remove(place), section)),
+                None => added.push(section),
+            }
+        }
+        for section in added {
+            // Another path of the same port keeps the port's socket.
+            let socket = left
+                .iter()
+                .map(|place| &self.serving[*place].listener)
+                .find(|old| old.asked().authority == section.url.0.authority);
+            let mut listener =
+                Listener::open(section, &wanted, live.as_ref(), socket.map(Arc::as_ref))?;
+            listener.open_keys(&self.config.node).map_err(ListenError::from)?;
+            opened.push(listener);
+        }
+
+        if let (Some(live), Some(material)) = (&live, material) {
+            live.replace(material);
+            done.changed.push("certificates were read again".to_owned());
+        }
+        if let (Some(links), Some(identity)) = (&self.links, identity) {
+            let closed = links.renew(identity).map_err(IdentitySetupError::from)?;
+            done.changed.push(match closed {
+                0 => "mesh certificates were read again".to_owned(),
+                _ => format!("mesh certificates were read again, {closed} links closed for it"),
+            });
+        }
+        self.live = live;
+        doors.doorman.access.commit(access);
+        if let Some(guard) = &self.guard {
+            guard.replace(admin);
+        }
+        if let Some(rules) = &self.rules {
+            rules.configure(&wanted.rules);
+        }
+        let is_security = |key: &&String| {
+            ["auth.", "authz.", "admin.", "rules"].iter().any(|it| key.starts_with(it))
+        };
+        let changed = taken.iter().filter(is_security).filter(|key| *key != "auth.allow_anonymous");
+        done.changed.extend(changed.map(|key| format!("{key}: changed")));
+        for (place, section) in kept {
+            let listener = &self.serving[place].listener;
+            if listener.set_terms(section, &wanted) {
+                done.changed.push(format!("listener {}: other limits", listener.url()));
+            }
+        }
+        for place in left.into_iter().rev() {
+            // A QUIC listener's clients live on its socket: it takes no others, and keeps its port
+            // until the last is gone.
+            let Serving { listener, stop } = self.serving.remove(place);
+            stop.send_replace(true);
+            done.changed.push(format!("listener {}: closed, its clients stay", listener.url()));
+        }
+        for listener in opened {
+            done.changed.push(format!("listener {}: opened", listener.url()));
+            self.serve(listener, doors);
+        }
+        expiry::warn(&self.listener_expiries());
+        for key in taken {
+            verge_config::take_over(&mut self.config, &wanted, &key);
+        }
+        Ok(done)
+    }
+}
