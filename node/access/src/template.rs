@@ -23,13 +23,12 @@ impl Template {
     /// # Errors
     /// A placeholder is unknown or not closed.
     pub fn parse(text: &str, extra: &[&str]) -> Result<Self, String> {
-        let (mut parts, mut rest) = (Vec::new(), text);
-        while let Some((before, after)) = rest.split_once("${") {
-            let (name, after) = after.split_once('}').ok_or("a placeholder is not closed")?;
+        let mut parts = Vec::new();
+        for piece in verge_model::template::split(text) {
+            let (before, name) = piece.map_err(|error| error.to_string())?;
             parts.push(Part::Text(before.to_owned()));
-            if name == "$" {
-                parts.push(Part::Text("$".to_owned()));
-            } else if PLACEHOLDERS.contains(&name)
+            let Some(name) = name else { continue };
+            if PLACEHOLDERS.contains(&name)
                 || extra.contains(&name)
                 || name.starts_with(ATTRIBUTE_PREFIX)
             {
@@ -38,9 +37,7 @@ impl Template {
                 let known = [PLACEHOLDERS, extra].concat().join(", ");
                 return Err(format!("unknown placeholder {name:?}: use one of {known}"));
             }
-            rest = after;
         }
-        parts.push(Part::Text(rest.to_owned()));
         Ok(Self::of_parts(parts))
     }
 

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use verge_connect::Server;
 use verge_rules::action::PublishSpec;
 
 pub(crate) use self::check::check;
@@ -280,6 +281,14 @@ impl Default for BridgeSection {
             local_topic: "${topic}".to_owned(),
             remote_prefix: String::new(),
         }
+    }
+}
+
+impl SinkSection {
+    /// The database server that it names.
+    #[must_use]
+    pub fn server<'a>(&'a self, password: Option<&'a str>) -> Server<'a> {
+        Server::new(self.url.as_deref().unwrap_or_default(), password, self.ca_file.as_deref())
     }
 }
 

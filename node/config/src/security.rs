@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use verge_access::Permission;
 use verge_access::hash::{Algorithm, SaltPosition, Scheme};
+use verge_connect::Server;
 use verge_model::NodeId;
 
 pub(crate) use self::check::check;
@@ -255,6 +256,12 @@ pub struct OperatorSection {
 }
 
 impl BackendSection {
+    /// The database server that it names.
+    #[must_use]
+    pub fn server<'a>(&'a self, password: Option<&'a str>) -> Server<'a> {
+        Server::new(self.url.as_deref().unwrap_or_default(), password, self.ca_file.as_deref())
+    }
+
     /// Its name in listeners, logs and metrics: the configured one, or its type.
     #[must_use]
     pub fn name(&self) -> &str {

@@ -14,6 +14,7 @@ pub mod mutation;
 pub mod node_id;
 pub mod quic;
 pub mod scope;
+pub mod template;
 pub mod text;
 pub mod time;
 pub mod wire;

@@ -58,18 +58,16 @@ impl Template {
     /// # Errors
     /// A placeholder is not closed, or is no path of keys.
     pub fn parse(text: &str) -> Result<Self> {
-        let (mut parts, mut rest) = (Vec::new(), text);
-        while let Some((before, after)) = rest.split_once("${") {
-            let (name, after) = after.split_once('}').ok_or("a placeholder is not closed")?;
+        let mut parts = Vec::new();
+        for piece in verge_model::template::split(text) {
+            let (before, name) = piece.map_err(|error| error.to_string())?;
             parts.push(Part::Text(before.to_owned()));
+            let Some(name) = name else { continue };
             parts.push(match FieldPath::parse(name.trim()) {
                 Some(path) => Part::Field(path),
-                None if name == "$" => Part::Text("$".to_owned()),
                 None => return Err(format!("{name:?} is no field: compute it in SELECT, with AS")),
             });
-            rest = after;
         }
-        parts.push(Part::Text(rest.to_owned()));
         parts.retain(|part| !matches!(part, Part::Text(text) if text.is_empty()));
         Ok(Self(parts))
     }

@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, Opts, OptsBuilder, SslOpts, Transaction, TxOpts};
 use verge_config::dataflow::SinkSection;
+use verge_connect::mysql::{Connector, marker};
 use verge_connect::web;
 use verge_rules::Value;
 
@@ -24,7 +25,7 @@ const NO_SUCH_TABLE: u16 = 1146;
 const VALUE_ERRORS: [u16; 3] = [1265, 1366, 3819];
 
 struct Mysql {
-    options: Opts,
+    connector: Connector,
     table: String,
     columns: Columns,
     statement: Option<Statement>,
@@ -33,35 +34,23 @@ struct Mysql {
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
 pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sink>, String> {
-    let options = Opts::from_url(section.url.as_deref().unwrap_or_default());
-    let options = OptsBuilder::from_opts(options.map_err(|error| format!("url: {error}"))?);
-    let mut options = options.pass(password).prefer_socket(false);
-    if let Some(path) = &section.ca_file {
-        let roots = web::roots(Some(path)).map_err(|cause| format!("ca_file: {cause}"))?;
-        let tls = SslOpts::default()
-            .with_root_certs(roots.iter().map(|der| der.to_vec().into()).collect());
-        options = options.ssl_opts(tls.with_disable_built_in_roots(true));
-    }
+    let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
     Ok(Box::new(Mysql {
-        options: options.into(),
+        connector,
         table: quoted_table(section, '`'),
         columns: Columns::of(section)?,
-        statement: section
-            .sql
-            .as_deref()
-            .map(|sql| Statement::of(sql, |_| "?".to_owned()))
-            .transpose()?,
+        statement: section.sql.as_deref().map(|sql| Statement::of(sql, marker)).transpose()?,
         connection: None,
     }))
 }
 
 async fn connected<'a>(
     connection: &'a mut Option<Conn>,
-    options: &Opts,
+    connector: &Connector,
 ) -> Result<&'a mut Conn, Failure> {
     let open = match connection.take() {
         Some(open) => open,
-        None => Conn::new(options.clone()).await?,
+        None => connector.connect().await?,
     };
     Ok(connection.insert(open))
 }
@@ -71,11 +60,11 @@ impl Sink for Mysql {
     async fn check(&mut self) -> Result<(), Failure> {
         let probe = format!("SELECT * FROM {} LIMIT 0", self.table);
         let sql = self.statement.as_ref().map_or(probe, |statement| statement.text.clone());
-        Ok(connected(&mut self.connection, &self.options).await?.prep(sql).await.map(drop)?)
+        Ok(connected(&mut self.connection, &self.connector).await?.prep(sql).await.map(drop)?)
     }
 
     async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {
-        let connection = connected(&mut self.connection, &self.options).await?;
+        let connection = connected(&mut self.connection, &self.connector).await?;
         let insert = format!("INSERT IGNORE INTO {PROGRESS} VALUES (?, 0)");
         match connection.exec_drop(&insert, (log,)).await {
             Err(mysql_async::Error::Server(error)) if error.code == NO_SUCH_TABLE => {
@@ -92,7 +81,7 @@ impl Sink for Mysql {
     }
 
     async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
-        let connection = connected(&mut self.connection, &self.options).await?;
+        let connection = connected(&mut self.connection, &self.connector).await?;
         let mut transaction = connection.start_transaction(TxOpts::default()).await?;
         let advance = format!("UPDATE {PROGRESS} SET seq = ? WHERE log = ? AND seq = ?");
         for Progress { log, after, last } in progress {

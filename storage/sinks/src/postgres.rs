@@ -11,8 +11,8 @@ use tokio::task::JoinSet;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::types::{Format, IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Config, Transaction};
-use tokio_postgres_rustls::MakeRustlsConnect;
 use verge_config::dataflow::SinkSection;
+use verge_connect::postgres::{Connection, Connector, marker, parameter, text_of};
 use verge_connect::web;
 use verge_rules::Value;
 
@@ -21,11 +21,9 @@ use crate::sink::{
 };
 
 struct Postgres {
-    config: Config,
-    tls: MakeRustlsConnect,
+    connector: Connector,
     target: Target,
-    /// Dropping the set ends the connection's task.
-    connection: Option<(Client, JoinSet<()>)>,
+    connection: Option<Connection>,
 }
 
 enum Target {
@@ -37,35 +35,21 @@ enum Target {
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
 pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sink>, String> {
-    let config = section.url.as_deref().unwrap_or_default().parse();
-    let mut config: Config = config.map_err(|error| format!("url: {}", Failure::from(error)))?;
-    if let Some(password) = password {
-        config.password(password);
-    }
-    // `prefer` would fail on the self-signed certificate that distributions install.
-    let uses_tls = section.ca_file.is_some() || config.get_ssl_mode() == SslMode::Require;
-    config.ssl_mode(if uses_tls { SslMode::Require } else { SslMode::Disable });
+    let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
     let target = match &section.sql {
-        Some(sql) => Target::Sql(Statement::of(sql, |number| format!("${number}"))?),
+        Some(sql) => Target::Sql(Statement::of(sql, marker)?),
         None => Target::Table(quoted_table(section, '"'), Columns::of(section)?),
     };
-    let tls = MakeRustlsConnect::new(web::client_config(section.ca_file.as_deref())?);
-    Ok(Box::new(Postgres { config, tls, target, connection: None }))
+    Ok(Box::new(Postgres { connector, target, connection: None }))
 }
 
 impl Postgres {
     async fn connected(&mut self) -> Result<(&mut Client, &Target), Failure> {
-        let connection = match self.connection.take().filter(|(client, _)| !client.is_closed()) {
+        let connection = match self.connection.take().filter(|it| !it.client.is_closed()) {
             Some(connection) => connection,
-            None => {
-                let (client, driving) = self.config.connect(self.tls.clone()).await?;
-                let mut task = JoinSet::new();
-                // Its error reaches the client's next request.
-                task.spawn(async { drop(driving.await) });
-                (client, task)
-            }
+            None => self.connector.connect().await?,
         };
-        Ok((&mut self.connection.insert(connection).0, &self.target))
+        Ok((&mut self.connection.insert(connection).client, &self.target))
     }
 }
 
@@ -119,7 +103,7 @@ impl Sink for Postgres {
             Target::Sql(statement) => {
                 let prepared = transaction.prepare(&statement.text).await.map_err(unavailable)?;
                 let values =
-                    |row| statement.values(row).into_iter().map(AsText).collect::<Vec<_>>();
+                    |row| statement.values(row).iter().map(cell).map(parameter).collect::<Vec<_>>();
                 try_join_all(
                     rows.iter().map(|row| transaction.execute_raw(&prepared, values(row))),
                 )
@@ -145,8 +129,8 @@ async fn copy(
     for row in &rows {
         for (index, (value, column)) in row.iter().zip(described.columns()).enumerate() {
             data.extend((index > 0).then_some(b'\t'));
-            match text_of(value, column.type_()) {
-                Some(text) => escape(&text, &mut data),
+            match cell(value) {
+                Some(text) => escape(&text_of(text, column.type_()), &mut data),
                 None => data.extend(b"\\N"),
             }
         }
@@ -168,37 +152,6 @@ fn escape(text: &[u8], data: &mut Vec<u8>) {
             _ => data.push(*byte),
         }
     }
-}
-
-/// The text that the server converts to a value of this type.
-fn text_of(value: &Value, of: &Type) -> Option<Bytes> {
-    let text = cell(value)?;
-    Some(if *of == Type::BYTEA { format!("\\x{}", hex::encode(text)).into() } else { text })
-}
-
-/// A parameter of any type, in text format.
-#[derive(Debug)]
-struct AsText(Value);
-
-impl ToSql for AsText {
-    fn to_sql(
-        &self,
-        of: &Type,
-        out: &mut BytesMut,
-    ) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
-        let text = text_of(&self.0, of).inspect(|text| out.extend_from_slice(text));
-        Ok(if text.is_some() { IsNull::No } else { IsNull::Yes })
-    }
-
-    fn accepts(_: &Type) -> bool {
-        true
-    }
-
-    fn encode_format(&self, _: &Type) -> Format {
-        Format::Text
-    }
-
-    to_sql_checked!();
 }
 
 /// An error that no row has caused.

@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, IntoConnectionInfo as _, TlsCertificates};
 use verge_config::dataflow::SinkSection;
+use verge_connect::redis::Connector;
 use verge_rules::Template;
 
 use crate::sink::{Columns, Failure, PROGRESS, Progress, Row, Sink, cell};
@@ -34,7 +35,7 @@ for at = 2, logs * 3 + 1, 3 do redis.call('HSET', KEYS[1], ARGV[at], ARGV[at + 2
 return 'done'";
 
 struct Redis {
-    client: Client,
+    connector: Connector,
     stream: Template,
     columns: Columns,
     connection: Option<MultiplexedConnection>,
@@ -42,22 +43,9 @@ struct Redis {
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
 pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sink>, String> {
-    let failed = |error: redis::RedisError| format!("url: {error}");
-    let mut info =
-        section.url.as_deref().unwrap_or_default().into_connection_info().map_err(failed)?;
-    if let Some(password) = password {
-        let settings = info.redis_settings().clone().set_password(password);
-        info = info.set_redis_settings(settings);
-    }
-    let client = match &section.ca_file {
-        Some(path) => {
-            let root_cert = Some(verge_runtime::files::read("ca_file", path)?.into_bytes());
-            Client::build_with_tls(info, TlsCertificates { client_tls: None, root_cert })
-        }
-        None => Client::open(info),
-    };
+    let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
     Ok(Box::new(Redis {
-        client: client.map_err(failed)?,
+        connector,
         stream: Template::parse(section.topic.as_deref().unwrap_or_default())?,
         columns: Columns::of(section)?,
         connection: None,
@@ -67,16 +55,9 @@ pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sin
 impl Redis {
     async fn run<T: redis::FromRedisValue>(&mut self, command: &redis::Cmd) -> Result<T, Failure> {
         let failed = |error: redis::RedisError| Failure::Unavailable(error.to_string());
-        // The sink's own time-out applies.
-        let config =
-            AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
         let connection = match self.connection.take() {
             Some(connection) => connection,
-            None => self
-                .client
-                .get_multiplexed_async_connection_with_config(&config)
-                .await
-                .map_err(failed)?,
+            None => self.connector.connect().await.map_err(failed)?,
         };
         command.query_async(self.connection.insert(connection)).await.map_err(failed)
     }

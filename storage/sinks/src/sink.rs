@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use verge_broker_core::spans::TraceParent;
 use verge_config::dataflow::SinkSection;
+use verge_connect::sql::with_parameters;
 use verge_rules::template::{FieldPath, Part};
 use verge_rules::{Template, Value, codec};
 
@@ -192,21 +193,12 @@ pub(crate) struct Statement {
 impl Statement {
     /// `marker` writes the parameter of a number from 1.
     pub(crate) fn of(sql: &str, marker: fn(usize) -> String) -> Result<Self, String> {
-        let (mut text, mut parameters) = (String::new(), Vec::new());
-        for part in Template::parse(sql)?.parts() {
-            match part {
-                Part::Text(piece) => text.push_str(piece),
-                Part::Field(_) if text.matches('\'').count() % 2 == 1 => {
-                    return Err(
-                        "sql: a placeholder is a parameter: write it without quotes".to_owned()
-                    );
-                }
-                Part::Field(path) => {
-                    parameters.push(path.clone());
-                    text.push_str(&marker(parameters.len()));
-                }
-            }
-        }
+        let field = |part: &Part| match part {
+            Part::Field(path) => Some(path.clone()),
+            Part::Text(_) => None,
+        };
+        let parameters = Template::parse(sql)?.parts().iter().filter_map(field).collect();
+        let text = with_parameters(sql, marker).map_err(|cause| format!("sql: {cause}"))?;
         Ok(Self { text, parameters })
     }
 

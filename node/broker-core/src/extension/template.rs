@@ -53,23 +53,18 @@ impl Template {
     /// A place that nothing can be put into.
     pub fn parse(text: &str, groups: Option<usize>) -> Result<Self, TemplateError> {
         let mut pieces = Vec::new();
-        let mut rest = text;
-        let mut plain = String::new();
-        while let Some(first) = rest.chars().next() {
-            let found = place_at(rest, groups)?;
-            let Some((piece, len)) = found else {
-                plain.push(first);
-                rest = &rest[first.len_utf8()..];
-                continue;
-            };
-            if !plain.is_empty() {
-                pieces.push(Piece::Text(std::mem::take(&mut plain).into()));
-            }
-            pieces.push(piece);
-            rest = &rest[len..];
-        }
-        if !plain.is_empty() {
-            pieces.push(Piece::Text(plain.into()));
+        for piece in verge_model::template::split(text) {
+            // A topic may contain `${`.
+            let (before, name) = piece.unwrap_or_else(|unclosed| (unclosed.rest, None));
+            push_text(&mut pieces, before, groups)?;
+            pieces.push(match name {
+                None => continue,
+                Some("clientid") => Piece::ClientId,
+                Some("username") => Piece::Username,
+                Some("host") => Piece::Host,
+                Some("port") => Piece::Port,
+                Some(name) => return Err(TemplateError::Unknown(format!("${{{name}}}"))),
+            });
         }
         Ok(Self(pieces))
     }
@@ -108,19 +103,35 @@ impl Template {
     }
 }
 
-/// The place that begins `text`, and its length.
-fn place_at(text: &str, groups: Option<usize>) -> Result<Option<(Piece, usize)>, TemplateError> {
-    if let Some(rest) = text.strip_prefix("${") {
-        let Some(end) = rest.find('}') else { return Ok(None) };
-        let piece = match &rest[..end] {
-            "clientid" => Piece::ClientId,
-            "username" => Piece::Username,
-            "host" => Piece::Host,
-            "port" => Piece::Port,
-            _ => return Err(TemplateError::Unknown(text[..end + 3].to_owned())),
+/// Adds text that may have the short placeholders `%c`, `%u` and `$1` to `$9`.
+fn push_text(
+    pieces: &mut Vec<Piece>,
+    text: &str,
+    groups: Option<usize>,
+) -> Result<(), TemplateError> {
+    let mut rest = text;
+    let mut plain = String::new();
+    while let Some(first) = rest.chars().next() {
+        let found = place_at(rest, groups)?;
+        let Some((piece, len)) = found else {
+            plain.push(first);
+            rest = &rest[first.len_utf8()..];
+            continue;
         };
-        return Ok(Some((piece, end + 3)));
+        if !plain.is_empty() {
+            pieces.push(Piece::Text(std::mem::take(&mut plain).into()));
+        }
+        pieces.push(piece);
+        rest = &rest[len..];
     }
+    if !plain.is_empty() {
+        pieces.push(Piece::Text(plain.into()));
+    }
+    Ok(())
+}
+
+/// The short placeholder that begins `text`, and its length.
+fn place_at(text: &str, groups: Option<usize>) -> Result<Option<(Piece, usize)>, TemplateError> {
     let group = |digit: &char| digit.to_digit(10).filter(|digit| *digit > 0);
     let digit = text.strip_prefix('$').and_then(|rest| rest.chars().next());
     Ok(match (digit.as_ref().and_then(group), groups) {

@@ -56,20 +56,8 @@ fn templates<'a>(key: &str, texts: impl IntoIterator<Item = &'a String>) -> Resu
     texts.into_iter().try_for_each(parse)
 }
 
-/// Checks that a URL has one of `schemes`, a constant host, and no password.
-fn url(text: &str, schemes: &[&str]) -> Result<(), String> {
-    let (_, rest) = text.split_once("://").filter(|(scheme, _)| schemes.contains(scheme)).unzip();
-    let rest = rest.ok_or_else(|| format!("url: expected {}://…", schemes.join(":// or ")))?;
-    let authority = rest.split(['/', '?']).next().unwrap_or_default();
-    if authority.is_empty() || authority.contains('$') {
-        return Err("url: expected a host without placeholders".to_owned());
-    }
-    match authority.rsplit_once('@') {
-        Some((account, _)) if account.contains(':') => {
-            Err("url: move the password to secret_file or secret_env".to_owned())
-        }
-        Some(_) | None => Ok(()),
-    }
+fn url(text: &str, schemes: &'static [&'static str]) -> Result<(), String> {
+    verge_connect::url::check(text, schemes).map_err(|cause| format!("url: {cause}"))
 }
 
 fn webhook(section: &WebhookSection) -> Result<(), String> {
@@ -126,8 +114,10 @@ fn sink(section: &SinkSection) -> Result<(), String> {
     if section.batch_rows_max == 0 || section.timeout.0.0.is_zero() {
         return Err("timeout: it and batch_rows_max must be above 0".to_owned());
     }
-    let is_plain = |url: &String| url.starts_with("http:") || url.starts_with("redis:");
-    if section.ca_file.is_some() && section.url.as_ref().is_some_and(is_plain) {
+    let is_plain = |url: String| url.starts_with("http:") || url.starts_with("redis:");
+    if section.ca_file.is_some()
+        && section.url.as_ref().map(|it| it.trim().to_lowercase()).is_some_and(is_plain)
+    {
         return Err("ca_file: the URL does not use TLS: write https:// or rediss://".to_owned());
     }
     section.url.iter().try_for_each(|text| url(text, schemes))?;

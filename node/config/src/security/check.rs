@@ -99,19 +99,8 @@ fn required(kind: BackendKind) -> &'static [&'static str] {
     }
 }
 
-/// The message never repeats the URL, which may hold a password.
-fn url(key: &str, text: &str, schemes: &[&str]) -> Result<(), String> {
-    let url = url::Url::parse(text).ok().filter(|url| schemes.contains(&url.scheme()));
-    let Some(url) = url.filter(|url| url.host_str().is_some_and(|host| !host.contains('$'))) else {
-        return Err(format!("{key}: expected {}://HOST…", schemes.join(":// or ")));
-    };
-    let is_secret = |(name, value): (std::borrow::Cow<'_, str>, std::borrow::Cow<'_, str>)| {
-        matches!(&*name, "password" | "pass") && !value.contains("${")
-    };
-    if url.password().is_some() || url.query_pairs().any(is_secret) {
-        return Err(format!("{key}: holds a password: use secret_file or secret_env"));
-    }
-    Ok(())
+fn url(key: &str, text: &str, schemes: &'static [&'static str]) -> Result<(), String> {
+    verge_connect::url::check(text, schemes).map_err(|cause| format!("{key}: {cause}"))
 }
 
 fn listener(section: &ListenerSection, config: &Config) -> Result<(), String> {

@@ -6,8 +6,9 @@ use ldap3::{LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, Sear
 use serde_json::Value;
 use verge_access::Template;
 use verge_config::security::BackendSection;
+use verge_connect::web::client_config;
 
-use super::{Driver, Fields, Purpose, Reply, Values, tls_config};
+use super::{Driver, Fields, Purpose, Reply, Values};
 
 /// Result codes (RFC 4511, appendix A).
 const NO_SUCH_OBJECT: u32 = 32;
@@ -30,7 +31,7 @@ impl Ldap {
     pub(super) fn new(section: &BackendSection, password: Option<&str>) -> Result<Self, String> {
         let url = section.url.clone().unwrap_or_default();
         let settings = LdapConnSettings::new()
-            .set_config(Arc::new(tls_config(section)?))
+            .set_config(Arc::new(client_config(section.ca_file.as_deref())?))
             .set_starttls(section.ca_file.is_some() && !url.starts_with("ldaps:"));
         let template = |key, text| Purpose::Authentication.template(key, text);
         let filter = template("filter", &section.filter)?;

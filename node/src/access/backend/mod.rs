@@ -207,12 +207,6 @@ impl<T: Clone> Backend<T> {
     }
 }
 
-/// The TLS configuration for a server whose authority is in `ca_file`, or known to the system.
-#[cfg(any(feature = "ldap", feature = "postgres"))]
-fn tls_config(section: &BackendSection) -> Result<rustls::ClientConfig, String> {
-    verge_connect::web::client_config(section.ca_file.as_deref())
-}
-
 fn ca_certificates(
     section: &BackendSection,
 ) -> Result<Vec<rustls::pki_types::CertificateDer<'static>>, String> {

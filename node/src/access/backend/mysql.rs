@@ -5,12 +5,13 @@ use mysql_async::{Conn, Opts, OptsBuilder, Row, SslOpts};
 use serde_json::Value;
 use verge_access::data::RULES_MAX;
 use verge_config::security::BackendSection;
+use verge_connect::mysql::{Connector, marker};
 
 use super::sql::Statement;
 use super::{Driver, Fields, Purpose, Reply, Values, ca_certificates};
 
 pub(super) struct Mysql {
-    options: Opts,
+    connector: Connector,
     statement: Statement,
 }
 
@@ -20,16 +21,9 @@ impl Mysql {
         password: Option<&str>,
         purpose: Purpose,
     ) -> Result<Self, String> {
-        let url = section.url.as_deref().unwrap_or_default();
-        let options = Opts::from_url(url).map_err(|error| format!("url: {error}"))?;
-        let mut options = OptsBuilder::from_opts(options).pass(password).prefer_socket(false);
-        if section.ca_file.is_some() {
-            let roots = ca_certificates(section)?.into_iter().map(|der| der.to_vec().into());
-            let tls = SslOpts::default().with_root_certs(roots.collect());
-            options = options.ssl_opts(tls.with_disable_built_in_roots(true));
-        }
-        let statement = Statement::of(section, purpose, |_| "?".to_owned())?;
-        Ok(Self { options: options.into(), statement })
+        let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
+        let statement = Statement::of(section, purpose, marker)?;
+        Ok(Self { connector, statement })
     }
 }
 
@@ -41,7 +35,7 @@ impl Driver for Mysql {
     }
 
     async fn connect(&self) -> Result<Conn, String> {
-        Conn::new(self.options.clone()).await.map_err(|error| error.to_string())
+        self.connector.connect().await.map_err(|error| error.to_string())
     }
 
     async fn fetch(&self, connection: &mut Conn, values: &Values) -> Result<Reply, String> {

@@ -9,26 +9,24 @@ use serde_json::Value;
 use tokio_postgres::config::SslMode;
 use tokio_postgres::types::{Format, FromSql, IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Config, Row};
-use tokio_postgres_rustls::MakeRustlsConnect;
 use verge_access::data::RULES_MAX;
 use verge_config::security::BackendSection;
+use verge_connect::postgres::{Connector, marker, parameter};
 
 use super::sql::Statement;
-use super::{Driver, Fields, Purpose, Reply, Values, tls_config};
+use super::{Driver, Fields, Purpose, Reply, Values};
 
 type BoxError = Box<dyn Error + Sync + Send>;
 
 pub(super) struct Postgres {
-    config: Config,
-    tls: MakeRustlsConnect,
+    connector: Connector,
     statement: Statement,
 }
 
-/// A connection and its prepared statement. Dropping it ends its task, even within a query.
+/// A connection and its prepared statement.
 pub(super) struct Connection {
-    client: Client,
+    open: verge_connect::postgres::Connection,
     prepared: tokio_postgres::Statement,
-    _task: tokio::task::JoinSet<()>,
 }
 
 impl Postgres {
@@ -37,16 +35,9 @@ impl Postgres {
         password: Option<&str>,
         purpose: Purpose,
     ) -> Result<Self, String> {
-        let url = section.url.as_deref().unwrap_or_default();
-        let mut config: Config = url.parse().map_err(|error| format!("url: {}", cause(&error)))?;
-        if let Some(password) = password {
-            config.password(password);
-        }
-        // `prefer` would fail on the self-signed certificate that distributions install.
-        let uses_tls = section.ca_file.is_some() || config.get_ssl_mode() == SslMode::Require;
-        config.ssl_mode(if uses_tls { SslMode::Require } else { SslMode::Disable });
-        let statement = Statement::of(section, purpose, |number| format!("${number}"))?;
-        Ok(Self { config, tls: MakeRustlsConnect::new(tls_config(section)?), statement })
+        let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
+        let statement = Statement::of(section, purpose, marker)?;
+        Ok(Self { connector, statement })
     }
 }
 
@@ -58,19 +49,16 @@ impl Driver for Postgres {
     }
 
     async fn connect(&self) -> Result<Connection, String> {
-        let (client, driving) =
-            self.config.connect(self.tls.clone()).await.map_err(|it| cause(&it))?;
-        let mut task = tokio::task::JoinSet::new();
-        // Its error reaches the client's next request.
-        task.spawn(async { drop(driving.await) });
-        let prepared = client.prepare(&self.statement.text).await.map_err(|it| cause(&it))?;
-        Ok(Connection { client, prepared, _task: task })
+        let open = self.connector.connect().await.map_err(|it| cause(&it))?;
+        let prepared = open.client.prepare(&self.statement.text).await.map_err(|it| cause(&it))?;
+        Ok(Connection { open, prepared })
     }
 
     async fn fetch(&self, connection: &mut Connection, values: &Values) -> Result<Reply, String> {
         let names = self.statement.parameters.iter();
-        let parameters: Vec<AsText<'_>> = names.map(|name| AsText(values.get(name))).collect();
-        let stream = connection.client.query_raw(&connection.prepared, parameters).await;
+        let parameters: Vec<_> =
+            names.map(|name| parameter(Some(values.get(name).to_owned().into()))).collect();
+        let stream = connection.open.client.query_raw(&connection.prepared, parameters).await;
         let (mut stream, mut rows) = (pin!(stream.map_err(|it| cause(&it))?), Vec::new());
         while let Some(row) = stream.try_next().await.map_err(|it| cause(&it))? {
             if rows.len() == RULES_MAX {
@@ -100,27 +88,6 @@ fn cause(error: &tokio_postgres::Error) -> String {
         (None, Some(source)) => format!("{error}: {source}"),
         (None, None) => error.to_string(),
     }
-}
-
-/// A parameter in text format, which the server converts to whatever type the query needs.
-#[derive(Debug)]
-struct AsText<'a>(&'a str);
-
-impl ToSql for AsText<'_> {
-    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, BoxError> {
-        out.extend_from_slice(self.0.as_bytes());
-        Ok(IsNull::No)
-    }
-
-    fn accepts(_: &Type) -> bool {
-        true
-    }
-
-    fn encode_format(&self, _: &Type) -> Format {
-        Format::Text
-    }
-
-    to_sql_checked!();
 }
 
 /// A column of any type. Text and enum types arrive as their text.

@@ -7,12 +7,13 @@ use redis::{AsyncConnectionConfig, Client, IntoConnectionInfo, TlsCertificates};
 use serde_json::Value;
 use verge_access::Template;
 use verge_config::security::BackendSection;
+use verge_connect::redis::Connector;
 use verge_runtime::files;
 
 use super::{Driver, Fields, Purpose, Reply, Values};
 
 pub(super) struct Redis {
-    client: Client,
+    connector: Connector,
     purpose: Purpose,
     key: Template,
     /// The fields of `HMGET`; none for `HGETALL`.
@@ -32,22 +33,9 @@ impl Redis {
             [command, key, _, ..] if command.eq_ignore_ascii_case("HMGET") => (key, &words[2..]),
             _ => return Err("query: expected HMGET KEY FIELD… or HGETALL KEY".to_owned()),
         };
-        let failed = |error: redis::RedisError| format!("url: {error}");
-        let url = section.url.as_deref().unwrap_or_default();
-        let mut info = url.into_connection_info().map_err(failed)?;
-        if let Some(password) = password {
-            let settings = info.redis_settings().clone().set_password(password);
-            info = info.set_redis_settings(settings);
-        }
-        let client = match &section.ca_file {
-            Some(path) => {
-                let root_cert = Some(files::read("ca_file", path)?.into_bytes());
-                Client::build_with_tls(info, TlsCertificates { client_tls: None, root_cert })
-            }
-            None => Client::open(info),
-        };
+        let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
         Ok(Self {
-            client: client.map_err(failed)?,
+            connector,
             purpose,
             key: purpose.template("query", key)?,
             fields: fields.iter().map(|field| (*field).to_owned()).collect(),
@@ -63,11 +51,7 @@ impl Driver for Redis {
     }
 
     async fn connect(&self) -> Result<MultiplexedConnection, String> {
-        // The back end's own time-out applies.
-        let config =
-            AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-        let connecting = self.client.get_multiplexed_async_connection_with_config(&config);
-        connecting.await.map_err(|error| error.to_string())
+        self.connector.connect().await.map_err(|error| error.to_string())
     }
 
     async fn fetch(

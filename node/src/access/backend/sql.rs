@@ -2,6 +2,7 @@
 
 use verge_access::template::Part;
 use verge_config::security::BackendSection;
+use verge_connect::sql::with_parameters;
 
 use super::Purpose;
 
@@ -18,45 +19,9 @@ impl Statement {
         purpose: Purpose,
         marker: fn(usize) -> String,
     ) -> Result<Self, String> {
-        let template = purpose.template("query", section.query.as_deref().unwrap_or_default())?;
-        let (mut text, mut parameters) = (String::new(), Vec::new());
-        let mut is_quoted = false;
-        for part in template.parts() {
-            match part {
-                Part::Text(piece) if is_quoted => {
-                    text.push_str(piece.strip_prefix('\'').ok_or(IN_A_STRING)?);
-                    is_quoted = false;
-                }
-                Part::Text(piece) => text.push_str(piece),
-                Part::Value(name) => {
-                    is_quoted = text.matches('\'').count() % 2 == 1;
-                    if is_quoted && text.pop() != Some('\'') {
-                        return Err(IN_A_STRING.to_owned());
-                    }
-                    parameters.push(name.clone());
-                    text.push_str(&marker(parameters.len()));
-                }
-            }
-        }
+        let query = section.query.as_deref().unwrap_or_default();
+        let parameters = purpose.template("query", query)?.names().map(str::to_owned).collect();
+        let text = with_parameters(query, marker).map_err(|cause| format!("query: {cause}"))?;
         Ok(Self { text, parameters })
-    }
-}
-
-const IN_A_STRING: &str = "query: a placeholder is a parameter, and cannot be part of a string";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn placeholders_become_parameters_with_or_without_quotes() {
-        let statement = |query: &str| {
-            let section = BackendSection { query: Some(query.into()), ..BackendSection::default() };
-            Statement::of(&section, Purpose::Authentication, |number| format!("${number}"))
-        };
-        let made = statement("SELECT 'a' WHERE u = '${username}' OR c = ${clientid}").unwrap();
-        assert_eq!(made.text, "SELECT 'a' WHERE u = $1 OR c = $2");
-        assert_eq!(made.parameters, ["username", "clientid"]);
-        assert!(statement("SELECT 1 WHERE u LIKE '%${username}%'").is_err());
     }
 }
