@@ -1,12 +1,12 @@
 //! Parses expressions. From loosest to tightest: OR, AND, NOT, comparisons, `+ -`, `* / div mod`.
 
 use super::Parser;
-use super::tokens::{Lexeme, at};
-use crate::Result;
+use super::lexer::Lexeme;
+use super::tokens::at;
 use crate::ast::{Case, Expr, Operator, Path, Step};
-use crate::functions;
 use crate::value::Value;
 use crate::window::Aggregate;
+use crate::{Result, functions};
 
 /// Deepest nesting of an expression. Each operator of a chain and each step of a path is a level.
 const DEPTH_MAX: usize = 64;

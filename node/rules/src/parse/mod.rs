@@ -6,12 +6,14 @@
 //! ```
 
 mod expr;
+mod lexer;
 mod tokens;
 
 use bytes::Bytes;
 use verge_mqtt_proto::TopicFilter;
 
-use self::tokens::{Lexeme, Tokens, at};
+use self::lexer::Lexeme;
+use self::tokens::{Tokens, at};
 use crate::Result;
 use crate::ast::{Aggregates, Each, Expr, Field, Path, Statement, Step};
 use crate::event::Event;

@@ -1,8 +1,6 @@
-//! Splits SQL into tokens with `sqlparser`, and reads them one at a time.
+//! Reads a statement's tokens one at a time.
 
-use sqlparser::dialect::Dialect;
-use sqlparser::tokenizer::{Location, Token, Tokenizer};
-
+use super::lexer::{Lexeme, Location, lex};
 use crate::Result;
 
 /// Words that are no field names unless they are quoted.
@@ -10,31 +8,6 @@ const RESERVED: [&str; 16] = [
     "SELECT", "FOREACH", "DO", "INCASE", "FROM", "WHERE", "AS", "CASE", "WHEN", "THEN", "ELSE",
     "END", "AND", "OR", "NOT", "IN",
 ];
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Lexeme {
-    Word(String),
-    /// In double quotes.
-    Name(String),
-    /// In single quotes.
-    Text(String),
-    Number(String),
-    Symbol(String),
-    End,
-}
-
-#[derive(Debug)]
-struct RuleDialect;
-
-impl Dialect for RuleDialect {
-    fn is_identifier_start(&self, ch: char) -> bool {
-        ch.is_alphabetic() || ch == '_'
-    }
-
-    fn is_identifier_part(&self, ch: char) -> bool {
-        ch.is_alphanumeric() || ch == '_'
-    }
-}
 
 pub(super) struct Tokens {
     /// The last is [`Lexeme::End`].
@@ -44,22 +17,7 @@ pub(super) struct Tokens {
 
 impl Tokens {
     pub(super) fn of(sql: &str) -> Result<Self> {
-        let tokens = Tokenizer::new(&RuleDialect, sql).tokenize_with_location();
-        let tokens = tokens.map_err(|error| at(error.location, &error.message))?;
-        let end = tokens.last().map_or(Location::new(1, 1), |token| token.span.end);
-        let mut all: Vec<(Lexeme, Location)> = Vec::new();
-        for token in tokens {
-            let lexeme = match token.token {
-                Token::Whitespace(_) => continue,
-                Token::Word(word) if word.quote_style.is_some() => Lexeme::Name(word.value),
-                Token::Word(word) => Lexeme::Word(word.value),
-                Token::SingleQuotedString(text) => Lexeme::Text(text),
-                Token::Number(digits, _) => Lexeme::Number(digits),
-                other => Lexeme::Symbol(other.to_string()),
-            };
-            split_dots(lexeme, |lexeme| all.push((lexeme, token.span.start)));
-        }
-        all.push((Lexeme::End, end));
+        let all = lex(sql).map_err(|(location, error)| at(location, &error.to_string()))?;
         Ok(Self { all, at: 0 })
     }
 
@@ -119,19 +77,4 @@ impl Tokens {
 
 pub(super) fn at(location: Location, message: &str) -> String {
     format!("line {}, column {}: {message}", location.line, location.column)
-}
-
-/// Standard SQL reads `1..3` as the numbers `1.` and `.3`, and `a.1` as `a` and `.1`.
-fn split_dots(lexeme: Lexeme, mut push: impl FnMut(Lexeme)) {
-    let dot = || Lexeme::Symbol(".".to_owned());
-    let Lexeme::Number(digits) = &lexeme else { return push(lexeme) };
-    if let Some(rest) = digits.strip_prefix('.') {
-        push(dot());
-        push(Lexeme::Number(rest.to_owned()));
-    } else if let Some(rest) = digits.strip_suffix('.') {
-        push(Lexeme::Number(rest.to_owned()));
-        push(dot());
-    } else {
-        push(lexeme);
-    }
 }
