@@ -9,7 +9,7 @@
 name: verge
 
 x-member: &member
-  image: ${VERGE_IMAGE:-localhost/verge:latest}
+  image: ${VERGE_IMAGE:-localhost/verge:0.2.0}
   restart: unless-stopped
   # Longer than shutdown.deadline, within which a node hands its sessions over.
   stop_grace_period: 30s

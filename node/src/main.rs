@@ -4,16 +4,21 @@ mod allocator;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser};
+use clap::CommandFactory as _;
+use git_version::git_version;
 use verge::app::{self, Node, Reason};
 use verge::cli::run::RunArgs;
-use verge::cli::{self, Cli, Command};
+use verge::cli::{self, Cli, Command, FEATURES};
 use verge::{bench, client, demo};
 use verge_runtime::command::Failure;
 use verge_service::telemetry;
+use verge_service::version::parse_args;
+
+const COMMIT: &str =
+    git_version!(args = ["--always", "--dirty", "--exclude=*"], fallback = "unknown");
 
 fn main() -> ExitCode {
-    let outcome = match Cli::parse().command {
+    let outcome = match parse_args::<Cli>(COMMIT, FEATURES).command {
         Command::Run(args) => run(&args),
         Command::Check { file } => cli::check(&file),
         Command::Import(command) => cli::import::run(&command),

@@ -203,10 +203,9 @@ fn start_sources(config: &Config) -> Result<Option<Metrics>, String> {
     let metrics = crate::sources::Sources::start(config)
         .map(|it| Some(Arc::new(move || it.metrics()) as Metrics));
     #[cfg(not(feature = "kafka"))]
-    let metrics = config
-        .sources
-        .first()
-        .map_or(Ok(None), |_| Err("sources: this build lacks the feature \"kafka\"".into()));
+    let metrics = config.sources.first().map_or(Ok(None), |_| {
+        Err(format!("sources: {}", verge_model::feature::MissingFeature::new("kafka")))
+    });
     metrics
 }
 

@@ -12,6 +12,24 @@ use verge_model::Role;
 
 use crate::backup::BackupCommand;
 
+/// The cargo features, and whether this build has each.
+pub const FEATURES: &[(&str, bool)] = &[
+    ("avro", cfg!(feature = "avro")),
+    ("clickhouse", cfg!(feature = "clickhouse")),
+    ("delta", cfg!(feature = "delta")),
+    ("etsi", cfg!(feature = "etsi")),
+    ("influxdb", cfg!(feature = "influxdb")),
+    ("jq", cfg!(feature = "jq")),
+    ("json-schema", cfg!(feature = "json-schema")),
+    ("kafka", cfg!(feature = "kafka")),
+    ("mongodb", cfg!(feature = "mongodb")),
+    ("mysql", cfg!(feature = "mysql")),
+    ("otlp", cfg!(feature = "otlp")),
+    ("postgres", cfg!(feature = "postgres")),
+    ("protobuf", cfg!(feature = "protobuf")),
+    ("redis", cfg!(feature = "redis")),
+];
+
 /// The cloud tier: stores the messages of uplinks in Delta tables, and queries them with SQL.
 #[derive(Debug, Parser)]
 #[command(name = "verge-cloud", version, propagate_version = true)]

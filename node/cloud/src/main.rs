@@ -4,88 +4,74 @@ use std::io::{self, Write};
 use std::mem::ManuallyDrop;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser};
+use clap::CommandFactory as _;
 use futures::FutureExt as _;
+use git_version::git_version;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use verge_cloud::app::App;
 use verge_cloud::backup::{self, BackupCommand};
-use verge_cloud::cli::{Cli, Command, QueryArgs, RunArgs, default_lake};
+use verge_cloud::cli::{Cli, Command, FEATURES, QueryArgs, RunArgs, default_lake};
 use verge_cloud::reload::Reloader;
 use verge_cloud::sinks;
+#[cfg(feature = "kafka")]
+use verge_cloud::sources::check as check_source;
 use verge_lake::delta::DeltaSink;
 use verge_lake::lake::Lake;
 use verge_lake::log;
 use verge_lake::query::{QueryError, query};
-use verge_runtime::command::environment;
+use verge_runtime::command::{Failure, environment};
 use verge_service::telemetry;
+use verge_service::version::parse_args;
 
-/// A failure as the shell sees it: status and line.
-type Failure = (u8, String);
-
-/// Something is not set up as it must be, or is no SQL.
-fn setup(error: impl ToString) -> Failure {
-    (2, error.to_string())
-}
-
-/// Something was tried and failed.
-fn failed(error: impl ToString) -> Failure {
-    (1, error.to_string())
-}
+const COMMIT: &str =
+    git_version!(args = ["--always", "--dirty", "--exclude=*"], fallback = "unknown");
 
 fn main() -> ExitCode {
-    let done = match Cli::parse().command {
+    let done = match parse_args::<Cli>(COMMIT, FEATURES).command {
         Command::Run(args) => run(&args),
         Command::Query(args) => ask(&args),
         Command::Check(args) => check(&args),
-        Command::Manual(command) => command.run(Cli::command()).map_err(|it| (it.status, it.line)),
+        Command::Manual(command) => command.run(Cli::command()),
         Command::Backup(command) => back_up(&command),
     };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err((status, line)) => {
-            let line: Vec<&str> = line.split_whitespace().collect();
-            eprintln!("verge-cloud: {}", line.join(" "));
-            ExitCode::from(status)
-        }
-    }
+    done.map_or_else(|failure| failure.report("verge-cloud"), |()| ExitCode::SUCCESS)
 }
 
 fn run(args: &RunArgs) -> Result<(), Failure> {
-    let config = args.load(environment()).map_err(setup)?;
+    let config = args.load(environment()).map_err(Failure::setup)?;
     let mut section = config.log.clone();
     section.level = log::with_quiet_libraries(&section.level);
-    telemetry::init(&section).map_err(setup)?;
+    telemetry::init(&section).map_err(Failure::setup)?;
     log::quiet_caught_panics();
     let runtime = runtime()?;
     runtime.block_on(async {
-        let stop = stop_on_signal().map_err(failed)?;
+        let stop = stop_on_signal().map_err(Failure::failed)?;
         // Registered before the start, which can take long, so that SIGHUP never ends the process.
-        let hangups = signal(SignalKind::hangup()).map_err(failed)?;
-        let app = App::start(config).await.map_err(setup)?;
+        let hangups = signal(SignalKind::hangup()).map_err(Failure::failed)?;
+        let app = App::start(config).await.map_err(Failure::setup)?;
         tokio::spawn(reload_on_signal(hangups, args.clone(), app.reloader()));
         let mut stdout = io::stdout().lock();
         // A supervisor that does not read is no reason to end.
         let _ = writeln!(stdout, "{}", app.ready_line()).and_then(|()| stdout.flush());
         drop(stdout);
         verge_runtime::systemd::ready();
-        app.run(stop).await.map_err(failed)
+        app.run(stop).await.map_err(Failure::failed)
     })
 }
 
 /// Prints one line for each sink and source.
 fn check(args: &RunArgs) -> Result<(), Failure> {
-    let (config, runtime) = (args.load(environment()).map_err(setup)?, runtime()?);
-    let lake = DeltaSink::new(config.lake.dir.parse().map_err(setup)?);
+    let (config, runtime) = (args.load(environment()).map_err(Failure::setup)?, runtime()?);
+    let lake = DeltaSink::new(config.lake.dir.parse().map_err(Failure::setup)?);
     let checks = config.sinks.iter().enumerate().map(|(index, sink)| {
         let title = format!("{} ({})", sink.name, sink.kind.as_str());
         sinks::check(index, sink, &lake).map(|outcome| (title, outcome)).boxed_local()
     });
-    #[cfg(feature = "kafka")]
     let checks = checks.chain(config.sources.iter().enumerate().map(|(index, source)| {
         let title = format!("{} (source)", source.name);
-        verge_cloud::sources::check(index, &config).map(|outcome| (title, outcome)).boxed_local()
+        check_source(index, &config).map(|outcome| (title, outcome)).boxed_local()
     }));
     let outcomes = runtime.block_on(futures::future::join_all(checks));
     for (title, outcome) in &outcomes {
@@ -96,29 +82,37 @@ fn check(args: &RunArgs) -> Result<(), Failure> {
     }
     match outcomes.iter().filter(|(_, outcome)| outcome.is_err()).count() {
         0 => Ok(()),
-        count => Err(failed(format!("{count} of {} connections cannot be used", outcomes.len()))),
+        count => Err(Failure::failed(format!(
+            "{count} of {} connections cannot be used",
+            outcomes.len()
+        ))),
     }
+}
+
+#[cfg(not(feature = "kafka"))]
+async fn check_source(_: usize, _: &verge_config::Config) -> Result<(), String> {
+    Err(verge_model::feature::MissingFeature::new("kafka").to_string())
 }
 
 fn ask(args: &QueryArgs) -> Result<(), Failure> {
     let lake = match &args.lake {
         Some(lake) => lake.clone(),
-        None => default_lake(environment()).map_err(setup)?,
+        None => default_lake(environment()).map_err(Failure::setup)?,
     };
-    let lake: Lake = lake.parse().map_err(setup)?;
+    let lake: Lake = lake.parse().map_err(Failure::setup)?;
     let runtime = runtime()?;
     let mut out = io::BufWriter::new(io::stdout());
     match runtime.block_on(query(&lake, &args.sql, args.format, &mut out)) {
         // A reader that has gone, such as `head`, is no error.
         Err(QueryError::Write(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        done => done.map_err(setup),
+        done => done.map_err(Failure::setup),
     }
 }
 
 /// Backups in an object store.
 fn back_up(command: &BackupCommand) -> Result<(), Failure> {
-    let runtime = Runtime::new().map_err(failed)?;
-    let said = runtime.block_on(backup::run(command)).map_err(setup)?;
+    let runtime = Runtime::new().map_err(Failure::failed)?;
+    let said = runtime.block_on(backup::run(command)).map_err(Failure::setup)?;
     // A reader that has gone is no error.
     let _ = io::stdout().lock().write_all(said.as_bytes());
     Ok(())
@@ -127,7 +121,7 @@ fn back_up(command: &BackupCommand) -> Result<(), Failure> {
 /// A runtime that lasts until the process exits. The Delta kernel blocks threads on tasks of this
 /// runtime, and panics if a shutdown cancels those tasks.
 fn runtime() -> Result<ManuallyDrop<Runtime>, Failure> {
-    Runtime::new().map(ManuallyDrop::new).map_err(failed)
+    Runtime::new().map(ManuallyDrop::new).map_err(Failure::failed)
 }
 
 async fn reload_on_signal(mut hangups: Signal, args: RunArgs, reloader: Reloader) {

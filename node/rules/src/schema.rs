@@ -40,7 +40,7 @@ macro_rules! with_feature {
         #[cfg(not(feature = $feature))]
         let types = {
             let _ = $source;
-            Err(format!("this build lacks the feature {:?}", $feature))
+            Err(verge_model::feature::MissingFeature::new($feature).to_string())
         };
         types
     }};

@@ -9,3 +9,4 @@ pub mod disk;
 pub mod manual;
 pub mod mesh;
 pub mod telemetry;
+pub mod version;

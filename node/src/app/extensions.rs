@@ -8,6 +8,7 @@ use verge_config::extensions::{
     EventScope, auto_subscriptions, counted_topics, events, rewrites, session_rules,
 };
 use verge_config::{Config, ConfigError};
+use verge_model::feature::MissingFeature;
 use verge_runtime::clock;
 
 /// How shared subscriptions choose.
@@ -34,7 +35,7 @@ pub(super) fn extensions(config: &Config, shards: u16) -> Result<Extensions, Con
         let _ = topic_metrics.register(&topic, clock::wall());
     }
     if !config.v2x.topics.is_empty() && !verge_v2x::READS_UPER {
-        tracing::warn!("v2x.topics: this build lacks the feature etsi, and reads only JSON");
+        tracing::warn!("v2x.topics: only JSON is read: {}", MissingFeature::new("etsi"));
     }
     Ok(Extensions {
         rewrites: rewrites(config)?,

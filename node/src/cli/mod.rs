@@ -24,11 +24,26 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use verge_config::Loader;
+use verge_config::{Config, Loader};
+use verge_model::feature::MissingFeature;
 use verge_runtime::command::print_ignoring_closed_pipe;
 pub use verge_runtime::command::{EXIT_FAILED, EXIT_SETUP, Failure};
 pub use verge_service::manual;
 use verge_tools::{bench, demo};
+
+/// The cargo features, and whether this build has each.
+pub const FEATURES: &[(&str, bool)] = &[
+    ("avro", cfg!(feature = "avro")),
+    ("etsi", cfg!(feature = "etsi")),
+    ("jq", cfg!(feature = "jq")),
+    ("json-schema", cfg!(feature = "json-schema")),
+    ("ldap", cfg!(feature = "ldap")),
+    ("mysql", cfg!(feature = "mysql")),
+    ("otlp", cfg!(feature = "otlp")),
+    ("postgres", cfg!(feature = "postgres")),
+    ("protobuf", cfg!(feature = "protobuf")),
+    ("redis", cfg!(feature = "redis")),
+];
 
 /// An MQTT broker for connected vehicles that runs alone or as a mesh with session handover.
 #[derive(Debug, Parser)]
@@ -91,8 +106,25 @@ pub fn check(file: &std::path::Path) -> Result<(), Failure> {
     let loaded = loader.finish(verge_model::Role::Rsu).map_err(Failure::setup)?;
     verge_config::check(&loaded.config)
         .map_err(|error| Failure::setup(format!("{}: {error}", file.display())))?;
+    if let Some((key, missing)) = missing_feature(&loaded.config, FEATURES) {
+        return Err(Failure::setup(format!("{}: {key}: {missing}", file.display())));
+    }
     print_ignoring_closed_pipe(&verge_config::explain(&loaded));
     Ok(())
+}
+
+/// The first key with which a node of these features would not start.
+fn missing_feature(config: &Config, features: &[(&str, bool)]) -> Option<(String, MissingFeature)> {
+    let lists = [("auth.chain", &config.auth.chain), ("authz.sources", &config.authz.sources)];
+    let backends = lists.into_iter().flat_map(|(list, entries)| {
+        entries
+            .iter()
+            .enumerate()
+            .map(move |(index, it)| (format!("{list}[{index}].type"), it.kind.as_str()))
+    });
+    let traces = config.traces.otlp_url.iter().map(|_| ("traces.otlp_url".to_owned(), "otlp"));
+    let (key, name) = backends.chain(traces).find(|(_, name)| features.contains(&(name, false)))?;
+    Some((key, MissingFeature::new(name)))
 }
 
 /// Runs a command that waits for the network.
@@ -110,6 +142,17 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
+
+    #[test]
+    fn check_names_a_missing_feature_and_the_command_that_builds_it() {
+        let mut loader = Loader::new();
+        loader.set("auth.chain=[{type='builtin'}, {type='redis'}]").unwrap();
+        let config = loader.finish(verge_model::Role::Rsu).unwrap().config;
+        assert_eq!(missing_feature(&config, &[("redis", true), ("otlp", false)]), None);
+        let (key, missing) = missing_feature(&config, &[("redis", false)]).unwrap();
+        assert_eq!(key, "auth.chain[1].type");
+        assert!(missing.to_string().contains("\"redis\": `make build`"), "{missing}");
+    }
 
     #[test]
     fn the_command_line_is_consistent() {

@@ -65,7 +65,7 @@ pub fn encode_cam(summary: &Summary) -> Result<Vec<u8>> {
     #[cfg(feature = "etsi")]
     return cam::encode(summary);
     #[cfg(not(feature = "etsi"))]
-    Err(format!("this build lacks the feature etsi for a {}", summary.kind.name()))
+    Err(format!("cannot encode a {}: {}", summary.kind.name(), uper::MISSING))
 }
 
 fn bounded(payload: &[u8]) -> Result<&[u8]> {
@@ -77,13 +77,15 @@ fn bounded(payload: &[u8]) -> Result<&[u8]> {
 
 #[cfg(not(feature = "etsi"))]
 mod uper {
-    const MISSING: &str = "not JSON, and this build lacks the feature etsi for UPER";
+    use verge_model::feature::MissingFeature;
+
+    pub(crate) const MISSING: MissingFeature = MissingFeature::new("etsi");
 
     pub(crate) fn summarize(_payload: &[u8], _now: u64) -> crate::Result<crate::Summary> {
-        Err(MISSING.to_owned())
+        Err(format!("not JSON, and UPER cannot be read: {MISSING}"))
     }
 
     pub(crate) fn to_json(_payload: &[u8]) -> crate::Result<String> {
-        Err(MISSING.to_owned())
+        Err(format!("not JSON, and UPER cannot be read: {MISSING}"))
     }
 }

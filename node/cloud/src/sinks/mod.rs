@@ -23,6 +23,7 @@ use verge_config::dataflow::{SinkKind, SinkSection};
 use verge_lake::delta::DeltaSink;
 use verge_mesh_proto::uplink::{Frame, SINK_PREFIX};
 use verge_model::NodeKey;
+use verge_model::feature::MissingFeature;
 use verge_runtime::clock::Clock;
 use verge_runtime::files::Secret;
 use verge_service::admin::metrics::family;
@@ -183,7 +184,7 @@ fn open(index: usize, section: &SinkSection, lake: &DeltaSink) -> Result<Box<dyn
         SinkKind::Postgres => verge_sinks::postgres::open(section, secret),
         #[cfg(feature = "redis")]
         SinkKind::Redis => verge_sinks::redis::open(section, secret),
-        other => Err(format!("type: this build lacks the feature \"{}\"", other.as_str())),
+        other => Err(format!("type: {}", MissingFeature::new(other.as_str()))),
     };
     opened.map_err(|cause| format!("{key}.{cause}"))
 }

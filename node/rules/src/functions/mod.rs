@@ -17,6 +17,8 @@ mod v2x;
 use std::cell::Cell;
 use std::ops::{Index, RangeInclusive};
 
+use verge_model::feature::MissingFeature;
+
 use crate::Result;
 use crate::ast::Expr;
 use crate::eval::Input;
@@ -80,7 +82,10 @@ const fn function(
 /// The expression that calls a function.
 pub(crate) fn call(name: &str, arguments: Vec<Expr>, schemas: &Schemas) -> Result<Expr> {
     let function = TABLES.iter().copied().flatten().find(|function| function.name == name);
-    let function = function.ok_or_else(|| format!("this build has no function {name:?}"))?;
+    let function = function.ok_or_else(|| match name {
+        "jq" => MissingFeature::new("jq").to_string(),
+        _ => format!("this build has no function {name:?}"),
+    })?;
     if !function.arity.contains(&arguments.len()) {
         let (least, most) = (function.arity.start(), function.arity.end());
         let count = if least == most { least.to_string() } else { format!("{least} to {most}") };

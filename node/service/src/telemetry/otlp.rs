@@ -7,6 +7,7 @@ use std::time::Duration;
 use verge_broker_core::spans::{Span, Spans};
 use verge_config::Config;
 use verge_connect::web;
+use verge_model::feature::MissingFeature;
 
 const EXPORT_EVERY: Duration = Duration::from_secs(1);
 
@@ -35,7 +36,7 @@ impl Exporter {
     ) -> Result<Option<Self>, String> {
         let Some(url) = &config.traces.otlp_url else { return Ok(None) };
         if cfg!(not(feature = "otlp")) {
-            return Err("traces.otlp_url: this build lacks the feature \"otlp\"".to_owned());
+            return Err(format!("traces.otlp_url: {}", MissingFeature::new("otlp")));
         }
         let roots = web::roots(config.traces.ca_file.as_deref());
         let roots = roots.map_err(|cause| format!("traces.ca_file: {cause}"))?;

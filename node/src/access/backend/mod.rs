@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use verge_access::Template;
 use verge_config::security::{BackendKind, BackendSection};
+use verge_model::feature::MissingFeature;
 use verge_runtime::clock::instant;
 use verge_runtime::files::Secret;
 
@@ -143,7 +144,7 @@ impl<T: Clone> Backend<T> {
             #[cfg(feature = "ldap")]
             BackendKind::Ldap => Pool::boxed(ldap::Ldap::new(section, password)?, section),
             other => {
-                return Err(format!("type: this build lacks the feature \"{}\"", other.as_str()));
+                return Err(format!("type: {}", MissingFeature::new(other.as_str())));
             }
         };
         Ok(Self {
