@@ -70,5 +70,5 @@ impl fmt::Display for Verdict {
 }
 
 fn path() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("counts/expected.txt")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("expected.txt")
 }

@@ -58,11 +58,6 @@ fn the_hot_path_takes_no_more_instructions_than_expected() {
         expected::write(&counted);
         return;
     }
-    let level = env!("VERGE_OPT_LEVEL");
-    if level != OPT_LEVEL {
-        println!("compiled at level {level}: counts are known for level {OPT_LEVEL} only");
-        return;
-    }
     let expected = Expected::read();
     let mut worse = Vec::new();
     println!(
@@ -104,6 +99,8 @@ fn count(dir: &Path) -> Vec<(&'static str, u64)> {
 }
 
 fn count_one(dir: &Path, case: &Counted) -> u64 {
+    let build = (env!("VERGE_OPT_LEVEL"), cfg!(debug_assertions));
+    assert_eq!(build, (OPT_LEVEL, false), "counts need the release profile: make test-counts");
     let out = dir.join("callgrind.out");
     let status = Command::new("valgrind")
         .args(["--tool=callgrind", "--quiet", "--collect-atstart=no"])

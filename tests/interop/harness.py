@@ -140,4 +140,6 @@ class Site(unittest.TestCase):
     def metric(self, name):
         """The sum of the cloud tier's series of that name."""
         series = (line.rpartition(" ") for line in self.get("/metrics").splitlines())
-        return sum(float(value) for key, _, value in series if key.partition("{")[0] == name)
+        values = [float(value) for key, _, value in series if key.partition("{")[0] == name]
+        assert values, f"no sample {name}"
+        return sum(values)

@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 
 use serde_json::Value;
 use verge_mqtt_proto::QoS;
 
+use crate::background::beside;
 use crate::book::{Received, Sent};
 use crate::client::Client;
 use crate::faults::full::Mount;
@@ -57,15 +57,13 @@ fn a_backup_taken_while_messages_flow_has_all_that_was_acknowledged() {
         }
     }
     publisher.settle();
-    let (dir, stop) = (site.path("backup"), AtomicBool::new(false));
-    let during = thread::scope(|scope| {
-        let flows = scope.spawn(|| publish(at, "kept/during", QoS::ExactlyOnce, &stop));
+    let dir = site.path("backup");
+    let flows = |stop: &AtomicBool| publish(at, "kept/during", QoS::ExactlyOnce, stop);
+    let during = beside(flows, || {
         pause(millis(300));
         let said = node.ctl(["backup", &dir.display().to_string()]);
         assert!(said.contains("node_id") && said.contains("kept"), "{said}");
         pause(millis(300));
-        stop.store(true, Ordering::Release);
-        flows.join().expect("a publisher")
     });
     let manifest: Value = serde_json::from_slice(
         &fs::read(dir.join("verge-backup.json")).expect("a backup has a manifest"),

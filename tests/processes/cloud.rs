@@ -2,7 +2,6 @@
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -10,6 +9,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use verge_mqtt_proto::QoS;
 
+use crate::background::beside;
 use crate::client::Client;
 use crate::programs::{output_of, refusal_of};
 use crate::site::Site;
@@ -28,32 +28,31 @@ fn every_selected_record_is_in_the_table_once() {
     let mut node = site.mesh_node("origin", "rsu", &[]).with(["uplink.select=v2x/#"]).started();
     let mut cloud = site.cloud("cloud", &[&node]).with(["lake.commit_interval=200ms"]).started();
     let at = node.mqtt;
-    let finish = AtomicBool::new(false);
-    let published = thread::scope(|scope| {
-        let publisher = scope.spawn(|| {
-            let mut client = Client::v5("vehicle");
-            let mut last = 0_u64;
-            let mut deadline = None;
-            loop {
-                if !client.is_connected() && client.try_connect(at).is_err() {
-                    pause(millis(10));
-                }
-                if finish.load(Ordering::Acquire) {
-                    if client.unacknowledged() == 0 {
-                        return last;
-                    }
-                    let deadline = *deadline.get_or_insert_with(|| now() + SOON);
-                    assert!(now() < deadline, "{} unacknowledged", client.unacknowledged());
-                } else if client.unacknowledged() < WINDOW {
-                    last += 1;
-                    let text = json!({"n": last, "lat": 48.1, "lon": 11.5, "speed": 13.9});
-                    // Exactly once to the node, so that records are publications.
-                    client.publish("v2x/cam/vehicle", &text.to_string(), QoS::ExactlyOnce);
-                    client.publish("other/x", "not selected", QoS::AtMostOnce);
-                }
-                client.work(millis(1));
+    let publisher = |finish: &AtomicBool| {
+        let mut client = Client::v5("vehicle");
+        let mut last = 0_u64;
+        let mut deadline = None;
+        loop {
+            if !client.is_connected() && client.try_connect(at).is_err() {
+                pause(millis(10));
             }
-        });
+            if finish.load(Ordering::Acquire) {
+                if client.unacknowledged() == 0 {
+                    return last;
+                }
+                let deadline = *deadline.get_or_insert_with(|| now() + SOON);
+                assert!(now() < deadline, "{} unacknowledged", client.unacknowledged());
+            } else if client.unacknowledged() < WINDOW {
+                last += 1;
+                let text = json!({"n": last, "lat": 48.1, "lon": 11.5, "speed": 13.9});
+                // Exactly once to the node, so that records are publications.
+                client.publish("v2x/cam/vehicle", &text.to_string(), QoS::ExactlyOnce);
+                client.publish("other/x", "not selected", QoS::AtMostOnce);
+            }
+            client.work(millis(1));
+        }
+    };
+    let published = beside(publisher, || {
         for kill in 0..KILLS {
             pause(Duration::from_millis(rng.random_range(200..1_200)));
             let victim = if kill % 2 == 0 { &mut cloud } else { &mut node };
@@ -61,8 +60,6 @@ fn every_selected_record_is_in_the_table_once() {
             pause(Duration::from_millis(rng.random_range(0..400)));
             victim.start();
         }
-        finish.store(true, Ordering::Release);
-        publisher.join().expect("a publisher")
     });
     println!("{published} published");
     assert!(published > 100);

@@ -1,12 +1,12 @@
 //! A session that follows its client from node to node.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use verge_mqtt_proto::{ProtocolVersion, QoS};
 
+use crate::background::beside;
 use crate::bad_input::{Raw, packet};
 use crate::book::{Difference, Received, Sent};
 use crate::client::Client;
@@ -86,14 +86,11 @@ fn drive(
     vehicle: &mut Client,
     along: impl FnOnce(&mut Road, &mut Client, &mut Received),
 ) -> Difference {
-    let finish = AtomicBool::new(false);
     let mut received = Received::default();
     let operator = road.region.mqtt;
-    let sent = thread::scope(|scope| {
-        let operator = scope.spawn(|| operate(operator, &finish));
+    let operator = |finish: &AtomicBool| operate(operator, finish);
+    let sent = beside(operator, || {
         along(road, vehicle, &mut received);
-        finish.store(true, Ordering::Release);
-        operator.join().expect("an operator")
     });
     let deadline = now() + SOON;
     while !received.has_all(&sent) && now() < deadline {

@@ -9,6 +9,7 @@ mod abuse;
 mod access;
 #[cfg(test)]
 mod api;
+mod background;
 mod backup;
 mod bad_input;
 mod bench;
@@ -65,6 +66,7 @@ mod seaweedfs;
 mod servers;
 mod single;
 mod site;
+mod skip;
 mod slow;
 mod takeover;
 mod time;

@@ -7,6 +7,7 @@ use std::thread;
 
 use verge_mqtt_proto::{QoS, ReasonCode};
 
+use crate::background::beside;
 use crate::book::{Received, Sent};
 use crate::client::{Client, NoConnection};
 use crate::node::{Node, linked, routed};
@@ -79,21 +80,20 @@ fn a_node_that_is_emptied_while_traffic_flows_loses_nothing_and_serves_again() {
     parked.client.disconnect();
     routed(&region, "fleet", &a);
 
-    let finish = AtomicBool::new(false);
-    let sent = thread::scope(|scope| {
-        let operator = scope.spawn(|| operate(region.mqtt, "fleet", &finish));
-        let end = now() + millis(300);
-        while now() < end {
-            fleet.iter_mut().for_each(|vehicle| vehicle.drive(a.mqtt));
-        }
-        let drain = scope.spawn(|| a.ctl(["drain", "--stay"]));
-        while !drain.is_finished() {
-            fleet.iter_mut().for_each(|vehicle| vehicle.drive(b.mqtt));
-        }
-        let said = drain.join().expect("it ends when the node is empty");
-        assert!(said.ends_with("the node is empty\n"), "{said}");
-        finish.store(true, Ordering::Release);
-        operator.join().expect("an operator")
+    let operator = |finish: &AtomicBool| operate(region.mqtt, "fleet", finish);
+    let sent = beside(operator, || {
+        thread::scope(|scope| {
+            let end = now() + millis(300);
+            while now() < end {
+                fleet.iter_mut().for_each(|vehicle| vehicle.drive(a.mqtt));
+            }
+            let drain = scope.spawn(|| a.ctl(["drain", "--stay"]));
+            while !drain.is_finished() {
+                fleet.iter_mut().for_each(|vehicle| vehicle.drive(b.mqtt));
+            }
+            let said = drain.join().expect("it ends when the node is empty");
+            assert!(said.ends_with("the node is empty\n"), "{said}");
+        });
     });
     assert!(a.list("sessions").is_empty() && a.list("clients").is_empty());
     assert!(

@@ -255,8 +255,17 @@ impl Node {
         answer.expect("the admin API answers").status().as_u16()
     }
 
-    /// The sum of all samples of a metric whose labels contain `label`.
+    /// The sum of all samples of a metric whose labels contain `label`. There must be one.
+    #[track_caller]
     pub(crate) fn metric(&self, name: &str, label: &str) -> u64 {
+        let Some(sum) = self.find_metric(name, label) else {
+            panic!("no sample {name}{{{label}}}")
+        };
+        sum
+    }
+
+    /// As [`Self::metric`], for a sample that appears only with its first event.
+    pub(crate) fn find_metric(&self, name: &str, label: &str) -> Option<u64> {
         let mut answer = agent().get(self.url("/metrics")).call().expect("there are metrics");
         let text = answer.body_mut().read_to_string().expect("metrics are text");
         let samples = text.lines().filter_map(|line| {
@@ -264,10 +273,11 @@ impl Node {
             let (of, labels) = sample.split_once('{').unwrap_or((sample, ""));
             (of == name && labels.contains(label)).then(|| value.parse::<f64>().expect("a number"))
         });
-        samples.sum::<f64>() as u64
+        samples.reduce(|sum, value| sum + value).map(|sum| sum as u64)
     }
 
     /// Connections closed for a reason.
+    #[track_caller]
     pub(crate) fn closed_for(&self, reason: &str) -> u64 {
         self.metric("verge_connections_closed_total", &format!("reason=\"{reason}\""))
     }

@@ -3,28 +3,22 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Condvar, Mutex, PoisonError};
 
 use tempfile::TempDir;
 
 use crate::node::Node;
 use crate::{ports, programs};
 
-/// Tests that run at once, whatever the number of cores: each has several processes.
-const AT_ONCE: usize = 3;
-
 /// A test's own directory. Dropped after the nodes in it, since those are made from it later.
 pub(crate) struct Site {
     dir: TempDir,
-    _turn: Turn,
 }
 
 impl Site {
-    /// A clean site, when it is this test's turn.
+    /// A clean site.
     pub(crate) fn new() -> Self {
-        let turn = Turn::take();
         let dir = tempfile::tempdir().expect("a directory can be made");
-        let site = Self { dir, _turn: turn };
+        let site = Self { dir };
         std::fs::create_dir(site.home()).expect("a directory can be made");
         site
     }
@@ -133,27 +127,5 @@ pub(crate) fn without_settings(command: &mut Command) {
         if name.to_string_lossy().starts_with("VERGE") {
             command.env_remove(name);
         }
-    }
-}
-
-static TURNS: Mutex<usize> = Mutex::new(AT_ONCE);
-static TURN_ENDED: Condvar = Condvar::new();
-
-/// One of [`AT_ONCE`].
-struct Turn;
-
-impl Turn {
-    fn take() -> Self {
-        let free = TURNS.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = TURN_ENDED.wait_while(free, |free| *free == 0);
-        *waited.unwrap_or_else(PoisonError::into_inner) -= 1;
-        Self
-    }
-}
-
-impl Drop for Turn {
-    fn drop(&mut self) {
-        *TURNS.lock().unwrap_or_else(PoisonError::into_inner) += 1;
-        TURN_ENDED.notify_one();
     }
 }

@@ -56,7 +56,9 @@ class Node:
 
     def metric(self, series):
         lines = (line.rpartition(" ") for line in self.call("/metrics").splitlines())
-        return sum(float(value) for key, _, value in lines if key == series)
+        values = [float(value) for key, _, value in lines if key == series]
+        assert values, f"no sample {series}"
+        return sum(values)
 
     def retained(self, topic_filter):
         items = self.api(f"/api/v1/retained?filter={quote(topic_filter)}")["items"]

@@ -32,6 +32,10 @@ impl Mount {
         if mount(dir.path(), &format!("size={megabytes}m")) {
             return Some(Self(dir));
         }
+        assert!(
+            std::env::var_os("VERGE_TEST_UNPRIVILEGED").is_some(),
+            "cannot mount: run as root, or set VERGE_TEST_UNPRIVILEGED=1 to skip this check"
+        );
         eprintln!("SKIPPED: no file system can be mounted here, so no full disk");
         None
     }

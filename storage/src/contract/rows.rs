@@ -256,7 +256,6 @@ pub(super) fn references(place: &mut dyn Place) {
 pub(super) fn whole_groups(place: &mut dyn Place) {
     const GROUPS: u64 = 300;
     let store = &*open(place);
-    let done = AtomicBool::new(false);
     let both = |number: u64| {
         let mut batches = [Batch::new(), Batch::new()];
         put(&mut batches[0], Family::Session, b"a", &number.to_be_bytes());
@@ -265,11 +264,8 @@ pub(super) fn whole_groups(place: &mut dyn Place) {
     };
     both(0);
     thread::scope(|scope| {
-        scope.spawn(|| {
-            (1..GROUPS).for_each(both);
-            done.store(true, Ordering::Release);
-        });
-        while !done.load(Ordering::Acquire) {
+        let writer = scope.spawn(|| (1..GROUPS).for_each(both));
+        while !writer.is_finished() {
             let page = store.scan(Family::Session, &KeyRange::all(), 2).expect("scans");
             let [(_, a), (_, z)] = &page.rows[..] else { panic!("two rows, not {page:?}") };
             assert_eq!(a, z, "both rows of one group");

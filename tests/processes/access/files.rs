@@ -3,7 +3,6 @@
 use std::fs::Permissions;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
 
 use verge_mqtt_proto::{QoS, ReasonCode};
 
@@ -119,7 +118,7 @@ fn mosquitto_s_files_give_the_deliveries_of_mosquitto() {
         site.path("acl").display()
     );
     let config = write(&site, "mosquitto.conf", &config);
-    let _mosquitto = Running::spawn(Command::new("/usr/sbin/mosquitto").args(["-c", &config]));
+    let _mosquitto = Running::spawn(installed("mosquitto").args(["-c", &config]));
     until("Mosquitto listens", || TcpStream::connect(addr).is_ok());
     let wanted = deliveries(addr);
     assert!(wanted[1].contains(&"fleet/van van".to_owned()), "{wanted:?}");

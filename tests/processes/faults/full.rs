@@ -10,6 +10,7 @@ use verge_mqtt_proto::{QoS, ReasonCode};
 use super::{Publisher, away, closes_311, drain, goes_on_without_a_disk, refuses, takes};
 use crate::programs::run;
 use crate::site::Site;
+use crate::skip::skip;
 use crate::time::until;
 
 /// A file system of its own, unmounted when dropped.
@@ -25,7 +26,7 @@ impl Mount {
         let output = run(&mut mount);
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            eprintln!("SKIPPED: no file system can be mounted here, so no full disk: {said}");
+            skip(&format!("no file system can be mounted here, so no full disk: {said}"));
             return None;
         }
         Some(Self(at))

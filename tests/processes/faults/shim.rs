@@ -122,10 +122,13 @@ fn library() -> &'static PathBuf {
     static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
     LIBRARY.get_or_init(|| {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/processes/faults/shim.c");
-        let library = build_dir().join(format!("faults-{}.so", std::process::id()));
+        let library = build_dir().join("faults.so");
+        // Other tests may be loading it.
+        let draft = library.with_extension(std::process::id().to_string());
         let mut compile = installed("cc");
-        compile.args(["-O1", "-shared", "-fPIC", "-o"]).arg(&library).args([source, "-ldl"]);
+        compile.args(["-O1", "-shared", "-fPIC", "-o"]).arg(&draft).args([source, "-ldl"]);
         output_of(&mut compile);
+        fs::rename(draft, &library).expect("the build folder can be written");
         library
     })
 }

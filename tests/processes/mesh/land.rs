@@ -8,7 +8,8 @@ use std::os::unix::net::{SocketAddr as Name, UnixListener};
 use std::process::Command;
 
 use crate::ports;
-use crate::programs::run;
+use crate::programs::{installed, run};
+use crate::skip::skip;
 
 /// Networks for tests: 198.18.0.0/16 is for measurements between networks (RFC 2544).
 const LANDS: u8 = 255;
@@ -57,7 +58,7 @@ impl Land {
             match Place::apart(number, index) {
                 Ok(place) => places.push(place),
                 Err(said) => {
-                    println!("SKIPPED: no network namespaces here, only loopback: {said}");
+                    skip(&format!("no network namespaces here, only loopback: {said}"));
                     let places = (0..count).map(|_| Place::on_loopback()).collect();
                     return Self { places, _held: None };
                 }
@@ -138,10 +139,10 @@ impl Place {
             ),
             false => "delete table inet verge".to_owned(),
         };
-        let nft = Command::new("ip").args(["netns", "exec", name, "nft", &rules]).output();
+        let nft = installed("ip").args(["netns", "exec", name, "nft", &rules]).output();
         let worked = nft.as_ref().is_ok_and(|output| output.status.success());
         if !worked {
-            println!("SKIPPED: no nftables here: {nft:?}");
+            skip(&format!("no nftables here: {nft:?}"));
         }
         worked
     }

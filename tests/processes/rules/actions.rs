@@ -1,7 +1,6 @@
 //! Webhooks and bridges, which buffer on disk.
 
 use std::net::TcpStream;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -10,7 +9,7 @@ use verge_mqtt_proto::QoS;
 
 use super::{configured, connected, rule, send, subscriber};
 use crate::client::Client;
-use crate::programs::Running;
+use crate::programs::{Running, installed};
 use crate::site::Site;
 use crate::time::until;
 use crate::{ports, web};
@@ -94,7 +93,7 @@ fn a_bridge_exchanges_messages_with_mosquitto_without_a_loop() {
         "mosquitto",
         &format!("listener {} 127.0.0.1\nallow_anonymous true\nlog_dest none\n", other.port()),
     );
-    let _mosquitto = Running::spawn(Command::new("/usr/sbin/mosquitto").args(["-c", &config]));
+    let _mosquitto = Running::spawn(installed("mosquitto").args(["-c", &config]));
     until("Mosquitto listens", || TcpStream::connect(other).is_ok());
     let mut there = Client::v5("there");
     there.connect(other);

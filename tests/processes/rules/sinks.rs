@@ -10,12 +10,13 @@ use serde_json::{Value, json};
 use verge_mqtt_proto::QoS;
 
 use super::{configured, connected, rule, send};
+use crate::background::beside;
 use crate::client::Client;
 use crate::node::{Node, agent};
 use crate::programs::{output_of, run};
 use crate::servers::{PASSWORD, Server};
 use crate::site::Site;
-use crate::time::{millis, pause, until};
+use crate::time::{SOON, millis, now, pause, until};
 
 /// Text that breaks a sink which does not escape.
 pub(super) const HOSTILE: &str = "x'); DROP TABLE t; -- \" \\N \\ \t,= ${n} ü\n2nd line";
@@ -105,25 +106,30 @@ pub(super) fn contract(site: &Site, mut subject: Subject) {
 /// Publishes the numbers after `last` exactly once each, and returns the last of them.
 pub(super) fn publish_through_kills(mut processes: [&mut Node; 2], mut last: u64) -> u64 {
     let kills = std::env::var("VERGE_SINK_KILLS").map_or(4, |count| count.parse().unwrap());
-    let (at, is_over) = (processes[0].mqtt, AtomicBool::new(false));
-    std::thread::scope(|scope| {
-        let publisher = scope.spawn(|| {
-            let mut client = Client::v5("vehicle");
-            while !is_over.load(Ordering::Acquire) || client.unacknowledged() > 0 {
-                if !client.is_connected() && client.try_connect(at).is_err() {
-                    pause(millis(10));
-                } else if !is_over.load(Ordering::Acquire) && client.unacknowledged() < 8 {
-                    last += 1;
-                    client.publish(
-                        "up",
-                        &json!({"n": last, "text": "x"}).to_string(),
-                        QoS::ExactlyOnce,
-                    );
-                }
-                client.work(millis(2));
+    let at = processes[0].mqtt;
+    let publisher = |is_over: &AtomicBool| {
+        let mut client = Client::v5("vehicle");
+        let mut deadline = None;
+        while !is_over.load(Ordering::Acquire) || client.unacknowledged() > 0 {
+            if is_over.load(Ordering::Acquire) {
+                let deadline = *deadline.get_or_insert_with(|| now() + SOON);
+                assert!(now() < deadline, "{} unacknowledged", client.unacknowledged());
             }
-            last
-        });
+            if !client.is_connected() && client.try_connect(at).is_err() {
+                pause(millis(10));
+            } else if !is_over.load(Ordering::Acquire) && client.unacknowledged() < 8 {
+                last += 1;
+                client.publish(
+                    "up",
+                    &json!({"n": last, "text": "x"}).to_string(),
+                    QoS::ExactlyOnce,
+                );
+            }
+            client.work(millis(2));
+        }
+        last
+    };
+    beside(publisher, || {
         let mut rng = StdRng::seed_from_u64(49);
         for kill in 0..kills {
             let written = |cloud: &Node| cloud.metric("verge_sink_rows_total", "\"out\"");
@@ -133,8 +139,6 @@ pub(super) fn publish_through_kills(mut processes: [&mut Node; 2], mut last: u64
             processes[kill % 2].kill();
             processes[kill % 2].start();
         }
-        is_over.store(true, Ordering::Release);
-        publisher.join().unwrap()
     })
 }
 

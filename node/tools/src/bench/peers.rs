@@ -77,7 +77,12 @@ impl Peer {
             },
             Self::Null => return std::env::current_exe().ok(),
             Self::Mosquitto => {
-                ["/usr/sbin/mosquitto", "/usr/local/sbin/mosquitto"].map(PathBuf::from).to_vec()
+                let path = std::env::var_os("PATH").unwrap_or_default();
+                let system = ["/usr/sbin", "/usr/local/sbin"].map(PathBuf::from);
+                std::env::split_paths(&path)
+                    .chain(system)
+                    .map(|dir| dir.join("mosquitto"))
+                    .collect()
             }
             Self::Rumqttd => vec![cache().join(format!("rumqttd-{RUMQTTD}/bin/rumqttd"))],
             Self::Rmqttd => vec![cache().join(format!("rmqttd-{RMQTTD}/bin/rmqttd"))],
@@ -147,7 +152,7 @@ fn debian(package: &str) -> Command {
     let mut command = Command::new("/bin/sh");
     let script = format!(
         "if [ $(id -u) = 0 ]; then s=; else s=sudo; fi; \
-         $s apt-get update -qq && $s apt-get install -y -qq --no-install-recommends {package}"
+         $s apt-get update -qq && $s apt-get install -y -qq --no-remove --no-install-recommends {package}"
     );
     command.args(["-c", &script]);
     command
