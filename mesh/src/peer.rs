@@ -27,8 +27,8 @@ pub enum PeerCertError {
     /// There is not exactly one common name.
     #[error("the certificate's subject has not exactly one common name")]
     CommonName,
-    /// The common name is no node id.
-    #[error("the certificate's common name is no node id: {0}")]
+    /// The common name is not a node id.
+    #[error("the certificate's common name is not a node id: {0}")]
     NodeId(#[from] NodeIdError),
 }
 

@@ -48,7 +48,7 @@ fn run(args: &RunArgs) -> Result<(), Failure> {
         Node::start(config, Box::new(source), allocator::give_back).map_err(Failure::setup)?;
     node.announce();
     let reason = node.wait();
-    tracing::info!(?reason, "going down");
+    tracing::info!(?reason, "shutting down");
     node.drain();
     match reason {
         Reason::Asked(_) => Ok(()),

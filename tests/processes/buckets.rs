@@ -176,7 +176,7 @@ fn a_backup_is_not_put_where_nothing_is_kept() {
     let backup = site.path("backup").display().to_string();
     node.ctl(["backup", &backup]);
     let said = refusal_of(&mut site.verge_cloud(["backup", "put", &backup, "memory:///a"]), 2);
-    assert!(said.contains("'memory:///a' is no place for a backup"), "{said}");
+    assert!(said.contains("'memory:///a' is not a backup location"), "{said}");
 }
 
 /// An imitation of a store without conditional puts: it answers one request with success.

@@ -86,7 +86,7 @@ pub enum PkiError {
         path: PathBuf,
     },
     /// A private key is readable by others.
-    #[error("{}: others may read this key; run `chmod 600` on it, or remove its folder to start anew", path.display())]
+    #[error("{}: others may read this key; run `chmod 600` on it, or remove its folder to start again", path.display())]
     Shared {
         /// The key file.
         path: PathBuf,

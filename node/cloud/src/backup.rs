@@ -65,7 +65,7 @@ pub struct GetArgs {
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     /// No store is meant, or none that can be reached as things are set up.
-    #[error("'{url}' is no place for a backup: {detail}")]
+    #[error("'{url}' is not a backup location: {detail}")]
     Url {
         /// What was given.
         url: String,
@@ -250,7 +250,7 @@ mod tests {
     fn a_place_that_keeps_nothing_is_refused() {
         for url in ["memory://", "memory:///backups/a", "gs://bucket/a"] {
             let error = Place::open(url).err().unwrap().to_string();
-            assert!(error.contains("is no place for a backup"), "{error}");
+            assert!(error.contains("is not a backup location"), "{error}");
         }
     }
 

@@ -367,7 +367,7 @@ mod tests {
         };
         assert_eq!(auto("in/${clientid}/#", 1), "");
         assert!(auto("in/${clientid", 3).contains("qos and retain_handling are 0, 1 or 2"));
-        assert!(auto("in/${client}", 1).contains("'${client}' is no placeholder"));
+        assert!(auto("in/${client}", 1).contains("'${client}' is not a placeholder"));
         assert!(auto("in/#/x", 1).contains("filter \"in/#/x\": not a topic filter"));
         let many = vec![json!({"filter": "a"}); 21];
         let said = complaint(&[], &[("auto_subscribe", many.into())]);

@@ -65,7 +65,9 @@ impl Template {
             let Some(name) = name else { continue };
             parts.push(match FieldPath::parse(name.trim()) {
                 Some(path) => Part::Field(path),
-                None => return Err(format!("{name:?} is no field: compute it in SELECT, with AS")),
+                None => {
+                    return Err(format!("{name:?} is not a field: compute it in SELECT, with AS"));
+                }
             });
         }
         parts.retain(|part| !matches!(part, Part::Text(text) if text.is_empty()));

@@ -32,7 +32,7 @@ const AT_LEISURE: Duration = Duration::from_secs(10);
 impl Node {
     /// Begins to empty the node, or lets it serve again.
     pub(super) fn set_empty(&self, empty: bool) {
-        tracing::info!(empty, "an operator asked for it");
+        tracing::info!(empty, "an operator changed the drain state");
         let plan = empty.then_some(DrainPlan { over: AT_LEISURE, ends: false });
         self.tell_service(empty);
         tell_shards(&self.mailboxes, plan);

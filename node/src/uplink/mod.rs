@@ -199,8 +199,8 @@ impl Uplink {
                 SenderOutput::LogBehind { peer, last } => {
                     tracing::error!(
                         %peer, last,
-                        "the cloud tier has rows of this outbox that this disk has not: the data \
-                         directory was restored from a copy; move it away to start anew"
+                        "the cloud tier has rows of this outbox that this disk lacks: the data \
+                         directory was restored from a copy; move it away to start again"
                     );
                 }
             }

@@ -71,7 +71,7 @@ pub(crate) fn rewrite(
         family = %of,
         rows,
         kept = %dir.display(),
-        "a family was written anew without the rows of a damaged file; a backup may have them"
+        "a column family was rewritten without the rows of a damaged file; a backup may have them"
     );
     Ok(())
 }

@@ -52,6 +52,6 @@ fn a_table_gets_the_columns_of_its_rule_and_each_row_once() {
     until("the last row has arrived", || counts()[0]["last"] == last);
     assert_eq!(counts(), json!([{"rows": last, "numbers": last, "last": last}]));
     let letters = rows(&site, "SELECT json_get_str(json, 'reason') AS reason FROM dead_letters");
-    assert_eq!(letters, json!([{"reason": "n: the value is no long"}]));
+    assert_eq!(letters, json!([{"reason": "n: the value is not of type long"}]));
     assert_eq!(cloud.metric("lake_upkeep_failures_total", ""), 0);
 }

@@ -253,7 +253,7 @@ fn copy_of(log: CopiedLog, family: Family, key: &[u8]) -> Result<CopyKey, BadRec
         return Ok(CopyKey { log, session_no: 0, family, rest: KeyBuf::from_slice(key) });
     }
     let row = is_copied(family).then(|| CopyKey::of_row(log, family, key)).flatten();
-    row.ok_or_else(|| bad("a row that is no session's"))
+    row.ok_or_else(|| bad("a row that belongs to no session"))
 }
 
 fn field(rest: &mut Bytes) -> Result<Bytes, BadRecord> {

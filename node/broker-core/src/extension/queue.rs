@@ -45,7 +45,7 @@ impl FromStr for QueuePolicy {
         let named = Self::ALL.into_iter().find(|(_, name)| *name == text);
         named.map(|(policy, _)| policy).ok_or_else(|| {
             let names = Self::ALL.map(|(_, name)| name).join(", ");
-            format!("'{text}' is no policy; write one of {names}")
+            format!("'{text}' is not a policy; write one of {names}")
         })
     }
 }
@@ -79,6 +79,6 @@ mod tests {
             assert_eq!((policy.to_string().as_str(), name.parse()), (name, Ok(policy)));
         }
         let error = "drop".parse::<QueuePolicy>().unwrap_err();
-        assert_eq!(error, "'drop' is no policy; write one of drop-newest, drop-oldest, reject");
+        assert_eq!(error, "'drop' is not a policy; write one of drop-newest, drop-oldest, reject");
     }
 }

@@ -16,7 +16,7 @@ pub struct Facts<'a> {
 pub enum TemplateError {
     /// A placeholder nobody knows.
     #[error(
-        "'{0}' is no placeholder; there are ${{clientid}}, ${{username}}, ${{host}}, ${{port}}"
+        "'{0}' is not a placeholder; use one of ${{clientid}}, ${{username}}, ${{host}}, ${{port}}"
     )]
     Unknown(String),
     /// A group the regular expression does not have.

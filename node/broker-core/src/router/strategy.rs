@@ -55,7 +55,7 @@ impl FromStr for ShareStrategy {
         let named = Self::ALL.into_iter().find(|(_, name)| *name == text);
         named.map(|(strategy, _)| strategy).ok_or_else(|| {
             let names = Self::ALL.map(|(_, name)| name).join(", ");
-            format!("'{text}' is no strategy; write one of {names}")
+            format!("'{text}' is not a strategy; write one of {names}")
         })
     }
 }
@@ -137,7 +137,10 @@ mod tests {
             assert_eq!(strategy.to_string(), name);
         }
         let error = "fair".parse::<ShareStrategy>().unwrap_err();
-        assert!(error.starts_with("'fair' is no strategy; write one of local-first, "), "{error}");
+        assert!(
+            error.starts_with("'fair' is not a strategy; write one of local-first, "),
+            "{error}"
+        );
     }
 
     #[test]

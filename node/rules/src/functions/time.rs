@@ -24,7 +24,9 @@ pub(super) const TABLE: &[Function] = &[
     f("date_to_unix_ts", 3..=4, |a| {
         let offset = if a.len() == 4 { offset(&a[1])? } else { 0 };
         let nanos = parse(a[a.len() - 1].str()?, a[a.len() - 2].str()?, offset);
-        Ok(Value::Int(nanos.ok_or("the text is no date of this format")?.div_euclid(unit(a, 0)?)))
+        Ok(Value::Int(
+            nanos.ok_or("the text is not a date in this format")?.div_euclid(unit(a, 0)?),
+        ))
     }),
     f("timezone_to_offset_seconds", 1..=1, |a| Ok(Value::Int(offset(&a[0])?.into()))),
     f("timezone_to_second", 1..=1, |a| Ok(Value::Int(offset(&a[0])?.into()))),

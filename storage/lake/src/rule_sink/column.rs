@@ -114,7 +114,7 @@ impl Kind {
         values: &[Value],
         convert: impl Fn(&Value) -> Option<T>,
     ) -> Result<Vec<Option<T>>, String> {
-        let unfit = || format!("the value is no {self:?}").to_lowercase();
+        let unfit = || format!("the value is not of type {self:?}").to_lowercase();
         let one = |value: &Value| (*value != Value::Null).then(|| convert(value).ok_or_else(unfit));
         values.iter().map(|value| one(value).transpose()).collect()
     }

@@ -15,7 +15,7 @@ pub(super) fn of_close(reason: ReasonCode) -> Option<&'static str> {
         0x87 => "there were no credentials, or not the right ones",
         0x88 => "the session could not be stored; try again",
         0x89 => "the node is busy; try again, or another node",
-        0x8B => "the node goes down",
+        0x8B => "the node is shutting down",
         0x8E => "another connection uses this ClientId",
         0x97 => "the message could not be stored",
         0x98 => "an operator ended the connection",

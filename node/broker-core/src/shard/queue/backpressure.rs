@@ -222,7 +222,7 @@ impl Shard {
             let session = &self.sessions[no];
             assert!(*how == Slow::GivenUp || session.conn.is_some());
             let held = session.conn.and_then(|conn| self.conns.get(&conn));
-            assert!(held.is_none_or(|conn| !conn.held), "who does not keep up is read");
+            assert!(held.is_none_or(|conn| !conn.held), "reading from a lagging client");
         }
         assert!(self.holds.owed.keys().all(|no| self.holds.slow.contains_key(no)));
         let held = self.holds.held.values().flatten();
