@@ -1,5 +1,6 @@
 //! Logging to standard error, formatted for people or for log collectors.
 
+mod aliases;
 pub mod otlp;
 mod repeats;
 
@@ -49,7 +50,7 @@ fn filter(level: &str) -> Result<Targets, String> {
     }
     let targets: Targets = level.parse().map_err(|error| format!("{error}"))?;
     let rest = targets.default_level().unwrap_or(LevelFilter::INFO);
-    Ok(targets.with_default(rest))
+    Ok(aliases::with_aliases(&targets).with_default(rest))
 }
 
 #[cfg(test)]
