@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;

@@ -3,16 +3,14 @@
 //! Each direction has a connection of its own. `verge-cloud` publishes Kafka records through the
 //! outgoing one.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
-use verge_client::net::{ConnectOptions, Connection, NetError};
+use tokio::time::timeout;
+use verge_client::net::{ConnectOptions, Connection};
 use verge_client::tls::TlsOptions;
-use verge_client::{Address, ClientSession, Event, Incoming, Publication, Scheme, SessionOptions};
+use verge_client::{Address, ClientSession, Incoming, Publication, Scheme, SessionOptions};
 use verge_config::dataflow::BridgeSection;
-use verge_mqtt_proto::{ProtocolVersion, QoS, ReasonCode};
+use verge_mqtt_proto::{ProtocolVersion, ReasonCode};
 use verge_rules::action::Publisher;
 use verge_rules::{Destination, Value};
 use verge_runtime::files::Secret;

@@ -43,7 +43,6 @@ use verge_broker_core::shard::api::{Inquiry, Mail};
 use verge_config::Config;
 pub use verge_connect::web;
 use verge_runtime::clock::Clock;
-pub(crate) use verge_runtime::clock::now_secs;
 pub use verge_runtime::files;
 use verge_service::access::ocsp::Ocsp;
 pub use verge_service::access::{crl, ocsp, settings};

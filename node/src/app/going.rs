@@ -9,7 +9,6 @@ use verge_mesh_proto::Service;
 use verge_runtime::clock;
 
 use super::Node;
-use crate::admin::drain::Wanted;
 use crate::mailbox::shard::{Mailboxes, ShardMail};
 
 /// How often it is looked how far the shards are.

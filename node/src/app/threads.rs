@@ -4,11 +4,7 @@ use std::sync::mpsc::sync_channel;
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
-use tokio::sync::mpsc;
 use verge_runtime::clock;
-
-use crate::alarm::Alarm;
-use crate::alarm::Alarms;
 
 /// How long what was started is waited for when a node does not start.
 const FAILED_START_WAIT: Duration = Duration::from_secs(5);

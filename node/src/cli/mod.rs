@@ -18,7 +18,6 @@ pub mod run;
 pub mod storage;
 mod table;
 
-use std::fmt;
 use std::future::Future;
 use std::path::PathBuf;
 use std::process::ExitCode;

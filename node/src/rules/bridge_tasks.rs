@@ -4,17 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use verge_broker_core::rules::{Custody, Ingress};
 use verge_broker_core::shard::api::Mail;
-use verge_client::net::{ConnectOptions, Connection, NetError};
-use verge_client::tls::TlsOptions;
-use verge_client::{Address, ClientSession, Event, Incoming, Publication, Scheme, SessionOptions};
-use verge_config::dataflow::BridgeSection;
-use verge_mqtt_proto::{ProtocolVersion, QoS, ReasonCode};
-use verge_rules::action::Publisher;
-use verge_rules::{Destination, Value};
-use verge_runtime::files::Secret;
+use verge_client::net::NetError;
+use verge_client::{ClientSession, Event, Incoming, SessionOptions};
+use verge_mqtt_proto::QoS;
+use verge_rules::Value;
 use verge_service::bridge::Bridge;
 
 use super::backlog::Reader;

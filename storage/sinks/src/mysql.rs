@@ -2,10 +2,9 @@
 
 use async_trait::async_trait;
 use mysql_async::prelude::Queryable as _;
-use mysql_async::{Conn, Opts, OptsBuilder, SslOpts, Transaction, TxOpts};
+use mysql_async::{Conn, Transaction, TxOpts};
 use verge_config::dataflow::SinkSection;
 use verge_connect::mysql::{Connector, marker};
-use verge_connect::web;
 use verge_rules::Value;
 
 use crate::sink::{

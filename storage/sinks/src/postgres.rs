@@ -4,16 +4,12 @@ use std::error::Error;
 use std::pin::pin;
 
 use async_trait::async_trait;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::SinkExt as _;
 use futures::future::try_join_all;
-use tokio::task::JoinSet;
-use tokio_postgres::config::SslMode;
-use tokio_postgres::types::{Format, IsNull, ToSql, Type, to_sql_checked};
-use tokio_postgres::{Client, Config, Transaction};
+use tokio_postgres::{Client, Transaction};
 use verge_config::dataflow::SinkSection;
 use verge_connect::postgres::{Connection, Connector, marker, parameter, text_of};
-use verge_connect::web;
 use verge_rules::Value;
 
 use crate::sink::{

@@ -2,7 +2,6 @@
 
 use async_trait::async_trait;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, IntoConnectionInfo as _, TlsCertificates};
 use verge_config::dataflow::SinkSection;
 use verge_connect::redis::Connector;
 use verge_rules::Template;

@@ -1,6 +1,5 @@
 //! Contract checks for rows.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use bytes::Bytes;

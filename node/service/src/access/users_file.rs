@@ -1,11 +1,10 @@
 //! Reads the users file in the encodings that editors save.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use encoding_rs::{Encoding, WINDOWS_1252};
 use verge_access::password::users::{Users, UsersError};
 use verge_runtime::files::read_text;
 

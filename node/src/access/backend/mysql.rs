@@ -1,14 +1,14 @@
 //! MySQL and MariaDB.
 
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Opts, OptsBuilder, Row, SslOpts};
+use mysql_async::{Conn, Row};
 use serde_json::Value;
 use verge_access::data::RULES_MAX;
 use verge_config::security::BackendSection;
 use verge_connect::mysql::{Connector, marker};
 
 use super::sql::Statement;
-use super::{Driver, Fields, Purpose, Reply, Values, ca_certificates};
+use super::{Driver, Fields, Purpose, Reply, Values};
 
 pub(super) struct Mysql {
     connector: Connector,

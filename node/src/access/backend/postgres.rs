@@ -3,12 +3,10 @@
 use std::error::Error;
 use std::pin::pin;
 
-use bytes::BytesMut;
 use futures_util::TryStreamExt;
 use serde_json::Value;
-use tokio_postgres::config::SslMode;
-use tokio_postgres::types::{Format, FromSql, IsNull, ToSql, Type, to_sql_checked};
-use tokio_postgres::{Client, Config, Row};
+use tokio_postgres::Row;
+use tokio_postgres::types::{FromSql, Type};
 use verge_access::data::RULES_MAX;
 use verge_config::security::BackendSection;
 use verge_connect::postgres::{Connector, marker, parameter};

@@ -3,12 +3,10 @@
 use std::borrow::Cow;
 
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, IntoConnectionInfo, TlsCertificates};
 use serde_json::Value;
 use verge_access::Template;
 use verge_config::security::BackendSection;
 use verge_connect::redis::Connector;
-use verge_runtime::files;
 
 use super::{Driver, Fields, Purpose, Reply, Values};
 

@@ -1,6 +1,5 @@
 //! Turns a query with placeholders into a statement with parameters.
 
-use verge_access::template::Part;
 use verge_config::security::BackendSection;
 use verge_connect::sql::with_parameters;
 
