@@ -1,30 +1,43 @@
 # The commands of the project. `make` alone lists them.
 #
-# Every build is the same build: the `release` profile over the whole workspace, so that RocksDB's
-# C++ and the analytic crates are compiled once and serve running, testing and the release binaries.
+# `run`, `test` and `lint` share the quick build, which optimises only the message path. `build`,
+# packages and benchmarks optimise everything. Both leave their programs in target/release.
 # CARGO_TARGET_DIR, if set, is honoured.
 
 CARGO ?= cargo
 TARGET := $(if $(CARGO_TARGET_DIR),$(CARGO_TARGET_DIR),target)
 BIN := $(TARGET)/release
 # Packages the build needs: a C and C++ compiler and libclang for RocksDB, and clang and lld for the
-# WebAssembly function of the demo. HAProxy, Mosquitto and its clients, Python's venv and npm are
-# for tests against other people's programs.
+# WebAssembly function of the demo. No package of `run`, `test` or `lint` may bring a service.
 BUILD_PACKAGES := build-essential pkg-config cmake clang lld libclang-dev libssl-dev zlib1g-dev
-PACKAGING_PACKAGES := debhelper python3
+PACKAGING_PACKAGES := python3 file
 CROSS_PACKAGES := g++-aarch64-linux-gnu qemu-user
-TEST_PACKAGES := $(PACKAGING_PACKAGES) iproute2 nftables haproxy mosquitto mosquitto-clients python3-venv python3-pip \
-	$(if $(shell command -v npm),,nodejs npm) openssl shellcheck valgrind postgresql mariadb-server redis-server \
-	slapd influxdb clickhouse-server chromium prometheus
+LINT_PACKAGES := python3-venv shellcheck $(if $(shell command -v npm),,nodejs npm)
+TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip iproute2 openssl valgrind tzdata libfontconfig1
 INTEROP_PACKAGES := buildah lintian mmdebstrap systemd-container
+QUICK := --release --config deploy/quick.toml
+# The tests of a quick build, with debug assertions.
+CHECKED := $(QUICK) --config tests/checked.toml --workspace --exclude verge-counts
+NEXTEST := $(CARGO) nextest run $(CHECKED) --config-file tests/nextest.toml --tests
+NEXTEST_VERSION := 0.9.132
 TEST := $(CARGO) test --release --workspace
+# Runs a step under a name and a time limit in seconds, and prints its time.
+STEP := tests/step.sh
+TOOLS := $(abspath $(TARGET))
+export PATH := $(TOOLS)/servers/bin:$(PATH):$(TOOLS)/cargo-nextest/bin
+# Outside CI, a user who may not mount skips the checks that need root.
+ifeq ($(CI)$(shell unshare --mount --net true 2>/dev/null && echo root),)
+export VERGE_TEST_UNPRIVILEGED := 1
+endif
 # What test scripts take: BIN_DIR BUILD_DIR.
 DIRS := $(abspath $(BIN)) $(abspath $(TARGET))
 DEMO_ARGS ?=
 BENCH_ARGS ?=
-# Cargo features for `dist` and `cross`, which have none by default: FEATURES=etsi.
+# More cargo features for `run`, which has etsi, and for `dist` and `cross`, which have none.
 FEATURES ?=
 ROADSIDE_FEATURES := --no-default-features $(if $(FEATURES),--features "$(FEATURES)")
+DEMO_PACKAGES := -p verge -p verge-cloud -p verge-shared-features --no-default-features \
+	--features "$(strip etsi $(if $(findstring --kafka,$(DEMO_ARGS)),kafka) $(FEATURES))"
 PEERS ?= verge,null,mosquitto,rumqttd
 
 .DEFAULT_GOAL := help
@@ -37,11 +50,16 @@ deps: ## Install what the build needs (Debian packages; needs root or sudo), and
 	@deploy/install-packages.sh $(BUILD_PACKAGES)
 	@deploy/build-rocksdb.sh
 
-test-deps: deps ## Install what the tests need beyond the build.
+test-deps: deps ## Install the tests' tools, and unpack their servers into the build folder.
 	@deploy/install-packages.sh $(TEST_PACKAGES)
+	@deploy/unpack-servers.sh $(TARGET)
+	@command -v cargo-nextest >/dev/null \
+		|| { command -v micromamba >/dev/null \
+			&& micromamba create -q -y -p $(TOOLS)/cargo-nextest -c conda-forge cargo-nextest=$(NEXTEST_VERSION); } \
+		|| CARGO_PROFILE_DEV_DEBUG=false $(CARGO) install --locked --debug --root $(TOOLS)/cargo-nextest \
+			--no-default-features --features default-no-update cargo-nextest@$(NEXTEST_VERSION)
 
-build: deps ## Build the release binaries, verge and verge-cloud.
-	@if [ ! -e $(BIN)/verge ]; then echo "First build: about an hour on 2 idle cores, most of it RocksDB's C++ and the analytic crates; later builds take seconds."; fi
+build: deps ## Build verge and verge-cloud for production: all features, all optimised.
 	$(CARGO) build --release --workspace --bins
 	@echo "built: $(BIN)/verge $(BIN)/verge-cloud"
 
@@ -65,12 +83,15 @@ cross: deps ## The roadside program for 64-bit Arm, and a smoke test of it under
 
 package: build ## Debian packages, archives and SBOMs of both programs, in target/package (docs/install.md).
 	@deploy/install-packages.sh $(PACKAGING_PACKAGES)
+	@deploy/unpack-servers.sh $(TARGET) debhelper
 	deploy/package.sh $(BIN) $(TARGET)/package
 
 BUILDER ?= $(firstword $(foreach tool,docker podman buildah,$(shell command -v $(tool))) buildah)
-IMAGE ?= localhost/verge:latest
+VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+# The chart and the Compose file ask for the first.
+IMAGE ?= localhost/verge:$(VERSION) localhost/verge:latest
 image: package ## A container image of both programs. BUILDER=docker, podman or buildah; IMAGE=name; BASE=base image.
-	$(BUILDER) build -f deploy/Containerfile $(if $(BASE),--build-arg BASE=$(BASE)) -t $(IMAGE) $(TARGET)/package
+	$(BUILDER) build -f deploy/Containerfile $(if $(BASE),--build-arg BASE=$(BASE)) $(addprefix -t ,$(IMAGE)) $(TARGET)/package
 
 DENY := $(abspath $(TARGET))/cargo-deny
 deny: export PATH := $(PATH):$(DENY)/bin
@@ -80,28 +101,45 @@ deny: ## Check the licences and sources of all crates against deny.toml.
 		|| $(CARGO) install --locked --root $(DENY) cargo-deny
 	$(CARGO) deny --locked --workspace check licenses sources
 
-run: build ## The main job: a mesh on loopback, vehicles driving through it, a report.
+.PHONY: demo-programs
+demo-programs: deps
+	$(CARGO) build $(QUICK) $(DEMO_PACKAGES) --bins
+
+run: demo-programs ## The main job: a quick build, then a mesh on loopback, vehicles driving through it, a report.
 	$(BIN)/verge demo $(DEMO_ARGS)
 
-# Programs and tests in one build: the programs' crates follow one another, and would leave a core idle.
-# One thread more than cores, because tests of processes mostly wait.
-test: test-deps ## The short check: one small instance of every kind of test.
-	$(CARGO) build --release --workspace --bins --tests --examples
-	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(nproc) + 1))} $(TEST)
-	VERGE_REGION_NODES=6 $(TEST) --test processes -- --ignored mesh::region:: mesh::storms::nothing_is_lost_while_sessions_roam
-	$(CARGO) test --manifest-path tests/differential/Cargo.toml --target-dir $(abspath $(TARGET))/differential
-	$(MAKE) --no-print-directory --assume-old=build run DEMO_ARGS='--vehicles 10 --seconds 10 --calm'
-	tests/v2x/run.sh $(DIRS)
-	tests/dashboard/run.sh $(DIRS)
-	tests/deploy/monitoring.sh $(DIRS)
-	tests/deploy/package.sh $(DIRS)
+.PHONY: test-programs test-rust test-counts
+test-programs: test-deps
+	@$(STEP) "programs" 0 $(CARGO) build $(QUICK) --workspace --bins --test counts
+
+test-rust: test-programs ## The Rust tests alone. ONLY='handover::' selects some, with the options of cargo-nextest.
+	@$(STEP) "test programs" 0 $(NEXTEST) --no-run
+	@$(STEP) "Rust tests" 0 $(NEXTEST) $(ONLY)
+
+test-counts: test-programs ## Compare the hot path's instructions with tests/counts/expected.txt.
+	@$(STEP) "instruction counts" 600 $(CARGO) test $(QUICK) --workspace --test counts
+
+DIFFERENTIAL := $(CARGO) test --manifest-path tests/differential/Cargo.toml --target-dir $(TOOLS)/differential
+test: test-rust test-counts ## The short check: one small instance of every kind of test.
+	@VERGE_REGION_NODES=6 $(STEP) "a region and a storm" 0 $(NEXTEST) --run-ignored only \
+		mesh::region:: mesh::storms::nothing_is_lost_while_sessions_roam
+	@$(STEP) "doc tests" 600 $(CARGO) test $(CHECKED) --doc
+	@$(STEP) "released Rust programs" 600 tests/released/check.py $(CARGO) build $(CHECKED) --lib --tests --quiet
+	@$(STEP) "differential codec tests" 900 $(DIFFERENTIAL)
+	@$(STEP) "V2X" 900 tests/v2x/run.sh $(DIRS)
+	@$(STEP) "dashboard" 900 tests/dashboard/run.sh $(DIRS)
+	@$(STEP) "monitoring" 600 tests/deploy/monitoring.sh $(DIRS)
+	@$(STEP) "machine" 300 tests/deploy/machine.sh $(DIRS)
+	@$(STEP) "package" 600 tests/deploy/package.sh $(DIRS)
+	@$(STEP) "demo" 300 $(MAKE) --no-print-directory --assume-old=demo-programs run DEMO_ARGS='--vehicles 10 --seconds 10 --calm'
+	@[ -z "$$VERGE_TEST_UNPRIVILEGED" ] || echo "SKIPPED without root: full disks and network namespaces"
 
 .PHONY: test-install
 test-install: deps ## `cargo install --git` of the last commit, then the demo in an empty folder. A build of its own.
 	CARGO="$(CARGO)" tests/deploy/install-git.sh $(abspath $(TARGET))
 
-conformance: build test-deps ## What the standard says, whole, over each transport; then other people's judges (docs/conformance.md).
-	VERGE_CONFORMANCE=whole $(TEST) --test conformance -- --nocapture
+conformance: test-programs ## What the standard says, whole, over each transport; then other people's judges (docs/conformance.md).
+	VERGE_CONFORMANCE=whole $(CARGO) test $(CHECKED) --test conformance -- --nocapture
 	python3 tests/conformance/judges/judge.py $(abspath $(BIN)/verge) $(abspath $(TARGET)/judges)
 
 quick: ## The cores' tests, in seconds, without RocksDB.
@@ -109,11 +147,11 @@ quick: ## The cores' tests, in seconds, without RocksDB.
 
 .PHONY: interop
 INTEROP := $(abspath $(TARGET))/interop
-interop: build test-deps ## Tests with real servers and tools: S3, MongoDB, a function in Rust, packages, image, Compose file, Helm chart. Needs root and micromamba.
+interop: test-programs ## Tests with real servers and tools: S3, MongoDB, a function in Rust, packages, image, Compose file, Helm chart. Needs root and micromamba.
 	@command -v micromamba >/dev/null || { echo "make interop needs micromamba on PATH"; exit 2; }
 	@deploy/install-packages.sh $(INTEROP_PACKAGES)
 	test -x $(INTEROP)/bin/weed -a -x $(INTEROP)/bin/mongod || micromamba create -q -y -p $(INTEROP) -c conda-forge seaweedfs mongodb
-	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} PATH="$$PATH:$(INTEROP)/bin" $(TEST) --test processes -- --ignored seaweedfs:: mongodb::
+	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} PATH="$$PATH:$(INTEROP)/bin" $(CARGO) test $(CHECKED) --test processes -- --ignored seaweedfs:: mongodb::
 	tests/deploy/install.sh $(DIRS)
 	tests/deploy/container.sh $(DIRS)
 	tests/deploy/helm.sh $(DIRS)
@@ -153,6 +191,7 @@ mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual
 
 .PHONY: bench bench-abuse bench-lake bench-sinks bench-edge bench-micro bench-counts bench-acl bench-scale
 bench: build ## The same work against Verge, a null broker, Mosquitto and rumqttd; writes target/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 1.2' for an hour, PEERS=… for others.
+	@deploy/unpack-servers.sh $(TARGET) mosquitto
 	$(BIN)/verge bench --peers $(PEERS) --page $(TARGET)/benchmarks.md --svg $(TARGET)/benchmarks.svg --json $(TARGET)/benchmarks.json $(BENCH_ARGS)
 
 bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the node's memory, and the latency of others (docs/performance.md).
@@ -173,10 +212,10 @@ bench-micro: ## Criterion's measurements of codec, session, router, shard and ru
 	$(CARGO) bench -p verge-mqtt-proto -p verge-broker-core -p verge-rules --benches -- $(BENCH)
 
 bench-counts: test-deps ## Write how many instructions the hot path takes now; make test fails if it takes 5 % more.
-	VERGE_COUNTS_UPDATE=1 $(TEST) --test counts -- --nocapture
+	VERGE_COUNTS_UPDATE=1 $(CARGO) test $(QUICK) --workspace --test counts -- --nocapture
 
 bench-acl: test-deps ## Instructions a message with an ACL of 1,000 rules, and without one.
-	$(TEST) --test counts -- --ignored --nocapture
+	$(CARGO) test $(QUICK) --workspace --test counts -- --ignored --nocapture
 
 bench-scale: build ## A million sessions and five million subscriptions in one node, without sockets; and the start of a node that a million parked sessions wait in.
 	$(CARGO) run --release -p verge-broker-core --example scale
@@ -198,13 +237,18 @@ fuzz: deps ## Fuzz every entry point for FUZZ_SECONDS each, from the committed c
 fmt: ## Format the code.
 	$(CARGO) fmt --all
 
-lint: test-deps ## Format check and lints, as CI runs them.
-	$(CARGO) fmt --all --check
-	.ci/lint-scripts.sh $(abspath $(TARGET))
-	$(CARGO) clippy --release --workspace --all-targets -- -D warnings
+CLIPPY := env CARGO_INCREMENTAL=1 $(CARGO) clippy $(QUICK)
+lint: deps ## Format check and lints, also of the builds without optional features.
+	@deploy/install-packages.sh $(LINT_PACKAGES)
+	@$(STEP) "format" 0 $(CARGO) fmt --all --check
+	@$(STEP) "scripts" 0 .ci/lint-scripts.sh $(TOOLS)
+	@$(STEP) "crates" 300 tests/deploy/crates.py
+	@$(STEP) "clippy" 0 $(CLIPPY) --workspace --all-targets -- -D warnings
+	@$(STEP) "clippy, make run" 0 $(CLIPPY) $(DEMO_PACKAGES) -- -D warnings
+	@$(STEP) "clippy, roadside" 0 $(CLIPPY) -p verge --no-default-features -- -D warnings
 
 doc: ## Build the documentation of the crates.
-	$(CARGO) doc --release --workspace --no-deps
+	$(CARGO) doc $(QUICK) --workspace --no-deps
 
 clean-data: ## Remove the default data directory.
 	rm -rf verge-data
