@@ -33,11 +33,11 @@ endif
 DIRS := $(abspath $(BIN)) $(abspath $(TARGET))
 DEMO_ARGS ?=
 BENCH_ARGS ?=
-# More cargo features for `run`, which has etsi, and for `dist` and `cross`, which have none.
+# More cargo features for `run`, which has delta and etsi, and for `dist` and `cross`, which have none.
 FEATURES ?=
 ROADSIDE_FEATURES := --no-default-features $(if $(FEATURES),--features "$(FEATURES)")
 DEMO_PACKAGES := -p verge -p verge-cloud -p verge-shared-features --no-default-features \
-	--features "$(strip etsi $(if $(findstring --kafka,$(DEMO_ARGS)),kafka) $(FEATURES))"
+	--features "$(strip delta etsi $(if $(findstring --kafka,$(DEMO_ARGS)),kafka) $(FEATURES))"
 PEERS ?= verge,null,mosquitto,rumqttd
 
 .DEFAULT_GOAL := help

@@ -9,7 +9,7 @@ import unittest
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-DEMO = ["-p=verge", "-p=verge-cloud", "-p=verge-shared-features", "--no-default-features", "--features=etsi"]
+DEMO = ["-p=verge", "-p=verge-cloud", "-p=verge-shared-features", "--no-default-features", "--features=delta,etsi"]
 OPTIONAL = {"apache-avro", "jaq-core", "jsonschema", "ldap3", "mongodb", "mysql_async", "rdkafka", "redis", "tokio-postgres"}
 
 

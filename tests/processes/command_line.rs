@@ -1,8 +1,9 @@
 //! What is wrong with how a node is started: one line that names it, and status 2.
 
 use std::net::{TcpListener, UdpSocket};
+use std::process::Command;
 
-use crate::programs::{output_of, refusal_of};
+use crate::programs::{output_of, refusal_of, verge, verge_cloud};
 use crate::site::Site;
 
 #[test]
@@ -134,4 +135,16 @@ fn an_admin_api_that_does_not_answer_is_one_line() {
     let nowhere = format!("tcp://{}", crate::ports::free());
     let said = refusal_of(&mut site.verge(["pub", "--url", &nowhere, "-t", "a", "-m", "x"]), 1);
     assert!(said.contains("127.0.0.1"), "{said}");
+}
+
+#[test]
+fn version_names_the_commit_and_the_features() {
+    for (program, name) in [(verge(), "verge"), (verge_cloud(), "verge-cloud")] {
+        let said = output_of(Command::new(program).arg("--version"));
+        assert!(
+            said.starts_with(&format!("{name} {} (commit ", env!("CARGO_PKG_VERSION"))),
+            "{said}"
+        );
+        assert!(said.contains("features: avro ") && said.lines().count() == 1, "{said}");
+    }
 }
