@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{ClientConfig, Connection, Endpoint, RecvStream, SendStream};
+use quinn::{ClientConfig, Connection, Endpoint, RecvStream, SendStream, TransportConfig};
 use tokio::runtime::Runtime;
 
 use super::tls;
@@ -37,7 +37,12 @@ pub(crate) fn open(addr: SocketAddr, authority: &str) -> Quic {
     let mut config = tls::config(authority);
     config.alpn_protocols = vec![b"mqtt".to_vec()];
     let config = QuicClientConfig::try_from(config).expect("TLS 1.3 is there");
-    let config = ClientConfig::new(Arc::new(config));
+    let mut config = ClientConfig::new(Arc::new(config));
+    // quinn's time to send is quadratic in the number of unacknowledged writes. A large packet in
+    // single bytes would stall the runtime, and the other cases with it.
+    let mut transport = TransportConfig::default();
+    transport.send_window(4_096);
+    config.transport_config(Arc::new(transport));
     let (runtime, endpoint) = endpoint();
     runtime.block_on(async {
         let connecting = endpoint.connect_with(config, addr, "localhost").expect("a right address");
