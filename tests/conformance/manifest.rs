@@ -127,8 +127,9 @@ const SECTIONS: [(&str, &[(&str, u32)]); 2] = [
 const FIRST: [(&str, &str, u32); 1] = [("5.0", "2.2.1", 2)];
 
 /// Where the packages that hold tests are.
-const PACKAGES: [(&str, &str); 4] = [
+const PACKAGES: [(&str, &str); 5] = [
     ("verge", "node"),
+    ("verge-client", "node/client"),
     ("verge-broker-core", "node/broker-core"),
     ("verge-mqtt-proto", "node/mqtt-proto"),
     ("verge-tests", "tests"),

@@ -13,6 +13,23 @@ use crate::programs::{self, output_of};
 use crate::site::without_settings;
 use crate::time::{eventually, until};
 
+/// Metrics whose samples appear with their first event, peer or row. Some test requires each.
+const SPARSE_METRICS: &[&str] = &[
+    "lake_files",
+    "verge_authentications_failed_total",
+    "verge_connections_closed_total",
+    "verge_connections_refused_total",
+    "verge_custody_messages",
+    "verge_link_up",
+    "verge_mesh_copies_whole",
+    "verge_mesh_member_up",
+    "verge_mesh_route_lag_operations",
+    "verge_outbox_dropped_rows_total",
+    "verge_outbox_rows",
+    "verge_streams_reset_total",
+    "verge_subscriptions_refused_total",
+];
+
 /// Lines of a log that are shown when a test fails.
 const TAIL_LINES: usize = 25;
 
@@ -255,17 +272,10 @@ impl Node {
         answer.expect("the admin API answers").status().as_u16()
     }
 
-    /// The sum of all samples of a metric whose labels contain `label`. There must be one.
+    /// The sum of all samples of a metric whose labels contain `label`.
+    /// There must be one, unless the metric is one of [`SPARSE_METRICS`].
     #[track_caller]
     pub(crate) fn metric(&self, name: &str, label: &str) -> u64 {
-        let Some(sum) = self.find_metric(name, label) else {
-            panic!("no sample {name}{{{label}}}")
-        };
-        sum
-    }
-
-    /// As [`Self::metric`], for a sample that appears only with its first event.
-    pub(crate) fn find_metric(&self, name: &str, label: &str) -> Option<u64> {
         let mut answer = agent().get(self.url("/metrics")).call().expect("there are metrics");
         let text = answer.body_mut().read_to_string().expect("metrics are text");
         let samples = text.lines().filter_map(|line| {
@@ -273,7 +283,9 @@ impl Node {
             let (of, labels) = sample.split_once('{').unwrap_or((sample, ""));
             (of == name && labels.contains(label)).then(|| value.parse::<f64>().expect("a number"))
         });
-        samples.reduce(|sum, value| sum + value).map(|sum| sum as u64)
+        let sum = samples.reduce(|sum, value| sum + value);
+        assert!(sum.is_some() || SPARSE_METRICS.contains(&name), "no sample {name}{{{label}}}");
+        sum.unwrap_or(0.0) as u64
     }
 
     /// Connections closed for a reason.
