@@ -10,13 +10,14 @@ use std::sync::Arc;
 
 use jaq_core::load::parse::Def;
 use jaq_core::load::{Arena, File, Loader};
-use jaq_core::{Compiler, Ctx, Vars, data};
+use jaq_core::native::{Fun, v};
+use jaq_core::{Compiler, Ctx, Error, Native, Vars, data};
 use jaq_json::Val;
 
 use super::{Call, Function, Prepared, function as f, literal};
 use crate::ast::Expr;
 use crate::schema::Schemas;
-use crate::value::Value;
+use crate::value::{DEPTH_MAX, Value};
 use crate::{Result, codec};
 
 const LOOPS: [&str; 5] = ["repeat", "while", "until", "recurse", "combinations"];
@@ -63,12 +64,39 @@ fn prepare(arguments: &[Expr], _: &Schemas) -> Result<Option<Prepared>> {
     let modules = Loader::new(definitions).load(&arena, File { code: "main", path: () });
     let modules = modules.map_err(|_| INVALID)?;
     let standard = jaq_std::funs().filter(|(name, ..)| !WITHHELD.contains(name));
-    let functions = jaq_core::funs().chain(standard).chain(jaq_json::funs()).chain(fuel::filters());
+    let json = jaq_json::funs().filter(|(name, ..)| *name != "fromjson").chain([from_json()]);
+    let functions = jaq_core::funs().chain(standard).chain(json).chain(fuel::filters());
     let filter = Compiler::default().with_funs(functions).compile(modules).map_err(|errors| {
         let names = errors.iter().flat_map(|(_, errors)| errors).map(|(name, _)| *name);
         format!("not defined: {}", names.collect::<Vec<_>>().join(", "))
     })?;
     Ok(Some(Prepared::Jq(Program(Arc::new(filter)))))
+}
+
+/// `fromjson`, which `tonumber` calls too. `jaq`'s own has no limit on the depth.
+fn from_json() -> Fun<Data> {
+    fn values(input: &Val) -> Vec<Result<Val>> {
+        let Val::TStr(text) = input else { return vec![Err("not a string".to_owned())] };
+        let brackets = text.iter().filter(|byte| b"[{".contains(byte)).count();
+        if brackets > DEPTH_MAX
+            && let Err(cause) = codec::from_json(text)
+        {
+            return vec![Err(cause)];
+        }
+        let mut values = Vec::new();
+        for value in jaq_json::read::parse_many(text) {
+            if values.last().is_some_and(Result::is_err) {
+                break;
+            }
+            values.push(value.map_err(|error| error.to_string()));
+        }
+        values
+    }
+    let filter = Native::<Data>::new(|(_, input)| {
+        let failed = |cause| Error::str(format!("cannot parse JSON: {cause}")).into();
+        Box::new(values(&input).into_iter().map(move |value| value.map_err(failed)))
+    });
+    ("fromjson", v(0), filter)
 }
 
 /// The definitions that `code` may call, directly or through others. The rest need not compile.

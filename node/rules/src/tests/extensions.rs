@@ -68,6 +68,20 @@ fn jq_has_regular_expressions_dates_formats_and_updates() {
 
 #[cfg(feature = "jq")]
 #[test]
+fn jq_limits_the_depth_of_json_in_a_string() {
+    let run = |filter: &str, text: String| {
+        eval(&format!("jq('.a | {filter}', payload)"), &json!({"a": text}).to_string())
+    };
+    assert_eq!(run("tonumber", "1.5".into()), Ok(json!([1.5])));
+    assert_eq!(run("try fromjson catch 0", "[1] x 2".into()), Ok(json!([[1], 0])));
+    assert_eq!(run("fromjson | length", json!(vec![[1]; 200]).to_string()), Ok(json!([200])));
+    for filter in ["fromjson", "tonumber"] {
+        assert!(run(filter, "[".repeat(100_000)).is_err_and(|it| it.contains("cannot parse")));
+    }
+}
+
+#[cfg(feature = "jq")]
+#[test]
 fn jq_stops_at_the_budget_of_the_rule() {
     let payload = json!((0..1_000).collect::<Vec<u32>>()).to_string();
     for program in [
