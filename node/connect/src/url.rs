@@ -1,8 +1,8 @@
 //! Checks the URL of a server in the configuration.
 
-use url::Url;
+use url::{Url, form_urlencoded};
 
-/// Schemes whose clients take several hosts, separated by commas.
+/// Schemes whose clients take several hosts, separated by commas, and only a lower-case scheme.
 const WITH_HOST_LISTS: [&str; 3] = ["mongodb", "postgres", "postgresql"];
 
 /// Why a URL is refused. The message never repeats the URL, which may hold a password.
@@ -26,8 +26,11 @@ pub enum UrlError {
 /// The first of these that does not hold.
 pub fn check(text: &str, schemes: &'static [&'static str]) -> Result<(), UrlError> {
     let malformed = || UrlError::Form(schemes);
-    let (scheme, rest) = text.trim().split_once("://").ok_or_else(malformed)?;
-    let scheme = schemes.iter().find(|it| it.eq_ignore_ascii_case(scheme)).ok_or_else(malformed)?;
+    let (scheme, rest) = text.split_once("://").ok_or_else(malformed)?;
+    let is_named = |it: &&&str| {
+        **it == scheme || it.eq_ignore_ascii_case(scheme) && !WITH_HOST_LISTS.contains(it)
+    };
+    let scheme = schemes.iter().find(is_named).ok_or_else(malformed)?;
     let (authority, tail) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let (account, hosts) = authority.rsplit_once('@').unwrap_or(("", authority));
     if account.split_once(':').is_some_and(|(_, password)| !password.is_empty()) {
@@ -36,18 +39,19 @@ pub fn check(text: &str, schemes: &'static [&'static str]) -> Result<(), UrlErro
     if hosts.contains('$') {
         return Err(UrlError::Placeholder);
     }
-    let is_secret =
-        |name: &str, value: &str| matches!(name, "password" | "pass") && !value.contains("${");
+    let query = form_urlencoded::parse(tail.split_once('?').unwrap_or_default().1.as_bytes());
+    let has = |names: [&str; 2]| {
+        query.into_iter().any(|(name, value)| names.contains(&&*name) && !value.contains("${"))
+    };
+    if has(["password", "pass"]) {
+        return Err(UrlError::Password);
+    }
+    let is_postgres = scheme.starts_with("postgres");
     for host in hosts.split(|ch| ch == ',' && WITH_HOST_LISTS.contains(scheme)) {
-        let url = Url::parse(&format!("{scheme}://{host}{tail}")).map_err(|_| malformed())?;
-        // PostgreSQL takes the folder of its socket as a parameter.
-        let has_socket =
-            scheme.starts_with("postgres") && url.query_pairs().any(|(name, _)| name == "host");
-        if host.is_empty() && !has_socket {
+        // PostgreSQL also takes its host as a parameter, and an IPv6 address with a zone.
+        let is_special = is_postgres && (has(["host", "hostaddr"]) || host.starts_with('['));
+        if !is_special && (host.is_empty() || Url::parse(&format!("{scheme}://{host}")).is_err()) {
             return Err(malformed());
-        }
-        if url.query_pairs().any(|(name, value)| is_secret(&name, &value)) {
-            return Err(UrlError::Password);
         }
     }
     Ok(())
@@ -67,6 +71,8 @@ mod tests {
             "https://{s}.tiles.example/{z}/{x}/{y}.png",
             "postgres://verge@%2Frun%2Fpostgresql/fleet",
             "postgres://verge@/fleet?host=/run/postgresql",
+            "postgres://verge@:5433/fleet?hostaddr=127.0.0.1",
+            "postgres://verge@[fe80::1%25lo]/fleet",
             "mongodb://verge@a:27017,b:27017/fleet?replicaSet=rs0",
         ] {
             assert_eq!(check(url, SCHEMES), Ok(()), "{url}");
@@ -90,6 +96,8 @@ mod tests {
             "",
             "h:1",
             "ftp://h",
+            " https://h",
+            "POSTGRES://h",
             "https:///a",
             "https://h:99999",
             "https://a:1,b:2",

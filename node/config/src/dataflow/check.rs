@@ -116,7 +116,7 @@ fn sink(section: &SinkSection) -> Result<(), String> {
     }
     let is_plain = |url: String| url.starts_with("http:") || url.starts_with("redis:");
     if section.ca_file.is_some()
-        && section.url.as_ref().map(|it| it.trim().to_lowercase()).is_some_and(is_plain)
+        && section.url.as_ref().map(|it| it.to_lowercase()).is_some_and(is_plain)
     {
         return Err("ca_file: the URL does not use TLS: write https:// or rediss://".to_owned());
     }
@@ -126,6 +126,10 @@ fn sink(section: &SinkSection) -> Result<(), String> {
     templates("value", [&section.value])?;
     templates("headers", section.headers.values())?;
     templates("columns", section.columns.values())?;
+    if let Some(sql) = &section.sql {
+        verge_connect::sql::with_parameters(sql, |_| "?".to_owned())
+            .map_err(|it| format!("sql: {it}"))?;
+    }
     templates("sql", &section.sql)
 }
 
