@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::CommandFactory as _;
 use futures::FutureExt as _;
 use git_version::git_version;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use verge_cloud::app::App;
@@ -28,10 +28,14 @@ use verge_service::version::parse_args;
 const COMMIT: &str =
     git_version!(args = ["--always", "--dirty", "--exclude=*"], fallback = "unknown");
 
+/// The SQL engine plans recursively, with up to 200 kB a level in a quick build. Only the part
+/// that a thread uses takes memory.
+const STACK_BYTES: usize = 64 << 20;
+
 fn main() -> ExitCode {
     let done = match parse_args::<Cli>(COMMIT, FEATURES).command {
         Command::Run(args) => run(&args),
-        Command::Query(args) => ask(&args),
+        Command::Query(args) => on_large_stack(move || ask(&args)),
         Command::Check(args) => check(&args),
         Command::Manual(command) => command.run(Cli::command()),
         Command::Backup(command) => back_up(&command),
@@ -94,6 +98,13 @@ async fn check_source(_: usize, _: &verge_config::Config) -> Result<(), String> 
     Err(verge_model::feature::MissingFeature::new("kafka").to_string())
 }
 
+fn on_large_stack(
+    command: impl FnOnce() -> Result<(), Failure> + Send + 'static,
+) -> Result<(), Failure> {
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(command);
+    thread.map_err(Failure::failed)?.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 fn ask(args: &QueryArgs) -> Result<(), Failure> {
     let lake = match &args.lake {
         Some(lake) => lake.clone(),
@@ -121,7 +132,12 @@ fn back_up(command: &BackupCommand) -> Result<(), Failure> {
 /// A runtime that lasts until the process exits. The Delta kernel blocks threads on tasks of this
 /// runtime, and panics if a shutdown cancels those tasks.
 fn runtime() -> Result<ManuallyDrop<Runtime>, Failure> {
-    Runtime::new().map(ManuallyDrop::new).map_err(Failure::failed)
+    Builder::new_multi_thread()
+        .enable_all()
+        .thread_stack_size(STACK_BYTES)
+        .build()
+        .map(ManuallyDrop::new)
+        .map_err(Failure::failed)
 }
 
 async fn reload_on_signal(mut hangups: Signal, args: RunArgs, reloader: Reloader) {

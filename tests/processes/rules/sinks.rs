@@ -274,6 +274,9 @@ fn the_cloud_tier_answers_queries_within_limits() {
     });
     let sql = "SELECT sum(json_get_int(json, 'speed')) AS total FROM messages WHERE json_contains(json, 'speed')";
     assert_eq!(ask(json!({ "sql": sql })).1["rows"], json!([{"total": 6}]));
+    let sql =
+        format!("SELECT count(*) AS n FROM last_state WHERE {} > 1", ["speed"; 150].join("+"));
+    assert_eq!(ask(json!({ "sql": sql })).1["rows"], json!([{"n": 2}]));
     let (_, many) = ask(json!({"sql": "SELECT * FROM range(1000000000)"}));
     assert_eq!(
         (many["rows"].as_array().unwrap().len(), &many["truncated"]),
