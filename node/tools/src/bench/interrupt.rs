@@ -31,6 +31,8 @@ pub(super) fn clean_up_after(folder: PathBuf) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let wait = move || {
         runtime.block_on(interrupted());
+        // The benchmark's thread must not report the brokers' end as a failure.
+        let _output = io::stderr().lock();
         let running = RUNNING.lock();
         for pid in running.iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
             // One that has ended already is as good.
