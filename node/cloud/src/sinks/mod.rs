@@ -160,7 +160,7 @@ pub async fn check(index: usize, section: &SinkSection, lake: &DeltaSink) -> Res
         .map_err(|it| it.to_string())
 }
 
-#[cfg_attr(not(feature = "delta"), expect(unused_variables, reason = "only that sink needs it"))]
+#[allow(unused_variables, reason = "which sinks need the lake or a secret depends on features")]
 fn open(index: usize, section: &SinkSection, lake: &DeltaSink) -> Result<Box<dyn Sink>, String> {
     verge_connect::web::install_provider();
     let key = format!("sinks[{index}]");

@@ -23,7 +23,6 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
-use verge_access::Template;
 use verge_config::security::{BackendKind, BackendSection};
 use verge_model::feature::MissingFeature;
 use verge_runtime::clock::instant;
@@ -92,14 +91,15 @@ pub(super) struct Backend<T> {
     pub(super) failures: AtomicU64,
 }
 
+#[cfg(any(feature = "ldap", feature = "mysql", feature = "postgres", feature = "redis"))]
 impl Purpose {
     /// Parses a template with the placeholders that this purpose offers.
-    fn template(self, key: &str, text: &str) -> Result<Template, String> {
+    fn template(self, key: &str, text: &str) -> Result<verge_access::Template, String> {
         let extra: &[&str] = match self {
             Self::Authentication => &["password", "cert_pem", "proto_name"],
             Self::Authorisation => &["proto_name", "mountpoint"],
         };
-        Template::parse(text, extra).map_err(|cause| format!("{key}: {cause}"))
+        verge_access::Template::parse(text, extra).map_err(|cause| format!("{key}: {cause}"))
     }
 }
 
@@ -109,9 +109,10 @@ impl Values {
     }
 
     /// Fills a template, passing each value through `escape`.
+    #[cfg(any(feature = "ldap", feature = "redis"))]
     fn render<'a>(
         &'a self,
-        template: &Template,
+        template: &verge_access::Template,
         escape: impl Fn(&'a str) -> Cow<'a, str>,
     ) -> String {
         template.render(|name| Some(escape(self.get(name)))).unwrap_or_default()
