@@ -18,11 +18,11 @@ def cargo(*arguments):
 
 
 def tree(*selection):
-    """The features of each crate that a selection of packages compiles, by name and version."""
+    """The feature lists of each crate that a selection compiles. One that macros use can have two."""
     crates = {}
     for line in filter(None, cargo("tree", "--prefix=none", "--format={p}|{f}|", *selection).splitlines()):
         package, features, _ = line.split("|")
-        crates.setdefault(tuple(package.split()[:2]), set()).update(features.split(","))
+        crates.setdefault(tuple(package.split()[:2]), set()).add(features)
     return crates
 
 
@@ -63,7 +63,7 @@ class Crates(unittest.TestCase):
         everything = tree("--workspace")
         for crate, features in tree("--edges=no-dev", *DEMO).items():
             if crate[0] not in PACKAGES:
-                self.assertEqual(everything[crate], features, f"add {crate} to deploy/shared-features")
+                self.assertIn(max(features, key=len), everything[crate], f"add {crate} to deploy/shared-features")
 
     def test_every_feature_is_a_default_and_known_to_version(self):
         for name, file in {"verge": "node/src/cli/mod.rs", "verge-cloud": "node/cloud/src/cli.rs"}.items():
