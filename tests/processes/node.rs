@@ -273,9 +273,17 @@ impl Node {
     }
 
     /// The sum of all samples of a metric whose labels contain `label`.
-    /// There must be one, unless the metric is one of [`SPARSE_METRICS`].
+    ///
+    /// Waits for a sample, because many come from snapshots, and fails if none appears.
+    /// Only [`SPARSE_METRICS`] read as 0 without one.
     #[track_caller]
     pub(crate) fn metric(&self, name: &str, label: &str) -> u64 {
+        let otherwise = SPARSE_METRICS.contains(&name).then_some(0);
+        let what = format!("{} has a sample {name}{{{label}}}", self.name);
+        eventually(&what, || self.sum_of_samples(name, label).or(otherwise))
+    }
+
+    fn sum_of_samples(&self, name: &str, label: &str) -> Option<u64> {
         let mut answer = agent().get(self.url("/metrics")).call().expect("there are metrics");
         let text = answer.body_mut().read_to_string().expect("metrics are text");
         let samples = text.lines().filter_map(|line| {
@@ -283,9 +291,7 @@ impl Node {
             let (of, labels) = sample.split_once('{').unwrap_or((sample, ""));
             (of == name && labels.contains(label)).then(|| value.parse::<f64>().expect("a number"))
         });
-        let sum = samples.reduce(|sum, value| sum + value);
-        assert!(sum.is_some() || SPARSE_METRICS.contains(&name), "no sample {name}{{{label}}}");
-        sum.unwrap_or(0.0) as u64
+        samples.reduce(|sum, value| sum + value).map(|sum| sum as u64)
     }
 
     /// Connections closed for a reason.

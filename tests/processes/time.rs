@@ -24,6 +24,7 @@ pub(crate) fn millis(number: u64) -> Duration {
 }
 
 /// Looks until there is something.
+#[track_caller]
 pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = now() + SOON;
     loop {
@@ -36,6 +37,7 @@ pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> 
 }
 
 /// Looks until it is so.
+#[track_caller]
 pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     eventually(what, || is_so().then_some(()));
 }
