@@ -25,6 +25,8 @@ TEST := $(CARGO) test --release --workspace
 STEP := tests/step.sh
 TOOLS := $(abspath $(TARGET))
 export PATH := $(TOOLS)/servers/bin:$(PATH):$(TOOLS)/cargo-nextest/bin
+# jemalloc compiles each file three times, with debug information that every profile strips.
+export EXTRA_CFLAGS ?= -g0
 # Outside CI, a user who may not mount skips the checks that need root.
 ifeq ($(CI)$(shell unshare --mount --net true 2>/dev/null && echo root),)
 export VERGE_TEST_UNPRIVILEGED := 1
