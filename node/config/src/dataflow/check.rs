@@ -24,7 +24,7 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
         ("admin.map_tiles: ", &config.admin.access.map_tiles),
     ];
     for (key, text) in urls {
-        let checked = text.iter().try_for_each(|text| url(text, &["http", "https"]));
+        let checked = text.iter().try_for_each(|text| endpoint(text));
         checked.or_else(|cause| wrong(format!("{key}{cause}")))?;
     }
     Catalog::load(config).and_then(|catalog| catalog.check(&config.rules)).or_else(wrong)
@@ -60,8 +60,14 @@ fn url(text: &str, schemes: &'static [&'static str]) -> Result<(), String> {
     verge_connect::url::check(text, schemes).map_err(|cause| format!("url: {cause}"))
 }
 
+/// No key can put a secret into these URLs, so their query may hold one.
+fn endpoint(text: &str) -> Result<(), String> {
+    verge_connect::url::check_endpoint(text, &["http", "https"])
+        .map_err(|cause| format!("url: {cause}"))
+}
+
 fn webhook(section: &WebhookSection) -> Result<(), String> {
-    url(&section.url, &["http", "https"])?;
+    endpoint(&section.url)?;
     templates("url", [&section.url])?;
     templates("body", [&section.body])?;
     if let Some(name) =

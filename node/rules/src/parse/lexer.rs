@@ -64,9 +64,7 @@ fn next(text: &str, first: char, follows_dot: bool) -> Result<(Option<Lexeme>, u
         }
         // Literals of other dialects are read whole, so that they are refused and not taken for
         // a field with an alias.
-        (_, "x'" | "X'" | "n'" | "N'" | "e'" | "E'") => {
-            token(Lexeme::Symbol, 1 + unquote(&text[1..], '\'')?.1)
-        }
+        (_, "x'" | "X'" | "n'" | "N'") => token(Lexeme::Symbol, 1 + unquote(&text[1..], '\'')?.1),
         (_, "0x") => token(Lexeme::Symbol, span(text, char::is_alphanumeric)),
         ('0'..='9', _) => {
             let (number, length) = token(Lexeme::Number, number_length(text, follows_dot));
@@ -128,6 +126,7 @@ mod tests {
             ("list[1]._id", "list [ #1 ] . _id"),
             ("a.1.2 [1..-3]", "a . #1 . #2 [ #1 . . - #3 ]"),
             ("1.5e-3 2.E1 7L 1else 0x1F x'41'", "#1.5e-3 #2.E1 #7 #1 else 0x1F x'41'"),
+            ("a.e'b'", "a . e (b)"),
             ("a!=-1<=b=~größe", "a <> - #1 <= b = ~ größe"),
             (r#"'it''s\' '' "a""b" `c`"#, r#"(it's\) () {a"b} {c}"#),
             ("a -- b\r\n/*/ c */\u{a0}d", "a d"),
