@@ -21,6 +21,7 @@ use verge_lake::delta::DeltaSink;
 use verge_lake::lake::Lake;
 use verge_lake::log;
 use verge_lake::query::{QueryError, query};
+use verge_model::feature::MissingFeature;
 use verge_runtime::command::{Failure, environment};
 use verge_service::telemetry;
 use verge_service::version::parse_args;
@@ -68,6 +69,9 @@ fn run(args: &RunArgs) -> Result<(), Failure> {
 /// Prints one line for each sink and source.
 fn check(args: &RunArgs) -> Result<(), Failure> {
     let (config, runtime) = (args.load(environment()).map_err(Failure::setup)?, runtime()?);
+    if config.traces.otlp_url.is_some() && cfg!(not(feature = "otlp")) {
+        return Err(Failure::setup(format!("traces.otlp_url: {}", MissingFeature::new("otlp"))));
+    }
     let lake = DeltaSink::new(config.lake.dir.parse().map_err(Failure::setup)?);
     let checks = config.sinks.iter().enumerate().map(|(index, sink)| {
         let title = format!("{} ({})", sink.name, sink.kind.as_str());
@@ -95,7 +99,7 @@ fn check(args: &RunArgs) -> Result<(), Failure> {
 
 #[cfg(not(feature = "kafka"))]
 async fn check_source(_: usize, _: &verge_config::Config) -> Result<(), String> {
-    Err(verge_model::feature::MissingFeature::new("kafka").to_string())
+    Err(MissingFeature::new("kafka").to_string())
 }
 
 fn on_large_stack(
