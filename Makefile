@@ -12,7 +12,7 @@ BIN := $(TARGET)/release
 BUILD_PACKAGES := build-essential pkg-config cmake clang lld libclang-dev libssl-dev zlib1g-dev
 PACKAGING_PACKAGES := python3 file
 CROSS_PACKAGES := g++-aarch64-linux-gnu qemu-user
-LINT_PACKAGES := python3-venv shellcheck $(if $(shell command -v npm),,nodejs npm)
+LINT_PACKAGES := git python3-venv shellcheck $(if $(shell command -v npm),,nodejs npm)
 TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip iproute2 openssl valgrind tzdata libfontconfig1
 INTEROP_PACKAGES := buildah lintian mmdebstrap systemd-container
 QUICK := --release --config deploy/quick.toml
@@ -49,6 +49,7 @@ help: ## List the commands.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 20
 
 deps: ## Install what the build needs (Debian packages; needs root or sudo), and compile RocksDB, once.
+	$(if $(word 2,$(TOOLS)),$(error jemalloc cannot be built in a path with spaces: set CARGO_TARGET_DIR to a folder without any))
 	@deploy/install-packages.sh $(BUILD_PACKAGES)
 	@deploy/build-rocksdb.sh
 

@@ -6,6 +6,7 @@
 set -euo pipefail
 build_dir="$1"
 cd "$(dirname "$0")/.."
+[ -e .git ] || { echo "$0: needs a Git checkout, to find the scripts" >&2; exit 2; }
 
 # Prints the files with extension $1, or whose first line names an interpreter that matches $2.
 scripts() {

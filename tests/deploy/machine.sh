@@ -11,7 +11,7 @@ umask 022
 # Neither these nor their dependencies add a unit, an init script or a cron job to Debian's base system.
 # See to that before adding one; any other package belongs in deploy/unpack-servers.sh.
 harmless=(build-essential pkg-config cmake clang lld libclang-dev libssl-dev zlib1g-dev python3 python3-venv
-    python3-pip nodejs npm shellcheck iproute2 openssl valgrind file tzdata libfontconfig1)
+    python3-pip git nodejs npm shellcheck iproute2 openssl valgrind file tzdata libfontconfig1)
 
 script() {
     mkdir -p "$(dirname "$1")"
@@ -87,4 +87,8 @@ fi
 if grep -rE '"/usr/s?bin/(mosquitto|haproxy|maria|redis|slap|influx|clickhouse|prom|nft)' tests/processes; then
     fail "these lines need an installed server: use programs::installed"
 fi
+
+step "a build folder with spaces is refused before anything is installed"
+said="$(MAKEFLAGS='' make --dry-run run CARGO_TARGET_DIR="$work/build folder" 2>&1)" && fail "it was accepted"
+[[ "$said" = *"set CARGO_TARGET_DIR"* && "$said" != *install-packages* ]] || fail "$said"
 step "passed"
