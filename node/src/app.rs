@@ -6,17 +6,17 @@ mod going;
 mod restored;
 mod security;
 mod settings;
+mod signals;
 mod threads;
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use verge_broker_core::hub::Hub;
 use verge_broker_core::shard::Shard;
@@ -41,6 +41,7 @@ use verge_storage_rocksdb::{RocksStore, Writer};
 
 use self::clients::Clients;
 use self::security::Security;
+use self::signals::Signals;
 use self::threads::Threads;
 use crate::access::users::{PasswordThreads, UsersFileError, load_salt_secret};
 use crate::access::{Access, AccessRuntime};
@@ -135,6 +136,8 @@ pub struct Node {
     /// Watches security files and asks back ends.
     access_runtime: AccessRuntime,
     threads: Threads,
+    /// Registered by `announce`, for `wait`.
+    signals: OnceLock<io::Result<Signals>>,
 }
 
 /// Why a node goes down.
@@ -397,6 +400,7 @@ impl Node {
             alarms,
             access_runtime,
             threads,
+            signals: OnceLock::new(),
         })
     }
 
@@ -413,7 +417,11 @@ impl Node {
     }
 
     /// Says on standard output that the node serves.
+    ///
+    /// From now on SIGHUP, SIGINT and SIGTERM are left to [`Self::wait`], because a supervisor may
+    /// send one at once.
     pub fn announce(&self) {
+        self.signals.get_or_init(Signals::register);
         let listeners = self.listeners.urls().join(",");
         let mut line = format!("ready node={} listeners={listeners}", self.config.node.id);
         if let Some(addr) = self.mesh_addr {
@@ -429,19 +437,12 @@ impl Node {
     /// Waits until the node is to go down.
     #[must_use]
     pub fn wait(&mut self) -> Reason {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = match runtime {
-            Ok(runtime) => runtime,
+        let signals = self.signals.take().unwrap_or_else(Signals::register);
+        let Signals { mut terminate, mut interrupt, mut hangup, runtime } = match signals {
+            Ok(signals) => signals,
             Err(error) => return Reason::Broken(format!("signals cannot be waited for: {error}")),
         };
         runtime.block_on(async {
-            let (Ok(mut term), Ok(mut int), Ok(mut hangup)) = (
-                signal(SignalKind::terminate()),
-                signal(SignalKind::interrupt()),
-                signal(SignalKind::hangup()),
-            ) else {
-                return Reason::Broken("signals cannot be waited for".to_owned());
-            };
             let reloads = async {
                 while hangup.recv().await.is_some() {
                     // What came of it is in the log.
@@ -458,8 +459,8 @@ impl Node {
                     () = &mut reloads => {
                         return Reason::Broken("signals cannot be waited for".to_owned());
                     }
-                    _ = term.recv() => return Reason::Asked("SIGTERM"),
-                    _ = int.recv() => return Reason::Asked("SIGINT"),
+                    _ = terminate.recv() => return Reason::Asked("SIGTERM"),
+                    _ = interrupt.recv() => return Reason::Asked("SIGINT"),
                     Ok(()) = wanted.changed() => {
                         let wanted = *wanted.borrow_and_update();
                         match wanted {

@@ -1,8 +1,10 @@
 //! A configuration that is read again while clients are connected.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::net::TcpStream;
 
+use rustix::process::{Pid, Signal, kill_process};
 use verge_mqtt_proto::QoS;
 
 use crate::certificates::Certificates;
@@ -163,4 +165,25 @@ fn certificates_and_revocations_are_replaced_for_the_next_handshake() {
     let lines = sub.output();
     assert_eq!(lines.lines().count(), 5, "the first client has seen it all: {lines}");
     assert!(served(&good));
+}
+
+#[test]
+fn signals_right_after_the_ready_line_are_handled() {
+    let site = Site::new();
+    let data = site.path("data").display().to_string();
+    for _ in 0..10 {
+        let mut command = site.verge(["run", "--data-dir", &data]);
+        command.args(["--listen", "tcp://127.0.0.1:0", "--admin", "127.0.0.1:0"]);
+        let mut node = Running::spawn(&mut command);
+        let pid = Pid::from_child(&node.0);
+        let mut line = String::new();
+        let stdout = node.0.stdout.as_mut().expect("a pipe");
+        BufReader::new(stdout).read_line(&mut line).expect("a line of text");
+        for signal in [Signal::Hup, Signal::Term] {
+            kill_process(pid, signal).expect("a child can be signalled");
+        }
+        assert!(line.starts_with("ready "), "{line}");
+        // Fails if a signal ended the node.
+        node.output();
+    }
 }
