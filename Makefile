@@ -126,8 +126,8 @@ DIFFERENTIAL := $(CARGO) test --manifest-path tests/differential/Cargo.toml --ta
 test: test-rust test-counts ## The short check: one small instance of every kind of test.
 	@VERGE_REGION_NODES=6 $(STEP) "a region and a storm" 0 $(NEXTEST) --run-ignored only \
 		mesh::region:: mesh::storms::nothing_is_lost_while_sessions_roam
-	@$(STEP) "doc tests" 600 $(CARGO) test $(CHECKED) --doc
-	@$(STEP) "released Rust programs" 600 tests/released/check.py $(CARGO) build $(CHECKED) --lib --tests --quiet
+	@$(STEP) "doc tests" 600 $(CARGO) test $(QUICK) --workspace --doc
+	@$(STEP) "released Rust programs" 600 tests/released/check.py $(CARGO) build $(QUICK) --workspace --lib --test scale --quiet
 	@$(STEP) "differential codec tests" 900 $(DIFFERENTIAL)
 	@$(STEP) "V2X" 900 tests/v2x/run.sh $(DIRS)
 	@$(STEP) "dashboard" 900 tests/dashboard/run.sh $(DIRS)
