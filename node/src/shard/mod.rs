@@ -61,6 +61,9 @@ pub const ARRIVALS_MAX: usize = 1_024;
 /// clients of other shards.
 const DRAIN: Duration = Duration::from_secs(3);
 
+/// `jq` maps a stack for each call unless 32 MiB are left. Only the pages in use take memory.
+const STACK_BYTES: usize = if cfg!(feature = "jq") { 40 << 20 } else { 2 << 20 };
+
 /// What connections that do not read may be owed, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Outputs {
@@ -106,7 +109,7 @@ pub fn spawn(setup: ShardSetup) -> io::Result<JoinHandle<()>> {
     let name = format!("shard-{}", setup.index.0);
     let mailbox = setup.mailboxes.shards[usize::from(setup.index.0)].clone();
     let reader = Reader::spawn(setup.index, mailbox, setup.alarm.clone())?;
-    Builder::new().name(name).spawn(move || {
+    Builder::new().name(name).stack_size(STACK_BYTES).spawn(move || {
         let ShardSetup {
             core,
             index,

@@ -6,6 +6,7 @@
 
 mod fuel;
 
+use std::fmt::{self, Display, Write};
 use std::sync::Arc;
 
 use jaq_core::load::parse::Def;
@@ -25,13 +26,27 @@ const LOOPS: [&str; 5] = ["repeat", "while", "until", "recurse", "combinations"]
 /// Native filters that would reach outside the program.
 const WITHHELD: [&str; 3] = ["env", "debug_empty", "stderr_empty"];
 
-/// Takes the place of the unbounded `range`.
+/// Takes the place of the unbounded `range`, and of the updates that recurse along a given path.
 const PRELUDE: &str = "def unbounded($a; $b; $c): range($a; $b; $c); \
     def range($a; $b; $c): limit(10000; unbounded($a; $b; $c)); \
-    def range($a; $b): range($a; $b; 1); def range($b): range(0; $b; 1);";
+    def range($a; $b): range($a; $b; 1); def range($b): range(0; $b; 1); \
+    def unbounded($p): getpath($p); \
+    def getpath($p): if ($p | length) > 1000 then error(\"the path is too long\") \
+        else unbounded($p) end; \
+    def setpath($p; $x): getpath($p) = $x; \
+    def delpaths($ps): reduce $ps[] as $p (.; getpath($p) |= empty);";
 
 /// Most brackets and pipes of a program, which bounds the depth of `jaq`'s recursion.
 const NESTING_MAX: usize = 200;
+
+/// Most of the other operators and keywords that nest, for the same reason.
+const CHAINED_MAX: usize = 4_000;
+
+const CHAINING: [&str; 9] = ["and", "def", "elif", "foreach", "if", "label", "or", "reduce", "try"];
+
+/// Stack for `jaq`, which recurses on the deepest value that a program can build within its budget.
+/// A thread with less gets a temporary one for each call.
+const STACK_BYTES: usize = 32 << 20;
 
 /// What a byte of input costs, in the unit of the budget.
 const INPUT_COST: usize = 32;
@@ -45,15 +60,20 @@ type Data = data::JustLut<Val>;
 #[derive(Clone)]
 pub(crate) struct Program(Arc<jaq_core::Filter<Data>>);
 
-impl std::fmt::Debug for Program {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Debug for Program {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Program")
     }
 }
 
 fn prepare(arguments: &[Expr], _: &Schemas) -> Result<Option<Prepared>> {
     let program = literal(arguments, 0).ok_or("the program must be a constant string")?;
+    check_size(program)?;
     check_ends(program)?;
+    stacker::maybe_grow(STACK_BYTES, STACK_BYTES, || compile(program).map(Prepared::Jq).map(Some))
+}
+
+fn compile(program: &str) -> Result<Program> {
     let code = format!("{PRELUDE} {program}");
     let definitions = jaq_core::defs().chain(jaq_std::defs()).chain(jaq_json::defs());
     let mut definitions = needed(definitions.collect(), &code);
@@ -70,7 +90,7 @@ fn prepare(arguments: &[Expr], _: &Schemas) -> Result<Option<Prepared>> {
         let names = errors.iter().flat_map(|(_, errors)| errors).map(|(name, _)| *name);
         format!("not defined: {}", names.collect::<Vec<_>>().join(", "))
     })?;
-    Ok(Some(Prepared::Jq(Program(Arc::new(filter)))))
+    Ok(Program(Arc::new(filter)))
 }
 
 /// `fromjson`, which `tonumber` calls too. `jaq`'s own has no limit on the depth.
@@ -114,11 +134,21 @@ fn needed<'a>(all: Vec<Def<&'a str>>, code: &str) -> Vec<Def<&'a str>> {
     needed
 }
 
-/// Refuses a program that might not end.
-fn check_ends(program: &str) -> Result<()> {
+fn check_size(program: &str) -> Result<()> {
     if program.matches(['(', '[', '{', '|', '-', ',']).count() > NESTING_MAX {
         return Err(format!("the program has more than {NESTING_MAX} brackets and operators"));
     }
+    let words = program.split(|ch: char| !ch.is_alphabetic()).filter(|it| CHAINING.contains(it));
+    let signs =
+        program.replace("==", "=").matches(['+', '*', '/', '%', '<', '>', '=', '?']).count();
+    if words.count() + signs > CHAINED_MAX {
+        return Err(format!("the program has more than {CHAINED_MAX} operators and keywords"));
+    }
+    Ok(())
+}
+
+/// Refuses a program that might not end.
+fn check_ends(program: &str) -> Result<()> {
     let is_part = |ch: char| ch.is_alphanumeric() || ['_', '.', '$'].contains(&ch);
     // The definitions that are not complete yet, each with its depth of parentheses.
     let (mut open, mut depth, mut previous) = (Vec::<(&str, i32)>::new(), 0, "");
@@ -146,16 +176,32 @@ fn run(call: &Call<'_>) -> Result<Value> {
     let input = jaq_json::read::parse_single(&json).map_err(|error| error.to_string())?;
     let context = Ctx::<Data>::new(&filter.lut, Vars::new([]));
     let text_of = |output: jaq_core::ValX<'_, Val>| match output.map_err(|it| it.get_err()) {
-        Ok(value) => Ok(value.to_string()),
-        Err(Ok(error)) => Err(error.to_string()),
+        Ok(value) => text_within(&value, call.budget.get()),
+        Err(Ok(error)) => Err(text_within(&error, call.budget.get()).unwrap_or_else(|cause| cause)),
         Err(Err(_)) => Err("the program halted".to_owned()),
     };
-    let (outputs, used) = fuel::with(call.budget.get(), || {
+    let work = || {
         let outputs = filter.id.run((context, input)).map(|output| {
             let text = text_of(output)?;
             call.spend(text.len()).and(codec::from_json(text.as_bytes()))
         });
         outputs.collect()
-    });
+    };
+    let (outputs, used) =
+        stacker::maybe_grow(STACK_BYTES, STACK_BYTES, || fuel::with(call.budget.get(), work));
     call.spend(used).and(outputs)
+}
+
+/// Prints at most `bytes_max`. Values share their parts, so a small one can have an enormous text.
+fn text_within(value: &impl Display, bytes_max: usize) -> Result<String> {
+    struct Bounded(String, usize);
+    impl Write for Bounded {
+        fn write_str(&mut self, text: &str) -> fmt::Result {
+            self.1 = self.1.checked_sub(text.len()).ok_or(fmt::Error)?;
+            self.0.write_str(text)
+        }
+    }
+    let mut text = Bounded(String::new(), bytes_max);
+    write!(text, "{value}").map_err(|_| "the result of jq is too large")?;
+    Ok(text.0)
 }

@@ -82,6 +82,40 @@ fn jq_limits_the_depth_of_json_in_a_string() {
 
 #[cfg(feature = "jq")]
 #[test]
+fn jq_survives_the_deepest_values_that_a_program_can_build() {
+    let run = |program: &str, keys: usize| {
+        eval(
+            &format!("jq('{program}', payload)"),
+            &json!({"p": vec!["a"; keys].join(".")}).to_string(),
+        )
+    };
+    let nest = r#"reduce (.p | split(".") | .[]) as $k (1; {($k): .})"#;
+    let set = r#"(.p | split(".")) as $p | null | setpath($p; 1)"#;
+    for program in [nest, set] {
+        assert_eq!(run(program, 2), Ok(json!([{"a": {"a": 1}}])));
+        for keys in [1_000, 3_000, 20_000, 35_000, 45_000, 200_000] {
+            for then in [".", "error", "tojson | error", "select(. == .)"] {
+                assert!(run(&format!("{program} | {then}"), keys).is_err(), "{keys} {then}");
+            }
+        }
+    }
+    assert_eq!(run(r#"delpaths([["p"]]), getpath(["p"])"#, 1), Ok(json!([{}, "a"])));
+    assert!(run("reduce range(90) as $i (1; [., .])", 1).is_err());
+}
+
+#[cfg(feature = "jq")]
+#[test]
+fn jq_compiles_programs_up_to_its_limits() {
+    let run = |program: String| eval(&format!("jq('{program}', payload)"), "1");
+    assert_eq!(run("{a:".repeat(199) + "." + &"}".repeat(199) + "|1"), Ok(json!([1])));
+    assert_eq!(run("if . then ".repeat(2_000) + "2" + &" end".repeat(2_000)), Ok(json!([2])));
+    assert_eq!(run(vec![".==5"; 2_000].join(" or ")), Ok(json!([false])));
+    assert_eq!(run(vec!["."; 4_001].join("+")), Ok(json!([4_001])));
+    assert!(run(vec!["."; 4_002].join("+")).is_err_and(|it| it.contains("operators")));
+}
+
+#[cfg(feature = "jq")]
+#[test]
 fn jq_stops_at_the_budget_of_the_rule() {
     let payload = json!((0..1_000).collect::<Vec<u32>>()).to_string();
     for program in [
@@ -115,6 +149,12 @@ fn avro_and_json_schemas_decode_encode_and_check() {
         value("schema_decode('a', avro_encode('a', json_decode(payload)))", car),
         Ok(json!({"vin": "V1", "speed": 3.5, "next": null}))
     );
+    let chain = |depth: usize| {
+        let cars = r#"{"vin": "V", "next": "#.repeat(depth) + "null" + &"}".repeat(depth);
+        value("bin2hexstr(avro_encode('a', json_decode(payload)))", cars.as_bytes())
+    };
+    assert_eq!(chain(10), Ok(json!("02560002".repeat(9) + "02560000")));
+    assert!(chain(30).is_err_and(|it| it.to_string().contains("nested unions")));
     let nested = [b"\0\0\x02".repeat(100_000), b"\0\0\0".to_vec()].concat();
     for payload in [&b"\x04V"[..], b"\xfe\xff\xff\xff\x0f", b"\x02V\0\0more", &nested] {
         assert_eq!(value("schema_check('a', payload)", payload), Ok(json!(false)));
