@@ -61,8 +61,8 @@ pub const ARRIVALS_MAX: usize = 1_024;
 /// clients of other shards.
 const DRAIN: Duration = Duration::from_secs(3);
 
-/// `jq` maps a stack for each call unless 32 MiB are left. Only the pages in use take memory.
-const STACK_BYTES: usize = if cfg!(feature = "jq") { 40 << 20 } else { 2 << 20 };
+/// `jq` maps a stack for each call unless 64 MiB are left. Only the pages in use take memory.
+const STACK_BYTES: usize = if cfg!(feature = "jq") { 66 << 20 } else { 2 << 20 };
 
 /// What connections that do not read may be owed, in bytes.
 #[derive(Debug, Clone, Copy)]

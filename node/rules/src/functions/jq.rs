@@ -44,9 +44,10 @@ const CHAINED_MAX: usize = 4_000;
 
 const CHAINING: [&str; 9] = ["and", "def", "elif", "foreach", "if", "label", "or", "reduce", "try"];
 
-/// Stack for `jaq`, which recurses on the deepest value that a program can build within its budget.
+/// Stack for `jaq`, which takes about 800 bytes to print each level of a value. Within its budget,
+/// a `reduce` that adds a level for each item of the payload reaches about 45,000.
 /// A thread with less gets a temporary one for each call.
-const STACK_BYTES: usize = 32 << 20;
+const STACK_BYTES: usize = 64 << 20;
 
 /// What a byte of input costs, in the unit of the budget.
 const INPUT_COST: usize = 32;

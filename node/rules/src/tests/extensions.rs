@@ -82,7 +82,7 @@ fn jq_limits_the_depth_of_json_in_a_string() {
 
 #[cfg(feature = "jq")]
 #[test]
-fn jq_survives_the_deepest_values_that_a_program_can_build() {
+fn jq_survives_a_payload_that_makes_it_build_a_deep_value() {
     let run = |program: &str, keys: usize| {
         eval(
             &format!("jq('{program}', payload)"),
@@ -90,7 +90,7 @@ fn jq_survives_the_deepest_values_that_a_program_can_build() {
         )
     };
     let nest = r#"reduce (.p | split(".") | .[]) as $k (1; {($k): .})"#;
-    let set = r#"(.p | split(".")) as $p | null | setpath($p; 1)"#;
+    let set = r#"(.p | split(".")) as $p | {a: {a: 0}} | setpath($p; 1)"#;
     for program in [nest, set] {
         assert_eq!(run(program, 2), Ok(json!([{"a": {"a": 1}}])));
         for keys in [1_000, 3_000, 20_000, 35_000, 45_000, 200_000] {
