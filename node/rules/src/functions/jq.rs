@@ -26,15 +26,17 @@ const LOOPS: [&str; 5] = ["repeat", "while", "until", "recurse", "combinations"]
 /// Native filters that would reach outside the program.
 const WITHHELD: [&str; 3] = ["env", "debug_empty", "stderr_empty"];
 
-/// Takes the place of the unbounded `range`, and of the updates that recurse along a given path.
+/// Takes the place of the unbounded `range`.
 const PRELUDE: &str = "def unbounded($a; $b; $c): range($a; $b; $c); \
     def range($a; $b; $c): limit(10000; unbounded($a; $b; $c)); \
-    def range($a; $b): range($a; $b; 1); def range($b): range(0; $b; 1); \
-    def unbounded($p): getpath($p); \
-    def getpath($p): if ($p | length) > 1000 then error(\"the path is too long\") \
-        else unbounded($p) end; \
-    def setpath($p; $x): getpath($p) = $x; \
-    def delpaths($ps): reduce $ps[] as $p (.; getpath($p) |= empty);";
+    def range($a; $b): range($a; $b; 1); def range($b): range(0; $b; 1);";
+
+/// Replaces `jaq`'s definitions, which recurse along a path of any length, and delete in an order
+/// that shifts later indexes. Like those, these cost only their call.
+const PATHS: &str = r#"def unbounded($p): getpath($p);
+    def getpath($p): if ($p | length) > 1000 then error("the path is too long") else unbounded($p) end;
+    def setpath($p; $x): getpath($p) = $x;
+    def delpaths($ps): reduce ($ps | unique | reverse)[] as $p (.; getpath($p) |= empty);"#;
 
 /// Most brackets and pipes of a program, which bounds the depth of `jaq`'s recursion.
 const NESTING_MAX: usize = 200;
@@ -77,7 +79,8 @@ fn prepare(arguments: &[Expr], _: &Schemas) -> Result<Option<Prepared>> {
 fn compile(program: &str) -> Result<Program> {
     let code = format!("{PRELUDE} {program}");
     let definitions = jaq_core::defs().chain(jaq_std::defs()).chain(jaq_json::defs());
-    let mut definitions = needed(definitions.collect(), &code);
+    let paths = jaq_core::load::parse(PATHS, |parser| parser.defs()).ok_or(INVALID)?;
+    let mut definitions = needed(definitions.chain(paths).collect(), &code);
     let mut body = jaq_core::load::parse(&code, |parser| parser.term()).ok_or(INVALID)?;
     fuel::meter(&mut body);
     definitions.push(Def { name: "main", args: Vec::new(), body });
@@ -177,6 +180,9 @@ fn run(call: &Call<'_>) -> Result<Value> {
     let input = jaq_json::read::parse_single(&json).map_err(|error| error.to_string())?;
     let context = Ctx::<Data>::new(&filter.lut, Vars::new([]));
     let text_of = |output: jaq_core::ValX<'_, Val>| match output.map_err(|it| it.get_err()) {
+        Ok(value) if is_too_deep(&value, call.budget.get()) => {
+            Err(format!("a value is nested more than {DEPTH_MAX} deep"))
+        }
         Ok(value) => text_within(&value, call.budget.get()),
         Err(Ok(error)) => Err(text_within(&error, call.budget.get()).unwrap_or_else(|cause| cause)),
         Err(Err(_)) => Err("the program halted".to_owned()),
@@ -191,6 +197,24 @@ fn run(call: &Call<'_>) -> Result<Value> {
     let (outputs, used) =
         stacker::maybe_grow(STACK_BYTES, STACK_BYTES, || fuel::with(call.budget.get(), work));
     call.spend(used).and(outputs)
+}
+
+/// Looks at no more than `values_max` values, whose text would exceed as many bytes.
+fn is_too_deep(value: &Val, values_max: usize) -> bool {
+    fn deeper(value: &Val, levels: usize, left: &mut usize) -> bool {
+        *left = left.saturating_sub(1);
+        let Some(levels) = levels.checked_sub(1) else { return true };
+        match value {
+            _ if *left == 0 => false,
+            Val::Arr(items) => items.iter().any(|it| deeper(it, levels, left)),
+            Val::Obj(fields) => {
+                fields.iter().any(|(key, it)| deeper(key, levels, left) || deeper(it, levels, left))
+            }
+            Val::Null | Val::Bool(_) | Val::Num(_) | Val::BStr(_) | Val::TStr(_) => false,
+        }
+    }
+    // The exact limit is the parser's, which reads the text.
+    deeper(value, 2 * DEPTH_MAX, &mut { values_max })
 }
 
 /// Prints at most `bytes_max`. Values share their parts, so a small one can have an enormous text.

@@ -15,7 +15,7 @@ use crate::{Result, codec};
 const DATUM_BYTES_MAX: usize = 8 << 20;
 
 /// Most bytes that the encoder may copy for deeply nested unions.
-const UNION_WORK_MAX: usize = 8 << 20;
+const UNION_WORK_MAX: usize = 32 << 20;
 
 /// The copies of a value inside four unions, which are not counted.
 const COPIES_FREE: usize = 16;
@@ -71,9 +71,14 @@ impl UnionWork<'_> {
 
     fn charge(&mut self, schema: &Schema, value: &Json, copies: usize) -> Option<()> {
         match (schema, value) {
-            (Schema::Ref { name }, _) => {
-                self.names.get(name).map_or(Some(()), |it| self.charge(it, value, copies))
-            }
+            (Schema::Ref { name }, _) => match self.names.get(name) {
+                Some(named) => self.charge(named, value, copies),
+                // It takes the namespace around it. The dearest of that name is among these.
+                None => {
+                    let mut alike = self.names.iter().filter(|(it, _)| it.name() == name.name());
+                    alike.try_for_each(|(_, named)| self.charge(named, value, copies))
+                }
+            },
             (Schema::Union(union), Json::Array(_) | Json::Object(_)) => {
                 if copies >= COPIES_FREE {
                     self.left = self.left.checked_sub(size(value).checked_mul(copies)?)?;
@@ -87,8 +92,12 @@ impl UnionWork<'_> {
                 entries.values().try_for_each(|it| self.charge(&map.types, it, copies))
             }
             (Schema::Record(record), Json::Object(entries)) => {
-                let mut given =
-                    record.fields.iter().filter_map(|it| Some((it, entries.get(&it.name)?)));
+                // The encoder gives up a record at the first field that is missing.
+                let reached = record
+                    .fields
+                    .iter()
+                    .take_while(|it| it.default.is_some() || entries.contains_key(&it.name));
+                let mut given = reached.filter_map(|it| Some((it, entries.get(&it.name)?)));
                 given.try_for_each(|(field, it)| self.charge(&field.schema, it, copies))
             }
             _ => Some(()),

@@ -100,6 +100,9 @@ fn jq_survives_a_payload_that_makes_it_build_a_deep_value() {
         }
     }
     assert_eq!(run(r#"delpaths([["p"]]), getpath(["p"])"#, 1), Ok(json!([{}, "a"])));
+    assert_eq!(run("[1, 2, 3] | delpaths([[0], [1], [0]])", 1), Ok(json!([[3]])));
+    let tree = r#"reduce (.p | split(".") | .[]) as $k (0; {children: [[[.]]]})"#;
+    assert!(run(tree, 25_000).is_err_and(|it| it.contains("nested more")));
     assert!(run("reduce range(90) as $i (1; [., .])", 1).is_err());
 }
 
@@ -125,6 +128,32 @@ fn jq_stops_at_the_budget_of_the_rule() {
     ] {
         assert!(eval(&format!("jq('{program}', payload)"), &payload).is_err(), "{program}");
     }
+}
+
+#[cfg(feature = "avro")]
+#[test]
+fn avro_charges_for_the_unions_that_the_encoder_tries() {
+    let encode = |schema: serde_json::Value, value: serde_json::Value| {
+        let mut schemas = crate::Schemas::default();
+        schemas.add_avro("a", &schema.to_string()).unwrap();
+        let value = codec::from_json(value.to_string().as_bytes()).unwrap();
+        schemas.message_type("a", "").unwrap().encode(&value)
+    };
+    let record = |name: &str, fields| json!({"type": "record", "name": name, "fields": fields});
+    let kinds = (0..8).map(|at| {
+        let id = json!({"name": format!("id{at}"), "type": "int"});
+        record(&format!("K{at}"), json!([id, {"name": "child", "type": "Node"}]))
+    });
+    let kinds: Vec<_> = std::iter::once(json!("null")).chain(kinds).collect();
+    let tree = (0..8).fold(json!({"kind": null}), |it, _| json!({"kind": {"id7": 1, "child": it}}));
+    let bytes = encode(record("Node", json!([{"name": "kind", "type": kinds}])), tree);
+    assert_eq!(bytes, Ok([[16, 2].repeat(8), vec![0]].concat()));
+
+    let mut inner = record("n", json!([{"name": "a", "type": ["null", "n"]}]));
+    inner["namespace"] = json!("");
+    let outer = record("org.y.Outer", json!([{"name": "a", "type": inner}]));
+    let chain = (0..20).fold(json!(null), |it, _| json!({"a": it}));
+    assert!(encode(outer, chain).is_err_and(|it| it.contains("nested unions")));
 }
 
 #[cfg(all(feature = "avro", feature = "json-schema"))]
