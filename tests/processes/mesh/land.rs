@@ -88,7 +88,7 @@ impl Place {
         };
         let Namespace { name, interface } = &namespace;
         // Left by a test that was killed: the number is ours now.
-        let _ = ip(&format!("netns del {name}"));
+        namespace.remove();
         ip(&format!("netns add {name}"))?;
         let address = |last: u8| Ipv4Addr::new(198, 18, number, last);
         let made = [
@@ -148,9 +148,18 @@ impl Place {
     }
 }
 
+impl Namespace {
+    /// The kernel removes a namespace's interfaces some time after the namespace, and until then
+    /// their names are taken. Deleting an interface is immediate.
+    fn remove(&self) {
+        let _ = ip(&format!("link del {}", self.interface));
+        let _ = ip(&format!("netns del {}", self.name));
+    }
+}
+
 impl Drop for Namespace {
     fn drop(&mut self) {
-        let _ = ip(&format!("netns del {}", self.name));
+        self.remove();
     }
 }
 

@@ -97,12 +97,13 @@ fn sessions_are_found_from_everywhere(region: &Node, a: &Node, b: &Node) {
     vehicle.connect(a.mqtt);
     vehicle.subscribe("commands/#", QoS::AtLeastOnce);
     for node in [region, a, b] {
-        until("the owner is known", || {
-            node.status("/api/v1/sessions/vehicle") == Some(200)
-                && node.get("/api/v1/sessions/vehicle")["owner"]["node"] == "a"
+        until("the session is known", || node.status("/api/v1/sessions/vehicle") == Some(200));
+        // An answer is incomplete if a home misses the lookup's deadline.
+        let mut found = Value::Null;
+        until("every home answers and the owner is known", || {
+            found = node.get("/api/v1/sessions/vehicle");
+            found["complete"] == true && found["owner"]["node"] == "a"
         });
-        let found = node.get("/api/v1/sessions/vehicle");
-        assert_eq!(found["complete"], true);
         assert_eq!(found["homes"].as_array().map(Vec::len), Some(3), "{found}");
         assert_eq!(found["owner"]["admin"], a.admin.to_string());
     }
