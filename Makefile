@@ -126,16 +126,24 @@ DIFFERENTIAL := $(CARGO) test --manifest-path tests/differential/Cargo.toml --ta
 test: test-rust test-counts ## The short check: one small instance of every kind of test.
 	@VERGE_REGION_NODES=6 $(STEP) "a region and a storm" 0 $(NEXTEST) --run-ignored only \
 		mesh::region:: mesh::storms::nothing_is_lost_while_sessions_roam
-	@$(STEP) "doc tests" 600 $(CARGO) test $(QUICK) --workspace --doc
-	@$(STEP) "released Rust programs" 600 tests/released/check.py $(CARGO) build $(QUICK) --workspace --lib --test scale --quiet
-	@$(STEP) "differential codec tests" 900 $(DIFFERENTIAL)
-	@$(STEP) "V2X" 900 tests/v2x/run.sh $(DIRS)
-	@$(STEP) "dashboard" 900 tests/dashboard/run.sh $(DIRS)
-	@$(STEP) "monitoring" 600 tests/deploy/monitoring.sh $(DIRS)
-	@$(STEP) "machine" 300 tests/deploy/machine.sh $(DIRS)
+	@$(MAKE) --no-print-directory --jobs=2 --output-sync=line test-libraries test-scripts
 	@$(STEP) "package" 600 tests/deploy/package.sh $(DIRS)
 	@$(STEP) "demo" 300 $(MAKE) --no-print-directory --assume-old=demo-programs run DEMO_ARGS='--vehicles 10 --seconds 10 --calm'
 	@[ -z "$$VERGE_TEST_UNPRIVILEGED" ] || echo "SKIPPED without root: full disks and network namespaces"
+
+# Two parts of `test` that run side by side: the first opens no ports, and the second mostly waits.
+# Without `MAKEFLAGS=`, cargo looks for make's job server.
+.PHONY: test-libraries test-scripts
+test-libraries:
+	@MAKEFLAGS= $(STEP) "doc tests" 600 $(CARGO) test $(QUICK) --workspace --doc
+	@MAKEFLAGS= $(STEP) "released Rust programs" 600 tests/released/check.py $(CARGO) build $(QUICK) --workspace --lib --test scale --quiet
+	@MAKEFLAGS= $(STEP) "differential codec tests" 900 $(DIFFERENTIAL)
+	@MAKEFLAGS= $(STEP) "machine" 300 tests/deploy/machine.sh $(DIRS)
+
+test-scripts:
+	@$(STEP) "monitoring" 600 tests/deploy/monitoring.sh $(DIRS)
+	@$(STEP) "V2X" 900 tests/v2x/run.sh $(DIRS)
+	@$(STEP) "dashboard" 900 tests/dashboard/run.sh $(DIRS)
 
 .PHONY: test-install
 test-install: deps ## `cargo install --git` of the last commit, then the demo in an empty folder. A build of its own.
