@@ -4,6 +4,7 @@
 //! bounded. Its work counts against the rule's budget ([`fuel`]). Programs are constants, written
 //! by the operator.
 
+mod delete;
 mod fuel;
 
 use std::fmt::{self, Display, Write};
@@ -31,12 +32,12 @@ const PRELUDE: &str = "def unbounded($a; $b; $c): range($a; $b; $c); \
     def range($a; $b; $c): limit(10000; unbounded($a; $b; $c)); \
     def range($a; $b): range($a; $b; 1); def range($b): range(0; $b; 1);";
 
-/// Replaces `jaq`'s definitions, which recurse along a path of any length, and delete in an order
-/// that shifts later indexes. Like those, these cost only their call.
+/// Replaces `jaq`'s definitions, which recurse along a path of any length, and delete wrongly
+/// ([`delete`]). Like those, these cost only their call.
 const PATHS: &str = r#"def unbounded($p): getpath($p);
     def getpath($p): if ($p | length) > 1000 then error("the path is too long") else unbounded($p) end;
     def setpath($p; $x): getpath($p) = $x;
-    def delpaths($ps): reduce ($ps | unique | reverse)[] as $p (.; getpath($p) |= empty);"#;
+    def del(f): delpaths([path(f)]);"#;
 
 /// Most brackets and pipes of a program, which bounds the depth of `jaq`'s recursion.
 const NESTING_MAX: usize = 200;
@@ -46,8 +47,8 @@ const CHAINED_MAX: usize = 4_000;
 
 const CHAINING: [&str; 9] = ["and", "def", "elif", "foreach", "if", "label", "or", "reduce", "try"];
 
-/// Stack for `jaq`, which takes about 800 bytes to print each level of a value. Within its budget,
-/// a `reduce` that adds a level for each item of the payload reaches about 45,000.
+/// Stack for `jaq`, which takes about 800 bytes to print each level of a value. [`fuel`] stops a
+/// value within 32 repetitions of passing 1,000 levels, and `setpath` can add 1,000 in each.
 /// A thread with less gets a temporary one for each call.
 const STACK_BYTES: usize = 64 << 20;
 
@@ -79,17 +80,19 @@ fn prepare(arguments: &[Expr], _: &Schemas) -> Result<Option<Prepared>> {
 fn compile(program: &str) -> Result<Program> {
     let code = format!("{PRELUDE} {program}");
     let definitions = jaq_core::defs().chain(jaq_std::defs()).chain(jaq_json::defs());
+    let definitions = definitions.filter(|definition| definition.name != "delpaths");
     let paths = jaq_core::load::parse(PATHS, |parser| parser.defs()).ok_or(INVALID)?;
     let mut definitions = needed(definitions.chain(paths).collect(), &code);
     let mut body = jaq_core::load::parse(&code, |parser| parser.term()).ok_or(INVALID)?;
-    fuel::meter(&mut body);
+    fuel::Meter::default().term(&mut body);
     definitions.push(Def { name: "main", args: Vec::new(), body });
     let arena = Arena::default();
     let modules = Loader::new(definitions).load(&arena, File { code: "main", path: () });
     let modules = modules.map_err(|_| INVALID)?;
     let standard = jaq_std::funs().filter(|(name, ..)| !WITHHELD.contains(name));
     let json = jaq_json::funs().filter(|(name, ..)| *name != "fromjson").chain([from_json()]);
-    let functions = jaq_core::funs().chain(standard).chain(json).chain(fuel::filters());
+    let own = fuel::filters().into_iter().chain([delete::filter()]);
+    let functions = jaq_core::funs().chain(standard).chain(json).chain(own);
     let filter = Compiler::default().with_funs(functions).compile(modules).map_err(|errors| {
         let names = errors.iter().flat_map(|(_, errors)| errors).map(|(name, _)| *name);
         format!("not defined: {}", names.collect::<Vec<_>>().join(", "))
@@ -180,11 +183,15 @@ fn run(call: &Call<'_>) -> Result<Value> {
     let input = jaq_json::read::parse_single(&json).map_err(|error| error.to_string())?;
     let context = Ctx::<Data>::new(&filter.lut, Vars::new([]));
     let text_of = |output: jaq_core::ValX<'_, Val>| match output.map_err(|it| it.get_err()) {
-        Ok(value) if is_too_deep(&value, call.budget.get()) => {
+        // The exact limit is the parser's, which reads the text.
+        Ok(value) if fuel::is_deeper(&value, 2 * DEPTH_MAX, &mut call.budget.get()) => {
             Err(format!("a value is nested more than {DEPTH_MAX} deep"))
         }
         Ok(value) => text_within(&value, call.budget.get()),
         Err(Ok(error)) => Err(text_within(&error, call.budget.get()).unwrap_or_else(|cause| cause)),
+        Err(Err(_)) if fuel::found_deep_value() => {
+            Err(format!("a value is nested more than {} deep", fuel::LEVELS_MAX))
+        }
         Err(Err(_)) => Err("the program halted".to_owned()),
     };
     let work = || {
@@ -197,24 +204,6 @@ fn run(call: &Call<'_>) -> Result<Value> {
     let (outputs, used) =
         stacker::maybe_grow(STACK_BYTES, STACK_BYTES, || fuel::with(call.budget.get(), work));
     call.spend(used).and(outputs)
-}
-
-/// Looks at no more than `values_max` values, whose text would exceed as many bytes.
-fn is_too_deep(value: &Val, values_max: usize) -> bool {
-    fn deeper(value: &Val, levels: usize, left: &mut usize) -> bool {
-        *left = left.saturating_sub(1);
-        let Some(levels) = levels.checked_sub(1) else { return true };
-        match value {
-            _ if *left == 0 => false,
-            Val::Arr(items) => items.iter().any(|it| deeper(it, levels, left)),
-            Val::Obj(fields) => {
-                fields.iter().any(|(key, it)| deeper(key, levels, left) || deeper(it, levels, left))
-            }
-            Val::Null | Val::Bool(_) | Val::Num(_) | Val::BStr(_) | Val::TStr(_) => false,
-        }
-    }
-    // The exact limit is the parser's, which reads the text.
-    deeper(value, 2 * DEPTH_MAX, &mut { values_max })
 }
 
 /// Prints at most `bytes_max`. Values share their parts, so a small one can have an enormous text.

@@ -108,6 +108,61 @@ fn jq_survives_a_payload_that_makes_it_build_a_deep_value() {
 
 #[cfg(feature = "jq")]
 #[test]
+fn jq_stops_a_deep_value_before_the_program_can_print_it() {
+    let run = |program: &str, items: usize| {
+        eval(&format!("jq('{program}', payload)"), &json!(vec![0; items]).to_string())
+    };
+    let doubled = ('b'..='q').zip('a'..).map(|(new, old)| format!("def {new}: {old} | {old};"));
+    let doubled = format!("def a: [[[.]]]; {} q", doubled.collect::<String>());
+    for nest in [
+        "reduce .[] as $i (0; [[[[[[[[.]]]]]]]])",
+        "reduce .[] as $i ([0]; .[0][0]? = . | .[0] = .)",
+        "last(foreach .[] as $i ([0]; to_entries))",
+        "reduce .[] as $i (0; reduce range(31) as $j (.; {a: .}))",
+        "[range(990) | 0] as $p | (reduce $p[] as $i (0; [.])) as $v \
+            | reduce .[] as $i (0; . as $x | $v | setpath($p; $x))",
+        &doubled,
+    ] {
+        for then in ["tojson", "tostring", "try error catch 1", "try (. - 1) catch .", "flatten"] {
+            let result = run(&format!("{nest} | {then} | length"), 20_000);
+            assert!(result.is_err_and(|it| it.contains("more than 1000 deep")), "{nest} | {then}");
+        }
+    }
+    assert_eq!(run("reduce .[] as $i (0; [.]) | tojson | length", 1_000), Ok(json!([2_001])));
+    let index = "reduce range(length) as $i ({}; .[$i | tostring] = {n: $i}) | length";
+    assert_eq!(run(index, 5_000), Ok(json!([5_000])));
+}
+
+#[cfg(feature = "jq")]
+#[test]
+fn jq_deletes_the_paths_of_its_input() {
+    let run = |program: &str, payload: &str| eval(&format!("jq('{program}', payload)"), payload);
+    for (program, wanted) in [
+        ("del(.[0, 1])", json!([2, 3, 4])),
+        ("del(.[3, 0, 3])", json!([1, 2, 4])),
+        ("del(.[-1, -2, 4, 9, -9])", json!([0, 1, 2])),
+        ("del(.[:2], .[3])", json!([2, 4])),
+        ("del(.[1:-1][0, -1], .[-9:0], .[4:2])", json!([0, 2, 4])),
+        ("del(.[] | select(. % 2 == 0))", json!([1, 3])),
+        ("del(empty)", json!([0, 1, 2, 3, 4])),
+        ("del(.)", json!(null)),
+        ("[., .] | del(.[0], .[1][0], .[0][1], .[1][2:])", json!([[1]])),
+        ("{a: ., b: 1, c: 2, d: 3} | del(.b, .a[0], .x.y, .a) | keys_unsorted", json!(["c", "d"])),
+        ("{a: [null, {b: null}]} | del(.. | nulls)", json!({"a": [{}]})),
+        ("def first_two: .[0, 1]; del(first_two)", json!([2, 3, 4])),
+        (r#""abcd" | del(.[1:3])"#, json!("ad")),
+    ] {
+        assert_eq!(run(program, "[0, 1, 2, 3, 4]"), Ok(json!([wanted])), "{program}");
+    }
+    for program in ["del(.a)", "delpaths([[0, 0]])", "delpaths([0])", "delpaths(0)"] {
+        assert!(run(program, "[0]").is_err(), "{program}");
+    }
+    let long = json!(vec![0; 20_000]).to_string();
+    assert_eq!(run("del(.[:-1][]) | length", &long), Ok(json!([1])));
+}
+
+#[cfg(feature = "jq")]
+#[test]
 fn jq_compiles_programs_up_to_its_limits() {
     let run = |program: String| eval(&format!("jq('{program}', payload)"), "1");
     assert_eq!(run("{a:".repeat(199) + "." + &"}".repeat(199) + "|1"), Ok(json!([1])));

@@ -2,8 +2,13 @@
 //!
 //! Every term of the program is piped into a native filter that counts its outputs, and halts the
 //! program when the fuel is used up. `try` cannot catch a halt.
+//!
+//! `jaq` also prints, compares and drops values recursively, so a second filter halts a program
+//! that nests them too deep. It takes samples: checking every output would make a `reduce` that
+//! collects its input quadratic.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::sync::LazyLock;
 
 use jaq_core::box_iter::box_once;
 use jaq_core::load::lex::StrPart;
@@ -21,22 +26,43 @@ const STEP: &str = "!step";
 /// The filter that counts an output of arithmetic, which can be larger than its operands.
 const GROWTH: &str = "!growth";
 
+/// The filter that checks the depth of outputs. Its argument is the number of its site.
+const DEPTH: &str = "!depth";
+
+/// The most levels of a value within a program.
+pub(super) const LEVELS_MAX: usize = 1_000;
+
+const DEPTH_INTERVAL: u8 = 32;
+
+/// Each site counts its own outputs, so that a loop cannot pass the check at another site only.
+/// Further sites share these counters.
+const SITES: usize = 256;
+
 /// What one output costs, in the unit of the rule's budget.
-const STEP_COST: usize = 64;
+pub(super) const STEP_COST: usize = 64;
 
 thread_local! {
     /// Native filters are plain functions, so the running program's fuel is kept here.
     static FUEL: Cell<usize> = const { Cell::new(0) };
+    static OUTPUTS: RefCell<[u8; SITES]> = const { RefCell::new([0; SITES]) };
+    static FOUND_DEEP: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Runs `work` with this much fuel. Returns what it used: more than `fuel` if that did not suffice.
 pub(super) fn with<T>(fuel: usize, work: impl FnOnce() -> T) -> (T, usize) {
     let granted = fuel.saturating_add(1);
     FUEL.set(granted);
+    OUTPUTS.set([0; SITES]);
+    FOUND_DEEP.set(false);
     (work(), granted - FUEL.get())
 }
 
-pub(super) fn filters() -> [Fun<Data>; 2] {
+/// Whether the running program was halted for a value of more than [`LEVELS_MAX`] levels.
+pub(super) fn found_deep_value() -> bool {
+    FOUND_DEEP.get()
+}
+
+pub(super) fn filters() -> [Fun<Data>; 3] {
     let step = Native::<Data>::new(|(_, value)| box_once(spend(STEP_COST, value)))
         .with_paths(|(_, path)| box_once(spend(STEP_COST, path)))
         .with_update(|(_, value), update| match spend(STEP_COST, value) {
@@ -44,65 +70,139 @@ pub(super) fn filters() -> [Fun<Data>; 2] {
             Err(halt) => box_once(Err(halt)),
         });
     let growth = Native::<Data>::new(|(_, value)| box_once(spend(STEP_COST + size(&value), value)));
-    [(STEP, v(0), step), (GROWTH, v(0), growth)]
+    let depth = Native::<Data>::new(|(mut context, value)| {
+        box_once(sample_depth(&context.pop_var(), &value).map(|()| value))
+    })
+    .with_paths(|(_, path)| box_once(Ok(path)))
+    .with_update(|(_, value), update| update(value));
+    [(STEP, v(0), step), (GROWTH, v(0), growth), (DEPTH, v(1), depth)]
 }
 
-/// Makes a term, and each term within it, count its outputs.
-pub(super) fn meter(term: &mut Term<&str>) {
-    meter_within(term);
-    let grows = matches!(term, Term::BinOp(_, BinaryOp::Math(_), _) | Term::Str(..));
-    let counter = Term::Call(if grows { GROWTH } else { STEP }, Vec::new());
-    *term = Term::BinOp(std::mem::take(term).into(), BinaryOp::Pipe(None), counter.into());
+/// Adds the counting filters to a program.
+#[derive(Default)]
+pub(super) struct Meter {
+    /// The places so far at which the depth is checked.
+    sites: usize,
 }
 
-fn meter_within(term: &mut Term<&str>) {
-    match term {
-        Term::Id | Term::Recurse | Term::Num(_) | Term::Break(_) | Term::Var(_) => {}
-        Term::Str(_, parts) => {
-            for part in parts {
-                if let StrPart::Term(inner) = part {
-                    meter(inner);
+impl Meter {
+    /// Makes a term, and each term within it, count its outputs.
+    pub(super) fn term(&mut self, term: &mut Term<&str>) {
+        self.within(term);
+        let grows = matches!(term, Term::BinOp(_, BinaryOp::Math(_), _) | Term::Str(..));
+        if matches!(term, Term::Arr(Some(_)) | Term::Obj(_)) {
+            self.check_depth(term);
+        }
+        pipe(term, Term::Call(if grows { GROWTH } else { STEP }, Vec::new()));
+    }
+
+    fn check_depth(&mut self, term: &mut Term<&str>) {
+        static NUMBERS: LazyLock<[String; SITES]> =
+            LazyLock::new(|| std::array::from_fn(|site| site.to_string()));
+        pipe(term, Term::Call(DEPTH, vec![Term::Num(&NUMBERS[self.sites % SITES])]));
+        self.sites += 1;
+    }
+
+    fn within(&mut self, term: &mut Term<&str>) {
+        match term {
+            Term::Id | Term::Recurse | Term::Num(_) | Term::Break(_) | Term::Var(_) => {}
+            Term::Str(_, parts) => {
+                for part in parts {
+                    if let StrPart::Term(inner) = part {
+                        self.term(inner);
+                    }
                 }
             }
-        }
-        Term::Arr(inner) => inner.iter_mut().for_each(|inner| meter(inner)),
-        Term::Obj(entries) => {
-            for (key, value) in entries {
-                // The form of a key without a value says what its value is.
-                meter_within(key);
-                value.iter_mut().for_each(meter);
+            Term::Arr(inner) => inner.iter_mut().for_each(|inner| self.term(inner)),
+            Term::Obj(entries) => {
+                for (key, value) in entries {
+                    // The form of a key without a value says what its value is.
+                    self.within(key);
+                    value.iter_mut().for_each(|it| self.term(it));
+                }
             }
-        }
-        Term::Neg(inner) | Term::Label(_, inner) => meter(inner),
-        Term::BinOp(left, _, right) => [left, right].into_iter().for_each(|side| meter(side)),
-        Term::Fold(_, source, _, steps) => steps.iter_mut().chain([&mut **source]).for_each(meter),
-        Term::TryCatch(body, handler) => handler.iter_mut().chain([body]).for_each(|it| meter(it)),
-        Term::IfThenElse(branches, otherwise) => {
-            let branches = branches.iter_mut().flat_map(|(condition, then)| [condition, then]);
-            branches.chain(otherwise.as_deref_mut()).for_each(meter);
-        }
-        Term::Def(definitions, rest) => {
-            definitions.iter_mut().map(|it| &mut it.body).chain([&mut **rest]).for_each(meter);
-        }
-        Term::Call(_, arguments) => arguments.iter_mut().for_each(meter),
-        Term::Path(base, path) => {
-            meter(base);
-            for (part, _) in &mut path.0 {
-                match part {
-                    Part::Index(index) => meter(index),
-                    Part::Range(from, to) => from.iter_mut().chain(to).for_each(meter),
+            Term::Neg(inner) | Term::Label(_, inner) => self.term(inner),
+            Term::BinOp(left, _, right) => {
+                [left, right].into_iter().for_each(|side| self.term(side))
+            }
+            Term::Fold(_, source, _, steps) => {
+                self.term(source);
+                for step in steps {
+                    self.term(step);
+                    self.check_depth(step);
+                }
+            }
+            Term::TryCatch(body, handler) => {
+                handler.iter_mut().chain([body]).for_each(|it| self.term(it))
+            }
+            Term::IfThenElse(branches, otherwise) => {
+                let branches = branches.iter_mut().flat_map(|(condition, then)| [condition, then]);
+                branches.chain(otherwise.as_deref_mut()).for_each(|it| self.term(it));
+            }
+            Term::Def(definitions, rest) => {
+                for definition in definitions {
+                    self.term(&mut definition.body);
+                    self.check_depth(&mut definition.body);
+                }
+                self.term(rest);
+            }
+            Term::Call(_, arguments) => arguments.iter_mut().for_each(|it| self.term(it)),
+            Term::Path(base, path) => {
+                self.term(base);
+                for (part, _) in &mut path.0 {
+                    match part {
+                        Part::Index(index) => self.term(index),
+                        Part::Range(from, to) => {
+                            from.iter_mut().chain(to).for_each(|it| self.term(it))
+                        }
+                    }
                 }
             }
         }
     }
 }
 
-fn spend<'a, T>(cost: usize, output: T) -> Result<T, Exn<'a, Val>> {
+fn pipe<'s>(term: &mut Term<&'s str>, filter: Term<&'s str>) {
+    *term = Term::BinOp(std::mem::take(term).into(), BinaryOp::Pipe(None), filter.into());
+}
+
+/// Checks every [`DEPTH_INTERVAL`]th output of a site, and charges for the values that it visits.
+fn sample_depth<'a>(site: &Val, value: &Val) -> Result<(), Exn<'a, Val>> {
+    let site = if let Val::Num(number) = site { number.as_isize() } else { None };
+    let outputs = OUTPUTS.with_borrow_mut(|outputs| {
+        let outputs = &mut outputs[site.unwrap_or(0).unsigned_abs()];
+        *outputs = (*outputs + 1) % DEPTH_INTERVAL;
+        *outputs
+    });
+    if outputs != 0 {
+        return Ok(());
+    }
+    let mut left = FUEL.get();
+    if is_deeper(value, LEVELS_MAX, &mut left) {
+        FOUND_DEEP.set(true);
+        return Err(Exn::halt(1));
+    }
+    spend(FUEL.get() - left, ())
+}
+
+/// Visits no more values than are `left`, because values share their parts.
+pub(super) fn is_deeper(value: &Val, levels: usize, left: &mut usize) -> bool {
+    let Some(rest) = left.checked_sub(1) else { return false };
+    *left = rest;
+    let mut within = |inner| levels == 0 || is_deeper(inner, levels - 1, left);
+    match value {
+        Val::Arr(items) => items.iter().any(within),
+        Val::Obj(fields) => fields.iter().any(|(key, field)| within(key) || within(field)),
+        Val::Null | Val::Bool(_) | Val::Num(_) | Val::BStr(_) | Val::TStr(_) => false,
+    }
+}
+
+pub(super) fn spend<'a, T>(cost: usize, output: T) -> Result<T, Exn<'a, Val>> {
     FUEL.set(FUEL.get().saturating_sub(cost));
     if FUEL.get() == 0 { Err(Exn::halt(1)) } else { Ok(output) }
 }
 
-fn size(value: &Val) -> usize {
+pub(super) fn size(value: &Val) -> usize {
     match value {
         Val::BStr(bytes) | Val::TStr(bytes) => bytes.len(),
         Val::Arr(items) => items.len(),
