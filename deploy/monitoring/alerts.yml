@@ -70,7 +70,7 @@ groups:
         expr: increase(verge_retained_superseded_messages_total[10m]) > 0
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.instance }} skipped retained messages because a newer value came first."
+          summary: "{{ $labels.instance }} delivered retained messages after a newer value, and repeated that value."
 
   - name: verge-access
     rules:
@@ -127,6 +127,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} dropped QoS 0 messages of class {{ $labels.class }} on a full link."
+
+      - alert: VergeClockOffset
+        expr: abs(verge_mesh_clock_offset_seconds) > 2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clocks of {{ $labels.peer }} and {{ $labels.instance }} differ by {{ $value | humanizeDuration }}."
 
       - alert: VergeHandoverUnreachable
         expr: increase(verge_handover_unreachable_sessions_total[10m]) > 0

@@ -197,13 +197,32 @@ impl MeshIdentity {
         let not_after = subject.not_after;
         let identity = Self { node_id, chain, key, roots, revocation, expiries, not_after };
         // Building a configuration compares certificate and key.
-        let checked = identity.check_chain(&identity.chain, UnixTime::now());
+        let checked =
+            identity.check_chain(&identity.chain, UnixTime::now().max(identity.valid_from()));
         match checked.and_then(|()| tls::server_config(&identity, WIRE_VERSION)) {
             Ok(_) => Ok(identity),
             Err(error) => Err(IdentityError::Refused {
                 detail: explain(&error, &identity.chain, &identity.node_id),
                 node: identity.node_id,
             }),
+        }
+    }
+
+    /// When the last certificate of the own chain becomes valid. A node whose clock is earlier may not
+    /// know the time yet: it starts, and its links come up when the clock is set.
+    fn valid_from(&self) -> UnixTime {
+        let starts = Expiry::of(unnamed(CERT), &self.chain).into_iter().map(|it| it.not_before);
+        let secs = starts.max().and_then(|secs| u64::try_from(secs).ok()).unwrap_or(0);
+        UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs))
+    }
+
+    /// Refuses to replace `current`, which is valid now, with an identity that is not yet.
+    pub(crate) fn check_successor_of(&self, current: &Self) -> Result<(), IdentityError> {
+        match invalid_now(&self.chain) {
+            Some(detail) if invalid_now(&current.chain).is_none() => {
+                Err(IdentityError::Refused { node: self.node_id.clone(), detail })
+            }
+            Some(_) | None => Ok(()),
         }
     }
 

@@ -195,6 +195,7 @@ impl Node {
             .with_memory(memory::ceiling(config.node.memory_bytes_max))
             .with_retained(settings::retained(&config))
             .with_store(Arc::clone(&store) as Arc<dyn Store>)
+            .with_doubt_max(config.handover.doubt_max.0.0)
             .with_copies(config.session.copying());
         shared.places.set_node_range(config.v2x.node_range_m);
         let shared = Arc::new(shared);

@@ -30,6 +30,7 @@ tests:
       - {series: 'verge_mesh_member_up{instance="a", peer="rsu-2"}', values: 1x40}
       - {series: 'verge_custody_oldest_seconds{instance="a", peer="rsu-2"}', values: 60x40}
       - {series: 'verge_messages_dropped_qos0_total{instance="a", reason="link_full"}', values: 0x40}
+      - {series: 'verge_mesh_clock_offset_seconds{instance="a", peer="rsu-2"}', values: -2x40}
       - {series: 'verge_handover_unreachable_sessions_total{instance="a"}', values: 0x40}
       - {series: 'verge_handover_order_given_up_total{instance="a"}', values: 0x40}
       - {series: 'verge_late_routes_missed_total{instance="a"}', values: 0x40}
@@ -88,6 +89,7 @@ tests:
       - {series: 'verge_mesh_member_up{instance="a", peer="rsu-2"}', values: 0x40}
       - {series: 'verge_custody_oldest_seconds{instance="a", peer="rsu-2"}', values: 61x40}
       - {series: 'verge_messages_dropped_qos0_total{instance="a", reason="link_full"}', values: 0+1x40}
+      - {series: 'verge_mesh_clock_offset_seconds{instance="a", peer="rsu-2"}', values: -3x40}
       - {series: 'verge_handover_unreachable_sessions_total{instance="a"}', values: 0+1x40}
       - {series: 'verge_handover_order_given_up_total{instance="a"}', values: 0+1x40}
       - {series: 'verge_late_routes_missed_total{instance="a"}', values: 0+1x40}
@@ -129,6 +131,7 @@ tests:
           - {labels: '{alertname="VergeMemberDown"}', value: 1}
           - {labels: '{alertname="VergeMessagesWaitForPeer"}', value: 1}
           - {labels: '{alertname="VergeLinkSaturated"}', value: 1}
+          - {labels: '{alertname="VergeClockOffset"}', value: 1}
           - {labels: '{alertname="VergeHandoverUnreachable"}', value: 1}
           - {labels: '{alertname="VergeOrderGivenUp"}', value: 1}
           - {labels: '{alertname="VergeBackfillMissed"}', value: 1}

@@ -200,6 +200,13 @@ impl Client {
         self.try_connect(to).unwrap_or_else(|why| panic!("{} at {to}: {why:?}", self.id))
     }
 
+    /// Connects again while the node refuses because its peers are silent.
+    pub(crate) fn connect_patiently(&mut self, to: SocketAddr) -> bool {
+        let refused = Err(NoConnection::Refused(ReasonCode::ServerUnavailable));
+        let answer = (0..4).map(|_| self.try_connect(to)).find(|answer| *answer != refused);
+        answer.unwrap_or(refused).unwrap_or_else(|why| panic!("{} at {to}: {why:?}", self.id))
+    }
+
     /// Connects, leaving any other connection without a word. True if the server has the session.
     pub(crate) fn try_connect(&mut self, to: SocketAddr) -> Result<bool, NoConnection> {
         self.link = None;

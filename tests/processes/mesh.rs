@@ -5,8 +5,9 @@
 
 mod borders;
 mod certificates;
-mod country;
+pub(crate) mod country;
 mod cut_off;
+mod doubt;
 mod far;
 mod fickle;
 #[cfg(test)]
@@ -20,6 +21,7 @@ mod reach;
 mod region;
 mod relay;
 mod restored;
+mod stalls;
 mod storms;
 mod traffic;
 mod versions;
@@ -104,7 +106,7 @@ fn what_waits_in_a_forward_log_arrives_after_both_nodes_were_killed() {
     routed(&a, "late/#", &b);
     b.kill();
 
-    let mut publisher = Client::v5("pub");
+    let mut publisher = Client::v5("pub").with_clean_start();
     publisher.connect(a.mqtt);
     for number in 1..=50 {
         publisher.publish("late/1", &number.to_string(), QoS::AtLeastOnce);

@@ -220,7 +220,7 @@ fn main() {
 { use verge::config::sections::ClientCertificate as T; |it: &T| match it { T::None => (), T::Optional => (), T::Required => () }; }
 { use verge::config::sections::CopiesPromise as T; |it: &T| match it { T::Available => (), T::Strict => () }; }
 { use verge::config::sections::DiskProfile as T; |it: &T| match it { T::Auto => (), T::Is { 0: _ } => () }; }
-{ use verge::config::sections::HandoverSection as T; |T { lookup, hold, unreachable_wait, unreachable, linger, imports_max, will }: &T| (); }
+{ use verge::config::sections::HandoverSection as T; |T { lookup, hold, unreachable_wait, unreachable, linger, imports_max, will, .. }: &T| (); }
 { use verge::config::sections::LakeSection as T; |T { dir, commit_interval, commit_rows_max, retention, vacuum_after, log_retention, upkeep_interval }: &T| (); }
 { use verge::config::sections::ListenerSection as T; |T { url, promise, connections_max, connecting_max, connecting_per_address_max, connect_rate_max, proxy_protocol, proxy_trusted, auth, allow_anonymous, mountpoint, origins, forwarded_for }: &T| (); T::of; }
 { use verge::config::sections::LogFormat as T; |it: &T| match it { T::Text => (), T::Json => () }; }

@@ -40,6 +40,8 @@ pub(crate) struct Client {
     pub(crate) node: usize,
     /// The node that accepted it last.
     pub(crate) served_by: Option<usize>,
+    /// The node that accepted it before that.
+    pub(crate) last_served_by: Option<usize>,
     /// Whether it wants to be connected at all.
     pub(crate) online: bool,
     /// Its connection, if any.
@@ -56,6 +58,8 @@ pub(crate) struct Client {
     pub(crate) has_wills: bool,
     /// Its Will Delay Interval, in version 5.
     pub(crate) will_delay_secs: u32,
+    /// The Message Expiry Interval of its publications, in version 5.
+    pub(crate) message_expiry_secs: Option<u32>,
     /// Whether it asks to be sent to the nearest node.
     pub(crate) steered: bool,
     /// Where its node sent it: a Server Reference, or no more than that it is not wanted there.
@@ -103,6 +107,7 @@ impl Client {
             wants,
             node,
             served_by: None,
+            last_served_by: None,
             online: true,
             conn: None,
             connecting_since: 0,
@@ -110,6 +115,7 @@ impl Client {
             will: None,
             has_wills: false,
             will_delay_secs: WILL_DELAY_SECS,
+            message_expiry_secs: None,
             steered: false,
             sent_on: None,
             keeps_token_of: 0,
@@ -259,11 +265,11 @@ impl Client {
         match packet {
             Packet::Connack(ack) if ack.reason == ReasonCode::Success => {
                 self.up = true;
-                self.served_by = Some(self.node);
+                self.last_served_by = self.served_by.replace(self.node);
                 if now.is_multiple_of(self.keeps_token_of) {
                     self.token = ack.properties.user_properties.get(TOKEN).map(str::to_owned);
                 }
-                oracle.accepted(&self.name, now);
+                oracle.accepted(&self.name, self.node, now);
                 self.note_session(ack.session_present, now, oracle);
                 self.accepted(ack.session_present, now, oracle, out);
             }
@@ -299,7 +305,7 @@ impl Client {
         if !present {
             if self.subscribed && !self.wants.is_empty() && !oracle.diaries.contains_key(&self.name)
             {
-                oracle.session_lost(&self.name);
+                oracle.session_lost(&self.name, now);
             }
             self.received.clear();
             self.subscribed = self.wants.is_empty();
@@ -309,7 +315,7 @@ impl Client {
         all.sort_by_key(|(_, under_way)| under_way.order);
         for (id, under_way) in all {
             if under_way.node != self.node {
-                oracle.resent_elsewhere(under_way.message);
+                oracle.resent_elsewhere(under_way.message, under_way.node);
             }
             if !present {
                 // The server has forgotten what it received: a released one is over, and the
@@ -423,7 +429,10 @@ impl Client {
             retain: topic.starts_with(SIGN),
             topic: &topic,
             packet_id: Some(id_of(id)),
-            properties: PublishProperties::default(),
+            properties: PublishProperties {
+                message_expiry_interval: self.message_expiry_secs.filter(|_| self.version.is_v5()),
+                ..PublishProperties::default()
+            },
             payload: payload.as_bytes(),
         };
         out.extend_from_slice(&self.encode(&Packet::Publish(publish)));

@@ -189,6 +189,10 @@ pub(crate) enum Family {
     WillsOutage,
     /// Clients with Wills take their open connections over from other nodes, which publish the Wills.
     WillsTakenOver,
+    /// Clocks differ by hours or years, messages expire, and vehicles roam and leave retained messages.
+    Skewed,
+    /// The same without retained messages, while links are cut.
+    SkewedCut,
 }
 
 /// The first seed of families of more than one region. They came later, and no plan of an earlier
@@ -269,6 +273,9 @@ pub(crate) const BLACKOUTS: u64 = 25_000_000_000;
 
 /// The first seed of Wills that a takeover publishes.
 pub(crate) const TAKEOVERS: u64 = 26_000_000_000;
+
+/// The first seed of clocks that differ by more than messages live.
+pub(crate) const SKEWS: u64 = 27_000_000_000;
 
 impl Family {
     /// Every family of nodes that keep their sessions alone.
@@ -422,6 +429,9 @@ impl Family {
     pub(crate) const OF_READERS: [Self; 4] =
         [Self::Readers, Self::ReadersRoaming, Self::ReadersCut, Self::ReadersCrash];
 
+    /// Families whose messages expire, later than a run ends.
+    pub(crate) const SKEWED: [Self; 2] = [Self::Skewed, Self::SkewedCut];
+
     /// Whether its plan is one of [`one_broker`](crate::one_broker).
     pub(crate) fn is_of_one_broker(self) -> bool {
         Self::OF_READERS.contains(&self)
@@ -447,6 +457,7 @@ impl Family {
     /// The families that the seeds near this one take in turn.
     pub(crate) fn around(seed: u64) -> &'static [Self] {
         match seed {
+            SKEWS.. => &Self::SKEWED[..],
             TAKEOVERS.. => &[Self::WillsTakenOver],
             BLACKOUTS.. => &[Self::WillsOutage],
             ABSENCES.. => &[Self::GroupsOffline],
@@ -523,6 +534,9 @@ impl Family {
     pub(crate) fn waits(self) -> Waits {
         let usual = [Self::RushHard, Self::RushSentHard].contains(&self)
             || self.copying() != Copying::Alone;
+        if Self::OF_ORDER.contains(&self) {
+            return Waits::ORDERLY;
+        }
         if self.is_rush() && !usual { Waits::PATIENT } else { Waits::USUAL }
     }
 
@@ -555,6 +569,7 @@ impl Family {
                 | Self::ReadersRoaming
                 | Self::GroupsOffline
                 | Self::WillsTakenOver
+                | Self::Skewed
         )
     }
 
@@ -567,36 +582,9 @@ impl Family {
             || Self::OF_ORDER.contains(&self)
     }
 
-    /// Whether a node may be out of reach of all who know of a session for longer than the
-    /// session's client waits.
+    /// Whether a node may lose its links to all who know of a session. Session Present 0 is then judged
+    /// case by case (`world/presence.rs`); in other families it is always wrong.
     pub(crate) fn is_long_out_of_reach(self) -> bool {
-        matches!(
-            self,
-            Self::Severed
-                | Self::OneWay
-                | Self::Paused
-                | Self::Mixed
-                | Self::Wills
-                | Self::WillsCut
-                | Self::Forgotten
-                | Self::Lost
-                | Self::Slow
-                | Self::News
-                | Self::NewsRoaming
-                | Self::RushHard
-                | Self::RushCopies
-                | Self::RushAbroadHard
-                | Self::RushSentHard
-                | Self::RushStrict
-                | Self::RushLost
-                | Self::RushMachines
-                | Self::RushSentCopies
-                | Self::RushAbroadCopies
-                | Self::SlowForgotten
-                | Self::FickleAlone
-                | Self::FickleCopies
-                | Self::FickleMachines
-                | Self::FickleAbroadHard
-        )
+        matches!(self, Self::Severed | Self::Mixed | Self::FickleAlone)
     }
 }

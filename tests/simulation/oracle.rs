@@ -1,6 +1,6 @@
 //! What clients saw: the only judge of what nodes did.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 use std::ops::Range;
 
@@ -54,10 +54,9 @@ pub(crate) struct Message {
     pub(crate) acked_at: Option<u64>,
     /// By which node.
     pub(crate) acked_by: Option<usize>,
-    /// Whether it was sent to another node than at first, or to a session that had forgotten it:
-    /// then nodes that cannot talk to each other may take it for two.
-    pub(crate) resent_elsewhere: bool,
-    /// As above, with CONNACK having said that the session is new.
+    /// The node that it was sent to first, if it was then sent to another.
+    pub(crate) resent_from: Option<usize>,
+    /// Whether it was sent again after CONNACK had said that the session is new.
     pub(crate) resent_to_new_session: bool,
 }
 
@@ -78,7 +77,7 @@ pub(crate) struct Receiver {
     pub(crate) deliveries: Vec<MessageNo>,
     /// When each of those was.
     pub(crate) delivered_at: Vec<u64>,
-    /// How often each message was delivered.
+    /// How often each message was delivered. A retained one counts once: `readings` has its repetitions.
     pub(crate) counts: BTreeMap<MessageNo, u32>,
     /// All it got on retained topics, by topic, with repetitions. These are not among `deliveries`.
     pub(crate) readings: BTreeMap<String, Vec<Reading>>,
@@ -88,6 +87,10 @@ pub(crate) struct Receiver {
     pub(crate) roams: bool,
     /// How often CONNACK said that its session was gone.
     pub(crate) lost_sessions: u32,
+    /// When it last did.
+    pub(crate) lost_session_at: Option<u64>,
+    /// The nodes that have accepted it.
+    pub(crate) nodes: BTreeSet<usize>,
 }
 
 /// A message that a client got on a retained topic.
@@ -178,7 +181,7 @@ impl Oracle {
             sent_at: 0,
             acked_at: None,
             acked_by: None,
-            resent_elsewhere: false,
+            resent_from: None,
             resent_to_new_session: false,
         });
         MessageNo(self.messages.len() - 1)
@@ -221,8 +224,9 @@ impl Oracle {
     }
 
     /// A node accepted a client.
-    pub(crate) fn accepted(&mut self, client: &str, now: u64) {
+    pub(crate) fn accepted(&mut self, client: &str, node: usize, now: u64) {
         self.moves(client, now);
+        self.receivers.entry(client.into()).or_default().nodes.insert(node);
         if let Some(receiver) =
             self.receivers.get_mut(client).filter(|client| client.given_up.is_some())
         {
@@ -243,8 +247,8 @@ impl Oracle {
     }
 
     /// A client sent it to another node than at first.
-    pub(crate) fn resent_elsewhere(&mut self, message: MessageNo) {
-        self.messages[message.0].resent_elsewhere = true;
+    pub(crate) fn resent_elsewhere(&mut self, message: MessageNo, first: usize) {
+        self.messages[message.0].resent_from = Some(first);
     }
 
     /// A client sent it again, to a session that did not know it.
@@ -287,9 +291,10 @@ impl Oracle {
     }
 
     /// A client was told that its session is gone.
-    pub(crate) fn session_lost(&mut self, client: &str) {
+    pub(crate) fn session_lost(&mut self, client: &str, now: u64) {
         if let Some(receiver) = self.receivers.get_mut(client) {
             receiver.lost_sessions += 1;
+            receiver.lost_session_at = Some(now);
         }
     }
 
@@ -336,8 +341,11 @@ impl Oracle {
         let is_sent = |(number, it): (usize, &Message)| {
             it.sent && it.topic == topic && self.value(MessageNo(number)) == value
         };
-        let is_known = self.messages.iter().enumerate().any(is_sent);
+        // Removals all look alike, so one counts for each that was sent before it.
+        let sent: Vec<_> = self.messages.iter().enumerate().filter(|it| is_sent(*it)).collect();
+        let is_known = !sent.is_empty();
         let Some(receiver) = self.receivers.get_mut(client) else { return };
+        receiver.counts.extend(sent.into_iter().map(|(number, _)| (MessageNo(number), 1)));
         receiver.readings.entry(topic.into()).or_default().push(Reading { value, at: now });
         let is_wanted =
             receiver.wants.iter().any(|(filter, _)| verge_mqtt_proto::matches(filter, topic));

@@ -36,6 +36,7 @@ pub(crate) fn run(plan: &Plan) -> World {
             let vehicle = part.name.starts_with('v');
             client.has_wills = family.has_wills() && vehicle;
             client.next_terms = part.terms;
+            client.message_expiry_secs = Family::SKEWED.contains(&family).then_some(600);
             if family == Family::WillsTakenOver {
                 // A session that is resumed within the delay has no Will published [MQTT-3.1.3-9].
                 client.will_delay_secs = 0;

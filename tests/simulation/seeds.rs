@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use crate::family::{
     ABSENCES, BLACKOUTS, BORDERS, BROWNOUTS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family,
-    GRIDLOCKS, HASTY, JAMS, NEWS, ORDER, OUTAGES, REACH, READERS, RUSH, SENT, SIGNS, SLOW, STORMS,
-    STRANDED, TAKEOVERS, WHIMS, WIDE,
+    GRIDLOCKS, HASTY, JAMS, NEWS, ORDER, OUTAGES, REACH, READERS, RUSH, SENT, SIGNS, SKEWS, SLOW,
+    STORMS, STRANDED, TAKEOVERS, WHIMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -251,6 +251,11 @@ fn subscribers_end_with_the_retained_value_of_their_node() {
 }
 
 #[test]
+fn wrong_clocks_expire_nothing_and_order_no_retained_value() {
+    holds_unasked(seeds(SKEWS, SEEDS_OF_SIGNS));
+}
+
+#[test]
 fn the_only_connected_member_of_a_group_gets_every_message() {
     holds_unasked(seeds(ABSENCES, SEEDS_OF_ABSENCES));
 }
@@ -309,7 +314,9 @@ fn holds_for(seeds: Range<u64>) {
          without its owner's word"
     );
     let mut text = String::new();
-    for (plan, verdict) in failed.iter().take(SHOWN) {
+    for (plan, verdict) in
+        failed.iter().take(number("VERGE_SIM_SHOWN").map_or(SHOWN, |it| it as usize))
+    {
         if count > 1 {
             let _ = writeln!(text, "{}\n\nthe whole plan:\n{plan}", verdict.tail);
         }
@@ -343,5 +350,25 @@ fn the_same_seed_gives_the_same_log() {
             (world.oracle.hash(), world.oracle.lines, world.steps)
         });
         assert_eq!(twice[0], twice[1], "seed {seed}");
+    }
+}
+
+#[test]
+fn seeds_that_broke_a_guarantee_around_a_silent_node() {
+    for seed in [
+        // A message came late to the last segment of a node that the session had returned to.
+        48,
+        // A slow registry answer let a new QoS 2 message overtake a queued one.
+        385,
+        // A gathered segment stayed open, so that its node gathered no more.
+        6_000_000_089,
+        // A held publication replaced a newer retained value.
+        8_000_000_086,
+        // Packet ids were awaited from the wrong owner.
+        17_000_000_024,
+        // A replica had a message whose completion its owner forgot in a restart.
+        18_000_000_011,
+    ] {
+        holds_unasked(seed..seed + 1);
     }
 }

@@ -23,8 +23,12 @@ const SILENT: Range<u64> = 50..1_500;
 const BURST: Range<usize> = 200..500;
 
 impl Maker {
-    /// What each vehicle leaves for whoever comes later.
+    /// What each vehicle leaves for whoever comes later, and for a watcher at each node.
     fn signs(&mut self) {
+        for node in 0..self.plan.nodes {
+            // At one QoS, because MQTT keeps the order only within one.
+            self.add(format!("watcher-{node}"), vec![(format!("{SIGN}#"), QoS::AtLeastOnce)], node);
+        }
         for vehicle in self.vehicles.clone() {
             let topic = format!("{SIGN}{}", self.plan.clients[vehicle].name);
             for _ in 0..self.rng.random_range(5..20) {
@@ -127,6 +131,15 @@ impl Maker {
             Family::Signs => {
                 self.signs();
                 self.roam(1_000..5_000);
+            }
+            Family::Skewed | Family::SkewedCut => {
+                self.roam(1_000..5_000);
+                self.skews();
+                match self.plan.family == Family::SkewedCut {
+                    true => self.cuts(2..=8, SHORT),
+                    // Across a cut nothing but the clocks can order two retained values.
+                    false => self.signs(),
+                }
             }
             Family::SignsCrash => {
                 self.signs();
@@ -446,6 +459,15 @@ impl Maker {
             let (at, node) = (self.at(), self.node());
             let by = self.rng.random_range(-300_000..300_000);
             self.put(at, Act::Leap { node, by });
+        }
+    }
+
+    /// Clocks are wrong by up to two hours, or a year, from the beginning.
+    fn skews(&mut self) {
+        for node in 0..self.plan.nodes {
+            let most = if self.rng.random() { 2 } else { 365 * 24 } * 3_600_000;
+            let by = self.rng.random_range(-most..most);
+            self.put(0, Act::Leap { node, by });
         }
     }
 

@@ -198,6 +198,13 @@ impl Effects {
         up
     }
 
+    /// Sends a reading of this node's clocks on a lane, if its link is established.
+    pub(crate) fn send_time(&mut self, peer: NodeKey, lane: Lane, reading: Bytes) {
+        if self.established(peer, lane.link()) {
+            self.post(peer, lane, reading);
+        }
+    }
+
     /// Sends a frame once all writes so far are committed.
     pub(crate) fn send_committed(&mut self, peer: NodeKey, lane: Lane, frame: &Frame) {
         self.held.push((peer, lane, frame.encode()));

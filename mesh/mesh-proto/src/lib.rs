@@ -40,6 +40,7 @@ mod effects;
 mod harness;
 mod limits;
 mod persist;
+mod wall_clocks;
 
 pub use crate::config::{Addresses, MeshConfig, NodeInfo};
 pub use crate::core::{Counters, LogPlace, MeshCore, PeerSnapshot};

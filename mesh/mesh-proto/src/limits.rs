@@ -183,6 +183,10 @@ pub const LOOKUPS_MAX: usize = 65_536;
 /// several round trips of 300 ms, with losses on the way.
 pub const LOOKUP_PATIENCE: Duration = Duration::from_secs(2);
 
+/// How long it waits after that if no linked home has answered at all: about as long as a shard lets
+/// a CONNECT wait.
+pub(crate) const LOOKUP_SILENCE: Duration = Duration::from_secs(3);
+
 /// How long after its start a node waits for homes of which it has not heard: they may start at the same time.
 pub const MEMBERS_HEARD_WITHIN: Duration = Duration::from_secs(10);
 

@@ -357,7 +357,8 @@ pub enum Output {
         client: ClientKey,
     },
     /// Publish the Will of a client whose node is dead, unless the client is here, or the Will was
-    /// published before; then say `will_published`.
+    /// published before; then say `will_published`. If it is the Will of an open connection here,
+    /// another node has published it: close that connection.
     PublishWill {
         /// The client.
         client: ClientKey,

@@ -14,7 +14,8 @@
 //! The owner assigns a Will its identifier ([`MessageId::WILL`]) at CONNECT, and every node that
 //! publishes or receives the Will records it. A Will is therefore delivered once even if it is
 //! published twice, by partitioned replicas or by a node wrongly presumed dead. Once it is
-//! published, its owner discards it too (`[MQTT-3.1.2-10]`).
+//! published, its owner discards it too (`[MQTT-3.1.2-10]`), and closes the connection if that is
+//! still open, so that the client announces itself again.
 //!
 //! The replicas keep Wills in memory, and the owner resends them on each new link. An owner that is
 //! killed and restarts immediately has still lost its clients, so the Wills of its previous
@@ -41,6 +42,9 @@ const ENTRY_BYTES: usize = 256;
 /// Names of one frame of those that were published.
 const NAMES_PER_FRAME: usize = WILL_FRAME_BYTES / 32;
 
+/// Most withdrawn Wills that are remembered.
+const WITHDRAWN_MAX: usize = 4_096;
+
 type Keepers = SmallVec<[NodeKey; WILL_KEEPERS]>;
 
 /// An owner, and whether what it told was in an earlier incarnation than its present one.
@@ -50,6 +54,8 @@ type Life = (NodeKey, bool);
 #[derive(Debug, Default)]
 pub(crate) struct Wills {
     own: BTreeMap<ClientKey, KeptWill>,
+    /// Wills of this node's clients that were withdrawn. A keeper behind a cut still has them.
+    withdrawn: BTreeMap<MessageId, ClientKey>,
     /// What keepers are still to be told. One for each linked peer.
     telling: BTreeMap<NodeKey, Telling>,
     /// Peers that may be sent something.
@@ -61,6 +67,8 @@ pub(crate) struct Wills {
     /// Names, oldest first.
     published: VecDeque<MessageId>,
     known: BTreeSet<MessageId>,
+    /// Those that this node published for owners that it has not told yet.
+    unreported: BTreeSet<MessageId>,
     refused: u64,
     published_here: u64,
 }
@@ -98,6 +106,14 @@ impl Wills {
 
     /// Sets the Will of a client of this node.
     pub(crate) fn keep(&mut self, client: ClientKey, will: Option<KeptWill>, keepers: &Keepers) {
+        if let Some(old) =
+            self.own.get(&client).filter(|it| Some(it.id) != will.as_ref().map(|it| it.id))
+        {
+            self.withdrawn.insert(old.id, client.clone());
+            if self.withdrawn.len() > WITHDRAWN_MAX {
+                self.withdrawn.pop_first();
+            }
+        }
         match will {
             Some(will) => {
                 self.withdraw(&client, Some(will.id));
@@ -138,6 +154,24 @@ impl Wills {
         self.own.contains_key(client)
     }
 
+    /// Other nodes took this one for dead, and published or cancelled these Wills of its clients.
+    pub(crate) fn own_published(&self, names: &BTreeSet<MessageId>, fx: &mut Effects) {
+        for (client, will) in self.own.iter().filter(|(_, will)| names.contains(&will.id)) {
+            fx.push(Output::PublishWill { client: client.clone(), will: Box::new(will.clone()) });
+        }
+        // A client that has connected again is taken for gone all the same.
+        for (id, client) in names.iter().filter_map(|id| self.withdrawn.get_key_value(id)) {
+            if let Some(will) = self.own.get(client) {
+                let will = Box::new(KeptWill { id: *id, ..will.clone() });
+                fx.push(Output::PublishWill { client: client.clone(), will });
+            }
+        }
+    }
+
+    pub(crate) fn is_known_published(&self, id: MessageId) -> bool {
+        self.known.contains(&id)
+    }
+
     /// The nodes for which this one keeps a Will of the client.
     pub(crate) fn owners_of(&self, client: &ClientKey) -> impl Iterator<Item = NodeKey> {
         let owners = self.kept.iter().filter(|(_, owner)| owner.wills.contains_key(client));
@@ -156,8 +190,10 @@ impl Wills {
         let telling = Telling { begin: true, unsaid, ..Telling::default() };
         self.telling.insert(peer, telling);
         self.touched.insert(peer);
-        let theirs: Vec<MessageId> =
-            self.known.iter().copied().filter(|id| id.node == peer).collect();
+        // The owner may have published one too. Named twice, it learns that its client is taken for gone.
+        let unreported = self.unreported.extract_if(.., |id| id.node == peer);
+        let mut theirs: Vec<MessageId> = unreported.flat_map(|id| [id, id]).collect();
+        theirs.extend(self.known.iter().filter(|id| id.node == peer));
         for ids in theirs.chunks(NAMES_PER_FRAME) {
             let frame = WillsFrame::Published { ids: ids.to_vec() };
             fx.send(peer, Lane::Control, &Frame::Wills(frame));
@@ -264,6 +300,11 @@ impl Wills {
                 fx.push(Output::WillsPublished(ids));
             }
         }
+    }
+
+    /// A Will that this node has published is another node's.
+    pub(crate) fn report_later(&mut self, id: MessageId) {
+        self.unreported.insert(id);
     }
 
     /// A Will kept here is published.
@@ -468,6 +509,7 @@ impl Wills {
             && let Some(oldest) = self.published.pop_front()
         {
             self.known.remove(&oldest);
+            self.unreported.remove(&oldest);
         }
     }
 }

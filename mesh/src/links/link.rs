@@ -169,7 +169,7 @@ impl Link {
         self.silence.lock().unanswered(timing, frames)
     }
 
-    fn frames(&self) -> Frames {
+    pub(super) fn frames(&self) -> Frames {
         let ConnectionStats { frame_rx, frame_tx, .. } = self.conn.stats();
         let to_be_acknowledged = |of: FrameStats| of.stream + of.datagram + of.ping;
         Frames {

@@ -330,6 +330,13 @@ impl Links {
         Some(self.shared.open_link(peer, LinkKind::Fast)?.conn().rtt())
     }
 
+    /// How many frames a peer's fast link has received, acknowledgements included, and its round trip.
+    #[must_use]
+    pub fn received(&self, peer: NodeKey) -> Option<(u64, Duration)> {
+        let link = self.shared.open_link(peer, LinkKind::Fast)?;
+        Some((link.frames().heard, link.conn().rtt()))
+    }
+
     /// Counts since the start.
     #[must_use]
     pub fn stats(&self) -> LinkStats {

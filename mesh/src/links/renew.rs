@@ -111,7 +111,7 @@ impl Links {
     /// Certificates that expire soon are logged.
     ///
     /// # Errors
-    /// It is another node's identity, or cannot be used for TLS; nothing has changed.
+    /// It is another node's identity, is not yet valid, or cannot be used for TLS; nothing has changed.
     pub fn renew(&self, identity: MeshIdentity) -> Result<usize, IdentityError> {
         let shared = &self.shared;
         let node = shared.own_id().clone();
@@ -122,6 +122,7 @@ impl Links {
             node: node.clone(),
             detail: error.to_string(),
         };
+        identity.check_successor_of(&shared.current().identity)?;
         identity.revocation.inherit(&self.revocation());
         let server = server_config(&shared.config, &identity).map_err(refused)?;
         let current = Arc::new(Current::new(&shared.config, identity).map_err(refused)?);

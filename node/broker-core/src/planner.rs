@@ -26,6 +26,7 @@ use verge_storage::Batch;
 use verge_storage::key::LANE_OWN;
 use verge_storage::record::{MessageRecord, OutboxRecord};
 
+use self::retained::SentEarly;
 use crate::debts::{put_delivery, put_message};
 use crate::extension::v2x::Reading;
 use crate::late::recent::Recent;
@@ -103,6 +104,7 @@ pub struct Planner {
     topics: Topics,
     /// Whom a forwarded message is for.
     matches: Matches,
+    sent_early: SentEarly,
     /// What it lately accepted, if that is kept.
     pub(crate) recent: Option<Box<Recent>>,
 }
@@ -111,7 +113,13 @@ impl Planner {
     /// A planner of this node.
     #[must_use]
     pub fn new(shared: Arc<NodeShared>) -> Self {
-        Self { shared, topics: Topics::new(), matches: Matches::default(), recent: None }
+        Self {
+            shared,
+            topics: Topics::new(),
+            matches: Matches::default(),
+            sent_early: SentEarly::default(),
+            recent: None,
+        }
     }
 
     /// Plans `message`: puts rows for everything owed into `batch`.
@@ -183,7 +191,7 @@ impl Planner {
         match origin {
             Origin::Here => {}
             Origin::Node => {
-                self.uplink(&self.shared.rules.for_topic(name), message, batch, &mut plan)
+                self.uplink(&self.shared.rules.for_topic(name), message, now, batch, &mut plan)
             }
             Origin::Forwarded(targets) | Origin::Leaving(targets) | Origin::Entering(targets) => {
                 if self.matches.groups_unserved > 0 {
@@ -268,13 +276,20 @@ impl Planner {
             self.forward(matches, message, extent, batch, &mut plan);
             self.spread_retained(matches, message, extent, batch, &mut plan);
         }
-        self.uplink(&topic.rules, message, batch, &mut plan);
+        self.uplink(&topic.rules, message, now, batch, &mut plan);
         plan
     }
 
-    fn uplink(&self, rules: &RuleOutcome, message: &Message, batch: &mut Batch, plan: &mut Plan) {
+    fn uplink(
+        &self,
+        rules: &RuleOutcome,
+        message: &Message,
+        now: Now,
+        batch: &mut Batch,
+        plan: &mut Plan,
+    ) {
         for stream in rules.uplinks {
-            batch.append_outbox(*stream, &outbox_record(message));
+            batch.append_outbox(*stream, &outbox_record(message, now));
             self.shared.counters.uplink_selected(1);
             plan.stored = true;
         }
@@ -553,10 +568,11 @@ impl Within<'_> {
     }
 }
 
-fn outbox_record(message: &Message) -> OutboxRecord {
+fn outbox_record(message: &Message, now: Now) -> OutboxRecord {
     OutboxRecord {
         id: message.id,
-        published_at: message.stamp.wall(),
+        // A stamp may be ahead of the clock.
+        published_at: message.stamp.wall().min(now.wall),
         client_id: client_id_of(&message.publisher),
         topic: message.topic.as_str().into(),
         qos: message.qos.bits(),

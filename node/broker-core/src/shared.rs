@@ -7,13 +7,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashSet;
-use verge_model::{Class, ClientKey, Hlc, Incarnation, MessageId, NodeKey, UnixMillis};
+use verge_model::{Class, ClientKey, Hlc, Incarnation, MessageId, NodeKey, Now, UnixMillis};
 use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::message::Message;
 use verge_storage::{Health, MemoryStore, Store};
 
 use crate::arrivals::Arrivals;
 use crate::copies::{Copies, Copying};
+use crate::doubt::DoubtLimit;
 use crate::drops::{DropExamples, Dropped};
 use crate::extension::{EventKind, Extensions};
 use crate::histogram::Histogram;
@@ -21,7 +23,9 @@ use crate::late::Notices;
 use crate::ledger::{Counters, Ledger, Settled};
 use crate::liveness::Liveness;
 use crate::memory::Memory;
+use crate::own_clock::OwnClock;
 use crate::parked::ParkedCounts;
+use crate::peer_clocks::PeerClocks;
 use crate::places::Places;
 use crate::retained::{Retained, RetainedLimits};
 use crate::router::{Router, SharedSettings};
@@ -31,6 +35,9 @@ use crate::silences::Silences;
 use crate::spans::Spans;
 use crate::topic_policy::TopicRules;
 use crate::wills::PublishedWills;
+
+/// How far stamps stay ahead of a clock that was set back: ten seconds, in the unit of [`Hlc`].
+const STAMP_LEAD_MAX: u64 = 10_000 << 16;
 
 /// Bits of a queue position or session number below the incarnation: numbers given in one life of
 /// a node lie above all of its earlier incarnations, without a look at what is stored.
@@ -64,6 +71,10 @@ pub struct NodeShared {
     pub places: Places,
     /// Which nodes do not answer.
     pub(crate) silences: Silences,
+    /// How long QoS 2 messages wait for a silent node.
+    pub doubt: DoubtLimit,
+    pub(crate) peer_clocks: PeerClocks,
+    pub(crate) own_clock: Arc<OwnClock>,
     /// Class, scope, promise and uplink by topic.
     pub rules: TopicRules,
     /// SQL rules and payload validations.
@@ -115,11 +126,13 @@ impl NodeShared {
     #[must_use]
     pub fn new(node: NodeKey, incarnation: Incarnation, rules: TopicRules) -> Self {
         let life = u64::from(incarnation) << LIFE_BITS;
+        let retained = Retained::default();
         Self {
             node,
             incarnation,
             router: Router::new(),
-            retained: Retained::default(),
+            own_clock: Arc::clone(&retained.own_clock),
+            retained,
             ledger: Ledger::default(),
             counters: Counters::default(),
             handover_served: Histogram::default(),
@@ -128,6 +141,8 @@ impl NodeShared {
             parked: ParkedCounts::default(),
             places: Places::default(),
             silences: Silences::default(),
+            doubt: DoubtLimit::new(DoubtLimit::DEFAULT),
+            peer_clocks: PeerClocks::default(),
             rules,
             sql: Engine::default(),
             spans: Arc::default(),
@@ -161,6 +176,12 @@ impl NodeShared {
     pub fn with_copies(self, copying: Copying) -> Self {
         let copies = Copies::restore(copying, self.store());
         Self { copies, ..self }
+    }
+
+    /// The same, with `handover.doubt_max` as configured.
+    #[must_use]
+    pub fn with_doubt_max(self, limit: std::time::Duration) -> Self {
+        Self { doubt: DoubtLimit::new(limit), ..self }
     }
 
     /// What is stored, to be read: rows that were committed.
@@ -253,7 +274,8 @@ impl NodeShared {
     /// The same, with these bounds of retained messages.
     #[must_use]
     pub fn with_retained(self, limits: RetainedLimits) -> Self {
-        Self { retained: Retained::new(limits), ..self }
+        let retained = Retained::new(limits);
+        Self { own_clock: Arc::clone(&retained.own_clock), retained, ..self }
     }
 
     /// The name of the next message this node accepts.
@@ -294,19 +316,48 @@ impl NodeShared {
         SessionNo(self.session_no.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// A stamp greater than any this node gave before.
+    /// A stamp greater than any this node gave before, unless its clock was set back by more than
+    /// ten seconds: a clock that was corrected must not keep stamps in the future.
     #[must_use]
     pub fn stamp(&self, wall: UnixMillis) -> Hlc {
         let floor = Hlc::from_wall(wall).0;
-        let next = |last: u64| Some((last + 1).max(floor));
-        let last = self.stamp.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
-        Hlc((last.unwrap_or_else(|last| last) + 1).max(floor))
+        let next = |last: u64| {
+            if last < floor || last - floor > STAMP_LEAD_MAX { floor } else { last + 1 }
+        };
+        let last =
+            self.stamp.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+        Hlc(next(last.unwrap_or_else(|last| last)))
     }
 
-    /// Takes note of a stamp given elsewhere or in an earlier incarnation: those given from now on are
-    /// greater, whatever the clock says.
+    /// The stamp of a publication. A retained one is stamped above the value that is kept for its
+    /// topic, whose clock may have been ahead. That lead affects no other topic.
+    #[inline]
+    pub(crate) fn stamp_for(&self, topic: &TopicName, retain: bool, now: Now) -> Hlc {
+        let stamp = self.stamp(now.wall);
+        if retain { self.above_kept(topic, stamp, now) } else { stamp }
+    }
+
+    fn above_kept(&self, topic: &TopicName, stamp: Hlc, now: Now) -> Hlc {
+        let Some(kept) =
+            self.retained.stamp_of(topic.as_str(), now.mono).filter(|kept| *kept >= stamp)
+        else {
+            return stamp;
+        };
+        // Two shards may read the same kept value, and must not give the same stamp.
+        Hlc(kept.0.saturating_add(1 + self.next_queue_seq() % 1_024))
+    }
+
+    /// Takes note of a stamp given elsewhere: those given from now on are greater, unless it is more
+    /// than ten seconds ahead of the clock.
     pub fn note_stamp(&self, stamp: Hlc) {
         self.stamp.fetch_max(stamp.0, Ordering::Relaxed);
+    }
+
+    /// By how many milliseconds a peer's wall clock is ahead of this node's, less the delay of the path
+    /// from it. `None` if it has not told its clock.
+    #[must_use]
+    pub fn clock_offset(&self, peer: NodeKey) -> Option<i64> {
+        self.peer_clocks.offset(peer)
     }
 
     /// The nodes that keep retained messages with us.
@@ -330,12 +381,39 @@ mod tests {
     use super::*;
 
     #[test]
+    fn stamps_return_to_a_clock_that_was_corrected() {
+        let shared = NodeShared::new(NodeKey(1), 1, TopicRules::default());
+        assert_eq!(shared.stamp(UnixMillis(9_000_000)).wall(), UnixMillis(9_000_000));
+        let first = shared.stamp(UnixMillis(1_000));
+        assert_eq!(first.wall(), UnixMillis(1_000));
+        assert!(first < shared.stamp(UnixMillis(1_000)));
+    }
+
+    #[test]
+    fn a_retained_publication_is_stamped_above_the_kept_value_of_its_topic_only() {
+        let shared = NodeShared::new(NodeKey(1), 1, TopicRules::default());
+        let [topic, other] = ["t", "u"].map(|name| TopicName::parse(name).unwrap());
+        let at = |millis| Now { mono: verge_model::Millis(millis), wall: UnixMillis(millis) };
+        let (stamp, now) = (Hlc::from_wall(UnixMillis(9_000_000)), at(1_000));
+        let extent = verge_model::Extent::default();
+        let value =
+            crate::retained::RetainedValue { stamp, node: NodeKey(2), message: None, extent };
+        shared.retained.apply(&topic, value);
+        let [one, two] = [(); 2].map(|()| shared.stamp_for(&topic, true, now));
+        assert!(one > stamp && two > stamp && one != two);
+        assert_eq!(shared.stamp_for(&topic, false, now).wall(), now.wall);
+        assert_eq!(shared.stamp_for(&other, true, now).wall(), now.wall);
+        shared.retained.note_set("t", stamp, now);
+        assert_eq!(shared.stamp_for(&topic, true, at(6_000)).wall(), UnixMillis(9_005_000));
+    }
+
+    #[test]
     fn stamps_grow_and_numbers_of_a_later_life_are_greater() {
         let first = NodeShared::new(NodeKey(1), 1, TopicRules::default());
         let second = NodeShared::new(NodeKey(1), 2, TopicRules::default());
         assert!(first.stamp(UnixMillis(5)) < first.stamp(UnixMillis(5)));
         assert!(first.stamp(UnixMillis(9)) < first.stamp(UnixMillis(3)));
-        let stored = first.stamp(UnixMillis(50_000));
+        let stored = first.stamp(UnixMillis(5_000));
         second.note_stamp(stored);
         assert!(stored < second.stamp(UnixMillis(1)), "the clock was set back");
         assert!(first.next_queue_seq() < first.next_queue_seq());

@@ -16,9 +16,18 @@ impl Silences {
         self.0.lock().entry(node).and_modify(|since| *since = at.min(*since)).or_insert(at);
     }
 
-    /// A node has answered.
-    pub(crate) fn end(&self, node: NodeKey) {
-        self.0.lock().remove(&node);
+    /// A node has answered. Returns whether it was silent.
+    pub(crate) fn end(&self, node: NodeKey) -> bool {
+        self.0.lock().remove(&node).is_some()
+    }
+
+    /// When the last of the silent nodes fell silent.
+    pub(crate) fn latest(&self) -> Option<Millis> {
+        self.0.lock().values().copied().max()
+    }
+
+    pub(crate) fn any(&self, is_so: impl Fn(NodeKey) -> bool) -> bool {
+        self.0.lock().keys().copied().any(is_so)
     }
 
     pub(crate) fn since(&self, node: NodeKey) -> Option<Millis> {

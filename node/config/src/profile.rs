@@ -136,6 +136,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             linger: secs(30),
             imports_max: pick(1_024, 4_096),
             will: TakeoverWill::Suppress,
+            doubt_max: crate::sections::doubt_max(),
         },
         steering: SteeringSection { enabled: false, margin_m: 50, dwell: secs(2), rest: secs(60) },
         mesh: MeshSection {

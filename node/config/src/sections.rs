@@ -298,6 +298,13 @@ pub struct HandoverSection {
     /// Whether the Will of a connection that another node takes over is published.
     #[serde(default)]
     pub will: TakeoverWill,
+    /// How long QoS 2 messages that are in doubt wait for a silent node.
+    #[serde(default = "doubt_max")]
+    pub doubt_max: Text<Span>,
+}
+
+pub(crate) fn doubt_max() -> Text<Span> {
+    Text(Span(verge_broker_core::doubt::DoubtLimit::DEFAULT))
 }
 
 /// `[steering]`

@@ -6,6 +6,7 @@
 pub mod claim;
 pub mod class;
 pub mod client;
+pub mod clock_skips;
 pub mod feature;
 pub mod geo;
 pub mod hlc;

@@ -37,6 +37,7 @@ pub(super) async fn metrics(
     let mut counters = admin.shared.counters.snapshot().metrics();
     counters.extend(admin.shared.ledger.metrics());
     counters.extend(admin.shared.parked.metrics());
+    counters.push(admin.shared.doubt.metric());
     counters.extend(admin.shared.extensions.counts.metrics());
     counters.extend(admin.shared.router.pressure().metrics());
     let mesh = admin.mesh.load();
@@ -56,7 +57,7 @@ pub(super) async fn metrics(
         ),
         (
             "retained_ahead_total",
-            "Retained messages of other nodes refused because of a timestamp in the future",
+            "Retained messages of other nodes with a timestamp in the future",
             admin.shared.retained.ahead_count(),
         ),
     ] {

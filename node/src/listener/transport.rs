@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Buf;
+use rustix::event::{PollFd, PollFlags};
 use rustix::net::{RecvFlags, SendFlags};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -138,6 +139,14 @@ impl Socket {
             *may_read |= ready.read;
             *ended |= ready.ended;
         }
+    }
+
+    /// Whether the peer has closed its side. With `ask`, the kernel is asked, in case the shard has not
+    /// been told yet.
+    pub(crate) fn has_ended(&self, ask: bool) -> bool {
+        let Home::Shard { stream, ended, .. } = &self.0 else { return false };
+        let mut watched = [PollFd::new(stream, PollFlags::RDHUP)];
+        *ended || ask && rustix::event::poll(&mut watched, 0).is_ok_and(|ready| ready > 0)
     }
 
     /// What a shard watches.

@@ -27,7 +27,9 @@ use verge_service::mesh::names::NameWatch;
 use verge_storage::{Batch, Promise, Store};
 use verge_storage_rocksdb::WriterHandle;
 
+use self::send::is_request;
 use super::SettingsSink;
+use super::silence::SilenceWatch;
 use super::to_shards::ToShards;
 use super::view::{MeshView, Seen};
 use crate::mailbox::hub::{Found, HubDone, HubItem};
@@ -88,6 +90,7 @@ pub(super) struct Driver {
     rows: mpsc::Receiver<RowsRead>,
     view: Arc<ArcSwap<MeshView>>,
     settings: SettingsSink,
+    silence: SilenceWatch,
     view_due: Millis,
     /// The soonest that it is made anew.
     view_rests_until: Millis,
@@ -160,6 +163,7 @@ impl Driver {
             rows,
             view,
             settings,
+            silence: SilenceWatch::default(),
             view_due: Millis(0),
             view_rests_until: Millis(0),
             tidy_due: Millis(0),
@@ -256,6 +260,11 @@ impl Driver {
             self.hub.handle_timeout(now);
         }
         self.uplink.handle_timeout(now);
+        if let Some(links) = &self.links {
+            for (peer, time) in self.silence.check(|peer| links.received(peer), now.mono) {
+                self.hub.note_unanswered(peer, time, now);
+            }
+        }
         if self.view_due <= now.mono {
             self.publish(now);
         }
@@ -393,6 +402,9 @@ impl Driver {
             }
             HubOutput::Send { peer, lane, frame } => {
                 tracing::trace!(%peer, ?lane, kind = frame.first(), bytes = frame.len(), "frame sent");
+                if let Some(links) = self.links.as_ref().filter(|_| is_request(lane, &frame)) {
+                    self.silence.asked(peer, || links.received(peer), now.mono);
+                }
                 self.send(peer, lane_of(lane), frame);
             }
             HubOutput::Datagram { peer, bytes } => {
@@ -500,7 +512,9 @@ impl Driver {
         let longest = links.iter().map(|link| link.rtt).max();
         self.hub.note_round_trip(longest.unwrap_or_default());
         for (peer, time) in self.links.iter().flat_map(Links::unanswered) {
-            self.hub.note_unanswered(peer, time, now);
+            if !self.silence.is_silent(peer) {
+                self.hub.note_unanswered(peer, time.filter(|time| !time.is_zero()), now);
+            }
         }
         let core = self.hub.core();
         let stats = self.links.as_ref().map_or_else(LinkStats::default, Links::stats);
@@ -519,7 +533,8 @@ impl Driver {
     fn next_due(&self) -> Millis {
         let blocked = !self.commits.is_empty() || self.to_shards.waiting() > 0;
         let retry = blocked.then(|| self.clock.now().mono + RETRY);
-        let due = [Some(self.hub.poll_timeout()), self.uplink.poll_timeout(), retry];
+        let silence = self.silence.poll_timeout();
+        let due = [Some(self.hub.poll_timeout()), self.uplink.poll_timeout(), silence, retry];
         due.into_iter().flatten().fold(self.view_due.min(self.tidy_due), Millis::min)
     }
 }

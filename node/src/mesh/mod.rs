@@ -12,6 +12,7 @@
 
 mod driver;
 pub mod peers;
+mod silence;
 mod to_shards;
 pub mod view;
 

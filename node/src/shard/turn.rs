@@ -413,6 +413,7 @@ impl Driver {
             }
             if !is_silent {
                 (self.arrivals_left, self.is_busy) = (self.arrivals_left - 1, true);
+                self.look_for_end(id, true);
                 self.feed(id, now);
             }
             if !is_quic {

@@ -7,6 +7,7 @@ mod clock;
 mod damaged;
 mod failing;
 pub(crate) mod full;
+mod mesh_clocks;
 mod power;
 mod shim;
 

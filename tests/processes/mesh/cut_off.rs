@@ -26,7 +26,7 @@ fn who_subscribes_behind_a_cut_gets_what_was_published_since_when_it_heals() {
         }
         send(&mut operator, topic, 0..10);
         pause(millis(1_000));
-        vehicle.connect(country.nodes[1].mqtt);
+        vehicle.connect_patiently(country.nodes[1].mqtt);
         vehicle.subscribe(topic, QoS::ExactlyOnce);
         pause(millis(1_000));
         send(&mut operator, topic, 10..200);
@@ -115,7 +115,7 @@ fn a_session_begun_behind_a_cut_outlasts_a_clean_start_that_could_not_know_of_it
         before.disconnect();
     }
     let (mut operator, mut vehicle) = (Client::v5("operator"), Client::v5("vehicle"));
-    operator.connect(rsu.mqtt);
+    operator.connect_patiently(rsu.mqtt);
     assert!(!vehicle.connect(rsu.mqtt));
     vehicle.subscribe("commands", QoS::ExactlyOnce);
     vehicle.disconnect();

@@ -3,16 +3,20 @@
 use std::net::Ipv4Addr;
 
 use serde_json::json;
+use verge_mqtt_proto::QoS;
 
 use super::relay::{Relay, Way};
+use crate::client::Client;
 use crate::functions::{deploy, state, tagging};
 use crate::node::Node;
-use crate::rules::{send, subscriber};
+use crate::rules::send;
 use crate::site::Site;
 use crate::time::until;
 
 fn answer(node: &Node, client: &str) -> String {
-    let mut client = subscriber(node, client, "$local/out");
+    let mut client = Client::v5(client).with_clean_start();
+    client.connect(node.mqtt);
+    client.subscribe("$local/out", QoS::AtLeastOnce);
     send(&mut client, "in", &json!(1));
     client.next().text().to_owned()
 }

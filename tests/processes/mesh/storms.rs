@@ -1,7 +1,7 @@
 //! Traffic on a mesh with bad paths and faults.
 //!
 //! These tests need the machine to themselves. `make test` runs the first one last, with four nodes;
-//! `make soak` runs both with four, and `make storms` with many for long. `VERGE_MESH_NODES` and
+//! `make soak` runs all with four, and `make storms` with many for long. `VERGE_MESH_NODES` and
 //! `VERGE_MESH_SECS` set the size, and `VERGE_MESH_SEED` replays a run as far as real time allows.
 
 use rand::rngs::StdRng;
@@ -136,6 +136,41 @@ fn nothing_is_lost_whatever_happens_to_nodes_and_paths() {
     for node in &mut country.nodes {
         assert!(node.is_running(), "{}", node.name);
     }
+}
+
+#[test]
+#[ignore = "needs the machine to itself: make soak"]
+fn nothing_is_lost_or_doubled_while_nodes_and_links_stall() {
+    let (nodes, span, seed) = measures();
+    let site = Site::new();
+    let mut country = Country::new(&site, nodes, []).started();
+    let mut rng = StdRng::seed_from_u64(seed);
+    // Publishers and subscribers move during the stalls, also to and from the stalled node.
+    let plan = Plan { steady: 3 * nodes, ..plan(nodes, seed) };
+    let outcome = run(&mut country, plan, |country, _| {
+        let end = now() + span.max(Duration::from_secs(60));
+        while now() < end {
+            pause(millis(rng.random_range(500..2_000)));
+            let ((one, other), kind) = (pair(nodes, &mut rng), rng.random_range(0..3));
+            let stall = |is_on: bool| {
+                let way = if is_on { Way::CUT } else { Way::CLEAR };
+                match kind {
+                    0 => country.nodes[one].signal(if is_on { "STOP" } else { "CONT" }),
+                    1 => country.relay.around(one, way),
+                    _ => country.relay.between(one, other, way),
+                }
+            };
+            let lasts = millis(rng.random_range(1_000..8_000));
+            println!("stall of kind {kind}, nodes {one} and {other}, {lasts:?}");
+            stall(true);
+            pause(lasts);
+            stall(false);
+        }
+    });
+    println!("{outcome:?}");
+    assert!(outcome.moves > 0 && (outcome.forgotten, outcome.again) == (0, 0), "{outcome:?}");
+    country.has_let_go(SOON);
+    country.balances();
 }
 
 fn pair(nodes: usize, rng: &mut StdRng) -> (usize, usize) {

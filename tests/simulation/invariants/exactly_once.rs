@@ -1,56 +1,71 @@
-//! QoS 2 messages come exactly once, through crashes of nodes that come back with their disks and
-//! through cuts that end before a CONNECT has waited for too long.
+//! QoS 2 messages come exactly once, however long nodes and links are silent.
 //!
-//! Where a session was served without the word of its owner, they come at least once: what the
-//! owner delivered a moment before may be in an older log too, whose copies of late messages nobody
-//! in reach knows to be over. A node that was said not to come back, and does, sends again what was
-//! taken from it just before it died (docs/operations.md). Who stays at its node is touched by neither. A
-//! message may also come twice whose publisher sent it again to a node that could not ask the one it
-//! sent it to at first, or to a session that was said to be new. And so may one that was promised
-//! less than `synced`, where the power fails.
+//! Only a fault that the run has injected excuses a repetition, and only of a message that it concerns:
+//!
+//! | the message | may repeat because |
+//! |---|---|
+//! | was promised less than `synced`, and the power fails | its node forgets having sent it |
+//! | was sent to a node that died and was decommissioned, and then to another | nobody knows whether the first took it |
+//! | is older than the death of a decommissioned node that had served its receiver | nobody knows whether that node delivered it |
+//! | was exchanged with a node that nobody heard (`world/hidden.rs`) | the client's next node cannot know of that one |
+//! | was under way when its publisher or receiver got Session Present 0 | the client has discarded its state |
+//!
+//! The world judges each Session Present 0 as it happens (`world/presence.rs`).
 
-use verge_broker_core::copies::Copying;
 use verge_mqtt_proto::QoS;
 
 use crate::family::Family;
-use crate::oracle::Receiver;
+use crate::oracle::{MessageNo, Receiver};
 use crate::world::World;
 
 pub(super) fn judge(world: &mut World, family: Family) {
-    let unheard = world.served_without_owner() > 0;
-    let forgotten = [Family::Forgotten, Family::SlowForgotten].contains(&family);
-    let is_borne = (unheard || forgotten) && !family.is_fault_free();
-    let (power, oracle) = (world.power(), &mut world.oracle);
-    let mut doubled = Vec::new();
-    // What fickle members leave to a group has been in their logs.
-    let stays = |it: &Receiver| !it.roams && !Family::FICKLE.contains(&family);
-    for (name, receiver) in oracle.receivers.iter().filter(|(_, it)| !is_borne || stays(it)) {
-        for (number, count) in &receiver.counts {
-            let message = &oracle.messages[number.0];
+    let mut wrong = Vec::new();
+    for (name, receiver) in &world.oracle.receivers {
+        for (number, count) in receiver.counts.iter().filter(|(_, count)| **count > 1) {
+            let message = &world.oracle.messages[number.0];
             let qos = receiver
                 .wants
                 .iter()
                 .filter(|(filter, _)| verge_mqtt_proto::matches(filter, &message.topic))
                 .map(|(_, qos)| message.qos.min(*qos))
                 .max();
-            let unsure = message.resent_to_new_session
-                || (message.resent_elsewhere && (is_borne || family.copying() != Copying::Alone));
-            // Beyond a border that is cut it was told that its session is new.
-            let unsure = unsure || family == Family::RushAbroadHard && receiver.lost_sessions > 0;
-            if *count > 1 && qos == Some(QoS::ExactlyOnce) && !unsure && power.keeps(&message.topic)
-            {
-                doubled.push(format!("{name} got {} {count} times", number.0));
+            if qos == Some(QoS::ExactlyOnce) && !may_repeat(world, *number, name, receiver) {
+                let how = if message.resent_from.is_some() { "resent" } else { "sent once" };
+                wrong.push(format!("{name} got {} {count} times, {how}", number.0));
             }
         }
-        if unheard && family.is_fault_free() {
-            doubled.push("a session was served without its owner, who was well".into());
-        }
-        // A node may be cut off from all who know of a session for longer than its client waits.
         if receiver.lost_sessions > 0 && !family.is_long_out_of_reach() {
-            doubled.push(format!("{name} was told that its session is gone"));
+            wrong.push(format!("{name} was told that its session is gone"));
         }
     }
-    for what in doubled {
-        oracle.fail("exactly once", what);
+    if family.is_fault_free() && world.served_without_owner() > 0 {
+        wrong.push("a session was served without its owner, who was well".into());
     }
+    for what in wrong {
+        world.oracle.fail("exactly once", what);
+    }
+}
+
+/// Whether an injected fault excuses that a receiver got a message twice.
+pub(super) fn may_repeat(
+    world: &World,
+    number: MessageNo,
+    name: &str,
+    receiver: &Receiver,
+) -> bool {
+    let message = &world.oracle.messages[number.0];
+    let went_with = |node: &usize| {
+        world.given_up.contains_key(node) && message.sent_at <= world.nodes[*node].killed_at
+    };
+    let was_hidden = world.hidden_visits.iter().any(|visit| {
+        let was_resent =
+            visit.client == message.publisher && message.resent_from == Some(visit.node);
+        was_resent && visit.time.contains(&message.sent_at)
+            || visit.client == name && visit.received.contains(&number)
+    });
+    !world.power().keeps(&message.topic)
+        || was_hidden
+        || message.resent_from.iter().chain(&receiver.nodes).any(went_with)
+        || message.resent_to_new_session
+        || receiver.lost_session_at.is_some_and(|at| message.sent_at <= at)
 }

@@ -24,7 +24,6 @@ pub(super) fn judge(world: &mut World, family: Family) {
     if !family.has_group() {
         return;
     }
-    let unsure = world.served_without_owner() > 0 && !family.is_fault_free();
     let oracle = &world.oracle;
     let mut wrong = Vec::new();
     for (number, message) in oracle.messages.iter().enumerate() {
@@ -32,8 +31,12 @@ pub(super) fn judge(world: &mut World, family: Family) {
             continue;
         }
         let Some(count) = deliveries(oracle, number) else { return };
-        let resent = message.resent_elsewhere || message.resent_to_new_session;
-        let once = message.qos == QoS::ExactlyOnce && !resent && !unsure;
+        let mut members =
+            oracle.receivers.iter().filter(|(_, it)| it.counts.contains_key(&MessageNo(number)));
+        let once = message.qos == QoS::ExactlyOnce
+            && !members.any(|(name, it)| {
+                super::exactly_once::may_repeat(world, MessageNo(number), name, it)
+            });
         if count == 0 || (count > 1 && once) {
             wrong.push(format!("{number} came to the group {count} times"));
         }

@@ -14,17 +14,16 @@ pub(super) fn judge(world: &mut World) {
     let oracle = &mut world.oracle;
     let mut wrong = Vec::new();
     for (number, message) in oracle.messages.iter().enumerate() {
-        // A retained message outlasts its time, and a newer one may replace it: `readers` judges those.
-        let Some(acked_at) = message.acked_at.filter(|_| !message.topic.starts_with(SIGN)) else {
-            continue;
-        };
+        let Some(acked_at) = message.acked_at else { continue };
         let all = oracle.receivers.iter().flat_map(|(name, receiver)| {
             let got = receiver.counts.contains_key(&MessageNo(number));
             let later = receiver.later.iter().filter(|(filter, _)| matches(filter, &message.topic));
             later.map(move |(_, asked)| (name, asked, got))
         });
         // What is on its way for one is delivered to all who want it when it arrives.
-        let is_wanted = all.clone().any(|(_, asked, _)| asked.start <= acked_at + WAY);
+        // A retained message is also sent to those who subscribe later.
+        let is_wanted = message.topic.starts_with(SIGN)
+            || all.clone().any(|(_, asked, _)| asked.start <= acked_at + WAY);
         for (name, asked, got) in all {
             if !got && message.sent_at >= asked.end.saturating_add(WAY) {
                 wrong.push(format!("{name} never got {number} on {}", message.topic));

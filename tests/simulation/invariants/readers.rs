@@ -1,5 +1,6 @@
 //! A subscriber of a retained topic ends with the value that its node keeps. One that stays at its node
-//! never gets an older value after a newer one, although it may miss a value or get one again.
+//! gets an older value after a newer one only as a publication that it has not had, and gets a value again
+//! only after that, or in a race with its SUBSCRIBE. `late_routes` checks that it misses none.
 //!
 //! Each topic has one publisher, so the numbers of its messages are in the order of their age.
 
@@ -50,10 +51,10 @@ pub(super) fn judge(world: &mut World, family: Family) {
     let mut wrong = Vec::new();
     for (name, receiver) in oracle.receivers.iter().filter(|(_, receiver)| !receiver.roams) {
         for (topic, got) in &receiver.readings {
-            if let Some(Reading { value, at }) = first_older(oracle, topic, got) {
+            if let Some(Reading { value, at }) = first_needless(oracle, topic, got) {
                 let (at, seen) = (at / MS, history(oracle, name, topic, got));
                 wrong.push(format!(
-                    "{name} got {value:?} on {topic} at {at} ms, after a newer one; {seen}"
+                    "{name} got {value:?} on {topic} at {at} ms, without cause; {seen}"
                 ));
             }
         }
@@ -66,20 +67,30 @@ pub(super) fn judge(world: &mut World, family: Family) {
     }
 }
 
-/// The first reading that is older than the one before it. Removals all look alike, so each is taken
-/// for the earliest one that it can be.
-fn first_older(oracle: &Oracle, topic: &str, got: &[Reading]) -> Option<Reading> {
-    let mut newest = 0;
+/// The first repetition that is not of the newest value, or that no older value made necessary. Removals
+/// all look alike, so each is taken for the earliest one that it can be.
+fn first_needless(oracle: &Oracle, topic: &str, got: &[Reading]) -> Option<Reading> {
+    let (mut newest, mut had) = (0, BTreeSet::new());
+    // The SUBSCRIBE and a publication may both send one value.
+    let mut repeats_left = 1_u32;
     for reading in got {
         let can_be = |number: &usize| {
             let message = &oracle.messages[*number];
             let was_sent = message.topic == topic && message.sent && message.sent_at <= reading.at;
             was_sent && oracle.value(MessageNo(*number)) == reading.value
         };
-        let Some(number) = (newest..oracle.messages.len()).find(can_be) else {
+        let mut candidates = (0..oracle.messages.len()).filter(can_be);
+        let not_older = candidates.clone().find(|number| *number >= newest);
+        let Some(number) = not_older.or_else(|| candidates.find(|it| !had.contains(it))) else {
             return Some(*reading);
         };
-        newest = number;
+        let is_repeat = !had.insert(number) && reading.value.is_some();
+        if is_repeat && repeats_left == 0 {
+            return Some(*reading);
+        }
+        repeats_left += u32::from(number < newest || reading.value.is_none());
+        repeats_left -= u32::from(is_repeat);
+        newest = newest.max(number);
     }
     None
 }

@@ -9,9 +9,11 @@ mod act;
 mod custody;
 mod drain;
 mod faults;
-pub(crate) mod honest;
+pub(crate) mod hidden;
+mod honest;
 pub(crate) mod network;
 pub(crate) mod node;
+mod presence;
 mod run;
 mod wires;
 
@@ -79,6 +81,9 @@ pub(crate) struct World {
     /// Nodes of which an operator said that they will not come back: when, and until when nobody knew what
     /// their clients want.
     pub(crate) given_up: BTreeMap<usize, Range<u64>>,
+    /// By client, if no other node heard its node at CONNACK.
+    unheard_visits: BTreeMap<usize, hidden::Unheard>,
+    pub(crate) hidden_visits: Vec<hidden::HiddenVisit>,
     /// When the first node was killed.
     pub(crate) killed_at: Option<u64>,
     /// When the last one started.
@@ -137,6 +142,11 @@ enum Event {
         lane: Lane,
         link: u64,
         frame: Bytes,
+    },
+    /// A node checks whether a peer has acknowledged a request, as the driver does.
+    Check {
+        from: usize,
+        to: usize,
     },
     Datagram {
         from: usize,
@@ -205,6 +215,7 @@ impl World {
                     takeover_will: family.takeover_will(),
                     power,
                     is_lost: false,
+                    killed_at: 0,
                     disk: MemoryDisk::default(),
                     log_id: rng.random(),
                     process: None,
@@ -230,6 +241,8 @@ impl World {
             unreachable: 0,
             forgotten: 0,
             given_up: BTreeMap::new(),
+            unheard_visits: BTreeMap::new(),
+            hidden_visits: Vec::new(),
             killed_at: None,
             started_at: 0,
         };
@@ -395,6 +408,7 @@ impl World {
                 self.oracle.died(&client.name, will, client.connecting_since, self.now);
             }
         }
+        self.nodes[node].killed_at = self.now;
         self.unreachable += self.nodes[node].served_without_owner();
         self.forgotten += self.nodes[node].forgotten();
         self.nodes[node].kill();

@@ -13,6 +13,8 @@ pub(crate) struct Network {
     /// Links that stand, by pair, with the number that tells one from its successors.
     links: BTreeMap<(usize, usize, LinkKind), u64>,
     next: u64,
+    /// When the fast link of a pair last came to be.
+    joined_at: BTreeMap<(usize, usize), u64>,
     /// The last link of each direction on which a greeting was sent.
     greeted: BTreeMap<(usize, usize, LinkKind), u64>,
     /// Kinds of links that cannot stand, by pair.
@@ -85,6 +87,11 @@ impl Network {
         self.links.get(&(a, b, kind)).copied()
     }
 
+    /// Whether one fast link has stood between two nodes from then until now.
+    pub(crate) fn is_linked_since(&self, a: usize, b: usize, since: u64) -> bool {
+        self.link(a, b, LinkKind::Fast).is_some() && self.joined_at[&pair(a, b)] <= since
+    }
+
     /// Whether a link may come to be.
     pub(crate) fn is_cut(&self, a: usize, b: usize, kind: LinkKind) -> bool {
         let (a, b) = pair(a, b);
@@ -92,8 +99,11 @@ impl Network {
     }
 
     /// A link comes to be.
-    pub(crate) fn join(&mut self, a: usize, b: usize, kind: LinkKind) -> u64 {
+    pub(crate) fn join(&mut self, a: usize, b: usize, kind: LinkKind, now: u64) -> u64 {
         let (a, b) = pair(a, b);
+        if kind == LinkKind::Fast {
+            self.joined_at.insert((a, b), now);
+        }
         self.next += 1;
         self.links.insert((a, b, kind), self.next);
         self.next

@@ -43,6 +43,10 @@ impl Waits {
         linger: Duration::from_secs(5),
     };
 
+    /// An `unreachable_wait` above the default: a CONNECT waits for a silent owner, which keeps the order.
+    pub(crate) const ORDERLY: Self =
+        Self { unreachable_wait: Duration::from_millis(2_001), ..Self::USUAL };
+
     /// Those of the storms of real processes: nobody is given up, and logs close while their sessions move on.
     pub(crate) const PATIENT: Self = Self {
         hold: Duration::from_secs(20),
@@ -84,6 +88,8 @@ pub(crate) struct Node {
     pub(crate) log_id: u64,
     /// Whether it will never run again.
     pub(crate) is_lost: bool,
+    /// When it was last killed.
+    pub(crate) killed_at: u64,
     /// The process, while it runs.
     pub(crate) process: Option<Process>,
     /// How many processes there have been.
@@ -147,6 +153,8 @@ pub(crate) enum HubIn {
     Frame(NodeKey, Lane, Bytes),
     /// A datagram.
     Datagram(NodeKey, Bytes),
+    /// The peer has acknowledged nothing for this long.
+    Unanswered(NodeKey, Duration),
     /// A commit of the hub.
     Committed(Ticket),
     /// Rows of logs.

@@ -16,6 +16,9 @@ use crate::power::Power;
 /// Rows of a forward log read at once.
 const FORWARD_ROWS: usize = 64;
 
+/// How long the driver takes to find a peer silent.
+const SILENCE: std::time::Duration = std::time::Duration::from_millis(240);
+
 impl World {
     pub(super) fn happen(&mut self, event: Event) {
         match event {
@@ -69,6 +72,12 @@ impl World {
                     self.tell_hub(to, HubIn::Datagram(peer, bytes));
                 }
             }
+            Event::Check { from, to } => {
+                let link = self.network.link(from, to, verge_mesh_proto::LinkKind::Fast);
+                if link.is_some() && self.is_silent_to(from, to) {
+                    self.tell_hub(from, HubIn::Unanswered(self.nodes[to].id.key(), SILENCE));
+                }
+            }
             Event::Accept { conn } => self.accept(conn, ShardIn::Open),
             Event::Up { conn, bytes } => self.accept(conn, |conn| ShardIn::Bytes(conn, bytes)),
             Event::UpClosed { conn } => self.accept(conn, ShardIn::Closed),
@@ -96,7 +105,14 @@ impl World {
             return;
         }
         let mut out = bytes::BytesMut::new();
+        let (lost, was_up) = (self.lost_sessions(client), self.clients[client].up);
         self.clients[client].take(bytes, self.now, &mut self.oracle, &mut out);
+        if !was_up && self.clients[client].up {
+            self.note_accepted(client);
+        }
+        if self.lost_sessions(client) > lost {
+            self.judge_lost_session(client);
+        }
         self.send_up(client, out.freeze());
         if let Some(reference) = self.clients[client].sent_on.take() {
             self.goes_on(client, &reference);
@@ -329,6 +345,7 @@ impl World {
                 HubIn::LinkDown(peer, kind) => hub.handle_link_down(peer, kind, now),
                 HubIn::Frame(peer, lane, frame) => hub.handle_frame(peer, lane, frame, now),
                 HubIn::Datagram(peer, bytes) => hub.handle_datagram(peer, &bytes, now),
+                HubIn::Unanswered(peer, time) => hub.note_unanswered(peer, Some(time), now),
                 HubIn::Committed(ticket) => hub.handle_commit(ticket, Ok(()), now),
                 HubIn::Appended(rows) => hub.handle_appended(rows, now),
                 HubIn::Service(service) => hub.set_service(service, now),
@@ -385,6 +402,13 @@ impl World {
         self.after_turn(node);
     }
 
+    /// Whether a node gets no acknowledgement from a peer.
+    fn is_silent_to(&self, node: usize, peer: usize) -> bool {
+        let is_deaf = |from, to| self.network.is_deaf(from, to, self.now);
+        let is_stopped = self.nodes[peer].process.is_none() || self.paused(peer).is_some();
+        is_stopped || is_deaf(node, peer) || is_deaf(peer, node)
+    }
+
     fn hub_output(&mut self, node: usize, output: HubOutput) {
         let latency = self.network.latency.clone();
         let mut at = self.now + self.chance(latency);
@@ -413,6 +437,9 @@ impl World {
                     return;
                 }
                 let to = self.index(peer);
+                if lane == verge_mesh_proto::Lane::Control && self.is_silent_to(node, to) {
+                    self.at(SILENCE.as_micros() as u64, Event::Check { from: node, to });
+                }
                 if let Some(link) = self.network.link(node, to, lane.link()) {
                     if self.rng.random_bool(self.network.frame_loss) {
                         at += 2 * self.network.latency.end;
@@ -475,7 +502,7 @@ impl World {
         if self.network.link(from, to, kind).is_some() {
             return self.tell_hub(from, HubIn::DialAnswered(peer, addr(to)));
         }
-        self.network.join(from, to, kind);
+        self.network.join(from, to, kind, self.now);
         for (node, other) in [(from, to), (to, from)] {
             let peer = self.nodes[other].id.clone();
             self.tell_hub(node, HubIn::LinkUp(peer, kind, addr(other)));

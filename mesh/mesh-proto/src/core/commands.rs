@@ -146,6 +146,13 @@ impl MeshCore {
         self.settle();
     }
 
+    /// Says whether a linked peer has stopped acknowledging packets. Lookups do not wait for one that
+    /// has, if another replica answers.
+    pub fn note_silent(&mut self, peer: NodeKey, is_silent: bool) {
+        self.registry.note_silent(peer, is_silent, &mut self.fx);
+        self.settle();
+    }
+
     /// What this node holds of a session's entry: as a home, or until the homes have it.
     #[must_use]
     pub fn registry_entry(&self, client: &ClientKey) -> Option<RegistryEntry> {
@@ -320,6 +327,9 @@ impl MeshCore {
 
     /// The Will of [`Output::PublishWill`](crate::Output::PublishWill) is published, durably.
     pub fn will_published(&mut self, id: MessageId) {
+        if id.node != self.own.key() {
+            self.wills.report_later(id);
+        }
         self.wills.published(id, &mut self.fx);
         self.settle();
     }

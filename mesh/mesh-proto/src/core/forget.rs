@@ -79,6 +79,7 @@ impl MeshCore {
         // It begins anew, since there may be no carrier any more.
         self.unswept.clear();
         self.wills.forget(node);
+        self.wall_clocks.forget(node);
         self.refresh_homes();
         self.fx.push(Output::Forgotten { node, messages });
         true

@@ -1,12 +1,15 @@
 //! Handles frames that arrive on established links.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use verge_model::{NodeKey, Now};
+use verge_model::{MessageId, NodeKey, Now};
 
 use super::MeshCore;
 use crate::config::NodeInfo;
 use crate::output::{Lane, LinkKind, Output};
-use crate::wire::Frame;
+use crate::wall_clocks;
+use crate::wire::{Frame, WillsFrame};
 
 impl MeshCore {
     /// A frame arrived on a lane.
@@ -17,6 +20,10 @@ impl MeshCore {
         }
         self.counters.frames += 1;
         self.receivers.tell_time(now.mono);
+        if wall_clocks::is_reading(&frame) {
+            let life = self.greeted.get(&peer).map(|info| (info.incarnation, info.log_id));
+            return self.wall_clocks.take(peer, life.unwrap_or_default(), &frame, now.mono);
+        }
         let taken = match Frame::decode(frame) {
             Ok(Some(frame)) => self.take(peer, frame, now),
             Ok(None) => {
@@ -179,7 +186,18 @@ impl MeshCore {
             Frame::FlushDone(done) => return self.flushes.handle_done(peer, done, now.mono),
             Frame::Wills(frame) => {
                 let life = self.greeted.get(&peer).map_or(0, |info| info.incarnation);
+                let mut own = BTreeSet::new();
+                if let WillsFrame::Published { ids } = &frame {
+                    let is_news = |id: &MessageId| {
+                        id.node == self.own.key() && !self.wills.is_known_published(*id)
+                    };
+                    own.extend(ids.iter().copied().filter(is_news));
+                    own.extend(ids.windows(2).filter(|it| it[0] == it[1]).map(|it| it[0]));
+                }
                 self.wills.handle_frame((peer, life), frame, fx);
+                if !own.is_empty() {
+                    self.wills.own_published(&own, fx);
+                }
             }
             Frame::Hello(_)
             | Frame::Forward(_)

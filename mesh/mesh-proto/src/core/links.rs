@@ -12,7 +12,7 @@ use crate::membership::TWINS;
 use crate::output::{Lane, LinkKind, Output};
 use crate::regions::region_key;
 use crate::wire::{Frame, Hello};
-use crate::{Addresses, CLOCK_PERIOD, MEMBERS_MAX, NodeInfo, WIRE_ABROAD, WIRE_VERSION_MIN};
+use crate::{Addresses, MEMBERS_MAX, NodeInfo, WIRE_ABROAD, WIRE_VERSION_MIN};
 
 impl MeshCore {
     /// A link is there. `peer` is who the certificate says it is, `addr` where it was dialled or
@@ -156,6 +156,9 @@ impl MeshCore {
         if self.fx.is_relayed(peer, kind) {
             self.fx.push(Output::Relayed { peer, kind, up: true });
         }
+        for lane in Lane::ALL.into_iter().filter(|lane| lane.link() == kind) {
+            self.fx.send_time(peer, lane, self.wall_clocks.reading(now));
+        }
         let (shares, life) = (self.shares_sessions_with(&info), info.incarnation);
         let before = self.membership.info(peer).map(|before| before.log_id);
         if shares && before.is_some_and(|log_id| log_id != info.log_id) {
@@ -214,19 +217,6 @@ impl MeshCore {
             self.wills.peer_up(peer, keepers, &mut self.fx);
             if !told {
                 self.registry.peer_up(peer, &mut self.fx);
-            }
-        }
-    }
-
-    /// Tells peers of the region this node's clock, if it is time.
-    pub(super) fn tell_clock(&mut self, now: Now) {
-        if self.clock_due > now.mono {
-            return;
-        }
-        self.clock_due = now.mono + CLOCK_PERIOD;
-        for (peer, info) in &self.greeted {
-            if self.shares_sessions_with(info) {
-                self.fx.send(*peer, Lane::Control, &Frame::Clock(now.mono.0));
             }
         }
     }

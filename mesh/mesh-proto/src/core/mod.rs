@@ -16,6 +16,7 @@
 //! Call `add_routes` with the subscriptions of restored sessions before the first `handle_link_up`.
 //! Otherwise peers briefly drop those routes.
 
+mod clocks;
 mod commands;
 mod copies;
 mod forget;
@@ -48,6 +49,7 @@ use crate::output::{LinkKind, Output, Ticket};
 use crate::persist::Restored;
 use crate::regions::{Regions, region_key};
 use crate::settings::Settings;
+use crate::wall_clocks::WallClocks;
 use crate::wills::Wills;
 use crate::wire::Service;
 
@@ -75,6 +77,7 @@ pub struct MeshCore {
     /// What the sweep of this node waits for.
     unswept: Vec<sweep::Awaited>,
     wills: Wills,
+    wall_clocks: WallClocks,
     settings: Settings,
     /// From when a member that was not heard of since the start is taken to be away.
     settled_at: Millis,
@@ -168,6 +171,7 @@ impl MeshCore {
             sweeps: Sweeps::new(own.key()),
             unswept: Vec::new(),
             wills: Wills::new(restored.wills),
+            wall_clocks: WallClocks::default(),
             lookup_timeout: config.lookup_timeout,
             lookup_wait: config.lookup_timeout,
             fx: Effects::of(key),
@@ -186,6 +190,7 @@ impl MeshCore {
             service: Service::default(),
             own,
         };
+        this.watch_wall_clock(now);
         let Self { regions, membership, fx, .. } = &mut this;
         let routes = regions.restore(membership.infos(), restored.routes, fx);
         for known in routes {
@@ -231,6 +236,7 @@ impl MeshCore {
 
     /// A deadline of [`MeshCore::poll_timeout`] has passed.
     pub fn handle_timeout(&mut self, now: Now) {
+        self.watch_wall_clock(now);
         self.receivers.tell_time(now.mono);
         self.membership.handle_timeout(now.mono, &mut self.fx);
         self.registry.handle_timeout(now.mono, &mut self.fx);

@@ -152,6 +152,7 @@ pub struct SealedHeader {
     /// Packet ids of QoS 2 messages received and not released; after a 0, which is none, those that
     /// were received on streams other than the control stream; and another 0 if the giver served the client.
     /// A single 0 at the end: it was still waiting for the header of the latest of `open_fragments`.
+    /// Ids after a second 0 hold only if the owner whose ids it lacks did not let the client reuse them.
     pub received: Vec<u16>,
     /// Messages settled a short time ago, which may arrive at the new owner by another way.
     pub settled: Vec<MessageId>,

@@ -150,6 +150,12 @@ impl Import {
         self.state == State::Asking
     }
 
+    /// Whether [`Import::begin`] was called.
+    #[must_use]
+    pub fn has_begun(&self) -> bool {
+        self.begun
+    }
+
     /// How often the giver was asked since it last answered; 0 if the log is over.
     #[must_use]
     pub fn unanswered(&self) -> u32 {

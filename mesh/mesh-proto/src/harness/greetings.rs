@@ -115,7 +115,10 @@ fn a_node_of_the_version_before_and_this_one_understand_each_other() {
     let mut core = core();
     core.handle_link_up(&id("b"), LinkKind::Fast, "10.0.0.2:14600".parse().unwrap(), NOW);
     core.handle_hello(&id("b"), LinkKind::Fast, theirs.clone(), NOW);
-    assert_eq!(transcript(&mut core), ["frame 70", "frame 12", "frame 32", "frame 3", "frame 30"]);
+    assert_eq!(
+        transcript(&mut core),
+        ["frame 36", "frame 36", "frame 70", "frame 12", "frame 32", "frame 3", "frame 30"]
+    );
     // What it reads of ours is what it always read, and there is more that it passes over.
     let ours = Frame::Hello(self::hello("b")).encode();
     assert_eq!(ours, [HELLO_OF_VERSION_1, &[2]].concat());
@@ -127,7 +130,7 @@ fn a_node_of_the_version_before_and_this_one_understand_each_other() {
     assert_eq!(later.agreed(WIRE_VERSION), 2);
     assert_eq!(
         greet(&mut self::core(), LinkKind::Fast, later),
-        ["frame 70", "frame 12", "frame 32", "frame 3", "frame 30"]
+        ["frame 36", "frame 36", "frame 70", "frame 12", "frame 32", "frame 3", "frame 30"]
     );
 }
 
@@ -141,14 +144,17 @@ fn both_links_of_a_pair_lead_to_one_life_of_the_peer() {
     };
     assert_eq!(
         greet(&mut core, LinkKind::Fast, life(2)),
-        ["frame 70", "frame 12", "frame 32", "frame 3", "frame 30"],
-        "how it serves, digests, its clock, a snapshot of no routes, and no Wills"
+        ["frame 36", "frame 36", "frame 70", "frame 12", "frame 32", "frame 3", "frame 30"],
+        "its clocks on each lane, how it serves, digests, its clock, a snapshot of no routes, and no Wills"
     );
     assert_eq!(
         greet(&mut core, LinkKind::Bulk, life(1)),
         ["refused b Bulk: its handshake names an earlier incarnation of a linked node"]
     );
-    assert_eq!(greet(&mut core, LinkKind::Bulk, life(3)), ["refused b Fast: the node restarted"]);
+    assert_eq!(
+        greet(&mut core, LinkKind::Bulk, life(3)),
+        ["refused b Fast: the node restarted", "frame 36", "frame 36"]
+    );
     assert!(!core.is_linked(id("b").key(), LinkKind::Fast));
     assert!(core.is_linked(id("b").key(), LinkKind::Bulk));
     // On another disk, in the same minute.
@@ -187,7 +193,16 @@ fn a_later_life_that_peers_know_is_reported() {
     };
     assert_eq!(
         greet(&mut core(), LinkKind::Fast, behind),
-        ["frame 70", "disk behind 8", "frame 12", "frame 32", "frame 3", "frame 30"]
+        [
+            "frame 36",
+            "frame 36",
+            "frame 70",
+            "disk behind 8",
+            "frame 12",
+            "frame 32",
+            "frame 3",
+            "frame 30"
+        ]
     );
 }
 
@@ -199,7 +214,11 @@ fn nodes_of_other_regions_and_the_cloud_get_no_routes_and_may_not_send_any() {
         let mut other = hello("b");
         other.info.region = region.into();
         other.info.role = role;
-        assert_eq!(greet(&mut core, LinkKind::Fast, other), ["frame 70"], "{region}");
+        assert_eq!(
+            greet(&mut core, LinkKind::Fast, other),
+            ["frame 36", "frame 36", "frame 70"],
+            "{region}"
+        );
         let chunk = crate::wire::RouteChunk {
             head: RouteHead::default(),
             index: 0,

@@ -21,7 +21,8 @@ use super::wills::WillsFrame;
 use crate::limits::FRAME_BYTES_MAX;
 use crate::settings::SettingsFrame;
 
-/// What travels on a link. The numbers are on the wire: never re-use one.
+/// What travels on a link. The numbers are on the wire: never re-use one. 36 is a reading of the
+/// sender's clocks, which `wall_clocks` encodes.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Frame {
     /// 1: the greeting.

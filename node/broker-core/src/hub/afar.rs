@@ -62,7 +62,8 @@ impl Hub {
     fn plan_from_afar(&mut self, from: NodeKey, record: &[u8], again: bool, now: Now) -> Plan {
         self.shared.counters.forward_received(1);
         let row = self.shared.next_message_id();
-        let decoded = ForwardRecord::decode(record).and_then(|record| {
+        let decoded = ForwardRecord::decode(record).and_then(|mut record| {
+            self.shared.peer_clocks.translate(&mut record.message.expires_at, from, now);
             let message = message_from_afar(record.message, row)?;
             Ok((record.targets, record.extent, (record.crosses, record.routes), message))
         });
@@ -88,6 +89,9 @@ impl Hub {
         }
         let mut plan =
             self.planner.plan_forwarded(&message, origin, extent, again, now, &mut self.batch);
+        if message.retain {
+            self.overtaken.note((&message, routes), &plan, &self.shared.retained);
+        }
         if !Mutation::LateCopiesTaken.is_on() {
             self.leave_to_older_logs(&mut plan, routes, now);
         }
@@ -113,7 +117,9 @@ impl Hub {
             let (no, message) = (delivery.session, &delivery.message);
             let crossed_after = |no| {
                 shared.arrivals.crossed_at(no).is_some_and(|at| {
-                    message.stamp.wall() < at && shared.places.is_abroad(message.id.node)
+                    let mut accepted = Some(message.stamp.wall());
+                    shared.peer_clocks.translate(&mut accepted, message.id.node, now);
+                    accepted < Some(at) && shared.places.is_abroad(message.id.node)
                 })
             };
             let was_elsewhere = |no| {

@@ -1,9 +1,9 @@
 //! Retained values that repair found, and that wait for their publications.
 //!
 //! After a partition, repair finds a topic's latest value within a round trip, while the forward log
-//! still holds all the publications that led to it. If the node took the value at once, it would have
-//! to drop those publications, because no subscriber may get an older value after a newer one. So a
-//! value that has subscribers here waits until its origin's backlog has been quiet for [`QUIET`].
+//! still holds all the publications that led to it. If the node took the value at once, subscribers
+//! would get it first, then the older publications, and then the value again. So a value that has subscribers
+//! here waits until its origin's backlog has been quiet for [`QUIET`].
 //! Most values have arrived as publications by then.
 
 use std::collections::VecDeque;

@@ -14,6 +14,7 @@ use crate::shard::api::{Mail, Ticket, WillMail};
 impl Hub {
     /// Takes what the core has to say.
     pub(super) fn drain(&mut self, now: Now) {
+        self.take_peer_clocks(now);
         self.release_awaited();
         self.watch_trails(now);
         self.pace_stored_sessions();

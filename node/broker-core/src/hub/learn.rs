@@ -3,11 +3,9 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use verge_mesh_proto::{LinkKind, RouteHead};
 use verge_model::Now;
 use verge_mqtt_proto::message::Message;
-use verge_mqtt_proto::{KeptProperties, QoS};
 use verge_storage::record::RetainedRecord;
 
 use super::Hub;
@@ -48,11 +46,10 @@ impl Hub {
         let before = self.shared.retained.get(topic.as_str()).and_then(|kept| kept.message);
         match self.shared.retained.learn(topic, value.clone(), *due, now.wall) {
             Learnt::Taken => {}
-            // What is ahead is offered again, until this node's clock is there.
             Learnt::Ahead | Learnt::Known => return,
             Learnt::Full => return self.repair.note_no_room(found.bytes(), now.mono),
         }
-        self.shared.note_stamp(value.stamp);
+        self.shared.retained.note_set(topic.as_str(), value.stamp, now);
         let message = value.message.as_deref().map(message_to_record);
         let record =
             RetainedRecord { stamp: value.stamp, node: value.node, message, extent: value.extent };
@@ -72,25 +69,7 @@ impl Hub {
         }
     }
 
-    /// The publication that tells subscribers of a value. It is empty for a removal.
     fn publication_of(&self, found: &Found, now: Now) -> Message {
-        let row = Some(Box::new(self.shared.next_message_id()));
-        match found.value.message.as_deref().filter(|message| !message.is_expired(now.wall)) {
-            Some(message) => Message { row, ..message.clone() },
-            // A removal is replicated without the message that caused it.
-            None => Message {
-                id: self.shared.next_will_id(),
-                publisher: Arc::default(),
-                stamp: found.value.stamp,
-                expires_at: None,
-                topic: found.topic.clone(),
-                qos: QoS::AtLeastOnce,
-                retain: true,
-                class: self.shared.rules.for_topic(found.topic.as_str()).class,
-                properties: KeptProperties::default(),
-                payload: Bytes::new(),
-                row,
-            },
-        }
+        found.value.publication(&found.topic, &self.shared, now.wall)
     }
 }

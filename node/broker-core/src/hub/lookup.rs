@@ -2,7 +2,7 @@
 
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::{LinkKind, LookupAnswer};
-use verge_model::ClientKey;
+use verge_model::{ClientKey, NodeKey};
 
 use super::Hub;
 use super::api::HubOutput;
@@ -42,7 +42,12 @@ impl Hub {
     pub(super) fn looked_up(&mut self, answer: LookupAnswer) {
         let LookupAnswer { ticket, client, entry, complete, all, heard } = answer;
         let entry = entry.map(Box::new);
+        let is_linked = |home: &NodeKey| self.core.is_linked(*home, LinkKind::Fast);
+        let is_unknown = entry.as_deref().is_none_or(RegistryEntry::is_ended);
+        let is_silence = is_unknown && !heard && self.core.homes_of(&client).iter().any(is_linked);
         let output = match self.asked.remove(&ticket) {
+            // A linked home that is slow may know the session. The shard's question times out.
+            Some(Asker::Shard(..)) if is_silence => return,
             Some(Asker::Shard(to, ticket)) => {
                 let answered = match (complete, heard) {
                     (true, _) if all => Answered::All,

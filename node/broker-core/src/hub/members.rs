@@ -17,6 +17,7 @@ impl Hub {
 
     pub(super) fn forgotten(&mut self, node: NodeKey, messages: u64) {
         self.forget_trails(node);
+        self.shared.peer_clocks.forget(node);
         tracing::warn!(peer = %node, messages, "node decommissioned; its messages are dropped");
         self.shared.counters.forward_forgotten(usize::try_from(messages).unwrap_or(usize::MAX));
         self.refresh_peers();
@@ -33,6 +34,31 @@ impl Hub {
     pub fn set_addresses(&mut self, addresses: &Addresses, now: Now) {
         self.core.set_addresses(addresses, now);
         self.drain(now);
+    }
+
+    /// Shares what the core has learnt of peers' clocks.
+    pub(super) fn take_peer_clocks(&mut self, now: Now) {
+        self.shared.own_clock.observe(now);
+        while let Some((node, base)) = self.core.poll_peer_clock() {
+            let skips = self.core.peer_clock_skips(node);
+            let Some((offset_ms, is_wrong)) = self.shared.peer_clocks.set(node, base, skips, now)
+            else {
+                continue;
+            };
+            let peer = self.core.info(node).map(|info| info.node_id.as_str());
+            match is_wrong {
+                true => tracing::warn!(
+                    peer,
+                    offset_ms,
+                    "the peer's clock differs from this node's; check time synchronisation on both"
+                ),
+                false => tracing::info!(
+                    peer,
+                    offset_ms,
+                    "the peer's clock agrees with this node's again"
+                ),
+            }
+        }
     }
 
     pub(super) fn member_up(&mut self, info: NodeInfo) {

@@ -18,6 +18,7 @@ mod live;
 mod lookup;
 mod members;
 mod repair;
+pub(crate) mod restate;
 mod take_back;
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,7 @@ use self::deferred::Deferred;
 use self::live::Live;
 use self::lookup::Asker;
 use self::repair::Repair;
+use self::restate::Overtaken;
 use self::take_back::TakenBack;
 use self::trail::Trails;
 pub(crate) use self::trail::WILL_HOPS;
@@ -78,6 +80,7 @@ pub struct Hub {
     asked: BTreeMap<u64, Asker>,
     repair: Repair,
     deferred: Deferred,
+    overtaken: Overtaken,
     taken_back: TakenBack,
     buddy: Buddy,
     live: Live,
@@ -146,6 +149,7 @@ impl Hub {
             asked: BTreeMap::new(),
             repair: Repair::default(),
             deferred: Deferred::default(),
+            overtaken: Overtaken::default(),
             taken_back: TakenBack::default(),
             buddy: Buddy::default(),
             live: Live::default(),
@@ -187,7 +191,7 @@ impl Hub {
 
     /// Frames can be sent to the peer.
     fn linked(&mut self, peer: NodeKey, now: Now) {
-        self.shared.silences.end(peer);
+        self.note_heard(peer);
         self.set_reachable(peer, true);
         self.mail_all(|| Mail::PeerUp(peer));
         self.refresh_peers();
@@ -220,8 +224,16 @@ impl Hub {
             Some(time) => {
                 let since = verge_model::Millis(now.mono.0.saturating_sub(time.as_millis() as u64));
                 self.shared.silences.begin(peer, since);
+                self.core.note_silent(peer, true);
+                self.drain(now);
             }
-            None => self.shared.silences.end(peer),
+            None => self.note_heard(peer),
+        }
+    }
+
+    fn note_heard(&mut self, peer: NodeKey) {
+        if self.shared.silences.end(peer) {
+            self.core.note_silent(peer, false);
         }
     }
 
@@ -242,7 +254,7 @@ impl Hub {
 
     /// A frame from a peer.
     pub fn handle_frame(&mut self, peer: NodeKey, lane: Lane, frame: Bytes, now: Now) {
-        self.shared.silences.end(peer);
+        self.note_heard(peer);
         self.core.handle_frame(peer, lane, frame, now);
         self.drain(now);
     }
@@ -255,6 +267,7 @@ impl Hub {
 
     /// Mail from a shard.
     pub fn handle_mail(&mut self, mail: HubMail, now: Now) {
+        self.core.watch_wall_clock(now);
         match mail {
             // The edges of two shards may come in either order; what holds now is in the router.
             HubMail::AddRoute(filter) | HubMail::RemoveRoute(filter) => {
@@ -364,6 +377,7 @@ impl Hub {
 
     /// Rows were added to logs: of this hub's batches or of a shard's.
     pub fn handle_appended(&mut self, appended: Vec<(LogKey, u64, Bytes)>, now: Now) {
+        self.core.watch_wall_clock(now);
         for (log, seq, value) in appended {
             match log {
                 LogKey::Forward { peer, class } => {
@@ -462,6 +476,7 @@ impl Hub {
 
     /// Ends the turn: its rows are handed out as one batch, unless they may wait for more, then its mail.
     pub fn end_turn(&mut self, now: Now) {
+        self.restate(now);
         let is_open = !self.batch.is_empty() || !self.durable.is_empty();
         if is_open && !self.may_gather(now.mono) {
             let ticket = Ticket(self.next_ticket);

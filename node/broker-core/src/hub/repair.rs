@@ -247,7 +247,10 @@ impl Hub {
     /// Takes a value another node has, if it is later than what is known here.
     fn learn(&mut self, peer: NodeKey, sent: &SentValue, now: Now) {
         let decoded = RetainedRecord::decode(&sent.record).map_err(|error| error.to_string());
-        let parts = decoded.and_then(|record| {
+        let parts = decoded.and_then(|mut record| {
+            if let Some(message) = &mut record.message {
+                self.shared.peer_clocks.translate(&mut message.expires_at, peer, now);
+            }
             let topic = TopicName::parse(&sent.topic).map_err(|error| error.to_string())?;
             let message = record.message.clone().map(message_from_record).transpose();
             Ok((topic, message.map_err(|error| error.to_string())?, record))
@@ -271,7 +274,9 @@ impl Hub {
         }
         let (stamp, node, extent) = (record.stamp, record.node, record.extent);
         let value = RetainedValue { stamp, node, message: message.map(Into::into), extent };
-        self.take_found(Found { topic, value, due: sent.due }, now);
+        let mut due = sent.due;
+        self.shared.peer_clocks.translate(&mut due, peer, now);
+        self.take_found(Found { topic, value, due }, now);
     }
 
     fn send_groups(&mut self, peer: NodeKey, from: u8) {

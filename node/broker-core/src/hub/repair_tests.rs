@@ -121,18 +121,16 @@ fn scopes_are_kept() {
 }
 
 #[test]
-fn security_a_stamp_of_the_future_is_not_taken_before_its_time() {
+fn security_a_stamp_of_the_future_is_kept_and_does_not_move_the_clock() {
     let mut mesh = Mesh::new(&["north", "north"]);
     mesh.set_at(0, "t", Some("m"), Reach::Mesh, 60_000);
     mesh.link(0, 1);
-    assert_eq!(mesh.kept(1).len(), 0);
+    assert_eq!(mesh.kept(1), ["t m"]);
     assert!(mesh.nodes[1].hub.shared.retained.ahead_count() >= 1);
     assert!(
         mesh.nodes[1].hub.shared.stamp(mesh.now().wall).wall()
             < mesh.now().wall + std::time::Duration::from_secs(1)
     );
-    mesh.pass(120_000);
-    assert_eq!(mesh.kept(1), ["t m"]);
 }
 
 #[test]

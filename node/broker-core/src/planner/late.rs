@@ -71,7 +71,7 @@ impl Planner {
         let area = || places.area_of_message(message, extent.position);
         if !notice.wants(message.topic.as_str(), *at, &Whence::of_area(&|| true, &area, places))
             || self.warning_in(message).is_some_and(|area| !places.serves(notice.node, area))
-            || message.is_expired(now.wall)
+            || self.shared.own_clock.is_expired(message, now)
             || !self.within(message, *extent).holds(notice.node, false)
         {
             return false;

@@ -1,14 +1,18 @@
-//! Plans retained messages so that subscribers end with the value that the node keeps.
+//! Plans retained messages. Stamps decide which value a node keeps, never whether a publication at
+//! QoS 1 or 2 is delivered.
 //!
 //! The accepting node sends a retained message to every peer in its scope. The copy is *addressed* if
-//! the sender knew a matching route of that peer. The receiver compares it with the value it keeps:
+//! the sender knew a matching route of that peer. A value can reach a node before its addressed copy:
+//! by repair, or directly from another region while the addressed copy passes a relay.
 //!
 //! | the copy | is sent to |
 //! |---|---|
-//! | newer, addressed | every matching subscription |
-//! | newer, not addressed, or learnt by repair | those that want retained messages |
-//! | not newer | nobody: subscribers have been sent that value, or a newer one |
-//! | not newer, addressed, and the kept value came by the second row | those that want none |
+//! | not addressed, or learnt by repair | if it is newer, subscriptions that want retained messages |
+//! | addressed, after the first row | the other subscriptions |
+//! | addressed, at QoS 0, and older than the kept value | nobody |
+//! | any other addressed copy | every matching subscription |
+//!
+//! After an older value, the hub [sends the kept one again](crate::hub::restate).
 //!
 //! A subscription with Retain Handling 2 gets only addressed copies, because any other may predate
 //! it. Members of groups get every message that the sender chose them for.
@@ -17,9 +21,13 @@
 //! is routed. So when the two race, at least one of them sends the new value.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::hash::BuildHasher;
 use std::sync::Arc;
 
-use verge_model::{Extent, Now};
+use rustc_hash::FxBuildHasher;
+use verge_model::{Extent, Hlc, NodeKey, Now};
+use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
 use verge_storage::record::RetainedRecord;
@@ -28,10 +36,41 @@ use super::{Plan, Planner};
 use crate::record::{ForwardRecord, message_to_record};
 use crate::retained::RetainedValue;
 use crate::router::{Audience, ForwardTargets, Matches, Origin};
+use crate::shard::api::SessionNo;
 
 /// Every subscription outside groups.
 pub(super) static PLAIN: ForwardTargets =
     ForwardTargets { plain: true, groups: Vec::new(), hops: 0 };
+
+/// Most values that are remembered as [`SentEarly`].
+const SENT_EARLY_MAX: usize = 65_536;
+
+/// Values that subscribers were sent ahead of their addressed copies, which may never come.
+///
+/// It is in memory only. If a value is forgotten, its addressed copy is delivered a second time.
+#[derive(Debug, Default)]
+pub(super) struct SentEarly(BTreeSet<(Hlc, NodeKey, u64)>);
+
+impl SentEarly {
+    fn key(topic: &str, (stamp, node): (Hlc, NodeKey)) -> (Hlc, NodeKey, u64) {
+        (stamp, node, FxBuildHasher.hash_one(topic))
+    }
+
+    fn insert(&mut self, topic: &str, version: (Hlc, NodeKey)) {
+        if self.0.len() >= SENT_EARLY_MAX {
+            self.0.pop_first();
+        }
+        self.0.insert(Self::key(topic, version));
+    }
+
+    fn contains(&self, topic: &str, version: (Hlc, NodeKey)) -> bool {
+        self.0.contains(&Self::key(topic, version))
+    }
+
+    fn remove(&mut self, topic: &str, version: (Hlc, NodeKey)) -> bool {
+        self.0.remove(&Self::key(topic, version))
+    }
+}
 
 impl Planner {
     /// Whether a subscription here matches a value that repair found. `message` stands for the value.
@@ -48,10 +87,35 @@ impl Planner {
         now: Now,
         batch: &mut Batch,
     ) -> Plan {
-        self.shared.retained.set_partial(message.topic.as_str(), (value.stamp, value.node), true);
-        let origin = Origin::Forwarded(&PLAIN);
-        self.find(message, value.node, origin, value.extent, Audience::WithRetained);
+        self.find_early(message, value.node, Origin::Forwarded(&PLAIN), value.extent);
         self.plan_matches(&self.matches, message, None, now, batch)
+    }
+
+    /// Plans `message`, which stands for the kept value, for those of its subscribers that `is_due`.
+    pub(crate) fn plan_restated(
+        &mut self,
+        message: &Arc<Message>,
+        value: &RetainedValue,
+        is_due: impl Fn(SessionNo) -> bool,
+        now: Now,
+        batch: &mut Batch,
+    ) -> Plan {
+        let is_early = self.sent_early.contains(message.topic.as_str(), (value.stamp, value.node));
+        let audience = if is_early { Audience::WithRetained } else { Audience::All };
+        self.find(message, value.node, Origin::Forwarded(&PLAIN), value.extent, audience);
+        let mut plan = Plan::default();
+        let due = self.matches.locals.iter().filter(|found| is_due(found.session));
+        self.deliver(due, message, now, batch, &mut plan);
+        plan
+    }
+
+    /// Finds who is sent a value of `node` that is not addressed to this one.
+    fn find_early(&mut self, message: &Message, node: NodeKey, origin: Origin<'_>, extent: Extent) {
+        self.find(message, node, origin, extent, Audience::All);
+        if !self.matches.locals.is_empty() {
+            self.sent_early.insert(message.topic.as_str(), (message.stamp, node));
+            self.find(message, node, origin, extent, Audience::WithRetained);
+        }
     }
 
     /// Keeps a retained message from another node, and finds who is sent it. Returns whether that put
@@ -86,26 +150,25 @@ impl Planner {
         let is_retry = again && retained.get(topic).is_some_and(|kept| kept.node == node);
         let order = if is_retry { Ordering::Greater } else { retained.compare(topic, version) };
         let stored = self.retain(message, extent, now, batch);
-        let audience = match (order, targets.plain) {
-            (Ordering::Greater, true) => Audience::All,
-            (Ordering::Greater, false) if stored || is_retry => Audience::WithRetained,
-            (Ordering::Equal | Ordering::Less, true) if retained.is_partial(topic) => {
+        if targets.plain {
+            let audience = if self.sent_early.remove(topic, version) {
                 Audience::WithoutRetained
-            }
-            // A value that could not be kept is sent when repair finds it.
-            (Ordering::Greater | Ordering::Equal | Ordering::Less, _) => Audience::Nobody,
-        };
-        match audience {
-            Audience::WithRetained => retained.set_partial(topic, version, true),
-            Audience::WithoutRetained => retained.set_partial(topic, version, false),
-            Audience::Nobody if order == Ordering::Less && targets.plain => {
+            } else if order == Ordering::Less {
                 self.shared.counters.retained_superseded(1);
-            }
-            Audience::All | Audience::Nobody => {}
+                if message.qos == QoS::AtMostOnce { Audience::Nobody } else { Audience::All }
+            } else {
+                Audience::All
+            };
+            self.find(message, node, origin, extent, audience);
+            return stored;
         }
         let widened = ForwardTargets { plain: true, ..targets.clone() };
-        let origin = if targets.plain { origin } else { Origin::Forwarded(&widened) };
-        self.find(message, node, origin, extent, audience);
+        // A value that could not be kept is sent when repair finds it.
+        if order == Ordering::Greater && (stored || is_retry) {
+            self.find_early(message, node, Origin::Forwarded(&widened), extent);
+        } else {
+            self.find(message, node, Origin::Forwarded(&widened), extent, Audience::Nobody);
+        }
         stored
     }
 
@@ -151,11 +214,9 @@ impl Planner {
         batch: &mut Batch,
     ) -> bool {
         let retained = &self.shared.retained;
-        if message.id.node != self.shared.node && retained.is_ahead(message.stamp, now.wall) {
-            // It is learnt from whoever keeps it, when this node's clock is there.
-            return false;
+        if message.id.node != self.shared.node {
+            retained.count_if_ahead(message.stamp, now.wall);
         }
-        self.shared.note_stamp(message.stamp);
         let kept = (!message.payload.is_empty()).then(|| Arc::clone(message));
         let (stamp, node) = (message.stamp, message.id.node);
         let value = RetainedValue { stamp, node, message: kept, extent };
@@ -170,6 +231,7 @@ impl Planner {
             || (!retained.lacks_memory_for(message, &self.shared.memory)
                 && retained.apply(&message.topic, value));
         if changed {
+            retained.note_set(message.topic.as_str(), stamp, now);
             batch.put_retained(message.topic.as_str(), &record);
         }
         changed

@@ -2,7 +2,8 @@
 //!
 //! Every node of the mesh keeps them, and any node may set them. The greatest (stamp, node) of a
 //! topic wins, so nodes converge in whatever order values arrive. A removal is a value too: a
-//! *tombstone*, kept until no older value can still be in transit.
+//! *tombstone*, kept until no older value can still be in transit. A node stamps a publication above
+//! the value that it keeps, so a value that was seen loses to the next, whatever the clocks say.
 //!
 //! ```text
 //!              set                  Message Expiry Interval ends
@@ -15,6 +16,7 @@
 //! ```
 
 mod index;
+mod publication;
 mod store;
 
 #[cfg(test)]
@@ -29,7 +31,7 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use verge_mesh_proto::crdt::retained::Version;
 use verge_model::limits::HLC_AHEAD_MAX;
-use verge_model::{Extent, Hlc, NodeKey, Now, UnixMillis};
+use verge_model::{Extent, Hlc, Millis, NodeKey, Now, UnixMillis};
 use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::message::Message;
 
@@ -37,6 +39,7 @@ use self::index::Index;
 pub use self::index::With;
 use self::store::{Store, memory_bytes};
 use crate::memory::Memory;
+use crate::own_clock::OwnClock;
 
 /// Most levels of topics looked at for a page, where few are wanted: some hundred microseconds, in which
 /// nobody can set a message.
@@ -143,8 +146,10 @@ pub struct Retained {
     store: RwLock<Store>,
     /// Values learnt from nodes that had them.
     learnt: AtomicU64,
-    /// Values of other nodes that were not taken, for their stamps are of the future.
+    /// Values of other nodes whose stamps were in the future.
     ahead: AtomicU64,
+    /// Shared with the node's queues.
+    pub(crate) own_clock: Arc<OwnClock>,
 }
 
 impl Retained {
@@ -229,15 +234,17 @@ impl Retained {
             .map_or(cmp::Ordering::Greater, |kept| version.cmp(&(kept.stamp, kept.node)))
     }
 
-    /// Notes whether this version of a topic, if it is still kept, has been withheld from
-    /// subscriptions that want no retained messages.
-    pub(crate) fn set_partial(&self, topic: &str, version: (Hlc, NodeKey), is_partial: bool) {
-        self.store.write().set_partial(topic, version, is_partial);
+    /// The stamp that a new value of a topic must exceed. A stamp from the future runs on like a clock,
+    /// so that nodes which cannot hear each other still order that topic's values by time.
+    pub(crate) fn stamp_of(&self, topic: &str, now: Millis) -> Option<Hlc> {
+        self.store.read().stamp_at(topic, now)
     }
 
-    /// What [`set_partial`](Self::set_partial) noted of the value that is kept.
-    pub(crate) fn is_partial(&self, topic: &str) -> bool {
-        self.store.read().is_partial(topic)
+    /// A topic has just been set to a value with this stamp.
+    pub(crate) fn note_set(&self, topic: &str, stamp: Hlc, now: Now) {
+        if stamp.wall().since(now.wall) > HLC_AHEAD_MAX {
+            self.store.write().note_ahead(topic, now.mono);
+        }
     }
 
     /// Sets what another node has for a topic, if it is later than what is known. A removal that is
@@ -249,9 +256,6 @@ impl Retained {
         due: Option<UnixMillis>,
         wall: UnixMillis,
     ) -> Learnt {
-        if self.is_ahead(value.stamp, wall) {
-            return Learnt::Ahead;
-        }
         let mut store = self.store.write();
         let known = store.get(topic.as_str());
         if known.is_some_and(|known| (known.stamp, known.node) >= (value.stamp, value.node)) {
@@ -263,17 +267,24 @@ impl Retained {
         if served && known.is_none() {
             return Learnt::Known;
         }
+        let stamp = value.stamp;
         if set(&self.limits, &mut store, topic, value).is_err() {
             return Learnt::Full;
         }
+        self.count_if_ahead(stamp, wall);
         let latest = wall + self.limits.tombstone_ttl;
         store.forget_at(topic.as_str(), due.map(|due| due.min(latest)));
         self.learnt.fetch_add(1, Ordering::Relaxed);
         Learnt::Taken
     }
 
-    /// Whether a stamp of another node lies further ahead than clocks that are kept may differ, which
-    /// is counted: one broken clock must not decide for the whole mesh.
+    /// A value from the future is kept like any other: the wrong clock may be this node's.
+    pub(crate) fn count_if_ahead(&self, stamp: Hlc, wall: UnixMillis) {
+        let _ = self.is_ahead(stamp, wall);
+    }
+
+    /// Whether a stamp of another node lies further ahead than synchronised clocks differ, which is
+    /// counted.
     #[must_use]
     pub fn is_ahead(&self, stamp: Hlc, wall: UnixMillis) -> bool {
         let ahead = stamp.wall().since(wall) > HLC_AHEAD_MAX;
@@ -289,7 +300,7 @@ impl Retained {
         self.learnt.load(Ordering::Relaxed)
     }
 
-    /// Values of other nodes that were not taken, for their stamps are of the future.
+    /// Values of other nodes whose stamps were in the future.
     #[must_use]
     pub fn ahead_count(&self) -> u64 {
         self.ahead.load(Ordering::Relaxed)
@@ -409,7 +420,8 @@ impl Retained {
     /// at once.
     pub fn handle_timeout(&self, now: Now, limit: usize) -> Vec<TopicName> {
         let mut store = self.store.write();
-        store.expire(now.wall, self.limits.tombstone_ttl, limit);
+        self.own_clock.observe(now);
+        store.expire(now.wall, &self.own_clock, self.limits.tombstone_ttl, limit);
         store.forget_tombstones(now.wall, &self.limits, limit)
     }
 
@@ -445,7 +457,7 @@ pub enum Learnt {
     Taken,
     /// It, or a later one, was known.
     Known,
-    /// Its stamp lies too far ahead of this node's clock.
+    /// Not returned: a value is kept whatever its stamp.
     Ahead,
     /// There is no room for the message.
     Full,

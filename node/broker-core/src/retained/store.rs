@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
-use verge_model::{Hlc, NodeKey, UnixMillis};
+use verge_model::{Hlc, Millis, UnixMillis};
 use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::message::Message;
 
 use super::index::Index;
 use super::{RetainedLimits, RetainedValue, is_own};
+use crate::own_clock::OwnClock;
 use crate::router::trie::LevelTrie;
 use crate::router::trie::walk::Walked;
 
@@ -50,8 +52,8 @@ struct Slot {
     value: RetainedValue,
     /// When the message expires, or the tombstone has served.
     due: Option<UnixMillis>,
-    /// See [`Retained::set_partial`](super::Retained::set_partial).
-    is_partial: bool,
+    /// When it was set, if its stamp was ahead of the clock then; else 0.
+    ahead_at: Millis,
 }
 
 impl Store {
@@ -63,14 +65,16 @@ impl Store {
         self.slots.get(topic).map(|slot| (slot.value.clone(), slot.due))
     }
 
-    pub(super) fn is_partial(&self, topic: &str) -> bool {
-        self.slots.get(topic).is_some_and(|slot| slot.is_partial)
+    /// The stamp that the clock of a topic's value has reached by now.
+    pub(super) fn stamp_at(&self, topic: &str, now: Millis) -> Option<Hlc> {
+        let Slot { value, ahead_at, .. } = &**self.slots.get(topic)?;
+        let passed = if ahead_at.0 == 0 { 0 } else { now.0.saturating_sub(ahead_at.0) };
+        Some(Hlc(value.stamp.0.saturating_add(Hlc::from_wall(UnixMillis(passed)).0)))
     }
 
-    pub(super) fn set_partial(&mut self, topic: &str, version: (Hlc, NodeKey), is_partial: bool) {
-        let slot = self.slots.get_mut(topic);
-        if let Some(slot) = slot.filter(|slot| (slot.value.stamp, slot.value.node) == version) {
-            slot.is_partial = is_partial;
+    pub(super) fn note_ahead(&mut self, topic: &str, now: Millis) {
+        if let Some(slot) = self.slots.get_mut(topic) {
+            slot.ahead_at = now;
         }
     }
 
@@ -92,7 +96,7 @@ impl Store {
         let Some(slot) = self.slots.get(topic) else { return };
         if slot.value.message.is_none() && due.is_some() && due != slot.due {
             let value = slot.value.clone();
-            self.replace(topic, Slot { value, due, is_partial: slot.is_partial });
+            self.replace(topic, Slot { value, due, ahead_at: Millis(0) });
         }
     }
 
@@ -102,20 +106,35 @@ impl Store {
             Some(message) => message.expires_at,
             None => Some(value.stamp.wall() + tombstone_ttl),
         };
-        self.replace(topic, Slot { value, due, is_partial: false });
+        self.replace(topic, Slot { value, due, ahead_at: Millis(0) });
     }
 
     /// Makes tombstones of messages that have expired, at most `limit`.
-    pub(super) fn expire(&mut self, wall: UnixMillis, tombstone_ttl: Duration, limit: usize) {
+    pub(super) fn expire(
+        &mut self,
+        wall: UnixMillis,
+        clock: &OwnClock,
+        tombstone_ttl: Duration,
+        limit: usize,
+    ) {
         for _ in 0..limit {
             let Some((at, topic)) = self.expiring.first().cloned() else { return };
             if at > wall {
                 return;
             }
             let value = self.get(&topic).expect("what expires is there");
+            let expires_at = Some(clock.adjust(at)).filter(|at| *at > wall);
+            if let Some(message) = value.message.as_deref().filter(|_| expires_at.is_some()) {
+                let message = Some(Arc::new(Message { expires_at, ..message.clone() }));
+                self.set(&topic, RetainedValue { message, ..value.clone() }, tombstone_ttl);
+                continue;
+            }
             // The stamp stays, so that a value older than the expired one does not take its place.
             let value = RetainedValue { message: None, ..value.clone() };
-            self.replace(&topic, Slot { value, due: Some(at + tombstone_ttl), is_partial: false });
+            self.replace(
+                &topic,
+                Slot { value, due: Some(at + tombstone_ttl), ahead_at: Millis(0) },
+            );
         }
     }
 

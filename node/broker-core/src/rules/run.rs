@@ -224,7 +224,7 @@ impl<'a> Run<'a> {
         let message = Message {
             id: shared.next_message_id(),
             publisher: [sender, RULE_PRINCIPAL].join("\0").into(),
-            stamp: shared.stamp(wall),
+            stamp: shared.stamp_for(&topic, retain, self.now),
             expires_at: expiry_secs.map(|secs| wall + Duration::from_secs(secs.into())),
             topic,
             qos,

@@ -72,6 +72,9 @@ impl Job {
     ];
 }
 
+/// A timer that fires this late shows that the process was paused.
+const LATE: std::time::Duration = std::time::Duration::from_millis(250);
+
 impl Shard {
     /// Mail from another shard, the hub or the administrator.
     pub fn handle_mail(&mut self, mail: Mail, now: Now) {
@@ -162,7 +165,7 @@ impl Shard {
             }
             Event::Pubrel { packet_id, .. } => {
                 if let Some(no) = self.session_of(id) {
-                    self.handle_pubrel(via, no, packet_id);
+                    self.handle_pubrel(via, no, packet_id, now);
                 }
             }
             Event::Pubcomp { packet_id, .. } => {
@@ -176,13 +179,18 @@ impl Shard {
 
     /// Does what is due, or the oldest of it: then [`Shard::poll_timeout`] stays in the past.
     pub fn handle_timeout(&mut self, now: Now) {
+        self.note_clock(now);
         let (is_live, conns) = (self.turn.is_live, self.conns.len());
         for _ in 0..if is_live { BESIDE_OTHERS_MAX } else { AT_ONCE_MAX } {
             if is_live && self.conns.len() + ENDED_BESIDE_OTHERS_MAX <= conns {
                 break;
             }
+            let is_late = self.timers.next_due().is_some_and(|due| due + LATE <= now.mono);
             let Some(timer) = self.timers.pop_due(now.mono) else { break };
             match timer {
+                Timer::Connection(conn) if is_late && self.session_of(conn).is_some() => {
+                    self.postpone_timeout(conn, now.mono + LATE)
+                }
                 Timer::Connection(conn) => self.connection_timeout(conn, now),
                 Timer::Session(no) => self.session_timeout(no, now),
                 Timer::Lookup(ticket) => self.lookup_timeout(ticket, now),

@@ -174,6 +174,8 @@ pub struct Shard {
     open: Open,
     /// Takeovers that wait for the final read of the old connection.
     takeovers: session::takeover::Takeovers,
+    /// Connections whose clients closed their side before CONNACK.
+    abandoned: rustc_hash::FxHashSet<ConnId>,
     /// Makes assigned ClientIds unpredictable.
     seed: u64,
 
@@ -326,6 +328,7 @@ impl Shard {
             lookups: BTreeMap::new(),
             seeking: FxHashMap::default(),
             takeovers: FxHashMap::default(),
+            abandoned: <_>::default(),
             starts: FxHashMap::default(),
             apart: registry::partition::Partition::default(),
             offers: Offers::default(),

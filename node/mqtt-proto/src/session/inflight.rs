@@ -103,12 +103,13 @@ impl InflightList {
         of_tag.map(|inflight| u16::from(std::mem::take(&mut inflight.sent))).sum()
     }
 
-    /// The first entry that was not sent on the present connection.
+    /// The first entry that was not sent on the present connection, and is not set aside.
     pub(super) fn next_unsent(&mut self) -> Option<(PacketId, &mut Inflight)> {
         while self.entries.get(self.unsent_from as usize).is_some_and(|inflight| inflight.sent) {
             self.unsent_from += 1;
         }
-        let at = self.unsent_from as usize;
+        let from = self.unsent_from as usize;
+        let at = from + self.entries.range(from..).position(|it| !it.sent && !it.aside)?;
         let id = self.ids.get(at)?;
         Some((id, &mut self.entries[at]))
     }
@@ -120,7 +121,7 @@ impl InflightList {
         if from >= self.entries.len() {
             return None;
         }
-        self.entries.range(from..).find(|inflight| !inflight.sent)
+        self.entries.range(from..).find(|inflight| !inflight.sent && !inflight.aside)
     }
 
     pub(super) fn get(&self, id: PacketId) -> Option<&Inflight> {
@@ -244,6 +245,6 @@ mod tests {
 
     fn inflight(seq: u64, sent: bool) -> Inflight {
         let entry = entry(1, seq, QoS::AtLeastOnce);
-        Inflight { entry, state: InflightState::Published, sent, dup: false }
+        Inflight { entry, state: InflightState::Published, sent, dup: false, aside: false }
     }
 }

@@ -126,6 +126,8 @@ pub struct Inflight {
     pub(super) sent: bool,
     /// Whether any connection may have been told of it: the next PUBLISH is a DUP.
     pub(super) dup: bool,
+    /// Whether it is [set aside](Outbound::set_next_aside), and so not sent again for now.
+    pub(super) aside: bool,
 }
 
 impl Inflight {
@@ -286,7 +288,10 @@ impl Outbound {
         self.behind = false;
         self.note_sent(id);
         let state = InflightState::Published;
-        Ok((id, self.inflight.push(id, Inflight { entry, state, sent: true, dup: false })))
+        Ok((
+            id,
+            self.inflight.push(id, Inflight { entry, state, sent: true, dup: false, aside: false }),
+        ))
     }
 
     /// Whether half of what may be owed is.
@@ -318,7 +323,7 @@ impl Outbound {
     pub fn push_inflight(&mut self, id: PacketId, entry: Entry, state: InflightState) {
         self.bytes += entry.message.queue_bytes();
         debug_assert!(!self.inflight.contains(id), "bands keep packet ids of fragments apart");
-        self.inflight.insert(id, Inflight { entry, state, sent: false, dup: true });
+        self.inflight.insert(id, Inflight { entry, state, sent: false, dup: true, aside: false });
     }
 
     /// Whether there may be a [next step](Self::next_step), or something at the front that can only
@@ -343,7 +348,7 @@ impl Outbound {
     #[must_use]
     #[inline]
     pub fn is_behind(&self) -> bool {
-        self.behind && self.queued > 0 || self.owes_again()
+        self.behind && self.has_queued_to_send() || self.owes_again()
     }
 
     /// Whether its client has yet to take what waited for it: some of that is next, or was the last to be sent
@@ -384,7 +389,7 @@ impl Outbound {
         let id = self.allocate()?;
         let entry = self.pop_front()?;
         let state = InflightState::Published;
-        self.inflight.insert(id, Inflight { entry, state, sent: true, dup: false });
+        self.inflight.insert(id, Inflight { entry, state, sent: true, dup: false, aside: false });
         self.note_sent(id);
         Some(Step::Publish(id))
     }
@@ -527,7 +532,7 @@ impl Outbound {
         let lent = self.passing.lent().map(|(_, bytes)| bytes).sum::<usize>();
         assert_eq!(self.bytes, inflight + lent + self.lanes.iter().map(Lane::bytes).sum::<usize>());
         assert_eq!(self.queued, self.lanes.iter().map(Lane::len).sum::<usize>());
-        assert!(self.lanes.iter().is_sorted_by_key(|lane| (lane.class, lane.lane)));
+        assert!(self.lanes.iter().is_sorted_by_key(|lane| lane.key()));
         assert!(!self.recalled || self.lanes.iter().all(|lane| lane.away_len() == 0));
     }
 
@@ -560,6 +565,7 @@ impl Outbound {
     }
 }
 
+mod aside;
 mod away;
 mod bounds;
 mod held;

@@ -2,6 +2,7 @@
 //!
 //! Node names are used as labels, because a mesh has few of them.
 
+use verge_model::NodeId;
 use verge_service::admin::metrics::Families;
 
 use crate::admin::Admin;
@@ -13,6 +14,8 @@ type Kind = (&'static str, &'static str);
 
 const UP: Kind = ("mesh_member_up", "Whether a node is seen as alive");
 const STATE: Kind = ("mesh_member_state", "1 for the state a node is in");
+const CLOCK_OFFSET: Kind =
+    ("mesh_clock_offset_seconds", "How far a node's wall clock is ahead of this one's");
 const LINK_UP: Kind = ("link_up", "Whether a link to a node is up");
 const RTT: Kind = ("link_rtt_seconds", "The round trip to a node as estimated now");
 const SENT: Kind = ("link_sent_packets_total", "Packets sent since the link came up");
@@ -37,6 +40,10 @@ pub(crate) async fn text(admin: &Admin) -> String {
     let mut samples = Families::default();
     for member in mesh.members.iter().filter(|member| !member.is_self) {
         of_member(member, &mut samples);
+        let key = member.node_id.parse::<NodeId>().ok().filter(|_| member.is_alive());
+        if let Some(offset) = key.and_then(|id| admin.shared.clock_offset(id.key())) {
+            samples.add(CLOCK_OFFSET, &[("peer", &member.node_id)], offset as f64 / 1_000.0);
+        }
     }
     for ((peer, _), kept) in custody(admin).await {
         let name = mesh.name_of(peer);

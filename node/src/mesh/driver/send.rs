@@ -12,6 +12,11 @@ use verge_service::mesh::links::core_lane;
 
 use super::Driver;
 
+/// Whether a CONNECT may be waiting for the reply to a frame.
+pub(super) fn is_request(lane: verge_mesh::Lane, frame: &[u8]) -> bool {
+    lane == verge_mesh::Lane::Control && (is_of_a_connect(frame) || may_be_left_out(frame))
+}
+
 impl Driver {
     /// Links dial the bulk link of a pair themselves, for as long as its fast link stands.
     pub(super) fn dial(

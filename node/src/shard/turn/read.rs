@@ -57,6 +57,7 @@ impl Driver {
             connection.is_heard |= owed >= high && connection.write_blocked;
             let waits = connection.behind_large || connection.waits_as_flood();
             if owed >= high || waits || !self.core.wants_bytes(id) {
+                self.look_for_end(id, false);
                 return Poll::Pending;
             }
             // Nor one whose packets take longer than to read them; the core asks for those that wait.
@@ -129,6 +130,15 @@ impl Driver {
         Poll::Pending
     }
 
+    /// Tells the core if a client has closed its side behind bytes that are still unread, such as its CONNECT.
+    pub(super) fn look_for_end(&mut self, id: ConnId, ask: bool) {
+        let socket = self.connections.get_mut(id).and_then(|it| it.transport.socket());
+        if socket.is_some_and(|socket| socket.has_ended(ask)) {
+            self.core.handle_input_ended(id, self.clock.now());
+            self.wake_turn();
+        }
+    }
+
     /// Whether more reads in this turn would keep sparse flows waiting, or only make outputs longer than it writes. Against
     /// the latter, what is stored or mailed has its own bounds.
     pub(super) fn has_read_enough(&self) -> bool {
@@ -161,10 +171,11 @@ impl Driver {
         let Some(connection) = self.connections.get_mut(id).filter(|_| !read.is_empty()) else {
             return 0..0;
         };
-        let bytes = &self.scratch[read.clone()];
         if connection.is_silent() {
-            self.connections.name(id, bytes);
+            self.connections.name(id, &self.scratch[read.clone()]);
+            self.look_for_end(id, true);
         }
+        let bytes = &self.scratch[read.clone()];
         let used = offer((&mut self.core, &mut self.taps), id, bytes, now);
         if let Some(connection) = self.connections.get_mut(id).filter(|_| used > 0) {
             connection.note_spoken();
@@ -191,6 +202,7 @@ impl Driver {
         let mut partial = connection.take_partial();
         if connection.is_silent() {
             self.connections.name(id, &partial);
+            self.look_for_end(id, true);
         }
         let used = offer((&mut self.core, &mut self.taps), id, &partial, now);
         partial.drain(..used);

@@ -81,16 +81,14 @@ impl Registry {
         if ask.id & FOR_ANOTHER != 0 {
             return self.reply(peer, &ask, None, fx);
         }
-        // A node of this region asks all homes itself.
-        let is_asked = |node: NodeKey| {
-            node == peer || !self.is_abroad(peer) && self.homes_of(&ask.client).contains(&node)
+        let is_unheard = |node: &NodeKey| match self.entry(&ask.client).filter(|it| !it.is_ended())
+        {
+            // It may serve the client under a later claim, and have no link to the asker.
+            Some(entry) => entry.owner_node() != *node,
+            // A node of this region asks all homes itself.
+            None => self.is_abroad(peer) || !self.homes_of(&ask.client).contains(node),
         };
-        let has_claimed = |node| {
-            self.entry(&ask.client)
-                .is_some_and(|entry| entry.owner_node() == node && !entry.is_ended())
-        };
-        let first =
-            self.first.of(&ask.client, now).filter(|node| !is_asked(*node) && !has_claimed(*node));
+        let first = self.first.of(&ask.client, now).filter(|it| *it != peer).filter(is_unheard);
         if let Some(first) = first.filter(|_| self.first.waiting.len() < FIRST_ASKERS_MAX) {
             self.first.next += 1;
             let (id, client) = (self.first.next | FOR_ANOTHER, ask.client.clone());

@@ -1,6 +1,6 @@
 //! Looks a session up at all of its registry replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use smallvec::SmallVec;
 use verge_model::{ClientKey, Millis, NodeKey};
@@ -9,11 +9,11 @@ use super::entry::RegistryEntry;
 use super::registry::Registry;
 use super::table::group_of;
 use crate::effects::Effects;
-use crate::limits::{HOMES, LOOKUP_PATIENCE, LOOKUPS_MAX};
-use crate::output::{Lane, LookupAnswer, Output};
+use crate::limits::{HOMES, LOOKUP_PATIENCE, LOOKUP_SILENCE, LOOKUPS_MAX};
+use crate::output::{Lane, LinkKind, LookupAnswer, Output};
 use crate::wire::{Frame, LookupAsk, LookupReply};
 
-/// Look-ups that wait. In each of the two all wait about equally long, so that the oldest is the next
+/// Look-ups that wait. In each of the three all wait about equally long, so that the oldest is the next
 /// to time out; where links became faster, it holds up later ones for no longer than it waits itself.
 #[derive(Debug, Default)]
 pub(super) struct Lookups {
@@ -22,20 +22,36 @@ pub(super) struct Lookups {
     /// Those whose time is over while no home that answered knows the session, and another is linked
     /// and may be far away.
     patient: BTreeMap<u64, Pending>,
+    /// Those that no other home has answered even then, and that this node cannot answer itself.
+    unanswered: BTreeMap<u64, Pending>,
+    /// Linked nodes that do not acknowledge packets.
+    silent: BTreeSet<NodeKey>,
 }
 
 impl Lookups {
+    fn all(&self) -> [&BTreeMap<u64, Pending>; 3] {
+        [&self.pending, &self.patient, &self.unanswered]
+    }
+
+    fn all_mut(&mut self) -> [&mut BTreeMap<u64, Pending>; 3] {
+        [&mut self.pending, &mut self.patient, &mut self.unanswered]
+    }
+
     fn get_mut(&mut self, id: u64) -> Option<&mut Pending> {
-        self.pending.get_mut(&id).or_else(|| self.patient.get_mut(&id))
+        self.all_mut().into_iter().find_map(|lookups| lookups.get_mut(&id))
     }
 
     fn remove_if_done(&mut self, id: u64) -> Option<Pending> {
-        for lookups in [&mut self.pending, &mut self.patient] {
-            if lookups.get(&id).is_some_and(Pending::is_done) {
-                return lookups.remove(&id);
-            }
+        let Self { pending, patient, unanswered, silent, .. } = self;
+        let is_done =
+            |it: &&mut BTreeMap<u64, Pending>| it.get(&id).is_some_and(|it| it.is_done(silent));
+        let mut done = [pending, patient, unanswered].into_iter().find(is_done)?.remove(&id)?;
+        if !done.waiting.is_empty() {
+            // A silent home may know a later owner. If the others know no session, it counts as a dead one.
+            done.has_dead_home = true;
+            done.complete &= done.is_unknown();
         }
-        None
+        Some(done)
     }
 }
 
@@ -54,14 +70,28 @@ struct Pending {
     has_dead_home: bool,
     /// Set if some other region was not heard: whether it may be in a moment.
     unheard: Option<bool>,
-    /// Whether any home in this region answered.
+    /// Whether another home in this region answered. This node counts only if it reaches no other.
     is_heard: bool,
     deadline: Millis,
 }
 
 impl Pending {
-    fn is_done(&self) -> bool {
-        self.waiting.is_empty() && (self.is_near || self.abroad.is_empty())
+    fn is_done(&self, silent: &BTreeSet<NodeKey>) -> bool {
+        let is_rest_silent = self.waiting.iter().all(|home| silent.contains(home));
+        is_rest_silent && !self.is_unanswered() && !self.awaits_abroad()
+    }
+
+    fn is_unknown(&self) -> bool {
+        self.found.as_ref().is_none_or(RegistryEntry::is_ended)
+    }
+
+    /// Whether a linked home is still to say its region's first word about a living session.
+    fn is_unanswered(&self) -> bool {
+        self.is_unknown() && (!self.is_heard && !self.waiting.is_empty() || self.awaits_abroad())
+    }
+
+    fn awaits_abroad(&self) -> bool {
+        !self.is_near && !self.abroad.is_empty()
     }
 
     /// A home answered, or will not; `false`: it was not asked.
@@ -77,7 +107,8 @@ impl Registry {
     /// Asks every linked home, those before the last change and this node included, and answers when
     /// all did or at `deadline`. If no home that answered by then knows the session, those that are
     /// linked have [`LOOKUP_PATIENCE`] more: a client is not told that its session is gone because
-    /// the way to who knows it is long. `is_up` says whether a member is thought to be alive; until
+    /// the way to who knows it is long. If none answered at all, they have [`LOOKUP_SILENCE`] more.
+    /// `is_up` says whether a member is thought to be alive; until
     /// this node `has_settled` it may just not have heard of it.
     pub(crate) fn lookup(
         &mut self,
@@ -89,6 +120,8 @@ impl Registry {
     ) {
         self.lookups.next += 1;
         let id = self.lookups.next;
+        let homes = self.homes_of(&client);
+        let is_alone = !homes.iter().any(|home| fx.established(*home, LinkKind::Fast));
         let mut pending = Pending {
             ticket,
             found: self.entry(&client),
@@ -98,11 +131,11 @@ impl Registry {
             complete: true,
             has_dead_home: false,
             unheard: None,
-            is_heard: self.homes_of(&client).contains(&self.own),
+            is_heard: is_alone && homes.contains(&self.own),
             deadline,
             client: client.clone(),
         };
-        let full = self.lookups.pending.len() + self.lookups.patient.len() >= LOOKUPS_MAX;
+        let full = self.lookups.all().map(BTreeMap::len).iter().sum::<usize>() >= LOOKUPS_MAX;
         let ask = Frame::LookupAsk(LookupAsk { id, client: client.clone() });
         for home in self.homes_of(&client).iter().filter(|home| **home != self.own) {
             if !full && fx.send(*home, Lane::Control, &ask) {
@@ -157,13 +190,25 @@ impl Registry {
         self.answer_if_done(id, fx);
     }
 
+    pub(crate) fn note_silent(&mut self, peer: NodeKey, is_silent: bool, fx: &mut Effects) {
+        if !is_silent {
+            self.lookups.silent.remove(&peer);
+        } else if self.lookups.silent.insert(peer) {
+            let all = self.lookups.all().into_iter().flatten();
+            let waiting = all.filter(|(_, it)| it.waiting.contains(&peer)).map(|(id, _)| *id);
+            for id in waiting.collect::<Vec<_>>() {
+                self.answer_if_done(id, fx);
+            }
+        }
+    }
+
     /// A home that is gone does not answer.
     pub(crate) fn peer_down(&mut self, peer: NodeKey, fx: &mut Effects) {
+        self.lookups.silent.remove(&peer);
         self.backlogs.peer_down(peer);
         self.first_asker_down(peer, fx);
         let mut touched = Vec::new();
-        let Lookups { pending, patient, .. } = &mut self.lookups;
-        for (id, pending) in pending.iter_mut().chain(patient) {
+        for (id, pending) in self.lookups.all_mut().into_iter().flatten() {
             let is_home = pending.waiting.contains(&peer);
             if pending.heard(peer) {
                 pending.complete &= !is_home;
@@ -179,24 +224,29 @@ impl Registry {
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Millis, fx: &mut Effects) {
-        let Lookups { pending, patient, .. } = &mut self.lookups;
+        let Lookups { pending, patient, unanswered, .. } = &mut self.lookups;
         let mut over = Vec::new();
-        while let Some(oldest) = pending.first_entry().filter(|oldest| oldest.get().deadline <= now)
-        {
-            let (id, mut lookup) = oldest.remove_entry();
-            if lookup.found.is_none() {
-                lookup.deadline = lookup.deadline + LOOKUP_PATIENCE;
-                patient.insert(id, lookup);
+        // Each further wait counts from now: if this node was paused, the replies are still to be read.
+        while let Some((id, lookup)) = pop_due(pending, now) {
+            if lookup.found.is_none() || lookup.is_unanswered() {
+                patient.insert(id, Pending { deadline: now + LOOKUP_PATIENCE, ..lookup });
             } else {
                 over.push(lookup);
             }
         }
-        while let Some(oldest) = patient.first_entry().filter(|oldest| oldest.get().deadline <= now)
-        {
-            over.push(oldest.remove());
+        while let Some((id, lookup)) = pop_due(patient, now) {
+            if lookup.is_unanswered() {
+                unanswered.insert(id, Pending { deadline: now + LOOKUP_SILENCE, ..lookup });
+            } else {
+                over.push(lookup);
+            }
+        }
+        while let Some((_, lookup)) = pop_due(unanswered, now) {
+            over.push(lookup);
         }
         for lookup in over {
-            answer(Pending { complete: false, ..lookup }, fx);
+            let is_heard = lookup.is_heard && !lookup.is_unanswered();
+            answer(Pending { complete: false, is_heard, ..lookup }, fx);
         }
         self.give_up_first_askers(now, fx);
         self.remind_all(now, fx);
@@ -204,8 +254,7 @@ impl Registry {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Millis> {
-        let Lookups { pending, patient, .. } = &self.lookups;
-        let oldest = [pending, patient].map(|lookups| lookups.first_key_value());
+        let oldest = self.lookups.all().map(|lookups| lookups.first_key_value());
         let lookups = oldest.into_iter().flatten().map(|(_, pending)| pending.deadline);
         let forgetting = self.forgetting.as_ref().map(|pass| pass.due);
         lookups.chain(self.first.poll_timeout()).chain(self.next_reminder()).chain(forgetting).min()
@@ -221,6 +270,11 @@ impl Registry {
             answer(pending, fx);
         }
     }
+}
+
+fn pop_due(lookups: &mut BTreeMap<u64, Pending>, now: Millis) -> Option<(u64, Pending)> {
+    let oldest = lookups.first_entry().filter(|oldest| oldest.get().deadline <= now)?;
+    Some(oldest.remove_entry())
 }
 
 fn answer(pending: Pending, fx: &mut Effects) {
@@ -240,7 +294,6 @@ mod tests {
     use super::super::homes::Candidate;
     use super::*;
     use crate::effects::LinkState;
-    use crate::output::LinkKind;
 
     const OWN: NodeKey = NodeKey(1);
     const HOMES: [NodeKey; 2] = [NodeKey(2), NodeKey(3)];
@@ -327,6 +380,28 @@ mod tests {
         assert_eq!(answers(&mut fx), [], "a home answers once");
         registry.handle_reply(HOMES[1], LookupReply { id: 1, entry: entry(5, HOMES[0]) }, &mut fx);
         assert_eq!(answers(&mut fx), [(Some(5), true)]);
+    }
+
+    #[test]
+    fn a_home_that_does_not_know_a_session_waits_for_the_silent_others() {
+        let (mut registry, mut fx, client) = registry();
+        for ticket in [1, 2] {
+            registry.lookup(ticket, client.clone(), Millis(300), (|_| true, true), &mut fx);
+        }
+        // This node was paused.
+        let woken = Millis(60_000);
+        let late = woken + LOOKUP_PATIENCE;
+        for now in [woken, late] {
+            registry.handle_timeout(now, &mut fx);
+            assert_eq!(answers(&mut fx), []);
+        }
+        for home in HOMES {
+            registry.handle_reply(home, LookupReply { id: 1, entry: entry(3, home) }, &mut fx);
+        }
+        assert_eq!(answers(&mut fx), [(Some(3), true)]);
+        registry.handle_timeout(late + LOOKUP_SILENCE, &mut fx);
+        let Some(Output::Lookup(answer)) = fx.poll() else { panic!("no answer") };
+        assert!(answer.entry.is_none() && !answer.complete && !answer.heard);
     }
 
     #[test]

@@ -38,26 +38,46 @@ fn an_unaddressed_value_or_removal_goes_to_subscriptions_that_want_retained_mess
 }
 
 #[test]
-fn nobody_gets_an_older_value_after_a_newer_one_or_a_removal() {
+fn older_publications_are_delivered_and_followed_by_the_kept_value_once() {
     for newer in ["new", ""] {
         let mut rig = Rig::with_both();
         assert_eq!(rig.forward(20, newer, ADDRESSED).len(), 2);
-        for addressed in [ADDRESSED, UNADDRESSED] {
-            assert_eq!(rig.forward(10, "old", addressed), NOBODY);
-            assert_eq!(rig.forward(20, newer, addressed), NOBODY);
+        assert_eq!(rig.forward(9, "unasked", UNADDRESSED), NOBODY);
+        for (stamp, text) in [(10, "a"), (11, "b")] {
+            rig.accept(stamp, text, plain(), false);
         }
+        let wanted = [1, 2].map(|session| ["a", "b", newer].map(|it| format!("{session}:{it}")));
+        assert_eq!(rig.sent(), wanted.concat());
         assert_eq!(rig.kept().unwrap_or_default(), newer);
-        assert_eq!(rig.hub.shared.counters.snapshot().retained_superseded, 1);
+        assert_eq!(rig.hub.shared.counters.snapshot().retained_superseded, 2);
     }
 }
 
 #[test]
-fn retain_handling_2_gets_the_addressed_copies_of_a_value_that_others_have_had() {
+fn a_newer_publication_of_the_same_turn_needs_no_repetition() {
+    let mut rig = Rig::new();
+    rig.subscribe(1, "t", RetainHandling::Send);
+    for (stamp, text) in [(20, "b"), (10, "a"), (30, "c")] {
+        rig.accept(stamp, text, plain(), false);
+    }
+    assert_eq!(rig.sent(), ["1:b", "1:a", "1:c"]);
+}
+
+#[test]
+fn publications_that_come_both_directly_and_by_a_relay_are_delivered_once() {
     let mut rig = Rig::with_both();
+    assert_eq!(rig.forward(10, "a", UNADDRESSED), ["1:a"]);
     assert_eq!(rig.forward(20, "b", UNADDRESSED), ["1:b"]);
     assert_eq!(rig.forward(10, "a", ADDRESSED), ["2:a"]);
     assert_eq!(rig.forward(20, "b", ADDRESSED), ["2:b"]);
-    assert_eq!(rig.forward(20, "b", ADDRESSED), NOBODY);
+}
+
+#[test]
+fn a_backlog_behind_a_found_value_is_delivered_in_full() {
+    let mut rig = Rig::with_both();
+    assert_eq!([rig.find(20, "b"), rig.wait(QUIET_MS)].concat(), ["1:b"]);
+    assert_eq!(rig.forward(10, "a", ADDRESSED), ["1:a", "1:b", "2:a"]);
+    assert_eq!(rig.forward(20, "b", ADDRESSED), ["2:b"]);
 }
 
 #[test]
@@ -93,7 +113,6 @@ fn a_value_whose_batch_failed_reaches_stored_sessions_when_it_comes_again() {
     let mut rig = Rig::new();
     rig.durable = true;
     rig.subscribe(1, "t", RetainHandling::Send);
-    let plain = || ForwardTargets { plain: true, ..ForwardTargets::default() };
     rig.accept(10, "a", plain(), false);
     rig.accept(20, "b", plain(), false);
     rig.fails = true;
@@ -128,6 +147,7 @@ fn a_found_removal_of_a_value_that_was_never_here_is_sent_to_nobody() {
     let mut rig = Rig::with_both();
     assert_eq!([rig.find(10, ""), rig.wait(QUIET_MS)].concat(), NOBODY);
     assert_eq!(rig.hub.shared.retained.tombstone_count(), 1);
+    assert_eq!(rig.forward(10, "", ADDRESSED), ["1:", "2:"], "its publication is delivered");
 }
 
 #[test]
@@ -264,6 +284,10 @@ impl Rig {
     fn clock(&self) -> Now {
         Now { mono: Millis(self.now), wall: UnixMillis(self.now) }
     }
+}
+
+fn plain() -> ForwardTargets {
+    ForwardTargets { plain: true, ..ForwardTargets::default() }
 }
 
 fn hlc(millis: u64) -> Hlc {

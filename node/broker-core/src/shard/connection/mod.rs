@@ -357,8 +357,10 @@ impl Shard {
         let Some(mut conn) = self.conns.remove(&id) else { return };
         if let Some(no) = conn.session() {
             self.trails.disconnected(no);
+            self.drop_held(no);
         }
         self.turn.order.ended(id);
+        self.abandoned.remove(&id);
         self.positions.forget(id, &self.shared.places);
         self.steering.forget(id);
         self.timers.cancel(conn.armed, Timer::Connection(id));
@@ -392,6 +394,14 @@ impl Shard {
         match conn.machine.handle_timeout(now.mono).filter(|_| !waiting) {
             Some(reason) => self.close_for(id, &reason, now),
             None => self.arm_connection(id, now),
+        }
+    }
+
+    /// This node's own pause is not its client's silence: what the client sent meanwhile is read first.
+    pub(in crate::shard) fn postpone_timeout(&mut self, id: ConnId, until: verge_model::Millis) {
+        if let Some(conn) = self.conns.get_mut(&id) {
+            conn.armed = Due::NEVER;
+            self.timers.rearm(&mut conn.armed, until, Timer::Connection(id));
         }
     }
 

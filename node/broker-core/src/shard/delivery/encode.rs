@@ -27,7 +27,7 @@ pub(in crate::shard) fn undue(
     shared: &NodeShared,
     now: Now,
 ) -> Option<Settled> {
-    let settled = unsendable(conn, entry, now);
+    let settled = unsendable(conn, entry, shared.own_clock.now_for(&entry.message, now));
     let too_old = settled.is_none() && shared.extensions.queues.is_too_old(entry, now.wall);
     if too_old { Some(Settled::Dropped(DropReason::TooOld)) } else { settled }
 }
@@ -104,7 +104,7 @@ pub(in crate::shard) fn first_publish(
             turn.marks.await_ack(&mut session.unmarked, session.no, inflight.entry.order, now);
         }
     }
-    let sent = send_inflight(session, conn, packet_id, now);
+    let sent = send_inflight(session, conn, packet_id, shared, now);
     tally.sent(qos);
     if let Some(inflight) = session.outbound.inflight(packet_id) {
         tally.note_sent((&session.client, qos), &inflight.entry.message, shared);
@@ -118,11 +118,13 @@ pub(in crate::shard) fn send_inflight(
     session: &mut Session,
     conn: &mut Conn,
     packet_id: PacketId,
+    shared: &NodeShared,
     now: Now,
 ) -> Option<StreamNo> {
     let dup = session.outbound.publishing(packet_id)?;
     let Inflight { entry, .. } = session.outbound.inflight(packet_id)?;
     let stream = conn.stream_of(session, entry.tag)?;
+    let now = shared.own_clock.now_for(&entry.message, now);
     let parts = parts_of(&entry.message, entry, Some(packet_id), dup, now);
     let Message { class, payload, .. } = &*entry.message;
     write_publish(conn, stream, *class, &mut parts.to_publish(), Some(payload)).then_some(stream)

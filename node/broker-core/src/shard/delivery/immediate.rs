@@ -16,7 +16,9 @@ impl Shard {
         let Some(session) = sessions.get_mut(&no) else { return Some(entry) };
         session.outbound.tell_time(now.mono);
         session.mind(&shared.memory);
-        let Some(id) = session.conn.filter(|_| session.outbound.is_clear()) else {
+        let Some(id) =
+            session.conn.filter(|_| session.outbound.is_clear() && !session.moving.may_doubt())
+        else {
             return Some(entry);
         };
         let ready = |conn: &crate::shard::Conn| {

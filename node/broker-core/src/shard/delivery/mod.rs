@@ -87,8 +87,13 @@ impl Shard {
         }
         if had {
             self.shared.counters.duplicate_suppressed(1);
+            let was_in_doubt = self.clears_doubt(&delivery);
             if !self.gives_way(&delivery) {
-                return self.leave_place(no, &entry_of(delivery), now);
+                self.leave_place(no, &entry_of(delivery), now);
+                if was_in_doubt {
+                    self.review_doubt(no, now);
+                }
+                return;
             }
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
@@ -212,21 +217,30 @@ impl Shard {
 
     /// Sends what of it is in memory, within what is allowed.
     pub(in crate::shard) fn pump_near(&mut self, no: SessionNo, left: &mut Allowance, now: Now) {
+        if self.send_near(no, left, now) {
+            self.watch_doubt(no, now);
+        }
+    }
+
+    /// Returns whether it set messages aside that are in doubt.
+    #[inline]
+    fn send_near(&mut self, no: SessionNo, left: &mut Allowance, now: Now) -> bool {
         let Self { sessions, conns, turn, shared, config, tally, spare, authz, .. } = self;
-        let Some(session) = sessions.get_mut(&no) else { return };
+        let Some(session) = sessions.get_mut(&no) else { return false };
         session.outbound.tell_time(now.mono);
         session.mind(&shared.memory);
         let waits = session.moving.storing > 0 && session.outbound.owes_again();
         let may_send = session.outbound.may_send() && !waits;
-        let Some(id) = session.conn.filter(|_| may_send) else { return };
-        let Some(conn) = conns.get_mut(&id) else { return };
+        let Some(id) = session.conn.filter(|_| may_send) else { return false };
+        let Some(conn) = conns.get_mut(&id) else { return false };
         if conn.streams.is_some() {
             return self.pump_streams(no, left, now);
         }
         spare.lend(&mut conn.out);
-        let mut written = 0;
+        let (mut written, mut is_any_aside) = (0, false);
         while conn.out_len() < config.output_bytes_high && !left.is_spent() {
             let start = conn.out_len();
+            is_any_aside |= session.set_doubted_aside(config.node);
             if authz.is_active() {
                 match screen_next(authz, session, conn) {
                     Screened::Send => {}
@@ -258,7 +272,8 @@ impl Shard {
                     written += usize::from(sent.is_some());
                 }
                 Step::PublishAgain(packet_id) => {
-                    written += usize::from(send_inflight(session, conn, packet_id, now).is_some());
+                    written +=
+                        usize::from(send_inflight(session, conn, packet_id, shared, now).is_some());
                 }
                 Step::ReleaseAgain(packet_id) => {
                     written += usize::from(write_pubrel(conn, packet_id))
@@ -271,6 +286,7 @@ impl Shard {
         } else {
             spare.take_back(&mut conn.out);
         }
+        is_any_aside
     }
 
     pub(in crate::shard) fn handle_puback(
@@ -373,7 +389,7 @@ impl Shard {
         packet_id: PacketId,
         now: Now,
     ) {
-        let Self { sessions, conns, turn, shared, tally, .. } = self;
+        let Self { sessions, conns, turn, shared, tally, timers, .. } = self;
         let Some(session) = sessions.get_mut(&no) else { return };
         if !acknowledges(session, conns, via, packet_id) {
             return;
@@ -385,6 +401,12 @@ impl Shard {
         } else if let Some(entry) = session.outbound.handle_pubcomp(packet_id) {
             tally.settled(Settled::Delivered, &session.client, &entry.message, shared);
             settle_row(session, &entry, now, &mut turn.batch);
+            if shared.copies.are_made() && session.entry.is_some() && entry.stored.is_stored() {
+                session.mark_completed(entry.name(), now, &mut turn.batch);
+                if let Some(due) = session.moving.completed.poll_timeout() {
+                    timers.rearm(&mut session.armed, due, crate::shard::Timer::Session(no));
+                }
+            }
             turn.settled();
             turn.intake.was_due();
         } else {
@@ -445,7 +467,7 @@ impl Shard {
         let Some(conn) = self.conns.get_mut(&id).filter(|conn| conn.session().is_some()) else {
             return;
         };
-        if let Some(stream) = send_inflight(session, conn, packet_id, now) {
+        if let Some(stream) = send_inflight(session, conn, packet_id, &self.shared, now) {
             self.tally.sent(QoS::ExactlyOnce);
             if let Some(inflight) = session.outbound.inflight(packet_id) {
                 let to = (&session.client, QoS::ExactlyOnce);

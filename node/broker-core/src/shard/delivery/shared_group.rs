@@ -53,7 +53,7 @@ impl Shard {
         let mut deliveries = Deliveries::new();
         for (entry, inflight) in entries {
             let begun = inflight.is_some() && entry.qos == QoS::ExactlyOnce;
-            let expired = entry.message.is_expired(now.wall);
+            let expired = self.shared.own_clock.is_expired(&entry.message, now);
             let Some(group) = entry.share.as_deref().filter(|_| !begun && !expired) else {
                 stay.push((entry, inflight));
                 continue;

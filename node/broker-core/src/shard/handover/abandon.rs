@@ -23,9 +23,13 @@ impl Shard {
 
     /// Goes on without an older log; if it was to say what the session is, its homes do.
     pub(super) fn forget_log(&mut self, no: SessionNo, log: Claim, now: Now) {
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        if !session.moving.fragments.contains_key(&log) || self.search_before_end(no, log, now) {
+        let Some(session) = self.sessions.get(&no) else { return };
+        if !session.moving.fragments.contains_key(&log) {
             return;
+        }
+        if self.search_before_end(no, log, now) {
+            // Its node will say no more, so nothing is in doubt for it.
+            return self.segment_heard(no, log, now);
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if session.moving.claiming == Some(log) {
@@ -33,6 +37,9 @@ impl Shard {
         }
         // What was planned for it alone will not come by its log.
         self.shared.arrivals.forget(no);
+        if let Some(moves) = self.sessions.get_mut(&no).and_then(|it| it.moving.kept()) {
+            moves.forget_arrival();
+        }
         self.shared.counters.handover_forgotten(1);
         tracing::info!(log = %log, "dropped a log segment of a decommissioned node");
         self.fragment_finished(no, log, false, now);

@@ -16,7 +16,7 @@ const NO_LIFE: verge_model::Incarnation = 0;
 
 impl Shard {
     /// A session has come, and said nothing of its routes yet.
-    pub(super) fn note_arrival(&mut self, no: SessionNo, now: Now) {
+    pub(in crate::shard) fn note_arrival(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get(&no) else { return };
         self.shared.arrivals.note(no);
         let logs = &session.moving.fragments;

@@ -186,12 +186,31 @@ impl Journal {
     ) {
         let key = (client.clone(), fragment, side);
         if let Some(note) = self.running.remove(&key) {
-            let view = note.view(&key, how, true, now);
-            if self.ended.len() >= ENDED_MAX {
-                self.ended.pop_front();
-            }
-            self.ended.push_back(view);
+            self.list_ended(note.view(&key, how, true, now));
         }
+    }
+
+    /// `handover.doubt_max` has released so many messages that waited for a log's node.
+    pub(super) fn released(&mut self, session: &Session, fragment: Claim, count: usize, now: Now) {
+        let note = Note {
+            claim: session.claim,
+            to: session.claim.node,
+            began: now.mono,
+            began_at: now.wall,
+            served: None,
+            imported: None,
+            unreachable: true,
+            entries: count as u64,
+        };
+        let key = (session.client.clone(), fragment, Side::Taking);
+        self.list_ended(note.view(&key, "released in doubt", true, now));
+    }
+
+    fn list_ended(&mut self, view: HandoverView) {
+        if self.ended.len() >= ENDED_MAX {
+            self.ended.pop_front();
+        }
+        self.ended.push_back(view);
     }
 
     #[cfg(test)]

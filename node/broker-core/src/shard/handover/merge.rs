@@ -112,10 +112,6 @@ impl Shard {
         if inflight.is_none() && is_unsubscribed(session, log, &transfer) {
             return Ok(Some(Settled::Discarded));
         }
-        if inflight.is_none() && is_superseded(session, &transfer, &self.shared) {
-            self.shared.counters.retained_superseded(1);
-            return Ok(Some(Settled::Discarded));
-        }
         let share = share_of(transfer.share.take());
         if let Some(group) =
             share.as_deref().filter(|it| inflight.is_none() && has_left(session, it))
@@ -160,6 +156,13 @@ impl Shard {
             share,
             message,
         };
+        if entry.qos == QoS::ExactlyOnce {
+            session.moving.change().note_pulled(
+                entry.name(),
+                (log, transfer.cursor),
+                self.config.node,
+            );
+        }
         let seen = session.moving.note_seen(name) && entry.stored.is_stored();
         if seen && !Mutation::SeenNotStored.is_on() {
             self.turn.batch.put_seen(no.0, name, now.wall);
@@ -236,17 +239,6 @@ impl Shard {
         debts::delete(no, &copy, &mut self.turn.batch);
         true
     }
-}
-
-/// Whether an entry is a retained message that comes late, after the session was sent a newer value of
-/// its topic at this node. A removal leaves no trace in a session, so it counts as sent.
-fn is_superseded(session: &Session, transfer: &TransferEntry, shared: &NodeShared) -> bool {
-    let message = &transfer.message;
-    if !message.retain || transfer.share.is_some() || session.moving.hold_until.is_some() {
-        return false;
-    }
-    let newer = shared.retained.get(&message.topic).filter(|kept| kept.stamp > message.stamp);
-    newer.is_some_and(|kept| kept.message.is_none_or(|newer| session.moving.has_seen(newer.id)))
 }
 
 /// `late` has its place at the end of the queue. If a log brought later messages of its line before, these go

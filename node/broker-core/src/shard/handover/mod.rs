@@ -19,8 +19,14 @@
 //! | `requests` | sends segment requests within the pull window |
 //! | `pull_window` | limits concurrent requests to one node |
 //! | `merge` | merges pulled entries into the session |
+//! | `late_retained` | repeats a retained value after an older one that was pulled late |
 //! | `qos2_ids` | transfers unreleased inbound QoS 2 packet ids |
+//! | `doubt` | decides which QoS 2 messages a silent node may have completed |
+//! | `doubt_wait` | makes those wait for its answer, within a limit |
+//! | `completed` | stores which of them a replicated session has completed |
+//! | `held_packets` | a connection's QoS 2 packets that wait |
 //! | `reorder` | orders messages that arrive by several paths |
+//! | `places` | keeps a line in order when its stamps are not |
 //! | `hold_back` | delays new messages until older segments arrive |
 //! | `publish_barrier` | delays a moved client's publications behind its earlier ones |
 //! | `cross_region` | prevents duplicates after a move between regions |
@@ -32,13 +38,19 @@
 //! | `history` | running and recent handovers, for the operator |
 
 mod abandon;
+mod completed;
 mod cross_region;
+pub(super) mod doubt;
+mod doubt_wait;
 pub(super) mod drain;
+mod held_packets;
 pub mod history;
 mod hold_back;
+mod late_retained;
 mod merge;
 pub(super) mod offer;
 pub(super) mod peer_events;
+mod places;
 pub(super) mod publish_barrier;
 pub(super) mod pull_window;
 mod qos2_ids;

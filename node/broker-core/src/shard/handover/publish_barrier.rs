@@ -284,7 +284,7 @@ impl Trail {
 }
 
 /// A PUBLISH as it is set aside, unless that takes more than `room` bytes.
-fn encode_within(publish: &InboundPublish<'_>, room: usize) -> Option<BytesMut> {
+pub(super) fn encode_within(publish: &InboundPublish<'_>, room: usize) -> Option<BytesMut> {
     let InboundPublish { dup, qos, retain, packet_id, payload, .. } = *publish;
     if payload.len() > room {
         return None;
@@ -297,7 +297,7 @@ fn encode_within(publish: &InboundPublish<'_>, room: usize) -> Option<BytesMut> 
     (packet.len() <= room && decode_aside(&packet).is_some()).then_some(packet)
 }
 
-fn decode_aside(packet: &[u8]) -> Option<InboundPublish<'_>> {
+pub(super) fn decode_aside(packet: &[u8]) -> Option<InboundPublish<'_>> {
     let decoded = decode(packet, ProtocolVersion::V5, &DecodeLimits::default());
     let Ok(Some((Packet::Publish(publish), _))) = decoded else { return None };
     let Publish { dup, qos, retain, topic, packet_id, properties, payload } = publish;

@@ -3,7 +3,8 @@
 //! The target needs the ids from the node that served the client last. With one missing it accepts
 //! a message twice, and with one too many it drops the next message under that id [MQTT-4.3.3-10].
 //! That node need not be the last owner, which the client may have left before CONNACK. Such an
-//! owner reports this, and the ids of the owner before it apply.
+//! owner reports this, and the ids of the owner before it apply. An owner that served the client without
+//! those ids names the segment that has them, and they are added when its header comes.
 
 use verge_mesh_proto::handover::SealedHeader;
 use verge_model::{Claim, Mutation, Now};
@@ -22,11 +23,16 @@ pub(crate) struct Received {
     ids: Vec<u16>,
     /// The latest of the logs that its owner was pulling.
     before: Option<Claim>,
+    /// The log without whose ids its owner served the client.
+    lacking: Option<Claim>,
 }
 
 impl Received {
     fn of(header: &SealedHeader) -> Self {
-        Self { ids: header.received.clone(), before: header.open_fragments.iter().max().copied() }
+        let logs = &header.open_fragments;
+        let lacking =
+            logs.split_last().filter(|(last, rest)| rest.contains(last)).map(|(last, _)| *last);
+        Self { ids: header.received.clone(), before: logs.iter().max().copied(), lacking }
     }
 
     /// Whether they are all that the client may repeat, whatever is known of earlier owners.
@@ -34,22 +40,35 @@ impl Received {
         self.ids.iter().filter(|id| **id == 0).count() > 1
     }
 
+    /// Whether its owner had all ids. One that lacks some keeps its client from reusing any of them.
+    fn is_last_word(&self) -> bool {
+        self.lacking.is_none() && self.awaited().is_none()
+    }
+
     fn add_to(&self, session: &mut Session, batch: &mut Batch) {
-        let mut ids = self.ids.iter().copied();
-        for id in ids.by_ref().map_while(PacketId::new) {
-            session.inbound.handle_publish(id);
-            batch.put_received(session.no.0, id.get());
-        }
-        let on_streams: Vec<PacketId> = ids.filter_map(PacketId::new).collect();
+        let mut parts = self.ids.split(|id| *id == 0);
+        add_ids(parts.next().unwrap_or_default(), session, batch);
+        let on_streams = parts.next().unwrap_or_default().iter().copied();
+        let on_streams: Vec<PacketId> = on_streams.filter_map(PacketId::new).collect();
         for id in &on_streams {
             batch.put_received_on_stream(session.no.0, id.get());
         }
         session.restore_received(on_streams);
+        if let Some(unsure) = parts.next().filter(|it| !it.is_empty() && self.lacking.is_some()) {
+            session.moving.change().doubt.unsure_ids = unsure.to_vec();
+        }
     }
 
     /// The log for whose header its owner was still waiting.
     fn awaited(&self) -> Option<Claim> {
         self.before.filter(|_| !self.is_all() && self.ids.last() == Some(&0))
+    }
+}
+
+fn add_ids(ids: &[u16], session: &mut Session, batch: &mut Batch) {
+    for id in ids.iter().copied().filter_map(PacketId::new) {
+        session.inbound.handle_publish(id);
+        batch.put_received(session.no.0, id.get());
     }
 }
 
@@ -60,8 +79,19 @@ pub(in crate::shard) fn received_of(session: &Session) -> Vec<u16> {
     received.extend(session.received_on_streams().iter().map(|id| id.get()));
     if session.moving.fragments.values().all(|older| older.headed) {
         received.push(0);
+        received.extend(&session.moving.doubt.unsure_ids);
     }
     received
+}
+
+impl Session {
+    /// Takes the received ids out of use until the awaited header says whether they still hold.
+    pub(in crate::shard) fn set_received_aside(&mut self, batch: &mut Batch) {
+        let ids: Vec<u16> = received_of(self).into_iter().filter(|id| *id != 0).collect();
+        self.moving.change().doubt.unsure_ids = ids;
+        self.forget_all_received();
+        batch.delete_received_of(self.no.0);
+    }
 }
 
 impl Shard {
@@ -89,21 +119,64 @@ impl Shard {
         self.give_again(no, to.node, to, now);
     }
 
-    /// A second copy has none of these ids. If the owner that it stood in for was only slow, they are still in time.
-    pub(super) fn take_received_after_copy(
-        &mut self,
-        no: SessionNo,
-        log: Claim,
-        header: &SealedHeader,
-        now: Now,
-    ) {
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        let search = session.moving.fragment_mut(log).and_then(|state| state.search.as_ref());
-        if search.and_then(|search| search.ids_until).is_some_and(|until| now.mono < until) {
-            let received = Received::of(header);
-            if received.awaited().is_none() {
-                received.add_to(session, &mut self.turn.batch);
+    /// The header of `log` came while the client is served without some owner's ids.
+    pub(super) fn take_late_received(&mut self, no: SessionNo, log: Claim, header: &SealedHeader) {
+        let session = self.sessions.get_mut(&no);
+        if let Some(state) = session.and_then(|session| session.moving.fragment_mut(log)) {
+            state.received = Some(Box::new(Received::of(header)));
+        }
+    }
+
+    /// Adds the ids that are awaited, if they are here, and those that their owner awaited in turn.
+    pub(in crate::shard) fn follow_received(&mut self, no: SessionNo, now: Now) {
+        let Self { sessions, sealed, turn, config, .. } = self;
+        let Some(session) = sessions.get_mut(&no) else { return };
+        let Some(first) = session.moving.doubt.ids_from else { return };
+        while let Some(log) = session.moving.doubt.ids_from {
+            let is_own =
+                log.node == config.node && !sealed.contains(&(session.client.clone(), log));
+            let moves = session.moving.change();
+            let received = match moves.fragments.get_mut(&log) {
+                // The session was not sealed then, so it has those ids, if anybody has.
+                _ if is_own => None,
+                Some(state) if state.received.is_none() => break,
+                Some(state) => {
+                    state.has_given_ids = true;
+                    state.received.take()
+                }
+                None => None,
+            };
+            let next = received.as_ref().and_then(|it| it.awaited().or(it.lacking));
+            let earlier =
+                received.as_ref().and_then(|it| it.lacking).filter(|it| Some(*it) != next);
+            let before = moves.doubt.ids_from_before.take_if(|_| received.is_none());
+            moves.doubt.ids_from = next.or(before);
+            moves.doubt.ids_from_before = earlier.or(moves.doubt.ids_from_before);
+            // Two nodes that claimed the same epoch did not know of each other.
+            let mut rivals =
+                moves.fragments.iter().filter(|(_, it)| !it.gathered && !it.has_given_ids);
+            if let Some((rival, _)) = rivals.find(|(it, _)| {
+                it.epoch == log.epoch && it.node != log.node && it.node != config.node
+            }) {
+                let next = moves.doubt.ids_from.replace(*rival);
+                moves.doubt.ids_from_before = next.or(moves.doubt.ids_from_before);
             }
+            // If that node awaited another in turn, it let the client reuse none of them.
+            let unsure = std::mem::take(&mut moves.doubt.unsure_ids);
+            if moves.doubt.ids_from.is_some() {
+                add_ids(&unsure, session, &mut turn.batch);
+            }
+            if let Some(received) = received {
+                received.add_to(session, &mut turn.batch);
+            }
+        }
+        if session.moving.doubt.ids_from != Some(first) {
+            // They are of an earlier connection: a PUBLISH without DUP under one of them is new.
+            session.inbound.reconnected();
+            let unrepeated = session.inbound.unrepeated();
+            turn.put_session(session);
+            self.await_repeats(no, unrepeated, now);
+            self.review_doubt(no, now);
         }
     }
 
@@ -119,10 +192,11 @@ impl Shard {
             && let Some(state) = session.moving.fragment_mut(decides).filter(|it| !it.headed)
             && let Some(received) = state.received.take()
         {
-            state.headed = true;
+            (state.headed, state.has_given_ids) = (true, true);
             // What this node received before its client went elsewhere is over there, unless it was not served.
             let went_on = received.before.is_some_and(|log| log.node != config.node);
-            if received.is_all() || went_on && !session.moving.passed_on {
+            let is_newer = received.is_all() || went_on && !session.moving.passed_on;
+            if received.is_last_word() && is_newer {
                 session.forget_all_received();
                 turn.batch.delete_received_of(no.0);
             }
@@ -132,11 +206,19 @@ impl Shard {
                 |log: &Claim| went_on || sealed.contains(&(session.client.clone(), *log));
             let earlier = received.awaited().filter(|log| *log < decides && is_a_log(log));
             let moves = session.moving.change();
+            // Still awaited are the ids of a later owner, or of the node that a copy stands for.
+            let copied =
+                moves.doubt.ids_from.filter(|it| it.epoch >= decides.epoch && *it != decides);
+            moves.doubt.ids_from = copied.or(received.lacking);
             match earlier.and_then(|log| moves.fragments.get_mut(&log)) {
-                Some(state) if !Mutation::UnservedOwnerDecides.is_on() => {
+                Some(_) if Mutation::UnservedOwnerDecides.is_on() => moves.claiming = Some(log),
+                Some(state) => {
                     (state.headed, moves.claiming, moves.passed_on) = (false, earlier, true);
                 }
-                Some(_) | None => moves.claiming = Some(log),
+                None => {
+                    moves.claiming = Some(log);
+                    moves.doubt.ids_from = moves.doubt.ids_from.or(received.awaited());
+                }
             }
         }
     }

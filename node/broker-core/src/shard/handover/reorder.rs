@@ -39,6 +39,7 @@ use verge_storage::key::LANE_OWN;
 use crate::shard::Shard;
 use crate::shard::api::{Delivery, SessionNo};
 use crate::shard::handover::merge::put_behind;
+use crate::shard::handover::places::Places;
 use crate::shard::handover::state::Fragment;
 use crate::shard::session::Session;
 use crate::topic_policy::Scope;
@@ -84,6 +85,7 @@ struct Line {
     logs: Vec<Reach>,
     /// What is added to its stamps, since the clock of its publisher's node before was ahead.
     shift: u64,
+    places: Places,
 }
 
 #[derive(Debug)]
@@ -133,6 +135,7 @@ impl Publisher {
                 spared: Vec::new(),
                 logs: Vec::new(),
                 shift: 0,
+                places: Places::default(),
             });
             self.lines.len() - 1
         });
@@ -288,7 +291,8 @@ impl Straight {
         if let Some((.., place)) = before {
             line.shift = line.shift.max(place.saturating_add(1).saturating_sub(stamp));
         }
-        let place = free(stamp.saturating_add(line.shift));
+        let place = free(line.places.in_order(message.id, stamp.saturating_add(line.shift)));
+        line.places.note(message.id, place);
         publisher.imported = Some((log, node, place));
         place
     }

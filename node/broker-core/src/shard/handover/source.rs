@@ -85,6 +85,12 @@ impl Shard {
         let open = open
             .filter(|no| self.sessions.get(no).is_some_and(|session| session.claim == fragment));
         if let Some(no) = open {
+            // Whoever claims it cannot have known of a rival of its own epoch, which may have served the client.
+            let rival = self.sessions.get(&no).and_then(|session| session.moving.superseded);
+            if let Some(by) = rival.filter(|by| by.epoch == claim.epoch && by.node != claim.node) {
+                let refusal = Refusal::Superseded { by };
+                return self.refuse_handover(from, client, fragment, claim, refusal);
+            }
             // A claim is later than every log that it is for.
             return self.seal(no, from, claim, now);
         }
@@ -145,6 +151,7 @@ impl Shard {
         self.drain.note_moved();
         let linger = self.config.handover_linger;
         self.mark_all(no);
+        self.mark_doubted(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.outbound.disconnected();
         self.set_online(no, false);
@@ -154,6 +161,7 @@ impl Shard {
             moves.straight.seal(moves.hold_until);
             (moves.hold_until, moves.claiming, moves.superseded) = (None, None, None);
             (moves.reminder, moves.homes) = (None, Homes::Heard);
+            (moves.doubt.resume, moves.doubt.until) = (None, None);
         }
         session.outbound.hold(Hold::None);
         session.will_due = Due::NEVER;
@@ -246,7 +254,7 @@ impl Shard {
             return self.refuse_handover(from, &client, fragment, claim, Refusal::Busy);
         }
         session.moving.change().reminder = Some((now.mono + REMINDER_FIRST, REMINDER_FIRST));
-        let header = Body::Sealed(Box::new(header_of(session, now)));
+        let header = Body::Sealed(Box::new(header_of(session)));
         self.turn.put_session(session);
         self.turn.change_owner();
         self.tell_trail(no, &client, from);
@@ -520,7 +528,7 @@ impl Shard {
     }
 }
 
-fn header_of(session: &mut Session, now: Now) -> SealedHeader {
+fn header_of(session: &mut Session) -> SealedHeader {
     session.say_all();
     let end = session.outbound.last_order().map(cursor_of).unwrap_or_default();
     SealedHeader {
@@ -528,11 +536,11 @@ fn header_of(session: &mut Session, now: Now) -> SealedHeader {
         end,
         entries: session.outbound.len() as u64,
         received: if Mutation::ReceivedIdsStay.is_on() { Vec::new() } else { received_of(session) },
-        settled: if Mutation::DoneMarksStay.is_on() { Vec::new() } else { session.over(now.wall) },
+        settled: if Mutation::DoneMarksStay.is_on() { Vec::new() } else { session.over() },
         will: session.will.as_deref().map(will_to_record),
         session_expiry_secs: session.expiry_secs,
         subscriptions: session.encoded_entry(),
-        open_fragments: session.moving.fragments.keys().copied().collect(),
+        open_fragments: session.moving.listed().map(|(log, _)| *log).collect(),
     }
 }
 

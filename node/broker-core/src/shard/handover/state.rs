@@ -10,6 +10,8 @@ use verge_model::{Claim, MessageId, Millis, Mutation, Now};
 use verge_mqtt_proto::matches;
 
 use crate::router::parts::FilterParts;
+use crate::shard::handover::completed::Completed;
+use crate::shard::handover::doubt::Doubt;
 use crate::shard::handover::qos2_ids::Received;
 use crate::shard::handover::reorder::Straight;
 use crate::shard::registry::roaming_token::Unproven;
@@ -54,6 +56,8 @@ pub(crate) struct Moves {
     /// How the imports that messages wait for get on.
     pub(crate) pace: Pace,
     pub(crate) seen: Seen,
+    pub(crate) doubt: Doubt,
+    pub(in crate::shard) completed: Completed,
     /// What came to this node while older logs are open.
     pub(crate) straight: Straight,
     /// The question to the hub how far the session's routes are.
@@ -64,6 +68,8 @@ pub(crate) struct Moves {
     pub(crate) unproven: Option<Unproven>,
     /// Whether its client is yet to be told that it is served without the word of its last owner.
     pub(crate) without_owner: bool,
+    /// When a waiting CONNECT checks next whether the node of `claiming` is silent.
+    pub(crate) silence_check: Option<Millis>,
 }
 
 /// What a session that stays has.
@@ -83,15 +89,6 @@ impl Moving {
     /// The pull of an older log.
     pub(crate) fn fragment_mut(&mut self, claim: Claim) -> Option<&mut Fragment> {
         self.kept()?.fragments.get_mut(&claim).map(Box::as_mut)
-    }
-
-    /// The client has named a packet id of its own: what an older owner says of those is out of date.
-    #[inline]
-    pub(crate) fn note_id_named(&mut self) {
-        let Some(moves) = self.kept() else { return };
-        for search in moves.fragments.values_mut().filter_map(|state| state.search.as_mut()) {
-            search.ids_until = None;
-        }
     }
 
     /// Whether the message was taken before.
@@ -159,10 +156,13 @@ impl Moves {
             pace: Pace { came: false, long: false },
             straight: Straight::new(),
             seen: Seen { ids: FxHashSet::with_hasher(FxBuildHasher), until: None },
+            doubt: Doubt::none(),
+            completed: Completed::new(),
             routes_token: None,
             offered: false,
             unproven: None,
             without_owner: false,
+            silence_check: None,
         }
     }
 
@@ -179,6 +179,24 @@ impl Moves {
         }
     }
 
+    /// Whether only its client has said that there is such a session, and the homes are still asked.
+    pub(crate) fn rests_on_token(&self) -> bool {
+        self.unproven.is_some() && self.homes == Homes::Asked
+    }
+
+    /// Whether the log that decides waits for this node's disk: to store the claim, or the header.
+    pub(crate) fn waits_for_disk(&self) -> bool {
+        let import = self.claiming.and_then(|log| self.fragments.get(&log)).map(|it| &it.import);
+        import.is_some_and(|it| !it.has_begun() || !it.is_asking() && self.storing > 0)
+    }
+
+    /// The older logs as a header or a row lists them: the one whose packet ids are awaited is named a
+    /// second time, at the end. Earlier versions read that as one.
+    pub(crate) fn listed(&self) -> impl Iterator<Item = (&Claim, &Fragment)> {
+        let awaited = self.doubt.ids_from.and_then(|log| self.fragments.get_key_value(&log));
+        self.fragments.iter().chain(awaited).map(|(log, state)| (log, &**state))
+    }
+
     /// Whether what is imported is of more than one log.
     pub(crate) fn merges(&self) -> bool {
         self.fragments.len() > 1 || self.straight.has_one_ended()
@@ -190,7 +208,11 @@ impl Moves {
     }
 
     fn is_nothing(&self) -> bool {
-        !self.unconfirmed && self.is_nothing_but_doubt()
+        !self.unconfirmed
+            && !self.without_owner
+            && self.doubt.is_none()
+            && self.completed.poll_timeout().is_none()
+            && self.is_nothing_but_doubt()
     }
 
     fn is_nothing_but_doubt(&self) -> bool {
@@ -198,6 +220,8 @@ impl Moves {
             claiming,
             superseded,
             unconfirmed: _,
+            doubt: _,
+            completed: _,
             reminder,
             homes,
             fragments,
@@ -213,6 +237,7 @@ impl Moves {
             has_ended: _,
             unproven: _,
             without_owner: _,
+            silence_check: _,
         } = self;
         let decided = claiming.is_none() && superseded.is_none() && *homes == Homes::Heard;
         let arrived = fragments.is_empty() && seen.ids.is_empty() && seen.until.is_none();
@@ -253,6 +278,14 @@ pub(crate) struct Fragment {
     /// Whether it is decided what its header is to the client: it was taken in, or the client was
     /// served without it.
     pub(crate) headed: bool,
+    /// Whether all is known that its node sent the client, or `handover.doubt_max` has passed.
+    pub(crate) is_heard: bool,
+    /// Whether its node may have served the client while the session had routes here.
+    pub(crate) is_rival: bool,
+    /// Whether the packet ids of its header were added to the session's.
+    pub(super) has_given_ids: bool,
+    /// Since when it is known here.
+    pub(crate) since: Millis,
     /// Of its header, if that came while another was to decide.
     pub(crate) received: Option<Box<Received>>,
     /// The search for it at others, if its node does not answer.
@@ -271,10 +304,14 @@ pub(crate) struct Fragment {
 
 impl Fragment {
     /// A log to be pulled.
-    pub(crate) fn new(import: Import, headed: bool) -> Box<Self> {
+    pub(crate) fn new(import: Import, headed: bool, now: Now) -> Box<Self> {
         Box::new(Self {
             import,
             headed,
+            is_heard: false,
+            is_rival: false,
+            has_given_ids: false,
+            since: now.mono,
             received: None,
             search: None,
             gathered: false,
@@ -287,7 +324,7 @@ impl Fragment {
 
     /// An older log to be pulled; `decides`: its header says what the session is.
     pub(in crate::shard) fn to_pull(decides: bool, now: Now) -> Box<Self> {
-        Self::new(Import::new(ImportConfig::default(), now.mono), !decides)
+        Self::new(Import::new(ImportConfig::default(), now.mono), !decides, now)
     }
 
     /// Whether its second copy is a log of its own, since its node does not answer.

@@ -15,11 +15,14 @@ use verge_mesh_proto::handover::{
 use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::session::Stored;
+use verge_storage::key::LANE_OWN;
 
+use crate::debts;
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::router::parts::FilterParts;
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo, Side};
+use crate::shard::handover::late_retained::{Late, restatements};
 use crate::shard::handover::state::{Fragment, Homes, Pace};
 use crate::shard::registry::lookup::LogThatWaits;
 use crate::shard::registry::update::merge_entry;
@@ -34,6 +37,9 @@ pub(in crate::shard) const SEEN_BEYOND_LINGER: Duration = Duration::from_secs(10
 /// has room for twice as many, and each costs a frame whenever the session moves.
 pub(super) const FRAGMENTS_PATIENT: usize = verge_mesh_proto::ENTRY_FRAGMENTS_MAX / 2;
 
+/// Keeps a CONNECT that waits for the homes from spinning if `handover.unreachable_wait` is 0.
+const TOKEN_WAIT_MIN: Duration = Duration::from_millis(100);
+
 impl Shard {
     /// Notes whether the source is closing a log segment, and says whether its import may end.
     ///
@@ -45,7 +51,11 @@ impl Shard {
         closing: bool,
     ) -> bool {
         let session = self.open_of(client).and_then(|no| self.sessions.get_mut(&no));
-        let is_unserved = session.as_ref().is_some_and(|it| it.moving.claiming.is_some());
+        let is_unserved = session.as_ref().is_some_and(|it| {
+            // What was gathered has no packet ids, and its node gathers no more until it has ended.
+            let is_gathered = it.moving.fragments.get(&fragment).is_some_and(|it| it.gathered);
+            it.moving.claiming.is_some() || it.moving.doubt.ids_from.is_some() && !is_gathered
+        });
         let Some(state) = session.and_then(|it| it.moving.fragment_mut(fragment)) else {
             return true;
         };
@@ -165,7 +175,7 @@ impl Shard {
         now: Now,
     ) {
         let Some(no) = self.open_of(client) else { return };
-        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let Some(session) = self.sessions.get(&no) else { return };
         let ours = session.claim >= claim && fragment < session.claim;
         if Mutation::UnknownLogStays.is_on()
             || !ours
@@ -176,7 +186,18 @@ impl Shard {
         {
             return;
         }
-        session.moving.change().fragments.insert(fragment, Fragment::to_pull(false, now));
+        let is_routed = self.mark_rivalled(no, now);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let (moves, mut state) = (session.moving.change(), Fragment::to_pull(false, now));
+        state.is_rival = is_routed;
+        moves.fragments.insert(fragment, state);
+        // It may have served the client after the node whose packet ids are awaited.
+        let awaited = moves.claiming.max(moves.doubt.ids_from).map(|log| log.epoch);
+        let epoch = awaited.or(moves.doubt.resume.map(|resume| resume.epoch));
+        if epoch.is_some_and(|epoch| epoch <= fragment.epoch) {
+            let earlier = moves.doubt.ids_from.replace(fragment);
+            moves.doubt.ids_from_before = earlier.or(moves.doubt.ids_from_before);
+        }
         self.recall(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.remember_from(now);
@@ -207,6 +228,7 @@ impl Shard {
                 Action::Entries(entries) => self.take_entries(no, fragment, entries, now),
                 Action::CaughtUp => {
                     self.note_imported(no, fragment, now);
+                    self.segment_heard(no, fragment, now);
                     self.caught_up(no, now);
                 }
                 Action::Superseded(by) => self.claim_again(no, by, now),
@@ -214,6 +236,14 @@ impl Shard {
                 Action::Finished { held } => self.fragment_finished(no, fragment, held, now),
             }
         }
+    }
+
+    /// All that the node of a log sent the client is known here.
+    pub(super) fn segment_heard(&mut self, no: SessionNo, log: Claim, now: Now) {
+        if let Some(state) = self.sessions.get_mut(&no).and_then(|it| it.moving.fragment_mut(log)) {
+            state.is_heard = true;
+        }
+        self.review_doubt(no, now);
     }
 
     /// The session's claim is stored: its older logs are asked for. An old owner that seals its log
@@ -284,8 +314,10 @@ impl Shard {
         // A client that was served before the header came has sent those PUBLISH again.
         if session.moving.claiming.is_some() {
             self.take_received(no, fragment, header);
+        } else if session.moving.doubt.ids_from.is_some() {
+            self.take_late_received(no, fragment, header);
         }
-        self.take_received_after_copy(no, fragment, header, now);
+        self.follow_received(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         self.turn.put_session(session);
         self.take_settled(no, &header.settled);
@@ -354,6 +386,7 @@ impl Shard {
         if hasty > 0 {
             // Not all that was planned elsewhere comes by the older logs.
             self.shared.arrivals.forget(no);
+            moves.forget_arrival();
         }
         for (place, (fragment, state)) in moves.fragments.iter_mut().enumerate() {
             all.push((*fragment, state.import.routed(head, place >= hasty)));
@@ -374,7 +407,9 @@ impl Shard {
         self.note_entries(no, fragment, entries.len());
         let mut storing = Vec::with_capacity(entries.len());
         let mut promise = self.config.promise;
-        for transfer in entries {
+        let mut late = Vec::new();
+        for mut transfer in entries {
+            self.shared.peer_clocks.translate(&mut transfer.message.expires_at, fragment.node, now);
             promise = self.shared.rules.custody_promise(&transfer.message.topic, promise);
             if transfer.qos == QoS::ExactlyOnce.bits() && transfer.state != EntryState::Queued {
                 promise = self.shared.rules.packet_id_promise(promise);
@@ -383,8 +418,11 @@ impl Shard {
             // The giver takes it off its books, whatever becomes of it here.
             let class = transfer.message.class;
             self.shared.ledger.open(Opened::Imported, class, 1);
+            let overtaken =
+                self.sessions.get(&no).and_then(|it| Late::of(&transfer, it, &self.shared));
             let settled = match self.take_entry(no, fragment, transfer, now) {
                 Ok(None) => {
+                    late.extend(overtaken);
                     storing.push(id);
                     continue;
                 }
@@ -409,6 +447,11 @@ impl Shard {
         }
         self.turn.promise(promise);
         self.turn.when_durable(Effect::EntriesStored { session: no, fragment });
+        self.shared.counters.retained_superseded(late.len());
+        for delivery in restatements(late, no, &self.shared, now) {
+            debts::put_delivery(&delivery, LANE_OWN, now, &mut self.turn.batch);
+            self.turn.when_durable(Effect::Replayed(delivery));
+        }
     }
 
     /// A batch with entries or a header is stored, or will not be.
@@ -496,6 +539,8 @@ impl Shard {
         if held {
             self.shared.counters.handover_completed(1);
         }
+        self.follow_received(no, now);
+        self.review_doubt(no, now);
         self.put_registry(no);
         // What waited for the log does so no longer.
         self.watch_ahead(no, now);
@@ -511,11 +556,27 @@ impl Shard {
 
     /// What is due in a session that imports.
     pub(in crate::shard) fn claim_timeout(&mut self, no: SessionNo, now: Now) {
+        self.doubt_timeout(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         if session.moving.hold_until.is_some_and(|at| at <= now.mono) {
             self.held_long(no, now);
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
+        if session.moving.silence_check.is_some_and(|at| at <= now.mono) {
+            session.moving.change().silence_check = None;
+            let client = session.client.clone();
+            self.count_silence(&client, now);
+        }
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let is_silent = |log: Claim| self.shared.silences.since(log.node).is_some();
+        let waits_for_disk =
+            session.moving.waits_for_disk() && !session.moving.claiming.is_some_and(is_silent);
+        if (session.moving.rests_on_token() || waits_for_disk)
+            && let Some(pending) = session.pending.as_mut().filter(|it| it.deadline <= now.mono)
+        {
+            // The owner is not given up before the homes have answered, nor for this node's own fsync.
+            pending.deadline = now.mono + self.config.handover_unreachable_wait.max(TOKEN_WAIT_MIN);
+        }
         let overdue = session.pending.as_ref().filter(|pending| pending.deadline <= now.mono);
         if let Some(conn) = overdue.map(|pending| pending.conn) {
             match session.moving.homes {

@@ -63,11 +63,21 @@ impl Shard {
     }
 
     /// Records a leap of the wall clock, if there was one.
-    pub(super) fn note_clock(&mut self, now: Now) {
+    pub(in crate::shard) fn note_clock(&mut self, now: Now) {
         if let Some(leap) = self.wall_clock.observe(now) {
             self.turn.life.leaps += 1;
             self.shared.parked.add(Counted::ClockLeapt, 1);
             tracing::warn!(seconds = leap.as_secs(), "the wall clock jumped forward");
+            // Those in the store are adjusted when they are read.
+            let offline = self.sessions.values().filter(|it| it.conn.is_none() && it.is_durable());
+            for no in offline.map(|it| it.no).collect::<Vec<_>>() {
+                if let Some(session) = self.sessions.get_mut(&no)
+                    && let Some(since) = session.disconnected_at.at()
+                {
+                    session.disconnected_at = now.wall.min(since + leap).into();
+                    self.turn.put_session(session);
+                }
+            }
         }
     }
 

@@ -148,7 +148,7 @@ impl Shard {
             if session.conn.is_some() || session.is_sealed() {
                 continue;
             }
-            session.tidy(now);
+            session.tidy(&self.shared, now);
             self.put_away(no);
             if !self.may_leave(no, now) {
                 self.may_leave_later(no, now);

@@ -37,6 +37,7 @@ use crate::shard::handover::state::Fragment;
 use crate::shard::handover::target::SEEN_BEYOND_LINGER;
 use crate::shard::offline::preload::Ahead;
 use crate::shard::offline::queue_summary::Noted;
+use crate::shard::offline::wall_clock::was_unset;
 use crate::shard::queue::cleanup::delete_row;
 use crate::shard::queue::paging::{Unreadable, stored_entry};
 use crate::shard::registry::update::Replica;
@@ -442,8 +443,11 @@ impl Shard {
         for fragment in &record.open_fragments {
             let mut import = Import::new(ImportConfig::default(), now.mono);
             import.begin(now.mono);
-            let state = Fragment::new(import, fragment.headed);
-            session.moving.change().fragments.insert(fragment.claim, state);
+            let state = Fragment::new(import, fragment.headed, now);
+            let moves = session.moving.change();
+            if moves.fragments.insert(fragment.claim, state).is_some() {
+                moves.doubt.ids_from = Some(fragment.claim);
+            }
         }
         if !session.moving.fragments.is_empty() && !sealed {
             let moves = session.moving.change();
@@ -453,6 +457,7 @@ impl Shard {
                 && record.disconnected_at.is_some()
                 && record.will.is_none();
             moves.hold_until = Some(now.mono + self.config.handover_hold);
+            moves.forget_arrival();
             session.hold();
             self.importing.insert(no);
         }
@@ -577,6 +582,7 @@ impl Shard {
     fn take_times(&mut self, session: &mut Session, record: &SessionRecord, now: Now) {
         // What the client had when the node went down is over: its connection was lost then.
         let since = record.disconnected_at.map(|since| self.since(since, record.written_in));
+        let since = since.filter(|since| !was_unset(*since, now));
         session.disconnected_at = since.unwrap_or(now.wall).into();
         let away = since.map_or(Duration::ZERO, |since| now.wall.since(since));
         let left = |secs: u32| now.mono + Duration::from_secs(u64::from(secs)).saturating_sub(away);

@@ -227,7 +227,6 @@ fn load_retained<S: Store + ?Sized>(
             damaged(&"an invalid retained topic", &mut restored.damaged);
             continue;
         };
-        shared.note_stamp(record.stamp);
         let (stamp, node, extent) = (record.stamp, record.node, record.extent);
         let value = RetainedValue { stamp, node, message, extent };
         shared.retained.restore(&topic, value);

@@ -13,6 +13,14 @@ const LEAP_MIN: Duration = Duration::from_secs(10);
 /// Most leaps that are recorded.
 const LEAPS_MAX: usize = 64;
 
+/// A clock before 1980 was never set.
+const SET_FROM: UnixMillis = UnixMillis(315_532_800_000);
+
+/// Whether a time was taken from a clock that was not set, and so says nothing now that it is.
+pub(super) fn was_unset(time: UnixMillis, now: Now) -> bool {
+    time < SET_FROM && now.wall >= SET_FROM
+}
+
 /// The leaps of the wall clock in this incarnation.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct WallClock {

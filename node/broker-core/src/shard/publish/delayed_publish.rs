@@ -130,7 +130,7 @@ impl Shard {
             id: accepted.id,
             publisher: accepted.publisher.clone(),
             // Of retained messages the last published counts, not the last accepted.
-            stamp: self.shared.stamp(now.wall),
+            stamp: self.shared.stamp_for(&accepted.topic, accepted.retain, now),
             expires_at: expiry.map(|expiry| now.wall + expiry),
             topic: accepted.topic.clone(),
             qos: accepted.qos,

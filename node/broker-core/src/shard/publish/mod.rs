@@ -83,6 +83,12 @@ impl Shard {
         if self.authz.has_remote() && self.publish_awaits(via.conn, publish) {
             return false;
         }
+        if (publish.qos == QoS::ExactlyOnce || publish.retain)
+            && self.config.mesh
+            && self.holds_publish(via, no, publish, now)
+        {
+            return true;
+        }
         if self.trails.is_any()
             && let Some(is_read) = self.wait_for_trail(via, no, publish, now)
         {
@@ -262,7 +268,7 @@ impl Shard {
         Some(Message {
             id: self.shared.next_message_id(),
             publisher: self.authors.of(session).clone(),
-            stamp: self.shared.stamp(now.wall),
+            stamp: self.shared.stamp_for(&topic.name, publish.retain, now),
             expires_at: expiry_of(publish, now),
             topic: topic.name.clone(),
             qos: publish.qos,
@@ -407,7 +413,7 @@ impl Shard {
         let message = Arc::new(Message {
             id: will.id.unwrap_or_else(|| self.shared.next_message_id()),
             publisher,
-            stamp: self.shared.stamp(now.wall),
+            stamp: self.shared.stamp_for(&will.topic, will.retain, now),
             expires_at: expiry.map(|secs| now.wall + Duration::from_secs(u64::from(secs))),
             topic: will.topic.clone(),
             qos: will.qos,
@@ -491,7 +497,16 @@ impl Shard {
 
     /// PUBREL. PUBCOMP lets the client use the id again, so it waits until the id is forgotten on
     /// disk; a repetition does not pass the first.
-    pub(in crate::shard) fn handle_pubrel(&mut self, via: Via, no: SessionNo, packet_id: PacketId) {
+    pub(in crate::shard) fn handle_pubrel(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        packet_id: PacketId,
+        now: Now,
+    ) {
+        if self.config.mesh && self.holds_pubrel(via, no, packet_id, now) {
+            return;
+        }
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let known = session.released(via.stream, packet_id);
         let reason = if known { ReasonCode::Success } else { ReasonCode::PacketIdentifierNotFound };

@@ -29,7 +29,7 @@ impl Shard {
         let message = Arc::new(Message {
             id: self.shared.next_message_id(),
             publisher: "".into(),
-            stamp: self.shared.stamp(now.wall),
+            stamp: self.shared.stamp_for(&topic, retain, now),
             expires_at: None,
             topic,
             qos: QoS::AtMostOnce,

@@ -142,11 +142,12 @@ impl Shard {
         let Some(session) = self.sessions.get_mut(&no) else { return 0 };
         let queues = self.shared.extensions.queues;
         let is_dead = |entry: &Entry| {
-            entry.message.is_expired(now.wall) || queues.is_too_old(entry, now.wall)
+            self.shared.own_clock.is_expired(&entry.message, now)
+                || queues.is_too_old(entry, now.wall)
         };
         let dead = session.outbound.take_dead(is_dead);
         for entry in &dead {
-            let settled = match entry.message.is_expired(now.wall) {
+            let settled = match self.shared.own_clock.is_expired(&entry.message, now) {
                 true => Settled::Expired,
                 false => Settled::Dropped(DropReason::TooOld),
             };
@@ -167,7 +168,7 @@ impl Shard {
             let session = self.sessions.get_mut(&no)?;
             match session.outbound.take_oldest(class, AT_HAND) {
                 Oldest::Entry(oldest) => {
-                    let settled = match oldest.message.is_expired(now.wall) {
+                    let settled = match self.shared.own_clock.is_expired(&oldest.message, now) {
                         true => Settled::Expired,
                         false => Settled::Dropped(DropReason::Displaced),
                     };

@@ -84,6 +84,7 @@ impl Shard {
     pub(super) fn claim_beyond(&mut self, no: SessionNo, told: Claim, now: Now) {
         let wait = now.mono + self.config.handover_unreachable_wait;
         self.recall(no, now);
+        let is_routed = self.mark_rivalled(no, now);
         let Some(session) = self.sessions.get(&no) else { return };
         // Its entry may name a later owner, of whom no home would tell it then.
         let named = session.entry.as_ref().map(|entry| entry.owner_claim());
@@ -103,8 +104,18 @@ impl Shard {
             unproven.refusal = None;
         }
         let claiming = moves.claiming.is_some();
+        let awaited = moves.claiming.filter(|log| *log < older && *log != told);
+        moves.doubt.ids_from_before = awaited.or(moves.doubt.ids_from);
         moves.fragments.entry(by).or_insert_with(|| Fragment::to_pull(claiming, now));
         moves.fragments.entry(told).or_insert_with(|| Fragment::to_pull(false, now));
+        if let Some(state) = moves.fragments.get_mut(&by) {
+            state.is_rival |= is_routed;
+        }
+        // Its ids are exact only if none was released here unchecked.
+        let is_checked = moves.doubt.resume.take().is_some_and(|resume| resume.ticket.is_some());
+        if (is_checked || moves.doubt.ids_from.is_some()) && !claiming {
+            moves.doubt.ids_from = Some(by);
+        }
         // Who was asked under the old claim is asked under the new one.
         for (fragment, state) in &mut moves.fragments {
             state.import = Import::new(ImportConfig::default(), now.mono);
@@ -129,6 +140,8 @@ impl Shard {
             entry.claim(claim, false);
         }
         self.store_claim(no);
+        self.review_doubt(no, now);
+        self.count_silence(&client, now);
     }
 
     /// The homes know a greater claim on a session than the one this node wrote under.
@@ -183,6 +196,10 @@ impl Shard {
         // The winner may not know that there is a log here.
         let Some(session) = self.sessions.get_mut(&no) else { return };
         session.moving.change().superseded = session.moving.superseded.max(Some(winner));
+        // The winner may have sent the client what waits here.
+        if session.conn.is_some() {
+            session.doubt_all(now);
+        }
         self.remind(no, now);
     }
 

@@ -9,7 +9,7 @@ use verge_model::{Claim, ClientKey, Now};
 use verge_mqtt_proto::ReasonCode;
 
 use crate::ledger::Settled;
-use crate::shard::api::{Answered, HubMail, Output, SessionNo, Unreachable};
+use crate::shard::api::{Answered, ConnId, HubMail, Output, SessionNo, Unreachable};
 use crate::shard::handover::offer::Offered;
 use crate::shard::handover::state::Homes;
 use crate::shard::registry::roaming_token::Unproven;
@@ -17,8 +17,8 @@ use crate::shard::registry::update::Replica;
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::{Shard, Timer};
 
-/// How long the hub may take to answer a look-up, beyond what it asks for and its patience with homes far
-/// away: only a hub that is gone takes longer.
+/// How long a look-up waits beyond `handover.lookup`. The hub does not answer while all linked homes are
+/// silent.
 const LOOKUP_LIMIT: Duration = Duration::from_secs(5);
 
 /// How soon homes that were out of reach are asked again; a new link asks at once.
@@ -40,6 +40,10 @@ pub(in crate::shard) enum Lookup {
     Confirm(ClientKey),
     /// A client started clean here; an older session elsewhere must hear of it.
     Clean(ClientKey),
+    /// A client has resumed its session here, and is served meanwhile.
+    Verify(ClientKey),
+    /// It has, and no home answered: they are asked again.
+    VerifyAgain(ClientKey),
     /// A log waits elsewhere to be pulled by this node, which knows nothing of its session.
     Waits(Box<LogThatWaits>),
     /// Another node will send the client of a session here.
@@ -84,6 +88,19 @@ impl Shard {
         self.lookups.len() - self.seeking.len() >= CLEAN_LOOKUPS_MAX
     }
 
+    /// The connection of a client that waits for the homes.
+    pub(in crate::shard) fn seeker_of(&self, client: &ClientKey) -> Option<ConnId> {
+        match self.lookups.get(self.seeking.get(client)?)? {
+            Lookup::Resume(pending) | Lookup::Again(pending) => Some(pending.conn),
+            Lookup::Confirm(_)
+            | Lookup::Clean(_)
+            | Lookup::Verify(_)
+            | Lookup::VerifyAgain(_)
+            | Lookup::Waits(_)
+            | Lookup::Offered(_) => None,
+        }
+    }
+
     fn put_lookup(&mut self, ticket: u64, lookup: Lookup) {
         if let Some(client) = lookup.waiting() {
             self.seeking.insert(client.clone(), ticket);
@@ -112,8 +129,12 @@ impl Shard {
 
     pub(in crate::shard) fn ask_homes(&mut self, ticket: u64, lookup: Lookup, now: Now) {
         let client = lookup.client().clone();
+        // A session of this node is served without their word.
+        let is_here = matches!(lookup, Lookup::Resume(_) | Lookup::Verify(_))
+            && self.open_of(&client).is_some();
+        let wait = if is_here { self.config.handover_unreachable_wait } else { LOOKUP_LIMIT };
+        let limit = self.config.handover_lookup + wait;
         self.put_lookup(ticket, lookup);
-        let limit = self.config.handover_lookup + LOOKUP_LIMIT;
         self.timers.set(now.mono + limit, Timer::Lookup(ticket));
         let mail = HubMail::Lookup { shard: self.config.index, ticket, client };
         self.turn.outputs.push_back(Output::Hub(mail));
@@ -140,6 +161,9 @@ impl Shard {
                     self.homes_heard(no, entry, now);
                     self.count_silence(&client, now);
                 }
+            }
+            Lookup::Verify(client) | Lookup::VerifyAgain(client) => {
+                self.resume_answered((client, ticket), entry.as_deref(), answered, now)
             }
             Lookup::Waits(log) => self.send_on(*log, entry.as_deref(), complete, now),
             Lookup::Offered(offered) => self.take_offered(*offered, entry, now),
@@ -173,8 +197,18 @@ impl Shard {
                 if refuses && entry.is_none() && answered == Answered::Nobody {
                     return self.refuse_unreachable(pending.conn, now);
                 }
+                if is_living && self.is_abandoned(pending.conn) {
+                    return self.close_abandoned(pending.conn, now);
+                }
                 let (client, is_unknown) = (pending.client.clone(), entry.is_none());
                 self.resume_from(*pending, entry, now);
+                let is_cut_off = || {
+                    self.peers.is_empty()
+                        || self.shared.silences.any(|node| self.shared.places.is_abroad(node))
+                };
+                if !is_living && (answered == Answered::Nobody || !complete && is_cut_off()) {
+                    self.note_begun_unasked(&client);
+                }
                 if !is_unknown {
                     self.count_silence(&client, now);
                 }
@@ -223,6 +257,7 @@ impl Shard {
         if owner.node == self.config.node
             || given_away.is_some_and(|to| to > owner)
             || !self.conns.contains_key(&conn)
+            || self.is_abandoned(conn)
             || self.found(&client, now).is_some()
         {
             return None;
@@ -336,16 +371,43 @@ impl Shard {
         }
     }
 
-    /// The hub is gone, or it is time to ask it again.
+    /// No home has answered, or it is time to ask them again. Silence is not taken for "no session": a
+    /// CONNECT that depends on the answer is refused.
     pub(in crate::shard) fn lookup_timeout(&mut self, ticket: u64, now: Now) {
         match self.lookups.get(&ticket) {
             Some(Lookup::Again(_)) => self.ask_again(ticket, now),
+            Some(Lookup::VerifyAgain(client)) => {
+                let client = client.clone();
+                self.take_lookup(ticket);
+                self.ask_about_resume(client, Some(ticket), now);
+            }
             // Whoever has the log says so again.
             Some(Lookup::Waits(_)) => drop(self.take_lookup(ticket)),
+            Some(Lookup::Resume(pending)) if self.open_of(&pending.client).is_none() => {
+                let conn = pending.conn;
+                self.take_lookup(ticket);
+                self.refuse_unreachable(conn, now);
+            }
+            Some(Lookup::Confirm(client)) if self.rests_on_token(client) => {
+                let client = client.clone();
+                self.take_lookup(ticket);
+                let session = self.open_of(&client).and_then(|no| self.sessions.get(&no));
+                let waiting = session.and_then(|it| it.pending.as_ref()).map(|it| it.conn);
+                // The claim stays, so the question does too.
+                let again = self.number();
+                self.ask_homes(again, Lookup::Confirm(client), now);
+                if let Some(conn) = waiting {
+                    self.refuse_unreachable(conn, now);
+                }
+            }
             Some(
-                Lookup::Resume(_) | Lookup::Clean(_) | Lookup::Confirm(_) | Lookup::Offered(_),
+                Lookup::Resume(_)
+                | Lookup::Clean(_)
+                | Lookup::Confirm(_)
+                | Lookup::Verify(_)
+                | Lookup::Offered(_),
             )
-            | None => self.lookup_answered(ticket, None, Answered::All, now),
+            | None => self.lookup_answered(ticket, None, Answered::Nobody, now),
         }
     }
 
@@ -356,6 +418,8 @@ impl Shard {
             Lookup::Resume(_)
             | Lookup::Confirm(_)
             | Lookup::Clean(_)
+            | Lookup::Verify(_)
+            | Lookup::VerifyAgain(_)
             | Lookup::Waits(_)
             | Lookup::Offered(_) => None,
         };
@@ -421,7 +485,10 @@ impl Lookup {
     fn client(&self) -> &ClientKey {
         match self {
             Self::Resume(pending) | Self::Again(pending) => &pending.client,
-            Self::Clean(client) | Self::Confirm(client) => client,
+            Self::Clean(client)
+            | Self::Confirm(client)
+            | Self::Verify(client)
+            | Self::VerifyAgain(client) => client,
             Self::Waits(log) => &log.client,
             Self::Offered(offered) => &offered.client,
         }
@@ -435,7 +502,7 @@ impl Lookup {
             // One more place is taken, and its client may come any moment.
             Self::Offered(offered) => Some(&offered.client),
             // Served already; its answer is for an older session elsewhere.
-            Self::Clean(_) | Self::Waits(_) => None,
+            Self::Clean(_) | Self::Verify(_) | Self::VerifyAgain(_) | Self::Waits(_) => None,
         }
     }
 }

@@ -11,6 +11,7 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `lookup` | asks the replicas who owns a session |
+//! | `resume` | asks them in the background when a client resumes here |
 //! | `update` | sends a session's entry to its replicas |
 //! | `clean_start` | discards older sessions after a Clean Start |
 //! | `partition` | takes a new epoch while a node is unreachable |
@@ -23,6 +24,7 @@ pub(super) mod clean_start;
 mod conflicts;
 pub(super) mod lookup;
 pub(super) mod partition;
+mod resume;
 pub(super) mod roaming_token;
 pub(super) mod tombstones;
 pub(super) mod unreachable;

@@ -9,7 +9,9 @@
 //! | sends the segment | no later owner | the client is served after one round trip |
 //! | anything | that owner, or a later one | as without a token |
 //! | has no such segment | an earlier owner | the session is claimed from that owner |
+//! | is silent | an earlier owner | the client is served, and what that node may have sent is in doubt |
 //! | has no such segment, or is silent | no owner | a new session |
+//! | has no such segment, or is silent | are silent | the CONNECT is refused |
 
 use verge_mesh_proto::RegistryEntry;
 use verge_mesh_proto::handover::Refusal;
@@ -18,6 +20,7 @@ use verge_model::{Claim, ClientKey, NodeKey, Now};
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
 use crate::shard::handover::state::Homes;
+use crate::shard::session::Session;
 
 /// Of a claim that rests on a client's word alone.
 #[derive(Debug, Default)]
@@ -46,13 +49,40 @@ pub(in crate::shard) fn parse(client: &ClientKey, token: &str) -> Option<Claim> 
 impl Shard {
     /// Claims a session, whose homes are being asked, from the owner that its client names.
     pub(super) fn claim_by_token(&mut self, ticket: u64, owner: Claim, now: Now) {
-        if self.peers.contains(&owner.node)
+        if self.is_peer(owner.node)
             && let Some(no) =
                 self.owner_known(ticket, Box::new(RegistryEntry::new(owner, false)), now)
             && let Some(session) = self.sessions.get_mut(&no)
         {
             session.moving.change().unproven = Some(Unproven::default());
         }
+    }
+
+    /// A client resumes its session here, and names another node that has served it since. That node is
+    /// asked meanwhile, even if nobody else has heard of its claim.
+    pub(in crate::shard) fn follow_token(&mut self, no: SessionNo, named: Claim, now: Now) {
+        let is_later = |it: &Session| it.entry.is_some() && named.epoch >= it.claim.epoch;
+        if !self.is_peer(named.node) || !self.sessions.get(&no).is_some_and(is_later) {
+            return;
+        }
+        self.claim_beyond(no, named, now);
+        if self.shared.silences.since(named.node).is_some()
+            && let Some(session) = self.sessions.get_mut(&no)
+        {
+            session.moving.change().without_owner = true;
+            self.shared.counters.handover_unreachable(1);
+        }
+    }
+
+    /// Whether a node is linked, or was.
+    fn is_peer(&self, node: NodeKey) -> bool {
+        self.peers.contains(&node) || self.shared.silences.since(node).is_some()
+    }
+
+    /// Whether neither the named node nor the homes have confirmed a client's token yet.
+    pub(in crate::shard) fn rests_on_token(&self, client: &ClientKey) -> bool {
+        let session = self.open_of(client).and_then(|no| self.sessions.get(&no));
+        session.is_some_and(|session| session.moving.rests_on_token())
     }
 
     /// What the refusal of a log means if nobody but a client has said that there is one; `None`: nothing for

@@ -1,17 +1,27 @@
 //! Handles a CONNECT when no node that holds the session answers. The shard serves the client from
 //! the subscriptions in the registry, or does as `handover.unreachable` says.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
-use verge_model::{ClientKey, Now};
+use verge_model::{Claim, ClientKey, Now};
 use verge_mqtt_proto::ReasonCode;
 
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::handover::state::Homes;
+use crate::shard::session::Session;
+use crate::shared::NodeShared;
 
 /// The user property, and its value, by which CONNACK says that the session's last owner was not heard: what
-/// that holds comes late if at all, and what was in flight there may come twice.
+/// that holds comes late if at all, and QoS 2 messages that it may have completed wait for it.
 pub const WITHOUT_OWNER: (&str, &str) = ("verge-handover", "incomplete");
+
+/// The default of `handover.unreachable_wait`. An operator who sets more prefers order to a quick CONNACK.
+const WAIT_DEFAULT: Duration = Duration::from_secs(2);
+
+/// How often a waiting CONNECT checks whether the owner has fallen silent.
+const SILENCE_CHECK: Duration = Duration::from_millis(50);
 
 /// What becomes of such a CONNECT when it has waited for as long as it may.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -27,24 +37,32 @@ pub enum Unreachable {
 }
 
 impl Shard {
-    /// The registry has named the owner of a session that a CONNECT waits for. If that node is
-    /// silent, the wait counts from when it stopped answering, so that only the first clients pay.
+    /// The registry has named the owner of a session that a CONNECT waits for. If that node is silent, the
+    /// client is served without it. If not, it is checked again shortly.
     ///
-    /// Not with session copies, which are recovered during the wait, and not for a node of another
-    /// region, which may answer without a link of its own.
-    pub(super) fn count_silence(&mut self, client: &ClientKey, now: Now) {
-        let Some(no) = self.open_of(client).filter(|_| !self.shared.copies.are_made()) else {
-            return;
-        };
+    /// Where waiting is preferred, the wait counts from when the node fell silent, so that only the first
+    /// clients pay. A node of another region may answer without a link of its own, and is waited for.
+    pub(in crate::shard) fn count_silence(&mut self, client: &ClientKey, now: Now) {
+        let Some(no) = self.open_of(client) else { return };
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let owner = session.moving.claiming.filter(|_| session.moving.homes == Homes::Heard);
-        let owner =
-            owner.map(|claim| claim.node).filter(|node| !self.shared.places.is_abroad(*node));
-        let since = owner.and_then(|node| self.shared.silences.since(node));
-        let (Some(since), Some(pending)) = (since, &mut session.pending) else { return };
-        let due = now.mono.max(since + self.config.handover_unreachable_wait);
-        pending.deadline = pending.deadline.min(due);
+        let owner = owner.filter(|claim| !self.shared.places.is_abroad(claim.node));
+        let (Some(owner), Some(pending)) = (owner, &mut session.pending) else { return };
         let moves = session.moving.change();
+        let Some(since) = self.shared.silences.since(owner.node) else {
+            moves.silence_check = Some(now.mono + SILENCE_CHECK);
+            return self.arm(no);
+        };
+        let wait = self.config.handover_unreachable_wait;
+        let prefers_waiting =
+            wait > WAIT_DEFAULT || self.config.terms.unreachable != Unreachable::Wait;
+        let due = match (self.shared.copies.are_made(), prefers_waiting) {
+            // The copy at its backup node is waited for.
+            (true, _) => return,
+            (false, true) => now.mono.max(since + wait),
+            (false, false) => now.mono,
+        };
+        pending.deadline = pending.deadline.min(due);
         moves.hold_until = moves.hold_until.map(|until| until.min(due));
         self.arm(no);
     }
@@ -65,6 +83,15 @@ impl Shard {
         self.disconnect_saying(conn, reason, "the nodes that know this session do not answer", now);
     }
 
+    /// A node that reaches no other home, or not every region, has begun a session for a client that may have one elsewhere.
+    pub(super) fn note_begun_unasked(&mut self, client: &ClientKey) {
+        let session = self.open_of(client).and_then(|no| self.sessions.get_mut(&no));
+        if let Some(session) = session.filter(|it| it.conn.is_some() && it.is_durable()) {
+            session.moving.change().without_owner = true;
+            self.shared.counters.handover_unreachable(1);
+        }
+    }
+
     /// Nobody who has the session answers: it is served from what its homes know, and the log is
     /// imported when its node is back. Without `present` its client is told to begin anew.
     pub(in crate::shard) fn serve_without_owner(&mut self, no: SessionNo, present: bool, now: Now) {
@@ -79,18 +106,44 @@ impl Shard {
         (moves.homes, moves.without_owner) = (Homes::Heard, true);
         let is_known = moves.unproven.take().is_none_or(|unproven| unproven.instead.is_some());
         let is_known = is_known && !moves.has_ended;
-        // What its client has let go of there since it left here is not known.
-        session.forget_all_received();
-        self.turn.batch.delete_received_of(no.0);
-        if let Some(fragment) = session.moving.change().claiming.take()
-            && let Some(state) = session.moving.fragment_mut(fragment)
-        {
-            state.headed = true;
-            self.journal.unreachable(session, fragment);
+        let claiming = moves.claiming.take();
+        let silent = claiming.filter(|log| moves.fragments.get(log).is_some_and(|it| !it.headed));
+        if let Some(log) = silent {
+            moves.fragments.entry(log).and_modify(|state| state.headed = true);
+            // A copy that has not come stands for a node whose ids are awaited already.
+            moves.doubt.ids_from =
+                moves.doubt.ids_from.filter(|it| it.epoch >= log.epoch).or(silent);
+            self.journal.unreachable(session, log);
+        }
+        if silent.is_some_and(|log| may_have_released(session, log, &self.shared, now)) {
+            session.set_received_aside(&mut self.turn.batch);
+        }
+        let has_come = silent.is_some() && session.subscriptions.keys().next().is_none();
+        if present && is_known && has_come {
+            // What was routed before now is the silent node's to send, or to hand over.
+            self.note_arrival(no, now);
+        } else if !(present && is_known) {
+            // Its client forgets what it had in flight.
+            session.moving.change().doubt.ids_from = None;
         }
         self.adopt_subscriptions(no, now);
         self.admit_pending(no, present && is_known, now);
         self.let_go(no, now);
         self.ask_route_head(no);
     }
+}
+
+/// Whether the node of `log` may have let the client reuse packet ids that the session received here.
+///
+/// An owner that follows this one holds a PUBREL until it has heard from here, for `handover.doubt_max`.
+/// Version 0.1.0, which tells no clock either, does not.
+fn may_have_released(session: &Session, log: Claim, shared: &NodeShared, now: Now) -> bool {
+    let logs = session.entry.iter().flat_map(|entry| entry.fragments.keys());
+    let left = logs.filter(|it| it.node == shared.node && **it < session.claim).max();
+    let away = session.disconnected_at.at().map(|since| now.wall.since(since));
+    // Ids from an owner that never served the client are as it got them.
+    let Some(left) = left else { return !session.moving.passed_on };
+    left.epoch >= log.epoch
+        || away.is_none_or(|away| away >= shared.doubt.limit)
+        || shared.clock_offset(log.node).is_none()
 }

@@ -20,7 +20,7 @@ use verge_storage::key::{
     CopiedKey, CopiedLog, CopyKey, Key as _, KeyBuf, LANE_IMPORTED, LinkInKey, QueueKey, TimerKey,
 };
 use verge_storage::record::{
-    LinkInRecord, QueueRecord, Record as _, SeenRecord, SessionRecord, SessionState,
+    Held, LinkInRecord, QueueRecord, Record as _, SeenRecord, SessionRecord, SessionState,
 };
 use verge_storage::store::SCAN_ROWS_MAX;
 use verge_storage::{Batch, Family, LogKey, Numbering, Op, Store, StoreError, StoreRows as _};
@@ -299,7 +299,8 @@ impl Shard {
         batch.put_session(no.0, &header);
         batch.put_timer(no.0, TimerKey::MOVING, client.stable_hash());
         if let Some(copy) = copy {
-            take_copy(&copy, no, &mut order, batch);
+            let translate = |time: &mut _| shared.peer_clocks.translate(time, of.node, now);
+            take_copy(&copy, no, (&mut order, translate), batch);
             places.copied = true;
         }
         for queued in waiting {
@@ -405,11 +406,26 @@ fn taken_by(store: &dyn Store, disk: CopiedLog) -> Result<Vec<TakenLog>, StoreEr
 
 /// Puts the rows of a copy under a session of this node. They are given once, all but the header. Of the marks
 /// only those count that say that a message is over: any other may be of what was given from the queue before.
-fn take_copy(copy: &Copy, no: SessionNo, order: &mut impl FnMut() -> QueueKey, batch: &mut Batch) {
+fn take_copy(
+    copy: &Copy,
+    no: SessionNo,
+    (order, translate): (
+        &mut impl FnMut() -> QueueKey,
+        impl Fn(&mut Option<verge_model::UnixMillis>),
+    ),
+    batch: &mut Batch,
+) {
     let mut moved: BTreeMap<&[u8], QueueKey> = BTreeMap::new();
     for (key, value) in copy.rows.iter().filter(|(key, _)| key.family == Family::Queue) {
         let place = order();
-        batch.put_queue_bytes(place, value.clone());
+        let mut row = QueueRecord::decode(value).ok();
+        if let Some(QueueRecord { held: Held::Here(message), .. }) = &mut row {
+            translate(&mut message.expires_at);
+        }
+        match row {
+            Some(row) => batch.put_queue(place, &row),
+            None => batch.put_queue_bytes(place, value.clone()),
+        }
         moved.insert(&key.rest, place);
     }
     for (key, value) in &copy.rows {

@@ -63,9 +63,6 @@ pub(crate) struct Search {
     taken: Vec<TakenLog>,
     /// When the log is given up: its node was forgotten.
     pub(crate) ends: Option<Millis>,
-    /// Until when the packet ids in the log's own header count, though its copy has decided. That is over as soon as the
-    /// client has repeated or released one.
-    pub(crate) ids_until: Option<Millis>,
 }
 
 impl Search {
@@ -84,8 +81,9 @@ impl Shard {
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(state) = session.moving.fragment_mut(fragment) else { return };
-        let unlinked = fragment.node != self.config.node && !self.peers.contains(&fragment.node);
-        if state.import.unanswered() + u32::from(unlinked) < ASKED_FIRST {
+        let is_unlinked = fragment.node != self.config.node && !self.peers.contains(&fragment.node);
+        let is_silent = is_unlinked || self.shared.silences.since(fragment.node).is_some();
+        if state.import.unanswered() + u32::from(is_silent) < ASKED_FIRST {
             return;
         }
         let search = state.search.get_or_insert_default();
@@ -205,14 +203,13 @@ impl Shard {
         // The Takeover that this answers was the question for copies.
         found.import.handle_timeout(now.mono);
         moves.fragments.insert(gathered, found);
-        if let Some(search) = moves.fragments.get_mut(&silent).and_then(|it| it.search.as_mut()) {
-            search.is_given |= is_copy;
-            if decides {
-                search.ids_until = Some(now.mono + self.config.handover_hold);
-            }
+        if let Some(state) = moves.fragments.get_mut(&silent).filter(|_| is_copy) {
+            state.search.get_or_insert_default().is_given = true;
+            // Under `strict` a node sends nothing at QoS 2 that its copy does not show.
+            state.is_heard |= self.shared.copies.is_strict();
         }
         if decides {
-            moves.claiming = Some(gathered);
+            (moves.claiming, moves.doubt.ids_from) = (Some(gathered), Some(silent));
             if let Some(state) = moves.fragments.get_mut(&silent) {
                 state.headed = true;
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use verge_mesh_proto::{KeptWill, WILL_ISOLATED_WAIT};
 use verge_model::{ClientKey, MessageId, NodeKey, Now};
+use verge_mqtt_proto::ReasonCode;
 use verge_mqtt_proto::session::Will;
 
 use crate::ledger::Settled;
@@ -168,7 +169,7 @@ impl Shard {
         now: Now,
     ) {
         if self.is_with_us(client) {
-            return;
+            return self.close_if_published(client, kept.id, now);
         }
         let will = match will_from_record(&kept.will) {
             Ok(will) => Will { id: Some(kept.id), ..will },
@@ -186,6 +187,18 @@ impl Shard {
         tracing::debug!(client_id = &*client.client_id, "the Will of a client of a dead node");
         self.publish_will(client.author(), &will, now);
         self.turn.when_durable(Effect::WillPublished(kept.id));
+    }
+
+    /// Subscribers take a client whose Will was published for gone, and it has no Will any more.
+    /// Closing its connection makes it connect and announce itself again.
+    fn close_if_published(&mut self, client: &ClientKey, id: MessageId, now: Now) {
+        let session = self.open_of(client).and_then(|no| self.sessions.get(&no));
+        let session =
+            session.filter(|_| id.node == self.config.node && self.shared.wills.is_published(id));
+        if let Some(conn) = session.and_then(|session| session.conn) {
+            let words = "this node was unreachable, and another published the Will";
+            self.disconnect_saying(conn, ReasonCode::UnspecifiedError, words, now);
+        }
     }
 
     pub(in crate::shard) fn will_published(&mut self, id: MessageId) {

@@ -182,8 +182,11 @@ impl Shard {
 
     /// [Places](Self::place) a CONNECT, whoever else may want its session.
     pub(in crate::shard) fn place_now(&mut self, pending: PendingConnect, now: Now) {
-        self.give_up_earlier(&pending.client, now);
         let conn = pending.conn;
+        if self.is_abandoned(conn) && self.is_wanted(&pending.client) {
+            return self.close_abandoned(conn, now);
+        }
+        self.give_up_earlier(&pending.client, now);
         match self.read_ahead(pending, now) {
             Ok(Some(pending)) => self.place_read(pending, now),
             Ok(None) => {}
@@ -205,6 +208,17 @@ impl Shard {
             Ok(open) => open,
             Err(error) => return self.refuse_unread(pending.conn, &error, now),
         };
+        let is_abandoned = self.config.mesh && self.is_abandoned(pending.conn);
+        if is_abandoned && pending.clean_start && open.is_none() {
+            // Other nodes hear nothing of it, and keep what they have of the client.
+            let claim = self.claim_after(&client, Claim::default());
+            return self.begin(claim, PendingConnect { expiry_secs: Some(0), ..pending }, now);
+        }
+        let session = open.and_then(|no| self.sessions.get(&no));
+        let has_left = session.is_some_and(|session| session.moving.superseded.is_some());
+        if is_abandoned && has_left {
+            return self.close_abandoned(pending.conn, now);
+        }
         let asks = self.config.mesh && pending.clean_start;
         if asks && self.has_clean_lookups_max() {
             return self.refuse_connect(pending.conn, ReasonCode::ConnectionRateExceeded, now);
@@ -363,7 +377,7 @@ impl Shard {
         );
         session.leave.failures = self.parking.failures();
         session.entry = entry.filter(|_| session.is_durable()).map(Replica::new);
-        if self.config.mesh {
+        if self.config.mesh && (session.is_durable() || !self.is_abandoned(pending.conn)) {
             if claim.epoch > 1 && session.is_durable() {
                 self.turn.change_owner();
             }
@@ -389,9 +403,13 @@ impl Shard {
         }
         if let Some(winner) = session.moving.superseded {
             // It went elsewhere, and now its client is here: it is claimed back.
-            session.moving.change().claiming = Some(winner);
+            session.moving.change().claiming.get_or_insert(winner);
             session.pending = Some(Box::new(PendingConnect { deadline, ..pending }));
             return self.claim_again(no, winner, now);
+        }
+        self.verify_resume(no, now);
+        if let Some(named) = pending.token {
+            self.follow_token(no, named, now);
         }
         self.claim_apart(no, now);
         self.hold_again(no, now);

@@ -265,6 +265,7 @@ impl Shard {
             self.remind(no, now);
         }
         let Some(session) = self.sessions.get_mut(&no) else { return };
+        session.delete_old_marks(now, &mut self.turn.batch);
         if due(session.moving.seen.until) && session.moving.fragments.is_empty() {
             session.moving.change().seen.clear();
             self.turn.batch.delete_seen_of(no.0);

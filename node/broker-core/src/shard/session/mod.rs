@@ -1,6 +1,6 @@
 //! A session of this node, connected or not, from CONNECT to its end.
 //!
-//! Owns the `Shard` fields `sessions`, `open`, `takeovers` and `seed`. Called by `dispatch` with
+//! Owns the `Shard` fields `sessions`, `open`, `takeovers`, `abandoned` and `seed`. Called by `dispatch` with
 //! CONNECT, DISCONNECT, timers and commits, by `access` after authentication, by `connection` when
 //! a connection ends, and by the driver after a final read. `registry`, `handover`, `offline` and
 //! `replication` call it to find, start or end a session; `publish`, `subscribe` and `delivery` for
@@ -9,6 +9,7 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `connect` | CONNECT: creates, resumes or looks up a session |
+//! | `abandoned` | a CONNECT whose socket is closed evicts nobody |
 //! | `takeover` | the final read of a connection that is being replaced |
 //! | `lifecycle` | the end of connections and sessions, Wills, timers |
 //! | `index` | finds a session by client |
@@ -16,6 +17,7 @@
 //! | `outbound` | a session's pending deliveries |
 //! | `records` | the header, client and timer rows |
 
+mod abandoned;
 pub(super) mod connect;
 pub(super) mod index;
 mod lifecycle;
@@ -32,10 +34,10 @@ use rustc_hash::FxHashSet;
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::handover::Cursor;
 use verge_model::{Claim, ClientKey, MessageId, Millis, Mutation, Now, UnixMillis};
-use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Hold, Inbound, OrderKey, OutboundLimits, StreamTag, Will};
 use verge_mqtt_proto::topic::share::SHARE_PREFIX;
+use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::Batch;
 use verge_storage::key::LANE_IMPORTED;
 use verge_storage::record::{FragmentRecord, SessionRecord, SessionState};
@@ -51,6 +53,7 @@ use crate::shard::session::outbound::Owed;
 use crate::shard::session::records::Stored;
 use crate::shard::session::subscriptions::Subscriptions;
 use crate::shard::turn::deadline::{Due, Moment};
+use crate::shared::NodeShared;
 use crate::spread::Numbered;
 
 /// How many settled messages a session remembers, and for how long: a copy of one may still be
@@ -237,7 +240,7 @@ impl Session {
             claim: *claim,
             headed: fragment.headed,
         };
-        let logs = self.moving.fragments.iter().filter(|_| !Mutation::LogsNotStored.is_on());
+        let logs = self.moving.listed().filter(|_| !Mutation::LogsNotStored.is_on());
         SessionRecord {
             client: self.client.clone(),
             claim: self.claim,
@@ -278,7 +281,7 @@ impl Session {
 
     /// Remembers that a message was settled a moment ago.
     pub(crate) fn note_settled(&mut self, id: MessageId, wall: UnixMillis) {
-        self.forget_settled(wall);
+        self.forget_settled(wall, SETTLED_AGE);
         let settled = self.settled.get_or_insert_default();
         if settled.len() == SETTLED_MAX {
             settled.pop_front();
@@ -288,8 +291,9 @@ impl Session {
 
     /// Messages the next owner must not take again: settled within the last moments, or while a
     /// copy might still come from an older log.
-    pub(crate) fn over(&mut self, wall: UnixMillis) -> Vec<MessageId> {
-        self.forget_settled(wall);
+    ///
+    /// They do not age here: after a pause of this node, a replica may still hold the last of them.
+    pub(crate) fn over(&self) -> Vec<MessageId> {
         let owed: FxHashSet<MessageId> =
             self.outbound.after(OrderKey::default()).map(|(entry, _)| entry.name()).collect();
         let settled = self.settled.iter().flat_map(|all| all.iter()).map(|(_, id)| *id);
@@ -318,8 +322,12 @@ impl Session {
     }
 
     /// Forgets what was to be remembered for a while only.
-    pub(in crate::shard) fn tidy(&mut self, now: Now) {
-        self.forget_settled(now.wall);
+    pub(in crate::shard) fn tidy(&mut self, shared: &NodeShared, now: Now) {
+        // A new owner may hold a replica's stale QoS 2 messages until it hears from this node.
+        let has_qos2 = || self.subscriptions.iter().any(|(_, it)| it.qos == QoS::ExactlyOnce);
+        let may_be_doubted = self.settled.is_some() && shared.copies.are_made() && has_qos2();
+        let age = if may_be_doubted { shared.doubt.limit } else { SETTLED_AGE };
+        self.forget_settled(now.wall, age.max(SETTLED_AGE));
         self.moving.tidy();
     }
 
@@ -329,9 +337,9 @@ impl Session {
         self.settled.is_none() && self.streams.is_none() && self.outbound.is_stored() && told
     }
 
-    fn forget_settled(&mut self, wall: UnixMillis) {
+    fn forget_settled(&mut self, wall: UnixMillis, age: Duration) {
         let Some(settled) = &mut self.settled else { return };
-        while settled.front().is_some_and(|(at, _)| wall.since(*at) > SETTLED_AGE) {
+        while settled.front().is_some_and(|(at, _)| wall.since(*at) > age) {
             settled.pop_front();
         }
         if settled.is_empty() {
@@ -363,6 +371,9 @@ impl Session {
             self.will_due.at(),
             self.expires_due.at(),
             self.moving.hold_until,
+            self.moving.doubt.until,
+            self.moving.completed.poll_timeout(),
+            self.moving.silence_check.filter(|_| self.pending.is_some()),
             sealed,
             pending,
             seen,

@@ -57,6 +57,14 @@ fn subscribed(mesh: &mut Mesh) -> Client {
     client
 }
 
+/// What the dead node may have sent at QoS 2 is in doubt, and comes only at `handover.doubt_max`.
+fn expect_at_the_limit(mesh: &mut Mesh, client: Client, at_once: &[&str], late: &[&str]) {
+    mesh.wait(200_000);
+    mesh.at(NEW, |new| new.expect(client, at_once));
+    mesh.wait(101_000);
+    mesh.at(NEW, |new| new.expect(client, late));
+}
+
 fn die(mesh: &mut Mesh) {
     mesh.cut(OLD, NEW);
     mesh.cut(OLD, BUDDY);
@@ -81,13 +89,9 @@ fn a_session_comes_from_the_buddy_when_its_node_is_dead_and_what_is_left_when_it
     let client = mesh.at(NEW, |new| new.connect(&v5("v").persistent()));
     mesh.wait(100);
     mesh.wait(300);
-    let all = [
-        "connack present=1",
-        "publish t q2 id=16385 dup \"sent\"",
-        "pubrel 16386",
-        "publish t q2 id=32769 \"queued\"",
-    ];
-    mesh.at(NEW, |new| new.expect(client, &all));
+    mesh.at(NEW, |new| new.expect(client, &["connack present=1", "pubrel 16386"]));
+    let late = ["publish t q2 id=16385 dup \"sent\"", "publish t q2 id=32769 \"queued\""];
+    expect_at_the_limit(&mut mesh, client, &[], &late);
     mesh.wait(60_000);
     mesh.heal(OLD, NEW);
     mesh.at(NEW, |new| new.expect(client, &["publish t q2 id=32770 \"not copied\""]));
@@ -147,10 +151,12 @@ fn a_packet_id_that_the_client_has_released_since_is_not_taken_from_a_slow_owner
     mesh.wait(300);
     mesh.at(NEW, |new| {
         new.send(client, client.ack(AckKind::Pubrel, 7));
-        assert_eq!(new.got(client).len(), 2, "CONNACK and PUBCOMP");
+        new.expect(client, &["connack present=1"]);
     });
     mesh.lost.clear();
     mesh.wait(500);
+    // Only now may the client use the id again.
+    mesh.at(NEW, |new| new.expect(client, &["pubcomp 7"]));
     assert!(is_taken(&mut mesh, (client, watcher)));
 }
 
@@ -204,8 +210,8 @@ fn what_others_accepted_for_a_dead_node_goes_to_the_new_owner() {
     keep(&*mesh.nodes[BUDDY].store, old, &[("t", "waits"), ("other", "not wanted")]);
     let client = mesh.at(NEW, |new| new.connect(&v5("v").persistent()));
     mesh.wait(400);
-    let all = ["connack present=1", "publish t q2 id=32769 \"waits\""];
-    mesh.at(NEW, |new| new.expect(client, &all));
+    mesh.at(NEW, |new| new.expect(client, &["connack present=1"]));
+    expect_at_the_limit(&mut mesh, client, &[], &["publish t q2 id=32769 \"waits\""]);
     mesh.wait(60_000);
     mesh.at(NEW, |new| new.expect(client, &[]));
 }
@@ -227,12 +233,8 @@ fn what_is_accepted_for_a_dead_node_while_its_buddy_is_slow_to_give_comes_too() 
         buddy.commits = true;
         buddy.commit_all();
     });
-    let all = [
-        "connack present=1",
-        "publish t q2 id=45481 \"first\"",
-        "publish t q2 id=45482 \"second\"",
-    ];
-    mesh.at(NEW, |new| new.expect(client, &all));
+    let late = ["publish t q2 id=45481 \"first\"", "publish t q2 id=45482 \"second\""];
+    expect_at_the_limit(&mut mesh, client, &["connack present=1"], &late);
 }
 
 #[test]
@@ -261,8 +263,8 @@ fn what_the_dead_node_had_taken_from_others_is_known_to_its_buddy() {
     }
     let client = mesh.at(NEW, |new| new.connect(&v5("v").persistent()));
     mesh.wait(100);
-    let all = ["connack present=1", "publish t q2 id=32769 \"waits\""];
-    mesh.at(NEW, |new| new.expect(client, &all));
+    mesh.at(NEW, |new| new.expect(client, &["connack present=1"]));
+    expect_at_the_limit(&mut mesh, client, &[], &["publish t q2 id=32769 \"waits\""]);
     mesh.wait(60_000);
     mesh.at(NEW, |new| new.expect(client, &[]));
 }
@@ -434,9 +436,10 @@ fn a_node_that_is_linked_late_is_asked_alone() {
     mesh.wait(60_000);
     mesh.frames.clear();
     mesh.heal(NEW, OTHER);
-    let all = ["connack present=1", "publish t q2 id=32769 \"waits\""];
-    mesh.at(NEW, |new| new.expect(client, &all));
     mesh.wait(120_000);
     let asked = mesh.frames.iter().filter(|frame| frame.ends_with(" Copy"));
     assert_eq!(asked.collect::<Vec<_>>(), ["b→n Copy"; 6]);
+    mesh.at(NEW, |new| new.expect(client, &["connack present=1"]));
+    mesh.wait(121_000);
+    mesh.at(NEW, |new| new.expect(client, &["publish t q2 id=32769 \"waits\""]));
 }

@@ -109,7 +109,8 @@ fn a_log_that_waits_for_a_dead_node_finds_who_has_its_session_now() {
     // As of a log that was gathered for the dead one: nobody else has heard of it.
     mesh.registry.values_mut().for_each(|entry| entry.fragments.retain(|log, _| log.epoch > 1));
     let client = comes(&mut mesh, 2);
-    mesh.wait(30_000);
+    // The dead one may have sent it, so it waits for `handover.doubt_max`.
+    mesh.wait(330_000);
     let got = mesh.at(2, |c| c.got(client));
     assert!(got.len() == 2 && got[1].ends_with("\"late\""), "{got:?}");
 }

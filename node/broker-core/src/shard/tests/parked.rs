@@ -447,13 +447,14 @@ fn in_a_mesh_it_is_confirmed_once_in_a_life() {
     mesh.wait(5_000);
     mesh.crash(0);
     let asked = |mesh: &mut Mesh| {
-        let (client, hub) = (&v5("v").persistent(), "Lookup");
         let bed = &mut mesh.nodes[0];
-        let client = bed.connect(client);
-        let asked = bed.hub.iter().any(|(_, mail)| format!("{mail:?}").starts_with(hub));
+        let client = bed.connect(&v5("v").persistent());
+        // The homes are always asked, but only an unconfirmed session waits for them.
+        let at_once = bed.got(client);
+        let asked = at_once.is_empty();
         mesh.settle();
         mesh.at(0, |a| {
-            a.expect(client, &["connack present=1"]);
+            assert_eq!([at_once, a.got(client)].concat(), ["connack present=1"]);
             a.lose(client);
         });
         mesh.wait(20_000);

@@ -112,7 +112,7 @@ impl Outbound {
     pub fn put_away(&mut self) {
         self.recalled = false;
         self.behind = true;
-        self.lanes.iter_mut().for_each(Lane::put_away);
+        self.lanes.iter_mut().filter(|lane| !lane.aside).for_each(Lane::put_away);
     }
 
     /// How many entries of each class only the store has.
@@ -164,7 +164,7 @@ impl Outbound {
             return None;
         }
         if self.held == Hold::None {
-            return self.lanes.iter().position(|lane| !lane.is_empty());
+            return self.lanes.iter().position(|lane| !lane.is_empty() && !lane.aside);
         }
         self.lanes.iter().position(|lane| !lane.is_empty() && !self.is_held(lane))
     }
@@ -174,10 +174,16 @@ impl Outbound {
     }
 
     fn lane(&mut self, class: Class, lane: u8) -> &mut Lane {
-        let at = match self.lanes.binary_search_by_key(&(class, lane), |of| (of.class, of.lane)) {
+        self.lane_or_aside(class, lane, false)
+    }
+
+    #[inline]
+    pub(super) fn lane_or_aside(&mut self, class: Class, lane: u8, aside: bool) -> &mut Lane {
+        let at = match self.lanes.binary_search_by_key(&(class, lane, aside), Lane::key) {
             Ok(at) => at,
             Err(at) => {
                 self.lanes.insert(at, Lane::new(class, lane));
+                self.lanes[at].aside = aside;
                 at
             }
         };

@@ -46,7 +46,8 @@ impl Outbound {
 
     /// Whether the next of a lane is held back.
     pub(super) fn is_held(&self, lane: &Lane) -> bool {
-        self.is_held_at(lane, lane.near.front().map_or(u64::MAX, |next| next.order.seq))
+        lane.aside
+            || self.is_held_at(lane, lane.near.front().map_or(u64::MAX, |next| next.order.seq))
     }
 
     /// Whether a place in a lane is.

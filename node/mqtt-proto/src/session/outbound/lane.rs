@@ -33,6 +33,8 @@ pub(super) struct Lane {
     pub(super) class: Class,
     /// [`OrderKey::lane`] of its entries.
     pub(super) lane: u8,
+    /// Whether its entries are set aside. They stay in memory, and are not sent.
+    pub(super) aside: bool,
     /// Entries, by order.
     pub(super) near: VecDeque<Entry>,
     /// [`OrderKey::seq`] of entries that only the store has, by order.
@@ -50,12 +52,18 @@ impl Lane {
         Self {
             class,
             lane,
+            aside: false,
             near: VecDeque::new(),
             away: VecDeque::new(),
             near_bytes: 0,
             away_bytes: 0,
             away_shares: 0,
         }
+    }
+
+    /// Its place among the lanes of a queue.
+    pub(super) fn key(&self) -> (Class, u8, bool) {
+        (self.class, self.lane, self.aside)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -78,7 +78,7 @@ impl Outbound {
         self.bytes += entry.message.queue_bytes();
         self.outstanding += 1;
         let state = InflightState::Released;
-        self.inflight.insert(id, Inflight { entry, state, sent: true, dup: true });
+        self.inflight.insert(id, Inflight { entry, state, sent: true, dup: true, aside: false });
     }
 
     /// Notes that the client has a message that is in flight under this id, and that its present
@@ -89,7 +89,7 @@ impl Outbound {
         if !is_due || inflight.entry.name() != message {
             return None;
         }
-        inflight.state = InflightState::Released;
+        (inflight.state, inflight.aside) = (InflightState::Released, false);
         Some(&inflight.entry)
     }
 

@@ -71,7 +71,7 @@ impl Outbound {
         let entry = self.lanes[place.lane].remove(place.at)?;
         self.queued -= 1;
         let state = InflightState::Published;
-        self.inflight.insert(id, Inflight { entry, state, sent: true, dup: false });
+        self.inflight.insert(id, Inflight { entry, state, sent: true, dup: false, aside: false });
         self.note_sent(id);
         Some(id)
     }

@@ -138,17 +138,24 @@ impl Shard {
 
     /// Sends what is due and allowed to a client with several streams: what waits for one of them
     /// lets what is for others pass.
-    pub(in crate::shard) fn pump_streams(&mut self, no: SessionNo, left: &mut Allowance, now: Now) {
+    pub(in crate::shard) fn pump_streams(
+        &mut self,
+        no: SessionNo,
+        left: &mut Allowance,
+        now: Now,
+    ) -> bool {
         let Self { sessions, conns, turn, shared, config, tally, authz, .. } = self;
-        let Some(session) = sessions.get_mut(&no) else { return };
-        let Some(id) = session.conn else { return };
-        let Some(conn) = conns.get_mut(&id) else { return };
+        let Some(session) = sessions.get_mut(&no) else { return false };
+        let Some(id) = session.conn else { return false };
+        let Some(conn) = conns.get_mut(&id) else { return false };
         let high = config.output_bytes_high;
         let mut grown = Vec::new();
         // Counted once there is something for a data stream.
         let mut shares = None;
+        let mut is_any_aside = false;
         while !left.is_spent() {
             left.take(1, 0);
+            is_any_aside |= session.set_doubted_aside(config.node);
             if session.outbound.owes_again() {
                 // What an earlier connection, or a lost stream, was told of is told again on the control stream.
                 if conn.out_len() >= high {
@@ -169,7 +176,7 @@ impl Shard {
                 }
                 match session.outbound.next_step() {
                     Some(Step::Publish(packet_id) | Step::PublishAgain(packet_id)) => {
-                        grown.extend(send_inflight(session, conn, packet_id, now));
+                        grown.extend(send_inflight(session, conn, packet_id, shared, now));
                     }
                     Some(Step::ReleaseAgain(packet_id)) => {
                         write_pubrel(conn, packet_id);
@@ -181,13 +188,14 @@ impl Shard {
             }
             let takes = |entry: &Entry| {
                 let stream = conn.stream_of(session, entry.tag);
-                stream.is_none_or(|stream| {
-                    conn.output_len(stream) < high
-                        && (stream.is_control()
-                            || shares
-                                .get_or_insert_with(|| Shares::of(session, conn))
-                                .allow(stream))
-                })
+                !session.moving.doubts(entry, config.node)
+                    && stream.is_none_or(|stream| {
+                        conn.output_len(stream) < high
+                            && (stream.is_control()
+                                || shares
+                                    .get_or_insert_with(|| Shares::of(session, conn))
+                                    .allow(stream))
+                    })
             };
             let Some(place) = session.outbound.find_ready(takes) else { break };
             let Some(entry) = session.outbound.at(place) else { break };
@@ -222,5 +230,6 @@ impl Shard {
         for stream in grown {
             self.mark_grown(Via { conn: id, stream });
         }
+        is_any_aside
     }
 }

@@ -33,7 +33,6 @@ impl Session {
         id: PacketId,
         dup: bool,
     ) -> Receipt {
-        self.moving.note_id_named();
         if stream.is_control() {
             if !dup {
                 self.inbound.handle_first(id);
@@ -62,7 +61,6 @@ impl Session {
 
     /// Notes a PUBREL; false if no message with this id was pending.
     pub(in crate::shard) fn released(&mut self, stream: StreamNo, id: PacketId) -> bool {
-        self.moving.note_id_named();
         let known = if stream.is_control() {
             self.inbound.handle_pubrel(id)
         } else {

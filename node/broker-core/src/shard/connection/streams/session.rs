@@ -74,7 +74,7 @@ impl SessionStreams {
     }
 
     /// Whether a message with this id was received on some stream and not released.
-    pub(super) fn is_pending(&self, id: PacketId) -> bool {
+    pub(in crate::shard) fn is_pending(&self, id: PacketId) -> bool {
         self.orphans.contains(&id) || self.received.iter().any(|(_, pending)| *pending == id)
     }
 

@@ -405,7 +405,10 @@ fn an_id_under_which_a_message_was_sent_is_released_though_it_came_by_another_wa
     mesh.at(1, |b| b.expect(client, &["connack present=1", "publish t q2 id=32769 \"m\""]));
     let client = mesh.at(0, |a| a.connect(&v5("v").persistent()));
     mesh.wait(2_500);
-    mesh.at(0, |a| a.expect(client, &["connack present=1", "publish t q2 id=60560 \"m\""]));
+    mesh.at(0, |a| a.expect(client, &["connack present=1"]));
+    // Until `handover.doubt_max`.
+    mesh.wait(300_000);
+    mesh.at(0, |a| a.expect(client, &["publish t q2 id=60560 \"m\""]));
     // The old id waits for the row that says so, whatever else is sent meanwhile.
     mesh.lost.push("Entries");
     mesh.heal(0, 1);

@@ -109,7 +109,7 @@ fn security_a_crowd_times_out_a_few_at_a_time_while_messages_go_through() {
         bed.send(other, other.subscribe(1, want("t", 0)));
         let silent = |number| v4(format!("silent-{number}").leak()).keep_alive(2);
         let crowd: Vec<_> = (0..100).map(|number| bed.connect(&silent(number))).collect();
-        bed.now += 4_000;
+        bed.now += 3_100;
         if is_live {
             bed.send(other, other.publish(post("t", "m")));
         }

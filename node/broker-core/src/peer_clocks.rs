@@ -1,0 +1,104 @@
+//! The wall clocks of other nodes. The hub writes them; it and the shards translate times by them.
+
+use std::collections::BTreeMap;
+
+use parking_lot::RwLock;
+use verge_model::clock_skips::ClockSkips;
+use verge_model::limits::HLC_AHEAD_MAX;
+use verge_model::{NodeKey, Now, UnixMillis};
+
+/// The offset, in milliseconds, beyond which a node logs a warning. It is above any path's delay,
+/// which the estimate includes.
+const OFFSET_WARNED: u64 = 2_000;
+
+/// At most one entry for each member.
+#[derive(Debug, Default)]
+pub(crate) struct PeerClocks(RwLock<BTreeMap<NodeKey, Clock>>);
+
+#[derive(Debug)]
+struct Clock {
+    skips: ClockSkips,
+    /// The peer's wall clock minus this node's monotonic clock, which no step here changes.
+    base: i64,
+    /// The offset when either clock was last read or stepped.
+    offset: i64,
+}
+
+impl PeerClocks {
+    /// Returns the peer's offset if that has just passed the warning's limit, either way, and whether it
+    /// is beyond it now.
+    pub(crate) fn set(
+        &self,
+        node: NodeKey,
+        base: i64,
+        skips: ClockSkips,
+        now: Now,
+    ) -> Option<(i64, bool)> {
+        let offset = offset_of(base, now);
+        let before =
+            self.0.write().insert(node, Clock { skips, base, offset }).map_or(0, |it| it.offset);
+        let [was_wrong, is_wrong] = [before, offset].map(|it| it.unsigned_abs() > OFFSET_WARNED);
+        (was_wrong != is_wrong).then_some((offset, is_wrong))
+    }
+
+    pub(crate) fn forget(&self, node: NodeKey) {
+        self.0.write().remove(&node);
+    }
+
+    /// By how many milliseconds a peer's wall clock is ahead of this node's.
+    pub(crate) fn offset(&self, node: NodeKey) -> Option<i64> {
+        self.0.read().get(&node).map(|clock| clock.offset)
+    }
+
+    /// Translates a time on the clock of `node` to this node's, so that as much time remains until it.
+    /// Clocks that agree within [`HLC_AHEAD_MAX`] count as one.
+    pub(crate) fn translate(&self, time: &mut Option<UnixMillis>, node: NodeKey, now: Now) {
+        if let Some(time) = time
+            && let Some(clock) = self.0.read().get(&node)
+        {
+            *time = clock.skips.adjust(*time);
+            let offset = offset_of(clock.base, now);
+            if u128::from(offset.unsigned_abs()) > HLC_AHEAD_MAX.as_millis() {
+                time.0 = time.0.saturating_add_signed(offset.saturating_neg());
+            }
+        }
+    }
+}
+
+fn offset_of(base: i64, now: Now) -> i64 {
+    base.saturating_add_unsigned(now.mono.0).saturating_sub_unsigned(now.wall.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_model::Millis;
+
+    use super::*;
+
+    const PEER: NodeKey = NodeKey(2);
+    const NOW: Now = Now { mono: Millis(1_000), wall: UnixMillis(501_000) };
+
+    #[test]
+    fn as_much_time_remains_here_as_at_the_peer() {
+        let clocks = PeerClocks::default();
+        let translated = |time, now| {
+            let mut time = Some(UnixMillis(time));
+            clocks.translate(&mut time, PEER, now);
+            time.map(|time| time.0)
+        };
+        assert_eq!(translated(441_000, NOW), Some(441_000), "its clock is not known");
+        clocks.set(PEER, 380_000, <_>::default(), NOW);
+        assert_eq!(translated(441_000, NOW), Some(561_000));
+        assert_eq!(translated(441_000, Now { wall: UnixMillis(0), ..NOW }), Some(60_000));
+        clocks.set(PEER, 499_700, <_>::default(), NOW);
+        assert_eq!(translated(441_000, NOW), Some(441_000), "the clocks agree");
+    }
+
+    #[test]
+    fn a_wrong_clock_and_its_correction_are_each_reported_once() {
+        let clocks = PeerClocks::default();
+        let reports = [500_000, 497_000, 490_000, 500_100]
+            .map(|base| clocks.set(PEER, base, <_>::default(), NOW));
+        assert_eq!(reports, [None, Some((-3_000, true)), None, Some((100, false))]);
+    }
+}

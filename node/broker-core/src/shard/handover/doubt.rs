@@ -1,0 +1,155 @@
+//! Decides which QoS 2 messages of a session are *in doubt*: a node that has not answered may have
+//! completed them with the client. They wait for its answer, while everything else flows.
+//!
+//! | A QoS 2 message to the client | is in doubt until |
+//! |---|---|
+//! | pulled from a log segment | every segment of the same or a later epoch is imported |
+//! | that the segment's node had itself imported | every other segment is |
+//! | queued before a local resume, or from another node | the registry says that no other node had the client |
+//! | the same, if one had | that node's segment is imported |
+//! | any other | never: it was routed after the client left all earlier owners |
+//!
+//! A repeated PUBLISH or a PUBREL with an unknown packet id is in doubt until the node that served the
+//! client last has listed the ids it received. Since such a PUBREL is not completed either, the client
+//! cannot reuse an id of that list, which therefore stays exact however late it comes.
+//!
+//! This file has the state and the rules; `doubt_wait` applies them.
+
+use rustc_hash::FxHashMap;
+use verge_mesh_proto::handover::Cursor;
+use verge_model::{Claim, Epoch, MessageId, Millis, NodeKey};
+use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::session::Entry;
+use verge_storage::key::LANE_IMPORTED;
+
+use crate::shard::handover::held_packets::HeldPackets;
+use crate::shard::handover::state::{Fragment, Moves};
+
+/// What a session keeps while messages may be in doubt.
+#[derive(Debug)]
+pub(crate) struct Doubt {
+    /// Where QoS 2 messages came from while some segment was unheard. One entry for each at most.
+    pub(super) origins: FxHashMap<MessageId, Origin>,
+    /// The segment whose header lists the packet ids that the client may repeat.
+    pub(crate) ids_from: Option<Claim>,
+    /// The segment whose ids this node awaited before it claimed the session back from a later owner.
+    pub(crate) ids_from_before: Option<Claim>,
+    /// Received ids that hold only if the node of `ids_from` did not let the client reuse them.
+    pub(super) unsure_ids: Vec<u16>,
+    /// Set while the client may have been served by a node of which no segment is known.
+    pub(crate) resume: Option<Resume>,
+    pub(in crate::shard) held: HeldPackets,
+    /// When the limit ends a doubt next, if anything waits.
+    pub(crate) until: Option<Millis>,
+}
+
+/// A connection to a session that never left this node, as far as it knows.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Resume {
+    pub(in crate::shard) since: Millis,
+    /// The session's epoch before it.
+    pub(in crate::shard) epoch: Epoch,
+    /// This node's own publications are in doubt before this place in its queues: it may have forwarded them.
+    pub(in crate::shard) own_before: u64,
+    /// The last question to the registry. `None` if the doubt began later than the connection.
+    pub(in crate::shard) ticket: Option<u64>,
+    /// Whether later QoS 2 messages wait behind those in doubt: not for long, and not while a node is silent.
+    pub(in crate::shard) keeps_order: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Origin {
+    /// A segment. Others from this epoch on may have sent it.
+    Segment { log: Claim, from_epoch: Epoch },
+    /// It came by the session's routes here, too.
+    Direct,
+}
+
+impl Doubt {
+    pub(super) const fn none() -> Self {
+        Self {
+            origins: FxHashMap::with_hasher(rustc_hash::FxBuildHasher),
+            ids_from: None,
+            ids_from_before: None,
+            unsure_ids: Vec::new(),
+            resume: None,
+            held: HeldPackets::new(),
+            until: None,
+        }
+    }
+
+    /// Whether a packet that names an unknown packet id has to wait.
+    pub(crate) fn awaits_ids(&self) -> bool {
+        self.ids_from.is_some() || self.resume.is_some()
+    }
+
+    pub(super) fn keeps_order(&self) -> bool {
+        self.resume.is_some_and(|resume| resume.keeps_order)
+    }
+
+    pub(super) fn is_none(&self) -> bool {
+        !self.awaits_ids() && self.held.is_empty() && self.until.is_none()
+    }
+}
+
+impl Moves {
+    /// The segments whose nodes may have sent the client messages that this node does not know of.
+    pub(super) fn unheard(&self) -> impl Iterator<Item = (Claim, &Fragment)> {
+        self.fragments.iter().filter(|(_, it)| !it.is_heard).map(|(log, it)| (*log, &**it))
+    }
+
+    /// Whether any message to the client can be in doubt.
+    pub(crate) fn may_doubt(&self) -> bool {
+        self.doubt.resume.is_some() || self.unheard().next().is_some()
+    }
+
+    /// Whether a message to the client is in doubt at the node `here`.
+    pub(crate) fn doubts(&self, entry: &Entry, here: NodeKey) -> bool {
+        if entry.qos != QoS::ExactlyOnce {
+            return false;
+        }
+        let is_imported = entry.order.lane == LANE_IMPORTED;
+        let has_rival = self.doubt.resume.is_some() || self.unheard().any(|(_, it)| it.is_rival);
+        let was_forwarded = self.doubt.resume.is_some_and(|it| entry.order.seq < it.own_before);
+        if was_forwarded || has_rival && (is_imported || entry.message.id.node != here) {
+            return true;
+        }
+        match self.doubt.origins.get(&entry.name()) {
+            Some(Origin::Segment { log, from_epoch }) => {
+                self.unheard().any(|(other, _)| other != *log && other.epoch >= *from_epoch)
+            }
+            Some(Origin::Direct) => false,
+            None => is_imported && self.unheard().next().is_some(),
+        }
+    }
+
+    /// Messages that were routed before the session arrived can no longer be told from new ones.
+    pub(crate) fn forget_arrival(&mut self) {
+        self.fragments.values_mut().for_each(|state| state.is_rival = true);
+    }
+
+    /// Notes that a QoS 2 message was pulled from a place in `log`.
+    pub(super) fn note_pulled(
+        &mut self,
+        name: MessageId,
+        (log, at): (Claim, Cursor),
+        here: NodeKey,
+    ) {
+        if self.unheard().next().is_some() {
+            // When a session returns to a node, its last segment there gets what is late for all earlier ones.
+            let has_returned = log.node == here
+                || self.fragments.keys().any(|it| it.node == log.node && *it != log);
+            let is_late = self.fragments.get(&log).is_some_and(|state| state.sealed_at < at);
+            let is_older = at.lane == LANE_IMPORTED || has_returned && is_late;
+            let from_epoch = if is_older { 0 } else { log.epoch };
+            self.doubt.origins.insert(name, Origin::Segment { log, from_epoch });
+        }
+    }
+
+    /// Notes that a QoS 2 message which was pulled has come directly as well.
+    pub(in crate::shard) fn note_direct(&mut self, name: MessageId) {
+        if self.unheard().next().is_some() {
+            self.doubt.origins.insert(name, Origin::Direct);
+        }
+    }
+}

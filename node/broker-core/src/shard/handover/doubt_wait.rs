@@ -1,0 +1,261 @@
+//! Makes QoS 2 messages that are [in doubt](super::doubt) wait, and lets them go when the silent node
+//! answers, is decommissioned, or has been silent for `handover.doubt_max`.
+
+use verge_model::{Claim, Millis, NodeKey, Now};
+use verge_mqtt_proto::session::{Entry, InflightState, OrderKey};
+use verge_mqtt_proto::{InboundPublish, PacketId, QoS, ReasonCode};
+use verge_storage::key::LANE_IMPORTED;
+
+use crate::debts;
+use crate::shard::Shard;
+use crate::shard::api::{Delivery, SessionNo};
+use crate::shard::connection::streams::api::Via;
+use crate::shard::handover::doubt::Resume;
+use crate::shard::handover::held_packets::{HeldPackets, Packet};
+use crate::shard::handover::publish_barrier::decode_aside;
+use crate::shard::session::Session;
+
+impl Session {
+    /// Sets aside the messages in doubt that are next to be sent. Returns whether there were any.
+    #[inline]
+    pub(in crate::shard) fn set_doubted_aside(&mut self, here: NodeKey) -> bool {
+        self.moving.may_doubt() && self.set_next_doubted_aside(here)
+    }
+
+    #[cold]
+    fn set_next_doubted_aside(&mut self, here: NodeKey) -> bool {
+        let Self { outbound, moving, .. } = self;
+        let mut is_any = false;
+        loop {
+            let follows = moving.doubt.keeps_order() && outbound.aside().next().is_some();
+            let must_wait = |entry: &Entry| {
+                moving.doubts(entry, here) || follows && entry.qos == QoS::ExactlyOnce
+            };
+            if !outbound.set_next_aside(must_wait) {
+                return is_any;
+            }
+            is_any = true;
+        }
+    }
+
+    /// Another node has claimed the session, and may have sent any of its QoS 2 messages.
+    pub(in crate::shard) fn doubt_all(&mut self, now: Now) {
+        let (since, epoch) = (now.mono, self.claim.epoch);
+        let resume = Resume { since, epoch, own_before: 0, ticket: None, keeps_order: false };
+        self.moving.change().doubt.resume.get_or_insert(resume).own_before = u64::MAX;
+    }
+
+    fn knows_id(&self, id: PacketId) -> bool {
+        self.inbound.iter().any(|known| known == id)
+            || self.streams.as_ref().is_some_and(|streams| streams.is_pending(id))
+    }
+}
+
+impl Shard {
+    /// Holds a PUBLISH if it is in doubt, or must follow one that is. Returns whether it did.
+    #[inline]
+    pub(in crate::shard) fn holds_publish(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        publish: &InboundPublish<'_>,
+        now: Now,
+    ) -> bool {
+        let session = self.sessions.get_mut(&no).filter(|it| it.moving.doubt.awaits_ids());
+        let Some(session) = session else { return false };
+        let id = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce);
+        let is_unknown = publish.dup && id.is_some_and(|id| !session.knows_id(id));
+        let doubt = &mut session.moving.change().doubt;
+        let follows = id.is_some() && doubt.keeps_order() && doubt.held.has_publish();
+        let waits = is_unknown || follows || doubt.held.would_overwrite(publish);
+        if waits {
+            doubt.held.push_publish(via, publish);
+            self.watch_doubt(no, now);
+        }
+        waits
+    }
+
+    /// Holds a PUBREL if it is in doubt. Returns whether it did.
+    #[inline]
+    pub(in crate::shard) fn holds_pubrel(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        id: PacketId,
+        now: Now,
+    ) -> bool {
+        let is_in_doubt = |it: &&mut Session| it.moving.doubt.awaits_ids() && !it.knows_id(id);
+        let Some(session) = self.sessions.get_mut(&no).filter(is_in_doubt) else { return false };
+        session.moving.change().doubt.held.push_pubrel(via, id);
+        self.watch_doubt(no, now);
+        true
+    }
+
+    /// A message that a segment brought has come directly too, so no earlier owner can have sent it.
+    /// Returns whether it was set aside.
+    pub(in crate::shard) fn clears_doubt(&mut self, delivery: &Delivery) -> bool {
+        let session = self.sessions.get_mut(&delivery.session);
+        let Some(session) = session.filter(|_| delivery.qos == QoS::ExactlyOnce) else {
+            return false;
+        };
+        let name = delivery.name();
+        if session.moving.doubt.origins.contains_key(&name) {
+            session.moving.change().note_direct(name);
+        }
+        session.outbound.aside().any(|entry| entry.name() == name)
+    }
+
+    /// A session's connection has ended: its client repeats what was held.
+    pub(in crate::shard) fn drop_held(&mut self, no: SessionNo) {
+        if let Some(moves) = self.sessions.get_mut(&no).and_then(|it| it.moving.kept()) {
+            moves.doubt.held = HeldPackets::new();
+        }
+    }
+
+    /// Something waits: sets the timer for the limit.
+    pub(in crate::shard) fn watch_doubt(&mut self, no: SessionNo, now: Now) {
+        let Some(session) = self.sessions.get(&no).filter(|it| it.moving.doubt.until.is_none())
+        else {
+            return;
+        };
+        let until = self.doubt_ends(session).map(|(_, at)| at).min().unwrap_or(now.mono);
+        if let Some(session) = self.sessions.get_mut(&no) {
+            session.moving.change().doubt.until = Some(until);
+        }
+        self.arm(no);
+    }
+
+    /// When the limit ends the doubt about each segment, and about a resume (`None`). It counts from
+    /// when the node fell silent, so that it does not begin again with each handover.
+    fn doubt_ends(&self, session: &Session) -> impl Iterator<Item = (Option<Claim>, Millis)> {
+        let (moves, silences) = (&session.moving, &self.shared.silences);
+        let logs = moves.fragments.iter();
+        let logs = logs.filter(|(log, it)| !it.is_heard || moves.doubt.ids_from == Some(**log));
+        let logs = logs.map(|(log, it)| (Some(*log), it.since, silences.since(log.node)));
+        let cut_off = silences.latest().filter(|_| self.peers.is_empty());
+        let resume = moves.doubt.resume.map(|resume| (None, resume.since, cut_off));
+        logs.chain(resume).map(|(log, since, silent)| {
+            (log, silent.map_or(since, |silent| silent.min(since)) + self.shared.doubt.limit)
+        })
+    }
+
+    /// Ends the doubts that have lasted for `handover.doubt_max`. What they held may now come twice.
+    pub(super) fn doubt_timeout(&mut self, no: SessionNo, now: Now) {
+        let is_due = |it: &&Session| it.moving.doubt.until.is_some_and(|at| at <= now.mono);
+        let Some(session) = self.sessions.get(&no).filter(is_due) else { return };
+        let over = self.doubt_ends(session).filter(|(_, at)| *at <= now.mono);
+        let over: Vec<Option<Claim>> = over.map(|(log, _)| log).collect();
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let moves = session.moving.change();
+        for log in &over {
+            match log.and_then(|log| moves.fragments.get_mut(&log)) {
+                Some(state) => state.is_heard = true,
+                None => moves.doubt.resume = None,
+            }
+            if moves.doubt.ids_from.take_if(|from| Some(*from) == *log).is_some() {
+                moves.doubt.unsure_ids = Vec::new();
+            }
+        }
+        let (moves, here) = (&session.moving, self.config.node);
+        let deliveries = session.outbound.aside().filter(|it| !moves.doubts(it, here)).count();
+        let packets = if moves.doubt.awaits_ids() { 0 } else { moves.doubt.held.len() };
+        if let Some(log) = over.first().filter(|_| deliveries + packets > 0) {
+            self.shared.doubt.note_released(deliveries + packets);
+            self.journal.released(session, log.unwrap_or(session.claim), deliveries + packets, now);
+            tracing::warn!(
+                client = %session.client, deliveries, packets,
+                "handover.doubt_max has passed without an answer; QoS 2 messages may repeat"
+            );
+        }
+        self.review_doubt(no, now);
+    }
+
+    /// Some doubt may have ended: looks again at all that waits.
+    pub(in crate::shard) fn review_doubt(&mut self, no: SessionNo, now: Now) {
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let Some(moves) = session.moving.kept() else { return };
+        if moves.unheard().next().is_none() {
+            moves.doubt.origins = <_>::default();
+        }
+        if moves.doubt.until.take().is_none() {
+            return;
+        }
+        let (packets, has_dropped) = std::mem::take(&mut moves.doubt.held).into_parts();
+        let conn = session.conn;
+        session.outbound.return_aside();
+        for (via, packet) in packets {
+            // One of them may have ended the connection, and a stream may have been reset.
+            if self.session_of(via.conn) == Some(no) && self.has_stream(via) {
+                self.take_held(via, no, &packet, now);
+            }
+        }
+        if let Some(conn) = conn.filter(|_| has_dropped) {
+            let words = "too many QoS 2 packets waited for another node; connect again";
+            self.disconnect_saying(conn, ReasonCode::QuotaExceeded, words, now);
+        }
+        self.pump(no, now);
+    }
+
+    fn take_held(&mut self, via: Via, no: SessionNo, packet: &Packet, now: Now) {
+        match packet {
+            Packet::Pubrel(id) => self.handle_pubrel(via, no, *id, now),
+            Packet::Publish(bytes) => {
+                let Some(publish) = decode_aside(bytes) else { return };
+                let waits = self.holds_publish(via, no, &publish, now)
+                    || self.wait_for_trail(via, no, &publish, now) == Some(true);
+                if !waits && self.admits(via, &publish, now) {
+                    let pressed = self.shared.router.pressure().is_any();
+                    self.take_publish(via, no, &publish, (pressed, None), now);
+                }
+            }
+        }
+    }
+
+    /// Another node may have served the session. If it has routes here, marks what is queued as in doubt,
+    /// and returns true.
+    pub(in crate::shard) fn mark_rivalled(&mut self, no: SessionNo, now: Now) -> bool {
+        let is_routed = |it: &&mut Session| it.subscriptions.keys().next().is_some();
+        let Some(session) = self.sessions.get_mut(&no).filter(is_routed) else { return false };
+        let before = session.moving.doubt.resume;
+        session.doubt_all(now);
+        self.mark_doubted(no, now);
+        if let Some(session) = self.sessions.get_mut(&no) {
+            session.moving.change().doubt.resume = before;
+        }
+        true
+    }
+
+    /// Moves the messages in doubt among those that were imported. That is stored, and tells the next
+    /// owner, or the next incarnation, that any other segment may have sent them.
+    pub(in crate::shard) fn mark_doubted(&mut self, no: SessionNo, now: Now) {
+        if !self.sessions.get(&no).is_some_and(|session| session.moving.may_doubt()) {
+            return;
+        }
+        self.recall(no, now);
+        let Some(session) = self.sessions.get_mut(&no) else { return };
+        let (here, batch) = (self.config.node, &mut self.turn.batch);
+        session.outbound.return_aside();
+        let moves = &session.moving;
+        let is_due = |entry: &Entry| moves.doubts(entry, here) && entry.order.lane != LANE_IMPORTED;
+        let sent = session.outbound.after(OrderKey::default());
+        let sent = sent.filter(|(entry, sent)| sent.is_some() && is_due(entry));
+        let sent: Vec<_> = sent.map(|(entry, _)| (entry.name(), entry.message.clone())).collect();
+        let queued = session.outbound.take_where(is_due);
+        for (name, message) in sent {
+            let order = session.import_order(None, &message);
+            session.outbound.move_inflight(name, order, |entry, id, state| {
+                debts::move_entry(no, entry, order, now, batch);
+                if entry.marked {
+                    debts::put_inflight(no, entry, id, state == InflightState::Released, batch);
+                }
+            });
+        }
+        for mut entry in queued {
+            let order = session.import_order(None, &entry.message);
+            debts::move_entry(no, &mut entry, order, now, batch);
+            session.outbound.push(entry);
+        }
+        // Where they came from says nothing about the other node.
+        session.moving.change().doubt.origins.clear();
+    }
+}
