@@ -51,7 +51,7 @@ pub struct DemoArgs {
     /// Random seed: decides which roadside unit is killed and when, and which vehicles park
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
-    /// Kill no roadside unit and cut no link
+    /// Kill and stall no roadside unit, and cut no link
     #[arg(long)]
     pub calm: bool,
     /// Longest wait for pending messages when the traffic ends, in seconds

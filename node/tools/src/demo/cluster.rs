@@ -218,6 +218,13 @@ impl Cluster {
         self.rsus[site].kill().await;
     }
 
+    /// Stops a roadside unit with SIGSTOP, or continues it.
+    pub(super) async fn set_running(&self, site: usize, runs: bool) -> Result<(), String> {
+        let (node, signal) = (&self.rsus[site], if runs { "CONT" } else { "STOP" });
+        let is_sent = node.signal(signal).await;
+        is_sent.then_some(()).ok_or_else(|| format!("cannot send SIG{signal} to {}", node.name()))
+    }
+
     /// Starts a killed roadside unit again, on its data and its ports.
     ///
     /// # Errors

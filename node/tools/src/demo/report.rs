@@ -270,8 +270,8 @@ impl fmt::Display for Report {
         {
             writeln!(
                 f,
-                "out of order: what waited at {killed} while it was down comes late, behind newer \
-                 messages\n"
+                "out of order: what waited at {killed} while it was down, or at the stalled unit, \
+                 comes late, behind newer messages\n"
             )?;
         }
         self.write_handovers(f)?;

@@ -43,6 +43,15 @@ pub struct Cut {
     pub until: Duration,
 }
 
+/// Stops the process of one roadside unit for a while, as a stalled disk or backhaul would.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct Stall {
+    pub(super) site: usize,
+    /// When it stops, from the start of the traffic.
+    pub(super) at: Duration,
+    pub(super) lasts: Duration,
+}
+
 /// Everything about a run that does not depend on how it goes.
 #[derive(Debug)]
 pub struct Scenario {
@@ -101,6 +110,16 @@ impl Scenario {
             scenario.cut = Some(Cut { at: length.mul_f64(at), until: length.mul_f64(until) });
         }
         scenario
+    }
+
+    /// The stalled roadside unit, unless the run is calm. It stalls before the kill.
+    pub(super) fn stall(&self) -> Option<Stall> {
+        let mut dice = Dice::new(self.seed, "stall", 0);
+        self.kill.map(|_| Stall {
+            site: dice.below(self.sites.len()),
+            at: self.length().mul_f64(dice.between(0.1, 0.2)),
+            lasts: Duration::from_secs_f64(dice.between(3.0, 5.0)).min(self.length() / 8),
+        })
     }
 
     /// How long the traffic takes.
@@ -197,6 +216,8 @@ mod tests {
             let scenario = scenario(seed);
             let (kill, cut) = (scenario.kill.unwrap(), scenario.cut.unwrap());
             assert!(kill.at + kill.down < scenario.length().mul_f64(0.8), "{kill:?}");
+            let stall = scenario.stall().unwrap();
+            assert!(stall.lasts.as_secs() >= 3 && stall.at + stall.lasts < kill.at, "{stall:?}");
             assert!(cut.at < cut.until && cut.until < scenario.length().mul_f64(0.65), "{cut:?}");
         }
     }

@@ -46,6 +46,8 @@ pub async fn greet(world: &World, progress: &mut Progress) -> Result<(), String>
 enum Step {
     Kill(usize),
     Restart(usize),
+    Stall(usize),
+    Resume(usize),
     Cut,
     Restore,
 }
@@ -97,6 +99,10 @@ fn steps(world: &World) -> Vec<(Duration, Step)> {
         steps.push((kill.at, Step::Kill(kill.site)));
         steps.push((kill.at + kill.down, Step::Restart(kill.site)));
     }
+    if let Some(stall) = world.scenario.stall() {
+        steps.push((stall.at, Step::Stall(stall.site)));
+        steps.push((stall.at + stall.lasts, Step::Resume(stall.site)));
+    }
     if let Some(cut) = world.scenario.cut {
         steps.push((cut.at, Step::Cut));
         steps.push((cut.until, Step::Restore));
@@ -129,6 +135,13 @@ async fn perform(
             let now = start.elapsed().as_secs_f64();
             faults.down_secs = faults.killed_at_secs.map(|at| now - at);
             progress.tell(&format!("{now:.1} s: {} serves again", world.sites[site].id));
+        }
+        Step::Stall(site) | Step::Resume(site) => {
+            let runs = step == Step::Resume(site);
+            world.set_up(site, runs);
+            cluster.set_running(site, runs).await?;
+            let what = if runs { "runs again" } else { "stalls" };
+            progress.tell(&format!("{now:.1} s: {} {what}", world.sites[site].id));
         }
         Step::Cut => {
             cluster.relays.cut();

@@ -129,14 +129,19 @@ impl Process {
     /// Asks the node to end.
     pub async fn ask_to_end(&mut self) {
         self.past = self.usage();
-        let Some(pid) = self.child.as_ref().and_then(Child::id) else { return };
+        // A node that was not asked does not end in time.
+        self.signal("TERM").await;
+    }
+
+    /// Sends the process a signal by name; false if that failed.
+    pub(super) async fn signal(&self, name: &str) -> bool {
+        let Some(pid) = self.child.as_ref().and_then(Child::id) else { return false };
         // The shell's own `kill` is there on the smallest system.
-        let asked = Command::new("/bin/sh")
-            .args(["-c", &format!("kill -TERM {pid}")])
+        let sent = Command::new("/bin/sh")
+            .args(["-c", &format!("kill -{name} {pid}")])
             .stderr(Stdio::null())
             .status();
-        // A node that was not asked does not end in time.
-        let _ = asked.await;
+        sent.await.is_ok_and(|status| status.success())
     }
 
     /// Waits until the node that was asked to has ended, and ends it if it does not.
