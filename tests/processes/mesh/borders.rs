@@ -92,7 +92,7 @@ fn a_session_begun_while_the_old_region_could_not_be_asked_gets_the_old_queue() 
     south.kill();
     south.start();
     linked(&[&road_n, &south, &road_s]);
-    assert!(!vehicle.connect(road_s.mqtt), "nobody in reach knows it");
+    assert!(!vehicle.connect_patiently(road_s.mqtt), "nobody in reach knows it");
     vehicle.subscribe(FILTER, QoS::ExactlyOnce);
     north.start();
     until("the old queue has come", || {
