@@ -35,6 +35,11 @@ impl OwnClock {
         message.is_expired(self.now_for(message, now).wall)
     }
 
+    /// Like [`OwnClock::is_expired`], by the steps that were observed so far.
+    pub(crate) fn has_passed(&self, message: &Message, wall: UnixMillis) -> bool {
+        message.expires_at.is_some_and(|at| at <= wall && self.adjust(at) <= wall)
+    }
+
     #[cold]
     fn before_skips(&self, deadline: UnixMillis, now: Now) -> Now {
         self.observe(now);

@@ -9,7 +9,7 @@ use super::relay::Way;
 use crate::client::Client;
 use crate::node::{Node, linked, routed};
 use crate::site::Site;
-use crate::time::{millis, pause};
+use crate::time::{millis, pause, until};
 
 const RELEASED: &str = "verge_handover_doubt_released_messages_total";
 
@@ -140,4 +140,50 @@ fn a_token_names_a_node_that_nobody_has_heard() {
         vehicle.settle();
         expect(&mut office, 0..5);
     }
+}
+
+#[test]
+fn new_messages_flow_through_further_moves_and_a_restart_while_a_node_is_dead() {
+    let site = Site::new();
+    let [mut region, mut a, b] = road(&site, ["session.copies=1", "handover.hold=1m"]);
+    let mut vehicle = client("vehicle", &a);
+    vehicle.subscribe("commands", QoS::ExactlyOnce);
+    routed(&b, "commands", &a);
+    a.kill();
+    assert!(vehicle.connect(b.mqtt));
+    let mut operator = Client::v5("operator").with_clean_start();
+    operator.connect(b.mqtt);
+    for number in 0..2 {
+        if number == 1 {
+            region.kill();
+            region.start();
+            linked(&[&region, &b]);
+        } else {
+            until("the dead node's link is lost", || {
+                region
+                    .list("members")
+                    .iter()
+                    .any(|it| it["node_id"] == "a" && it["linked"] == false)
+            });
+        }
+        assert!(vehicle.connect(region.mqtt));
+        pause(millis(1_500));
+        publish(&mut operator, "commands", number..number + 1);
+        operator.settle();
+        expect(&mut vehicle, number..number + 1);
+    }
+}
+
+#[test]
+fn a_repeated_publication_too_large_to_hold_gets_through_on_a_slow_path() {
+    let site = Site::new();
+    let country = Country::new(&site, 2, []).started();
+    let (region, rsu) = (&country.nodes[0], &country.nodes[1]);
+    let mut vehicle = client("vehicle", rsu);
+    country.relay.everywhere(Way { delay: millis(100), ..Way::CLEAR });
+    vehicle.vanish();
+    vehicle.publish("reports", &"x".repeat(300_000), QoS::ExactlyOnce);
+    assert!(vehicle.connect(rsu.mqtt));
+    vehicle.settle();
+    assert_eq!((vehicle.farewell, region.metric(RELEASED, "")), (None, 0));
 }

@@ -399,7 +399,7 @@ impl Retained {
                 return ControlFlow::Break(());
             }
             last = Some(&message.topic);
-            if wanted(value) && !message.is_expired(wall) {
+            if wanted(value) && !self.own_clock.has_passed(message, wall) {
                 messages.push(Arc::clone(message));
             }
             ControlFlow::Continue(())

@@ -19,7 +19,8 @@ impl RetainedValue {
         wall: UnixMillis,
     ) -> Message {
         let row = Some(Box::new(shared.next_message_id()));
-        match self.message.as_deref().filter(|message| !message.is_expired(wall)) {
+        match self.message.as_deref().filter(|message| !shared.own_clock.has_passed(message, wall))
+        {
             Some(message) => Message { row, ..message.clone() },
             // A removal is replicated without the message that caused it.
             None => Message {

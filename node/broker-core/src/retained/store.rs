@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::time::Duration;
 
 use verge_model::{Hlc, Millis, UnixMillis};
@@ -123,10 +122,9 @@ impl Store {
                 return;
             }
             let value = self.get(&topic).expect("what expires is there");
-            let expires_at = Some(clock.adjust(at)).filter(|at| *at > wall);
-            if let Some(message) = value.message.as_deref().filter(|_| expires_at.is_some()) {
-                let message = Some(Arc::new(Message { expires_at, ..message.clone() }));
-                self.set(&topic, RetainedValue { message, ..value.clone() }, tombstone_ttl);
+            let deadline = value.message.as_ref().and_then(|message| message.expires_at);
+            if let due @ Some(_) = deadline.map(|at| clock.adjust(at)).filter(|at| *at > wall) {
+                self.replace(&topic, Slot { value: value.clone(), due, ahead_at: Millis(0) });
                 continue;
             }
             // The stamp stays, so that a value older than the expired one does not take its place.

@@ -84,6 +84,7 @@ impl Shard {
         let had = had && !session.is_for_another_stream(&delivery);
         if !session.moving.fragments.is_empty() {
             self.note_straight(&delivery, had, now);
+            self.note_if_recent(&delivery, now);
         }
         if had {
             self.shared.counters.duplicate_suppressed(1);

@@ -38,6 +38,9 @@ pub(crate) struct Doubt {
     pub(super) unsure_ids: Vec<u16>,
     /// Set while the client may have been served by a node of which no segment is known.
     pub(crate) resume: Option<Resume>,
+    /// When the session was read after a restart, unless a rival was learnt of since. The client had
+    /// left all other nodes by then, so they cannot have sent it what was accepted later.
+    pub(crate) restored_at: Option<Millis>,
     pub(in crate::shard) held: HeldPackets,
     /// When the limit ends a doubt next, if anything waits.
     pub(crate) until: Option<Millis>,
@@ -63,6 +66,8 @@ pub(super) enum Origin {
     Segment { log: Claim, from_epoch: Epoch },
     /// It came by the session's routes here, too.
     Direct,
+    /// It was accepted after [`Doubt::restored_at`].
+    Recent,
 }
 
 impl Doubt {
@@ -73,6 +78,7 @@ impl Doubt {
             ids_from_before: None,
             unsure_ids: Vec::new(),
             resume: None,
+            restored_at: None,
             held: HeldPackets::new(),
             until: None,
         }
@@ -109,16 +115,19 @@ impl Moves {
             return false;
         }
         let is_imported = entry.order.lane == LANE_IMPORTED;
-        let has_rival = self.doubt.resume.is_some() || self.unheard().any(|(_, it)| it.is_rival);
+        let origin = self.doubt.origins.get(&entry.name());
+        let is_recent = self.doubt.restored_at.is_some() && matches!(origin, Some(Origin::Recent));
+        let has_rival =
+            self.doubt.resume.is_some() || !is_recent && self.unheard().any(|(_, it)| it.is_rival);
         let was_forwarded = self.doubt.resume.is_some_and(|it| entry.order.seq < it.own_before);
         if was_forwarded || has_rival && (is_imported || entry.message.id.node != here) {
             return true;
         }
-        match self.doubt.origins.get(&entry.name()) {
+        match origin {
             Some(Origin::Segment { log, from_epoch }) => {
                 self.unheard().any(|(other, _)| other != *log && other.epoch >= *from_epoch)
             }
-            Some(Origin::Direct) => false,
+            Some(Origin::Direct | Origin::Recent) => false,
             None => is_imported && self.unheard().next().is_some(),
         }
     }
@@ -126,6 +135,7 @@ impl Moves {
     /// Messages that were routed before the session arrived can no longer be told from new ones.
     pub(crate) fn forget_arrival(&mut self) {
         self.fragments.values_mut().for_each(|state| state.is_rival = true);
+        self.doubt.restored_at = None;
     }
 
     /// Notes that a QoS 2 message was pulled from a place in `log`.

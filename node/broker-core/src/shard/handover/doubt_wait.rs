@@ -10,10 +10,16 @@ use crate::debts;
 use crate::shard::Shard;
 use crate::shard::api::{Delivery, SessionNo};
 use crate::shard::connection::streams::api::Via;
-use crate::shard::handover::doubt::Resume;
+use crate::shard::handover::doubt::{Origin, Resume};
 use crate::shard::handover::held_packets::{HeldPackets, Packet};
 use crate::shard::handover::publish_barrier::decode_aside;
 use crate::shard::session::Session;
+
+/// By how much the time of another node may be misjudged after translation.
+const CLOCK_ERROR_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// Most messages of a session that are noted as recent. Further ones are in doubt.
+const RECENT_MAX: usize = 65_536;
 
 impl Session {
     /// Sets aside the messages in doubt that are next to be sent. Returns whether there were any.
@@ -42,7 +48,9 @@ impl Session {
     pub(in crate::shard) fn doubt_all(&mut self, now: Now) {
         let (since, epoch) = (now.mono, self.claim.epoch);
         let resume = Resume { since, epoch, own_before: 0, ticket: None, keeps_order: false };
-        self.moving.change().doubt.resume.get_or_insert(resume).own_before = u64::MAX;
+        let doubt = &mut self.moving.change().doubt;
+        doubt.resume.get_or_insert(resume).own_before = u64::MAX;
+        doubt.restored_at = None;
     }
 
     fn knows_id(&self, id: PacketId) -> bool {
@@ -52,7 +60,8 @@ impl Session {
 }
 
 impl Shard {
-    /// Holds a PUBLISH if it is in doubt, or must follow one that is. Returns whether it did.
+    /// Holds a PUBLISH if it is in doubt, or must follow one that is: `None` if it need not wait, else
+    /// whether it was read.
     #[inline]
     pub(in crate::shard) fn holds_publish(
         &mut self,
@@ -60,19 +69,26 @@ impl Shard {
         no: SessionNo,
         publish: &InboundPublish<'_>,
         now: Now,
-    ) -> bool {
-        let session = self.sessions.get_mut(&no).filter(|it| it.moving.doubt.awaits_ids());
-        let Some(session) = session else { return false };
+    ) -> Option<bool> {
+        let session = self.sessions.get_mut(&no).filter(|it| it.moving.doubt.awaits_ids())?;
         let id = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce);
         let is_unknown = publish.dup && id.is_some_and(|id| !session.knows_id(id));
         let doubt = &mut session.moving.change().doubt;
         let follows = id.is_some() && doubt.keeps_order() && doubt.held.has_publish();
         let waits = is_unknown || follows || doubt.held.would_overwrite(publish);
-        if waits {
-            doubt.held.push_publish(via, publish);
-            self.watch_doubt(no, now);
+        if !waits {
+            return None;
         }
-        waits
+        let is_held = doubt.held.push_publish(via, publish, now.mono);
+        // Through a doubt of one round trip it stays unread. A long one must not block the client.
+        let is_read = is_held || !doubt.keeps_order() || doubt.ids_from.is_some();
+        if !is_read {
+            self.hold(via.conn, no);
+        } else if !is_held {
+            doubt.held.note_dropped();
+        }
+        self.watch_doubt(no, now);
+        Some(is_read)
     }
 
     /// Holds a PUBREL if it is in doubt. Returns whether it did.
@@ -103,6 +119,25 @@ impl Shard {
             session.moving.change().note_direct(name);
         }
         session.outbound.aside().any(|entry| entry.name() == name)
+    }
+
+    /// Notes a QoS 2 message that no earlier owner of a restored session can have sent.
+    pub(in crate::shard) fn note_if_recent(&mut self, delivery: &Delivery, now: Now) {
+        let session = self.sessions.get_mut(&delivery.session);
+        let Some(moves) = session.and_then(|it| it.moving.kept()) else { return };
+        let is_doubted = delivery.qos == QoS::ExactlyOnce && moves.unheard().next().is_some();
+        let Some(restored_at) = moves.doubt.restored_at.filter(|_| is_doubted) else { return };
+        let (origin, mut accepted) =
+            (delivery.message.id.node, Some(delivery.message.stamp.wall()));
+        self.shared.peer_clocks.translate(&mut accepted, origin, now);
+        let age = accepted
+            .filter(|_| self.shared.clock_offset(origin).is_some())
+            .map(|at| now.wall.since(at));
+        if age.is_some_and(|age| age + CLOCK_ERROR_MAX < now.mono.since(restored_at))
+            && moves.doubt.origins.len() < RECENT_MAX
+        {
+            moves.doubt.origins.insert(delivery.name(), Origin::Recent);
+        }
     }
 
     /// A session's connection has ended: its client repeats what was held.
@@ -192,6 +227,8 @@ impl Shard {
         if let Some(conn) = conn.filter(|_| has_dropped) {
             let words = "too many QoS 2 packets waited for another node; connect again";
             self.disconnect_saying(conn, ReasonCode::QuotaExceeded, words, now);
+        } else if let Some(conn) = conn {
+            self.free(conn);
         }
         self.pump(no, now);
     }
@@ -199,9 +236,15 @@ impl Shard {
     fn take_held(&mut self, via: Via, no: SessionNo, packet: &Packet, now: Now) {
         match packet {
             Packet::Pubrel(id) => self.handle_pubrel(via, no, *id, now),
-            Packet::Publish(bytes) => {
-                let Some(publish) = decode_aside(bytes) else { return };
-                let waits = self.holds_publish(via, no, &publish, now)
+            Packet::Publish(bytes, came) => {
+                let Some(mut publish) = decode_aside(bytes) else { return };
+                // The wait counts towards its expiry [MQTT-3.3.2-6].
+                let waited = u32::try_from(now.mono.since(*came).as_secs()).unwrap_or(u32::MAX);
+                if let Some(properties) = &mut publish.properties {
+                    let left = properties.message_expiry_interval;
+                    properties.message_expiry_interval = left.map(|it| it.saturating_sub(waited));
+                }
+                let waits = self.holds_publish(via, no, &publish, now).is_some()
                     || self.wait_for_trail(via, no, &publish, now) == Some(true);
                 if !waits && self.admits(via, &publish, now) {
                     let pressed = self.shared.router.pressure().is_any();

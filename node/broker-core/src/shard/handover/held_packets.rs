@@ -6,6 +6,7 @@ use std::hash::BuildHasher as _;
 
 use bytes::BytesMut;
 use rustc_hash::FxBuildHasher;
+use verge_model::Millis;
 use verge_mqtt_proto::{InboundPublish, PacketId};
 
 use crate::shard::connection::streams::api::Via;
@@ -16,7 +17,8 @@ const BYTES_MAX: usize = 256 * 1024;
 
 #[derive(Debug)]
 pub(super) enum Packet {
-    Publish(BytesMut),
+    /// With the time of its arrival.
+    Publish(BytesMut, Millis),
     Pubrel(PacketId),
 }
 
@@ -45,35 +47,49 @@ impl HeldPackets {
     }
 
     pub(super) fn has_publish(&self) -> bool {
-        self.dropped > 0 || self.packets.iter().any(|(_, it)| matches!(it, Packet::Publish(_)))
+        self.dropped > 0 || self.packets.iter().any(|(_, it)| matches!(it, Packet::Publish(..)))
     }
 
     /// Whether a held publication would replace this newer one as the retained value of its topic.
     pub(super) fn would_overwrite(&self, publish: &InboundPublish<'_>) -> bool {
-        publish.retain && self.retained.contains(&FxBuildHasher.hash_one(publish.topic.as_str()))
+        let topic = || FxBuildHasher.hash_one(publish.topic.as_str());
+        // The topics of dropped ones are not known.
+        publish.retain && (self.dropped > 0 || self.retained.contains(&topic()))
     }
 
-    pub(super) fn push_publish(&mut self, via: Via, publish: &InboundPublish<'_>) {
-        if publish.retain && self.dropped == 0 {
+    /// Holds a PUBLISH. Returns false, and changes nothing, if there is no room for it.
+    pub(super) fn push_publish(
+        &mut self,
+        via: Via,
+        publish: &InboundPublish<'_>,
+        now: Millis,
+    ) -> bool {
+        let room = BYTES_MAX.saturating_sub(self.bytes);
+        let Some(bytes) = encode_within(publish, room).filter(|_| self.dropped == 0) else {
+            return false;
+        };
+        if publish.retain {
             self.retained.insert(FxBuildHasher.hash_one(publish.topic.as_str()));
         }
-        let packet = encode_within(publish, BYTES_MAX.saturating_sub(self.bytes));
-        self.push(via, packet.map(|bytes| (bytes.len(), Packet::Publish(bytes))));
+        self.push(via, bytes.len(), Packet::Publish(bytes, now));
+        true
+    }
+
+    /// Counts a packet that found no room. Nothing passes it.
+    pub(super) fn note_dropped(&mut self) {
+        self.dropped += 1;
     }
 
     pub(super) fn push_pubrel(&mut self, via: Via, id: PacketId) {
-        self.push(via, Some((0, Packet::Pubrel(id))));
+        match self.dropped == 0 && self.bytes < BYTES_MAX {
+            true => self.push(via, 0, Packet::Pubrel(id)),
+            false => self.note_dropped(),
+        }
     }
 
-    fn push(&mut self, via: Via, packet: Option<(usize, Packet)>) {
-        // Nothing passes a packet that was dropped.
-        match packet.filter(|_| self.dropped == 0 && self.bytes < BYTES_MAX) {
-            Some((bytes, packet)) => {
-                self.bytes += bytes + size_of::<(Via, Packet)>();
-                self.packets.push((via, packet));
-            }
-            None => self.dropped += 1,
-        }
+    fn push(&mut self, via: Via, bytes: usize, packet: Packet) {
+        self.bytes += bytes + size_of::<(Via, Packet)>();
+        self.packets.push((via, packet));
     }
 
     /// The packets, and whether others were dropped.

@@ -284,6 +284,8 @@ pub(crate) struct Fragment {
     pub(crate) is_rival: bool,
     /// Whether the packet ids of its header were added to the session's.
     pub(super) has_given_ids: bool,
+    /// Whether its node was silent when it was last asked, and order is not worth a wait for that.
+    pub(super) is_absent: bool,
     /// Since when it is known here.
     pub(crate) since: Millis,
     /// Of its header, if that came while another was to decide.
@@ -311,6 +313,7 @@ impl Fragment {
             is_heard: false,
             is_rival: false,
             has_given_ids: false,
+            is_absent: false,
             since: now.mono,
             received: None,
             search: None,
@@ -327,9 +330,11 @@ impl Fragment {
         Self::new(Import::new(ImportConfig::default(), now.mono), !decides, now)
     }
 
-    /// Whether its second copy is a log of its own, since its node does not answer.
+    /// Whether its node does not answer and is not waited for: it is absent, or its second copy is a log
+    /// of its own.
     pub(crate) fn is_silent(&self) -> bool {
-        self.search.as_ref().is_some_and(|search| search.is_found(!self.import.is_asking()))
+        self.is_absent && self.import.is_asking()
+            || self.search.as_ref().is_some_and(|search| search.is_found(!self.import.is_asking()))
     }
 
     /// Whether what is published now comes to it as well: no route leads to what was gathered, and who is

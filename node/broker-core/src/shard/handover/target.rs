@@ -275,9 +275,16 @@ impl Shard {
     }
 
     fn ask(&mut self, no: SessionNo, fragment: Claim, now: Now) {
+        let is_absent = self.is_absent(fragment.node);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let Some(state) = session.moving.fragment_mut(fragment) else { return };
         let actions = state.import.handle_timeout(now.mono);
+        if !std::mem::replace(&mut state.is_absent, is_absent) && is_absent {
+            self.shared.counters.order_given_up(1);
+            self.watch_trail(no, now);
+            self.watch_ahead(no, now);
+            self.caught_up(no, now);
+        }
         let asked = !actions.is_empty();
         self.act(no, fragment, actions, now);
         if asked {

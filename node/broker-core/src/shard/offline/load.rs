@@ -458,6 +458,7 @@ impl Shard {
                 && record.will.is_none();
             moves.hold_until = Some(now.mono + self.config.handover_hold);
             moves.forget_arrival();
+            moves.doubt.restored_at = Some(now.mono);
             session.hold();
             self.importing.insert(no);
         }

@@ -85,9 +85,9 @@ impl Shard {
         }
         if (publish.qos == QoS::ExactlyOnce || publish.retain)
             && self.config.mesh
-            && self.holds_publish(via, no, publish, now)
+            && let Some(is_read) = self.holds_publish(via, no, publish, now)
         {
-            return true;
+            return is_read;
         }
         if self.trails.is_any()
             && let Some(is_read) = self.wait_for_trail(via, no, publish, now)

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use verge_model::{Claim, ClientKey, Now};
+use verge_model::{Claim, ClientKey, NodeKey, Now};
 use verge_mqtt_proto::ReasonCode;
 
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::{ConnId, SessionNo, ShardConfig};
 use crate::shard::handover::state::Homes;
 use crate::shard::session::Session;
 use crate::shared::NodeShared;
@@ -54,9 +54,7 @@ impl Shard {
             return self.arm(no);
         };
         let wait = self.config.handover_unreachable_wait;
-        let prefers_waiting =
-            wait > WAIT_DEFAULT || self.config.terms.unreachable != Unreachable::Wait;
-        let due = match (self.shared.copies.are_made(), prefers_waiting) {
+        let due = match (self.shared.copies.are_made(), prefers_waiting(&self.config)) {
             // The copy at its backup node is waited for.
             (true, _) => return,
             (false, true) => now.mono.max(since + wait),
@@ -65,6 +63,12 @@ impl Shard {
         pending.deadline = pending.deadline.min(due);
         moves.hold_until = moves.hold_until.map(|until| until.min(due));
         self.arm(no);
+    }
+
+    /// Whether a node is silent, so that newer messages do not wait for its log.
+    pub(in crate::shard) fn is_absent(&self, node: NodeKey) -> bool {
+        let waits = self.shared.copies.are_made() || prefers_waiting(&self.config);
+        !waits && self.shared.silences.since(node).is_some() && !self.shared.places.is_abroad(node)
     }
 
     /// The CONNECT that waits for a session has done so for long enough.
@@ -131,6 +135,10 @@ impl Shard {
         self.let_go(no, now);
         self.ask_route_head(no);
     }
+}
+
+fn prefers_waiting(config: &ShardConfig) -> bool {
+    config.handover_unreachable_wait > WAIT_DEFAULT || config.terms.unreachable != Unreachable::Wait
 }
 
 /// Whether the node of `log` may have let the client reuse packet ids that the session received here.
