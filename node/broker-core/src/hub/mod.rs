@@ -254,7 +254,10 @@ impl Hub {
 
     /// A frame from a peer.
     pub fn handle_frame(&mut self, peer: NodeKey, lane: Lane, frame: Bytes, now: Now) {
-        self.note_heard(peer);
+        // Requests go by the fast link, which may be down alone.
+        if lane.link() == LinkKind::Fast {
+            self.note_heard(peer);
+        }
         self.core.handle_frame(peer, lane, frame, now);
         self.drain(now);
     }
