@@ -9,7 +9,7 @@ use super::relay::Way;
 use crate::client::Client;
 use crate::node::{Node, linked, routed};
 use crate::site::Site;
-use crate::time::{millis, pause, until};
+use crate::time::{millis, pause};
 
 const RELEASED: &str = "verge_handover_doubt_released_messages_total";
 
@@ -143,34 +143,30 @@ fn a_token_names_a_node_that_nobody_has_heard() {
 }
 
 #[test]
-fn new_messages_flow_through_further_moves_and_a_restart_while_a_node_is_dead() {
-    let site = Site::new();
-    let [mut region, mut a, b] = road(&site, ["session.copies=1", "handover.hold=1m"]);
-    let mut vehicle = client("vehicle", &a);
-    vehicle.subscribe("commands", QoS::ExactlyOnce);
-    routed(&b, "commands", &a);
-    a.kill();
-    assert!(vehicle.connect(b.mqtt));
-    let mut operator = Client::v5("operator").with_clean_start();
-    operator.connect(b.mqtt);
-    for number in 0..2 {
-        if number == 1 {
+fn new_messages_flow_after_a_further_move_or_a_restart_while_a_node_is_dead() {
+    // A node that has just started does not know who is silent, and waits for the order once.
+    for (restarts, hold) in [(false, "handover.hold=1m"), (true, "handover.hold=2s")] {
+        let site = Site::new();
+        let [mut region, mut a, b] = road(&site, ["session.copies=1", hold]);
+        let mut vehicle = client("vehicle", &a);
+        vehicle.subscribe("commands", QoS::ExactlyOnce);
+        routed(&b, "commands", &a);
+        a.kill();
+        assert!(vehicle.connect(b.mqtt));
+        let mut operator = Client::v5("operator").with_clean_start();
+        operator.connect(b.mqtt);
+        assert!(vehicle.connect(region.mqtt));
+        if restarts {
             region.kill();
             region.start();
             linked(&[&region, &b]);
-        } else {
-            until("the dead node's link is lost", || {
-                region
-                    .list("members")
-                    .iter()
-                    .any(|it| it["node_id"] == "a" && it["linked"] == false)
-            });
+            assert!(vehicle.connect(region.mqtt));
         }
-        assert!(vehicle.connect(region.mqtt));
+        routed(&b, "commands", &region);
         pause(millis(1_500));
-        publish(&mut operator, "commands", number..number + 1);
+        publish(&mut operator, "commands", 0..1);
         operator.settle();
-        expect(&mut vehicle, number..number + 1);
+        expect(&mut vehicle, 0..1);
     }
 }
 

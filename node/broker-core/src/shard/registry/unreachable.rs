@@ -68,8 +68,7 @@ impl Shard {
     /// Whether a node is silent, so that newer messages do not wait for its log.
     pub(in crate::shard) fn is_absent(&self, node: NodeKey) -> bool {
         let waits = self.shared.copies.are_made() || prefers_waiting(&self.config);
-        let is_unlinked = node != self.config.node && !self.peers.contains(&node);
-        let is_silent = is_unlinked || self.shared.silences.since(node).is_some();
+        let is_silent = self.shared.silences.since(node).is_some();
         !waits && is_silent && !self.shared.places.is_abroad(node)
     }
 
