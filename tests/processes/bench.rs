@@ -19,7 +19,9 @@ fn a_benchmark_that_is_told_to_end_leaves_no_broker_and_no_file() {
     until("a broker is started", || {
         let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
         broker = children.unwrap_or_default().trim().to_owned();
-        !broker.is_empty()
+        // Earlier children only describe the machine.
+        let words = std::fs::read_to_string(format!("/proc/{broker}/cmdline"));
+        !broker.is_empty() && words.is_ok_and(|words| words.contains("\0run\0"))
     });
     output_of(Command::new("/bin/sh").args(["-c", &format!("kill -TERM {pid}")]));
     let said = bench.complaint();
