@@ -14,7 +14,7 @@ PACKAGING_PACKAGES := python3 file
 CROSS_PACKAGES := g++-aarch64-linux-gnu qemu-user
 LINT_PACKAGES := git python3-venv shellcheck $(if $(shell command -v npm),,nodejs npm)
 TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip iproute2 openssl valgrind tzdata libfontconfig1
-INTEROP_PACKAGES := buildah lintian mmdebstrap systemd-container
+INTEROP_PACKAGES := buildah lintian maven mmdebstrap systemd-container
 QUICK := --release --config deploy/quick.toml
 # The tests of a quick build, with debug assertions.
 CHECKED := $(QUICK) --config tests/checked.toml --workspace --exclude verge-counts
@@ -158,11 +158,15 @@ quick: ## The cores' tests, in seconds, without RocksDB.
 
 .PHONY: interop
 INTEROP := $(abspath $(TARGET))/interop
-interop: test-programs ## Tests with real servers and tools: S3, MongoDB, a function in Rust, packages, image, Compose file, Helm chart. Needs root and micromamba.
+KEYCLOAK := 26.5.6
+KEYCLOAK_ARCHIVE := $(INTEROP)/keycloak-quarkus-dist-$(KEYCLOAK).tar.gz
+interop: test-programs ## Tests with real servers and tools: S3, MongoDB, Keycloak, a function in Rust, packages, image, Compose file, Helm chart. Needs root and micromamba.
 	@command -v micromamba >/dev/null || { echo "make interop needs micromamba on PATH"; exit 2; }
 	@deploy/install-packages.sh $(INTEROP_PACKAGES)
 	test -x $(INTEROP)/bin/weed -a -x $(INTEROP)/bin/mongod || micromamba create -q -y -p $(INTEROP) -c conda-forge seaweedfs mongodb
-	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} PATH="$$PATH:$(INTEROP)/bin" $(CARGO) test $(CHECKED) --test processes -- --ignored seaweedfs:: mongodb::
+	test -f $(KEYCLOAK_ARCHIVE) || mvn -q dependency:copy -Dartifact=org.keycloak:keycloak-quarkus-dist:$(KEYCLOAK):tar.gz -DoutputDirectory=$(INTEROP)
+	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} KEYCLOAK_ARCHIVE=$(KEYCLOAK_ARCHIVE) PATH="$$PATH:$(INTEROP)/bin" \
+		$(CARGO) test $(CHECKED) --test processes -- --ignored seaweedfs:: mongodb:: keycloak::
 	tests/deploy/install.sh $(DIRS)
 	tests/deploy/container.sh $(DIRS)
 	tests/deploy/helm.sh $(DIRS)
@@ -171,7 +175,7 @@ interop: test-programs ## Tests with real servers and tools: S3, MongoDB, a func
 .PHONY: soak-once
 soak-once: build test-deps ## The large and the timed tests, one at a time, and a whole round of the simulation.
 	$(TEST) --lib --test processes -- --ignored --test-threads 1 \
-		--skip abuse:: --skip seaweedfs:: --skip mongodb:: --skip upkeep::bench --skip rules::bench --skip functions::bench
+		--skip abuse:: --skip seaweedfs:: --skip mongodb:: --skip keycloak:: --skip upkeep::bench --skip rules::bench --skip functions::bench
 	VERGE_SIM_ROUND=0 $(TEST) --test simulation -- --include-ignored
 
 soak: soak-once ## The same, then hundreds of kills, long storms, and simulation until interrupted.

@@ -55,15 +55,12 @@ impl MeshIdentity {
     pub fn signer_of(
         &self,
         message: &[u8],
-        (mut certificates, signature): (&[u8], &[u8]),
+        (certificates, signature): (&[u8], &[u8]),
         signed_at: UnixTime,
     ) -> Result<NodeId, String> {
-        let (mut chain, mut key) = (Vec::new(), None);
-        while let Ok((rest, cert)) = x509_parser::parse_x509_certificate(certificates) {
-            key = key.or(Some(cert.tbs_certificate.subject_pki.raw));
-            chain.push(CertificateDer::from(&certificates[..certificates.len() - rest.len()]));
-            certificates = rest;
-        }
+        let chain = chain_of(certificates);
+        let leaf = chain.first().and_then(|der| x509_parser::parse_x509_certificate(der).ok());
+        let key = leaf.map(|(_, cert)| cert.tbs_certificate.subject_pki.raw);
         let (Some(key), Some((scheme, signature))) = (key, signature.split_first_chunk()) else {
             return Err("it is not signed".to_owned());
         };
@@ -74,4 +71,25 @@ impl MeshIdentity {
         }
         peer::node_of(&chain).map(|named| named.node).map_err(|error| error.to_string())
     }
+}
+
+/// From when all certificates of a [concatenated chain](MeshIdentity::certificates) are valid.
+#[must_use]
+pub fn valid_from(certificates: &[u8]) -> UnixTime {
+    let start = |der: CertificateDer<'_>| {
+        let (_, cert) = x509_parser::parse_x509_certificate(&der).ok()?;
+        u64::try_from(cert.validity().not_before.timestamp()).ok()
+    };
+    let secs = chain_of(certificates).into_iter().filter_map(start).max().unwrap_or(0);
+    UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs))
+}
+
+/// The certificates of a concatenated chain.
+pub(crate) fn chain_of(mut certificates: &[u8]) -> Vec<CertificateDer<'_>> {
+    let mut chain = Vec::new();
+    while let Ok((rest, _)) = x509_parser::parse_x509_certificate(certificates) {
+        chain.push(CertificateDer::from(&certificates[..certificates.len() - rest.len()]));
+        certificates = rest;
+    }
+    chain
 }

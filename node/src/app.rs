@@ -19,6 +19,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 use verge_broker_core::hub::Hub;
+use verge_broker_core::realms::Realms;
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{Mail, ShardIndex};
 use verge_broker_core::shared::NodeShared;
@@ -194,9 +195,11 @@ impl Node {
             .with_storage(Arc::clone(store.health()))
             .with_memory(memory::ceiling(config.node.memory_bytes_max))
             .with_retained(settings::retained(&config))
+            .with_realms(Realms::open(&config.realms, &*store)?)
             .with_store(Arc::clone(&store) as Arc<dyn Store>)
             .with_doubt_max(config.handover.doubt_max.0.0)
             .with_copies(config.session.copying());
+        shared.failed_logins.set_delay_max(config.auth.failure_delay_max.0.0);
         shared.places.set_node_range(config.v2x.node_range_m);
         let shared = Arc::new(shared);
         let exporter =
@@ -258,7 +261,11 @@ impl Node {
                 Box::new(move |bound| {
                     let mesh = settings::mesh(&config, &identity, bound, &urls, admin);
                     let mut core = MeshCore::new(mesh, mesh_restored, clock.now(), rand::random());
+                    core.prove_relayed(issuers.prover(config.mesh.verify_relayed));
                     core.open_settings(stored_settings, issuers);
+                    if shared.realms.has_older_sessions() {
+                        core.tell_of_older_sessions();
+                    }
                     core.speak_at_most(config.mesh.wire_max);
                     // Without a mesh nobody else is told of them.
                     let told = config.mesh.is_on().then(|| shared.router.routes());

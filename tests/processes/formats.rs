@@ -179,7 +179,7 @@ fn received(client: &mut Client, at: SocketAddr, owed: &Sent) -> Received {
 }
 
 /// Copies a directory to where the node of its name has its own.
-fn copy(format: &str, name: &str, site: &Site) {
+pub(crate) fn copy(format: &str, name: &str, site: &Site) {
     let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(format).join(name);
     let to = site.path(&format!("{name}.data"));
     fs::create_dir(&to).expect("a directory can be made");

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
+use crate::certificates::Certificates;
 use crate::ports;
 use crate::programs::{installed, located, output_of, run, servers_dir};
 use crate::python::python_with;
@@ -229,6 +230,43 @@ impl Server {
             .args(words)
             .env("REDISCLI_AUTH", PASSWORD);
         cli
+    }
+
+    /// Restarts a database or directory so that it has this certificate.
+    pub(crate) fn with_tls(mut self, certificates: &Certificates) -> Self {
+        self.stop();
+        let [cert, key] = [("server.crt", &certificates.cert), ("server.key", &certificates.key)]
+            .map(|(name, from)| {
+                fs::copy(from, self.path(name)).unwrap();
+                if self.drops_root {
+                    std::os::unix::fs::chown(self.path(name), Some(NOBODY), Some(NOBODY)).unwrap();
+                }
+                self.path(name).display().to_string()
+            });
+        let (port, config) = (self.addr.port(), self.path("slapd.conf"));
+        let options = match self.started_as.0.file_name().unwrap().to_str().unwrap() {
+            "postgres" => {
+                fs::write(self.path("data/pg_hba.conf"), "hostssl all all all scram-sha-256\n")
+                    .unwrap();
+                format!("--ssl=on --ssl_cert_file={cert} --ssl_key_file={key}")
+            }
+            "mariadbd" => {
+                format!("--ssl-cert={cert} --ssl-key={key} --require-secure-transport=ON")
+            }
+            "redis-server" => format!(
+                "--port 0 --tls-port {port} --tls-cert-file {cert} --tls-key-file {key} --tls-auth-clients no"
+            ),
+            _ => {
+                let tls = format!(
+                    "TLSCertificateFile {cert}\nTLSCertificateKeyFile {key}\nsecurity tls=1\n"
+                );
+                fs::write(&config, tls + &fs::read_to_string(&config).unwrap()).unwrap();
+                String::new()
+            }
+        };
+        self.started_as.1.extend(options.split_whitespace().map(str::to_owned));
+        self.start_again();
+        self
     }
 
     /// Shuts the server down, and waits for that.

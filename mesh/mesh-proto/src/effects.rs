@@ -12,6 +12,7 @@ use verge_storage::Batch;
 
 use crate::crdt::routes::Speaks;
 use crate::output::{Lane, LinkKind, Output, Ticket};
+use crate::relay_proof::Protection;
 use crate::wire::{Frame, Relayed, Word};
 
 /// Most commits whose frames wait; beyond it the oldest frames are given up, and the peers ask again.
@@ -40,6 +41,7 @@ pub(crate) struct Way {
     pub(crate) ours: bool,
     /// The greeting that opened it, until the answer was taken.
     pub(crate) hello: Option<Bytes>,
+    pub(crate) protection: Protection,
 }
 
 /// What became known of somebody's routes.
@@ -248,13 +250,23 @@ impl Effects {
     }
 
     fn post(&mut self, peer: NodeKey, lane: Lane, frame: Bytes) {
-        match self.ways.get(&(peer, lane.link())) {
-            Some(way) => {
-                let (via, link) = (way.via, way.link);
-                self.relay(via, peer, link, Word::Frame(lane), frame);
-            }
-            None => self.push(Output::Send { peer, lane, frame }),
+        match self.is_relayed(peer, lane.link()) {
+            true => self.send_relayed(peer, Word::Frame(lane), frame),
+            false => self.push(Output::Send { peer, lane, frame }),
         }
+    }
+
+    /// Sends a message on a relayed link, with its tag.
+    pub(crate) fn send_relayed(&mut self, peer: NodeKey, word: Word, bytes: Bytes) {
+        if let Some(way) = self.ways.get_mut(&(peer, word.lane().link())) {
+            let (via, link, bytes) = (way.via, way.link, way.protection.seal(word, bytes));
+            self.relay(via, peer, link, word, bytes);
+        }
+    }
+
+    /// The relayed links.
+    pub(crate) fn ways(&mut self) -> impl Iterator<Item = (&(NodeKey, LinkKind), &mut Way)> {
+        self.ways.iter_mut()
     }
 }
 

@@ -30,6 +30,7 @@ pub mod handover;
 pub mod membership;
 pub mod output;
 pub mod regions;
+pub mod relay_proof;
 pub mod settings;
 pub mod uplink;
 pub mod wills;

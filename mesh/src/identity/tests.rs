@@ -95,3 +95,37 @@ fn security_a_vehicles_certificate_is_no_node() {
     let files = IdentityFiles { cert: vehicle.cert, key: vehicle.key, ..good };
     assert!(error("rsu-1", &files).contains("not a node's certificate"));
 }
+
+#[test]
+fn security_a_relayed_link_has_a_key_only_with_the_named_and_unrevoked_node() {
+    use verge_mesh_proto::relay_proof::{Proven, Prover as _};
+
+    let dir = tempfile::tempdir().unwrap();
+    let files = ["a", "b"].map(|name| (node(name), issued(dir.path(), name)));
+    let [a, b] = files.each_ref().map(|(name, files)| MeshIdentity::load(name, files).unwrap());
+    let revocation = Arc::clone(a.revocation());
+    let prover = |it: MeshIdentity| {
+        crate::prover::RelayProver::new(Arc::new(move || Some(it.clone())), false)
+    };
+    let (a, b) = (prover(a), prover(b));
+    let ((of_a, proof_a), (of_b, proof_b)) =
+        (a.prove(b"open").unwrap(), b.prove(b"answer").unwrap());
+    let check = |name, statement: &[u8], proof: &[u8]| {
+        a.prove(b"").unwrap().0.finish(Proven::new(&node(name), statement, proof)).is_ok()
+    };
+    assert!(check("b", b"answer", &proof_b));
+    assert!(!check("c", b"answer", &proof_b) && !check("b", b"other", &proof_b));
+    assert!((0..proof_b.len()).step_by(7).all(|length| !check("b", b"answer", &proof_b[..length])));
+
+    let mut at_a = of_a.finish(Proven::new(&node("b"), b"answer", &proof_b)).unwrap();
+    let at_b = of_b.finish(Proven::new(&node("a"), b"open", &proof_a)).unwrap();
+    let tag = at_a.tag(b"1", b"frame");
+    assert!(at_b.verify(b"1", b"frame", &tag));
+    assert!(!at_b.verify(b"1", b"other", &tag) && !at_a.verify(b"1", b"frame", &tag));
+    assert!(at_a.is_trusted() && a.accepts_unproven());
+
+    pki::revoke(&dir.path().join("ca"), &files[1].1.cert).unwrap();
+    let crl = crate::pem::Setting { name: "crl", path: files[0].1.crl.as_ref().unwrap() };
+    revocation.set_file(crate::pem::read_lists(crl, revocation.authorities()).unwrap());
+    assert!(!at_a.is_trusted() && !a.accepts_unproven() && !check("b", b"answer", &proof_b));
+}

@@ -67,11 +67,12 @@ impl Links {
         Arc::clone(&self.shared.current().identity.revocation)
     }
 
-    /// The chains of the linked peers, each once.
+    /// The chains of the linked peers, relayed ones included, each once.
     #[must_use]
     pub fn peer_chains(&self) -> Vec<Vec<CertificateDer<'static>>> {
         let live = self.shared.table.lock().live();
         let mut chains: Vec<_> = live.iter().filter_map(|link| chain_of(link.conn())).collect();
+        chains.extend(self.revocation().relayed());
         chains.sort_by(|one, other| {
             one.first().map(|it| &it[..]).cmp(&other.first().map(|it| &it[..]))
         });

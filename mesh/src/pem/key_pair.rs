@@ -59,6 +59,25 @@ impl KeyPair {
     }
 }
 
+/// A chain with the issuers that it lacks and `authorities` has, without a root.
+#[must_use]
+pub fn completed(pair: &CertifiedKey, authorities: &[CertificateDer<'static>]) -> CertifiedKey {
+    let parse = |der| x509_parser::parse_x509_certificate(der).ok().map(|(_, cert)| cert);
+    let mut chain: Vec<&CertificateDer<'static>> = pair.cert.iter().collect();
+    let mut next = 0;
+    while let Some(child) = chain.get(next).filter(|_| chain.len() < CHAIN_CERTS_MAX) {
+        let child = parse(*child);
+        let issuer = authorities.iter().find(|der| {
+            parse(*der).zip(child.as_ref()).is_some_and(|(cert, child)| {
+                !issued(&cert, &cert) && issued(&cert, child) && !chain.contains(der)
+            })
+        });
+        chain.extend(issuer);
+        next += 1;
+    }
+    CertifiedKey::new(chain.into_iter().cloned().collect(), Arc::clone(&pair.key))
+}
+
 /// The indices of the certificates to send: the key's own, then its issuers, then any others.
 fn chain_order(
     certs: &[CertificateDer<'static>],

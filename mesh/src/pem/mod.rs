@@ -27,7 +27,7 @@ use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyD
 
 use self::asn1::Kind;
 pub(crate) use self::key::PrivateKey;
-pub use self::key_pair::{KeyPair, KeyPairFiles};
+pub use self::key_pair::{KeyPair, KeyPairFiles, completed};
 use self::sections::Section;
 pub use self::trust::{Trust, read_lists};
 

@@ -12,11 +12,13 @@
 
 mod lists;
 mod path;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
 
@@ -32,6 +34,8 @@ pub struct Revocation {
     authorities: Vec<CertificateDer<'static>>,
     /// Handshakes and shards read it. A write replaces a pointer or adds one entry.
     state: RwLock<State>,
+    /// The chains of relayed peers, for as long as their links last.
+    relayed: Mutex<Vec<Weak<Vec<CertificateDer<'static>>>>>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -88,7 +92,7 @@ impl Revocation {
     #[must_use]
     pub fn new(authorities: Vec<CertificateDer<'static>>, from_file: Lists) -> Self {
         let state = State { from_file: Arc::new(from_file), ..State::default() };
-        Self { authorities, state: RwLock::new(state) }
+        Self { authorities, state: RwLock::new(state), relayed: Mutex::default() }
     }
 
     /// The trusted authorities.
@@ -116,6 +120,28 @@ impl Revocation {
     pub fn note_revoked(&self, certificate: &Issued) -> bool {
         let noted = &mut self.state.write().noted;
         noted.len() < NOTED_MAX && noted.insert(certificate.clone())
+    }
+
+    /// Forgets that a responder called a certificate revoked, because its hold was lifted.
+    pub fn note_good(&self, certificate: &Issued) {
+        self.state.write().noted.remove(certificate);
+    }
+
+    /// Whether any certificate is known to be revoked.
+    pub(crate) fn revokes_any(&self) -> bool {
+        let state = self.state.read();
+        state.from_file.revoke_any() || state.downloaded.revoke_any() || !state.noted.is_empty()
+    }
+
+    pub(crate) fn note_relayed(&self, chain: &Arc<Vec<CertificateDer<'static>>>) {
+        let mut all = self.relayed.lock();
+        all.retain(|chain| chain.strong_count() > 0);
+        all.push(Arc::downgrade(chain));
+    }
+
+    /// The chains of relayed peers.
+    pub(crate) fn relayed(&self) -> Vec<Vec<CertificateDer<'static>>> {
+        self.relayed.lock().iter().filter_map(|chain| Some(chain.upgrade()?.to_vec())).collect()
     }
 
     /// Takes over all that `previous` has learnt from other places than the file.

@@ -1,10 +1,12 @@
 //! Bans, by ClientId, user, address or certificate.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
+use verge_model::Principal;
 
 use crate::client::Client;
+use crate::context::NameSource;
 use crate::rule::{Permission, Who};
 
 /// What a ban names. The names are EMQX's, except for certificates.
@@ -34,7 +36,7 @@ pub struct Ban {
     /// What `who` is.
     #[serde(rename = "as")]
     pub kind: BanKind,
-    /// The banned name, network or fingerprint.
+    /// The banned name, network or fingerprint. A name in one realm is a [`Principal`]'s text.
     pub who: String,
     /// The operator who issued it.
     pub by: String,
@@ -51,6 +53,8 @@ pub struct Ban {
 pub(crate) struct Bans {
     /// Bans of one name or certificate.
     exact: BTreeMap<BanKind, HashMap<String, Ban>>,
+    /// The banned user names, each after its [`folded`] form.
+    users: BTreeSet<(String, String)>,
     /// Bans of networks and expressions, which are checked one by one.
     ranges: BTreeMap<(BanKind, String), (Who, Ban)>,
 }
@@ -111,6 +115,9 @@ impl Bans {
         if let Some(range) = ban.kind.range(&ban.who)? {
             self.ranges.insert((ban.kind, ban.who.clone()), (range, ban));
         } else {
+            if ban.kind == BanKind::Username {
+                self.users.insert((folded(&ban.who), ban.who.clone()));
+            }
             self.exact.entry(ban.kind).or_default().insert(ban.who.clone(), ban);
         }
         Ok(())
@@ -118,6 +125,9 @@ impl Bans {
 
     pub(crate) fn remove(&mut self, kind: BanKind, who: &str) {
         self.ranges.remove(&(kind, who.to_owned()));
+        if kind == BanKind::Username {
+            self.users.remove(&(folded(who), who.to_owned()));
+        }
         if let Some(bans) = self.exact.get_mut(&kind) {
             bans.remove(who);
         }
@@ -127,17 +137,41 @@ impl Bans {
         self.exact.values().flat_map(HashMap::values).chain(self.ranges.values().map(|it| &it.1))
     }
 
-    /// A ban that holds for a client at `now`.
-    pub(crate) fn find(&self, client: &Client<'_>, now: u64) -> Option<&Ban> {
-        let exact = self.exact.iter().filter_map(|(kind, bans)| {
-            if *kind == BanKind::Certificate {
-                bans.get(&hex::encode(client.login.certificate.as_ref()?.fingerprint?))
-            } else {
-                bans.get(&*client.value(kind.as_str())?)
-            }
+    /// A ban that names a client, and `is_wanted`.
+    pub(crate) fn find(
+        &self,
+        client: &Client<'_>,
+        is_wanted: impl Fn(&Ban) -> bool,
+    ) -> Option<&Ban> {
+        let context = client.login.context();
+        let in_realm =
+            |name: &str| Some(Principal::text(name, Some(context.realm.as_ref()?), None));
+        let exact = self.exact.iter().flat_map(|(kind, bans)| {
+            let certificate = client.login.certificate.as_ref();
+            let who = match *kind == BanKind::Certificate {
+                true => certificate.and_then(|it| it.fingerprint).map(|it| hex::encode(it).into()),
+                false => client.value(kind.as_str()),
+            };
+            let of_realm = who.as_deref().and_then(in_realm).and_then(|who| bans.get(&*who));
+            who.and_then(|who| bans.get(&*who)).into_iter().chain(of_realm)
         });
+        let typed = client.username.filter(|_| context.name == NameSource::AsTyped);
+        let typed =
+            typed.into_iter().flat_map(|name| [Some(name.into()), in_realm(name)]).flatten();
+        let respelt = typed.flat_map(|name| self.of_any_spelling(folded(&name)));
         let ranges = self.ranges.values();
         let ranges = ranges.filter(|(who, _)| who.includes(client, &[], Permission::Deny));
-        exact.chain(ranges.map(|(_, ban)| ban)).find(|ban| ban.is_in_force(now))
+        exact.chain(respelt).chain(ranges.map(|(_, ban)| ban)).find(|ban| is_wanted(ban))
     }
+
+    fn of_any_spelling(&self, folded: String) -> impl Iterator<Item = &Ban> {
+        let from = self.users.range((folded.clone(), String::new())..);
+        let names = from.take_while(move |(known, _)| *known == folded);
+        names.filter_map(|(_, name)| self.exact.get(&BanKind::Username)?.get(name))
+    }
+}
+
+/// A name without the differences that directories and databases commonly ignore.
+pub(crate) fn folded(name: &str) -> String {
+    name.chars().filter(|ch| !ch.is_whitespace()).flat_map(char::to_lowercase).collect()
 }

@@ -6,12 +6,16 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use verge_model::Principal;
+
+use crate::context::{Context, NameSource};
 use crate::rule_set::RuleSet;
 
 /// The placeholders that [`Client::value`] fills, apart from `client_attrs.NAME`.
 pub const PLACEHOLDERS: &[&str] = &[
     "clientid",
     "username",
+    "realm",
     "peerhost",
     "peerport",
     "cert_subject",
@@ -76,6 +80,11 @@ pub struct Certificate {
 pub trait Credential: fmt::Debug + Send + Sync {
     /// Why the credential is no longer valid; `None` while it is.
     fn withdrawn(&self) -> Option<&'static str>;
+
+    /// The [context](Login::context) that it gives its login.
+    fn context(&self) -> Option<&Context> {
+        None
+    }
 }
 
 impl Login {
@@ -110,6 +119,7 @@ impl<'a> Client<'a> {
         let value = match name {
             "clientid" => self.client_id.into(),
             "username" => self.username?.into(),
+            "realm" => self.login.context().realm.as_deref()?.into(),
             "peerhost" => address?.ip().to_string().into(),
             "peerport" => address?.port().to_string().into(),
             "cert_subject" => certificate?.subject.as_deref()?.into(),
@@ -121,6 +131,24 @@ impl<'a> Client<'a> {
             _ => Cow::from(self.login.attributes.get(name.strip_prefix(ATTRIBUTE_PREFIX)?)?),
         };
         Some(value).filter(|value| !value.is_empty())
+    }
+
+    /// Whether tables of names that know no realms speak of this client.
+    pub(crate) fn has_shared_name(&self) -> bool {
+        let context = self.login.context();
+        !context.is_realm_named && context.name != NameSource::Claimed
+    }
+
+    /// Calls `ask` with what the [author](verge_model::ClientKey::author) of a message tells of its client.
+    pub(crate) fn of_author<T>(author: &str, ask: impl FnOnce(&Client<'_>) -> T) -> T {
+        let (client_id, Principal { name, realm, .. }) = Principal::of_author(author);
+        let certificate =
+            Certificate { common_name: name.map(Arc::from), ..Certificate::default() };
+        let mut login =
+            Login { certificate: Some(certificate), behind_proxy: true, ..Login::default() };
+        login.change_context(|context| context.realm = realm.map(Arc::from));
+        let peer = ([0, 0, 0, 0], 0).into();
+        ask(&Client { client_id, username: name, peer, listener: "", login: &login })
     }
 }
 

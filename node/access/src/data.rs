@@ -5,18 +5,28 @@
 
 use serde_json::Value;
 
-use crate::rule::{ANY_QOS, Permission, Rule, Topics, Who};
+use crate::rule::{ANY_QOS, GROUP, Permission, Rule, SUBSCRIPTION, Topics, Who};
 use crate::rule_set::RuleSet;
 
 /// Most rules in one token, response, query result or built-in list.
 pub const RULES_MAX: usize = 10_000;
 
 const KEYS: &str = "permission, action, topic, topics, qos, retain, username, clientid, \
-    cert_common_name, cert_subject, cert_issuer, listener, zone (each also with _re), role, ipaddr";
+    realm, cert_common_name, cert_subject, cert_issuer, listener, zone, group (each also with _re), \
+    role, ipaddr, subscription";
 
 /// Keys that compare the placeholder of the same name.
-const FACTS: [&str; 7] =
-    ["username", "clientid", "cert_common_name", "cert_subject", "cert_issuer", "listener", "zone"];
+const FACTS: [&str; 9] = [
+    "username",
+    "clientid",
+    "realm",
+    "cert_common_name",
+    "cert_subject",
+    "cert_issuer",
+    "listener",
+    "zone",
+    GROUP,
+];
 
 /// Parses a list of rules, or the older object `{"pub": […], "sub": […], "all": […]}`, which denies
 /// everything that it does not list.
@@ -59,6 +69,11 @@ pub fn rule(number: usize, value: &Value) -> Result<Rule, String> {
     if rule.topics.is_empty() {
         return Err("missing key 'topics'".to_owned());
     }
+    let of_subscription =
+        [SUBSCRIPTION, GROUP, "group_re"].into_iter().find(|key| !is_missing(key));
+    if let Some(key) = of_subscription.filter(|_| !rule.subscribe) {
+        return Err(format!("{key}: does not apply to the action publish"));
+    }
     Ok(Rule { who: Who::All(conditions), ..rule })
 }
 
@@ -86,6 +101,10 @@ fn apply(rule: &mut Rule, who: &mut Vec<Who>, key: &str, value: &Value) -> Resul
             }
         }
         ("role", _) => who.push(any(&|role| Ok(Who::Role(role.to_owned())))?),
+        (SUBSCRIPTION, _) => who.push(any(&|kind| match kind {
+            "plain" | "shared" | "exclusive" => Ok(Who::Is(key.to_owned(), kind.to_owned())),
+            _ => Err("expected plain, shared or exclusive".to_owned()),
+        })?),
         ("ipaddr", _) => who.push(any(&Who::from_network)?),
         _ if FACTS.contains(&key) => {
             who.push(any(&|text| Ok(Who::Is(key.to_owned(), text.to_owned())))?);
@@ -156,6 +175,31 @@ mod tests {
         let object = json!({"pub": ["a"], "sub": ["b"], "all": []});
         assert_eq!(decides(&object, "a", 0, false), Some(Permission::Allow));
         assert_eq!(decides(&object, "b", 0, false), Some(Permission::Deny));
+    }
+
+    #[test]
+    fn security_a_rule_can_name_groups_and_kinds_of_subscription() {
+        let rule = |permission, key: &str, value| json!({"permission": permission, "action": "all", "topic": "w/#", key: value});
+        let acl = json!([
+            rule("deny", "group", "office"),
+            rule("allow", "group_re", "^cars-"),
+            rule("allow", "subscription", "plain"),
+        ]);
+        let acl = rules(&acl).unwrap();
+        for (action, topic, wanted) in [
+            (Action::Share, "$share/office/w/#", Some(Permission::Deny)),
+            (Action::Share, "$share/cars-1/w/#", Some(Permission::Allow)),
+            (Action::Share, "$share/cars-1/x", None),
+            (Action::Share, "$share/other/w/#", None),
+            (Action::Share, "$exclusive/w/1", None),
+            (Action::Subscribe, "w/#", Some(Permission::Allow)),
+            (Action::Receive, "w/1", Some(Permission::Allow)),
+            (Action::Publish, "w/1", Some(Permission::Allow)),
+        ] {
+            let request = Request { action, topic, qos: 1, retain: false };
+            let verdict = acl.decide(&Client::named("c", "u"), &[], &request);
+            assert_eq!(verdict.map(|it| it.permission), wanted, "{action:?} {topic}");
+        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ use serde_json::Value;
 
 use crate::ban::{Ban, BanKind, Bans};
 use crate::client::Client;
+use crate::context::NameSource;
 use crate::data;
 use crate::hash::PasswordHash;
 use crate::rule::{Permission, Request, Rule};
@@ -133,7 +134,23 @@ impl Directory {
     /// A ban that holds for a client at `now`.
     #[must_use]
     pub fn ban_of(&self, client: &Client<'_>, now: u64) -> Option<Ban> {
-        self.inner.read().bans.find(client, now).cloned()
+        self.inner.read().bans.find(client, |ban| ban.is_in_force(now)).cloned()
+    }
+
+    /// Whether a ban holds at `now` for the [author](verge_model::ClientKey::author) of a message,
+    /// whose address and certificate are no longer known. Its name stands for the common name.
+    #[must_use]
+    pub fn bans_author(&self, author: &str, now: u64) -> bool {
+        let holds = |ban: &Ban| ban.kind != BanKind::Peerhost && ban.is_in_force(now);
+        Client::of_author(author, |client| self.inner.read().bans.find(client, holds).is_some())
+    }
+
+    /// The user whose roles a client has. One with a password is that client only if the password
+    /// was checked here. One without stands for its name outside the realms that links name.
+    pub(crate) fn user_of(&self, client: &Client<'_>) -> Option<Arc<User>> {
+        let user = self.user(client.username?)?;
+        let is_lent = user.password.is_none() && client.has_shared_name();
+        (is_lent || client.login.context().name == NameSource::Builtin).then_some(user)
     }
 
     /// Asks the rules of the ClientId, of the user, of each role, and those for all.
@@ -144,9 +161,11 @@ impl Directory {
         request: &Request<'_>,
     ) -> Option<(String, Verdict)> {
         let inner = self.inner.read();
+        let is_builtin = client.login.context().name == NameSource::Builtin;
+        let name = client.username.filter(|_| is_builtin || client.has_shared_name());
         let mut subjects = [format!("clients/{}", client.client_id)]
             .into_iter()
-            .chain(client.username.map(|name| format!("users/{name}")))
+            .chain(name.map(|name| format!("users/{name}")))
             .chain(roles.iter().map(|role| format!("roles/{role}")))
             .chain(["all".to_owned()]);
         subjects.find_map(|subject| {
@@ -162,7 +181,41 @@ fn from_json<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, String> 
 
 #[cfg(test)]
 mod tests {
+    use verge_model::Principal;
+
     use super::*;
+    use crate::Login;
+
+    fn banning(kind: BanKind, who: &str) -> Directory {
+        let (who, directory) = (who.to_owned(), Directory::default());
+        let key = ban_key(kind, &who);
+        let ban = Ban { kind, who, by: "t".into(), reason: "".into(), at: 0, until: None };
+        directory.apply(&key, Some(&serde_json::to_vec(&ban).unwrap())).unwrap();
+        directory
+    }
+
+    #[test]
+    fn security_a_ban_covers_other_spellings_unless_the_stored_one_is_known() {
+        let (directory, mut login) = (banning(BanKind::Username, "Car-17"), Login::default());
+        login.change_context(|it| it.name = NameSource::AsTyped);
+        for name in ["CAR-17", "car-17 "] {
+            let exact = Client::named("c", name);
+            assert!(directory.ban_of(&Client { login: &login, ..exact }, 0).is_some(), "{name}");
+            assert_eq!(directory.ban_of(&exact, 0), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_ban_in_one_realm_spares_the_name_in_others() {
+        let principal = |realm| Principal::text("u", realm, None);
+        let [of_a, of_all] = [Some("a"), None].map(|it| banning(BanKind::Username, &principal(it)));
+        for realm in [None, Some("a"), Some("b")] {
+            let author = format!("c\0{}", principal(realm));
+            assert_eq!(of_a.bans_author(&author, 0), realm == Some("a"));
+            assert!(of_all.bans_author(&author, 0));
+        }
+        assert!(!banning(BanKind::Peerhost, "0.0.0.0/0").bans_author("c", 0));
+    }
 
     #[test]
     fn a_ban_holds_until_it_expires_or_is_removed() {

@@ -5,12 +5,14 @@
 //! the [`Question`], and the caller calls it again once it has the [`Answer`].
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::client::Client;
+use crate::context::NameSource;
 use crate::directory::Directory;
 use crate::flapping::Flapping;
 use crate::rule::{Action, Permission, Request};
@@ -82,6 +84,17 @@ pub enum Answer {
     Failed,
 }
 
+impl Answer {
+    /// The answer of a back end that failed, and lets the next source decide. A later denial then
+    /// counts as [`Decision::Unavailable`], because this back end might have allowed the request.
+    #[must_use]
+    pub fn failed_and_passed() -> Self {
+        let mut none = RuleSet::default();
+        none.is_stand_in = true;
+        Self::Rules(Arc::new(none))
+    }
+}
+
 /// The answers that are known for one client.
 pub type Answers = HashMap<Question, Answer>;
 
@@ -133,17 +146,15 @@ impl Policy {
         request: &Request<'_>,
         answers: Option<&Answers>,
     ) -> Decision<'_> {
-        let user = client.username.and_then(|name| self.directory.user(name));
-        if client.login.superuser || user.as_ref().is_some_and(|user| user.is_superuser) {
+        let (user, context) = (self.directory.user_of(client), client.login.context());
+        // A tenant chooses its own names.
+        let is_own = context.realm.is_none() || context.name == NameSource::Builtin;
+        if client.login.superuser || is_own && user.as_ref().is_some_and(|user| user.is_superuser) {
             return decided(Permission::Allow, "superuser", None);
         }
         let mut roles = client.login.roles.clone();
         roles.extend(user.iter().flat_map(|user| &user.roles).cloned());
-        for source in &self.sources {
-            if let (Source::File(_, rules), Some(name)) = (source, client.username) {
-                roles.extend(rules.roles.get(name).into_iter().flatten().cloned());
-            }
-        }
+        roles.extend(self.roles_in_files(client));
         let at = |qos| self.ask_sources(client, &roles, &Request { qos, ..*request }, answers);
         let is_denial = |it: &Decision<'_>| matches!(it, Decision::Decided(Permission::Deny, _));
         let first = at(request.qos);
@@ -151,6 +162,50 @@ impl Policy {
             return first;
         }
         (request.qos + 1..=2).map(at).find(|decision| !is_denial(decision)).unwrap_or(first)
+    }
+
+    /// Whether any ACL file judges the publishers of retained messages.
+    #[must_use]
+    pub fn checks_retain_source(&self) -> bool {
+        self.files().any(|rules| rules.checks_retain_source)
+    }
+
+    /// False if every ACL file now denies the [author](verge_model::ClientKey::author) of a retained
+    /// message its topic. The author's listener is not known, so one file that allows is enough.
+    /// Nor is an unverified name, so any name that may publish the topic is enough.
+    #[must_use]
+    pub fn keeps_retained(&self, author: &str, topic: &str, qos: u8) -> bool {
+        Client::of_author(author, |client| {
+            let realm = client.login.context().realm.as_deref();
+            let unmounted = realm.and_then(|realm| topic.strip_prefix(realm)?.strip_prefix('/'));
+            let roles: Vec<String> = self.roles_in_files(client).collect();
+            self.files().any(|rules| {
+                let topic = unmounted.filter(|_| rules.listener.is_none()).unwrap_or(topic);
+                let request = Request { action: Action::Publish, topic, qos, retain: true };
+                let allows = |username| {
+                    let verdict =
+                        rules.decide_whole(&Client { username, ..*client }, &roles, &request);
+                    verdict.is_none_or(|verdict| verdict.permission == Permission::Allow)
+                };
+                allows(client.username)
+                    || client.username.is_none()
+                        && rules.claimable_names(topic).map(Some).any(allows)
+            })
+        })
+    }
+
+    fn files(&self) -> impl Iterator<Item = &RuleSet> {
+        self.sources.iter().filter_map(|source| match source {
+            Source::File(_, rules) => Some(&**rules),
+            Source::Builtin | Source::Remote(_) => None,
+        })
+    }
+
+    fn roles_in_files(&self, client: &Client<'_>) -> impl Iterator<Item = String> {
+        let name = client.username.filter(|_| client.has_shared_name());
+        let is_for = |it: &&RuleSet| it.listener.as_ref().is_none_or(|it| it.0 == client.listener);
+        let lists = self.files().filter(is_for).filter_map(move |rules| rules.roles.get(name?));
+        lists.flatten().cloned()
     }
 
     fn ask_sources(
@@ -164,19 +219,27 @@ impl Policy {
         if let Some(verdict) = client.login.rules.as_deref().and_then(ask) {
             return of_verdict(verdict, "login");
         }
+        let failed = Cell::new(None);
         let found = self.sources.iter().find_map(|source| match source {
             Source::File(path, rules) => Some(of_verdict(ask(rules)?, path.as_str())),
             Source::Builtin => {
                 let (subject, verdict) = self.directory.decide(client, roles, request)?;
                 Some(of_verdict(verdict, format!("builtin {subject}")))
             }
-            Source::Remote(remote) => remote.decide(request, answers, ask),
+            Source::Remote(remote) => remote.decide(request, answers, |rules| {
+                failed.set(rules.is_stand_in.then_some(remote.name.as_str()).or(failed.get()));
+                ask(rules)
+            }),
         });
-        found.unwrap_or_else(|| {
+        let decision = found.unwrap_or_else(|| {
             let is_open = self.sources.is_empty() && client.login.rules.is_none();
             let default = if is_open { Permission::Allow } else { Permission::Deny };
             decided(self.no_match.unwrap_or(default), "authz.no_match", None)
-        })
+        });
+        match (decision, failed.get()) {
+            (Decision::Decided(Permission::Deny, _), Some(name)) => Decision::Unavailable(name),
+            (decision, _) => decision,
+        }
     }
 }
 
@@ -194,7 +257,7 @@ impl Remote {
         // EMQX's contract has two actions.
         let action =
             if request.action == Action::Publish { Action::Publish } else { Action::Subscribe };
-        let single = || (action, request.topic.to_owned(), request.qos, request.retain);
+        let single = || (action, request.filter().to_owned(), request.qos, request.retain);
         let question = Question { source: self.id, request: self.per_request.then(single) };
         match answers.and_then(|answers| answers.get(&question)) {
             None => Some(Decision::Ask(question)),
@@ -241,7 +304,9 @@ impl fmt::Display for Origin<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::file;
+    use crate::directory::User;
+    use crate::hash::PasswordHash;
+    use crate::{Login, Template, file};
 
     fn outcome(policy: &Policy, action: Action, qos: u8, answers: &Answers) -> String {
         let request = Request { action, topic: "a", qos, retain: false };
@@ -250,6 +315,56 @@ mod tests {
             Decision::Ask(_) => "ask".to_owned(),
             Decision::Unavailable(name) => format!("{name} failed"),
         }
+    }
+
+    fn of_file(rules: RuleSet) -> Policy {
+        Policy { sources: vec![Source::File("acl".into(), rules.into())], ..Policy::default() }
+    }
+
+    fn allows(policy: &Policy, client: &Client<'_>, topic: &str) -> bool {
+        let request = Request { action: Action::Publish, topic, qos: 0, retain: false };
+        matches!(policy.decide(client, &request, None), Decision::Decided(Permission::Allow, _))
+    }
+
+    #[test]
+    fn security_a_builtin_user_lends_its_rights_only_where_its_name_means_it() {
+        let rules = "[[rules]]\npermission = 'allow'\naction = 'all'\nrole = 'ops'\ntopic = 'ops'";
+        let policy = of_file(file::parse(rules).unwrap());
+        let hash = PasswordHash::of_emqx(<_>::default(), &"0".repeat(64), "").unwrap();
+        for (has_password, name, realm, is_realm_named, wanted) in [
+            (true, NameSource::Builtin, Some("a"), true, [true, true]),
+            (true, NameSource::Stored, None, false, [false, false]),
+            (false, NameSource::Stored, None, false, [true, true]),
+            (false, NameSource::Stored, Some("a"), false, [true, false]),
+            (false, NameSource::Stored, Some("a"), true, [false, false]),
+            (false, NameSource::Claimed, None, false, [false, false]),
+        ] {
+            let password = has_password.then(|| hash.clone());
+            let user = User { password, is_superuser: true, roles: vec!["ops".into()] };
+            policy.directory.apply("user/u", Some(&serde_json::to_vec(&user).unwrap())).unwrap();
+            let mut login = Login::default();
+            login.change_context(|it| {
+                (it.name, it.realm, it.is_realm_named) =
+                    (name, realm.map(Into::into), is_realm_named);
+            });
+            let client = Client { login: &login, ..Client::named("c", "u") };
+            assert_eq!(["ops", "any"].map(|it| allows(&policy, &client, it)), wanted, "{login:?}");
+        }
+    }
+
+    #[test]
+    fn a_listeners_file_is_for_its_clients_and_sees_the_mountpoint() {
+        let client = Client::named("c", "u");
+        let rules = file::parse("user u\ntopic a/x").unwrap();
+        let rules = rules.of_listener(client.listener.into(), Template::parse("a/", &[]).ok());
+        let policy = Policy { no_match: Some(Permission::Allow), ..of_file(rules) };
+        assert_eq!(["x", "a/x"].map(|topic| allows(&policy, &client, topic)), [true, false]);
+        assert!(allows(&policy, &Client { listener: "tcp://[::]:1", ..client }, "a/x"));
+        let keeps = |author, topic| policy.keeps_retained(author, topic, 1);
+        assert_eq!(
+            [keeps("c\0u", "a/x"), keeps("c\0u", "a/y"), keeps("c", "a/x")],
+            [true, false, false]
+        );
     }
 
     #[test]
@@ -266,6 +381,8 @@ mod tests {
         assert_eq!(outcome(&policy, Action::Publish, 1, &Answers::new()), "ask");
         assert_eq!(outcome(&policy, Action::Publish, 1, &known(Answer::Failed)), "db failed");
         assert_eq!(outcome(&policy, Action::Subscribe, 0, &pass), "deny authz.no_match");
+        let passed = known(Answer::failed_and_passed());
+        assert_eq!(outcome(&policy, Action::Receive, 2, &passed), "db failed");
         assert_eq!(outcome(&policy, Action::Receive, 0, &pass), "allow acl:1");
         assert_eq!(outcome(&policy, Action::Receive, 2, &pass), "deny authz.no_match");
 

@@ -59,12 +59,54 @@ impl Action {
 pub struct Request<'a> {
     /// The action.
     pub action: Action,
-    /// The topic or filter, without `$share/…` or another prefix.
+    /// The topic or filter, without a prefix of scope. For [`Action::Share`] it may begin with
+    /// `$share/GROUP/` or `$exclusive/`, which rules can then ask for.
     pub topic: &'a str,
     /// From 0 to 2.
     pub qos: u8,
     /// The RETAIN flag of a publication.
     pub retain: bool,
+}
+
+/// The names under which [`Who`] compares the kind of a subscription, and its group.
+pub(crate) const SUBSCRIPTION: &str = "subscription";
+pub(crate) const GROUP: &str = "group";
+
+impl<'a> Request<'a> {
+    /// The topic or filter, without `$share/GROUP/` or `$exclusive/`.
+    #[must_use]
+    pub fn filter(&self) -> &'a str {
+        self.split().2
+    }
+
+    /// The kind of subscription, its group, and the filter.
+    fn split(&self) -> (&'static str, Option<&'a str>, &'a str) {
+        if self.action != Action::Share {
+            return ("plain", None, self.topic);
+        }
+        let shared = self.topic.strip_prefix("$share/").and_then(|rest| rest.split_once('/'));
+        match (shared, self.topic.strip_prefix("$exclusive/")) {
+            (Some((group, filter)), _) => ("shared", Some(group), filter),
+            (None, Some(filter)) => ("exclusive", None, filter),
+            (None, None) => ("shared", None, self.topic),
+        }
+    }
+
+    /// Whether a condition on the subscription holds; `None` if `name` is about the client.
+    fn meets(
+        &self,
+        name: &str,
+        permission: Permission,
+        test: impl Fn(&str) -> bool,
+    ) -> Option<bool> {
+        let (kind, group, _) = [SUBSCRIPTION, GROUP].contains(&name).then(|| self.split())?;
+        Some(match self.action {
+            Action::Subscribe | Action::Share if name == GROUP => group.is_some_and(test),
+            Action::Subscribe | Action::Share => test(kind),
+            // Permission for a subscription is permission for its messages.
+            Action::Receive | Action::Publish => permission == Permission::Allow,
+        })
+    }
 }
 
 /// A rule. It decides a request if all of its conditions hold.
@@ -143,7 +185,7 @@ impl Rule {
         };
         is_for_action
             && self.qos & (1 << request.qos) != 0
-            && self.who.includes(client, roles, self.permission)
+            && self.who.holds(client, roles, self.permission, Some(request))
             && self.topics.iter().any(|topics| topics.include(client, request, self.permission))
     }
 }
@@ -173,8 +215,8 @@ impl Topics {
             {
                 pattern.covers(request.topic, client, permission)
             }
-            Self::Exact(text, _) => text == request.topic,
-            Self::Pattern(pattern) => pattern.covers(request.topic, client, permission),
+            Self::Exact(text, _) => text == request.filter(),
+            Self::Pattern(pattern) => pattern.covers(request.filter(), client, permission),
         }
     }
 }
@@ -203,13 +245,27 @@ impl Who {
     /// Whether a client is among them. A proxy's address counts only against its clients.
     #[must_use]
     pub fn includes(&self, client: &Client<'_>, roles: &[String], permission: Permission) -> bool {
-        let includes = |who: &Self| who.includes(client, roles, permission);
+        self.holds(client, roles, permission, None)
+    }
+
+    fn holds(
+        &self,
+        client: &Client<'_>,
+        roles: &[String],
+        permission: Permission,
+        request: Option<&Request<'_>>,
+    ) -> bool {
+        let includes = |who: &Self| who.holds(client, roles, permission, request);
+        let compare = |name: &str, test: &dyn Fn(&str) -> bool| {
+            let of_request = request.and_then(|request| request.meets(name, permission, test));
+            of_request.unwrap_or_else(|| client.value(name).is_some_and(|value| test(&value)))
+        };
         match self {
             Self::All(all) => all.iter().all(includes),
             Self::Any(any) => any.iter().any(includes),
             Self::Anonymous => client.username.is_none(),
-            Self::Is(name, wanted) => client.value(name).is_some_and(|value| value == *wanted),
-            Self::Matches(name, regex) => client.value(name).is_some_and(|it| regex.is_match(&it)),
+            Self::Is(name, wanted) => compare(name, &|value| value == wanted),
+            Self::Matches(name, regex) => compare(name, &|value| regex.is_match(value)),
             Self::Address(network) => {
                 network.contains(&client.peer.ip().to_canonical())
                     && (permission == Permission::Deny || !client.login.behind_proxy)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::client::Client;
 use crate::rule::{Action, Permission, Request, Rule, Topics};
+use crate::template::Template;
 
 /// Most leading topic levels that the index uses.
 const PREFIX_LEVELS_MAX: usize = 4;
@@ -22,6 +23,14 @@ pub struct RuleSet {
     pub(crate) grants_subscriptions: bool,
     /// The roles that the list gives to user names.
     pub(crate) roles: BTreeMap<String, Vec<String>>,
+    /// The listener whose clients it is for, and that listener's mountpoint.
+    pub(crate) listener: Option<Box<(String, Option<Template>)>>,
+    /// Whether a retained message is withheld once the list denies its publisher.
+    pub(crate) checks_retain_source: bool,
+    /// Whether an anonymous publisher may have had any name.
+    names_are_claimed: bool,
+    /// It stands for a back end that failed.
+    pub(crate) is_stand_in: bool,
 }
 
 /// Positions of rules, ascending. A rule is in one of the three maps.
@@ -50,6 +59,24 @@ impl RuleSet {
         Self { rules, index, ..Self::default() }
     }
 
+    /// The same list for the clients of one listener only. It sees their topics with the mountpoint.
+    #[must_use]
+    pub fn of_listener(self, url: String, mountpoint: Option<Template>) -> Self {
+        Self { listener: Some(Box::new((url, mountpoint))), ..self }
+    }
+
+    /// The same list, which may also [judge the publishers](crate::Policy::keeps_retained) of retained messages.
+    #[must_use]
+    pub fn checking_retain_source(self, names_are_claimed: bool) -> Self {
+        Self { checks_retain_source: true, names_are_claimed, ..self }
+    }
+
+    /// The names that the publisher of a topic may have claimed, of those that the list tells apart.
+    pub(crate) fn claimable_names<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = &'a str> {
+        let named = self.rules.iter().filter_map(|rule| rule.who.required("username"));
+        topic.split('/').chain(named).take(if self.names_are_claimed { usize::MAX } else { 0 })
+    }
+
     /// The number of rules.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -70,6 +97,26 @@ impl RuleSet {
         roles: &[String],
         request: &Request<'_>,
     ) -> Option<Verdict> {
+        match self.listener.as_deref() {
+            Some((url, _)) if url != client.listener => None,
+            Some((_, Some(mountpoint))) => {
+                let (head, filter) =
+                    request.topic.split_at(request.topic.len() - request.filter().len());
+                let topic =
+                    format!("{head}{}{filter}", mountpoint.mountpoint(client).unwrap_or_default());
+                self.decide_whole(client, roles, &Request { topic: &topic, ..*request })
+            }
+            Some((_, None)) | None => self.decide_whole(client, roles, request),
+        }
+    }
+
+    /// Decides a request as it is, whatever the client's listener.
+    pub(crate) fn decide_whole(
+        &self,
+        client: &Client<'_>,
+        roles: &[String],
+        request: &Request<'_>,
+    ) -> Option<Verdict> {
         if self.grants_subscriptions && request.action == Action::Subscribe {
             return Some(Verdict { permission: Permission::Allow, rule: None });
         }
@@ -77,7 +124,7 @@ impl RuleSet {
         let first = match &self.index {
             None => (0..self.rules.len()).find(applies),
             Some(index) => index
-                .candidates(client, request.topic)
+                .candidates(client, request.filter())
                 .filter_map(|places| places.iter().copied().find(applies))
                 .min(),
         };

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use verge_model::principal::is_valid_part;
+
 use crate::client::{ATTRIBUTE_PREFIX, Client, PLACEHOLDERS};
 
 /// A parsed template.
@@ -81,7 +83,7 @@ impl Template {
     #[must_use]
     pub fn mountpoint(&self, client: &Client<'_>) -> Option<String> {
         self.render(|name| client.value(name).filter(|value| !value.contains(['/', '+', '#'])))
-            .filter(|prefix| !prefix.starts_with('$') && !prefix.contains('\0'))
+            .filter(|prefix| !prefix.starts_with('$') && is_valid_part(prefix))
     }
 }
 

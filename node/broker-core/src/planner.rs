@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use verge_model::{Circle, Class, ClientId, Extent, NodeKey, Now, Point, Reach, client_id_of};
+use verge_model::{Circle, Class, ClientId, Extent, NodeKey, Now, Point, Reach};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Stored;
 use verge_mqtt_proto::{QoS, TopicFilter};
@@ -419,7 +419,19 @@ impl Planner {
         batch: &mut Batch,
     ) -> Option<Moved> {
         let topic = message.topic.as_str();
-        match self.shared.router.choose(group, topic, &message.publisher, awake, not)? {
+        let member = self.shared.router.choose(group, topic, &message.publisher, awake, not)?;
+        Some(self.give_to(member, MovedMessage { message, group, hops, not }, now, batch))
+    }
+
+    /// Gives a message of a group to a member: puts its rows into `batch`.
+    pub(crate) fn give_to(
+        &self,
+        member: GroupMember,
+        MovedMessage { message, group, hops, .. }: MovedMessage<'_>,
+        now: Now,
+        batch: &mut Batch,
+    ) -> Moved {
+        match member {
             GroupMember::Here(found) => {
                 let qos = message.qos.min(found.qos);
                 let stored = found.durable && qos != QoS::AtMostOnce;
@@ -435,7 +447,7 @@ impl Planner {
                     share: found.share,
                 };
                 put_delivery(&delivery, LANE_OWN, now, batch);
-                Some(Moved::Here(found.shard, delivery))
+                Moved::Here(found.shard, delivery)
             }
             member @ (GroupMember::Node(node) | GroupMember::Region(node)) => {
                 let groups = vec![group.shared_text()];
@@ -452,10 +464,10 @@ impl Planner {
                 let record = record.encode();
                 self.shared.counters.forwarded(1);
                 if message.qos == QoS::AtMostOnce {
-                    return Some(Moved::Transient(node, message.class, record));
+                    return Moved::Transient(node, message.class, record);
                 }
                 batch.append_forward(node, message.class, record);
-                Some(Moved::Forwarded)
+                Moved::Forwarded
             }
         }
     }
@@ -573,7 +585,7 @@ fn outbox_record(message: &Message, now: Now) -> OutboxRecord {
         id: message.id,
         // A stamp may be ahead of the clock.
         published_at: message.stamp.wall().min(now.wall),
-        client_id: client_id_of(&message.publisher),
+        client_id: message.publisher.clone(),
         topic: message.topic.as_str().into(),
         qos: message.qos.bits(),
         payload: message.payload.clone(),

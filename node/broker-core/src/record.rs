@@ -171,7 +171,7 @@ pub fn subscription_to_record(
     on_stream: bool,
 ) -> SubscriptionRecord {
     let subscriber = SubscriberRecord {
-        client_hash: client.stable_hash(),
+        client_hash: client.shard_hash(),
         author: planned_as(client, filter, subscription),
     };
     SubscriptionRecord {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use rustc_hash::FxHashSet;
+use verge_access::failures::Failures;
 use verge_model::{Class, ClientKey, Hlc, Incarnation, MessageId, NodeKey, Now, UnixMillis};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::TopicName;
@@ -27,6 +28,8 @@ use crate::own_clock::OwnClock;
 use crate::parked::ParkedCounts;
 use crate::peer_clocks::PeerClocks;
 use crate::places::Places;
+use crate::realms::Realms;
+use crate::refusals::Refusals;
 use crate::retained::{Retained, RetainedLimits};
 use crate::router::{Router, SharedSettings};
 use crate::rules::Engine;
@@ -69,6 +72,12 @@ pub struct NodeShared {
     pub parked: ParkedCounts,
     /// Where nodes are.
     pub places: Places,
+    /// The quotas of realms.
+    pub realms: Realms,
+    /// Logins that were refused lately.
+    pub failed_logins: Failures,
+    /// Members of groups that may not read a message.
+    pub(crate) refusals: Refusals,
     /// Which nodes do not answer.
     pub(crate) silences: Silences,
     /// How long QoS 2 messages wait for a silent node.
@@ -140,6 +149,9 @@ impl NodeShared {
             drops: DropExamples::default(),
             parked: ParkedCounts::default(),
             places: Places::default(),
+            realms: Realms::default(),
+            failed_logins: Failures::default(),
+            refusals: Refusals::default(),
             silences: Silences::default(),
             doubt: DoubtLimit::new(DoubtLimit::DEFAULT),
             peer_clocks: PeerClocks::default(),
@@ -182,6 +194,13 @@ impl NodeShared {
     #[must_use]
     pub fn with_doubt_max(self, limit: std::time::Duration) -> Self {
         Self { doubt: DoubtLimit::new(limit), ..self }
+    }
+
+    /// The same, with these realms. Call it after [`NodeShared::with_retained`].
+    #[must_use]
+    pub fn with_realms(self, realms: Realms) -> Self {
+        self.retained.set_quotas(Arc::clone(realms.quotas()));
+        Self { realms, ..self }
     }
 
     /// What is stored, to be read: rows that were committed.

@@ -17,6 +17,7 @@ use verge_storage::Store;
 pub(crate) struct Trust {
     issuers: Arc<Issuers>,
     lists: CrlWatch,
+    verifies_relayed: bool,
 }
 
 impl Trust {
@@ -26,7 +27,11 @@ impl Trust {
         // The first start downloads the lists, and blocks meanwhile.
         let open = move || {
             let lists = CrlWatch::for_mesh(&config, identity.revocation())?;
-            Ok(Self { issuers: Issuers::new(&config, Some(identity)), lists })
+            Ok(Self {
+                issuers: Issuers::new(&config, Some(identity)),
+                lists,
+                verifies_relayed: config.mesh.verify_relayed,
+            })
         };
         tokio::task::spawn_blocking(open).await.map_err(|error| error.to_string())?
     }
@@ -35,6 +40,7 @@ impl Trust {
     pub(crate) fn restore(&self, core: &mut MeshCore, store: &dyn Store) -> Result<(), String> {
         let stored = Setting::load_all(store).map_err(|error| error.to_string())?;
         core.open_settings(stored, Arc::<Issuers>::clone(&self.issuers));
+        core.prove_relayed(self.issuers.prover(self.verifies_relayed));
         Ok(())
     }
 

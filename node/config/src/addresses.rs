@@ -43,6 +43,8 @@ pub struct MeshSection {
     pub ca: Option<PathBuf>,
     /// The revocation list for mesh certificates.
     pub crl: Option<PathBuf>,
+    /// Whether every relayed link must prove the identity of its far end.
+    pub verify_relayed: bool,
     /// The highest mesh protocol version to use.
     pub wire_max: u16,
     /// How long accepted messages are kept to backfill subscriptions that this node learns late.
@@ -122,6 +124,7 @@ struct WrittenMesh {
     key_passphrase_file: Option<PathBuf>,
     ca: Option<PathBuf>,
     crl: Option<PathBuf>,
+    verify_relayed: bool,
     wire_max: u16,
     late_routes_age_max: Text<Span>,
     late_routes_bytes_max: usize,
@@ -165,6 +168,7 @@ impl From<WrittenMesh> for MeshSection {
             key_passphrase_file: mesh.key_passphrase_file,
             ca: mesh.ca,
             crl: mesh.crl,
+            verify_relayed: mesh.verify_relayed,
             wire_max: mesh.wire_max,
             late_routes_age_max: mesh.late_routes_age_max,
             late_routes_bytes_max: mesh.late_routes_bytes_max,
@@ -188,6 +192,7 @@ impl From<MeshSection> for WrittenMesh {
             key_passphrase_file: mesh.key_passphrase_file,
             ca: mesh.ca,
             crl: mesh.crl,
+            verify_relayed: mesh.verify_relayed,
             wire_max: mesh.wire_max,
             late_routes_age_max: mesh.late_routes_age_max,
             late_routes_bytes_max: mesh.late_routes_bytes_max,

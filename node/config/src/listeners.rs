@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use verge_access::context::ClientIdBinding;
 use verge_storage::Promise;
 
 use super::sections::Anonymous;
@@ -50,6 +51,21 @@ pub struct ListenerSection {
     /// Takes a client's address from the `X-Forwarded-For` header of a trusted proxy.
     #[serde(default)]
     pub forwarded_for: bool,
+    /// Which ClientIds its clients may use.
+    #[serde(default)]
+    pub client_id: ClientIdBinding,
+    /// Checks no credentials: its clients are anonymous, and rules see their User Names.
+    #[serde(default)]
+    pub trust_username: bool,
+    /// An ACL file for its clients only.
+    #[serde(default)]
+    pub acl_file: Option<PathBuf>,
+    /// Whether its clients show a certificate; `None` takes `tls.client_certificate`.
+    #[serde(default)]
+    pub client_certificate: Option<ClientCertificate>,
+    /// The largest payload that its clients may publish; 0 for any.
+    #[serde(default)]
+    pub payload_bytes_max: u32,
 }
 
 impl ListenerSection {
@@ -93,6 +109,11 @@ impl ListenerSection {
             mountpoint: None,
             origins: None,
             forwarded_for: false,
+            client_id: ClientIdBinding::Any,
+            trust_username: false,
+            acl_file: None,
+            client_certificate: None,
+            payload_bytes_max: 0,
         }
     }
 }

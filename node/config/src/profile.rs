@@ -67,8 +67,10 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             flapping_connects_max: 0,
             flapping_window: secs(60),
             flapping_ban: secs(300),
+            failure_delay_max: secs(1),
         },
         authz: AuthzSection::default(),
+        realms: Vec::new(),
         revocation: RevocationSection::default(),
         settings: SettingsSection::default(),
         session: SessionSection {
@@ -153,6 +155,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
             key_passphrase_file: None,
             ca: None,
             crl: None,
+            verify_relayed: false,
             wire_max: verge_mesh_proto::WIRE_VERSION,
             forget_after: Text(SpanOrNever(Some(days(30)))),
             late_routes_age_max: secs(600),

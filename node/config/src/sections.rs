@@ -45,6 +45,9 @@ pub struct Config {
     /// What clients may publish and receive.
     #[serde(default)]
     pub authz: AuthzSection,
+    /// The quotas of realms; the first that matches decides.
+    #[serde(default)]
+    pub realms: Vec<verge_broker_core::realms::RealmQuota>,
     /// How revoked certificates are found.
     #[serde(default)]
     pub revocation: RevocationSection,
@@ -159,6 +162,8 @@ pub struct AuthSection {
     pub flapping_window: Text<Span>,
     /// How long a client that connects more often is banned.
     pub flapping_ban: Text<Span>,
+    /// The longest delay of a login after failed ones from its address.
+    pub failure_delay_max: Text<Span>,
 }
 
 /// Who may connect without credentials.

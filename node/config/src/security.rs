@@ -29,6 +29,9 @@ pub struct AuthzSection {
     pub no_match: Option<Permission>,
     /// What a denied PUBLISH or SUBSCRIBE causes.
     pub deny_action: DenyAction,
+    /// Whether a retained message is withheld once the ACL files deny its publisher.
+    #[serde(default)]
+    pub check_retain_source: bool,
     /// Further sources, in order.
     pub sources: Vec<BackendSection>,
 }
@@ -53,6 +56,7 @@ pub struct BackendSection {
     pub kind: BackendKind,
     pub name: Option<String>,
     pub roles: Vec<String>,
+    pub realm: Option<String>,
     pub path: Option<PathBuf>,
     pub field: CertificateField,
     pub user_id_type: UserIdType,
@@ -67,6 +71,9 @@ pub struct BackendSection {
     pub acl_claim: String,
     pub roles_claim: String,
     pub verify_claims: BTreeMap<String, String>,
+    pub audience: Vec<String>,
+    pub leeway: Option<Text<Span>>,
+    pub name_field: Option<String>,
     pub url: Option<String>,
     pub ca_file: Option<PathBuf>,
     pub method: HttpMethod,
@@ -302,6 +309,7 @@ impl Default for BackendSection {
             kind: BackendKind::Builtin,
             name: None,
             roles: Vec::new(),
+            realm: None,
             path: None,
             field: CertificateField::Cn,
             user_id_type: UserIdType::Username,
@@ -316,6 +324,9 @@ impl Default for BackendSection {
             acl_claim: "acl".to_owned(),
             roles_claim: "roles".to_owned(),
             verify_claims: BTreeMap::new(),
+            audience: Vec::new(),
+            leeway: None,
+            name_field: None,
             url: None,
             ca_file: None,
             method: HttpMethod::Post,
@@ -346,6 +357,7 @@ impl Default for AuthzSection {
             acl_file: None,
             no_match: None,
             deny_action: DenyAction::Ignore,
+            check_retain_source: false,
             sources: Vec::new(),
         }
     }

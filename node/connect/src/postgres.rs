@@ -1,5 +1,7 @@
 //! Connections to PostgreSQL, and parameters in text format.
 
+mod tls;
+
 use std::error::Error;
 
 use bytes::{Bytes, BytesMut};
@@ -9,11 +11,13 @@ use tokio_postgres::types::{Format, IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Config};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::{Server, SetupError, web};
+use crate::{Server, SetupError};
 
 /// Makes connections to one server.
 pub struct Connector {
     config: Config,
+    /// What is tried if the server refuses the first attempt.
+    fallback: Option<Config>,
     tls: MakeRustlsConnect,
 }
 
@@ -30,17 +34,17 @@ impl Connector {
     /// # Errors
     /// The URL or the authorities cannot be used.
     pub fn new(server: Server<'_>) -> Result<Self, SetupError> {
-        let mut config: Config = server.url.parse().map_err(|error: tokio_postgres::Error| {
+        let (url, options) = tls::Options::take_from(server)?;
+        let mut config: Config = url.parse().map_err(|error: tokio_postgres::Error| {
             SetupError::Url(error.source().unwrap_or(&error).to_string())
         })?;
         if let Some(password) = server.password {
             config.password(password);
         }
-        // `prefer` would fail on the self-signed certificate that distributions install.
-        let uses_tls = server.ca_file.is_some() || config.get_ssl_mode() == SslMode::Require;
-        config.ssl_mode(if uses_tls { SslMode::Require } else { SslMode::Disable });
-        let tls = web::client_config(server.ca_file).map_err(SetupError::CaFile)?;
-        Ok(Self { config, tls: MakeRustlsConnect::new(tls) })
+        let (first, second) = options.attempts();
+        let with = |mode: SslMode| config.clone().ssl_mode(mode).to_owned();
+        let tls = MakeRustlsConnect::new(options.client_config()?);
+        Ok(Self { config: with(first), fallback: second.map(with), tls })
     }
 
     /// Connects. The caller sets the time limit.
@@ -48,7 +52,16 @@ impl Connector {
     /// # Errors
     /// The server is unreachable, or refuses.
     pub async fn connect(&self) -> Result<Connection, tokio_postgres::Error> {
-        let (client, driving) = self.config.connect(self.tls.clone()).await?;
+        let (client, driving) = match (self.config.connect(self.tls.clone()).await, &self.fallback)
+        {
+            (Err(first), Some(fallback)) => {
+                // What the server said tells more than a failed handshake.
+                let second = fallback.connect(self.tls.clone()).await;
+                second
+                    .map_err(|second| if first.as_db_error().is_some() { first } else { second })?
+            }
+            (connected, _) => connected?,
+        };
         let mut task = JoinSet::new();
         // Its error reaches the client's next request.
         task.spawn(async { drop(driving.await) });

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Principal;
+
 /// "The Client Identifier (ClientID) identifies the Client to the Server. Each Client connecting to
 /// the Server has a unique ClientID." [MQTT-3.1.3-2]
 ///
@@ -16,7 +18,7 @@ pub type ClientId = Arc<str>;
 /// Another principal with the same ClientId is another session, on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClientKey {
-    /// The authenticated principal; empty for an anonymous client.
+    /// The text of its [`Principal`]; empty for an anonymous client outside all realms.
     pub principal: Arc<str>,
     /// The MQTT Client Identifier.
     pub client_id: ClientId,
@@ -27,6 +29,24 @@ impl ClientKey {
     #[must_use]
     pub fn anonymous(client_id: &str) -> Self {
         Self { principal: Arc::default(), client_id: client_id.into() }
+    }
+
+    /// The verified name; `None` for an anonymous client.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        Principal::parse(&self.principal).name
+    }
+
+    /// The realm, if it is in one.
+    #[must_use]
+    pub fn realm(&self) -> Option<&str> {
+        Principal::parse(&self.principal).realm
+    }
+
+    /// The key that the same client has outside all realms.
+    #[must_use]
+    pub fn without_realm(&self) -> Self {
+        Self { principal: self.name().unwrap_or_default().into(), ..self.clone() }
     }
 
     /// The session's name as one text, for messages that say who published them: the ClientId,
@@ -43,7 +63,17 @@ impl ClientKey {
     /// byte, and ClientId, then mixed, since the low bits choose shards and the high bits buckets.
     #[must_use]
     pub fn stable_hash(&self) -> u64 {
-        let bytes = self.principal.bytes().chain([0]).chain(self.client_id.bytes());
+        self.hash_with(&self.principal)
+    }
+
+    /// The hash that selects the shard. It leaves out the realm, which only the shard determines.
+    #[must_use]
+    pub fn shard_hash(&self) -> u64 {
+        self.hash_with(self.name().unwrap_or_default())
+    }
+
+    fn hash_with(&self, principal: &str) -> u64 {
+        let bytes = principal.bytes().chain([0]).chain(self.client_id.bytes());
         let mut hash = 0xcbf2_9ce4_8422_2325_u64;
         for byte in bytes {
             hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
@@ -66,10 +96,9 @@ pub fn client_id_of(author: &ClientId) -> ClientId {
 
 impl fmt::Display for ClientKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.principal.is_empty() {
-            f.write_str(&self.client_id)
-        } else {
-            write!(f, "{}/{}", self.principal, self.client_id)
+        match self.name() {
+            None => f.write_str(&self.client_id),
+            Some(name) => write!(f, "{name}/{}", self.client_id),
         }
     }
 }
@@ -77,6 +106,16 @@ impl fmt::Display for ClientKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_realm_gives_another_session_on_the_same_shard() {
+        let principal = Principal::text("u", None, Some("a/"));
+        let key = ClientKey { principal, client_id: "c".into() };
+        let plain = key.without_realm();
+        assert_ne!(key.stable_hash(), plain.stable_hash());
+        assert_eq!([key.shard_hash(), plain.shard_hash()], [plain.stable_hash(); 2]);
+        assert_eq!((key.to_string().as_str(), key.realm()), ("u/c", Some("a")));
+    }
 
     #[test]
     fn an_author_names_the_session_and_its_client() {

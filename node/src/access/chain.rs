@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use verge_access::context::{Context, NameSource};
 use verge_access::password::credentials;
 use verge_access::{Client, Login, Template};
 use verge_broker_core::shard::api::{Admission, logged};
@@ -12,8 +13,11 @@ use verge_config::security::OnFailure;
 use verge_mqtt_proto::{Connect, ReasonCode};
 
 use super::grant::{Grant, Outcome};
+use super::jwt::Fit;
 use super::link::Link;
 use super::{Access, PeerCertificate, State};
+
+const NAMELESS: &str = "the credentials name no client, and anonymous clients are not allowed";
 
 /// The access settings of one listener.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -105,15 +109,36 @@ impl Access {
     /// refuses the client whatever it makes of the packet.
     pub async fn admit(
         self: &Arc<Self>,
+        attempt: Attempt,
+        connect: Option<&Connect<'_>>,
+    ) -> Option<Box<Admission>> {
+        self.admit_in(&Context::default(), attempt, connect).await
+    }
+
+    /// The same on a listener that gives its clients this context.
+    pub(crate) async fn admit_in(
+        self: &Arc<Self>,
+        listener: &Context,
         mut attempt: Attempt,
         connect: Option<&Connect<'_>>,
     ) -> Option<Box<Admission>> {
         let state = self.state();
         let (login, mountpoint) = (attempt.login(), attempt.access.mountpoint.clone());
-        let admission =
-            |principal, login| Some(Box::new(Admission { principal, login, mountpoint }));
+        let admission = |principal, mut login: Login| {
+            login.change_context(|context| {
+                (context.client_id, context.payload_bytes_max) =
+                    (listener.client_id, listener.payload_bytes_max);
+            });
+            Some(Box::new(Admission { principal, login, mountpoint }))
+        };
+        if listener.name == NameSource::Claimed {
+            let (principal, login) = unchecked(&attempt, connect);
+            return admission(Some(principal), login);
+        }
         if !state.has_chain() {
-            let is_plain = attempt.certificate.is_none() && !attempt.behind_proxy;
+            let is_plain = attempt.certificate.is_none()
+                && !attempt.behind_proxy
+                && *listener == Context::default();
             return admission(None, login).filter(|it| !is_plain || it.mountpoint.is_some());
         }
         let Some(connect) = connect else {
@@ -126,7 +151,7 @@ impl Access {
             let Some(link) = link else {
                 return admission(Some(Err(ReasonCode::BadAuthenticationMethod)), login);
             };
-            return admission(None, Login { roles: link.section.roles.clone(), ..login });
+            return admission(None, merged(Grant::default(), Some(link), login));
         }
         let (username, password) = credentials(connect);
         connect.client_id.clone_into(&mut attempt.client_id);
@@ -143,8 +168,17 @@ impl Access {
     pub async fn authenticate(&self, attempt: &Attempt) -> Verdict {
         let (state, transport) = (self.state(), attempt.login());
         let (mut link, mut result) = (None, None);
-        for candidate in state.links_of(&attempt.access) {
-            let refusal = match candidate.check(attempt, &transport, self).await {
+        for candidate in state.links_for(attempt) {
+            // Only the keys of another issuer can make up for a key set that is missing.
+            if result.is_some() && candidate.jwt().is_none() {
+                break;
+            }
+            let outcome = candidate.check(attempt, &transport, self).await;
+            let is_final = candidate.jwt().is_none() || !matches!(outcome, Outcome::Failed(_));
+            let decided = match outcome {
+                Outcome::Allow(grant) if grant.name.is_none() && !attempt.allow_anonymous => {
+                    Err((ReasonCode::NotAuthorized, NAMELESS.to_owned()))
+                }
                 Outcome::Allow(grant) => Ok(*grant),
                 Outcome::Pass => continue,
                 Outcome::Failed(_) if candidate.section.on_failure == OnFailure::Pass => continue,
@@ -154,8 +188,10 @@ impl Access {
                     Err((ReasonCode::ServerBusy, "too many passwords wait".to_owned()))
                 }
             };
-            (link, result) = (Some(candidate), Some(refusal));
-            break;
+            (link, result) = (Some(candidate), Some(decided));
+            if is_final {
+                break;
+            }
         }
         let result = result.unwrap_or_else(|| without_link(attempt));
         if let Err((_, cause)) = &result {
@@ -179,11 +215,40 @@ impl Access {
 }
 
 impl State {
+    /// The links that an attempt passes. Of several for tokens, only those that its token fits best.
+    fn links_for<'a>(&'a self, attempt: &'a Attempt) -> Vec<&'a Link> {
+        let links = || self.links_of(&attempt.access);
+        let has_choice = links().filter_map(Link::jwt).nth(1).is_some();
+        let fit = |link: &Link| link.jwt().filter(|_| has_choice).map(|jwt| jwt.fit(attempt));
+        let fits: Vec<Option<Fit>> = links().map(fit).collect();
+        let best = fits.iter().copied().max().flatten();
+        links()
+            .zip(fits)
+            .filter(|(_, fit)| fit.is_none() || *fit == best)
+            .map(|(link, _)| link)
+            .collect()
+    }
+
     fn links_of<'a>(&'a self, access: &'a ListenerAccess) -> impl Iterator<Item = &'a Link> {
         let named = |name| self.links.iter().filter(move |link| link.section.name() == name);
         let all = self.links.iter().filter(|_| access.links.is_empty());
         all.chain(access.links.iter().flat_map(move |name| named(name.as_str())))
     }
+}
+
+/// The principal and the login of a client whose listener checks no credentials.
+pub(crate) fn unchecked(
+    attempt: &Attempt,
+    connect: Option<&Connect<'_>>,
+) -> (Result<Arc<str>, ReasonCode>, Login) {
+    let mut login = attempt.login();
+    login.change_context(|context| context.name = NameSource::Claimed);
+    let principal = match connect.and_then(|connect| connect.properties.authentication_method) {
+        Some(_) => Err(ReasonCode::BadAuthenticationMethod),
+        None if attempt.allow_anonymous => Ok(Arc::default()),
+        None => Err(ReasonCode::NotAuthorized),
+    };
+    (principal, login)
 }
 
 /// The result for a client that every link has passed on.
@@ -206,6 +271,9 @@ fn merged(grant: Grant, link: Option<&Link>, transport: Login) -> Login {
     let mut login = Login { certificate, behind_proxy, ..grant.login };
     login.credentials.extend(credentials);
     login.roles.extend(link.iter().flat_map(|link| &link.section.roles).cloned());
+    if let Some(realm) = link.and_then(|link| link.section.realm.as_deref()) {
+        login.change_context(|it| (it.realm, it.is_realm_named) = (Some(realm.into()), true));
+    }
     if let Some(at) = expires_at {
         login.expire_by(at);
     }

@@ -50,15 +50,36 @@ impl Outcome {
     }
 }
 
+/// A field by its name, or by a path such as `realm_access.roles`. Names may have dots themselves.
+pub(super) fn field_at<'a>(fields: &'a Fields, path: &str) -> Option<&'a Value> {
+    let within = |(at, _)| field_at(fields.get(&path[..at])?.as_object()?, &path[at + 1..]);
+    fields.get(path).or_else(|| path.match_indices('.').find_map(within)).filter(|it| !it.is_null())
+}
+
+/// The roles in a list, in the keys of an object, or in a text: separated by commas, or as JSON.
+/// OAuth's scopes are separated by spaces.
+fn roles_in(value: &Value, is_scope: bool) -> Vec<String> {
+    match value {
+        Value::Array(list) => list.iter().filter_map(data::scalar).collect(),
+        Value::Object(roles) => roles.keys().cloned().collect(),
+        Value::String(text) => serde_json::from_str(text).unwrap_or_else(|_| {
+            let roles = text.split(|ch| ch == ',' || is_scope && ch == ' ').map(str::trim);
+            roles.filter(|role| !role.is_empty()).map(str::to_owned).collect()
+        }),
+        Value::Null | Value::Bool(_) | Value::Number(_) => Vec::new(),
+    }
+}
+
+/// Whether a claim holds OAuth's scopes (RFC 8693, section 4.2).
+pub(super) fn is_scope(claim: &str) -> bool {
+    matches!(claim, "scope" | "scp")
+}
+
 /// The login that `is_superuser`, `client_attrs` and the named fields describe.
 pub(super) fn login_of(fields: &Fields, acl: &str, roles: &str) -> Result<Login, String> {
-    let field = |name: &str| fields.get(name).filter(|value| !value.is_null());
+    let field = |name: &str| field_at(fields, name);
     let rules = field(acl).map(|list| data::rules(list).map_err(|cause| format!("{acl}: {cause}")));
-    let roles: Vec<String> = match field(roles) {
-        Some(Value::Array(list)) => list.iter().filter_map(data::scalar).collect(),
-        Some(Value::String(text)) => text.split(',').map(|role| role.trim().to_owned()).collect(),
-        Some(_) | None => Vec::new(),
-    };
+    let roles = field(roles).map(|value| roles_in(value, is_scope(roles))).unwrap_or_default();
     let attributes = field("client_attrs").and_then(Value::as_object).into_iter().flatten();
     let attributes =
         attributes.filter_map(|(name, value)| Some((name.clone(), data::scalar(value)?)));

@@ -1,8 +1,10 @@
 //! One link of the authentication chain. It allows a client, denies it, or passes.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use verge_access::context::NameSource;
 use verge_access::directory::Directory;
 use verge_access::hash::PasswordHash;
 use verge_access::password::name::{self, UserName};
@@ -12,7 +14,7 @@ use verge_config::security::{BackendKind, BackendSection, UserIdType};
 use verge_runtime::clock::wall;
 use verge_runtime::files::Secret;
 
-use super::backend::{Backend, Fields, Purpose, Reply};
+use super::backend::{Backend, Failure, Fields, Purpose, Reply};
 use super::cache::Cache;
 use super::grant::{Outcome, login_of, time_of};
 use super::jwt::Jwt;
@@ -45,7 +47,7 @@ impl Link {
         section: &BackendSection,
         earlier: &[Self],
         users: Option<&Arc<PasswordFile>>,
-        files: &mut PasswordFiles,
+        (files, data_dir): (&mut PasswordFiles, &Path),
     ) -> Result<Self, String> {
         use BackendKind::{Builtin, Certificate, File, Http, Ldap, Mysql, Postgres, Redis};
         let secret =
@@ -63,7 +65,7 @@ impl Link {
                 let previous =
                     if let Some(Method::Jwt(jwt)) = previous { Some(&**jwt) } else { None };
                 Method::Jwt(Box::new(
-                    Jwt::new(section, secret.as_ref(), previous).map_err(in_entry)?,
+                    Jwt::new(section, secret.as_ref(), previous, data_dir).map_err(in_entry)?,
                 ))
             }
             (_, Some(Method::Remote(kept))) if kept.is_as(section, secret.as_ref()) => {
@@ -83,10 +85,8 @@ impl Link {
         matches!((&self.method, file), (Method::File(ours), Some(file)) if Arc::ptr_eq(ours, file))
     }
 
-    pub(super) fn refresh_keys(&self) {
-        if let Method::Jwt(jwt) = &self.method {
-            jwt.refresh_keys();
-        }
+    pub(super) fn jwt(&self) -> Option<&Jwt> {
+        if let Method::Jwt(jwt) = &self.method { Some(jwt) } else { None }
     }
 
     /// `transport` is what is known of the client without any link.
@@ -136,7 +136,9 @@ impl Link {
         };
         verified.set(key, (is_right == Some(true)).then_some(()));
         let user = BuiltinUser(Arc::clone(&access.directory), name.to_owned());
-        by_password(is_right, name, Login { credentials: vec![Arc::new(user)], ..Login::default() })
+        let mut login = Login { credentials: vec![Arc::new(user)], ..Login::default() };
+        login.change_context(|context| context.name = NameSource::Builtin);
+        by_password(is_right, name, login)
     }
 }
 
@@ -172,8 +174,7 @@ async fn remote(
 ) -> Outcome {
     let section = &backend.section;
     let value = |name: &str| attempt.value(transport, name);
-    // The back end verifies only a name that the request contained.
-    let told = ["username", "clientid", "cert_common_name"].into_iter().find(|it| backend.uses(it));
+    let told = backend.verified_name();
     let name = told.and_then(value);
     let password = attempt.password.as_deref().unwrap_or_default();
     if section.kind != BackendKind::Http && told.is_some() && name.is_none() {
@@ -184,37 +185,62 @@ async fn remote(
     }
     let (values, key) = backend.request(value, &[password]);
     let is_current = |outcome: &Outcome| matches!(outcome, Outcome::Allow(it) if it.login.expires_at.is_none_or(|at| wall().0 < at));
-    if let Some(outcome) = backend.cached(&key, section.cache_ttl.0.0).filter(is_current) {
+    if let Some(outcome) = backend.cached(&key).filter(is_current) {
         return outcome;
     }
-    let outcome = match backend.fetch(&values).await {
-        Ok(Reply::Decision(fields)) => of_decision(&fields, name.as_deref(), section.kind),
+    let earlier = backend.within_grace(&key).filter(is_current);
+    let outcome = match backend.fetch(&values, earlier.is_some()).await {
+        Ok(Reply::Decision(fields)) => of_decision(&fields, name.as_deref(), section),
         Ok(Reply::Rows(rows)) => of_rows(&rows, name.as_deref(), password, section, access).await,
         Ok(Reply::Status(status)) => Outcome::Failed(format!("HTTP status {status}")),
-        // Only a server that gives no answer lets an earlier login count.
-        Err(cause) => {
-            backend.note_failure(&cause);
-            let earlier = backend.cached(&key, section.offline_grace.0.0).filter(is_current);
-            return earlier.unwrap_or(Outcome::Failed(cause));
+        Err(failure) => {
+            backend.note_failure(&failure);
+            let earlier = earlier.filter(|_| matches!(failure, Failure::Outage(_)));
+            return earlier.unwrap_or_else(|| Outcome::Failed(failure.to_string()));
         }
     };
-    backend.remember(key, Some(outcome.clone()).filter(is_current));
+    if !matches!(outcome, Outcome::Busy) {
+        backend.remember(key, Some(outcome.clone()).filter(is_current));
+    }
     outcome
 }
 
-fn of_decision(fields: &Fields, name: Option<&str>, kind: BackendKind) -> Outcome {
+/// The name of a client that a server knows: in its stored spelling if the answer has that, or else as
+/// the client `typed` it, which `login` then records.
+fn name_in(
+    fields: &Fields,
+    typed: Option<&str>,
+    section: &BackendSection,
+    login: &mut Login,
+) -> Result<String, String> {
+    // The LDAP driver has applied `name_field` itself.
+    let named = section.name_field.as_deref().filter(|_| section.kind != BackendKind::Ldap);
+    let field = named.or((section.kind != BackendKind::Http).then_some("username"));
+    let stored =
+        field.and_then(|field| data::scalar(fields.get(field)?)).filter(|it| !it.is_empty());
+    if let (None, Some(field)) = (&stored, &section.name_field) {
+        return Err(format!("the answer has no {field}"));
+    }
+    // Redis compares keys exactly.
+    if stored.is_none() && section.kind != BackendKind::Redis {
+        login.change_context(|context| context.name = NameSource::AsTyped);
+    }
+    Ok(stored.unwrap_or_else(|| typed.unwrap_or_default().to_owned()))
+}
+
+fn of_decision(fields: &Fields, name: Option<&str>, section: &BackendSection) -> Outcome {
     match fields.get("result").and_then(|result| result.as_str()) {
         Some("allow") => {}
         Some("deny") => return Outcome::deny("the server denied the client"),
         Some("ignore") | None => return Outcome::Pass,
         Some(_) => return Outcome::Failed("result is not allow, deny or ignore".to_owned()),
     }
-    let spelt = fields.get("username").and_then(data::scalar).filter(|_| kind == BackendKind::Ldap);
     match login_of(fields, "acl", "roles").and_then(|it| Ok((it, time_of(fields, "expire_at")?))) {
         Ok((_, Some(at))) if at <= wall().0 => Outcome::deny("expire_at has passed"),
-        Ok((login, expires_at)) => {
-            Outcome::allow(spelt.as_deref().or(name), Login { expires_at, ..login })
-        }
+        Ok((mut login, expires_at)) => match name_in(fields, name, section, &mut login) {
+            Ok(name) => Outcome::allow(Some(&name), Login { expires_at, ..login }),
+            Err(cause) => Outcome::Failed(cause),
+        },
         Err(cause) => Outcome::Deny(cause),
     }
 }
@@ -232,14 +258,17 @@ async fn of_rows(
         return Outcome::deny("the row has no password_hash");
     };
     let hash = PasswordHash::of_emqx(section.scheme(), &stored, &text("salt").unwrap_or_default());
-    let (hash, login) = match hash.and_then(|hash| Ok((hash, login_of(row, "", "roles")?))) {
+    let (hash, mut login) = match hash.and_then(|hash| Ok((hash, login_of(row, "", "roles")?))) {
         Ok(both) => both,
         Err(cause) => return Outcome::Deny(cause),
     };
+    let name = match name_in(row, name, section, &mut login) {
+        Ok(name) => name,
+        Err(cause) => return Outcome::Failed(cause),
+    };
     let password = password.to_vec();
     let is_right = access.hashing.run(move || hash.verify(&password)).await;
-    // A database may compare names without case, so the row's own spelling names the client.
-    by_password(is_right, text("username").as_deref().or(name).unwrap_or_default(), login)
+    by_password(is_right, &name, login)
 }
 
 #[derive(Debug)]

@@ -12,6 +12,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `chain`, `link`, `grant`, `jwt` | the authentication chain |
+//! | `realms` | the realms that a configuration can give a client |
 //! | `sources` | authorisation sources |
 //! | `backend`, `cache` | HTTP, SQL, Redis and LDAP servers |
 //! | `certificate`, [`users`] | client certificates; the users file and password checks |
@@ -25,9 +26,13 @@ mod jwt;
 mod link;
 mod metrics;
 mod passwords;
+mod realms;
 mod sources;
 mod state;
+#[cfg(test)]
+mod tests;
 pub mod users;
+mod warnings;
 
 use std::io;
 use std::sync::{Arc, OnceLock, Weak};
@@ -48,8 +53,10 @@ use verge_service::access::ocsp::Ocsp;
 pub use verge_service::access::{crl, ocsp, settings};
 
 pub use self::certificate::PeerCertificate;
+pub(crate) use self::chain::unchecked;
 pub use self::chain::{Attempt, ListenerAccess, Verdict};
 use self::passwords::Hashing;
+pub(crate) use self::realms::Realms;
 pub use self::state::State;
 use crate::mailbox::shard::{ShardMail, ShardMailbox};
 
@@ -58,6 +65,7 @@ const BLOCKING_THREADS_MAX: usize = 300;
 
 /// The access control of a node, shared by its threads.
 pub struct Access {
+    this: Weak<Self>,
     state: ArcSwap<State>,
     directory: Arc<Directory>,
     denials: Arc<Denials>,
@@ -110,7 +118,8 @@ impl Access {
     ) -> Result<Arc<Self>, String> {
         let state = State::load(config, None)?;
         state.apply_files();
-        let this = Arc::new(Self {
+        let this = Arc::new_cyclic(|this| Self {
+            this: this.clone(),
             state: ArcSwap::from_pointee(state),
             directory: Arc::default(),
             denials: Arc::default(),
@@ -120,13 +129,15 @@ impl Access {
             shards: OnceLock::new(),
             publishing: Mutex::new(()),
         });
-        this.watch_files();
         Ok(this)
     }
 
-    /// Sends the policy to the shards, now and after every change.
+    /// Sends the policy to the shards, now and after every change. The data directory must be open.
     pub fn serve(&self, shards: Arc<[ShardMailbox]>) {
         self.shards.get_or_init(|| shards);
+        if let Some(this) = self.this.upgrade() {
+            this.watch_files();
+        }
         self.publish();
     }
 

@@ -9,11 +9,12 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use serde_json::Value;
 use verge_access::policy::{self, Answer, Question, Remote};
-use verge_access::{Action, Client, Permission, RuleSet, data};
-use verge_config::security::{AuthzSection, BackendKind, BackendSection, OnFailure};
+use verge_access::{Action, Client, Permission, RuleSet, Template, data};
+use verge_config::Config;
+use verge_config::security::{BackendKind, BackendSection, OnFailure};
 use verge_runtime::files::{FileWatch, Secret, read_acl};
 
-use super::backend::{Backend, Fields, Purpose, Reply};
+use super::backend::{Backend, Failure, Fields, Purpose, Reply};
 
 /// How long a connection keeps a failure before it asks again.
 const FAILURE_TTL: Duration = Duration::from_secs(1);
@@ -26,19 +27,51 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 pub(super) struct Sources(Vec<Source>);
 
 enum Source {
-    File { key: String, watch: FileWatch, rules: ArcSwap<RuleSet> },
+    File { reader: FileReader, watch: FileWatch, rules: ArcSwap<RuleSet> },
     Builtin,
     Remote { id: u64, backend: Arc<Backend<Answer>> },
 }
 
+/// How an ACL file is read.
+struct FileReader {
+    key: String,
+    /// The URL and the mountpoint of the listener whose file it is.
+    listener: Option<(String, Option<Template>)>,
+    /// With `authz.check_retain_source`: whether unverified names count anywhere.
+    retain_source: Option<bool>,
+}
+
 impl Sources {
-    pub(super) fn load(section: &AuthzSection, previous: Option<&Self>) -> Result<Self, String> {
-        let first =
-            section.acl_file.iter().map(|path| Source::file("authz.acl_file".to_owned(), path));
-        let listed = section.sources.iter().enumerate().map(|(index, entry)| {
-            Source::load(&format!("authz.sources[{index}]"), entry, previous)
+    /// `claims_names` says that rules see unverified names on some listener.
+    pub(super) fn load(
+        config: &Config,
+        claims_names: bool,
+        previous: Option<&Self>,
+    ) -> Result<Self, String> {
+        let section = &config.authz;
+        let retain_source = section.check_retain_source.then_some(claims_names);
+        let reader = |key, listener| FileReader { key, listener, retain_source };
+        let of_listeners = config.listeners.iter().enumerate().filter_map(|(index, it)| {
+            let mountpoint =
+                it.mountpoint.as_ref().and_then(|text| Template::parse(text, &[]).ok());
+            let listener = Some((it.url.0.to_string(), mountpoint));
+            Some(Source::file(
+                reader(format!("listeners[{index}].acl_file"), listener),
+                it.acl_file.as_ref()?,
+            ))
         });
-        first.chain(listed).collect::<Result<_, _>>().map(Self)
+        let first = section
+            .acl_file
+            .iter()
+            .map(|path| Source::file(reader("authz.acl_file".to_owned(), None), path));
+        let listed = section.sources.iter().enumerate().map(|(index, entry)| {
+            let key = format!("authz.sources[{index}]");
+            match &entry.path {
+                Some(path) => Source::file(reader(format!("{key}.path"), None), path),
+                None => Source::load(&key, entry, previous),
+            }
+        });
+        of_listeners.chain(first).chain(listed).collect::<Result<_, _>>().map(Self)
     }
 
     pub(super) fn for_policy(&self) -> Vec<policy::Source> {
@@ -73,11 +106,11 @@ impl Sources {
     pub(super) fn reload_changed(&self) -> bool {
         let mut any = false;
         for source in &self.0 {
-            let Source::File { key, watch, rules } = source else { continue };
-            match watch.has_changed().then(|| read_acl(key, watch.path())) {
+            let Source::File { reader, watch, rules } = source else { continue };
+            match watch.has_changed().then(|| reader.read(watch.path())) {
                 None => {}
                 Some(Ok(read)) => {
-                    tracing::info!(key, rules = read.len(), "ACL file reloaded");
+                    tracing::info!(key = reader.key, rules = read.len(), "ACL file reloaded");
                     rules.store(Arc::new(read));
                     any = true;
                 }
@@ -108,29 +141,42 @@ impl Sources {
         };
         let (values, key) = backend.request(value, &[]);
         // Connections cache answers for `cache_ttl`. This cache serves `offline_grace` only.
-        if let Some(earlier) = backend.cached(&key, Duration::ZERO) {
-            return (earlier, FAILURE_TTL);
-        }
-        let grace = section.offline_grace.0.0;
-        match backend.fetch(&values).await.and_then(of_reply) {
+        let earlier = backend.within_grace(&key);
+        let reply = backend.fetch(&values, earlier.is_some()).await;
+        match reply.and_then(|reply| of_reply(reply).map_err(Failure::Fault)) {
             Ok(answer) => {
-                backend.remember(key, (!grace.is_zero()).then(|| answer.clone()));
+                backend
+                    .remember(key, (!section.offline_grace.0.0.is_zero()).then(|| answer.clone()));
                 (answer, section.cache_ttl.0.0)
             }
-            Err(cause) => {
-                backend.note_failure(&cause);
+            Err(failure) => {
+                backend.note_failure(&failure);
                 let passes = section.on_failure == OnFailure::Pass;
-                let failed = if passes { Answer::Pass } else { Answer::Failed };
-                (backend.cached(&key, grace).unwrap_or(failed), FAILURE_TTL)
+                let failed = || if passes { Answer::failed_and_passed() } else { Answer::Failed };
+                let earlier = earlier.filter(|_| matches!(failure, Failure::Outage(_)));
+                (earlier.unwrap_or_else(failed), FAILURE_TTL)
             }
         }
     }
 }
 
+impl FileReader {
+    fn read(&self, path: &Path) -> Result<RuleSet, String> {
+        let mut rules = read_acl(&self.key, path)?;
+        if let Some((url, mountpoint)) = self.listener.clone() {
+            rules = rules.of_listener(url, mountpoint);
+        }
+        if let Some(claims_names) = self.retain_source {
+            rules = rules.checking_retain_source(claims_names);
+        }
+        Ok(rules)
+    }
+}
+
 impl Source {
-    fn file(key: String, path: &Path) -> Result<Self, String> {
+    fn file(reader: FileReader, path: &Path) -> Result<Self, String> {
         let watch = FileWatch::new(path);
-        Ok(Self::File { rules: ArcSwap::from_pointee(read_acl(&key, path)?), key, watch })
+        Ok(Self::File { rules: ArcSwap::from_pointee(reader.read(path)?), reader, watch })
     }
 
     fn load(
@@ -138,9 +184,6 @@ impl Source {
         section: &BackendSection,
         previous: Option<&Sources>,
     ) -> Result<Self, String> {
-        if let Some(path) = &section.path {
-            return Self::file(format!("{key}.path"), path);
-        }
         if section.kind == BackendKind::Builtin {
             return Ok(Self::Builtin);
         }

@@ -8,6 +8,7 @@ use verge_config::Config;
 use verge_config::sections::{AuthSection, ClientCertificate};
 use verge_config::security::{BackendKind, DenyAction};
 
+use super::Realms;
 use super::link::Link;
 use super::passwords::{PasswordFile, PasswordFiles};
 use super::sources::Sources;
@@ -18,6 +19,7 @@ pub struct State {
     pub(super) sources: Sources,
     /// `auth.users_file`.
     pub(super) users: Option<Arc<PasswordFile>>,
+    pub(crate) realms: Realms,
     password_files: PasswordFiles,
     auth: AuthSection,
     flapping: Option<Arc<Flapping>>,
@@ -43,14 +45,19 @@ impl State {
         for (index, section) in auth.chain.iter().enumerate() {
             let key = format!("auth.chain[{index}]");
             let earlier = previous.map_or(&[][..], |it| &it.links);
-            links.push(Link::load(&key, section, earlier, users.as_ref(), &mut password_files)?);
+            let files = (&mut password_files, config.node.data_dir.as_path());
+            links.push(Link::load(&key, section, earlier, users.as_ref(), files)?);
         }
         let has_certificates = config.tls.client_certificate != ClientCertificate::None
             || config.listeners.iter().any(|listener| listener.proxy_protocol);
+        let trusts_claimed_names = links.is_empty() && users.is_none() && !has_certificates;
+        let claims_names =
+            trusts_claimed_names || config.listeners.iter().any(|it| it.trust_username);
         let mut this = Self {
-            trusts_claimed_names: links.is_empty() && users.is_none() && !has_certificates,
+            trusts_claimed_names,
             links,
-            sources: Sources::load(&config.authz, previous.map(|it| &it.sources))?,
+            sources: Sources::load(config, claims_names, previous.map(|it| &it.sources))?,
+            realms: Realms::of(config),
             users,
             password_files,
             flapping: flapping(&auth, previous),
@@ -108,7 +115,14 @@ impl State {
     }
 
     pub(super) fn refresh_keys(&self) {
-        self.links.iter().for_each(Link::refresh_keys);
+        self.links.iter().filter_map(Link::jwt).for_each(|jwt| jwt.refresh_keys());
+    }
+
+    /// What is wrong with the key sets just now.
+    pub(crate) fn troubles(&self) -> impl Iterator<Item = String> {
+        let of =
+            |link: &Link| Some(format!("link {}: {}", link.section.name(), link.jwt()?.trouble()?));
+        self.links.iter().filter_map(of)
     }
 
     fn find_warnings(&self, config: &Config) -> Vec<String> {
@@ -116,7 +130,7 @@ impl State {
         let all = [
             (
                 config.tls.client_ca.is_some() && asks_for_none,
-                "tls.client_ca has no effect: set tls.client_certificate to required or optional",
+                "tls.client_ca verifies no client: set tls.client_certificate to required or optional",
             ),
             (
                 self.users.is_some()
@@ -129,7 +143,8 @@ impl State {
                 "no authentication is configured, so authorisation trusts any User Name",
             ),
         ];
-        all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
+        let own = all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned());
+        own.chain(super::warnings::of_backends(config)).collect()
     }
 }
 

@@ -134,7 +134,8 @@ pub(super) async fn list(
     Query(scope): Query<ScopeQuery>,
 ) -> Result<Json<MeshPage<FunctionAnswer>>, ApiError> {
     let entries = admin.functions.entries().into_iter();
-    let own = entries.map(|(name, entry)| view(name, &entry, &admin.node.node_id)).collect();
+    let own =
+        entries.map(|(name, entry)| view(name, &entry, &admin.node.node_id, &caller)).collect();
     let order =
         |a: &FunctionAnswer, b: &FunctionAnswer| (&a.name, &a.node).cmp(&(&b.name, &b.node));
     Ok(Json(match scope.is_mesh() {
@@ -268,15 +269,17 @@ fn view(
     name: String,
     Entry { deployment, readiness, activity, .. }: &Entry,
     node: &str,
+    caller: &Caller,
 ) -> FunctionAnswer {
     let (version, status) = (deployment.versions.first(), activity.status());
+    let failure = status.last_error.map(|error| caller.shown(error));
     let (state, last_error) = match readiness {
         Readiness::Invalid(cause) => ("invalid", Some(cause.clone())),
         Readiness::Off => ("off", None),
-        Readiness::Waiting => ("waiting", status.last_error),
-        Readiness::Ready if status.is_suspended => ("suspended", status.last_error),
-        Readiness::Ready if status.is_instantiated => ("running", status.last_error),
-        Readiness::Ready => ("idle", status.last_error),
+        Readiness::Waiting => ("waiting", failure),
+        Readiness::Ready if status.is_suspended => ("suspended", failure),
+        Readiness::Ready if status.is_instantiated => ("running", failure),
+        Readiness::Ready => ("idle", failure),
     };
     FunctionAnswer {
         name,

@@ -105,9 +105,13 @@ pub(super) async fn test(
     responses((status = OK, body = Page<RuleAnswer>)))]
 pub(super) async fn list(
     State(admin): Shared,
+    Extension(caller): Extension<Caller>,
     Query(page): Query<PageQuery>,
 ) -> Json<Page<RuleAnswer>> {
-    Json(Page::of(admin.rules.entries().iter().map(|it| view(&admin.rules, it)).collect(), page))
+    Json(Page::of(
+        admin.rules.entries().iter().map(|it| view(&admin.rules, it, &caller)).collect(),
+        page,
+    ))
 }
 
 /// One rule
@@ -116,11 +120,12 @@ pub(super) async fn list(
     responses((status = OK, body = RuleAnswer)))]
 pub(super) async fn show(
     State(admin): Shared,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
 ) -> Result<Json<RuleAnswer>, ApiError> {
     let entry = admin.rules.entries().into_iter().find(|entry| entry.id == id);
     let missing = || ApiError::new(StatusCode::NOT_FOUND, format!("there is no rule {id:?}"));
-    Ok(Json(view(&admin.rules, &entry.ok_or_else(missing)?)))
+    Ok(Json(view(&admin.rules, &entry.ok_or_else(missing)?, &caller)))
 }
 
 /// Add a rule at every node
@@ -173,12 +178,17 @@ pub(super) async fn remove(State(admin): Shared, Path(id): Path<String>) -> Chan
     responses((status = OK, body = Page<Backlog>)))]
 pub(super) async fn outbox(
     State(admin): Shared,
+    Extension(caller): Extension<Caller>,
     Query(page): Query<PageQuery>,
 ) -> Json<Page<Backlog>> {
-    Json(Page::of(admin.rules.backlogs(), page))
+    let mut all = admin.rules.backlogs();
+    for backlog in &mut all {
+        backlog.error = backlog.error.take().map(|error| caller.shown(error));
+    }
+    Json(Page::of(all, page))
 }
 
-fn view(rules: &Rules, entry: &Entry) -> RuleAnswer {
+fn view(rules: &Rules, entry: &Entry, caller: &Caller) -> RuleAnswer {
     let (view, state, last_error) = match (&entry.rule, &entry.conflict) {
         (Err(cause), _) => (json!({ "id": entry.id }), "invalid", Some(cause.clone())),
         (Ok(rule), _) if !rules.applies(rule.spec()) => (json!(rule.spec()), "off", None),
@@ -189,7 +199,7 @@ fn view(rules: &Rules, entry: &Entry) -> RuleAnswer {
                 view[name] = rule.count(count).into();
             }
             view["last_error_at"] = at.map(|at| rfc3339(UnixMillis(at))).into();
-            (view, "running", error)
+            (view, "running", error.map(|error| caller.shown(error)))
         }
     };
     let source = if entry.is_replicated { "replicated" } else { "configuration" };

@@ -134,5 +134,28 @@ pub(super) async fn metrics(
     let certificates = metrics::certificates(&admin.listeners.expiries());
     let text = metrics::text(&counters, &gauges) + &certificates + &mesh::text(&admin).await;
     let text = text + &admin.functions.metrics() + &super::v2x::metrics(&admin);
+    let text = text + &realms(&admin.shared.realms);
     Ok((kind, text + &admin.access.metrics() + &admin.rules.metrics()).into_response())
+}
+
+/// What the first realms with quotas use.
+fn realms(realms: &verge_broker_core::realms::Realms) -> String {
+    const REALMS_MAX: usize = 1_000;
+    let mut all = Vec::new();
+    realms.for_each(|realm, used| {
+        all.extend((all.len() < REALMS_MAX).then(|| (realm.to_owned(), used)))
+    });
+    let family = |(at, (name, help)): (usize, (&str, &str))| {
+        metrics::family(
+            name,
+            help,
+            all.iter().map(|(realm, used)| (vec![("realm", realm.as_str())], used[at] as u64)),
+        )
+    };
+    let families = [
+        ("realm_connections", "Connections of a realm with a quota"),
+        ("realm_sessions", "Sessions of a realm with a quota"),
+        ("realm_queued_bytes", "Bytes in the queues of a realm with a quota for them"),
+    ];
+    families.into_iter().enumerate().map(family).collect()
 }

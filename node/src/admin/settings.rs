@@ -68,7 +68,14 @@ impl Admin {
     /// Signs changes and stores them. It returns when they are durable and in force here.
     pub(super) async fn issue(&self, changes: Vec<Change>) -> Result<(), ApiError> {
         let settings = Arc::clone(&self.settings);
-        let signed = blocking(move || settings.sign(changes)).await?;
+        self.publish_signed(blocking(move || settings.sign(changes)).await?).await
+    }
+
+    /// Stores settings that this node has signed, and puts them into force.
+    pub(super) async fn publish_signed(
+        &self,
+        signed: Result<Vec<Setting>, String>,
+    ) -> Result<(), ApiError> {
         let signed = signed.map_err(|cause| ApiError::new(StatusCode::CONFLICT, cause))?;
         for chunk in signed.chunks(SETTINGS_AT_ONCE) {
             self.store_settings(chunk).await.map_err(|cause| unavailable(&cause))?;

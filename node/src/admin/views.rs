@@ -90,6 +90,8 @@ pub fn nearest(members: &[MemberView], from: LatLon) -> Vec<NearestAnswer> {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct ClientAnswer {
     client: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    realm: Option<String>,
     peer: String,
     listener: String,
     protocol_version: u8,
@@ -102,6 +104,7 @@ impl From<ClientView> for ClientAnswer {
     fn from(view: ClientView) -> Self {
         Self {
             client: view.client.to_string(),
+            realm: view.client.realm().map(str::to_owned),
             peer: view.peer.to_string(),
             listener: view.listener.to_string(),
             protocol_version: view.protocol_version,
@@ -116,6 +119,8 @@ impl From<ClientView> for ClientAnswer {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
 pub struct SessionAnswer {
     client: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    realm: Option<String>,
     state: &'static str,
     epoch: u64,
     owner: String,
@@ -136,6 +141,7 @@ impl SessionAnswer {
         };
         Self {
             client: view.client.to_string(),
+            realm: view.client.realm().map(str::to_owned),
             state,
             epoch: view.claim.epoch,
             owner: mesh.name_of(view.claim.node),

@@ -25,11 +25,18 @@ const ACLS: Columns = &[
     ("ACTION", "action"),
     ("TOPICS", "topics"),
 ];
-const BANS: Columns =
-    &[("AS", "as"), ("WHO", "who"), ("UNTIL", "until"), ("BY", "by"), ("REASON", "reason")];
+const BANS: Columns = &[
+    ("AS", "as"),
+    ("WHO", "who"),
+    ("UNTIL", "until"),
+    ("BY", "by"),
+    ("REASON", "reason"),
+    ("REALM", "realm"),
+];
 const NODES: Columns = &[("NODE", "node")];
 
-const BAN_KINDS: [&str; 7] = [
+const BAN_KINDS: [&str; 8] = [
+    "principal",
     "clientid",
     "username",
     "peerhost",
@@ -58,7 +65,7 @@ pub enum AccessCommand {
     Bans,
     /// Ban clients at every node, and disconnect them
     Ban {
-        /// What WHO is; peerhost takes a network, certificate a SHA-256 fingerprint
+        /// What WHO is; principal takes REALM:NAME, peerhost a network, certificate a SHA-256 fingerprint
         #[arg(value_name = "AS", value_parser = BAN_KINDS)]
         kind: String,
         /// The name, address or pattern
@@ -222,11 +229,14 @@ pub(super) fn run(
         }
         AccessCommand::Bans => return list("bans", BANS),
         AccessCommand::Ban { kind, who, duration, reason } => {
-            let ban = json!({"as": kind, "who": who, "duration": duration, "reason": reason});
+            let (kind, who, realm) = in_realm(kind, who);
+            let ban = json!({"as": kind, "who": who, "realm": realm, "duration": duration, "reason": reason});
             change(Method::POST, "bans", Some(ban))
         }
         AccessCommand::Unban { kind, who } => {
-            change(Method::DELETE, &format!("bans/{kind}/{}", escaped(who)), None)
+            let (kind, who, realm) = in_realm(kind, who);
+            let query = realm.map(|realm| format!("?realm={}", escaped(realm))).unwrap_or_default();
+            change(Method::DELETE, &format!("bans/{kind}/{}{query}", escaped(who)), None)
         }
         AccessCommand::RevokeNode { node, undo } => {
             let method = if *undo { Method::DELETE } else { Method::PUT };
@@ -300,4 +310,10 @@ fn rules_of(file: &Path) -> Result<Value, Failure> {
         false => serde_json::from_str(&text).map_err(|error| error.to_string()),
     };
     rules.map_err(|cause| Failure::setup(format!("{}: {cause}", file.display())))
+}
+
+/// The kind, subject and realm of a ban. The node refuses a principal without a realm.
+fn in_realm<'a>(kind: &'a str, who: &'a str) -> (&'a str, &'a str, Option<&'a str>) {
+    let (realm, name) = who.split_once(':').unwrap_or(("", who));
+    if kind == "principal" { ("username", name, Some(realm)) } else { (kind, who, None) }
 }

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use verge_broker_core::shard::api::ShardIndex;
 use verge_broker_core::shared::NodeShared;
+use verge_config::sections::ClientCertificate;
 use verge_mqtt_proto::DecodeLimits;
 use verge_runtime::clock::Clock;
 
@@ -70,7 +71,9 @@ impl Doorman {
     /// The shard of every client, if there is one only: then nobody need know who a client is before
     /// its shard does.
     fn only_shard(&self) -> Option<ShardIndex> {
-        (self.shards.len() == 1 && !self.access.state().has_chain()).then_some(ShardIndex(0))
+        let delays = || self.has_users && self.shared.failed_logins.is_any(self.clock.now().mono);
+        (self.shards.len() == 1 && !self.access.state().has_chain() && !delays())
+            .then_some(ShardIndex(0))
     }
 
     /// Lets a client go on introducing itself. While memory is full every CONNECT is refused, and only a few may get
@@ -328,6 +331,16 @@ async fn introduced(
                 super::tls::stream::accept(config, socket).await.map_err(NoConnection::Tls)?;
             // What was proven here counts before what a proxy says.
             let chain = stream.session().peer_certificates().unwrap_or_default();
+            // A session from another listener may have been resumed.
+            let chain = match terms.client_certificate {
+                ClientCertificate::Required if chain.is_empty() => {
+                    return Err(NoConnection::Certificate(
+                        "the client has no certificate".to_owned(),
+                    ));
+                }
+                ClientCertificate::Required | ClientCertificate::Optional => chain,
+                ClientCertificate::None => &[],
+            };
             let verified = match &listener.live {
                 Some(live) => doorman.access.check_certificate(live, chain).await,
                 None => Ok(None),

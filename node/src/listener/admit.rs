@@ -2,10 +2,12 @@
 
 use std::net::SocketAddr;
 
+use verge_access::context::ClientIdBinding;
+use verge_access::password::{claimed_principal, credentials};
 use verge_broker_core::shard::api::{Admission, ConnectionInfo, ShardIndex};
 use verge_config::sections::Anonymous;
 use verge_model::ClientKey;
-use verge_mqtt_proto::{Packet, ProtocolVersion, decode};
+use verge_mqtt_proto::{Packet, ProtocolVersion, ReasonCode, decode};
 
 use super::{Doorman, Listener};
 use crate::access::{Attempt, PeerCertificate};
@@ -44,12 +46,39 @@ pub(super) async fn admit(
         Ok(Some((Packet::Connect(connect), _))) => Some(connect),
         Ok(_) | Err(_) => None,
     };
-    let admission = doorman.access.admit(attempt, connect.as_ref()).await;
-    let principal = admission.as_ref().and_then(|admission| admission.principal.clone()?.ok());
-    let client_id = connect.map(|connect| connect.client_id).filter(|id| !id.is_empty());
-    let shard = principal.zip(client_id).map_or(shard, |(principal, client_id)| {
-        let count = u16::try_from(doorman.shards.len()).expect("shards are counted in 16 bits");
-        ShardIndex::of(&ClientKey { principal, client_id: client_id.into() }, count)
-    });
+    let (terms, subject) = (listener.terms.load_full(), info.certificate_subject.clone());
+    let Some(connect) = connect else {
+        return Admitted {
+            shard,
+            info,
+            admission: doorman.access.admit_in(&terms.context, attempt, None).await,
+        };
+    };
+    let claimed = claimed_principal(&connect, subject.as_ref(), doorman.has_users);
+    let (username, password) = credentials(&connect);
+    let is_scram = connect.properties.authentication_method.is_some();
+    let (failures, name) =
+        (&doorman.shared.failed_logins, username.filter(|_| !is_scram).unwrap_or(&claimed));
+    if username.is_some() || password.is_some() || is_scram {
+        // Half of the time to connect is left for the check.
+        let delay = failures.delay(peer.ip(), name, doorman.clock.now().mono);
+        if !delay.is_zero() {
+            tokio::time::sleep(delay.min(doorman.connect_timeout / 2)).await;
+        }
+    }
+    let admission = doorman.access.admit_in(&terms.context, attempt, Some(&connect)).await;
+    let decided = admission.as_ref().and_then(|admission| admission.principal.clone());
+    if decided == Some(Err(ReasonCode::BadUserNameOrPassword)) {
+        failures.note(peer.ip(), name, doorman.clock.now().mono);
+    }
+    let principal = decided.and_then(Result::ok).unwrap_or(claimed);
+    // The shard refuses a ClientId that the listener does not allow.
+    let client_id = match terms.context.client_id == ClientIdBinding::Any {
+        true => connect.client_id,
+        false => Some(&*principal).filter(|name| !name.is_empty()).or(username).unwrap_or_default(),
+    };
+    let count = u16::try_from(doorman.shards.len()).expect("shards are counted in 16 bits");
+    let key = ClientKey { client_id: client_id.into(), principal };
+    let shard = if key.client_id.is_empty() { shard } else { ShardIndex::of(&key, count) };
     Admitted { shard, info, admission }
 }

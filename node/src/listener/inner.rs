@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 
 use tokio::net::UnixStream;
+use verge_access::Login;
 use verge_broker_core::shard::api::{Admission, ConnectionInfo, ShardIndex};
 use verge_model::ClientKey;
 use verge_model::wire::API_LISTENER;
@@ -45,6 +46,16 @@ impl InnerListener {
         peer: SocketAddr,
         connect: Vec<u8>,
     ) -> io::Result<UnixStream> {
+        self.open_as(client, (peer, Login::default()), connect).await
+    }
+
+    /// The same, with what else is known of the client.
+    pub(crate) async fn open_as(
+        &self,
+        client: &ClientKey,
+        (peer, login): (SocketAddr, Login),
+        connect: Vec<u8>,
+    ) -> io::Result<UnixStream> {
         let full = || io::Error::other(format!("{CONNECTIONS_MAX} calls are running"));
         let seat = self.seats.take(CONNECTIONS_MAX).ok_or_else(full)?;
         let place = self.doorman.room.place(seat, true).map_err(io::Error::other)?;
@@ -60,7 +71,7 @@ impl InnerListener {
             keep_alive_secs_max: 0,
         };
         let admission =
-            Admission { principal: Some(Ok(client.principal.clone())), ..Admission::default() };
+            Admission { principal: Some(Ok(client.principal.clone())), login, mountpoint: None };
         let admission = Some(Box::new(admission));
         let shards = u16::try_from(self.doorman.shards.len()).map_err(io::Error::other)?;
         let arrival = Arrival { transport, info, bytes: connect, place, bench: None, admission };

@@ -33,10 +33,11 @@ use std::{fmt, io};
 use arc_swap::ArcSwap;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::watch;
+use verge_access::context::{Context, NameSource};
 use verge_broker_core::shard::api::{Admission, ConnectionInfo};
 use verge_config::Config;
 use verge_config::memory::Shares;
-use verge_config::sections::{Anonymous, ListenerSection, NodeSection};
+use verge_config::sections::{Anonymous, ClientCertificate, ListenerSection, NodeSection};
 use verge_config::text::{ListenerUrl, Network, Text};
 use verge_model::wire::Scheme;
 use verge_mqtt_proto::ReasonCode;
@@ -71,7 +72,7 @@ pub struct Listener {
     /// The certificates and authorities, if it has TLS or QUIC.
     live: Option<Arc<Live>>,
     packet_bytes_max: usize,
-    terms: ArcSwap<Terms>,
+    terms: Arc<ArcSwap<Terms>>,
     seats: Seats,
     /// For connections that have not said CONNECT.
     gate: Gate,
@@ -93,10 +94,19 @@ struct Terms {
     /// The web pages that may connect; any if `None`.
     origins: Option<Vec<String>>,
     access: ListenerAccess,
+    /// What it attaches to the logins of its clients.
+    context: Context,
+    client_certificate: ClientCertificate,
 }
 
 impl Terms {
     fn of(section: &ListenerSection, config: &Config) -> Self {
+        let mut context = Context::default();
+        (context.client_id, context.payload_bytes_max) =
+            (section.client_id, section.payload_bytes_max);
+        if section.trust_username {
+            context.name = NameSource::Claimed;
+        }
         Self {
             promise: section.promise.unwrap_or(config.storage.promise).0,
             anonymous: section.allow_anonymous.unwrap_or(config.auth.allow_anonymous),
@@ -115,6 +125,8 @@ impl Terms {
                 .collect(),
             origins: section.origins.clone(),
             access: ListenerAccess::of(section),
+            context,
+            client_certificate: section.client_certificate.unwrap_or(config.tls.client_certificate),
         }
     }
 }
@@ -177,9 +189,12 @@ impl Listener {
     ) -> Result<Self, ListenError> {
         let asked = &section.url.0;
         let certificates = || live.ok_or(tls::TlsError::NotSet { key: "tls.cert" });
+        let terms = Arc::new(ArcSwap::from_pointee(Terms::of(section, config)));
+        let current = Arc::clone(&terms);
+        let asks = Box::new(move || current.load().client_certificate);
         let tls = match asked.scheme {
             Scheme::Tcp | Scheme::Ws | Scheme::Quic => None,
-            Scheme::Tls | Scheme::Wss => Some(Arc::new(certificates()?.tcp_config()?)),
+            Scheme::Tls | Scheme::Wss => Some(Arc::new(certificates()?.tcp_config_asking(asks)?)),
         };
         let (door, addr) = match asked.scheme {
             Scheme::Tcp | Scheme::Tls | Scheme::Ws | Scheme::Wss => {
@@ -205,7 +220,7 @@ impl Listener {
             tls,
             live: live.filter(|_| asked.scheme.has_tls()).cloned(),
             packet_bytes_max: config.session.packet_bytes_max,
-            terms: ArcSwap::from_pointee(Terms::of(section, config)),
+            terms,
             seats: Seats::default(),
             gate: Gate::default(),
             full: AtomicBool::new(false),
@@ -240,6 +255,12 @@ impl Listener {
             && terms.proxies.is_none()
             && !has_rate
             && terms.access.mountpoint.is_none()
+            && terms.context == Context::default()
+    }
+
+    /// Whether it checks no credentials.
+    pub(crate) fn trusts_username(&self) -> bool {
+        self.terms.load().context.name == NameSource::Claimed
     }
 
     /// Where clients reach it: `tcp://127.0.0.1:1883`.

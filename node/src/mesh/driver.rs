@@ -353,6 +353,7 @@ impl Driver {
         self.view_is_old();
         let role = self.hub.core().info(key).map(|info| info.role);
         if kind == LinkKind::Bulk && role == Some(Role::Cloud) {
+            self.uplink.set_principals(key, self.hub.core().knows_principals(key));
             self.uplink.handle_link_up(key, now);
         }
     }

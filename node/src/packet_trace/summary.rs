@@ -1,5 +1,6 @@
 //! One line for a traced packet.
 
+use verge_access::redact::without_token;
 use verge_mqtt_proto::{Packet, ReasonCode};
 
 use crate::payload::Encoding;
@@ -17,7 +18,7 @@ pub(crate) fn of(packet: &Packet<'_>) -> String {
             it.version.level(),
             it.clean_start,
             it.keep_alive_secs,
-            short(it.username.unwrap_or("-")),
+            short(without_token(it.username.unwrap_or("-"))),
             short(it.will.as_ref().map_or("-", |will| will.topic)),
         ),
         Packet::Connack(it) => {

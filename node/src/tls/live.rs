@@ -19,8 +19,10 @@ use rustls::{DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureSc
 use verge_config::sections::{ClientCertificate, TlsSection};
 use verge_mesh::pem::expiry::Expiry;
 use verge_mesh::pem::version1::Version1;
+use verge_mesh::pem::{completed, read_certs};
 use verge_mesh::revocation::Revocation;
 
+use super::asking::{Asking, Mode};
 use super::clients::Clients;
 use super::{TlsError, default_key_pair, named_key_pair, provider};
 
@@ -46,13 +48,19 @@ impl Material {
     /// One is missing or wrong.
     pub fn load(section: &TlsSection) -> Result<Self, TlsError> {
         let mut expiries = Vec::new();
-        let certificates = ByName::load(section, &mut expiries)?;
+        let mut certificates = ByName::load(section, &mut expiries)?;
         let clients = match section.client_certificate {
             ClientCertificate::None => None,
             ClientCertificate::Optional | ClientCertificate::Required => {
                 Some(Clients::load(section, &mut expiries)?)
             }
         };
+        // A file that verifies no client has never had to be readable.
+        if let Some(Ok(authorities)) = section.client_ca.as_deref().map(read_certs) {
+            for pair in certificates.named.values_mut().chain([&mut certificates.default]) {
+                *pair = Arc::new(completed(pair, &authorities));
+            }
+        }
         let tickets = rustls::crypto::ring::Ticketer::new().map_err(TlsError::Crypto)?;
         Ok(Self { certificates, clients, tickets, expiries })
     }
@@ -104,10 +112,17 @@ impl Live {
     /// # Errors
     /// The cryptography lacks what TLS 1.2 and 1.3 need.
     pub fn server_config(self: &Arc<Self>) -> Result<ServerConfig, TlsError> {
+        self.config_with(self.verifier())
+    }
+
+    fn config_with(
+        self: &Arc<Self>,
+        verifier: Arc<dyn ClientCertVerifier>,
+    ) -> Result<ServerConfig, TlsError> {
         let config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_safe_default_protocol_versions()
             .map_err(TlsError::Crypto)?
-            .with_client_cert_verifier(self.verifier())
+            .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::clone(self) as Arc<dyn ResolvesServerCert>);
         Ok(config)
     }
@@ -118,7 +133,22 @@ impl Live {
     /// # Errors
     /// As for [`Live::server_config`].
     pub fn tcp_config(self: &Arc<Self>) -> Result<ServerConfig, TlsError> {
-        let mut config = self.server_config()?;
+        self.tcp_config_with(self.verifier())
+    }
+
+    /// The same for a listener that decides itself whether it asks for a certificate.
+    pub(crate) fn tcp_config_asking(
+        self: &Arc<Self>,
+        mode: Mode,
+    ) -> Result<ServerConfig, TlsError> {
+        self.tcp_config_with(Arc::new(Asking::new(self.verifier(), mode)))
+    }
+
+    fn tcp_config_with(
+        self: &Arc<Self>,
+        verifier: Arc<dyn ClientCertVerifier>,
+    ) -> Result<ServerConfig, TlsError> {
+        let mut config = self.config_with(verifier)?;
         config.ticketer = Arc::clone(self) as Arc<dyn ProducesTickets>;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = TICKETS;

@@ -1,5 +1,6 @@
 //! TLS for client listeners: certificates from files, and optional client certificates.
 
+mod asking;
 mod clients;
 pub mod live;
 

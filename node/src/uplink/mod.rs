@@ -3,7 +3,7 @@
 //! [`Outlets`] holds the protocol logic. This module reads rows, compresses them on a thread that
 //! may block, and waits briefly to fill batches when rows arrive slowly.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use verge_mesh_proto::uplink::{
     DEFAULT_STREAM_NAME, ENCODING_ZSTD_ROWS, EncodedRows, Frame, Outlets, SINK_PREFIX,
     SenderOutput, StreamConfig, StreamKey, encode_rows,
 };
-use verge_model::{Millis, NodeKey, Now};
+use verge_model::{Millis, NodeKey, Now, client_id_of};
 use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, LogBounds, LogKey, Store, StoreError};
 
@@ -52,6 +52,8 @@ pub struct Uplink {
     streams: BTreeMap<u16, Option<Stream>>,
     /// The nodes of the cloud tier, and whether each has a link.
     peers: BTreeMap<NodeKey, bool>,
+    /// Those that take the principal with a row's ClientId.
+    with_principals: BTreeSet<NodeKey>,
     section: UplinkSection,
     store: Arc<dyn Store>,
     read: mpsc::Sender<RowsRead>,
@@ -77,8 +79,8 @@ impl Uplink {
         store: Arc<dyn Store>,
     ) -> Result<(Self, mpsc::Receiver<RowsRead>), StoreError> {
         let (read, rows) = mpsc::channel(READS_MAX);
-        let mut this =
-            Self { streams: BTreeMap::new(), peers: BTreeMap::new(), section, store, read };
+        let (streams, peers, with_principals) = <_>::default();
+        let mut this = Self { streams, peers, with_principals, section, store, read };
         this.open(UPLINK_STREAM)?;
         for log in this.store.logs()? {
             if let LogKey::Outbox { stream } = log {
@@ -98,6 +100,14 @@ impl Uplink {
     pub fn handle_link_up(&mut self, peer: NodeKey, now: Now) {
         self.peers.insert(peer, true);
         self.all().for_each(|stream| stream.outlets.handle_link_up(peer, now));
+    }
+
+    /// Says whether a node of the cloud tier reads principals, before its link is up.
+    pub(crate) fn set_principals(&mut self, peer: NodeKey, reads_them: bool) {
+        match reads_them {
+            true => self.with_principals.insert(peer),
+            false => self.with_principals.remove(&peer),
+        };
     }
 
     /// The bulk link to a node is gone.
@@ -247,15 +257,21 @@ impl Uplink {
         bytes_max: usize,
     ) {
         let (store, done) = (Arc::clone(&self.store), self.read.clone());
+        let strips = stream == UPLINK_STREAM && !self.with_principals.contains(&peer);
         tokio::task::spawn_blocking(move || {
-            let rows =
-                match read_rows(&*store, LogKey::Outbox { stream }, from, rows_max, bytes_max) {
-                    Ok(rows) => rows,
-                    Err(error) => {
-                        tracing::warn!(from, %error, "outbox cannot be read, will be tried again");
-                        None
-                    }
-                };
+            let rows = match read_rows(
+                &*store,
+                (LogKey::Outbox { stream }, strips),
+                from,
+                rows_max,
+                bytes_max,
+            ) {
+                Ok(rows) => rows,
+                Err(error) => {
+                    tracing::warn!(from, %error, "outbox cannot be read, will be tried again");
+                    None
+                }
+            };
             // The receiver is gone only when the node goes down.
             let _ = done.blocking_send(RowsRead { stream, peer, from, rows });
         });
@@ -279,12 +295,17 @@ impl Stream {
 /// another, which the cloud tier would pass over as one that it has.
 fn read_rows(
     store: &dyn Store,
-    log: LogKey,
+    (log, strips_principals): (LogKey, bool),
     from: u64,
     rows_max: usize,
     bytes_max: usize,
 ) -> Result<Option<EncodedRows>, StoreError> {
-    let rows = store.read_log(log, from, rows_max, bytes_max)?;
+    let mut rows = store.read_log(log, from, rows_max, bytes_max)?;
+    for (_, row) in rows.iter_mut().filter(|_| strips_principals) {
+        if let Ok(record) = OutboxRecord::decode(row) {
+            *row = OutboxRecord { client_id: client_id_of(&record.client_id), ..record }.encode();
+        }
+    }
     let Some((last, _)) = rows.last() else { return Ok(None) };
     let last = *last;
     store.sync()?;
@@ -324,12 +345,12 @@ mod tests {
             batch.append_outbox(UPLINK_STREAM, &record(seq));
         }
         store.commit(&[batch], false).unwrap();
-        let read = read_rows(&store, LOG, 2, 3, 1 << 20).unwrap().unwrap();
+        let read = read_rows(&store, (LOG, false), 2, 3, 1 << 20).unwrap().unwrap();
         assert_eq!(read.last, 4);
         let raw = zstd::bulk::decompress(&read.bytes, read.raw_len as usize).unwrap();
         let rows = decode_rows(&raw, 2, 4).unwrap();
         assert_eq!(rows, [2, 3, 4].map(|seq| (seq, record(seq))));
-        assert_eq!(read_rows(&store, LOG, 6, 3, 1 << 20).unwrap(), None);
+        assert_eq!(read_rows(&store, (LOG, false), 6, 3, 1 << 20).unwrap(), None);
 
         let disk = store.durable_copy(Crash::Power);
         let store = MemoryStore::open(disk, &store.identity().node_id, 7).unwrap();

@@ -23,11 +23,19 @@ use futures::StreamExt;
 
 use crate::lake::{Lake, LakeError, load, one_line};
 
-/// The view of each client's last message, and its query.
-const LAST_STATE: (&str, &str) = (
-    "last_state",
-    "SELECT DISTINCT ON (client_id) * FROM messages ORDER BY client_id, published_at DESC, seq DESC",
-);
+/// The view of each client's last message.
+const LAST_STATE: &str = "last_state";
+
+/// Its query. A row without a principal may be from before those were stored, so it counts only while
+/// its ClientId has no newer row.
+const LAST_STATE_QUERY: &str = "SELECT * EXCLUDE (place) FROM (\
+    SELECT *, row_number() OVER (PARTITION BY client_id ORDER BY published_at DESC, seq DESC) AS place \
+    FROM (SELECT DISTINCT ON (client_id, username, realm) * FROM messages \
+    ORDER BY client_id, username, realm, published_at DESC, seq DESC)) \
+    WHERE place = 1 OR username IS NOT NULL OR realm IS NOT NULL";
+
+/// The same for a table that has had no commit since principals are stored.
+const LAST_STATE_OF_CLIENT_IDS: &str = "SELECT DISTINCT ON (client_id) * FROM messages ORDER BY client_id, published_at DESC, seq DESC";
 
 /// How an answer is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -89,11 +97,14 @@ pub async fn plan(
     runtime: Arc<RuntimeEnv>,
 ) -> Result<DataFrame, QueryError> {
     let context = session(lake, runtime).await?;
-    if sql.to_lowercase().contains(LAST_STATE.0)
+    if sql.to_lowercase().contains(LAST_STATE)
         && context.table_exist("messages")?
-        && !context.table_exist(LAST_STATE.0)?
+        && !context.table_exist(LAST_STATE)?
     {
-        context.register_table(LAST_STATE.0, context.sql(LAST_STATE.1).await?.into_view())?;
+        let has_principals =
+            context.table_provider("messages").await?.schema().index_of("realm").is_ok();
+        let query = if has_principals { LAST_STATE_QUERY } else { LAST_STATE_OF_CLIENT_IDS };
+        context.register_table(LAST_STATE, context.sql(query).await?.into_view())?;
     }
     let read_only =
         SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);

@@ -7,15 +7,16 @@
 //! | `seq` | long | position in that log; `(origin, log_id, seq)` is unique |
 //! | `published_at` | timestamp, UTC | when the node accepted it, to the millisecond |
 //! | `day` | date | the day of `published_at`; the table is partitioned by it |
-//! | `client_id` | string | the publisher |
+//! | `client_id` | string | the publisher's ClientId |
 //! | `topic` | string | the topic name |
 //! | `qos` | int | QoS of the publication |
 //! | `payload` | binary | unchanged |
 //! | `json` | string | the payload's text, if it is JSON |
 //! | `lat`, `lon` | double | JSON numbers `lat` or `latitude`, and `lon`, `lng` or `longitude` |
 //! | `speed`, `heading` | double | JSON numbers of those names; like `lat`, only from an object |
+//! | `username`, `realm` | string | the publisher's verified name and its realm, if it has them |
 //!
-//! An ETSI message, in UPER or as the JSON of its-client, fills those four columns too.
+//! An ETSI message, in UPER or as the JSON of its-client, also fills `lat`, `lon`, `speed` and `heading`.
 
 use std::sync::Arc;
 
@@ -26,7 +27,8 @@ use deltalake::arrow::array::{
 use deltalake::arrow::datatypes::{DataType as ArrowType, Field, Schema, SchemaRef, TimeUnit};
 use deltalake::arrow::error::ArrowError;
 use deltalake::kernel::{DataType, PrimitiveType, StructField};
-use verge_model::UnixMillis;
+use verge_model::principal::is_valid_part;
+use verge_model::{Principal, UnixMillis};
 
 use crate::ingest::StreamRows;
 use crate::json;
@@ -43,7 +45,7 @@ const PUBLISHED_AT_MILLIS_MAX: u64 = 253_402_300_799_999;
 const MILLIS_PER_DAY: u64 = 86_400_000;
 
 /// Names, Delta types and whether there may be none.
-const COLUMNS: [(&str, PrimitiveType, bool); 14] = [
+const COLUMNS: [(&str, PrimitiveType, bool); 16] = [
     ("origin", PrimitiveType::String, false),
     ("log_id", PrimitiveType::String, false),
     ("seq", PrimitiveType::Long, false),
@@ -58,6 +60,8 @@ const COLUMNS: [(&str, PrimitiveType, bool); 14] = [
     ("lon", PrimitiveType::Double, true),
     ("speed", PrimitiveType::Double, true),
     ("heading", PrimitiveType::Double, true),
+    ("username", PrimitiveType::String, true),
+    ("realm", PrimitiveType::String, true),
 ];
 
 /// Whether a directory of a table is a partition.
@@ -114,6 +118,8 @@ pub struct TableBuilder {
     payload: BinaryBuilder,
     json: StringBuilder,
     numbers: [Float64Builder; json::NUMBERS],
+    username: StringBuilder,
+    realm: StringBuilder,
     rows: usize,
 }
 
@@ -133,6 +139,8 @@ impl TableBuilder {
             payload: BinaryBuilder::with_capacity(rows, rows * 128),
             json: StringBuilder::with_capacity(rows, rows * 128),
             numbers: std::array::from_fn(|_| Float64Builder::with_capacity(rows)),
+            username: StringBuilder::with_capacity(rows, rows * 16),
+            realm: StringBuilder::with_capacity(rows, 0),
             rows: 0,
         }
     }
@@ -148,7 +156,11 @@ impl TableBuilder {
             self.seq.append_value(i64::try_from(*seq).unwrap_or(i64::MAX));
             self.published_at.append_value(i64::try_from(millis * 1_000).unwrap_or(i64::MAX));
             self.day.append_value(i32::try_from(millis / MILLIS_PER_DAY).unwrap_or(i32::MAX));
-            self.client_id.append_value(&record.client_id);
+            let (client_id, principal) = Principal::of_author(&record.client_id);
+            self.client_id.append_value(client_id);
+            // The authors of rules and bridges have no name that a client could have.
+            self.username.append_option(principal.name.filter(|name| is_valid_part(name)));
+            self.realm.append_option(principal.realm);
             self.topic.append_value(&record.topic);
             self.qos.append_value(i32::from(record.qos));
             self.payload.append_value(&record.payload);
@@ -194,6 +206,7 @@ impl TableBuilder {
             Arc::new(self.json.finish()),
         ];
         columns.extend(self.numbers.iter_mut().map(|column| Arc::new(column.finish()) as ArrayRef));
+        columns.extend([self.username, self.realm].map(|mut it| Arc::new(it.finish()) as ArrayRef));
         RecordBatch::try_new(arrow_schema(), columns)
     }
 }

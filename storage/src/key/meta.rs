@@ -6,6 +6,7 @@
 //! ```
 //!
 //! Rows under `"setting/"` are the mesh's replicated settings; `verge-mesh-proto` defines them.
+//! `verge-broker-core` defines `"sessions-have-realms"`.
 
 use super::{Key, KeyBuf, KeyError};
 use crate::family::Family;

@@ -23,7 +23,7 @@ impl Record for OpenRecord {
 /// What must be known of a session to leave it to the shard that serves it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimerRecord {
-    /// The [stable hash](verge_model::ClientKey::stable_hash) of its client.
+    /// The [hash](verge_model::ClientKey::shard_hash) of its client.
     #[serde(with = "postcard::fixint::be")]
     pub client_hash: u64,
 }

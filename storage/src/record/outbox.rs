@@ -15,7 +15,7 @@ pub struct OutboxRecord {
     pub id: MessageId,
     /// When it was accepted.
     pub published_at: UnixMillis,
-    /// Who published it.
+    /// Who published it: the [author](verge_model::ClientKey::author), or in older rows its ClientId.
     pub client_id: ClientId,
     /// Its topic.
     pub topic: Arc<str>,

@@ -30,7 +30,7 @@ pub struct SubscriptionRecord {
 /// Whose a subscription is, so that messages are planned for it without the session's header.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriberRecord {
-    /// The [stable hash](verge_model::ClientKey::stable_hash) of the client, which names its shard.
+    /// The [hash](verge_model::ClientKey::shard_hash) of the client, which names its shard.
     #[serde(with = "postcard::fixint::be")]
     pub client_hash: u64,
     /// The [author](verge_model::ClientKey::author) whose own publications are left out, if

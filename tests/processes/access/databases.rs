@@ -8,12 +8,12 @@ use crate::servers::{PASSWORD, Server};
 use crate::site::Site;
 
 /// EMQX's tables and default queries.
-const USERS: &str =
+pub(super) const USERS: &str =
     "SELECT password_hash, salt, is_superuser FROM mqtt_user WHERE username = ${username} LIMIT 1";
 const RULES: &str =
     "SELECT permission, action, topic, qos, retain FROM mqtt_acl WHERE username = ${username}";
 
-fn tables() -> String {
+pub(super) fn tables() -> String {
     let hash = sha256("salt", "right");
     format!(
         "CREATE TABLE mqtt_user (username varchar(99), password_hash varchar(99), \
@@ -25,6 +25,13 @@ fn tables() -> String {
          INSERT INTO mqtt_acl VALUES ('car', 'deny', 'subscribe', 'cmd/secret', NULL, NULL), \
          ('car', 'allow', 'subscribe', 'cmd/#', NULL, NULL), \
          ('car', 'allow', 'publish', 'up/${{username}}', 1, 0);"
+    )
+}
+
+pub(super) fn entry(name: &str) -> String {
+    format!(
+        "dn: uid={name},dc=fleet\nobjectClass: account\nobjectClass: simpleSecurityObject\n\
+         uid: {name}\nuserPassword: right\n\n"
     )
 }
 
@@ -119,12 +126,6 @@ fn redis_has_users_and_rules() {
 #[test]
 fn openldap_has_users() {
     let site = Site::new();
-    let entry = |name: &str| {
-        format!(
-            "dn: uid={name},dc=fleet\nobjectClass: account\nobjectClass: simpleSecurityObject\n\
-             uid: {name}\nuserPassword: right\n\n"
-        )
-    };
     let server = Server::openldap(&[entry("car"), entry("late")].concat());
     let toml = format!(
         "[[auth.chain]]\ntype = 'ldap'\nurl = 'ldap://{}'\nbind_dn = 'cn=admin,dc=fleet'\n\
@@ -136,4 +137,40 @@ fn openldap_has_users() {
     let _car = log_in(&node, "CAR", "right").unwrap();
     assert_eq!(node.list("clients")[0]["client"], "car/CAR", "named as the directory spells it");
     logins_hold(&node, server);
+}
+
+#[test]
+fn security_mariadb_admits_a_user_in_its_stored_spelling_only() {
+    let (site, server) = (Site::new(), Server::mariadb(&tables()));
+    let url = format!("mysql://verge@{}/mqtt", server.addr);
+    for users in [USERS.to_owned(), USERS.replace("SELECT", "SELECT username,")] {
+        let node = node_for(&site, "mysql", &url, (&users, RULES));
+        node.ctl(["ban", "username", "car"]);
+        for name in ["car", "CAR", "car ", "c\u{e4}r"] {
+            assert!(refusal(&node, name, "right").is_some(), "{name:?}: {users}");
+        }
+        assert_eq!(refusal(&node, "late", "right"), None);
+    }
+}
+
+#[test]
+fn postgresql_columns_are_read_by_their_types() {
+    let (site, server) = (Site::new(), Server::postgres(&tables()));
+    let id = "0f8fad5b-d9cb-469f-a165-70867728950e";
+    let users = format!(
+        "SELECT '{id}'::uuid AS username, password_hash, salt, ARRAY['a', 'b'] AS roles \
+         FROM mqtt_user WHERE username = ${{username}}"
+    );
+    let rules =
+        "[[rules]]\npermission = 'allow'\naction = 'all'\nrole = 'b'\ntopic = '${username}'";
+    let toml = format!(
+        "[[auth.chain]]\ntype = 'postgres'\nurl = 'postgres://verge@{}/postgres'\nsecret_env = 'BACK_END'\n\
+         query = \"{}\"\n[authz]\nacl_file = '{}'\n",
+        server.addr,
+        users,
+        super::write(&site, "acl.toml", rules)
+    );
+    let node = node_with(&site, &toml).env("BACK_END", PASSWORD).started();
+    let mut car = log_in(&node, "car", "right").unwrap();
+    assert!(may_publish(&mut car, id) && !may_publish(&mut car, "car"));
 }

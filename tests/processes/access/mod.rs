@@ -4,9 +4,12 @@ mod admin;
 mod databases;
 mod files;
 mod http;
+mod keycloak;
 mod listeners;
+mod realms;
 mod revocation;
 mod settings;
+mod tls_back_ends;
 mod tokens;
 
 use std::fs;

@@ -160,6 +160,14 @@ fn an_ocsp_responder_is_asked_again_about_open_connections() {
     let node =
         authority.node().with(["revocation.ocsp=hard", &url, "revocation.refresh=1s"]).started();
     authority.only_the_car_is_cut_off(&node, || authority.revoke("car"));
+    let index = fs::read_to_string(site.path("index.txt")).unwrap();
+    authority.ca("-revoke van.crt -crl_hold holdInstructionReject");
+    let is_admitted = || {
+        run(authority.client("pub", "van", &authority.urls[0]).args(["-m", ""])).status.success()
+    };
+    until("the hold applies", || !is_admitted());
+    write(&site, "index.txt", &index);
+    until("the hold has ended", is_admitted);
     write(&site, "down", "");
     assert!(authority.is_admitted("van"), "its answer is cached");
     assert!(!authority.is_admitted("late") && !authority.is_admitted("car"));

@@ -3,6 +3,8 @@
 //! They are driven two ways: by coverage-guided fuzzing (`make fuzz`, `tests/fuzz`), and in every test
 //! run by the committed corpus, `tests/fuzz/corpus/<target>`, whole and changed.
 
+mod acl;
+mod certificates;
 mod codec;
 mod connection;
 mod frames;
@@ -23,6 +25,8 @@ pub struct Target {
 
 /// All entry points.
 pub const TARGETS: &[Target] = &[
+    Target { name: "acl", run: acl::run },
+    Target { name: "certificates", run: certificates::run },
     Target { name: "codec", run: codec::run },
     Target { name: "connection", run: connection::run },
     Target { name: "frames", run: frames::run },

@@ -80,6 +80,7 @@ impl MeshCore {
         self.unswept.clear();
         self.wills.forget(node);
         self.wall_clocks.forget(node);
+        self.peer_features.remove(&node);
         self.refresh_homes();
         self.fx.push(Output::Forgotten { node, messages });
         true

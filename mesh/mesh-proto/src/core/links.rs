@@ -11,7 +11,7 @@ use crate::effects::LinkState;
 use crate::membership::TWINS;
 use crate::output::{Lane, LinkKind, Output};
 use crate::regions::region_key;
-use crate::wire::{Frame, Hello};
+use crate::wire::{Features, Frame, Hello};
 use crate::{Addresses, MEMBERS_MAX, NodeInfo, WIRE_ABROAD, WIRE_VERSION_MIN};
 
 impl MeshCore {
@@ -49,7 +49,8 @@ impl MeshCore {
             received: self.receivers.greeting(peer),
             known_incarnation: self.membership.known_incarnation(peer),
         };
-        Frame::Hello(hello).encode()
+        let frame = Frame::Hello(hello).encode();
+        if self.version_max > WIRE_VERSION_MIN { self.features.after(&frame) } else { frame }
     }
 
     /// A dial of `addr` reached `peer` and made no new link: the peer is linked already, or another
@@ -80,6 +81,7 @@ impl MeshCore {
             }
             LinkState::Greeting => {}
         }
+        let (features, _) = Features::of(&frame);
         let hello = match Frame::decode(frame) {
             Ok(Some(Frame::Hello(hello))) => hello,
             Ok(_) => {
@@ -106,6 +108,7 @@ impl MeshCore {
             self.settle();
             return;
         }
+        self.note_features(&hello.info, features);
         self.establish(key, kind, hello, now);
         self.settle();
     }

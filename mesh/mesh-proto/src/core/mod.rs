@@ -19,6 +19,7 @@
 mod clocks;
 mod commands;
 mod copies;
+mod features;
 mod forget;
 mod frames;
 mod links;
@@ -51,6 +52,7 @@ use crate::regions::{Regions, region_key};
 use crate::settings::Settings;
 use crate::wall_clocks::WallClocks;
 use crate::wills::Wills;
+use crate::wire::Features;
 use crate::wire::Service;
 
 /// One node's part of the mesh. See the [crate] for what it does and [`Output`] for what it asks.
@@ -95,6 +97,11 @@ pub struct MeshCore {
     relays: bool,
     /// The number of the last such link that was opened here.
     next_way: u64,
+    /// Authenticates such links; without it none is.
+    prover: Option<std::sync::Arc<dyn crate::relay_proof::Prover>>,
+    /// What this node tells of itself, and what each member told on its last link.
+    features: Features,
+    peer_features: BTreeMap<NodeKey, Features>,
     /// The highest version this node speaks.
     version_max: u16,
     /// How this node serves, as it told the others.
@@ -186,6 +193,9 @@ impl MeshCore {
             relay_due: now.mono + RELAY_PERIOD,
             relays: true,
             next_way: seed,
+            prover: None,
+            features: Features::PRINCIPALS,
+            peer_features: BTreeMap::new(),
             version_max: WIRE_VERSION,
             service: Service::default(),
             own,

@@ -13,18 +13,23 @@
 //! over it. There is at most one relay: a relayed frame is not relayed again, and a relayed link
 //! carries no other relayed link.
 //!
+//! The two ends [authenticate each other](crate::relay_proof).
+//!
 //! The relay stores nothing. If it cannot forward a frame, or loses one of its links, both ends see
 //! the link go down and resume from their durable state. The nodes keep dialling a direct link,
 //! which replaces the relayed one.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use verge_model::{Class, Millis, NodeKey, Now, Role};
+use verge_model::{Class, Millis, NodeId, NodeKey, Now, Role};
 
 use super::MeshCore;
 use crate::effects::{LinkState, Way};
 use crate::limits::{RELAY_AFTER, RELAY_AFTER_OWED, RELAY_OPENING, RELAY_PERIOD, RELAY_SEEKS_MAX};
 use crate::output::{Lane, LinkKind};
-use crate::wire::{Frame, Hello, Relayed, Word};
+use crate::relay_proof::{Exchange, ProofError, Protection, Proven, Prover};
+use crate::wire::{Features, Frame, Hello, Relayed, Word};
 
 /// A member to which no link leads.
 #[derive(Debug, Clone, Copy)]
@@ -34,6 +39,14 @@ pub(super) struct Sought {
     tried: usize,
     /// When the last was.
     asked: Millis,
+    /// Whether a refusal of its proof was logged.
+    was_refused: bool,
+}
+
+impl Sought {
+    fn since(since: Millis) -> Self {
+        Self { since, tried: 0, asked: Millis(0), was_refused: false }
+    }
 }
 
 impl MeshCore {
@@ -43,12 +56,35 @@ impl MeshCore {
         (self.relays, self.relay_due) = (false, Millis(u64::MAX));
     }
 
+    /// Authenticates relayed links from now on. Call it before the first link is up.
+    pub fn prove_relayed(&mut self, prover: Arc<dyn Prover>) {
+        self.prover = Some(prover);
+    }
+
+    /// Ends the relayed links of peers that may no longer have one.
+    fn end_untrusted_ways(&mut self, now: Now) {
+        let Some(prover) = &self.prover else { return };
+        let untrusted = self.fx.ways().filter_map(|(link, way)| {
+            let is_trusted = match &mut way.protection {
+                Protection::None => prover.accepts_unproven(),
+                Protection::Opening(..) => true,
+                Protection::Keyed(key, _) => key.is_trusted(),
+            };
+            (!is_trusted).then_some(*link)
+        });
+        for (peer, kind) in untrusted.collect::<Vec<_>>() {
+            tracing::warn!(%peer, "the peer of a relayed link is no longer trusted");
+            self.end_link(peer, kind, now);
+        }
+    }
+
     /// Looks for ways to members that live and are not linked.
     pub(super) fn seek_ways(&mut self, now: Now) {
         if self.relay_due > now.mono {
             return;
         }
         self.relay_due = now.mono + RELAY_PERIOD;
+        self.end_untrusted_ways(now);
         let mut sought = std::mem::take(&mut self.sought);
         sought.retain(|(peer, kind), _| {
             self.membership.is_up(*peer) && self.fx.link(*peer, *kind) != LinkState::Established
@@ -60,7 +96,7 @@ impl MeshCore {
                 if state == LinkState::Established {
                     continue;
                 }
-                let first = Sought { since: now.mono, tried: 0, asked: Millis(0) };
+                let first = Sought::since(now.mono);
                 let seek = sought.entry((peer, kind)).or_insert(first);
                 let owes = self.owes(peer, kind);
                 let after = if owes { RELAY_AFTER_OWED } else { RELAY_AFTER };
@@ -87,7 +123,7 @@ impl MeshCore {
     /// A link has ended.
     pub(super) fn miss(&mut self, peer: NodeKey, kind: LinkKind, now: Millis) {
         if self.relays {
-            self.sought.insert((peer, kind), Sought { since: now, tried: 0, asked: Millis(0) });
+            self.sought.insert((peer, kind), Sought::since(now));
             self.relay_due = self.relay_due.min(now + RELAY_AFTER_OWED);
         }
     }
@@ -110,8 +146,9 @@ impl MeshCore {
         self.fx.set_link(peer, kind, LinkState::Down);
         self.next_way = self.next_way.wrapping_add(1);
         let link = self.next_way;
-        self.fx.open_way(peer, kind, Way { via, link, ours: true, hello: None });
-        let hello = self.hello_for(peer);
+        let Ok((hello, proven)) = self.proven_hello(peer, Word::Open(kind), &[]) else { return };
+        let protection = proven.map_or(Protection::None, |it| Protection::Opening(it.0, it.1));
+        self.fx.open_way(peer, kind, Way { via, link, ours: true, hello: None, protection });
         self.fx.relay(via, peer, link, Word::Open(kind), hello);
     }
 
@@ -150,23 +187,100 @@ impl MeshCore {
         }
         match word {
             Word::Gone(kind) => self.end_link(from, kind, now),
-            Word::Answer(kind) => {
-                self.greet_by_way(from, kind, relayed.bytes, now);
-                if self.fx.established(from, kind) {
-                    self.fx.relay(peer, from, link, Word::Ready(kind), Bytes::new());
-                }
-            }
+            Word::Answer(kind) => self.take_answer(from, kind, relayed.bytes, now),
             Word::Open(_) | Word::Ready(_) | Word::Frame(_) => {
+                let way = self.fx.way(from, kind);
+                let Some(bytes) = way.and_then(|way| way.protection.open(word, relayed.bytes))
+                else {
+                    tracing::warn!(peer = %from, relay = %peer, "a relayed frame is not authentic");
+                    self.end_link(from, kind, now);
+                    return Ok(());
+                };
                 // Lanes do not wait for each other: whatever comes first says that the answer came.
                 if let Some(hello) = self.fx.way(from, kind).and_then(|way| way.hello.take()) {
                     self.greet_by_way(from, kind, hello, now);
                 }
                 if let Word::Frame(lane) = word {
-                    self.handle_frame(from, lane, relayed.bytes, now);
+                    self.handle_frame(from, lane, bytes, now);
                 }
             }
         }
         Ok(())
+    }
+
+    /// The answer to a link that this node opened.
+    fn take_answer(&mut self, from: NodeKey, kind: LinkKind, hello: Bytes, now: Now) {
+        let is_awaited = self.fx.link(from, kind) == LinkState::Greeting;
+        let Some(way) = self.fx.way(from, kind).filter(|way| way.ours && is_awaited) else {
+            return;
+        };
+        let Some(greeting) = greeting_of(&hello).filter(|it| it.info.key() == from) else { return };
+        if let Protection::Opening(exchange, ours) = std::mem::take(&mut way.protection) {
+            let checked = self.check_proof(
+                &greeting.info.node_id,
+                (Word::Answer(kind), &hello),
+                Some(exchange),
+                &ours,
+            );
+            match (checked, self.fx.way(from, kind)) {
+                (Some(protection), Some(way)) => way.protection = protection,
+                _ => return self.end_link(from, kind, now),
+            }
+        }
+        self.greet_by_way(from, kind, hello, now);
+        if self.fx.established(from, kind) {
+            self.fx.send_relayed(from, Word::Ready(kind), Bytes::new());
+        }
+    }
+
+    /// This node's handshake with its proof, if it makes one. `theirs` is the proof that it answers.
+    #[expect(clippy::type_complexity, reason = "the two callers take it apart at once")]
+    fn proven_hello(
+        &self,
+        peer: NodeKey,
+        word: Word,
+        theirs: &[u8],
+    ) -> Result<(Bytes, Option<(Box<dyn Exchange>, Vec<u8>)>), ProofError> {
+        let hello = self.hello_for(peer);
+        let has_features = Features::of(&hello).0.has(Features::PRINCIPALS);
+        let Some(prover) = self.prover.as_ref().filter(|_| has_features) else {
+            return Ok((hello, None));
+        };
+        let (exchange, proof) = prover.prove(&statement(peer, word, &hello, theirs))?;
+        Ok(([&hello[..], &proof].concat().into(), Some((exchange, proof))))
+    }
+
+    /// The protection that a peer's handshake gives; `None` if it is refused. `ours` is the proof that it answers.
+    fn check_proof(
+        &mut self,
+        peer: &NodeId,
+        (word, hello): (Word, &[u8]),
+        exchange: Option<Box<dyn Exchange>>,
+        ours: &[u8],
+    ) -> Option<Protection> {
+        let (_, proof) = Features::of(hello);
+        let checked = match exchange.filter(|_| !proof.is_empty()) {
+            Some(exchange) => {
+                let said =
+                    statement(self.own.key(), word, &hello[..hello.len() - proof.len()], ours);
+                exchange.finish(Proven::new(peer, &said, proof)).map(Protection::keyed)
+            }
+            // A relay could leave out the proof of a node that is known to make one.
+            None => match &self.prover {
+                Some(it) if !it.accepts_unproven() || self.knows_principals(peer.key()) => {
+                    Err(ProofError::Missing)
+                }
+                Some(_) | None => Ok(Protection::None),
+            },
+        };
+        let sought = self.sought.get_mut(&(peer.key(), word.lane().link()));
+        if let Err(cause) = &checked {
+            self.counters.refusals += 1;
+            if sought.is_some_and(|it| !std::mem::replace(&mut it.was_refused, true)) {
+                tracing::warn!(%peer, %cause, "relayed link refused");
+            }
+        }
+        checked.ok()
     }
 
     /// A node opens a link by way of `via`.
@@ -193,9 +307,23 @@ impl MeshCore {
         if ours || refused || !self.relays || straight {
             return Ok(());
         }
+        let (word, (_, theirs)) = (Word::Answer(kind), Features::of(&hello));
+        let answer = match theirs {
+            [] => Ok((self.hello_for(from), None)),
+            _ => self.proven_hello(from, word, theirs),
+        };
+        let Ok((answer, proven)) = answer else { return Ok(()) };
+        let (peer, exchange) = (&greeting.info.node_id, proven.map(|(exchange, _)| exchange));
+        let Some(protection) = self.check_proof(peer, (Word::Open(kind), &hello), exchange, &[])
+        else {
+            return Ok(());
+        };
         self.end_link(from, kind, now);
-        self.fx.open_way(from, kind, Way { via, link, ours: false, hello: Some(hello) });
-        let answer = self.hello_for(from);
+        self.fx.open_way(
+            from,
+            kind,
+            Way { via, link, ours: false, hello: Some(hello), protection },
+        );
         self.fx.relay(via, from, link, Word::Answer(kind), answer);
         Ok(())
     }
@@ -205,6 +333,12 @@ impl MeshCore {
             self.handle_hello(&greeting.info.node_id, kind, hello, now);
         }
     }
+}
+
+/// What a proof signs: a handshake, its step and its addressee, and the proof that it answers.
+fn statement(to: NodeKey, word: Word, hello: &[u8], answered: &[u8]) -> Vec<u8> {
+    let length = (hello.len() as u64).to_be_bytes();
+    [&to.0.to_be_bytes()[..], &[word.to_u8()], &length, hello, answered].concat()
 }
 
 fn greeting_of(bytes: &Bytes) -> Option<Hello> {

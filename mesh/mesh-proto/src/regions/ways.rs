@@ -180,7 +180,8 @@ mod tests {
 
         /// A link by way of the other.
         fn detour(&mut self, node: NodeKey) {
-            let way = Way { via: SECOND, link: 1, ours: true, hello: None };
+            let way =
+                Way { via: SECOND, link: 1, ours: true, hello: None, protection: <_>::default() };
             self.fx.open_way(node, LinkKind::Fast, way);
             self.link(node, LinkState::Established);
         }

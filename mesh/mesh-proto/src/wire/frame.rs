@@ -275,8 +275,8 @@ const SETTINGS: u8 = 80;
 pub(super) const ADMIN: u8 = 81;
 pub(super) const RELAYED: u8 = 76;
 
-/// What stands before a frame that is passed on, with room to spare.
-const RELAYED_HEADER: usize = 32;
+/// What stands before and after a frame that is passed on, with room to spare.
+const RELAYED_HEADER: usize = 64;
 
 /// Kind, class and sequence.
 const FORWARD_HEADER: usize = 1 + 1 + 8;

@@ -1,6 +1,7 @@
 //! The handshake: the first frame on each link, in both directions. It names the node, its
 //! incarnation and its position in the peer's logs.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use verge_model::{Class, Incarnation};
 
@@ -47,6 +48,39 @@ pub struct Hello {
     /// nothing here.
     #[serde(skip)]
     pub version_max: u16,
+}
+
+/// What a node can do beyond its wire version, as bits. They follow the [`Hello`] of a node that speaks
+/// more than version 1, and earlier releases ignore them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Features(u8);
+
+impl Features {
+    /// It knows realms, and proves its identity on relayed links.
+    pub(crate) const PRINCIPALS: Self = Self(1);
+    /// Its mesh may hold sessions from before realms.
+    pub(crate) const OLDER_SESSIONS: Self = Self(2);
+
+    pub(crate) fn has(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    pub(crate) fn with(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// Appends them to the frame of a handshake.
+    pub(crate) fn after(self, frame: &[u8]) -> Bytes {
+        [frame, &[self.0]].concat().into()
+    }
+
+    /// The features in the frame of a handshake, and the bytes that follow them.
+    pub(crate) fn of(frame: &[u8]) -> (Self, &[u8]) {
+        let hello = frame.get(1..).and_then(|it| postcard::take_from_bytes::<Hello>(it).ok());
+        let rest = hello.and_then(|(_, rest)| postcard::take_from_bytes::<u16>(rest).ok());
+        let bits = rest.and_then(|(_, rest)| rest.split_first());
+        bits.map_or_else(<_>::default, |(bits, rest)| (Self(*bits), rest))
+    }
 }
 
 impl Hello {

@@ -20,6 +20,7 @@ pub use frame::{
     FlushDone, Forward, ForwardAck, Frame, RouteAck, RouteChange, RouteChunk, RouteChunkAck,
     RouteOps, RouteResync, WireError,
 };
+pub(crate) use hello::Features;
 pub use hello::{Hello, Received, RouteHead};
 pub use registry::{
     Beginning, BucketDigests, BucketKeys, BucketTags, GroupDigests, LookupAsk, LookupReply,

@@ -57,7 +57,7 @@ impl Word {
         }
     }
 
-    fn to_u8(self) -> u8 {
+    pub(crate) fn to_u8(self) -> u8 {
         match self {
             Self::Frame(lane) => lane as u8,
             Self::Open(kind) => 4 + kind as u8,

@@ -49,10 +49,40 @@ fn rule(line: usize, term: &Term) -> Result<Rule, String> {
             rule.who = who(clients)?;
             action(&mut rule, what)?;
             rule.topics = filters.items().iter().map(topics).collect::<Result<_, _>>()?;
+            // EMQX 4 fills these in, and EMQX 5 does not. A denial holds in both readings.
+            let old = filters.items().iter().filter_map(Term::text);
+            let old = old.filter(|it| permission == Permission::Deny && !it.starts_with("eq "));
+            for text in old.filter(|text| text.contains("%u") || text.contains("%c")) {
+                let text = text.replace("%u", "${username}").replace("%c", "${clientid}");
+                rule.topics.push(Topics::parse(&text)?);
+            }
         }
         _ => return Err(FORM.to_owned()),
     }
-    Ok(rule)
+    match permission {
+        Permission::Deny => can_apply(&rule.who).map(|()| rule),
+        Permission::Allow => Ok(rule),
+    }
+}
+
+/// Refuses conditions that hold in EMQX and never here, so that no denial is lost.
+fn can_apply(who: &Who) -> Result<(), String> {
+    let (name, holds) = match who {
+        Who::All(all) | Who::Any(all) => return all.iter().try_for_each(can_apply),
+        Who::Is(name, value) if name == "listener" => {
+            (name, value.contains("://") || value == "api")
+        }
+        Who::Is(name, value) => (name, value == "default"),
+        Who::Matches(name, regex) if name == "listener" => (name, regex.as_str().contains("//")),
+        Who::Matches(name, regex) => (name, regex.is_match("default")),
+        Who::Anonymous | Who::Address(_) | Who::Role(_) => return Ok(()),
+    };
+    let advice = match name.as_str() {
+        "listener" => "name the listener by its URL, such as \"tcp://0.0.0.0:1883\"",
+        "zone" => "every client is in the zone \"default\"",
+        _ => return Ok(()),
+    };
+    if holds { Ok(()) } else { Err(format!("this denial would never apply: {advice}")) }
 }
 
 fn who(term: &Term) -> Result<Who, String> {
@@ -90,7 +120,7 @@ fn action(rule: &mut Rule, term: &Term) -> Result<(), String> {
     (rule.publish, rule.subscribe) = match name {
         "publish" => (true, false),
         "subscribe" => (false, true),
-        "all" => (true, true),
+        "all" | "pubsub" => (true, true),
         _ => return Err("unknown action: use publish, subscribe or all".to_owned()),
     };
     for option in options.iter().flat_map(Term::items) {

@@ -86,3 +86,26 @@ fn security_an_invalid_file_names_its_line() {
         assert!(said.starts_with(wanted), "{said}");
     }
 }
+
+#[test]
+fn security_an_emqx_denial_applies_or_is_refused() {
+    let file = r#"{deny, all, pubsub, ["cmd/%u", "own/%c/#"]}. {allow, all}."#;
+    for (topic, wanted) in
+        [("cmd/u", "deny"), ("own/c/x", "deny"), ("cmd/%u", "deny"), ("cmd/v", "allow")]
+    {
+        assert_eq!(decides(file, "c/u", Publish, topic), wanted, "{topic}");
+    }
+    for who in [
+        r#"{listener, "tcp:default"}"#,
+        r#"{listener, {re, "^ssl:"}}"#,
+        r#"{'or', [{zone, "outer"}]}"#,
+    ] {
+        let said = parse(&format!("{{deny, {who}}}.")).unwrap_err().to_string();
+        assert!(said.starts_with("line 1: this denial would never apply"), "{said}");
+        assert!(parse(&format!("{{allow, {who}}}.")).is_ok());
+    }
+    assert_eq!(
+        decides(r#"{deny, {listener, "tcp://0.0.0.0:1883"}}."#, "c/u", Publish, "a"),
+        "deny"
+    );
+}

@@ -129,7 +129,20 @@ impl EventPayload<'_> {
     /// The text.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("text and numbers can be written as JSON")
+        self.to_json_in(None)
+    }
+
+    /// The same, with the client's realm.
+    pub(crate) fn to_json_in(&self, realm: Option<&str>) -> Vec<u8> {
+        #[derive(Serialize)]
+        struct InRealm<'a> {
+            #[serde(flatten)]
+            event: &'a EventPayload<'a>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            realm: Option<&'a str>,
+        }
+        let event = InRealm { event: self, realm };
+        serde_json::to_vec(&event).expect("text and numbers can be written as JSON")
     }
 }
 

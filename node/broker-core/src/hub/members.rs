@@ -20,8 +20,15 @@ impl Hub {
         self.shared.peer_clocks.forget(node);
         tracing::warn!(peer = %node, messages, "node decommissioned; its messages are dropped");
         self.shared.counters.forward_forgotten(usize::try_from(messages).unwrap_or(usize::MAX));
+        self.note_versions();
         self.refresh_peers();
         self.mail_all(|| Mail::Forgotten(node));
+    }
+
+    /// Shares whether peers know realms.
+    pub(super) fn note_versions(&mut self) {
+        let (nodes, sessions) = (self.core.has_older_nodes(), self.core.has_older_sessions());
+        self.shared.realms.note_peers(nodes, sessions, &mut self.batch);
     }
 
     /// Tells the others how this node serves.

@@ -192,6 +192,7 @@ impl Hub {
     /// Frames can be sent to the peer.
     fn linked(&mut self, peer: NodeKey, now: Now) {
         self.note_heard(peer);
+        self.note_versions();
         self.set_reachable(peer, true);
         self.mail_all(|| Mail::PeerUp(peer));
         self.refresh_peers();

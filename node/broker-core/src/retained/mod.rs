@@ -40,6 +40,7 @@ pub use self::index::With;
 use self::store::{Store, memory_bytes};
 use crate::memory::Memory;
 use crate::own_clock::OwnClock;
+use crate::realms::RealmQuota;
 
 /// Most levels of topics looked at for a page, where few are wanted: some hundred microseconds, in which
 /// nobody can set a message.
@@ -182,7 +183,12 @@ impl Retained {
             limits.tombstone_memory_bytes_max = usize::MAX;
         }
         // What is refused is counted.
-        let _ = set(&limits, &mut self.store.write(), topic, value);
+        let _ = set_in_any_realm(&limits, &mut self.store.write(), topic, value);
+    }
+
+    /// Sets the quotas of realms, before any value.
+    pub(crate) fn set_quotas(&self, quotas: Arc<[RealmQuota]>) {
+        self.store.write().quotas = quotas;
     }
 
     /// Sets the message of a client that is told whether it is kept. To look first and to
@@ -470,6 +476,21 @@ fn is_own(topic: &str) -> bool {
 }
 
 fn set(
+    limits: &RetainedLimits,
+    store: &mut Store,
+    topic: &TopicName,
+    value: RetainedValue,
+) -> Result<(), RetainedFull> {
+    if let Some(limit) =
+        value.message.as_ref().and_then(|it| store.exceeded_quota(topic.as_str(), it))
+    {
+        store.refused += 1;
+        return Err(RetainedFull::Messages { limit });
+    }
+    set_in_any_realm(limits, store, topic, value)
+}
+
+fn set_in_any_realm(
     limits: &RetainedLimits,
     store: &mut Store,
     topic: &TopicName,

@@ -1,16 +1,18 @@
 //! Retained values by topic, and their expiry deadlines.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
-use verge_model::{Hlc, Millis, UnixMillis};
+use verge_model::{Hlc, Millis, Principal, UnixMillis};
 use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::message::Message;
 
 use super::index::Index;
 use super::{RetainedLimits, RetainedValue, is_own};
 use crate::own_clock::OwnClock;
+use crate::realms::RealmQuota;
 use crate::router::trie::LevelTrie;
 use crate::router::trie::walk::Walked;
 
@@ -44,6 +46,9 @@ pub(super) struct Store {
     tombstones: BTreeSet<(UnixMillis, Box<str>)>,
     /// For other nodes; there once it was asked for.
     index: Option<Box<Index>>,
+    pub(super) quotas: Arc<[RealmQuota]>,
+    /// Messages by the realm of their publisher, if there are quotas.
+    by_realm: BTreeMap<Box<str>, usize>,
 }
 
 #[derive(Debug)]
@@ -211,7 +216,36 @@ impl Store {
         self.bytes
     }
 
+    /// The quota of a message's realm, if the message would exceed it.
+    pub(super) fn exceeded_quota(&self, topic: &str, message: &Message) -> Option<usize> {
+        let realm = self.realm_of(Some(message))?;
+        let max = RealmQuota::of(&self.quotas, realm)?.retained_max;
+        let replaced = self.realm_of(self.get(topic).and_then(|known| known.message.as_deref()));
+        let is_full = self.by_realm.get(realm).is_some_and(|count| *count >= max);
+        (max > 0 && is_full && replaced != Some(realm)).then_some(max)
+    }
+
+    fn realm_of<'m>(&self, message: Option<&'m Message>) -> Option<&'m str> {
+        Principal::of_author(&message.filter(|_| !self.quotas.is_empty())?.publisher).1.realm
+    }
+
+    fn count_realms(&mut self, topic: &str, new: Option<&Message>) {
+        let old = self.get(topic).and_then(|known| known.message.clone());
+        if let Some(realm) = self.realm_of(new) {
+            *self.by_realm.entry(realm.into()).or_default() += 1;
+        }
+        if let Some(realm) = self.realm_of(old.as_deref()) {
+            match self.by_realm.get_mut(realm) {
+                Some(count) if *count > 1 => *count -= 1,
+                Some(_) | None => drop(self.by_realm.remove(realm)),
+            }
+        }
+    }
+
     fn replace(&mut self, topic: &str, slot: Slot) {
+        if !self.quotas.is_empty() {
+            self.count_realms(topic, slot.value.message.as_deref());
+        }
         let is_own = is_own(topic);
         if let Some(old) = self.slots.get(topic) {
             let (is_message, due) = (old.value.message.is_some(), old.due);

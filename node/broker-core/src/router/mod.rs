@@ -57,6 +57,7 @@ use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
 
 use crate::pressure::Pressure;
+use crate::refusals::Tried;
 use crate::shard::api::{SessionNo, ShardIndex};
 
 use self::entry::Entry;
@@ -287,6 +288,30 @@ impl Router {
         awake: bool,
         not: &[NodeKey],
     ) -> Option<GroupMember> {
+        self.choose_by(group, (topic, publisher), (awake, not), None)
+    }
+
+    /// Another member for a message of a group that some may not read. Another node is noted as tried.
+    pub(crate) fn choose_untried(
+        &self,
+        group: &TopicFilter,
+        tried: &mut Tried,
+    ) -> Option<GroupMember> {
+        let member =
+            self.choose_by(group, ("", &ClientId::default()), (false, &[]), Some(tried))?;
+        if let GroupMember::Node(node) | GroupMember::Region(node) = member {
+            tried.nodes.push(node);
+        }
+        Some(member)
+    }
+
+    fn choose_by(
+        &self,
+        group: &TopicFilter,
+        (topic, publisher): (&str, &ClientId),
+        (awake, not): (bool, &[NodeKey]),
+        tried: Option<&Tried>,
+    ) -> Option<GroupMember> {
         let parts = FilterParts::of(group.as_str());
         let table = self.table.read();
         let found = table.entry(parts.filter)?.group(parts.text)?;
@@ -296,7 +321,7 @@ impl Router {
         // It is the group's already, wherever it was published.
         let whence = &Whence::new(&|| true, &|| None);
         let ask = Ask { topic, publisher, whence, nodes, settings, pressure, whom, awake, not };
-        match found.choose(&ask)? {
+        match tried.map_or_else(|| found.choose(&ask), |tried| found.choose_untried(&ask, tried))? {
             Chosen::Member(member) => {
                 let share = Some(Arc::clone(&found.tag));
                 Some(GroupMember::Here(Match { share, ..Match::of(member) }))

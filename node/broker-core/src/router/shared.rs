@@ -36,6 +36,7 @@ use super::remote::{RemoteNodes, Standing};
 use super::strategy::{ShareStrategy, SharedSettings, mixed, text_hash};
 use super::subscribers::{Subscribers, Who, who};
 use crate::pressure::Pressure;
+use crate::refusals::Tried;
 
 /// A ShareName with a filter, and everyone in the mesh who is in it.
 #[derive(Debug)]
@@ -249,6 +250,28 @@ impl Group {
         ];
         let tiers = first.into_iter().chain(then);
         tiers.filter(|tier| !(ask.awake && tier.is_asleep())).find_map(|tier| self.pick(tier, ask))
+    }
+
+    /// Who gets a message that members were denied. Each other node may get it twice: first for its
+    /// connected members, then for those that are away.
+    pub(super) fn choose_untried(&self, ask: &Ask<'_>, tried: &Tried) -> Option<Chosen<'_>> {
+        let list = self.members.as_slice();
+        let first = self.turn.load(Ordering::Relaxed) as usize % list.len().max(1);
+        let member = |online: bool| {
+            let mut all = list[first..].iter().chain(&list[..first]);
+            all.find(|it| it.online == online && !tried.members.contains(&it.session))
+        };
+        let node = |times: usize, must_be_online: bool| {
+            self.remotes.iter().copied().filter(|_| ask.whom.nodes).find(|node| {
+                let is_online = || ask.nodes.standing(*node, self.name()) == Standing::Online;
+                tried.nodes.iter().filter(|it| *it == node).count() < times
+                    && (!must_be_online || is_online())
+            })
+        };
+        (member(true).map(Chosen::Member))
+            .or_else(|| node(1, true).map(Chosen::Node))
+            .or_else(|| member(false).map(Chosen::Member))
+            .or_else(|| node(2, false).map(Chosen::Node))
     }
 
     /// The members that take turns for a message, if nobody else may have it: a plan keeps them.

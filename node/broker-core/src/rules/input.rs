@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use verge_access::Client;
-use verge_model::{ClientKey, UnixMillis};
+use verge_model::{ClientKey, Principal, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{OwnedPublishProperties, QoS};
 use verge_rules::{Event, Input, Map, Value};
@@ -15,11 +15,12 @@ pub(crate) const RULE_PRINCIPAL: &str = "\u{1}rule";
 /// Most events that one turn of a shard gives to rules.
 const EVENTS_MAX: usize = 100_000;
 
-const MESSAGE_FIELDS: [&str; 15] = [
+const MESSAGE_FIELDS: [&str; 16] = [
     "event",
     "id",
     "clientid",
     "username",
+    "realm",
     "topic",
     "qos",
     "payload",
@@ -57,6 +58,10 @@ impl Input for MessageInput<'_> {
             b"topic" => message.topic.as_str().into(),
             b"clientid" => client_id.into(),
             b"username" => client.and_then(|client| client.username).or(principal).into(),
+            b"realm" => {
+                let of_author = || Principal::of_author(&message.publisher).1.realm;
+                client.and_then(|it| it.login.context().realm.as_deref()).or_else(of_author).into()
+            }
             b"qos" => message.qos.bits().into(),
             b"event" => Event::PUBLISH.into(),
             b"id" => message.id.to_string().into(),
@@ -127,7 +132,9 @@ impl Events {
                 ("from_clientid", from_client.into()),
                 ("from_username", from_user.into()),
                 ("clientid", (*receiver.client_id).into()),
-                ("username", Some(&*receiver.principal).filter(|name| !name.is_empty()).into()),
+                ("username", receiver.name().into()),
+                ("realm", receiver.realm().into()),
+                ("from_realm", Principal::of_author(&message.publisher).1.realm.into()),
                 ("qos", qos.bits().into()),
             ],
         );
@@ -148,6 +155,7 @@ pub(crate) fn client_fields(client: &Client<'_>) -> Map {
         [
             ("clientid", client.client_id.into()),
             ("username", client.username.into()),
+            ("realm", client.login.context().realm.as_deref().into()),
             ("peerhost", client.peer.ip().to_string().into()),
             ("peername", client.peer.to_string().into()),
             ("sockname", client.listener.rsplit("://").next().into()),
@@ -160,10 +168,8 @@ pub(crate) fn client_fields(client: &Client<'_>) -> Map {
 
 /// The ClientId and the principal of a message's publisher.
 fn names_of(message: &Message) -> (&str, Option<&str>) {
-    match message.publisher.split_once('\0') {
-        Some((client_id, name)) => (client_id, Some(name).filter(|name| *name != RULE_PRINCIPAL)),
-        None => (&message.publisher, None),
-    }
+    let (client_id, principal) = Principal::of_author(&message.publisher);
+    (client_id, principal.name.filter(|name| *name != RULE_PRINCIPAL))
 }
 
 fn key(text: &str) -> Bytes {

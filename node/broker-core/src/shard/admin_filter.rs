@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::net::IpAddr;
 
-use verge_model::ClientKey;
+use verge_model::{ClientKey, Principal};
 
 /// What a client must have to be listed. The default lists all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub struct ClientFilter {
     pub client: Option<String>,
     /// A part of that name.
     pub search: Option<String>,
-    /// Its principal.
+    /// The text of a [`Principal`]. A part that it lacks may be any.
     pub username: Option<String>,
     /// The address of its connection. Only lists of connections look at it.
     pub ip: Option<IpAddr>,
@@ -30,12 +30,18 @@ impl ClientFilter {
     pub fn matches(&self, key: &ClientKey) -> bool {
         let has_part = |part: &str| {
             key.client_id.contains(part)
-                || key.principal.contains(part)
+                || key.name().is_some_and(|name| name.contains(part))
                 || (part.contains('/') && key.to_string().contains(part))
+        };
+        let is_principal = |text: &str| match Principal::parse(text) {
+            Principal { name, realm: None, .. } => key.name() == name,
+            Principal { name, realm, .. } => {
+                key.realm() == realm && (name.is_none() || key.name() == name)
+            }
         };
         self.client.as_deref().is_none_or(|name| Self::is_name_of(name, key))
             && self.search.as_deref().is_none_or(has_part)
-            && self.username.as_deref().is_none_or(|name| *key.principal == *name)
+            && self.username.as_deref().is_none_or(is_principal)
     }
 
     /// Whether `name` is a client's ClientId, or its whole name.
@@ -51,6 +57,5 @@ pub(super) fn by_name(one: &ClientKey, other: &ClientKey) -> Ordering {
 }
 
 fn whole_name(key: &ClientKey) -> impl Iterator<Item = u8> {
-    let slash = (!key.principal.is_empty()).then_some(b'/');
-    key.principal.bytes().chain(slash).chain(key.client_id.bytes())
+    key.name().into_iter().flat_map(|name| name.bytes().chain([b'/'])).chain(key.client_id.bytes())
 }

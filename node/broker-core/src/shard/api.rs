@@ -59,10 +59,10 @@ impl ShardIndex {
     /// The shard that serves a client, of `count` shards.
     #[must_use]
     pub fn of(client: &ClientKey, count: u16) -> Self {
-        Self::of_hash(client.stable_hash(), count)
+        Self::of_hash(client.shard_hash(), count)
     }
 
-    /// The same, by the client's [stable hash](ClientKey::stable_hash).
+    /// The same, by the client's [hash](ClientKey::shard_hash).
     #[must_use]
     pub fn of_hash(client_hash: u64, count: u16) -> Self {
         Self((client_hash % u64::from(count)) as u16)

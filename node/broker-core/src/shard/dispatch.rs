@@ -211,6 +211,7 @@ impl Shard {
                 Timer::Drain => self.drain_timeout(now),
                 Timer::Fill => self.fill_timeout(now),
                 Timer::Restate => self.restate_timeout(now),
+                Timer::Tenants => self.tenants_timeout(now),
                 Timer::Waiting => self.waiting_timeout(now),
             }
         }

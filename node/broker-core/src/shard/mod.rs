@@ -82,6 +82,7 @@ use verge_model::{ClientKey, MessageId, NodeKey, Now};
 
 use self::access::authorize::Authorizer;
 pub use self::access::capabilities as terms;
+use self::access::quota::Tenants;
 use self::api::{ConnId, ConnectionInfo, HubMail, Output, SessionNo, ShardConfig};
 use self::connection::Conn;
 use self::connection::buffer_pool::Spare;
@@ -182,6 +183,8 @@ pub struct Shard {
     // Owned by `access`.
     /// The policy, questions for back ends, and connections to review.
     authz: Authorizer,
+    /// Sessions that count towards the quota of a realm.
+    tenants: Tenants,
 
     // Owned by `publish`.
     /// Finds a message's recipients and writes its rows.
@@ -291,6 +294,7 @@ impl Shard {
         Self {
             planner: Planner::of_shard(&config, &shared),
             authz: Authorizer::default(),
+            tenants: Tenants::new(&shared),
             frames: Frames::default(),
             authors: Authors::default(),
             spare: Spare::default(),

@@ -3,19 +3,24 @@
 use std::collections::BTreeSet;
 
 use verge_access::Template;
+use verge_model::principal::is_valid_part;
+use verge_model::wire::Scheme;
 
 use super::BackendKind::{self, Builtin, Certificate, File, Http, Jwt, Ldap, PasswordFile};
 use super::{BACKEND_LISTS, BackendSection, backend_keys};
 use crate::check::wrong;
 use crate::error::ConfigError;
 use crate::keys::Kind;
-use crate::sections::{AdminSection, Config, ListenerSection};
+use crate::sections::{AdminSection, ClientCertificate, Config, ListenerSection};
 
 /// Most links of the chain, and most sources.
 const BACKENDS_MAX: usize = 32;
 
 /// Largest pool of one back end.
 const POOL_SIZE_MAX: u16 = 256;
+
+/// Most entries of `realms`.
+const REALMS_MAX: usize = 4_096;
 
 /// Most URLs of revocation lists, for clients and for the mesh each.
 const CRL_URLS_MAX: usize = 32;
@@ -36,7 +41,24 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
         let url = &section.url.0;
         listener(section, config).or_else(|cause| wrong(format!("listener {url}: {cause}")))?;
     }
-    revocation(config).and_then(|()| admin(&config.admin)).or_else(wrong)
+    clients(config).and(revocation(config)).and(admin(&config.admin)).or_else(wrong)
+}
+
+fn clients(config: &Config) -> Result<(), String> {
+    let is_unnamed = |name: &str| name.is_empty() || name.trim_end_matches('*').contains('*');
+    let has_file = |it: &ListenerSection| it.acl_file.is_some() || config.authz.acl_file.is_some();
+    let delay = config.auth.failure_delay_max.0.0;
+    Err(if config.realms.len() > REALMS_MAX {
+        format!("realms: at most {REALMS_MAX} entries")
+    } else if let Some(index) = config.realms.iter().position(|it| is_unnamed(&it.name)) {
+        format!("realms[{index}].name: expected a realm, or the start of one and *")
+    } else if config.authz.check_retain_source && !config.listeners.iter().all(has_file) {
+        "authz.check_retain_source: needs authz.acl_file, or acl_file on every listener".to_owned()
+    } else if delay > std::time::Duration::from_secs(60) {
+        "auth.failure_delay_max: at most 60s".to_owned()
+    } else {
+        return Ok(());
+    })
 }
 
 fn backend(list: &str, entry: &BackendSection, config: &Config) -> Result<(), String> {
@@ -68,6 +90,14 @@ fn backend(list: &str, entry: &BackendSection, config: &Config) -> Result<(), St
         ": set exactly one of secret_file, secret_env, public_key_file and jwks_url"
     } else if kind == PasswordFile && entry.path.is_none() && config.auth.users_file.is_none() {
         ": set path, or auth.users_file"
+    } else if entry
+        .realm
+        .as_deref()
+        .is_some_and(|it| it.is_empty() || !is_valid_part(it) || it.contains(['/', '+', '#']))
+    {
+        ".realm: expected a name without /, + or #"
+    } else if !entry.audience.is_empty() && entry.verify_claims.contains_key("aud") {
+        ": set audience or verify_claims.aud, not both"
     } else if !(1..=POOL_SIZE_MAX).contains(&entry.pool_size) {
         ".pool_size: from 1 to 256"
     } else if entry.timeout.0.0.is_zero() {
@@ -113,6 +143,24 @@ fn listener(section: &ListenerSection, config: &Config) -> Result<(), String> {
         let is_reserved = text.starts_with('$') && !text.starts_with("${");
         if !text.ends_with('/') || text.contains(['+', '#', '\0']) || is_reserved {
             return Err("mountpoint: must end with /, without wildcards or a leading $".to_owned());
+        }
+    }
+    if section.trust_username && !section.auth.is_empty() {
+        return Err("set trust_username or auth, not both".to_owned());
+    }
+    if section.acl_file.is_some() && section.url.0.authority.ends_with(":0") {
+        return Err("acl_file: needs a fixed port".to_owned());
+    }
+    if let Some(mode) = section.client_certificate {
+        if !matches!(section.url.0.scheme, Scheme::Tls | Scheme::Wss) {
+            return Err("client_certificate: needs a tls:// or wss:// listener".to_owned());
+        }
+        if mode != ClientCertificate::None
+            && config.tls.client_certificate == ClientCertificate::None
+        {
+            return Err(
+                "client_certificate: set tls.client_certificate to optional or required".to_owned()
+            );
         }
     }
     if !section.url.0.scheme.has_path() && (section.origins.is_some() || section.forwarded_for) {
@@ -180,6 +228,11 @@ mod tests {
             ("authz.sources=[{type='redis', query='x', url='redis://:hunter2@h'}]", "a password"),
             ("listeners=[{url='tcp://h:1', auth=['jwt']}]", "no link named \"jwt\""),
             ("listeners=[{url='tcp://h:1', mountpoint='${username}'}]", "must end with /"),
+            ("listeners=[{url='tcp://h:0', acl_file='a'}]", "acl_file: needs a fixed port"),
+            ("listeners=[{url='tcp://h:1', client_certificate='none'}]", "needs a tls://"),
+            ("auth.chain=[{type='builtin', realm='a/b'}]", ".realm: expected a name"),
+            ("realms=[{name='*a'}]", "realms[0].name: expected"),
+            ("authz.check_retain_source=true", "needs authz.acl_file"),
             ("admin.api_keys=[{name='a', role='viewer'}]", "set secret_file or secret_env"),
         ] {
             let mut loader = Loader::new();

@@ -4,8 +4,7 @@
 //! The last download of each URL is kept in the data directory, so a node that restarts without
 //! its backhaul still has it. A list is never replaced by an older or an unusable one.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,10 +95,7 @@ impl CrlWatch {
         let unused = Revocation::new(Vec::new(), Lists::default());
         let check = check.unwrap_or(&unused);
         for url in urls {
-            let name = hex::encode(
-                &ring::digest::digest(&ring::digest::SHA256, url.as_bytes()).as_ref()[..8],
-            );
-            let path = config.node.data_dir.join(format!("crl-{name}"));
+            let path = super::copy::path_of(&config.node.data_dir, "crl", url);
             let kept =
                 pem::read_lists(Setting { name: urls_key, path: &path }, check.authorities());
             this.is_due |= kept.is_ok();
@@ -172,21 +168,11 @@ impl Download {
         if !lists.may_replace(&self.lists) {
             return Err("the list is not signed by the issuer of the one in effect".to_owned());
         }
-        if let Err(error) = keep(&self.path, &bytes) {
+        if let Err(error) = super::copy::keep(&self.path, &bytes) {
             tracing::warn!(path = %self.path.display(), %error, "a revocation list was not stored");
         }
         Ok(lists)
     }
-}
-
-fn keep(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    if fs::read(path).is_ok_and(|kept| kept == bytes) {
-        return Ok(());
-    }
-    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))?;
-    std::io::Write::write_all(&mut file, bytes)?;
-    file.as_file().sync_all()?;
-    file.persist(path).map(drop).map_err(|error| error.error)
 }
 
 /// Reads the configured file when it changes, and reports lists that become stale.

@@ -9,10 +9,15 @@ use parking_lot::Mutex;
 use rustls::pki_types::UnixTime;
 use verge_access::directory::Directory;
 use verge_config::Config;
+use verge_mesh::prover::RelayProver;
 use verge_mesh::{IdentitySource, Links, MeshIdentity};
 use verge_mesh_proto::settings::{Authority, REVOKED_NODE_PREFIX, SETTINGS_MAX, Setting};
 use verge_model::NodeId;
 use verge_runtime::clock::wall;
+
+/// A change exceeds the stamp of its key by at least this much. Signing a setting again adds 1, and so
+/// cannot overtake a change that the signer has not seen.
+const STAMP_STEP: u64 = 64;
 
 /// A key and its new value; `None` removes it.
 pub type Change = (String, Option<Bytes>);
@@ -38,8 +43,8 @@ pub struct Settings {
 struct Known {
     /// The greatest stamp that was seen or given.
     stamp: u64,
-    /// Whether each key has a value.
-    keys: BTreeMap<String, bool>,
+    /// The stamp of each key, and whether it has a value.
+    keys: BTreeMap<String, (u64, bool)>,
 }
 
 impl Issuers {
@@ -55,6 +60,13 @@ impl Issuers {
         self.current.get_or_init(|| links.identity_source());
     }
 
+    /// What authenticates relayed links under the same identity. `requires_proof` is `mesh.verify_relayed`.
+    #[must_use]
+    pub fn prover(self: &Arc<Self>, requires_proof: bool) -> Arc<RelayProver> {
+        let this = Arc::clone(self);
+        Arc::new(RelayProver::new(Arc::new(move || this.identity()), requires_proof))
+    }
+
     fn identity(&self) -> Option<MeshIdentity> {
         self.current.get().and_then(|current| current()).or_else(|| self.initial.clone())
     }
@@ -67,7 +79,9 @@ impl Authority for Issuers {
         }
         let identity = self.identity().ok_or("this node is in no mesh")?;
         let proof = (&setting.certificates[..], &setting.signature[..]);
+        // A setting that was signed again is older than the certificate.
         let at = UnixTime::since_unix_epoch(Duration::from_millis(setting.stamp));
+        let at = at.max(verge_mesh::valid_from(&setting.certificates));
         match identity.signer_of(&setting.signed_bytes(), proof, at)? {
             signer if signer == setting.issuer => Ok(()),
             signer => Err(format!("it is signed by {signer}")),
@@ -86,7 +100,7 @@ impl Settings {
     pub fn apply(&self, setting: &Setting) {
         let mut known = self.known.lock();
         known.stamp = known.stamp.max(setting.stamp);
-        known.keys.insert(setting.key.clone(), setting.value.is_some());
+        known.keys.insert(setting.key.clone(), (setting.stamp, setting.value.is_some()));
         if let Err(cause) = self.directory.apply(&setting.key, setting.value.as_deref()) {
             tracing::error!(key = setting.key, cause, "a setting is not understood");
         }
@@ -95,7 +109,7 @@ impl Settings {
     /// Whether a key has a value.
     #[must_use]
     pub fn has(&self, key: &str) -> bool {
-        self.known.lock().keys.get(key) == Some(&true)
+        self.known.lock().keys.get(key).is_some_and(|(_, is_set)| *is_set)
     }
 
     /// The names of the revoked nodes.
@@ -103,7 +117,7 @@ impl Settings {
     pub fn revoked_nodes(&self) -> Vec<String> {
         let known = self.known.lock();
         let from =
-            known.keys.range(REVOKED_NODE_PREFIX.to_owned()..).filter(|(_, is_set)| **is_set);
+            known.keys.range(REVOKED_NODE_PREFIX.to_owned()..).filter(|(_, (_, is_set))| *is_set);
         from.map_while(|(key, _)| key.strip_prefix(REVOKED_NODE_PREFIX)).map(Into::into).collect()
     }
 
@@ -133,15 +147,30 @@ impl Settings {
         if known.keys.len() + added > SETTINGS_MAX {
             return Err(format!("there would be more than {SETTINGS_MAX} settings"));
         }
-        known.stamp = wall().0.max(known.stamp.saturating_add(1));
+        let replaced = changes.iter().filter_map(|(key, _)| Some(known.keys.get(key)?.0)).max();
+        let least = replaced.map_or(0, |stamp| stamp.saturating_add(STAMP_STEP));
+        known.stamp = wall().0.max(known.stamp.saturating_add(1)).max(least);
         let stamp = known.stamp;
         drop(known);
+        self.signed(changes.into_iter().map(|change| (stamp, change)))
+    }
+
+    /// Signs stored settings as this node. Each then replaces its own copies, and no later change.
+    ///
+    /// # Errors
+    /// This node may not issue settings.
+    pub fn sign_again(&self, stored: Vec<Setting>) -> Result<Vec<Setting>, String> {
+        self.may_issue()?;
+        self.signed(stored.into_iter().map(|it| (it.stamp.saturating_add(1), (it.key, it.value))))
+    }
+
+    fn signed(&self, changes: impl Iterator<Item = (u64, Change)>) -> Result<Vec<Setting>, String> {
         let identity = self.issuers.identity();
         let signer =
             identity.as_ref().map(MeshIdentity::signer).transpose().map_err(|it| it.to_string())?;
         let certificates =
             Bytes::from(identity.as_ref().map(MeshIdentity::certificates).unwrap_or_default());
-        let sign = |(key, value): Change| {
+        let sign = |(stamp, (key, value)): (u64, Change)| {
             let (issuer, certificates) = (self.node.clone(), certificates.clone());
             let mut setting =
                 Setting { key, stamp, issuer, value, certificates, signature: Bytes::new() };
@@ -152,6 +181,6 @@ impl Settings {
             let too_large = "a name is over 1 KiB, or a value over 256 KiB".to_owned();
             if setting.is_within_limits() { Ok(setting) } else { Err(too_large) }
         };
-        changes.into_iter().map(sign).collect()
+        changes.map(sign).collect()
     }
 }

@@ -108,6 +108,16 @@ pub struct Caller {
 }
 
 impl Caller {
+    /// An error that may quote a payload, as this caller may read it. Another node's caller may be
+    /// any viewer.
+    #[must_use]
+    pub fn shown(&self, error: String) -> String {
+        match self.role >= AdminRole::Operator && self.standing == Standing::Trusted {
+            true => error,
+            false => "it failed; an operator at its node can read the cause".to_owned(),
+        }
+    }
+
     /// Refuses a caller who may not reach other nodes through this one.
     pub fn may_ask_peers(&self) -> Result<(), ApiError> {
         let why = match self.standing {
@@ -249,8 +259,7 @@ impl Guard {
             return anonymous(AdminRole::Viewer, Standing::Stranger);
         }
         if !rules.has_credentials() {
-            let is_forwarded = FORWARDING_HEADERS.iter().any(|name| headers.contains_key(*name));
-            let is_local = is_loopback(peer) && rules.knows_host(headers) && !is_forwarded;
+            let is_local = is_loopback(peer) && rules.knows_host(headers) && !is_forwarded(headers);
             return match is_local || is_under(path, &OPEN_PATHS) {
                 true if is_local => anonymous(AdminRole::Administrator, Standing::Trusted),
                 true => anonymous(AdminRole::Administrator, Standing::Stranger),
@@ -294,6 +303,12 @@ impl Guard {
         }
         Some(Caller { role: *roles.get(&name)?, name, standing: Standing::Trusted })
     }
+}
+
+/// Whether a proxy sent a request.
+#[must_use]
+pub fn is_forwarded(headers: &HeaderMap) -> bool {
+    FORWARDING_HEADERS.iter().any(|name| headers.contains_key(*name))
 }
 
 /// The least role that may make a request.

@@ -10,7 +10,7 @@ use verge_access::Template;
 use verge_config::security::{BackendSection, HttpMethod};
 use verge_connect::web;
 
-use super::{Driver, Fields, Purpose, Reply, Values, ca_certificates};
+use super::{Driver, Failure, Fields, Purpose, Reply, Values, ca_certificates};
 
 /// Largest response.
 const BODY_BYTES_MAX: u64 = 1 << 20;
@@ -115,34 +115,76 @@ impl Driver for Http {
         templates.flat_map(Template::names).map(str::to_owned).collect()
     }
 
-    async fn connect(&self) -> Result<(), String> {
+    async fn connect(&self) -> Result<(), Failure> {
         Ok(())
     }
 
-    async fn fetch(&self, (): &mut (), values: &Values) -> Result<Reply, String> {
-        let (agent, request) = (self.agent.clone(), self.request(values)?);
-        web::blocking(move || {
+    async fn fetch(&self, (): &mut (), values: &Values) -> Result<Reply, Failure> {
+        let (agent, request) = (self.agent.clone(), self.request(values).map_err(Failure::Fault)?);
+        let exchange = web::blocking(move || {
             let is_get = request.body().is_empty();
             let sent = if is_get { agent.run(request.map(drop)) } else { agent.run(request) };
-            reply(sent.map_err(|error| error.to_string())?)
-        })
-        .await
+            Ok(sent.map_err(failure).and_then(reply))
+        });
+        exchange.await.map_err(Failure::Fault)?
     }
 }
 
-fn reply(response: Response<ureq::Body>) -> Result<Reply, String> {
+fn failure(error: ureq::Error) -> Failure {
+    use ureq::Error::{BadUri, ConnectionFailed, HostNotFound, Io, Rustls, Timeout, Tls};
+    if matches!(error, Io(_) | Timeout(_) | HostNotFound | ConnectionFailed | Tls(_) | Rustls(_)) {
+        return Failure::Outage(error.to_string());
+    }
+    // The URL may hold a password.
+    Failure::Fault(if matches!(error, BadUri(_)) {
+        "the URL is invalid".to_owned()
+    } else {
+        error.to_string()
+    })
+}
+
+fn reply(mut response: Response<ureq::Body>) -> Result<Reply, Failure> {
     let allow = || Fields::from_iter([("result".to_owned(), "allow".into())]);
     match response.status().as_u16() {
+        200 => {}
         204 => return Ok(Reply::Decision(allow())),
+        // Any client can make a server say 408 or 429, so they are no outage either.
+        status @ (..300 | 408 | 425 | 429) => {
+            return Err(Failure::Fault(format!("HTTP status {status}")));
+        }
         status @ 300..500 => return Ok(Reply::Status(status)),
-        _ => {}
+        status => return Err(Failure::Outage(format!("HTTP status {status}"))),
     }
     let is_form = response.body().mime_type() == Some(FORM);
-    let body = web::body(Ok(response), BODY_BYTES_MAX)?;
+    let body =
+        response.body_mut().with_config().limit(BODY_BYTES_MAX).read_to_vec().map_err(failure)?;
     if is_form || body.is_empty() {
         let fields = form_urlencoded::parse(&body).into_owned();
         return Ok(Reply::Decision(fields.map(|(name, text)| (name, text.into())).collect()));
     }
     let fields = serde_json::from_slice(&body);
-    fields.map(Reply::Decision).map_err(|_| "the response is not a JSON object".to_owned())
+    fields
+        .map(Reply::Decision)
+        .map_err(|_| Failure::Fault("the response is not a JSON object".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_server_error_is_an_outage_and_a_request_to_slow_down_is_no_verdict() {
+        let kind = |status: u16, body: &str| {
+            let response =
+                Response::builder().status(status).body(ureq::Body::builder().data(body));
+            match reply(response.unwrap()) {
+                Ok(_) => "verdict",
+                Err(Failure::Fault(_)) => "fault",
+                Err(Failure::Outage(_)) => "outage",
+            }
+        };
+        assert_eq!([200, 204, 302, 403, 404].map(|status| kind(status, "{}")), ["verdict"; 5]);
+        assert_eq!([kind(408, ""), kind(429, ""), kind(200, "<html>")], ["fault"; 3]);
+        assert_eq!([500, 503].map(|status| kind(status, "")), ["outage"; 2]);
+    }
 }

@@ -8,15 +8,19 @@ use verge_access::Template;
 use verge_config::security::BackendSection;
 use verge_connect::web::client_config;
 
-use super::{Driver, Fields, Purpose, Reply, Values};
+use super::{Driver, Failure, Fields, Purpose, Reply, Values};
 
 /// Result codes (RFC 4511, appendix A).
+const SIZE_LIMIT_EXCEEDED: u32 = 4;
 const NO_SUCH_OBJECT: u32 = 32;
-const INVALID_CREDENTIALS: u32 = 49;
+const BUSY: u32 = 51;
+const UNAVAILABLE: u32 = 52;
 
-/// The attributes that are read, and the field of the decision that each becomes. The directory
-/// compares names without case, so the entry's own spelling names the client.
-const ATTRIBUTES: [(&str, &str); 2] = [("uid", "username"), ("isSuperuser", "is_superuser")];
+/// Results of a bind that are about the account: constraint violation, inappropriate authentication,
+/// invalid credentials, insufficient access and unwilling to perform.
+const REFUSALS: [u32; 5] = [19, 48, 49, 50, 53];
+
+const SUPERUSER: &str = "isSuperuser";
 
 pub(super) struct Ldap {
     url: String,
@@ -25,6 +29,8 @@ pub(super) struct Ldap {
     password: String,
     base_dn: Template,
     filter: Template,
+    /// The directory compares names loosely, so the first of these that an entry has names the client.
+    name_attributes: Vec<String>,
 }
 
 impl Ldap {
@@ -44,6 +50,7 @@ impl Ldap {
             password: password.unwrap_or_default().to_owned(),
             base_dn: template("base_dn", section.base_dn.as_deref().unwrap_or_default())?,
             filter,
+            name_attributes: name_attributes(section),
         })
     }
 
@@ -52,11 +59,15 @@ impl Ldap {
         ldap.simple_bind(&self.bind_dn, &self.password).await?.success()?;
         let base = values.render(&self.base_dn, ldap3::dn_escape);
         let filter = values.render(&self.filter, ldap3::ldap_escape);
-        let attributes = ATTRIBUTES.map(|(name, _)| name).to_vec();
+        let attributes: Vec<&str> =
+            self.name_attributes.iter().map(String::as_str).chain([SUPERUSER]).collect();
         let search = ldap.with_search_options(SearchOptions::new().sizelimit(2));
         let found = search.search(&base, Scope::Subtree, &filter, attributes).await?;
         if found.1.rc == NO_SUCH_OBJECT {
             return Ok(result("ignore"));
+        }
+        if found.1.rc == SIZE_LIMIT_EXCEEDED {
+            return Ok(result("deny"));
         }
         let (mut entries, _) = found.success()?;
         let Some(entry) = entries.pop().map(SearchEntry::construct) else {
@@ -67,16 +78,18 @@ impl Ldap {
             return Ok(result("deny"));
         }
         let bound = ldap.simple_bind(&entry.dn, values.get("password")).await?;
-        if bound.rc == INVALID_CREDENTIALS {
+        if REFUSALS.contains(&bound.rc) {
             return Ok(result("deny"));
         }
         bound.success()?;
         let mut fields = result("allow");
-        for (attribute, field) in ATTRIBUTES {
-            if let Some(value) = entry.attrs.get(attribute).and_then(|values| values.first()) {
-                fields.insert(field.to_owned(), value.as_str().into());
-            }
-        }
+        let first = |wanted: &str| {
+            let values = entry.attrs.iter().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
+            values.filter_map(|(_, values)| values.first()).min().map(|it| Value::from(it.as_str()))
+        };
+        let name = self.name_attributes.iter().find_map(|name| first(name));
+        fields.extend(name.map(|name| ("username".to_owned(), name)));
+        fields.extend(first(SUPERUSER).map(|flag| ("is_superuser".to_owned(), flag)));
         Ok(fields)
     }
 }
@@ -90,9 +103,9 @@ impl Driver for Ldap {
         names.map(str::to_owned).collect()
     }
 
-    async fn connect(&self) -> Result<Self::Connection, String> {
+    async fn connect(&self) -> Result<Self::Connection, Failure> {
         let connecting = LdapConnAsync::with_settings(self.settings.clone(), &self.url);
-        let (driving, ldap) = connecting.await.map_err(|error| error.to_string())?;
+        let (driving, ldap) = connecting.await.map_err(failed)?;
         let mut task = tokio::task::JoinSet::new();
         // Its error reaches the next request.
         task.spawn(async { drop(driving.drive().await) });
@@ -103,7 +116,45 @@ impl Driver for Ldap {
         &self,
         (ldap, _): &mut Self::Connection,
         values: &Values,
-    ) -> Result<Reply, String> {
-        self.decide(ldap, values).await.map(Reply::Decision).map_err(|error| error.to_string())
+    ) -> Result<Reply, Failure> {
+        self.decide(ldap, values).await.map(Reply::Decision).map_err(failed)
+    }
+}
+
+/// `name_field`; or else `uid`, and the attributes that the search compares with a placeholder.
+fn name_attributes(section: &BackendSection) -> Vec<String> {
+    if let Some(name) = &section.name_field {
+        return vec![name.clone()];
+    }
+    let search = format!("{},{}", section.filter, section.base_dn.as_deref().unwrap_or_default());
+    let compared = search.split(['(', ')', ',']).filter_map(|part| part.split_once('='));
+    let compared = compared
+        .filter(|(_, value)| ["${username}", "${clientid}", "${cert_common_name}"].contains(value));
+    ["uid"].into_iter().chain(compared.map(|(name, _)| name.trim())).map(str::to_owned).collect()
+}
+
+fn failed(error: LdapError) -> Failure {
+    let is_outage = if let LdapError::LdapResult { result } = &error {
+        [BUSY, UNAVAILABLE].contains(&result.rc)
+    } else {
+        !matches!(error, LdapError::FilterParsing | LdapError::DecodingUTF8)
+    };
+    Failure::of(is_outage, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_without_uid_is_named_by_the_attribute_that_found_it() {
+        let filter =
+            "(&(objectClass=user)(|(sAMAccountName=${username})(mail=${username})))".to_owned();
+        let section = BackendSection { filter, ..BackendSection::default() };
+        assert_eq!(name_attributes(&section), ["uid", "sAMAccountName", "mail"]);
+        assert_eq!(
+            name_attributes(&BackendSection { name_field: Some("cn".into()), ..section }),
+            ["cn"]
+        );
     }
 }

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
+use verge_broker_core::shard::api::logged;
 use verge_config::security::{BackendKind, BackendSection};
 use verge_model::feature::MissingFeature;
 use verge_runtime::clock::instant;
@@ -31,14 +32,35 @@ use verge_runtime::files::Secret;
 use self::pool::{Fetch, Pool};
 use super::cache::{Cache, Key};
 
-/// For this long after a failure, results within `offline_grace` are used without a new attempt.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// For this long after the server was silent, a request that `offline_grace` can serve waits only briefly.
+const OUTAGE_REMEMBERED: Duration = Duration::from_secs(5);
+
+/// That wait. The server is still asked, so that it decides as soon as it is back.
+const BRIEF_WAIT: Duration = Duration::from_millis(500);
 
 /// What a back end is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Authentication,
     Authorisation,
+}
+
+/// Why a request has no result.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Failure {
+    /// The server cannot be reached, is silent, or says that it is unavailable.
+    #[error("{0}")]
+    Outage(String),
+    /// It is there, and this request failed. `offline_grace` does not apply.
+    #[error("{0}")]
+    Fault(String),
+}
+
+impl Failure {
+    #[cfg(any(feature = "ldap", feature = "mysql", feature = "postgres", feature = "redis"))]
+    fn of(is_outage: bool, cause: String) -> Self {
+        if is_outage { Self::Outage(cause) } else { Self::Fault(cause) }
+    }
 }
 
 /// Named fields of a row or response.
@@ -49,7 +71,7 @@ pub(super) type Fields = Map<String, Value>;
 pub(super) enum Reply {
     /// A decision in the form of EMQX's HTTP contract.
     Decision(Fields),
-    /// An HTTP status from 300 to 499.
+    /// An HTTP status from 300 to 499 that is a verdict.
     Status(u16),
     /// The rows of a database.
     #[cfg_attr(
@@ -70,14 +92,14 @@ trait Driver: Send + Sync + 'static {
     /// The placeholders that requests use.
     fn placeholders(&self) -> Vec<String>;
 
-    fn connect(&self) -> impl Future<Output = Result<Self::Connection, String>> + Send;
+    fn connect(&self) -> impl Future<Output = Result<Self::Connection, Failure>> + Send;
 
     /// Sends one request. After an error the connection is dropped.
     fn fetch(
         &self,
         connection: &mut Self::Connection,
         values: &Values,
-    ) -> impl Future<Output = Result<Reply, String>> + Send;
+    ) -> impl Future<Output = Result<Reply, Failure>> + Send;
 }
 
 /// A server, and the results of type `T` that were derived from its replies.
@@ -87,7 +109,9 @@ pub(super) struct Backend<T> {
     placeholders: Vec<String>,
     pool: Box<dyn Fetch>,
     cache: Cache<T>,
-    failed_at: Mutex<Option<Instant>>,
+    outage_at: Mutex<Option<Instant>>,
+    /// Counts the server's answers.
+    answers: AtomicU64,
     pub(super) failures: AtomicU64,
 }
 
@@ -154,7 +178,8 @@ impl<T: Clone> Backend<T> {
             placeholders: pool.placeholders(),
             pool,
             cache: Cache::new(section.cache_entries_max),
-            failed_at: Mutex::default(),
+            outage_at: Mutex::default(),
+            answers: AtomicU64::new(0),
             failures: AtomicU64::new(0),
         })
     }
@@ -166,6 +191,11 @@ impl<T: Clone> Backend<T> {
 
     pub(super) fn uses(&self, placeholder: &str) -> bool {
         self.placeholders.iter().any(|name| name == placeholder)
+    }
+
+    /// The placeholder that holds the name which the server verifies.
+    pub(super) fn verified_name(&self) -> Option<&'static str> {
+        verified_name(&self.placeholders)
     }
 
     /// The values that a request needs, and the key of its result, which also covers `extra`.
@@ -181,11 +211,14 @@ impl<T: Clone> Backend<T> {
         (values, key)
     }
 
-    /// A result younger than `ttl`, or within `offline_grace` if the server has just failed.
-    pub(super) fn cached(&self, key: &Key, ttl: Duration) -> Option<T> {
-        let failed_at = *self.failed_at.lock();
-        let is_down = failed_at.is_some_and(|at| instant().duration_since(at) < RETRY_AFTER);
-        self.cache.get(key, if is_down { ttl.max(self.section.offline_grace.0.0) } else { ttl })
+    /// A result younger than `cache_ttl`.
+    pub(super) fn cached(&self, key: &Key) -> Option<T> {
+        self.cache.get(key, self.section.cache_ttl.0.0)
+    }
+
+    /// A result younger than `offline_grace`.
+    pub(super) fn within_grace(&self, key: &Key) -> Option<T> {
+        self.cache.get(key, self.section.offline_grace.0.0)
     }
 
     /// Remembers a result, or forgets the previous one.
@@ -193,20 +226,47 @@ impl<T: Clone> Backend<T> {
         self.cache.set(key, result);
     }
 
-    /// Asks the server.
-    pub(super) async fn fetch(&self, values: &Values) -> Result<Reply, String> {
-        let timeout = self.section.timeout.0.0;
-        let reply = tokio::time::timeout(timeout, self.pool.fetch(values)).await;
-        let reply = reply.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}")));
-        *self.failed_at.lock() = reply.is_err().then(instant);
+    /// Asks the server. `has_fallback` says that `offline_grace` can serve the request.
+    pub(super) async fn fetch(
+        &self,
+        values: &Values,
+        has_fallback: bool,
+    ) -> Result<Reply, Failure> {
+        let outage_at = *self.outage_at.lock();
+        let is_brief = has_fallback
+            && outage_at.is_some_and(|at| instant().duration_since(at) < OUTAGE_REMEMBERED);
+        let (timeout, answers) = (self.section.timeout.0.0, self.answers.load(Ordering::Relaxed));
+        let timeout = if is_brief { timeout.min(BRIEF_WAIT) } else { timeout };
+        let Ok(reply) = tokio::time::timeout(timeout, self.pool.fetch(values)).await else {
+            if self.answers.load(Ordering::Relaxed) != answers {
+                return Err(Failure::Fault(format!(
+                    "no answer within {timeout:?}, while others got one"
+                )));
+            }
+            if !is_brief {
+                *self.outage_at.lock() = Some(instant());
+            }
+            return Err(Failure::Outage(format!("no answer within {timeout:?}")));
+        };
+        if reply.is_ok() {
+            self.answers.fetch_add(1, Ordering::Relaxed);
+            *self.outage_at.lock() = None;
+        }
         reply
     }
 
     /// Counts and logs a failure.
-    pub(super) fn note_failure(&self, cause: &str) {
+    pub(super) fn note_failure(&self, cause: &Failure) {
         self.failures.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(backend = self.section.name(), cause, "a back end failed");
+        let cause = cause.to_string();
+        tracing::warn!(backend = self.section.name(), cause = logged(&cause), "a back end failed");
     }
+}
+
+/// A back end verifies only a name that its requests contain: the first of these.
+fn verified_name(placeholders: &[String]) -> Option<&'static str> {
+    let is_used = |name: &&str| placeholders.iter().any(|used| used == name);
+    ["username", "clientid", "cert_common_name"].into_iter().find(is_used)
 }
 
 fn ca_certificates(

@@ -1,5 +1,6 @@
 //! MySQL and MariaDB.
 
+use mysql_async::consts::ColumnType;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use serde_json::Value;
@@ -7,13 +8,22 @@ use verge_access::data::RULES_MAX;
 use verge_config::security::BackendSection;
 use verge_connect::mysql::{Connector, marker};
 
-use super::sql::Statement;
-use super::{Driver, Fields, Purpose, Reply, Values};
+use super::sql::{Statement, name_column};
+use super::{Driver, Failure, Fields, Purpose, Reply, Values, verified_name};
+
+/// The server has too many connections, is shutting down, or has ended this connection.
+const UNAVAILABLE: [u16; 4] = [1040, 1053, 1927, 4031];
 
 pub(super) struct Mysql {
     connector: Connector,
     statement: Statement,
+    /// For a login: the column with the stored name, and the statement to use if the result lacks it.
+    /// The usual collations ignore case, accents and trailing spaces, so that one compares bytes.
+    exact: Option<(String, String)>,
 }
+
+/// A connection, and whether it uses [`Mysql::exact`].
+pub(super) struct Connection(Conn, bool);
 
 impl Mysql {
     pub(super) fn new(
@@ -23,30 +33,50 @@ impl Mysql {
     ) -> Result<Self, String> {
         let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
         let statement = Statement::of(section, purpose, marker)?;
-        Ok(Self { connector, statement })
+        let name =
+            verified_name(&statement.parameters).filter(|_| purpose == Purpose::Authentication);
+        let marked = Statement::of(section, purpose, |_| "\0".to_owned())?.text;
+        let exact = name.map(|name| {
+            let marker = |it: &String| if it == name { "CAST(? AS BINARY)" } else { "?" };
+            let markers = statement.parameters.iter().map(marker).chain([""]);
+            let text = marked.split('\0').zip(markers).flat_map(<[&str; 2]>::from).collect();
+            (name_column(section), text)
+        });
+        Ok(Self { connector, statement, exact })
     }
 }
 
 impl Driver for Mysql {
-    type Connection = Conn;
+    type Connection = Connection;
 
     fn placeholders(&self) -> Vec<String> {
         self.statement.parameters.clone()
     }
 
-    async fn connect(&self) -> Result<Conn, String> {
-        self.connector.connect().await.map_err(|error| error.to_string())
+    async fn connect(&self) -> Result<Connection, Failure> {
+        let mut conn = self.connector.connect().await.map_err(failed)?;
+        let Some((column, _)) = &self.exact else { return Ok(Connection(conn, false)) };
+        let prepared = conn.prep(self.statement.text.as_str()).await.map_err(failed)?;
+        let has_name =
+            prepared.columns().iter().any(|it| it.name_str().eq_ignore_ascii_case(column));
+        Ok(Connection(conn, !has_name))
     }
 
-    async fn fetch(&self, connection: &mut Conn, values: &Values) -> Result<Reply, String> {
+    async fn fetch(
+        &self,
+        Connection(conn, is_exact): &mut Connection,
+        values: &Values,
+    ) -> Result<Reply, Failure> {
         let names = self.statement.parameters.iter();
         let parameters: Vec<mysql_async::Value> =
             names.map(|name| values.get(name).into()).collect();
-        let result = connection.exec_iter(self.statement.text.as_str(), parameters).await;
-        let (mut result, mut rows) = (result.map_err(|error| error.to_string())?, Vec::new());
-        while let Some(row) = result.next().await.map_err(|error| error.to_string())? {
+        let text =
+            self.exact.as_ref().filter(|_| *is_exact).map_or(&self.statement.text, |it| &it.1);
+        let (mut result, mut rows) =
+            (conn.exec_iter(text.as_str(), parameters).await.map_err(failed)?, Vec::new());
+        while let Some(row) = result.next().await.map_err(failed)? {
             if rows.len() == RULES_MAX {
-                return Err(format!("more than {RULES_MAX} rows"));
+                return Err(Failure::Fault(format!("more than {RULES_MAX} rows")));
             }
             rows.push(fields(&row));
         }
@@ -54,9 +84,27 @@ impl Driver for Mysql {
     }
 }
 
+fn failed(error: mysql_async::Error) -> Failure {
+    use mysql_async::{DriverError, Error};
+    match &error {
+        // The message for a bad value repeats it, and it may be a password.
+        Error::Server(server) if server.state.starts_with("22") => {
+            Failure::Fault(format!("error {}", server.code))
+        }
+        Error::Server(server) => Failure::of(UNAVAILABLE.contains(&server.code), error.to_string()),
+        Error::Io(_) | Error::Driver(DriverError::ConnectionClosed) => {
+            Failure::Outage(error.to_string())
+        }
+        Error::Driver(_) | Error::Other(_) | Error::Url(_) => Failure::Fault(error.to_string()),
+    }
+}
+
 fn fields(row: &Row) -> Fields {
     use mysql_async::Value::{Bytes, Int, UInt};
     let cell = |at: usize| match row.as_ref(at) {
+        Some(Bytes(bytes)) if row.columns_ref()[at].column_type() == ColumnType::MYSQL_TYPE_BIT => {
+            bytes.iter().fold(0, |number: u64, byte| number << 8 | u64::from(*byte)).into()
+        }
         Some(Bytes(bytes)) => String::from_utf8_lossy(bytes).into(),
         Some(Int(number)) => Value::from(*number),
         Some(UInt(number)) => Value::from(*number),

@@ -6,12 +6,12 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use verge_config::security::BackendSection;
 
-use super::{Driver, Reply, Values};
+use super::{Driver, Failure, Reply, Values};
 
 /// Most requests that run or wait for a connection. Further ones fail at once.
 const REQUESTS_MAX: usize = 8_192;
 
-type Fetching<'a> = Pin<Box<dyn Future<Output = Result<Reply, String>> + Send + 'a>>;
+type Fetching<'a> = Pin<Box<dyn Future<Output = Result<Reply, Failure>> + Send + 'a>>;
 
 /// A pool of any driver.
 pub(super) trait Fetch: Send + Sync {
@@ -42,7 +42,7 @@ impl<D: Driver> Pool<D> {
         &self,
         mut connection: D::Connection,
         values: &Values,
-    ) -> Result<Reply, String> {
+    ) -> Result<Reply, Failure> {
         let reply = self.driver.fetch(&mut connection, values).await?;
         self.idle.lock().push(connection);
         Ok(reply)
@@ -56,14 +56,16 @@ impl<D: Driver> Fetch for Pool<D> {
 
     fn fetch<'a>(&'a self, values: &'a Values) -> Fetching<'a> {
         Box::pin(async move {
-            let _request = self.requests.try_acquire().map_err(|_| "too many requests wait")?;
-            let _turn = self.connections.acquire().await.map_err(|error| error.to_string())?;
-            // The server may have closed an idle connection, so its failure is not final.
+            let full = |_| Failure::Fault("too many requests wait".to_owned());
+            let _request = self.requests.try_acquire().map_err(full)?;
+            let _turn = self.connections.acquire().await;
+            // The server may have closed an idle connection, so its outage is not final.
             let idle = self.idle.lock().pop();
-            if let Some(connection) = idle
-                && let Ok(reply) = self.fetch_on(connection, values).await
-            {
-                return Ok(reply);
+            if let Some(connection) = idle {
+                match self.fetch_on(connection, values).await {
+                    Err(Failure::Outage(_)) => {}
+                    answered => return answered,
+                }
             }
             self.fetch_on(self.driver.connect().await?, values).await
         })

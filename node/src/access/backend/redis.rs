@@ -8,7 +8,7 @@ use verge_access::Template;
 use verge_config::security::BackendSection;
 use verge_connect::redis::Connector;
 
-use super::{Driver, Fields, Purpose, Reply, Values};
+use super::{Driver, Failure, Fields, Purpose, Reply, Values};
 
 pub(super) struct Redis {
     connector: Connector,
@@ -48,17 +48,16 @@ impl Driver for Redis {
         self.key.names().map(str::to_owned).collect()
     }
 
-    async fn connect(&self) -> Result<MultiplexedConnection, String> {
-        self.connector.connect().await.map_err(|error| error.to_string())
+    async fn connect(&self) -> Result<MultiplexedConnection, Failure> {
+        self.connector.connect().await.map_err(failed)
     }
 
     async fn fetch(
         &self,
         connection: &mut MultiplexedConnection,
         values: &Values,
-    ) -> Result<Reply, String> {
+    ) -> Result<Reply, Failure> {
         let key = values.render(&self.key, Cow::Borrowed);
-        let failed = |error: redis::RedisError| error.to_string();
         let pairs: Vec<(String, String)> = if self.fields.is_empty() {
             redis::cmd("HGETALL").arg(key).query_async(connection).await.map_err(failed)?
         } else {
@@ -77,6 +76,11 @@ impl Driver for Redis {
             Purpose::Authorisation => pairs.map(rule).collect(),
         }))
     }
+}
+
+fn failed(error: redis::RedisError) -> Failure {
+    let is_unavailable = matches!(error.code(), Some("LOADING" | "MASTERDOWN" | "CLUSTERDOWN"));
+    Failure::of(error.is_io_error() || is_unavailable, error.to_string())
 }
 
 /// An allow rule from a filter and its action, which may be JSON, or a number as in EMQX 4.

@@ -24,3 +24,8 @@ impl Statement {
         Ok(Self { text, parameters })
     }
 }
+
+/// The column with the stored spelling of a client's name.
+pub(super) fn name_column(section: &BackendSection) -> String {
+    section.name_field.clone().unwrap_or("username".to_owned())
+}

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use jsonwebtoken::jwk::{Jwk, PublicKeyUse};
+use jsonwebtoken::jwk::{Jwk, KeyOperations, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind, Header};
 use ring::{hmac, signature};
 use rustls::pki_types::SubjectPublicKeyInfoDer;
@@ -18,6 +18,8 @@ use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 pub(super) struct Key {
     pub(super) id: Option<String>,
     key: DecodingKey,
+    /// The one algorithm that its issuer uses it with.
+    algorithm: Option<Algorithm>,
 }
 
 impl Key {
@@ -31,7 +33,7 @@ impl Key {
         };
         let key =
             DecodingKey::from_secret(&bytes).map_err(|error| format!("secret_file: {error}"))?;
-        Ok(Self { id: None, key })
+        Ok(Self { id: None, key, algorithm: None })
     }
 
     /// The key of a PEM file with a public key or a certificate.
@@ -57,16 +59,20 @@ impl Key {
                 "public_key_file = {path:?}: no RSA, ECDSA or Ed25519 PUBLIC KEY or CERTIFICATE"
             )
         };
-        key.map(|key| Self { id: None, key }).ok_or_else(unusable)
+        key.map(|key| Self { id: None, key, algorithm: None }).ok_or_else(unusable)
     }
 
     /// A public signing key of a key set; `None` for any other entry.
     pub(super) fn of_jwk(entry: serde_json::Value) -> Option<Self> {
+        // RFC 7517, sections 4.2 to 4.4. RFC 9864 gives EdDSA a second name.
+        let named = entry["alg"].as_str().map(|name| name.replace("Ed25519", "EdDSA").parse());
+        let algorithm = named.transpose().ok()?;
         let jwk: Jwk = serde_json::from_value(entry).ok()?;
         let key =
             DecodingKey::from_jwk(&jwk).ok().filter(|key| key.family() != AlgorithmFamily::Hmac)?;
-        let signs = jwk.common.public_key_use != Some(PublicKeyUse::Encryption);
-        signs.then_some(Self { id: jwk.common.key_id, key })
+        let signs = jwk.common.public_key_use != Some(PublicKeyUse::Encryption)
+            && jwk.common.key_operations.is_none_or(|all| all.contains(&KeyOperations::Verify));
+        signs.then_some(Self { id: jwk.common.key_id, key, algorithm })
     }
 
     /// Whether this key signed a token. The key, not the token, selects the family of algorithms.
@@ -95,6 +101,7 @@ impl Key {
             DecodingKeyKind::SecretOrDer(_) => with(parameters),
         };
         match (self.key.family(), header.alg) {
+            _ if self.algorithm.is_some_and(|algorithm| algorithm != header.alg) => false,
             (AlgorithmFamily::Hmac, Algorithm::HS256) => mac(hmac::HMAC_SHA256),
             (AlgorithmFamily::Hmac, Algorithm::HS384) => mac(hmac::HMAC_SHA384),
             (AlgorithmFamily::Hmac, Algorithm::HS512) => mac(hmac::HMAC_SHA512),

@@ -6,14 +6,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 use verge_access::ban::{Ban, BanKind};
 use verge_access::directory::ban_key;
 use verge_config::text::{Span, Text};
-use verge_model::UnixMillis;
+use verge_model::principal::{is_valid_part, realm_of_mountpoint};
+use verge_model::{Principal, UnixMillis};
 use verge_runtime::clock::{rfc3339, wall};
 use verge_service::admin::guard::Caller;
-use verge_service::admin::page::{Page, PageQuery};
+use verge_service::admin::page::{ApiError, Page, PageQuery};
 
 use crate::admin::settings::{Changed, Outcome, invalid, removed};
 use crate::admin::{Body, Shared};
@@ -27,6 +28,9 @@ pub(super) struct BanAnswer {
     #[schema(value_type = String)]
     kind: BanKind,
     who: String,
+    /// The one realm in which it holds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    realm: Option<String>,
     /// Who made it.
     by: String,
     reason: String,
@@ -42,6 +46,8 @@ pub(super) struct NewBan {
     #[schema(value_type = String, example = "clientid")]
     kind: BanKind,
     who: String,
+    /// Limits a ban of a `username`, `clientid` or `cert_common_name` to one realm.
+    realm: Option<String>,
     #[serde(default)]
     reason: String,
     /// RFC 3339, or seconds since 1970.
@@ -49,6 +55,13 @@ pub(super) struct NewBan {
     until: Value,
     #[schema(value_type = Option<Value>, example = "10m")]
     duration: Option<Text<Span>>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct RealmQuery {
+    /// The realm to which the ban is limited.
+    realm: Option<String>,
 }
 
 /// Bans in force
@@ -66,7 +79,8 @@ pub(super) async fn list(
     let time = |at| rfc3339(UnixMillis(at));
     let view = |Ban { kind, who, by, reason, at, until }| BanAnswer {
         kind,
-        who,
+        who: Principal::parse(&who).name.unwrap_or_default().to_owned(),
+        realm: Principal::parse(&who).realm.map(str::to_owned),
         by,
         reason,
         at: time(at),
@@ -91,7 +105,7 @@ pub(super) async fn add(
     if until.is_some_and(|until| until <= now.0 || until > UNTIL_MAX) {
         return Err(invalid("until: must be in the future, and before the year 10000"));
     }
-    let who = new.kind.normalise(&new.who).map_err(invalid)?;
+    let who = subject(new.kind, &new.who, new.realm.as_deref())?;
     let key = ban_key(new.kind, &who);
     let ban = Ban { kind: new.kind, who, by: caller.name, reason: new.reason, at: now.0, until };
     admin.set(key, &ban, None).await
@@ -99,20 +113,35 @@ pub(super) async fn add(
 
 /// Lift a ban
 #[utoipa::path(delete, path = "/api/v1/bans/{as}/{*who}", tag = "bans",
-    params(("as" = String, Path), ("who" = String, Path)),
+    params(("as" = String, Path), ("who" = String, Path), RealmQuery),
     responses((status = OK, body = Outcome)))]
 pub(super) async fn remove(
     State(admin): Shared,
     Path((kind, who)): Path<(String, String)>,
+    Query(RealmQuery { realm }): Query<RealmQuery>,
 ) -> Changed {
     let kind: BanKind =
         serde_json::from_value(kind.into()).map_err(|it| invalid(it.to_string()))?;
-    let key = ban_key(kind, &kind.normalise(&who).map_err(invalid)?);
+    let key = ban_key(kind, &subject(kind, &who, realm.as_deref())?);
     let flapping = admin.access.policy().flapping.filter(|_| kind == BanKind::Clientid);
     if flapping.is_some_and(|flapping| flapping.lift(&who)) && !admin.settings.has(&key) {
         return removed(key);
     }
     admin.unset(key).await
+}
+
+/// Whom a ban names, in the spelling under which it is kept.
+fn subject(kind: BanKind, who: &str, realm: Option<&str>) -> Result<String, ApiError> {
+    let who = kind.normalise(who).map_err(invalid)?;
+    let is_name = matches!(kind, BanKind::Username | BanKind::Clientid | BanKind::CertCommonName);
+    match realm.map(realm_of_mountpoint) {
+        None => Ok(who),
+        Some(_) if !is_name => Err(invalid("realm: needs username, clientid or cert_common_name")),
+        Some(realm) if realm.is_empty() || !is_valid_part(realm) => {
+            Err(invalid("realm: expected a name"))
+        }
+        Some(realm) => Ok(Principal::text(&who, Some(realm), None).to_string()),
+    }
 }
 
 fn until_of(value: &Value) -> Result<Option<u64>, &'static str> {

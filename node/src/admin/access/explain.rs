@@ -7,17 +7,21 @@ use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+use verge_access::context::NameSource;
 use verge_access::password::name::prepare;
 use verge_access::password::{PasswordCheck, PasswordVerdict};
 use verge_access::{Action, Client, Login, Request};
 use verge_broker_core::router::parts::FilterParts;
-use verge_model::Millis;
+use verge_model::principal::realm_of_mountpoint;
+use verge_model::{Millis, Principal};
 use verge_runtime::clock::wall;
 use verge_service::admin::page::ApiError;
 
-use crate::access::{Access, Attempt, PeerCertificate};
+use crate::access::{Access, Attempt, PeerCertificate, unchecked};
 use crate::admin::settings::{blocking, invalid, unavailable};
 use crate::admin::{Body, Shared};
+
+const NOT_ANONYMOUS: &str = "anonymous clients are not allowed";
 
 /// The client and its request. Without a password or certificate, the user name is taken as proven.
 #[derive(Deserialize, ToSchema)]
@@ -95,25 +99,39 @@ pub(super) async fn test(
     };
     let peer = SocketAddr::new(test.peerhost.unwrap_or(Ipv4Addr::LOCALHOST.into()), 0);
     let found = admin.listeners.find(test.listener.as_deref());
-    let mut attempt = found.ok_or_else(|| invalid("listener: no such listener"))?.attempt(peer);
+    let listener = found.ok_or_else(|| invalid("listener: no such listener"))?;
+    let (mut attempt, is_unchecked) = (listener.attempt(peer), listener.trusts_username());
     attempt.client_id.clone_from(&test.clientid);
     attempt.username.clone_from(&test.username);
     attempt.password = test.password.clone().map(Into::into);
     attempt.certificate =
         test.cert_common_name.as_deref().map(|it| PeerCertificate::named(it.into()));
     let access = Arc::clone(&admin.access);
-    let answer =
-        admin.access.run(async move { decide(&access, &attempt, &test, action).await }).await;
+    let answer = admin
+        .access
+        .run(async move { decide(&access, (&attempt, is_unchecked), &test, action).await })
+        .await;
     answer.ok_or_else(|| unavailable("the node is shutting down"))?.map(Json)
 }
 
 async fn decide(
     access: &Access,
-    attempt: &Attempt,
+    (attempt, is_unchecked): (&Attempt, bool),
     test: &Test,
     action: Action,
 ) -> Result<Explanation, ApiError> {
-    let (principal, by, mut login) = authenticate(access, attempt).await?;
+    let (principal, by, mut login) = match is_unchecked {
+        true => {
+            let (admitted, login) = unchecked(attempt, None);
+            let name = admitted.map(|_| attempt.username.as_deref().unwrap_or_default().into());
+            (
+                name.map_err(|_| NOT_ANONYMOUS.to_owned()),
+                "listeners.trust_username".to_owned(),
+                login,
+            )
+        }
+        false => authenticate(access, attempt).await?,
+    };
     let principal = match principal {
         Ok(principal) => principal,
         Err(cause) => return Ok(refused(by, cause)),
@@ -122,8 +140,18 @@ async fn decide(
     let username = Some(&*principal).filter(|name| !name.is_empty());
     let (peer, listener) = (attempt.peer, &*attempt.listener);
     let client = Client { client_id: &attempt.client_id, username, peer, listener, login: &login };
+    if let Some(prefix) = attempt.access.mountpoint.as_ref().and_then(|it| it.mountpoint(&client)) {
+        login.change_context(|context| {
+            context.realm.get_or_insert_with(|| realm_of_mountpoint(&prefix).into());
+        });
+    }
+    let client = Client { client_id: &attempt.client_id, username, peer, listener, login: &login };
     if let Some(ban) = access.directory().ban_of(&client, wall().0) {
-        let by = format!("ban {} {}", ban.kind.as_str(), ban.who);
+        let by = format!(
+            "ban {} {}",
+            ban.kind.as_str(),
+            Principal::parse(&ban.who).name.unwrap_or_default()
+        );
         return Ok(refused(by, ban.reason.clone()));
     }
     let authentication =
@@ -131,10 +159,13 @@ async fn decide(
     let mut answer = Explanation { authentication, authorization: None };
     if let Some(topic) = &test.topic {
         let topic =
-            topic.strip_prefix("$queue/").map_or(topic.clone(), |it| format!("$share/q/{it}"));
+            topic.strip_prefix("$queue/").map_or(topic.clone(), |it| format!("$share/$queue/{it}"));
         let parts = FilterParts::of(&topic);
+        let unscoped = topic.replacen(&[parts.prefix, parts.filter].concat(), parts.filter, 1);
         let (action, topic) = match action {
-            Action::Subscribe if parts.shared || parts.exclusive => (Action::Share, parts.filter),
+            Action::Subscribe if parts.shared || parts.exclusive => {
+                (Action::Share, unscoped.as_str())
+            }
             Action::Subscribe => (action, parts.filter),
             Action::Publish | Action::Share | Action::Receive => (action, without_delay(&topic)),
         };
@@ -154,7 +185,11 @@ async fn authenticate(
     let plain = |principal, by: &str| Ok((principal, by.to_owned(), attempt.login()));
     let name = attempt.username.as_deref();
     if let (Some(name), None, None) = (name, &attempt.password, named) {
-        return plain(Ok(name.into()), "not checked: no password was given");
+        let mut login = attempt.login();
+        if access.directory().user(name).is_some_and(|user| user.password.is_some()) {
+            login.change_context(|context| context.name = NameSource::Builtin);
+        }
+        return Ok((Ok(name.into()), "not checked: no password was given".to_owned(), login));
     }
     if access.state().has_chain() {
         let verdict = access.authenticate(attempt).await;
@@ -176,7 +211,7 @@ async fn authenticate(
         );
     }
     let claimed = name.filter(|_| access.policy().trusts_claimed_names).unwrap_or_default();
-    let refused = "anonymous clients are not allowed".to_owned();
+    let refused = NOT_ANONYMOUS.to_owned();
     plain(attempt.allow_anonymous.then(|| claimed.into()).ok_or(refused), "auth.allow_anonymous")
 }
 

@@ -16,6 +16,8 @@ use super::users;
 use crate::admin::Shared;
 use crate::admin::settings::{Changed, Outcome, blocking, changed, invalid};
 
+const NO_ROLES: &str = "roles: expected names, separated by commas or as a JSON list";
+
 /// A row, and where it is in the file.
 type Row = (String, Map<String, Value>);
 
@@ -106,11 +108,15 @@ fn change(
         (None, Some(password)) => users::hash(&password),
         (None, None) => return Err("password_hash or password is missing".to_owned()),
     };
-    let roles = match text("roles") {
-        Some(roles) => {
+    let roles = match (text("roles"), row.get("roles")) {
+        (Some(roles), _) if !roles.trim_start().starts_with('[') => {
             roles.split([',', ' ']).filter(|it| !it.is_empty()).map(Into::into).collect()
         }
-        None => directory.user(name).map(|user| user.roles.clone()).unwrap_or_default(),
+        (Some(list), _) => serde_json::from_str(&list).map_err(|_| NO_ROLES)?,
+        (None, Some(list @ (Value::Array(_) | Value::Object(_)))) => {
+            serde_json::from_value(list.clone()).map_err(|_| NO_ROLES)?
+        }
+        (None, _) => directory.user(name).map(|user| user.roles.clone()).unwrap_or_default(),
     };
     let is_superuser =
         text("is_superuser").is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
@@ -144,6 +150,11 @@ mod tests {
         }
         let user: User = serde_json::from_slice(plain.unwrap()[0].1.as_ref().unwrap()).unwrap();
         assert!(user.is_superuser && user.password.unwrap().verify(b"bc"));
+        let with_roles = |roles| {
+            imported(&format!(r#"[{{"user_id":"u","password_hash":"{HASH}","roles":{roles}}}]"#))
+        };
+        assert_eq!(with_roles(r#"["a","b"]"#), with_roles(r#""a,b""#));
+        assert!(with_roles("[1]").unwrap_err().starts_with("entry 1: roles: "));
         let said = imported(&format!("user_id,password_hash\nu,{HASH}\nv,12\n")).unwrap_err();
         assert!(said.starts_with("line 3: not a sha256 hash"), "{said}");
     }

@@ -68,6 +68,7 @@ pub(super) async fn reissue(State(admin): Shared) -> Changed {
     let stored = blocking(move || Setting::load_all(&*store)).await?;
     let stored = stored.map_err(|error| unavailable(&error.to_string()))?;
     let count = stored.len();
-    admin.issue(stored.into_iter().map(|setting| (setting.key, setting.value)).collect()).await?;
+    let settings = Arc::clone(&admin.settings);
+    admin.publish_signed(blocking(move || settings.sign_again(stored)).await?).await?;
     changed(format!("{count} settings"), Outcome { reissued: Some(count), ..<_>::default() })
 }

@@ -58,7 +58,7 @@ impl Link {
     pub(super) async fn open(
         listener: &InnerListener,
         client: &ClientKey,
-        peer: SocketAddr,
+        origin: (SocketAddr, verge_access::Login),
     ) -> Result<Self, ApiError> {
         let connect = Connect {
             version: ProtocolVersion::V5,
@@ -75,7 +75,7 @@ impl Link {
         Packet::Connect(connect)
             .encode(ProtocolVersion::V5, &mut bytes)
             .map_err(ApiError::invalid)?;
-        let stream = listener.open(client, peer, bytes.into()).await;
+        let stream = listener.open_as(client, origin, bytes.into()).await;
         let stream = stream
             .map_err(|error| ApiError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()))?;
         let (input, output, messages, released) = <_>::default();

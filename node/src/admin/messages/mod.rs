@@ -30,7 +30,7 @@ use verge_mqtt_proto::{
     QoS, ReasonCode, RetainHandling, SubscriptionOptions, TopicFilter, TopicName,
 };
 use verge_runtime::clock::instant;
-use verge_service::admin::guard::{ANONYMOUS, Caller};
+use verge_service::admin::guard::{ANONYMOUS, Caller, is_forwarded};
 use verge_service::admin::page::{ApiError, status_of};
 
 use self::body::Message;
@@ -88,6 +88,8 @@ struct SubscribeQuery {
 struct Sender {
     client: ClientKey,
     peer: SocketAddr,
+    /// Whether `peer` is a proxy.
+    is_forwarded: bool,
     /// The request's `traceparent` header.
     trace: Option<TraceParent>,
 }
@@ -162,18 +164,22 @@ async fn request(
     let topic = given.response_topic.get_or_insert_with(|| format!("api/responses/{id}")).clone();
     TopicName::parse(&topic)
         .map_err(|error| ApiError::invalid(format!("response_topic: {error}")))?;
+    // A mounted client answers below its mountpoint.
+    let mountpoints = admin.access.state().realms.mountpoints_in(&message.topic);
+    let mounted: Vec<String> = mountpoints.into_iter().map(|it| format!("{it}{topic}")).collect();
     let exchange = async {
         let mut link = sender.connect(&admin).await?;
         let options = SubscriptionOptions::at(QoS::AtLeastOnce);
-        link.subscribe(
-            &topic,
-            SubscriptionOptions {
-                no_local: true,
-                retain_handling: RetainHandling::DoNotSend,
-                ..options
-            },
-        )
-        .await?;
+        let options = SubscriptionOptions {
+            no_local: true,
+            retain_handling: RetainHandling::DoNotSend,
+            ..options
+        };
+        link.subscribe(&topic, options).await?;
+        for topic in &mounted {
+            // The caller may have no permission there.
+            let _ = link.subscribe(topic, options).await;
+        }
         let reason = sender.publish(&admin, &mut link, vec![message]).await?[0];
         if reason.is_error() {
             return Err(reason.into());
@@ -183,7 +189,7 @@ async fn request(
             let response = link.message().await?;
             let is_ours =
                 response.properties.correlation_data.as_ref().is_none_or(|it| *it == correlation);
-            if is_ours && response.topic == topic {
+            if is_ours && (response.topic == topic || mounted.contains(&response.topic)) {
                 return Ok(Json(response));
             }
         }
@@ -227,7 +233,11 @@ async fn subscribe(
 
 impl Sender {
     async fn connect(&self, admin: &Admin) -> Result<Link, ApiError> {
-        Link::open(&admin.inner, &self.client, self.peer).await
+        Link::open(&admin.inner, &self.client, (self.peer, self.login())).await
+    }
+
+    fn login(&self) -> Login {
+        Login { behind_proxy: self.is_forwarded, ..Login::default() }
     }
 
     async fn publish_alone(
@@ -281,12 +291,11 @@ impl Sender {
     /// Repeats the shard's decision about a message at QoS 0, which MQTT does not report.
     async fn may_publish(&self, admin: &Admin, message: Message) -> bool {
         let (access, key, peer) = (admin.access.clone(), self.client.clone(), self.peer);
+        let login = self.login();
         let deciding = async move {
-            let (login, username) =
-                (Login::default(), Some(&*key.principal).filter(|it| !it.is_empty()));
             let client = Client {
                 client_id: &key.client_id,
-                username,
+                username: key.name(),
                 peer,
                 listener: API_LISTENER,
                 login: &login,
@@ -314,6 +323,7 @@ impl<S: Sync> FromRequestParts<S> for Sender {
         Ok(Self {
             client: ClientKey { principal: principal.into(), client_id: client_id.into() },
             peer,
+            is_forwarded: is_forwarded(&parts.headers),
             trace,
         })
     }

@@ -8,6 +8,8 @@ use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use verge_broker_core::shard::api::{Answer, ClientFilter, ClientView, Mail, Query, ShardIndex};
+use verge_model::Principal;
+use verge_model::principal::realm_of_mountpoint;
 use verge_service::admin::guard::{Caller, Standing};
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 
@@ -26,8 +28,34 @@ pub(crate) struct NameQuery {
     client: Option<String>,
     /// A part of that name.
     search: Option<String>,
-    /// The principal.
+    /// The verified name.
     username: Option<String>,
+    /// The realm.
+    realm: Option<String>,
+}
+
+/// The realm of a client that a path names.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct RealmQuery {
+    /// Any, if left out.
+    realm: Option<String>,
+}
+
+impl RealmQuery {
+    pub(super) fn realm(&self) -> Option<&str> {
+        self.realm.as_deref().map(realm_of_mountpoint)
+    }
+
+    /// The filter of the clients of a name.
+    pub(super) fn filter(&self, name: &str) -> Box<ClientFilter> {
+        let query = NameQuery {
+            client: Some(name.to_owned()),
+            realm: self.realm.clone(),
+            ..<_>::default()
+        };
+        Box::new(query.into())
+    }
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -56,7 +84,11 @@ pub(crate) struct Kicked {
 }
 
 impl From<NameQuery> for ClientFilter {
-    fn from(NameQuery { client, search, username }: NameQuery) -> Self {
+    fn from(NameQuery { client, search, username, realm }: NameQuery) -> Self {
+        let name = username.as_deref().unwrap_or_default();
+        let in_realm =
+            realm.map(|it| Principal::text(name, Some(realm_of_mountpoint(&it)), None).to_string());
+        let username = in_realm.or(username);
         Self { client, search, username, ip: None }
     }
 }
@@ -96,14 +128,15 @@ pub(in crate::admin) async fn clients(
 
 /// End a client's connection
 #[utoipa::path(post, path = "/api/v1/clients/{id}/kick", tag = "clients",
-    params(("id" = String, Path, description = "A ClientId, or `principal/ClientId`"), NodeQuery),
+    params(("id" = String, Path, description = "A ClientId, or `principal/ClientId`"), RealmQuery, NodeQuery),
     responses((status = OK, body = Kicked)))]
 pub(in crate::admin) async fn kick(
     State(admin): Shared,
     Path(id): Path<String>,
+    UrlQuery(realm): UrlQuery<RealmQuery>,
 ) -> Result<Json<Kicked>, ApiError> {
     let (views, kicked) =
-        admin.some_clients(Query::ClientsOf(ClientFilter::named(&id).into(), usize::MAX)).await?;
+        admin.some_clients(Query::ClientsOf(realm.filter(&id), usize::MAX)).await?;
     if kicked == 0 {
         return Err(ApiError::new(
             StatusCode::NOT_FOUND,

@@ -8,11 +8,12 @@ use axum::http::StatusCode;
 use serde::Serialize;
 use tokio::sync::oneshot;
 use utoipa::ToSchema;
-use verge_broker_core::shard::api::{Answer, ClientFilter, Query, SessionView};
+use verge_broker_core::shard::api::{Answer, Query, SessionView};
 use verge_mesh_proto::{FragmentState, RegistryEntry};
 use verge_model::{Claim, ClientKey, NodeKey};
 use verge_service::admin::page::ApiError;
 
+use super::clients::RealmQuery;
 use crate::admin::mesh_wide::NodeQuery;
 use crate::admin::views::SessionAnswer;
 use crate::admin::{Admin, Shared};
@@ -67,6 +68,9 @@ pub struct OwnerAnswer {
     clean: bool,
 }
 
+/// Most realms in which the registry is asked for a client.
+const KEYS_ASKED_MAX: usize = 32;
+
 /// A log of a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct FragmentAnswer {
@@ -85,18 +89,34 @@ pub struct HomeAnswer {
 ///
 /// A ClientId alone finds the session of a named user only if this node has it.
 #[utoipa::path(get, path = "/api/v1/sessions/{client}", tag = "clients",
-    params(("client" = String, Path, description = "A ClientId, or `principal/ClientId`"), NodeQuery),
+    params(("client" = String, Path, description = "A ClientId, or `principal/ClientId`"), RealmQuery, NodeQuery),
     responses((status = OK, body = FoundAnswer)))]
 pub(in crate::admin) async fn session(
     State(admin): Shared,
     Path(id): Path<String>,
+    axum::extract::Query(realm): axum::extract::Query<RealmQuery>,
 ) -> Result<Json<FoundAnswer>, ApiError> {
-    let answers = admin.ask(Query::SessionsOf(ClientFilter::named(&id).into())).await?.into_iter();
+    let answers = admin.ask(Query::SessionsOf(realm.filter(&id))).await?.into_iter();
     let of = |answer| if let Answer::Sessions(list) = answer { Some(list) } else { None };
     let mut here: Vec<SessionView> = answers.filter_map(of).flatten().collect();
-    let client = here.first().map_or_else(|| named(&id), |view| view.client.clone());
+    let keys = match here.first() {
+        Some(view) => [view.client.clone()].into(),
+        None => admin.access.state().realms.keys_of(&named(&id), realm.realm()),
+    };
+    let (mut client, mut found) = (named(&id), None);
+    for key in keys.into_iter().take(KEYS_ASKED_MAX) {
+        let answer = find(&admin, key.clone()).await?;
+        let is_living = answer.entry.as_ref().is_some_and(|entry| !entry.is_ended());
+        if is_living || found.is_none() {
+            (client, found) = (key, Some(answer));
+        }
+        if is_living {
+            break;
+        }
+    }
     here.retain(|view| view.client == client);
-    let Found { entry, complete, homes } = find(&admin, client.clone()).await?;
+    let Found { entry, complete, homes } =
+        found.ok_or_else(|| ApiError::invalid("realm: expected a name"))?;
     if here.is_empty() && entry.is_none() {
         let line = match complete {
             true => format!("client '{id}' has no session that is kept"),

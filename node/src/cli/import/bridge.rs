@@ -7,9 +7,13 @@ use std::collections::BTreeMap;
 use toml::{Table, toml};
 
 use super::file::Line;
+use super::report::Report;
 
 /// Most characters that a name keeps, so that a number still fits behind it.
 const NAME_CHARS_MAX: usize = 32;
+
+/// The `bridge_capath` that means what a bridge trusts without `ca_file`.
+const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs";
 
 pub(super) struct Bridge {
     line: Line,
@@ -51,30 +55,42 @@ impl Bridge {
     }
 
     /// Takes an option of this bridge. False if it is none.
-    pub(super) fn take(&mut self, line: &Line, notes: &mut Vec<String>) -> Result<bool, String> {
+    pub(super) fn take(&mut self, line: &Line, report: &mut Report) -> Result<bool, String> {
         let mut set = |key: &str, value: toml::Value| drop(self.keys.insert(key.to_owned(), value));
         match line.key.as_str() {
             "address" | "addresses" => {
                 self.address = Some(line.word().to_owned());
                 if line.word() != line.value {
-                    notes.push(line.remark("only the first address is carried over"));
+                    report.note(line, "only the first address is carried over");
                 }
             }
             "remote_username" | "username" => set("username", line.value.as_str().into()),
             "remote_password" | "password" => {
                 let variable =
                     format!("BRIDGE_{}_PASSWORD", self.name.to_uppercase().replace('-', "_"));
-                notes.push(line.remark(&format!(
-                    "not written here: put it in the environment variable {variable}"
-                )));
+                report.note(
+                    line,
+                    &format!("not written here: put it in the environment variable {variable}"),
+                );
                 set("secret_env", variable.into());
             }
             "bridge_protocol_version" => set("mqtt5", (line.word() == "mqttv50").into()),
             "bridge_cafile" => set("ca_file", line.value.as_str().into()),
             "bridge_certfile" => set("cert", line.value.as_str().into()),
             "bridge_keyfile" => set("key", line.value.as_str().into()),
-            "bridge_capath" => notes.push(line.remark("the system's authorities are used instead")),
-            "topic" => self.topics.push(Topic::parse(line)?),
+            "bridge_capath" if line.value.trim_end_matches('/') == SYSTEM_AUTHORITIES => {}
+            "bridge_capath" => report.refuse(line, "join its certificates into one bridge_cafile"),
+            "bridge_tls_use_os_certs" => self.has_tls |= line.flag()?,
+            "bridge_tls_version" if line.word() != "tlsv1.3" => {}
+            "bridge_require_ocsp" if !line.flag()? => {}
+            "bridge_outgoing_retain" if line.flag()? => {}
+            "bridge_outgoing_retain" => set("retain", "false".into()),
+            "topic" => {
+                self.topics.push(Topic::parse(line)?);
+                if words(&line.value).get(2).is_some_and(|qos| qos == "2") {
+                    report.note(line, "a bridge uses QoS 1");
+                }
+            }
             _ => return Ok(false),
         }
         self.has_tls |= matches!(line.key.as_str(), "bridge_cafile" | "bridge_capath");
@@ -85,10 +101,10 @@ impl Bridge {
         mut self,
         bridges: &mut Vec<Table>,
         rules: &mut Vec<Table>,
-        notes: &mut Vec<String>,
+        report: &mut Report,
     ) {
         let Some(address) = &self.address else {
-            return notes.push(self.line.remark("not carried over; it has no address"));
+            return report.left_out(&self.line, "it has no address");
         };
         let has_port =
             address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
@@ -124,7 +140,7 @@ impl Bridge {
             rules.extend(outgoing(&name, local, &topics));
         }
         for topic in self.topics.iter().filter(|it| it.goes_out && it.comes_in) {
-            notes.push(topic.line.remark("the other broker sends this node's messages back, so local subscribers get those twice"));
+            report.note(&topic.line, "the other broker sends this node's messages back, so local subscribers get those twice");
         }
     }
 }

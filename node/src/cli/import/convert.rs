@@ -1,84 +1,48 @@
-//! Maps Mosquitto's options to Verge's keys. Where the two differ, the result is the stricter one.
+//! Maps Mosquitto's options to Verge's keys.
+//!
+//! The result is never more open than its source: a protection that cannot be carried over stops
+//! the import. Every other difference gets a note.
 
 use toml::{Table, Value};
 use verge_config::check::PACKET_BYTES_MAX_RANGE;
 
 use super::bridge::Bridge;
 use super::file::Line;
+use super::listener::{Listener, Security};
+use super::report::Report;
+use super::{access, options};
 
-/// Options that are a number with the same meaning here, and whose 0 means no limit.
-const LIMITS: [(&str, &str, &str); 5] = [
-    ("max_inflight_messages", "session", "inflight_max"),
-    ("max_packet_size", "session", "packet_bytes_max"),
-    ("message_size_limit", "session", "packet_bytes_max"),
-    ("max_queued_messages", "queue", "messages_max"),
-    ("max_queued_bytes", "queue", "bytes_max"),
-];
-
-/// Options that name a file. Each holds for the whole node here.
-const FILES: [(&str, &str, &str); 5] = [
-    ("password_file", "auth", "users_file"),
-    ("acl_file", "authz", "acl_file"),
-    ("certfile", "tls", "cert"),
-    ("keyfile", "tls", "key"),
-    ("crlfile", "tls", "client_crl"),
-];
-
-/// What to use in place of an option that has no counterpart, by the start of its name.
-const ADVICE: [(&str, &str); 8] = [
-    ("auth_", "plugins do not run here: see [[auth.chain]] and [[authz.sources]]"),
-    ("plugin", "plugins do not run here: see [[auth.chain]] and [[authz.sources]]"),
-    ("psk_", "there is no TLS-PSK: use certificates"),
-    ("log_", "the node logs to standard error: see [log]"),
-    ("autosave_", "every change is stored as it happens"),
-    ("capath", "join the certificates into one file, and name it in tls.client_ca"),
-    ("include_dir", "the directory cannot be read, so its files are missing here"),
-    ("use_username_as_clientid", "sessions are separate for each user already"),
-];
-
-const NOT_CARRIED: &str = "not carried over";
+/// Room in a packet for the longest topic and some properties.
+const HEADERS_BYTES: i64 = 128 << 10;
 
 /// The result so far.
 #[derive(Default)]
 struct Import {
     config: Table,
-    notes: Vec<String>,
+    report: Report,
+    /// It takes `port`, `bind_address`, and the options before the first `listener`.
+    default_listener: Listener,
+    /// The first of those options.
+    first_of_default: Option<Line>,
     listeners: Vec<Listener>,
     bridges: Vec<Bridge>,
     per_listener_settings: bool,
-    allow_anonymous: Option<bool>,
+    security: Security,
+    check_retain_source: Option<Line>,
+    max_packet_size: Option<Line>,
+    message_size_limit: Option<Line>,
 }
 
-#[derive(Default)]
-struct Listener {
-    /// It comes from `port` and `bind_address`, or from no line at all.
-    is_default: bool,
-    host: Option<String>,
-    port: Option<u16>,
-    is_websocket: bool,
-    has_tls: bool,
-    /// It is a Unix socket, or needs a pre-shared key.
-    is_left_out: bool,
-    requires_certificate: bool,
-    client_ca: Option<Line>,
-    allow_anonymous: Option<bool>,
-    keys: Table,
-}
-
-/// The configuration as TOML, and a remark for everything that it lacks.
-pub(super) fn convert(lines: &[Line]) -> Result<(String, Vec<String>), String> {
+/// The configuration, and how it differs from its source.
+pub(super) fn convert(lines: &[Line]) -> Result<(Table, Report), String> {
     let mut import = Import::default();
     for line in lines {
         let is_taken = match import.bridges.last_mut() {
-            Some(bridge) => bridge.take(line, &mut import.notes)?,
+            Some(bridge) => bridge.take(line, &mut import.report)?,
             None => false,
         };
         if !is_taken && !import.take_listener(line)? && !import.take(line)? {
-            let advice = ADVICE.iter().find(|(start, _)| line.key.starts_with(start));
-            import.note(
-                line,
-                &advice.map_or(NOT_CARRIED.to_owned(), |it| format!("{NOT_CARRIED}; {}", it.1)),
-            );
+            options::leave_out(line, &mut import.report);
         }
     }
     import.finish()
@@ -87,162 +51,207 @@ pub(super) fn convert(lines: &[Line]) -> Result<(String, Vec<String>), String> {
 impl Import {
     /// Takes an option of the whole broker. False if it is none.
     fn take(&mut self, line: &Line) -> Result<bool, String> {
-        let of = |table: &'static [(&str, &str, &str)]| {
-            table.iter().find(|it| it.0 == line.key).map(|it| (it.1, it.2))
-        };
-        if let Some(key) = of(&LIMITS) {
-            match line.number()? {
-                ..=0 => self
-                    .note(line, &format!("{NOT_CARRIED}; {}.{} always has a limit", key.0, key.1)),
-                number => {
-                    let allowed = match key.1 {
-                        "packet_bytes_max" => {
-                            let (least, most) = PACKET_BYTES_MAX_RANGE.into_inner();
-                            number.clamp(least as i64, most as i64)
-                        }
-                        "inflight_max" => number.min(u16::MAX.into()),
-                        _ => number,
-                    };
-                    if allowed != number {
-                        self.note(line, &format!("out of range; {}.{} is {allowed}", key.0, key.1));
-                    }
-                    self.set(line, key, allowed);
-                }
-            }
-            return Ok(true);
-        }
-        if let Some(key) = of(&FILES) {
-            if line.key == "certfile" {
-                self.listener().has_tls = true;
-            }
-            self.set(line, key, line.value.as_str());
-            return Ok(true);
-        }
+        let if_positive = || Ok::<_, String>((line.number()? > 0).then(|| line.clone()));
         match line.key.as_str() {
             "connection" => self.bridges.push(Bridge::new(line, self.bridges.len())),
-            "per_listener_settings" => self.per_listener_settings = line.flag()?,
-            "allow_anonymous" if self.per_listener_settings => {
-                self.listener().allow_anonymous = Some(line.flag()?)
+            "per_listener_settings" => {
+                let Security { password_file, acl_file, allow_anonymous } = &self.security;
+                let is_late =
+                    password_file.is_some() || acl_file.is_some() || allow_anonymous.is_some();
+                let is_on = line.flag()?;
+                if is_on && is_late || self.per_listener_settings && !is_on {
+                    return Err(line.remark("it must come once, before the security options"));
+                }
+                self.per_listener_settings = is_on;
             }
-            "allow_anonymous" => self.allow_anonymous = Some(line.flag()?),
-            "persistence" if line.flag()? => {}
-            "persistence_location" => {
-                self.set(
-                    line,
-                    ("node", "data_dir"),
-                    format!("{}/verge", line.value.trim_end_matches('/')),
-                );
-                self.note(line, "Mosquitto's sessions and retained messages are not imported");
+            "check_retain_source" => self.check_retain_source = Some(line.clone()),
+            "allow_zero_length_clientid" | "persistence" if line.flag()? => {}
+            "max_packet_size" => self.max_packet_size = if_positive()?,
+            "message_size_limit" => self.message_size_limit = if_positive()?,
+            "max_inflight_messages" => {
+                self.limit(line, ("session", "inflight_max"), u16::MAX.into())?
             }
-            "persistent_client_expiration" => {
-                self.set(line, ("session", "v3_expiry"), expiration(line)?)
+            "max_queued_messages" => {
+                self.limit(line, ("queue", "messages_max"), u32::MAX.into())?
             }
+            "max_queued_bytes" => self.limit(line, ("queue", "bytes_max"), i64::MAX)?,
+            "persistent_client_expiration" => self.set(("session", "v3_expiry"), expiration(line)?),
             "max_keepalive" if line.number()? > 0 => {
-                self.set(line, ("session", "keep_alive_max"), format!("{}s", line.number()?))
+                self.set(("session", "keep_alive_max"), format!("{}s", line.number()?));
             }
             "max_keepalive" => {}
-            "max_qos" => self.set(line, ("session", "qos_max"), line.number()?),
-            "max_topic_alias" => self.set(line, ("session", "topic_alias_maximum"), line.number()?),
-            "retain_available" => self.set(line, ("session", "retain_available"), line.flag()?),
-            "sys_interval" => {
-                self.set(line, ("sys", "interval"), format!("{}s", line.number()?.max(0)))
+            "max_topic_alias" => {
+                self.set(("session", "topic_alias_maximum"), line.number()?);
+                if self.listeners.len() > 1 {
+                    self.report.note(line, "it applies to every listener");
+                }
             }
-            _ => return Ok(false),
+            "retain_available" => self.set(("session", "retain_available"), line.flag()?),
+            "sys_interval" => self.set(("sys", "interval"), format!("{}s", line.number()?.max(0))),
+            _ => return self.security.take(line),
         }
         Ok(true)
     }
 
-    /// Takes an option of the latest listener. False if it is none.
+    /// Takes an option of a listener. False if it is none.
     fn take_listener(&mut self, line: &Line) -> Result<bool, String> {
-        let port = || u16::try_from(line.number()?).map_err(|_| line.remark("expected a port"));
         match line.key.as_str() {
-            "listener" => {
-                let (port, host) =
-                    (port()?, line.value.split_whitespace().nth(1).map(str::to_owned));
-                self.listeners.push(Listener {
-                    port: Some(port),
-                    host,
-                    is_left_out: port == 0,
-                    ..<_>::default()
-                });
-                if port == 0 {
-                    self.note(
-                        line,
-                        &format!("{NOT_CARRIED}; there are no listeners on Unix sockets"),
-                    );
+            "listener" => self.listeners.push(Listener::new(line, &mut self.report)?),
+            "port" => self.default_listener.port = Some(line.port()?),
+            "bind_address" => self.default_listener.bind(line, line.word(), &mut self.report),
+            _ => {
+                let listener = self.listeners.last_mut().unwrap_or(&mut self.default_listener);
+                let is_taken = listener.take(line, &mut self.report)?
+                    || self.per_listener_settings && listener.security.take(line)?;
+                if is_taken && self.listeners.is_empty() {
+                    self.first_of_default.get_or_insert_with(|| line.clone());
                 }
+                return Ok(is_taken);
             }
-            "port" => self.default_listener().port = Some(port()?),
-            "bind_address" => self.default_listener().host = Some(line.word().to_owned()),
-            "protocol" => self.listener().is_websocket = line.word() == "websockets",
-            "cafile" => self.listener().client_ca = Some(line.clone()),
-            "require_certificate" => self.listener().requires_certificate = line.flag()?,
-            "psk_hint" => {
-                self.listener().is_left_out = true;
-                self.note(
-                    line,
-                    &format!("{NOT_CARRIED}, nor is its listener; there is no TLS-PSK"),
-                );
-            }
-            "max_connections" if line.number()? > 0 => {
-                self.listener().keys.insert("connections_max".into(), line.number()?.into());
-            }
-            "max_connections" => {}
-            "mount_point" => {
-                let prefix = format!("{}/", line.value.trim_end_matches('/'));
-                if prefix != line.value {
-                    self.note(line, "a mountpoint ends with / here, so one was added");
-                }
-                self.listener().keys.insert("mountpoint".into(), prefix.into());
-            }
-            // Without a chain, a certificate's common name is the user.
-            "use_identity_as_username" if line.flag()? => {}
-            _ => return Ok(false),
         }
         Ok(true)
     }
 
-    fn finish(mut self) -> Result<(String, Vec<String>), String> {
-        let has_port = |it: &Listener| it.port.is_some() || it.host.is_some();
-        let is_local_only = !self.listeners.iter().any(has_port);
-        if is_local_only {
-            self.listener().host = Some("127.0.0.1".to_owned());
-        }
-        // Mosquitto admits anonymous clients by default only while it has no listener.
-        let is_open =
-            self.allow_anonymous.unwrap_or(is_local_only && self.section("auth").is_empty());
-        self.section("auth").insert("allow_anonymous".into(), anonymous(is_open));
-        let mut listeners = std::mem::take(&mut self.listeners);
-        listeners.retain(|it| has_port(it) && !it.is_left_out);
-        for listener in listeners.iter().filter(|it| it.requires_certificate) {
-            self.section("tls").insert("client_certificate".into(), "required".into());
-            if let Some(line) = &listener.client_ca {
-                self.set(line, ("tls", "client_ca"), line.value.as_str());
-            }
-        }
-        if self.section("tls").contains_key("client_certificate") {
-            self.notes.push("require_certificate: every TLS listener requires one here, and its common name is the user".to_owned());
-        }
+    fn finish(mut self) -> Result<(Table, Report), String> {
+        let mut listeners = self.served_listeners()?;
+        let sections = [
+            ("tls", access::tls(&mut listeners, &mut self.report)),
+            ("auth", access::auth(&mut listeners)),
+            (
+                "authz",
+                access::authz(&mut listeners, self.check_retain_source.as_ref(), &mut self.report)?,
+            ),
+        ];
+        self.config.extend(sections.map(|(name, table)| (name.to_owned(), table.into())));
+        self.sizes(&mut listeners)?;
+        self.max_qos(&listeners)?;
+        self.note_defaults(&listeners);
         self.list("listeners", listeners.into_iter().map(Listener::table).collect());
         let (mut bridges, mut rules) = (Vec::new(), Vec::new());
         for bridge in std::mem::take(&mut self.bridges) {
-            bridge.finish(&mut bridges, &mut rules, &mut self.notes);
+            bridge.finish(&mut bridges, &mut rules, &mut self.report);
         }
         self.list("bridges", bridges);
         self.list("rules", rules);
         self.config.retain(|_, value| value.as_table().is_none_or(|table| !table.is_empty()));
-        Ok((toml::to_string(&self.config).map_err(|error| error.to_string())?, self.notes))
+        Ok((self.config, self.report))
     }
 
-    /// Sets a key. If an earlier line has set another value, that one stays.
-    fn set(&mut self, line: &Line, (section, key): (&str, &str), value: impl Into<Value>) {
-        let value = value.into();
-        if *self.section(section).entry(key).or_insert(value.clone()) != value {
-            self.note(
+    /// The listeners of the result, each with the security options that apply to it.
+    fn served_listeners(&mut self) -> Result<Vec<Listener>, String> {
+        let (mut all, mut default) =
+            (std::mem::take(&mut self.listeners), std::mem::take(&mut self.default_listener));
+        let has_address = default.port.is_some() || default.host.is_some();
+        let is_local_only = !has_address && all.is_empty();
+        if is_local_only {
+            default.host = Some("127.0.0.1".to_owned());
+        }
+        if has_address || is_local_only {
+            all.insert(0, default);
+        } else if let Some(line) = &self.first_of_default {
+            self.report.left_out(
                 line,
-                &format!("{NOT_CARRIED}; {section}.{key} is set already, for the whole node"),
+                "options before the first listener line apply to no other listener",
             );
         }
+        let first = all[0].line.clone();
+        all.retain(|it| !it.is_left_out);
+        if all.is_empty() {
+            let cause = "no listener can be carried over";
+            return Err(first.map_or(cause.to_owned(), |line| line.remark(cause)));
+        }
+        for Listener { security, .. } in &mut all {
+            if !self.per_listener_settings {
+                security.clone_from(&self.security);
+            }
+            // Mosquitto admits anonymous clients by default only while it has no listener.
+            match &security.password_file {
+                _ if !is_local_only || security.allow_anonymous.is_some() => {}
+                Some(line) => self
+                    .report
+                    .note(line, "anonymous clients are refused: see auth.allow_anonymous"),
+                None => security.allow_anonymous = Some(true),
+            }
+        }
+        Ok(all)
+    }
+
+    /// `message_size_limit` bounds the payload, and `max_packet_size` the packet.
+    fn sizes(&mut self, listeners: &mut [Listener]) -> Result<(), String> {
+        let number = |line: &Option<Line>| line.as_ref().map(Line::number).transpose();
+        let (packet, payload) = (number(&self.max_packet_size)?, number(&self.message_size_limit)?);
+        let wanted = packet.or(payload.map(|it| it.saturating_add(HEADERS_BYTES)));
+        let Some((wanted, line)) =
+            wanted.zip(self.max_packet_size.clone().or(self.message_size_limit.clone()))
+        else {
+            self.report
+                .notes
+                .push("packets are limited to 1 MiB: see session.packet_bytes_max".to_owned());
+            return Ok(());
+        };
+        let (least, most) = PACKET_BYTES_MAX_RANGE.into_inner();
+        let allowed = wanted.clamp(least as i64, most as i64);
+        if allowed != wanted {
+            self.report
+                .note(&line, &format!("out of range; session.packet_bytes_max is {allowed}"));
+        }
+        self.set(("session", "packet_bytes_max"), allowed);
+        if let Some(bytes) = payload.into_iter().chain([wanted]).min().filter(|it| *it < allowed) {
+            listeners.iter_mut().for_each(|it| it.set("payload_bytes_max", bytes));
+        }
+        Ok(())
+    }
+
+    /// Mosquitto has it for each listener, and the node once. The lowest applies.
+    fn max_qos(&mut self, listeners: &[Listener]) -> Result<(), String> {
+        let lines = listeners.iter().flat_map(|it| &it.max_qos);
+        let all =
+            lines.map(|line| Ok((line.number()?, line))).collect::<Result<Vec<_>, String>>()?;
+        let Some((lowest, line)) = all.iter().min_by_key(|(qos, _)| *qos).filter(|it| it.0 != 2)
+        else {
+            return Ok(());
+        };
+        if all.iter().filter(|(qos, _)| qos == lowest).count() < listeners.len() {
+            self.report
+                .refuse(line, "listeners differ in it, and the node has one session.qos_max");
+        }
+        self.set(("session", "qos_max"), *lowest);
+        Ok(())
+    }
+
+    /// Names what differs although no line of the source says so.
+    fn note_defaults(&mut self, listeners: &[Listener]) {
+        let has_expiry = self.config.get("session").is_some_and(|it| it.get("v3_expiry").is_some());
+        let notes = [
+            (!has_expiry, "offline sessions of MQTT 3.1.1 end after 1 day: see session.v3_expiry"),
+            (true, "no offline session lasts more than 7 days: see session.expiry_max"),
+            (
+                listeners.iter().any(Listener::loses_ipv6),
+                "listeners without an address take IPv4 only: [::] in listeners.url adds IPv6",
+            ),
+            (true, "without [[admin.api_keys]], every user of this machine can use the admin API"),
+        ];
+        self.report.notes.extend(notes.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+    }
+
+    /// Takes a number whose 0 means no limit.
+    fn limit(&mut self, line: &Line, key: (&str, &str), most: i64) -> Result<(), String> {
+        match line.number()? {
+            ..=0 => self.report.left_out(line, &format!("{}.{} always has a limit", key.0, key.1)),
+            number => {
+                if number > most {
+                    self.report.note(line, &format!("out of range; {}.{} is {most}", key.0, key.1));
+                }
+                self.set(key, number.min(most));
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets a key. As in Mosquitto, the last line wins.
+    fn set(&mut self, (section, key): (&str, &str), value: impl Into<Value>) {
+        let section = self.config.entry(section).or_insert_with(|| Table::new().into());
+        section.as_table_mut().expect("sections are tables").insert(key.to_owned(), value.into());
     }
 
     fn list(&mut self, name: &str, tables: Vec<Table>) {
@@ -250,49 +259,6 @@ impl Import {
             self.config.insert(name.to_owned(), tables.into());
         }
     }
-
-    fn section(&mut self, name: &str) -> &mut Table {
-        let section = self.config.entry(name).or_insert_with(|| Table::new().into());
-        section.as_table_mut().expect("sections are tables")
-    }
-
-    fn note(&mut self, line: &Line, text: &str) {
-        self.notes.push(line.remark(text));
-    }
-
-    fn listener(&mut self) -> &mut Listener {
-        match self.listeners.len() {
-            0 => self.default_listener(),
-            count => &mut self.listeners[count - 1],
-        }
-    }
-
-    fn default_listener(&mut self) -> &mut Listener {
-        if !self.listeners.first().is_some_and(|it| it.is_default) {
-            self.listeners.insert(0, Listener { is_default: true, ..<_>::default() });
-        }
-        &mut self.listeners[0]
-    }
-}
-
-impl Listener {
-    fn table(mut self) -> Table {
-        let scheme = [["tcp", "tls"], ["ws", "wss"]][usize::from(self.is_websocket)]
-            [usize::from(self.has_tls)];
-        let host = self.host.unwrap_or("0.0.0.0".to_owned());
-        let host = if host.contains(':') { format!("[{host}]") } else { host };
-        self.keys.insert(
-            "url".into(),
-            format!("{scheme}://{host}:{}", self.port.unwrap_or(1883)).into(),
-        );
-        self.keys
-            .extend(self.allow_anonymous.map(|it| ("allow_anonymous".to_owned(), anonymous(it))));
-        self.keys
-    }
-}
-
-fn anonymous(is_allowed: bool) -> Value {
-    if is_allowed { "always" } else { "never" }.into()
 }
 
 /// Mosquitto's `m` is a month of 30 days.

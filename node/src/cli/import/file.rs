@@ -34,6 +34,10 @@ impl Line {
         self.word().parse().map_err(|_| self.remark("expected a number"))
     }
 
+    pub(super) fn port(&self) -> Result<u16, String> {
+        u16::try_from(self.number()?).map_err(|_| self.remark("expected a port"))
+    }
+
     /// The first word. Mosquitto ignores what follows a flag or a number.
     pub(super) fn word(&self) -> &str {
         self.value.split_whitespace().next().unwrap_or_default()
@@ -48,14 +52,14 @@ pub(super) fn read(path: &Path) -> Result<Vec<Line>, String> {
             all.push(line);
             continue;
         }
-        // Mosquitto ignores `include_dir` in an included file.
         match included(Path::new(&line.value)) {
             Ok(paths) => {
                 for path in paths {
-                    all.extend(parse(
-                        &path,
-                        &files::read("file", &path).map_err(|it| line.remark(&it))?,
-                    ));
+                    let text = files::read("file", &path).map_err(|it| line.remark(&it))?;
+                    // Mosquitto ignores `include_dir` in an included file.
+                    all.extend(
+                        parse(&path, &text).into_iter().filter(|it| it.key != "include_dir"),
+                    );
                 }
             }
             // The file may have been copied from another machine.
@@ -83,8 +87,11 @@ fn included(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let entries = std::fs::read_dir(dir)?.filter_map(|entry| Some(entry.ok()?.path()));
     let mut paths: Vec<_> = entries
         .filter(|it| it.extension().is_some_and(|end| end == "conf"))
-        .take(INCLUDED_MAX)
+        .take(INCLUDED_MAX + 1)
         .collect();
+    if paths.len() > INCLUDED_MAX {
+        return Err(std::io::ErrorKind::InvalidData.into());
+    }
     paths.sort_by_key(|path| (path.to_string_lossy().to_lowercase(), path.clone()));
     Ok(paths)
 }

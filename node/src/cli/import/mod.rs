@@ -1,11 +1,15 @@
 //! `verge import mosquitto`: turns a `mosquitto.conf` into a configuration.
 //!
 //! The result goes to standard output. Each line that was not carried over is named on standard
-//! error, and in a comment of the result.
+//! error, and in a comment of the result. If such a line is a protection, there is no result.
 
+mod access;
 mod bridge;
 mod convert;
 mod file;
+mod listener;
+mod options;
+mod report;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +17,8 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use verge_runtime::command::{Failure, print_ignoring_closed_pipe};
+
+use self::report::Report;
 
 /// `verge import`
 #[derive(Debug, Subcommand)]
@@ -27,10 +33,15 @@ pub enum ImportCommand {
 /// Runs `verge import`.
 ///
 /// # Errors
-/// A file cannot be read, or a value is malformed.
+/// A file cannot be read, a value is malformed, or a protection would be lost.
 pub fn run(ImportCommand::Mosquitto { file }: &ImportCommand) -> Result<(), Failure> {
     let lines = file::read(file).map_err(Failure::setup)?;
-    let (toml, notes) = convert::convert(&lines).map_err(Failure::setup)?;
+    let (config, Report { notes, refusals }) = convert::convert(&lines).map_err(Failure::setup)?;
+    if let Some((last, others)) = refusals.split_last() {
+        others.iter().for_each(|refusal| eprintln!("verge: {refusal}"));
+        return Err(Failure::setup(last));
+    }
+    let toml = toml::to_string(&config).map_err(Failure::setup)?;
     let comments: String = notes.iter().map(|note| format!("# {note}\n")).collect();
     print_ignoring_closed_pipe(&format!(
         "# Imported from Mosquitto. Check it with `verge check`.\n{comments}\n{toml}"

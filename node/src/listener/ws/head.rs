@@ -145,12 +145,15 @@ impl Refusal {
     }
 }
 
+/// The path of a listener that serves every path.
+const ANY_PATH: &str = "/*";
+
 /// The answer to a request, once all of it has come.
 fn answer(head: &[u8], path: &str) -> Result<Option<Answer>, Refusal> {
     let Some((size, request)) = Request::try_parse(head).map_err(|error| malformed(&error))? else {
         return Ok(None);
     };
-    if request.uri().path() != path {
+    if request.uri().path() != path && path != ANY_PATH {
         return Err(Refusal::Path);
     }
     let mut response = create_response(&request).map_err(|error| malformed(&error))?;

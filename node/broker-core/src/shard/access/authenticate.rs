@@ -168,6 +168,7 @@ impl Shard {
             PasswordVerdict::Right => self.admit(*pending, now),
             PasswordVerdict::Wrong => {
                 self.shared.counters.authentication_failed("password");
+                self.note_failed_login(id, now);
                 self.refuse_connect(id, ReasonCode::BadUserNameOrPassword, now);
             }
             PasswordVerdict::Busy => self.refuse_connect(id, ReasonCode::ServerBusy, now),
@@ -194,6 +195,7 @@ impl Shard {
                     (Err(error), _) => {
                         tracing::debug!(%error, "authentication failed");
                         self.shared.counters.authentication_failed("scram");
+                        self.note_failed_login(id, now);
                         self.refuse_connect(id, ReasonCode::NotAuthorized, now);
                     }
                 }
@@ -234,6 +236,14 @@ impl Shard {
                 self.arm_connection(id, now);
             }
             Err(error) => self.not_again(id, &error, now),
+        }
+    }
+
+    /// Makes the listeners delay further attempts.
+    fn note_failed_login(&self, id: ConnId, now: Now) {
+        if let Some(conn) = self.conns.get(&id) {
+            let name = conn.client.as_ref().and_then(|client| client.name()).unwrap_or_default();
+            self.shared.failed_logins.note(conn.peer.ip(), name, now.mono);
         }
     }
 

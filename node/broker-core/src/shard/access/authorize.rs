@@ -8,11 +8,17 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use verge_access::context::NameSource;
 use verge_access::policy::Question;
+use verge_access::redact::without_token;
 use verge_access::{Action, Client, Decision, Login, Permission, Policy, Request};
+use verge_model::{Now, Principal};
 use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::session::Entry;
 
 use super::guard::Guard;
+use crate::rules::input::RULE_PRINCIPAL;
 use crate::shard::api::ConnId;
 use crate::shard::connection::Conn;
 
@@ -76,6 +82,8 @@ pub(in crate::shard) struct Authorizer {
     unreviewed: Vec<ConnId>,
     /// The policy changed after the current review began.
     reviews_again: bool,
+    /// Messages of groups that the session which is being served may not read.
+    denied: Vec<Entry>,
 }
 
 impl Authorizer {
@@ -144,6 +152,46 @@ impl Authorizer {
         self.inquiries.pop_front()
     }
 
+    /// Keeps a denied message of a group until [`Self::take_denied`], within the same call of the shard.
+    pub(in crate::shard) fn keep_denied(&mut self, entry: Entry) {
+        self.denied.push(entry);
+    }
+
+    pub(in crate::shard) fn take_denied(&mut self) -> Vec<Entry> {
+        std::mem::take(&mut self.denied)
+    }
+
+    /// Whether the author of a Will or a delayed message is banned by now, which is counted.
+    pub(in crate::shard) fn bans(&self, author: &str, now: Now) -> bool {
+        let is_banned = self.has_policy() && self.policy.directory.bans_author(author, now.wall.0);
+        if is_banned {
+            self.count_denial(Action::Publish);
+            let client_id = logged(Principal::of_author(author).0);
+            tracing::info!(client_id, "a banned client's message was not published");
+        }
+        is_banned
+    }
+
+    /// With `authz.check_retain_source`, drops retained messages whose publishers have lost their topics.
+    pub(in crate::shard) fn drop_of_denied_publishers(&self, messages: &mut Vec<Arc<Message>>) {
+        if !self.is_active || !self.policy.checks_retain_source() {
+            return;
+        }
+        messages.retain(|message| {
+            let name = Principal::of_author(&message.publisher).1.name;
+            let (topic, qos) = (message.topic.as_str(), message.qos.bits());
+            // The node and its rules need no permission.
+            message.publisher.is_empty()
+                || name == Some(RULE_PRINCIPAL)
+                || self.policy.keeps_retained(&message.publisher, topic, qos)
+        });
+    }
+
+    /// Whether the User Name of a client without a verified name counts.
+    pub(super) fn trusts_claimed_name(&self, login: &Login) -> bool {
+        self.policy.trusts_claimed_names || login.context().name == NameSource::Claimed
+    }
+
     /// Checks the delivery of a message, whose topic includes the client's mountpoint.
     #[inline]
     pub(in crate::shard) fn may_receive(
@@ -191,14 +239,15 @@ impl Authorizer {
     /// The facts about a connection's client, once it has sent CONNECT.
     pub(in crate::shard) fn client<'a>(&self, conn: &'a Conn) -> Option<Client<'a>> {
         let (key, guard) = (conn.client.as_ref()?, conn.guard.as_deref());
+        let login = guard.and_then(|guard| guard.login.as_deref()).unwrap_or(Login::none());
         let claimed = guard.and_then(|guard| guard.claimed_user.as_deref());
-        let claimed = claimed.filter(|_| self.policy.trusts_claimed_names);
+        let claimed = claimed.filter(|_| self.trusts_claimed_name(login));
         Some(Client {
             client_id: &key.client_id,
-            username: Some(&*key.principal).filter(|name| !name.is_empty()).or(claimed),
+            username: key.name().or(claimed),
             peer: conn.peer,
             listener: &conn.listener.name,
-            login: guard.and_then(|guard| guard.login.as_deref()).unwrap_or(Login::none()),
+            login,
         })
     }
 
@@ -265,6 +314,11 @@ impl Conn {
         self.guard.as_deref().and_then(|guard: &Guard| guard.mountpoint.as_deref())
     }
 
+    /// The realm of its client.
+    pub(in crate::shard) fn realm(&self) -> Option<&str> {
+        self.guard.as_ref()?.login.as_ref()?.context().realm.as_deref()
+    }
+
     /// A topic or filter as the client knows it; `None` if it is outside its mountpoint.
     #[inline]
     pub(in crate::shard) fn unmounted<'a>(&self, topic: &'a str) -> Option<&'a str> {
@@ -273,8 +327,9 @@ impl Conn {
     }
 }
 
-/// The start of a client's text, for a log line.
+/// The start of a client's text, for a log line. A token is left out.
 #[must_use]
 pub fn logged(text: &str) -> &str {
+    let text = without_token(text);
     text.char_indices().nth(LOGGED_CHARS_MAX).map_or(text, |(end, _)| &text[..end])
 }

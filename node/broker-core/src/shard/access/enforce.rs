@@ -1,11 +1,13 @@
 //! Acts on the [`Authorizer`](super::authorize::Authorizer)'s decisions: admits clients, refuses
 //! packets, resumes connections that waited for a back end, and ends those that lost access.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use verge_access::policy::{Answer, Question};
 use verge_access::{Action, Request};
+use verge_model::principal::realm_of_mountpoint;
 use verge_model::{Millis, Now, UnixMillis};
 use verge_mqtt_proto::session::Will;
 use verge_mqtt_proto::{InboundPublish, QoS, ReasonCode, Subscribe, TopicFilter, TopicName};
@@ -55,12 +57,24 @@ impl Shard {
             (template, guard.login) = (admission.mountpoint, Some(Arc::new(admission.login)));
         }
         let mountpoint = template.map(|it| it.mountpoint(&self.authz.client(conn)?));
-        if let Some(Some(prefix)) = &mountpoint {
-            conn.guard.get_or_insert_default().mountpoint = Some(prefix.as_str().into());
+        if let (Some(Some(prefix)), Some(guard)) = (&mountpoint, &mut conn.guard) {
+            guard.mountpoint = Some(prefix.as_str().into());
+            if let Some(login) = guard.login.as_mut().and_then(Arc::get_mut) {
+                login.change_context(|context| {
+                    context.realm.get_or_insert_with(|| realm_of_mountpoint(prefix).into());
+                });
+            }
         }
-        let refusal = |cause| Some((ReasonCode::NotAuthorized, ReasonCode::NotAuthorized, cause));
+        let will_bytes = pending.will.as_ref().map_or(0, |will| will.payload.len());
+        let refusal = |reason, cause| Some((reason, reason, cause));
         let objection = match mountpoint {
-            Some(None) => refusal("a value for the mountpoint is missing or has /, + or #"),
+            Some(None) => refusal(
+                ReasonCode::NotAuthorized,
+                "a value for the mountpoint is missing or has /, + or #",
+            ),
+            _ if conn.exceeds_payload_max(will_bytes) => {
+                refusal(ReasonCode::PacketTooLarge, "the Will's payload is too large")
+            }
             Some(Some(_)) | None => self.objection(pending.conn, now),
         };
         let flaps = || {
@@ -109,7 +123,7 @@ impl Shard {
                 }
             }
         }
-        self.place(pending, now);
+        self.place_in_realm(pending, now);
     }
 
     /// Pauses the client if the decision about its PUBLISH needs a back end's answer.
@@ -205,9 +219,9 @@ impl Shard {
         qos: QoS,
     ) -> bool {
         let conn = self.conns.get(&id);
-        let request = conn.and_then(|conn| Some((conn, subscription(conn, filter, qos)?)));
+        let asked = conn.and_then(|conn| Some((conn, Subscription::of(conn, filter, qos)?)));
         let is_known = !self.authz.has_remote()
-            || request.is_some_and(|(conn, request)| !self.authz.would_ask(conn, &request));
+            || asked.is_some_and(|(conn, asked)| !self.authz.would_ask(conn, &asked.request()));
         let is_granted = is_known && self.may_subscribe(id, filter, qos) == Check::Allow;
         if !is_granted {
             self.authz.count_denial(Action::Subscribe);
@@ -219,11 +233,12 @@ impl Shard {
     /// Checks a subscription to a filter that is rewritten and mounted.
     fn may_subscribe(&mut self, id: ConnId, filter: &TopicFilter, qos: QoS) -> Check {
         let Some(conn) = self.conns.get_mut(&id) else { return Check::Deny };
-        subscription(conn, filter, qos).map_or(Check::Deny, |it| self.authz.check(conn, &it))
+        Subscription::of(conn, filter, qos)
+            .map_or(Check::Deny, |it| self.authz.check(conn, &it.request()))
     }
 
     /// Whether a QoS 0 message is withheld: denied, or kept until a back end answers.
-    pub(in crate::shard) fn withholds(&mut self, delivery: &Delivery) -> bool {
+    pub(in crate::shard) fn withholds(&mut self, delivery: &Delivery, now: Now) -> bool {
         let conn = self.sessions.get(&delivery.session).and_then(|session| session.conn);
         let conn = conn.and_then(|id| self.conns.get_mut(&id));
         let Some(conn) = conn.filter(|conn| conn.session().is_some()) else { return false };
@@ -236,6 +251,9 @@ impl Shard {
         let waits = check == Check::Pending && remote.is_some_and(|remote| remote.wait(delivery));
         if check != Check::Allow && !waits {
             self.authz.count_denial(Action::Receive);
+            if let Some(group) = &delivery.share {
+                self.give_permitted(delivery.session, group, &delivery.message, now);
+            }
         }
         check != Check::Allow
     }
@@ -313,10 +331,10 @@ impl Shard {
             request.is_none_or(|request| self.authz.denies(conn, &request))
         };
         let loses_will = session.will.as_deref().is_some_and(|will| denies(will_of(conn, will)));
-        // A member that may not read would discard its share of the group's messages.
         let is_denied = |filter: &&TopicFilter| {
             let qos = session.subscriptions.get(filter.as_str()).map(|it| it.qos);
-            denies(qos.and_then(|qos| subscription(conn, filter, qos)))
+            let asked = qos.and_then(|qos| Subscription::of(conn, filter, qos));
+            denies(asked.as_ref().map(Subscription::request))
         };
         let groups: Vec<TopicFilter> = session.groups().filter(is_denied).cloned().collect();
         if loses_will {
@@ -392,6 +410,16 @@ impl Conn {
         login.into_iter().chain(guard.remote.as_ref().and_then(|remote| remote.expires)).min()
     }
 
+    /// The largest payload that its listener accepts, if that has a limit.
+    pub(super) fn payload_bytes_max(&self) -> Option<usize> {
+        let max = self.guard.as_ref()?.login.as_ref()?.context().payload_bytes_max;
+        (max > 0).then_some(max as usize)
+    }
+
+    pub(super) fn exceeds_payload_max(&self, bytes: usize) -> bool {
+        self.payload_bytes_max().is_some_and(|max| bytes > max)
+    }
+
     fn has_expired(&self, now: Now) -> bool {
         let login = self.guard.as_ref().and_then(|guard| guard.login.as_ref());
         login.and_then(|login| login.expires_at).is_some_and(|at| at <= now.wall.0)
@@ -402,10 +430,27 @@ fn publication(topic: &str, qos: QoS, retain: bool) -> Request<'_> {
     Request { action: Action::Publish, topic, qos: qos.bits(), retain }
 }
 
-fn subscription<'a>(conn: &Conn, filter: &'a TopicFilter, qos: QoS) -> Option<Request<'a>> {
-    let parts = FilterParts::of(filter.as_str());
-    let action = if parts.shared || parts.exclusive { Action::Share } else { Action::Subscribe };
-    Some(Request { action, topic: conn.unmounted(parts.filter)?, qos: qos.bits(), retain: false })
+/// A subscription as rules see it: without mountpoint and scope, and with its group.
+struct Subscription<'a> {
+    action: Action,
+    topic: Cow<'a, str>,
+    qos: QoS,
+}
+
+impl<'a> Subscription<'a> {
+    fn of(conn: &Conn, filter: &'a TopicFilter, qos: QoS) -> Option<Self> {
+        let parts = FilterParts::of(filter.as_str());
+        let head = &parts.text[..parts.text.len() - parts.filter.len() - parts.prefix.len()];
+        let filter = conn.unmounted(parts.filter)?;
+        Some(match head {
+            "" => Self { action: Action::Subscribe, topic: filter.into(), qos },
+            _ => Self { action: Action::Share, topic: format!("{head}{filter}").into(), qos },
+        })
+    }
+
+    fn request(&self) -> Request<'_> {
+        Request { action: self.action, topic: &self.topic, qos: self.qos.bits(), retain: false }
+    }
 }
 
 fn will_of<'a>(conn: &Conn, will: &'a Will) -> Option<Request<'a>> {

@@ -9,6 +9,7 @@ use verge_access::{Action, Login, Request, Template};
 use verge_model::Millis;
 use verge_mqtt_proto::ReasonCode;
 
+use crate::realms::Seat;
 use crate::shard::api::Delivery;
 use crate::shard::session::connect::PendingConnect;
 
@@ -50,6 +51,8 @@ pub(in crate::shard) struct Guard {
     pub(super) admission: Option<Box<Admission>>,
     pub(super) login: Option<Arc<Login>>,
     pub(super) mountpoint: Option<Box<str>>,
+    /// Its place within the quota of its realm.
+    pub(super) seat: Option<Seat>,
     /// The shard authenticated the client against `auth.users_file`.
     pub(super) is_file_user: bool,
     /// The client is not read until a back end answers.

@@ -1,6 +1,6 @@
 //! Decides who a client is and what it may do.
 //!
-//! Owns the `Shard` field `authz`. Called by `session` for CONNECT, `publish` and `handover` for
+//! Owns the `Shard` fields `authz` and `tenants`. Called by `session` for CONNECT, `publish` and `handover` for
 //! PUBLISH, `subscribe` for filters, `delivery` for every outbound message, `connection` for
 //! timeouts, and `dispatch` for AUTH, policies, answers of back ends and failed writes.
 //!
@@ -12,7 +12,9 @@
 //! | `enforce` | admits, refuses, pauses and disconnects clients |
 //! | `guard` | the login and cached decisions of one connection |
 //! | `publish_limits` | checks a PUBLISH against them, and refuses it |
+//! | `quota` | the quotas of realms |
 //! | `resolve_topic` | prefixes and rewrites of topics and filters |
+//! | `session_key` | the realm and the ClientId of a CONNECT |
 
 pub(super) mod authenticate;
 pub(super) mod authorize;
@@ -20,4 +22,6 @@ pub mod capabilities;
 mod enforce;
 pub(super) mod guard;
 pub(super) mod publish_limits;
+pub(super) mod quota;
 pub(super) mod resolve_topic;
+mod session_key;

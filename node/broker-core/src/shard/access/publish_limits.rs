@@ -11,6 +11,7 @@ use crate::planner::Deliveries;
 use crate::rules::Interest;
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, Delivery, SessionNo, Terms};
+use crate::shard::connection::Conn;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::turn::Effect;
 use crate::topic_policy::Scope;
@@ -26,12 +27,15 @@ pub(in crate::shard) struct Meter {
 impl Meter {
     /// The meter of a new connection; none if nothing is bounded.
     pub(in crate::shard) fn of(
+        conn: &Conn,
         terms: &Terms,
         packet_bytes_max: usize,
         now: Millis,
     ) -> Option<Box<Self>> {
         let Terms { publish_rate_max, publish_bytes_rate_max, .. } = *terms;
-        if publish_rate_max == 0 && publish_bytes_rate_max == 0 {
+        let has_own_limit = conn.payload_bytes_max().is_some()
+            || conn.usage().is_some_and(|usage| usage.quota.queued_bytes_max > 0);
+        if publish_rate_max == 0 && publish_bytes_rate_max == 0 && !has_own_limit {
             return None;
         }
         let messages = u64::from(publish_rate_max);
@@ -54,7 +58,7 @@ impl Shard {
     ) -> bool {
         let id = via.conn;
         let Some(conn) = self.conns.get(&id) else { return false };
-        if conn.meter.is_some() && !self.is_within_rates(id, publish, now) {
+        if conn.meter.is_some() && !self.is_within_limits(via, publish, now) {
             return false;
         }
         if publish.retain && !self.config.terms.retain_available {
@@ -73,8 +77,28 @@ impl Shard {
         true
     }
 
-    /// Takes a PUBLISH from its client's rates, and disconnects a client that exceeds one.
+    /// Checks a PUBLISH against the limits of its client, its listener and its realm.
     #[inline(never)]
+    fn is_within_limits(&mut self, via: Via, publish: &InboundPublish<'_>, now: Now) -> bool {
+        let Some(conn) = self.conns.get(&via.conn) else { return false };
+        if conn.exceeds_payload_max(publish.payload.len()) {
+            let words = "the payload is larger than the listener accepts";
+            self.disconnect_saying(via.conn, ReasonCode::PacketTooLarge, words, now);
+            return false;
+        }
+        // A repeated QoS 2 PUBLISH may have been accepted, and is then answered as before.
+        let session = conn.session().and_then(|no| self.sessions.get(&no));
+        let is_new = |id: &PacketId| !publish.dup || !session.is_some_and(|it| it.knows_id(*id));
+        if let Some((usage, id)) = conn.usage().cloned().zip(publish.packet_id.filter(is_new))
+            && self.is_beyond_queue_quota(&usage, now)
+        {
+            self.refuse_in_order(via, publish.qos, id, now);
+            return false;
+        }
+        self.is_within_rates(via.conn, publish, now)
+    }
+
+    /// Takes a PUBLISH from its client's rates, and disconnects a client that exceeds one.
     fn is_within_rates(&mut self, id: ConnId, publish: &InboundPublish<'_>, now: Now) -> bool {
         let meter = self.conns.get_mut(&id).and_then(|conn| conn.meter.as_deref_mut());
         let Some(meter) = meter else { return true };

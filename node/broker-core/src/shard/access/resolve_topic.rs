@@ -169,11 +169,10 @@ impl Shard {
         let conn = self.conns.get(&id)?;
         let client = conn.client.as_ref()?;
         // What a client says of itself counts only where nobody has to prove anything.
-        let principal = Some(&*client.principal).filter(|principal| !principal.is_empty());
         let claimed = || conn.guard.as_ref()?.claimed_user.as_deref();
         Some(Facts {
             client_id: &client.client_id,
-            username: principal.or_else(claimed),
+            username: client.name().or_else(claimed),
             peer: Some(conn.peer),
         })
     }

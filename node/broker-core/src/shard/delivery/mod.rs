@@ -39,7 +39,7 @@ use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::{
     first_publish, send_inflight, undue, write_publish, write_pubrel,
 };
-use crate::shard::delivery::screen::{DENIED, Screened, screen_next};
+use crate::shard::delivery::screen::{Screened, deny, screen_next};
 use crate::shard::session::Session;
 use crate::shard::turn::Effect;
 use crate::shard::turn::scheduler::Allowance;
@@ -122,6 +122,10 @@ impl Shard {
         }
         let Some(mut entry) = self.send_at_once(no, entry, now) else { return };
         self.put_behind_given(no, &mut entry, now);
+        if self.tenants.is_on() {
+            let Some(kept) = self.within_quota(no, entry, now) else { return };
+            entry = kept;
+        }
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let (expires, is_stored) = (entry.message.expires_at, entry.stored.is_stored());
         let bytes = entry.message.payload.len();
@@ -157,7 +161,7 @@ impl Shard {
 
     /// Sends a QoS 0 message, or drops it if its client is away or slow.
     pub(in crate::shard) fn send_now(&mut self, delivery: &Delivery, now: Now) {
-        if self.authz.is_active() && self.withholds(delivery) {
+        if self.authz.is_active() && self.withholds(delivery, now) {
             return;
         }
         let Some(session) = self.sessions.get(&delivery.session) else {
@@ -219,11 +223,14 @@ impl Shard {
     /// Sends what of it is in memory, within what is allowed.
     pub(in crate::shard) fn pump_near(&mut self, no: SessionNo, left: &mut Allowance, now: Now) {
         if self.send_near(no, left, now) {
-            self.watch_doubt(no, now);
+            self.pass_on_denied(no, now);
+            if self.sessions.get(&no).is_some_and(|it| it.outbound.aside().next().is_some()) {
+                self.watch_doubt(no, now);
+            }
         }
     }
 
-    /// Returns whether it set messages aside that are in doubt.
+    /// Returns whether it set messages aside: in doubt, or for other members of their groups.
     #[inline]
     fn send_near(&mut self, no: SessionNo, left: &mut Allowance, now: Now) -> bool {
         let Self { sessions, conns, turn, shared, config, tally, spare, authz, .. } = self;
@@ -251,8 +258,7 @@ impl Shard {
                         continue;
                     }
                     Screened::Denied(entry) => {
-                        tally.settled(DENIED, &session.client, &entry.message, shared);
-                        settle_row(session, &entry, now, &mut turn.batch);
+                        is_any_aside |= deny(session, entry, authz, (tally, shared), turn, now);
                         left.take(1, 0);
                         continue;
                     }

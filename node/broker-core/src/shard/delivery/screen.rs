@@ -1,13 +1,18 @@
 //! Checks the next queued or resent message of a session against its client's permissions.
 
 use verge_access::Action;
+use verge_model::Now;
 use verge_mqtt_proto::session::{Entry, InflightState, Step};
 
 use crate::ledger::{DropReason, Settled};
 use crate::shard::access::authorize::{Authorizer, Check};
 use crate::shard::connection::Conn;
 use crate::shard::delivery::encode::write_pubrel;
+use crate::shard::delivery::settle_row;
 use crate::shard::session::Session;
+use crate::shard::turn::Turn;
+use crate::shard::turn::counters::Tally;
+use crate::shared::NodeShared;
 
 /// How the ledger completes a delivery that was denied.
 pub(in crate::shard) const DENIED: Settled = Settled::Dropped(DropReason::Refused);
@@ -22,6 +27,26 @@ pub(in crate::shard) enum Screened {
     Denied(Entry),
     /// A PUBREL was written in place of its QoS 2 PUBLISH, because the client may hold its id.
     Released,
+}
+
+/// Deletes the rows of a denied message. True if it is a group's, and waits for
+/// [`pass_on_denied`](crate::shard::Shard::pass_on_denied) to complete it.
+#[cold]
+pub(in crate::shard) fn deny(
+    session: &mut Session,
+    entry: Entry,
+    authz: &mut Authorizer,
+    (tally, shared): (&mut Tally, &NodeShared),
+    turn: &mut Turn,
+    now: Now,
+) -> bool {
+    settle_row(session, &entry, now, &mut turn.batch);
+    let is_shared = entry.share.is_some();
+    match is_shared {
+        true => authz.keep_denied(entry),
+        false => tally.settled(DENIED, &session.client, &entry.message, shared),
+    }
+    is_shared
 }
 
 /// Screens the message that [`next_step`](verge_mqtt_proto::session::Outbound::next_step) would send.

@@ -5,6 +5,7 @@
 //! | unsubscribes | unsent messages | they stay with the member |
 //! | has unsubscribed after a move | what still reaches its older log segments | the same |
 //! | ends its session | unsent messages, unacknowledged QoS 1 | they end with the session |
+//! | may not read a message | that message, to each member in turn | it is dropped |
 //! | loses its connection, if configured | the same, if another is connected | they wait for it |
 //!
 //! A QoS 2 message that was sent is never reassigned [MQTT-4.8.2-4, MQTT-4.8.2-5], nor is one that
@@ -26,6 +27,7 @@ use crate::planner::{Deliveries, Moved, MovedMessage};
 use crate::router::Redeliver;
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo};
+use crate::shard::delivery::screen::DENIED;
 use crate::shard::turn::Effect;
 
 /// How old a message may be that is passed on from an older log. Where all members have left, it would go from log
@@ -118,14 +120,53 @@ impl Shard {
         deliveries: &mut Deliveries,
         now: Now,
     ) -> bool {
-        match self.planner.give_other(message, awake, now, &mut self.turn.batch) {
-            None => return false,
-            Some(Moved::Here(shard, delivery)) => deliveries.push((shard, delivery)),
-            Some(Moved::Forwarded) => {}
-            Some(Moved::Transient(to, class, record)) => {
+        let moved = self.planner.give_other(message, awake, now, &mut self.turn.batch);
+        moved.map(|moved| self.take_moved(moved, deliveries)).is_some()
+    }
+
+    fn take_moved(&mut self, moved: Moved, deliveries: &mut Deliveries) {
+        match moved {
+            Moved::Here(shard, delivery) => deliveries.push((shard, delivery)),
+            Moved::Forwarded => {}
+            Moved::Transient(to, class, record) => {
                 self.turn.outputs.push_back(Output::Hub(HubMail::Transient { to, class, record }));
             }
         }
+    }
+
+    /// Completes the messages of groups that a member was just denied, whose rows are deleted.
+    #[cold]
+    pub(super) fn pass_on_denied(&mut self, no: SessionNo, now: Now) {
+        for entry in self.authz.take_denied() {
+            let group = entry.share.as_deref();
+            if group.is_some_and(|group| self.give_permitted(no, group, &entry.message, now)) {
+                self.shared.ledger.settle(Settled::Redelivered, entry.message.class, 1);
+            } else if let Some(session) = self.sessions.get(&no) {
+                self.tally.settled(DENIED, &session.client, &entry.message, &self.shared);
+            }
+        }
+    }
+
+    /// Gives a message that the member `no` may not read to one that was not tried. False if there is none.
+    pub(in crate::shard) fn give_permitted(
+        &mut self,
+        no: SessionNo,
+        group: &TopicFilter,
+        message: &Arc<Message>,
+        now: Now,
+    ) -> bool {
+        let member = self.shared.refusals.with(message.id, group.as_str(), |tried| {
+            if !tried.members.contains(&no) {
+                tried.members.push(no);
+            }
+            self.shared.router.choose_untried(group, tried)
+        });
+        let Some(member) = member else { return false };
+        let moved = MovedMessage { message, group, hops: 0, not: &[] };
+        let moved = self.planner.give_to(member, moved, now, &mut self.turn.batch);
+        let mut deliveries = Deliveries::new();
+        self.take_moved(moved, &mut deliveries);
+        self.deliver_again(deliveries);
         true
     }
 

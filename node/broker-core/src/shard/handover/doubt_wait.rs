@@ -53,7 +53,7 @@ impl Session {
         doubt.restored_at = None;
     }
 
-    fn knows_id(&self, id: PacketId) -> bool {
+    pub(in crate::shard) fn knows_id(&self, id: PacketId) -> bool {
         self.inbound.iter().any(|known| known == id)
             || self.streams.as_ref().is_some_and(|streams| streams.is_pending(id))
     }

@@ -185,6 +185,7 @@ impl Shard {
             will: None,
             token: None,
             deadline: now.mono,
+            may_be_older: false,
         };
         self.resume_from(pending, Some(entry), now);
         let Some(no) = self.open_of(&client) else { return };

@@ -188,6 +188,7 @@ impl Shard {
         self.will_over(no, client.clone());
         self.note_drained(no, now);
         self.open.remove(&client, no);
+        self.tenants.remove(no);
         self.importing.remove(&no);
         self.sealed.insert((client, own), no);
         self.tidy_journal(now);

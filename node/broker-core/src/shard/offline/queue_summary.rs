@@ -284,7 +284,7 @@ impl Shard {
 
     fn owe_away(&mut self, delivery: &Delivery, now: Now) -> Result<bool, StoreError> {
         let no = delivery.session;
-        if delivery.share.is_some() || self.parking.is_gone(no) {
+        if delivery.share.is_some() || self.parking.is_gone(no) || self.tenants.seems_full(no) {
             return Ok(false);
         }
         if !self.parking.slots.has(no) {
@@ -304,6 +304,7 @@ impl Shard {
         let taken = self.parking.slots.push(no, &place, self.shared.first_queue_seq(), max);
         if taken {
             self.tally.accepted(place.class);
+            self.note_slot(no);
             self.note_full_away(no, now);
             self.expiry.watch(no, now.wall, delivery.message.expires_at, now, &mut self.timers);
         }
@@ -357,6 +358,14 @@ impl Shard {
             self.shared.ledger.open(Opened::Recovered, place.class, 1);
         }
         self.parking.slots.count(no, places, self.shared.first_queue_seq());
+        self.note_slot(no);
+    }
+
+    /// Counts a summary towards the quota of its session's realm.
+    fn note_slot(&mut self, no: SessionNo) {
+        if self.tenants.is_on() {
+            self.tenants.note_queue(no, self.parking.slots.size(no).map_or(0, |(_, bytes)| bytes));
+        }
     }
 
     /// Of the sessions that are not in memory, those with the most messages, and those with the most

@@ -194,7 +194,7 @@ fn route_of<S: Store + ?Sized>(
             let header = readable(store.session(key.session_no), bad)?.flatten();
             let Some(header) = header else { return Ok(None) };
             let client = planned_as(&header.client, &filter, &options);
-            (header.client.stable_hash(), client)
+            (header.client.shard_hash(), client)
         }
     };
     let subscriber = Subscriber {
@@ -246,6 +246,7 @@ impl Shard {
     /// Begins to look after the sessions that are not in memory: the last step before the shard
     /// runs.
     pub fn start(&mut self, now: Now) {
+        self.count_tenants(now);
         self.begin_attending(now);
     }
 }

@@ -182,7 +182,12 @@ impl Shard {
         let mut served = None;
         let has_rules = topic.interest != Interest::None;
         // A message that rules read, or that may have to wait for a back end, needs a copy.
-        let needs_copy = counted || has_rules || self.authz.has_remote();
+        // So does one that a member of a group may have to pass on.
+        let needs_copy = counted
+            || has_rules
+            || self.authz.is_active()
+                && (self.authz.has_remote()
+                    || topic.matches.locals.iter().any(|it| it.share.is_some()));
         if publish.qos == QoS::AtMostOnce && !publish.retain && !needs_copy {
             if self.pass_on(&topic, publish) {
                 self.planner.keep(topic);
@@ -389,7 +394,7 @@ impl Shard {
 
     /// Publishes a Will, or a message of the node itself.
     pub(in crate::shard) fn publish_will(&mut self, publisher: Arc<str>, will: &Will, now: Now) {
-        if !self.is_first(will, now) {
+        if !self.is_first(will, now) || self.authz.bans(&publisher, now) {
             return;
         }
         if will.topic.as_str().starts_with('$') {

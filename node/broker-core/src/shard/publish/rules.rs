@@ -219,7 +219,7 @@ impl Shard {
         let mut fields =
             self.authz.client(conn).map(|client| client_fields(&client)).unwrap_or_default();
         let session = conn.session().and_then(|no| self.sessions.get(&no));
-        let is_anonymous = conn.client.as_ref().is_none_or(|client| client.principal.is_empty());
+        let is_anonymous = conn.client.as_ref().is_none_or(|client| client.name().is_none());
         extend(
             &mut fields,
             [

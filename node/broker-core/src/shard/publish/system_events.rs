@@ -79,7 +79,7 @@ impl Shard {
             ..EventPayload::default()
         };
         let topic = self.shared.extensions.events.topic(EventKind::Connected, facts.client_id);
-        let payload = payload.to_json();
+        let payload = payload.to_json_in(conn.realm());
         self.publish_event(topic, payload, now);
     }
 
@@ -102,7 +102,7 @@ impl Shard {
             ..EventPayload::default()
         };
         let topic = self.shared.extensions.events.topic(EventKind::Disconnected, facts.client_id);
-        let payload = payload.to_json();
+        let payload = payload.to_json_in(conn.realm());
         self.publish_event(topic, payload, now);
     }
 
@@ -136,7 +136,7 @@ impl Shard {
             ..EventPayload::default()
         };
         let topic = events.topic(kind, &session.client.client_id);
-        let payload = payload.to_json();
+        let payload = payload.to_json_in(session.client.realm());
         self.publish_event(topic, payload, now);
     }
 

@@ -46,6 +46,8 @@ pub(in crate::shard) enum Lookup {
     VerifyAgain(ClientKey),
     /// A log waits elsewhere to be pulled by this node, which knows nothing of its session.
     Waits(Box<LogThatWaits>),
+    /// A client has no session in its realm, and may have one under this key.
+    Older(Box<(ClientKey, PendingConnect)>),
     /// Another node will send the client of a session here.
     Offered(Box<Offered>),
 }
@@ -97,6 +99,7 @@ impl Shard {
             | Lookup::Verify(_)
             | Lookup::VerifyAgain(_)
             | Lookup::Waits(_)
+            | Lookup::Older(_)
             | Lookup::Offered(_) => None,
         }
     }
@@ -166,6 +169,7 @@ impl Shard {
                 self.resume_answered((client, ticket), entry.as_deref(), answered, now)
             }
             Lookup::Waits(log) => self.send_on(*log, entry.as_deref(), complete, now),
+            Lookup::Older(older) => self.older_answered(*older, entry.as_deref(), now),
             Lookup::Offered(offered) => self.take_offered(*offered, entry, now),
             Lookup::Resume(pending) | Lookup::Again(pending) => {
                 if !self.conns.contains_key(&pending.conn) {
@@ -192,6 +196,9 @@ impl Shard {
                     // It is confirmed, or another connection of the client was quicker.
                     self.confirm(no, entry);
                     return self.place(*pending, now);
+                }
+                if pending.may_be_older && !is_living {
+                    return self.seek_older(*pending, now);
                 }
                 let refuses = self.config.terms.unreachable == Unreachable::Refuse;
                 if refuses && entry.is_none() && answered == Answered::Nobody {
@@ -388,6 +395,11 @@ impl Shard {
                 self.take_lookup(ticket);
                 self.refuse_unreachable(conn, now);
             }
+            Some(Lookup::Older(older)) => {
+                let conn = older.1.conn;
+                self.take_lookup(ticket);
+                self.refuse_unreachable(conn, now);
+            }
             Some(Lookup::Confirm(client)) if self.rests_on_token(client) => {
                 let client = client.clone();
                 self.take_lookup(ticket);
@@ -421,6 +433,7 @@ impl Shard {
             | Lookup::Verify(_)
             | Lookup::VerifyAgain(_)
             | Lookup::Waits(_)
+            | Lookup::Older(_)
             | Lookup::Offered(_) => None,
         };
         let all: Vec<u64> = self.lookups.iter().filter_map(again).collect();
@@ -490,6 +503,7 @@ impl Lookup {
             | Self::Verify(client)
             | Self::VerifyAgain(client) => client,
             Self::Waits(log) => &log.client,
+            Self::Older(older) => &older.0,
             Self::Offered(offered) => &offered.client,
         }
     }
@@ -503,6 +517,8 @@ impl Lookup {
             Self::Offered(offered) => Some(&offered.client),
             // Served already; its answer is for an older session elsewhere.
             Self::Clean(_) | Self::Verify(_) | Self::VerifyAgain(_) | Self::Waits(_) => None,
+            // It is placed anew with the answer.
+            Self::Older(_) => None,
         }
     }
 }

@@ -297,7 +297,7 @@ impl Shard {
             || QueueKey { session_no: no.0, lane: LANE_IMPORTED, seq: shared.next_queue_seq() };
         let batch = &mut self.turn.batch;
         batch.put_session(no.0, &header);
-        batch.put_timer(no.0, TimerKey::MOVING, client.stable_hash());
+        batch.put_timer(no.0, TimerKey::MOVING, client.shard_hash());
         if let Some(copy) = copy {
             let translate = |time: &mut _| shared.peer_clocks.translate(time, of.node, now);
             take_copy(&copy, no, (&mut order, translate), batch);

@@ -15,7 +15,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use verge_access::password::credentials;
 use verge_access::password::scram::METHOD;
 use verge_mesh_proto::SessionName;
 use verge_mesh_proto::crdt::sessions::{FragmentState, RegistryEntry};
@@ -60,6 +59,8 @@ pub(in crate::shard) struct PendingConnect {
     pub(in crate::shard) token: Option<Claim>,
     /// When waiting ends.
     pub(in crate::shard) deadline: Millis,
+    /// Whether another node may have its session under a key without the realm.
+    pub(in crate::shard) may_be_older: bool,
 }
 
 impl Shard {
@@ -90,21 +91,13 @@ impl Shard {
         conn.clean_start = connect.clean_start;
         conn.client_id_assigned = connect.client_id.is_empty();
         conn.keep_alive_secs = conn.machine.server_keep_alive().unwrap_or(connect.keep_alive_secs);
-        if (self.shared.extensions.keep_user() || self.authz.policy().trusts_claimed_names)
-            && let (Some(name), _) = credentials(connect)
-        {
-            conn.guard.get_or_insert_default().claimed_user = Some(name.into());
-        }
         self.positions.note(id, &connect.properties.user_properties);
-        let (principal, proof) = match self.proof_of(id, connect) {
-            Ok(claimed) => claimed,
+        let proof = self.proof_of(id, connect);
+        let keyed = proof.and_then(|(name, proof)| Ok((self.key_of(id, name, connect)?, proof)));
+        let (client, proof) = match keyed {
+            Ok(keyed) => keyed,
             Err(reason) => return self.refuse_connect(id, reason, now),
         };
-        let client_id: Arc<str> = match connect.client_id {
-            "" => self.assign_client_id(&principal),
-            given => given.into(),
-        };
-        let client = ClientKey { principal, client_id };
         let version = connect.version;
         let mut will = connect.will.as_ref().map(|will| {
             Box::new(Will {
@@ -135,6 +128,7 @@ impl Shard {
             will,
             deadline: now.mono,
             client: client.clone(),
+            may_be_older: false,
         };
         self.ask_steering(id, &client, connect);
         if let Some(conn) = self.conns.get_mut(&id) {
@@ -162,7 +156,7 @@ impl Shard {
     }
 
     /// A ClientId for a client that brought none, which this shard serves [MQTT-3.1.3-6].
-    fn assign_client_id(&mut self, principal: &Arc<str>) -> Arc<str> {
+    pub(in crate::shard) fn assign_client_id(&mut self, principal: &Arc<str>) -> Arc<str> {
         loop {
             // SplitMix64: the ids need to be distinct and not guessable by counting.
             self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -195,7 +189,7 @@ impl Shard {
     }
 
     /// No fresh session in place of one that may be there.
-    fn refuse_unread(&mut self, conn: ConnId, error: &StoreError, now: Now) {
+    pub(in crate::shard) fn refuse_unread(&mut self, conn: ConnId, error: &StoreError, now: Now) {
         self.shared.parked.add(Counted::Unread, 1);
         tracing::error!(%error, "whether a client has a session could not be read");
         self.refuse_connect(conn, ReasonCode::ServerUnavailable, now);
@@ -315,6 +309,7 @@ impl Shard {
         session.pending = Some(Box::new(pending));
         self.turn.put_session(&mut session);
         self.open.insert(&session.client, no);
+        self.tenants.insert(no, &session.client, &self.shared);
         self.sessions.insert(Box::new(session));
         self.shared.counters.handover_started(1);
         self.turn.change_owner();
@@ -388,6 +383,7 @@ impl Shard {
             self.turn.outputs.push_back(Output::Hub(HubMail::Begun(begun)));
         }
         self.open.insert(&session.client, no);
+        self.tenants.insert(no, &session.client, &self.shared);
         self.sessions.insert(Box::new(session));
         self.attach(no, pending, false, now);
     }
@@ -510,7 +506,7 @@ impl Shard {
         let aliases =
             conn.machine.client_topic_alias_maximum().min(config.terms.topic_alias_maximum_out);
         conn.aliases = (aliases > 0).then(|| Box::new(OutboundAliases::new(aliases)));
-        conn.meter = Meter::of(&config.terms, config.packet_bytes_max, now.mono);
+        conn.meter = Meter::of(conn, &config.terms, config.packet_bytes_max, now.mono);
         conn.phase = Phase::Serving(no);
         conn.connected_at = now.wall;
         let receive_maximum = conn.machine.client_receive_maximum().min(config.inflight_max);

@@ -220,6 +220,7 @@ impl Shard {
         match session.ownership {
             Ownership::Open => {
                 self.open.remove(&session.client, no);
+                self.tenants.remove(no);
                 // Its homes may forget it, unless somebody claimed it beyond us.
                 if let Some(replica) = session.entry.take() {
                     self.ended.note(&session.client, session.claim);

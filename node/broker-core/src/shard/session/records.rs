@@ -37,7 +37,7 @@ impl Session {
         if timer != self.timer {
             self.delete_timer(batch);
             if let Some(due) = timer.at() {
-                batch.put_timer(self.no.0, due, self.client.stable_hash());
+                batch.put_timer(self.no.0, due, self.client.shard_hash());
             }
             self.timer = timer;
         }

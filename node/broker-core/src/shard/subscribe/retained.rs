@@ -365,6 +365,7 @@ impl Shard {
             let own = self.sessions.get(&no).map(|session| session.client.author());
             messages.retain(|message| own.as_ref() != Some(&message.publisher));
         }
+        self.authz.drop_of_denied_publishers(&mut messages);
         for message in messages {
             self.owe(no, tag, message, subscription, now);
         }

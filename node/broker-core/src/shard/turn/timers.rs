@@ -48,6 +48,8 @@ pub(in crate::shard) enum Timer {
     Restate,
     /// Nobody may ask any more what waits for a silent node.
     Waiting,
+    /// The queues of realms with quotas are measured.
+    Tenants,
 }
 
 /// Timers that are set. Whoever may cancel or move one remembers its deadline.

@@ -4,6 +4,7 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use verge_mesh::revocation::Issued;
 use x509_cert::der::asn1::{Null, ObjectIdentifier, OctetString};
 use x509_cert::der::{Decode, Encode};
+use x509_cert::ext::pkix::CrlReason;
 use x509_cert::serial_number::SerialNumber;
 use x509_cert::spki::AlgorithmIdentifierOwned;
 use x509_ocsp::{
@@ -26,7 +27,15 @@ const AGE_SECS_MAX: i64 = 3_600;
 pub(super) enum Status {
     Good,
     Revoked,
+    /// Revoked until the responder says otherwise (RFC 6960, section 2.2).
+    Held,
     Unknown,
+}
+
+impl Status {
+    pub(super) fn is_revoked(self) -> bool {
+        matches!(self, Self::Revoked | Self::Held)
+    }
 }
 
 pub(super) fn request(certificate: &Issued) -> Option<Vec<u8>> {
@@ -62,6 +71,9 @@ pub(super) fn status(
     }
     let status = match single.cert_status {
         CertStatus::Good(_) => Status::Good,
+        CertStatus::Revoked(info) if info.revocation_reason == Some(CrlReason::CertificateHold) => {
+            Status::Held
+        }
         CertStatus::Revoked(_) => Status::Revoked,
         CertStatus::Unknown(_) => Status::Unknown,
     };
@@ -91,7 +103,7 @@ fn is_signed(response: &BasicOcspResponse, certificate: &Issued, now: i64) -> Op
     Some(has_signed(&issuer) || delegates.any(is_responder))
 }
 
-fn id_of(certificate: &Issued) -> Option<CertId> {
+pub(super) fn id_of(certificate: &Issued) -> Option<CertId> {
     let (_, key) = SubjectPublicKeyInfo::from_der(&certificate.issuer_key).ok()?;
     let hash =
         |bytes: &[u8]| OctetString::new(digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref()).ok();

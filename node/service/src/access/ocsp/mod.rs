@@ -1,12 +1,15 @@
 //! Asks OCSP responders about leaf certificates (RFC 6960), and caches their answers.
 //!
 //! An answer is renewed after `revocation.refresh` for as long as a connection uses the
-//! certificate. While the responder fails, the last answer holds until its `nextUpdate`.
+//! certificate, or it is on hold. While the responder fails, the last answer holds until its `nextUpdate`.
 
 mod message;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -56,6 +59,8 @@ pub struct Ocsp {
 pub struct Watched {
     certificate: Issued,
     url: String,
+    /// Handshakes refuse it for a hold, so no connection will ask about it again.
+    is_held: AtomicBool,
     /// Held during a request, so that connections with one certificate share it.
     answer: Arc<tokio::sync::Mutex<Answer>>,
 }
@@ -99,7 +104,7 @@ impl Ocsp {
             None => Status::Unknown,
         };
         match status {
-            Status::Revoked => Err(Refusal::Revoked.to_string()),
+            Status::Revoked | Status::Held => Err(Refusal::Revoked.to_string()),
             Status::Unknown if self.is_hard => {
                 Err("the certificate's OCSP status is unknown".to_owned())
             }
@@ -137,7 +142,7 @@ impl Ocsp {
     async fn renew(self: &Arc<Self>, subscriber: &Arc<dyn Subscriber>) {
         let (mut unused, mut in_use) = (0, Vec::new());
         self.cache.lock().retain(|_, watched| {
-            if Arc::strong_count(watched) > 1 {
+            if Arc::strong_count(watched) > 1 || watched.is_held.load(Ordering::Relaxed) {
                 in_use.push(Arc::clone(watched));
                 return true;
             }
@@ -149,7 +154,9 @@ impl Ocsp {
         for watched in in_use {
             let Ok(mut answer) = Arc::clone(&watched.answer).try_lock_owned() else { continue };
             // A new connection may have learnt of the revocation before the open ones did.
-            if answer.due > now_secs() && !matches!(answer.status, Some((Status::Revoked, _))) {
+            let is_news = answer.status.is_some_and(|(status, _)| status.is_revoked())
+                && !watched.is_held.load(Ordering::Relaxed);
+            if answer.due > now_secs() && !is_news {
                 continue;
             }
             // Half of the requests are left to new connections.
@@ -158,12 +165,16 @@ impl Ocsp {
             }
             let (this, subscriber) = (Arc::clone(self), Arc::clone(subscriber));
             running.spawn(async move {
-                if this.status(&watched, &mut answer).await == Status::Revoked
-                    && subscriber
-                        .current()
-                        .is_some_and(|(it, _)| it.note_revoked(&watched.certificate))
-                {
+                let status = this.status(&watched, &mut answer).await;
+                let Some((check, _)) = subscriber.current().filter(|_| status != Status::Unknown)
+                else {
+                    return;
+                };
+                let was_held = watched.is_held.swap(status == Status::Held, Ordering::Relaxed);
+                if status.is_revoked() && check.note_revoked(&watched.certificate) {
                     subscriber.changed();
+                } else if was_held && status == Status::Good {
+                    check.note_good(&watched.certificate);
                 }
             });
         }
@@ -173,8 +184,14 @@ impl Ocsp {
     fn watch(&self, leaf: &CertificateDer<'_>, path: &Path) -> Option<Arc<Watched>> {
         let certificate = path.certificates().first()?;
         let url = self.url.clone().or_else(|| responder_of(leaf))?;
-        let new =
-            || Arc::new(Watched { certificate: certificate.clone(), url, answer: Arc::default() });
+        let new = || {
+            Arc::new(Watched {
+                certificate: certificate.clone(),
+                url,
+                is_held: false.into(),
+                answer: Arc::default(),
+            })
+        };
         Some(Arc::clone(self.cache.lock().entry(certificate.clone()).or_insert_with(new)))
     }
 
@@ -194,8 +211,7 @@ impl Ocsp {
                 }
             }
         }
-        let holds =
-            |(status, until): &(Status, i64)| *status == Status::Revoked || now_secs() <= *until;
+        let holds = |(status, until): &(Status, i64)| status.is_revoked() || now_secs() <= *until;
         answer.status.filter(holds).map_or(Status::Unknown, |(status, _)| status)
     }
 

@@ -15,7 +15,7 @@ use crate::shard::access::authorize::Check;
 use crate::shard::api::{Delivery, Pieces, SessionNo};
 use crate::shard::connection::Conn;
 use crate::shard::delivery::encode::{first_publish, send_inflight, undue, write_pubrel};
-use crate::shard::delivery::screen::{DENIED, Screened, screen_next};
+use crate::shard::delivery::screen::{Screened, deny, screen_next};
 use crate::shard::delivery::settle_row;
 use crate::shard::session::Session;
 use crate::shard::turn::scheduler::Allowance;
@@ -169,8 +169,7 @@ impl Shard {
                         continue;
                     }
                     Screened::Denied(entry) => {
-                        tally.settled(DENIED, &session.client, &entry.message, shared);
-                        settle_row(session, &entry, now, &mut turn.batch);
+                        is_any_aside |= deny(session, entry, authz, (tally, shared), turn, now);
                         continue;
                     }
                 }
@@ -207,7 +206,9 @@ impl Shard {
                         Check::Pending | Check::Unavailable => break,
                         Check::Deny => {
                             authz.count_denial(Action::Receive);
-                            Some(DENIED)
+                            let Some(entry) = session.outbound.drop_at(place) else { break };
+                            is_any_aside |= deny(session, entry, authz, (tally, shared), turn, now);
+                            continue;
                         }
                     }
                 }

@@ -1,12 +1,14 @@
 //! `verge import mosquitto`: its result runs, and bridges to a real Mosquitto.
 
+mod differential;
+
 use std::fs;
 
 use verge_mqtt_proto::{QoS, ReasonCode};
 
 use crate::client::{Client, NoConnection};
 use crate::ports;
-use crate::programs::{Running, installed, output_of, run};
+use crate::programs::{Running, installed, output_of, refusal_of, run};
 use crate::site::Site;
 use crate::time::until;
 
@@ -43,7 +45,7 @@ fn an_imported_configuration_has_the_users_permissions_and_bridge_of_its_source(
     let notes = String::from_utf8(imported.stderr).unwrap();
     assert!(
         notes.starts_with("verge: mosquitto.conf:8: log_dest: not carried over")
-            && notes.lines().count() == 1,
+            && notes.matches("mosquitto.conf:").count() == 1,
         "{notes}"
     );
     let node =
@@ -64,4 +66,13 @@ fn an_imported_configuration_has_the_users_permissions_and_bridge_of_its_source(
     car.publish("local/up/state", "ok", QoS::AtLeastOnce);
     car.settle();
     assert_eq!(office.next().topic, "site7/up/state");
+}
+
+#[test]
+fn security_an_import_that_would_lose_a_protection_has_no_result() {
+    let site = Site::new();
+    fs::write(site.path("m.conf"), "listener 1883\nallow_anonymous true\nplugin acl.so\n").unwrap();
+    let said = refusal_of(&mut site.verge(["import", "mosquitto", "m.conf"]), 2);
+    assert!(said.contains("m.conf:3: plugin: cannot be carried over"), "{said}");
+    assert!(run(&mut site.verge(["import", "mosquitto", "m.conf"])).stdout.is_empty());
 }

@@ -1,0 +1,211 @@
+//! The quotas of realms, and what each realm uses of them at this node.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use verge_storage::key::KeyBuf;
+use verge_storage::{Batch, Family, KeyRange, Op, Store, StoreError};
+
+/// The key of a row in `meta`. While it is there, no session from before realms exists in the mesh.
+const ALL_IN_REALMS: &[u8] = b"sessions-have-realms";
+
+/// `[[realms]]`: what each realm of a name may use at one node. 0 is unlimited.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RealmQuota {
+    /// A realm. With a trailing `*`, each realm that begins so.
+    pub name: String,
+    /// Connections.
+    pub connections_max: usize,
+    /// Sessions, with or without a connection.
+    pub sessions_max: usize,
+    /// Bytes in the queues of those sessions.
+    pub queued_bytes_max: usize,
+    /// Retained messages that its clients published.
+    pub retained_max: usize,
+}
+
+impl RealmQuota {
+    /// The first quota that names a realm. A mountpoint may be written with its `/`.
+    pub(crate) fn of<'a>(quotas: &'a [Self], realm: &str) -> Option<&'a Self> {
+        quotas.iter().find(|quota| match quota.name.strip_suffix('*') {
+            Some(start) => realm.starts_with(start),
+            None => verge_model::principal::realm_of_mountpoint(&quota.name) == realm,
+        })
+    }
+}
+
+/// What one realm with a quota uses.
+#[derive(Debug)]
+pub(crate) struct Usage {
+    pub(crate) quota: RealmQuota,
+    pub(crate) connections: Count,
+    pub(crate) sessions: Count,
+    pub(crate) queued_bytes: Count,
+}
+
+/// An amount that several shards change.
+#[derive(Debug, Default)]
+pub(crate) struct Count(AtomicUsize);
+
+impl Count {
+    pub(crate) fn get(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Replaces one contribution by another.
+    pub(crate) fn change(&self, from: usize, to: usize) {
+        self.0.fetch_add(to.wrapping_sub(from), Ordering::Relaxed);
+    }
+
+    /// Whether it has reached a limit, of which 0 is none.
+    pub(crate) fn has_reached(&self, max: usize) -> bool {
+        max > 0 && self.get() >= max
+    }
+}
+
+/// A connection's place among those of its realm, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Seat(pub(crate) Arc<Usage>);
+
+impl Seat {
+    /// `None` if the realm has no room. A connection that `replaces` another always gets one.
+    pub(crate) fn take(usage: Arc<Usage>, replaces: bool) -> Option<Self> {
+        let before = usage.connections.0.fetch_add(1, Ordering::Relaxed);
+        let max = usage.quota.connections_max;
+        Some(Self(usage)).filter(|_| replaces || max == 0 || before < max)
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.0.connections.change(1, 0);
+    }
+}
+
+/// The realms of a node.
+#[derive(Debug, Default)]
+pub struct Realms {
+    quotas: Arc<[RealmQuota]>,
+    /// An entry lives while a connection or a session refers to it.
+    usage: Mutex<BTreeMap<Box<str>, Weak<Usage>>>,
+    has_older_sessions: AtomicBool,
+    has_older_nodes: AtomicBool,
+}
+
+impl Realms {
+    /// The realms of a node that starts on `store`.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn open(quotas: &[RealmQuota], store: &dyn Store) -> Result<Self, StoreError> {
+        let is_marked = store.get(Family::Meta, ALL_IN_REALMS)?.is_some();
+        let is_new =
+            !is_marked && store.scan(Family::Session, &KeyRange::all(), 1)?.rows.is_empty();
+        if is_new {
+            let (mut batch, key) = (Batch::new(), KeyBuf::from_slice(ALL_IN_REALMS));
+            batch.push(Op::Put { family: Family::Meta, key, value: <_>::default() });
+            // Without the row, a later start only looks for older sessions in vain.
+            let _ = store.commit(&[batch], false);
+        }
+        Ok(Self { has_older_sessions: (!is_marked && !is_new).into(), ..Self::with(quotas) })
+    }
+
+    pub(crate) fn with(quotas: &[RealmQuota]) -> Self {
+        Self { quotas: quotas.into(), ..Self::default() }
+    }
+
+    /// Whether a mounted client's session may be stored under a key without its realm, at any node.
+    #[must_use]
+    pub fn has_older_sessions(&self) -> bool {
+        self.has_older_sessions.load(Ordering::Relaxed)
+    }
+
+    /// Calls `visit` with each realm that has a quota and clients: its connections, sessions and queued bytes.
+    pub fn for_each(&self, mut visit: impl FnMut(&str, [usize; 3])) {
+        for (realm, usage) in self.usage.lock().iter() {
+            if let Some(it) = usage.upgrade() {
+                visit(realm, [&it.connections, &it.sessions, &it.queued_bytes].map(Count::get));
+            }
+        }
+    }
+
+    /// Whether a node of the mesh serves clients, and knows no realms.
+    pub(crate) fn has_older_nodes(&self) -> bool {
+        self.has_older_nodes.load(Ordering::Relaxed)
+    }
+
+    /// Takes what the peers have said of themselves. That older sessions may exist is stored.
+    pub(crate) fn note_peers(&self, older_nodes: bool, older_sessions: bool, batch: &mut Batch) {
+        self.has_older_nodes.store(older_nodes, Ordering::Relaxed);
+        if older_sessions && !self.has_older_sessions.swap(true, Ordering::Relaxed) {
+            batch.push(Op::Delete { family: Family::Meta, key: KeyBuf::from_slice(ALL_IN_REALMS) });
+        }
+    }
+
+    pub(crate) fn quotas(&self) -> &Arc<[RealmQuota]> {
+        &self.quotas
+    }
+
+    /// The usage of a realm; `None` if it has no quota.
+    pub(crate) fn usage(&self, realm: Option<&str>) -> Option<Arc<Usage>> {
+        let (realm, quota) = realm.and_then(|it| Some((it, RealmQuota::of(&self.quotas, it)?)))?;
+        let mut all = self.usage.lock();
+        if let Some(usage) = all.get(realm).and_then(Weak::upgrade) {
+            return Some(usage);
+        }
+        if all.len().is_power_of_two() {
+            all.retain(|_, usage| usage.strong_count() > 0);
+        }
+        let (connections, sessions, queued_bytes) = <_>::default();
+        let usage = Arc::new(Usage { quota: quota.clone(), connections, sessions, queued_bytes });
+        all.insert(realm.into(), Arc::downgrade(&usage));
+        Some(usage)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_storage::MemoryStore;
+
+    use super::*;
+
+    #[test]
+    fn each_realm_of_a_pattern_has_its_own_seats() {
+        let quota = |name: &str, connections_max| RealmQuota {
+            name: name.into(),
+            connections_max,
+            ..<_>::default()
+        };
+        let realms = Realms::with(&[quota("t/big/", 2), quota("t/*", 1)]);
+        let seat = |realm, replaces| Seat::take(realms.usage(Some(realm)).unwrap(), replaces);
+        let held = ["t/a", "t/b", "t/big", "t/big"].map(|realm| seat(realm, false).unwrap());
+        assert!(seat("t/a", false).is_none() && seat("t/big", false).is_none());
+        assert!(seat("t/a", true).is_some());
+        drop(held);
+        assert!(seat("t/a", false).is_some());
+        assert!(realms.usage(Some("other")).is_none() && realms.usage(None).is_none());
+    }
+
+    #[test]
+    fn a_new_node_looks_for_older_sessions_only_after_a_peer_has_some() {
+        let store = MemoryStore::new(&"n".parse().unwrap(), 1);
+        let realms = Realms::open(&[], &store).unwrap();
+        assert!(!realms.has_older_sessions());
+        let mut batch = Batch::new();
+        batch.push(Op::Put {
+            family: Family::Session,
+            key: KeyBuf::from_slice(&[0; 8]),
+            value: <_>::default(),
+        });
+        store.commit(&[std::mem::take(&mut batch)], false).unwrap();
+        assert!(!Realms::open(&[], &store).unwrap().has_older_sessions());
+        realms.note_peers(false, true, &mut batch);
+        store.commit(&[batch], false).unwrap();
+        assert!(Realms::open(&[], &store).unwrap().has_older_sessions());
+    }
+}
