@@ -366,6 +366,8 @@ fn seeds_that_broke_a_guarantee_around_a_silent_node() {
         8_000_000_086,
         // Packet ids were awaited from the wrong owner.
         17_000_000_024,
+        // The owner that a segment was sealed for first was unknown to the next.
+        17_000_000_025,
         // A replica had a message whose completion its owner forgot in a restart.
         18_000_000_011,
     ] {

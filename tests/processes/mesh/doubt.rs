@@ -1,15 +1,17 @@
 //! QoS 2 messages that a silent node may have completed wait for it, and nothing else does.
 
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::ops::Range;
 
-use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::{ProtocolVersion, QoS};
 
 use super::country::Country;
 use super::relay::Way;
-use crate::client::Client;
+use crate::client::{Client, bytes_of, connect};
 use crate::node::{Node, linked, routed};
 use crate::site::Site;
-use crate::time::{millis, pause};
+use crate::time::{millis, pause, until};
 
 const RELEASED: &str = "verge_handover_doubt_released_messages_total";
 
@@ -109,6 +111,57 @@ fn what_the_limit_releases_is_counted_and_listed() {
     assert_eq!(b.metric(RELEASED, ""), 10);
     let listed = b.ctl(["handovers"]);
     assert!(listed.contains("released in doubt"), "{listed}");
+}
+
+#[test]
+fn what_the_limit_releases_while_its_client_is_away_is_counted_too() {
+    let site = Site::new();
+    let [region, mut a, b] = road(&site, ["session.copies=1", "handover.doubt_max=5s"]);
+    let (_office, mut vehicle) = unanswered_publisher(&region, &a);
+    a.kill();
+    assert!(vehicle.connect(b.mqtt));
+    vehicle.work(millis(300));
+    vehicle.vanish();
+    until("the limit has passed", || b.metric(RELEASED, "") == 10);
+}
+
+#[test]
+fn a_stalled_node_does_not_expire_a_session_that_is_in_use_elsewhere() {
+    let site = Site::new();
+    let [_region, a, b] = road(&site, ["session.copies=1", "handover.doubt_max=5m"]);
+    let (mut operator, mut vehicle) = (client("operator", &a), Client::v5("vehicle"));
+    vehicle.session_expiry_secs = 5;
+    vehicle.connect(a.mqtt);
+    vehicle.subscribe("commands", QoS::ExactlyOnce);
+    pause(millis(500));
+    vehicle.disconnect();
+    publish(&mut operator, "commands", 0..10);
+    operator.settle();
+    a.signal("STOP");
+    assert!(vehicle.connect(b.mqtt));
+    vehicle.work(millis(6_000));
+    a.signal("CONT");
+    expect(&mut vehicle, 0..10);
+}
+
+#[test]
+fn a_clean_start_that_was_given_up_at_a_stalled_node_ends_no_later_session() {
+    let site = Site::new();
+    let [region, a, b] = road(&site, ["session.copies=1", "handover.doubt_max=5m"]);
+    let (mut operator, mut vehicle) = (client("operator", &region), client("vehicle", &a));
+    pause(millis(500));
+    a.signal("STOP");
+    let retry = bytes_of(&connect("vehicle", ProtocolVersion::V5, true), ProtocolVersion::V5);
+    TcpStream::connect(a.mqtt).unwrap().write_all(&retry).unwrap();
+    vehicle.clean_start = true;
+    vehicle.connect(b.mqtt);
+    vehicle.subscribe("commands", QoS::ExactlyOnce);
+    routed(&region, "commands", &b);
+    a.signal("CONT");
+    vehicle.work(millis(2_000));
+    publish(&mut operator, "commands", 0..10);
+    operator.settle();
+    expect(&mut vehicle, 0..10);
 }
 
 #[test]

@@ -15,6 +15,8 @@
 //!
 //! This file has the state and the rules; `doubt_wait` applies them.
 
+use std::collections::BTreeSet;
+
 use rustc_hash::FxHashMap;
 use verge_mesh_proto::handover::Cursor;
 use verge_model::{Claim, Epoch, MessageId, Millis, NodeKey};
@@ -32,8 +34,8 @@ pub(crate) struct Doubt {
     pub(super) origins: FxHashMap<MessageId, Origin>,
     /// The segment whose header lists the packet ids that the client may repeat.
     pub(crate) ids_from: Option<Claim>,
-    /// The segment whose ids this node awaited before it claimed the session back from a later owner.
-    pub(crate) ids_from_before: Option<Claim>,
+    /// The segments whose ids are awaited next, latest first, if that one has no list to give.
+    pub(crate) ids_from_before: BTreeSet<Claim>,
     /// Received ids that hold only if the node of `ids_from` did not let the client reuse them.
     pub(super) unsure_ids: Vec<u16>,
     /// Set while the client may have been served by a node of which no segment is known.
@@ -42,6 +44,8 @@ pub(crate) struct Doubt {
     /// left all other nodes by then, so they cannot have sent it what was accepted later.
     pub(crate) restored_at: Option<Millis>,
     pub(in crate::shard) held: HeldPackets,
+    /// How many packets were held when the last connection ended. Its client will repeat them.
+    pub(super) unanswered: usize,
     /// When the limit ends a doubt next, if anything waits.
     pub(crate) until: Option<Millis>,
 }
@@ -75,11 +79,12 @@ impl Doubt {
         Self {
             origins: FxHashMap::with_hasher(rustc_hash::FxBuildHasher),
             ids_from: None,
-            ids_from_before: None,
+            ids_from_before: BTreeSet::new(),
             unsure_ids: Vec::new(),
             resume: None,
             restored_at: None,
             held: HeldPackets::new(),
+            unanswered: 0,
             until: None,
         }
     }

@@ -143,7 +143,8 @@ impl Shard {
     /// A session's connection has ended: its client repeats what was held.
     pub(in crate::shard) fn drop_held(&mut self, no: SessionNo) {
         if let Some(moves) = self.sessions.get_mut(&no).and_then(|it| it.moving.kept()) {
-            moves.doubt.held = HeldPackets::new();
+            let held = std::mem::replace(&mut moves.doubt.held, HeldPackets::new());
+            moves.doubt.unanswered = moves.doubt.unanswered.max(held.len());
         }
     }
 
@@ -193,7 +194,11 @@ impl Shard {
         }
         let (moves, here) = (&session.moving, self.config.node);
         let deliveries = session.outbound.aside().filter(|it| !moves.doubts(it, here)).count();
-        let packets = if moves.doubt.awaits_ids() { 0 } else { moves.doubt.held.len() };
+        let packets = if moves.doubt.awaits_ids() {
+            0
+        } else {
+            moves.doubt.held.len().max(moves.doubt.unanswered)
+        };
         if let Some(log) = over.first().filter(|_| deliveries + packets > 0) {
             self.shared.doubt.note_released(deliveries + packets);
             self.journal.released(session, log.unwrap_or(session.claim), deliveries + packets, now);
@@ -212,9 +217,13 @@ impl Shard {
         if moves.unheard().next().is_none() {
             moves.doubt.origins = <_>::default();
         }
+        if !moves.doubt.awaits_ids() {
+            moves.doubt.unanswered = 0;
+        }
         if moves.doubt.until.take().is_none() {
             return;
         }
+        let is_unanswered = moves.doubt.unanswered > 0;
         let (packets, has_dropped) = std::mem::take(&mut moves.doubt.held).into_parts();
         let conn = session.conn;
         session.outbound.return_aside();
@@ -229,6 +238,9 @@ impl Shard {
             self.disconnect_saying(conn, ReasonCode::QuotaExceeded, words, now);
         } else if let Some(conn) = conn {
             self.free(conn);
+        }
+        if is_unanswered {
+            self.watch_doubt(no, now);
         }
         self.pump(no, now);
     }

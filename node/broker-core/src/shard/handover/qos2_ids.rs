@@ -59,6 +59,12 @@ impl Received {
         }
     }
 
+    /// What remains to be known of it once its ids are taken.
+    fn without_ids(mut self: Box<Self>) -> Box<Self> {
+        self.ids.retain(|id| *id == 0);
+        self
+    }
+
     /// The log for whose header its owner was still waiting.
     fn awaited(&self) -> Option<Claim> {
         self.before.filter(|_| !self.is_all() && self.ids.last() == Some(&0))
@@ -149,9 +155,10 @@ impl Shard {
             let next = received.as_ref().and_then(|it| it.awaited().or(it.lacking));
             let earlier =
                 received.as_ref().and_then(|it| it.lacking).filter(|it| Some(*it) != next);
-            let before = moves.doubt.ids_from_before.take_if(|_| received.is_none());
+            let before =
+                received.is_none().then(|| moves.doubt.ids_from_before.pop_last()).flatten();
             moves.doubt.ids_from = next.or(before);
-            moves.doubt.ids_from_before = earlier.or(moves.doubt.ids_from_before);
+            moves.doubt.ids_from_before.extend(earlier);
             // Two nodes that claimed the same epoch did not know of each other.
             let mut rivals =
                 moves.fragments.iter().filter(|(_, it)| !it.gathered && !it.has_given_ids);
@@ -159,12 +166,14 @@ impl Shard {
                 it.epoch == log.epoch && it.node != log.node && it.node != config.node
             }) {
                 let next = moves.doubt.ids_from.replace(*rival);
-                moves.doubt.ids_from_before = next.or(moves.doubt.ids_from_before);
+                moves.doubt.ids_from_before.extend(next);
             }
             // If that node awaited another in turn, it let the client reuse none of them.
             let unsure = std::mem::take(&mut moves.doubt.unsure_ids);
             if moves.doubt.ids_from.is_some() {
                 add_ids(&unsure, session, &mut turn.batch);
+            } else {
+                moves.doubt.ids_from_before.clear();
             }
             if let Some(received) = received {
                 received.add_to(session, &mut turn.batch);
@@ -219,6 +228,10 @@ impl Shard {
                     moves.claiming = Some(log);
                     moves.doubt.ids_from = moves.doubt.ids_from.or(received.awaited());
                 }
+            }
+            // That later owner may have waited for this header too, and lead back to it.
+            if let Some(state) = moves.fragments.get_mut(&decides).filter(|_| copied.is_some()) {
+                state.received = Some(received.without_ids());
             }
         }
     }

@@ -172,6 +172,7 @@ impl Shard {
         session.expires_due = expires.into();
         session.ownership = Ownership::Sealed(Box::new(Sealed {
             to: claim,
+            earlier: None,
             at: now.wall,
             routed: None,
             flushing: false,
@@ -247,6 +248,9 @@ impl Shard {
             return self.refuse_handover(from, &client, fragment, claim, refusal);
         }
         if claim > sealed.to {
+            if claim.node != sealed.to.node {
+                sealed.earlier = Some(sealed.to);
+            }
             sealed.to = claim;
             sealed.routed = None;
             sealed.flushing = false;
@@ -254,11 +258,18 @@ impl Shard {
         if sealed.unvouched {
             return self.refuse_handover(from, &client, fragment, claim, Refusal::Busy);
         }
+        let earlier = sealed.earlier.filter(|it| it.node != claim.node);
         session.moving.change().reminder = Some((now.mono + REMINDER_FIRST, REMINDER_FIRST));
         let header = Body::Sealed(Box::new(header_of(session)));
         self.turn.put_session(session);
         self.turn.change_owner();
         self.tell_trail(no, &client, from);
+        if let Some(fragment) = earlier {
+            // Across a partition the claimant may not know of it.
+            let frame =
+                HandoverFrame { client: client.clone(), fragment, claim, body: Body::Nudge };
+            self.send_handover(from, frame.encode());
+        }
         let frame = HandoverFrame { client, fragment, claim, body: header }.encode();
         if Mutation::SealedBeforeCommit.is_on() {
             self.send_handover(from, frame);

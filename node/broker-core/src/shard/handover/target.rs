@@ -196,7 +196,7 @@ impl Shard {
         let epoch = awaited.or(moves.doubt.resume.map(|resume| resume.epoch));
         if epoch.is_some_and(|epoch| epoch <= fragment.epoch) {
             let earlier = moves.doubt.ids_from.replace(fragment);
-            moves.doubt.ids_from_before = earlier.or(moves.doubt.ids_from_before);
+            moves.doubt.ids_from_before.extend(earlier);
         }
         self.recall(no, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };

@@ -524,6 +524,7 @@ impl Shard {
                     closes_at: gathered.then_some(now.mono),
                     closed: gathered,
                     nudged: false,
+                    earlier: None,
                     unvouched: false,
                     // What was gathered is all there is, and can be given.
                     given: gathered.then(OrderKey::default),

@@ -13,11 +13,13 @@
 //!
 //! Only the log segments that the replicas named are discarded, because those are known to be
 //! older. Any other segment may be older or newer, so the two are merged into one session and
-//! nothing is lost. A node discards a segment only when an owner or the replicas name it.
+//! nothing is lost. So is all that a late reply names: the client may have begun it since. A node discards a segment only when an owner or the replicas name it.
+
+use std::time::Duration;
 
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::Refusal;
-use verge_model::{Claim, ClientKey, NodeKey, Now};
+use verge_model::{Claim, ClientKey, Millis, NodeKey, Now};
 
 use crate::ledger::Settled;
 use crate::shard::Shard;
@@ -29,6 +31,9 @@ use crate::shard::session::Ownership;
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::session::takeover::Taker;
 
+/// How long after a clean start a reply counts as timely, unless `handover.lookup` is longer.
+const TIMELY: Duration = Duration::from_secs(1);
+
 /// A clean start of which the homes have not said what was before it.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::shard) struct Start {
@@ -36,6 +41,8 @@ pub(in crate::shard) struct Start {
     ticket: u64,
     /// What its session began under.
     claim: Claim,
+    /// Until when a reply can name only what was before it.
+    timely_until: Millis,
     /// The greatest claim of another node that was heard of meanwhile, and whether that started clean.
     heard: Option<(Claim, bool)>,
 }
@@ -45,7 +52,8 @@ impl Shard {
     pub(in crate::shard) fn start_clean(&mut self, pending: PendingConnect, last: Claim, now: Now) {
         let client = pending.client.clone();
         let (claim, ticket) = (self.claim_after(&client, last), self.number());
-        self.starts.insert(client.clone(), Start { ticket, claim, heard: None });
+        let timely_until = now.mono + TIMELY.max(self.config.handover_lookup);
+        self.starts.insert(client.clone(), Start { ticket, claim, timely_until, heard: None });
         self.begin(claim, pending, now);
         self.ask_homes(ticket, Lookup::Clean(client), now);
     }
@@ -74,12 +82,16 @@ impl Shard {
         let Some(start) = self.starts.get(client).copied() else { return };
         let went_on = self.sealed_of(client).max(self.pointer_of(client)) > Some(start.claim);
         let kept = self.found(client, now).filter(|no| self.has_entry(*no));
-        match (kept, entry.filter(|_| !went_on)) {
+        let may_be_newer = now.mono > start.timely_until
+            && entry
+                .as_ref()
+                .is_some_and(|it| !it.is_ended() && it.owner_claim().node != self.config.node);
+        match (kept, entry.filter(|_| !went_on && !may_be_newer)) {
             (Some(no), Some(entry)) => self.replace(no, *entry),
             (None, Some(entry)) if !entry.is_ended() => self.replace_with_nothing(client, entry),
             (Some(_) | None, _) => {}
         }
-        if answered != Answered::All {
+        if answered != Answered::All || may_be_newer {
             self.tell_all_regions(client);
         }
         if start.ticket != ticket {

@@ -105,7 +105,7 @@ impl Shard {
         }
         let claiming = moves.claiming.is_some();
         let awaited = moves.claiming.filter(|log| *log < older && *log != told);
-        moves.doubt.ids_from_before = awaited.or(moves.doubt.ids_from);
+        moves.doubt.ids_from_before.extend(awaited.into_iter().chain(moves.doubt.ids_from));
         moves.fragments.entry(by).or_insert_with(|| Fragment::to_pull(claiming, now));
         moves.fragments.entry(told).or_insert_with(|| Fragment::to_pull(false, now));
         if let Some(state) = moves.fragments.get_mut(&by) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::handover::{Body, HandoverFrame, Refusal};
-use verge_model::{Claim, ClientKey, Now};
+use verge_model::{Claim, ClientKey, Millis, Now};
 use verge_mqtt_proto::ReasonCode;
 
 use crate::ledger::Settled;
@@ -48,6 +48,8 @@ pub(in crate::shard) enum Lookup {
     Waits(Box<LogThatWaits>),
     /// A client has no session in its realm, and may have one under this key.
     Older(Box<(ClientKey, PendingConnect)>),
+    /// A session is due to expire, and is put off until this time.
+    Expiry(ClientKey, Option<Millis>),
     /// Another node will send the client of a session here.
     Offered(Box<Offered>),
 }
@@ -100,6 +102,7 @@ impl Shard {
             | Lookup::VerifyAgain(_)
             | Lookup::Waits(_)
             | Lookup::Older(_)
+            | Lookup::Expiry(..)
             | Lookup::Offered(_) => None,
         }
     }
@@ -170,6 +173,9 @@ impl Shard {
             }
             Lookup::Waits(log) => self.send_on(*log, entry.as_deref(), complete, now),
             Lookup::Older(older) => self.older_answered(*older, entry.as_deref(), now),
+            Lookup::Expiry(client, due) => {
+                self.expiry_answered((&client, due), entry.as_deref(), answered, now)
+            }
             Lookup::Offered(offered) => self.take_offered(*offered, entry, now),
             Lookup::Resume(pending) | Lookup::Again(pending) => {
                 if !self.conns.contains_key(&pending.conn) {
@@ -417,6 +423,7 @@ impl Shard {
                 | Lookup::Clean(_)
                 | Lookup::Confirm(_)
                 | Lookup::Verify(_)
+                | Lookup::Expiry(..)
                 | Lookup::Offered(_),
             )
             | None => self.lookup_answered(ticket, None, Answered::Nobody, now),
@@ -434,6 +441,7 @@ impl Shard {
             | Lookup::VerifyAgain(_)
             | Lookup::Waits(_)
             | Lookup::Older(_)
+            | Lookup::Expiry(..)
             | Lookup::Offered(_) => None,
         };
         let all: Vec<u64> = self.lookups.iter().filter_map(again).collect();
@@ -500,6 +508,7 @@ impl Lookup {
             Self::Resume(pending) | Self::Again(pending) => &pending.client,
             Self::Clean(client)
             | Self::Confirm(client)
+            | Self::Expiry(client, _)
             | Self::Verify(client)
             | Self::VerifyAgain(client) => client,
             Self::Waits(log) => &log.client,
@@ -518,7 +527,7 @@ impl Lookup {
             // Served already; its answer is for an older session elsewhere.
             Self::Clean(_) | Self::Verify(_) | Self::VerifyAgain(_) | Self::Waits(_) => None,
             // It is placed anew with the answer.
-            Self::Older(_) => None,
+            Self::Older(_) | Self::Expiry(..) => None,
         }
     }
 }

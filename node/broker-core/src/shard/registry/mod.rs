@@ -16,12 +16,14 @@
 //! | `clean_start` | discards older sessions after a Clean Start |
 //! | `partition` | takes a new epoch while a node is unreachable |
 //! | `conflicts` | resolves conflicting claims |
+//! | `expiry` | asks before a session expires |
 //! | `roaming_token` | a client's hint at the previous owner |
 //! | `tombstones` | remembers sessions that moved or ended |
 //! | `unreachable` | handles a CONNECT whose owner does not answer |
 
 pub(super) mod clean_start;
 mod conflicts;
+mod expiry;
 pub(super) mod lookup;
 pub(super) mod partition;
 mod resume;

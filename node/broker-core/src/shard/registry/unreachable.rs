@@ -74,7 +74,9 @@ impl Shard {
 
     /// The CONNECT that waits for a session has done so for long enough.
     pub(in crate::shard) fn owner_unreachable(&mut self, no: SessionNo, conn: ConnId, now: Now) {
+        let has_ended = self.sessions.get(&no).is_some_and(|session| session.moving.has_ended);
         match self.config.terms.unreachable {
+            _ if has_ended => self.serve_without_owner(no, false, now),
             Unreachable::Wait => self.serve_without_owner(no, true, now),
             Unreachable::NewSession => self.serve_without_owner(no, false, now),
             // The claim stays, so that the session is here when its owner is back.

@@ -210,7 +210,9 @@ impl Shard {
         }
         let session = open.and_then(|no| self.sessions.get(&no));
         let has_left = session.is_some_and(|session| session.moving.superseded.is_some());
-        if is_abandoned && has_left {
+        // Its client may have gone on at another node since, and a clean start would end that session.
+        let would_end = pending.clean_start && session.is_some_and(|it| it.entry.is_some());
+        if is_abandoned && (has_left || would_end) {
             return self.close_abandoned(pending.conn, now);
         }
         let asks = self.config.mesh && pending.clean_start;

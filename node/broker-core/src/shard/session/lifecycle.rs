@@ -244,13 +244,16 @@ impl Shard {
         }
         let due = |at: Option<verge_model::Millis>| at.is_some_and(|at| at <= now.mono);
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        if due(session.expires_due.at()) && session.conn.is_none() && session.pending.is_none() {
-            return match session.is_sealed() {
+        let is_over =
+            due(session.expires_due.at()) && session.conn.is_none() && session.pending.is_none();
+        let (is_sealed, will_due) = (session.is_sealed(), session.will_due.at());
+        if is_over && !self.puts_off_expiry(no, now) {
+            return match is_sealed {
                 true => self.end_session(no, Settled::Expired, now),
                 false => self.end_with_logs(no, Settled::Expired, now),
             };
         }
-        if due(session.will_due.at()) {
+        if due(will_due) {
             self.publish_due_will(no, now);
             self.tell_will(no);
         }

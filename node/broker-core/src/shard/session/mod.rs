@@ -76,6 +76,8 @@ pub(crate) enum Ownership {
 pub(crate) struct Sealed {
     /// The claim it was sealed for.
     pub(crate) to: Claim,
+    /// Another node's claim that it was sealed for before. That node may have served the client from it.
+    pub(crate) earlier: Option<Claim>,
     /// When, for the session's expiry.
     pub(crate) at: UnixMillis,
     /// From which of the new owner's routes on its filters are among them, once it said so.

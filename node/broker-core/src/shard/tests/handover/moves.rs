@@ -111,9 +111,10 @@ fn homes_that_know_a_later_owner_than_the_one_that_was_asked_are_believed() {
 fn a_session_that_its_owner_does_not_have_is_new_when_the_homes_know_no_other() {
     let mut mesh = Mesh::new(&["a", "b"]);
     let client = mesh.at(0, |a| a.connect(&v5("v").expiry(5)));
-    mesh.known = Some(mesh.registry.clone());
+    let known = mesh.registry.clone();
     mesh.at(0, |a| a.lose(client));
     mesh.wait(6_000);
+    mesh.known = Some(known);
     let client = mesh.at(1, |b| b.connect(&v5("v").persistent()));
     mesh.at(1, |b| b.expect(client, &[]));
     mesh.answer_lookups();

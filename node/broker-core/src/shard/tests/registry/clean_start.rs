@@ -111,9 +111,10 @@ fn a_connect_that_waits_is_answered_whatever_becomes_of_the_session_that_it_is_a
     // Its last owner knows nothing of it, and is quicker than its homes.
     let mut mesh = linked();
     let client = comes(&mut mesh, 0, &kept().expiry(5), NEW);
-    mesh.known = Some(mesh.registry.clone());
+    let known = mesh.registry.clone();
     leaves(&mut mesh, 0, client);
     mesh.wait(6_000);
+    mesh.known = Some(known);
     let client = mesh.at(1, |b| b.connect(&kept().expiry(0)));
     mesh.answer_lookups();
     mesh.at(1, |b| b.expect(client, &[NEW]));
@@ -149,6 +150,8 @@ fn a_session_that_expires_where_it_was_does_not_end_where_it_is() {
     shard.put_registry(no);
     mesh.at(0, |a| a.settle());
     mesh.wait(60_000);
+    assert_eq!(mesh.nodes[0].store.sessions().count(), 1, "the second node still needs it");
+    mesh.wait(300_000);
     assert_eq!(mesh.nodes[0].store.sessions().count(), 0);
     assert!(!mesh.registry[&key()].is_ended());
 }
