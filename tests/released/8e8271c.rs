@@ -175,7 +175,7 @@ fn main() {
 { use verge::clock::Clock as T; T::start; T::now; T::instant_of; }
 { use verge::config::{CommandLine, Config, ConfigError, Loaded, Loader, Source, check, compare, dataflow, differences, endpoint, error, explain, extensions, is_reloaded, load, profile, sections, security, take_over, text, v2x}; }
 { use verge::config::CommandLine as T; |T { file, set, texts, lists }: &T| (); }
-{ use verge::config::Config as T; |T { node, listeners, tls, auth, authz, revocation, settings, session, queue, retained, shared, sessions, share_groups, delayed, sys, events, topic_metrics, rewrite, auto_subscribe, handover, steering, mesh, storage, topics, rules, schemas, validations, webhooks, bridges, sinks, sources, uplink, lake, admin, log, traces, v2x, shutdown }: &T| (); T::disk_profile; T::sockets_max; }
+{ use verge::config::Config as T; |T { node, listeners, tls, auth, authz, revocation, settings, session, queue, retained, shared, sessions, share_groups, delayed, sys, events, topic_metrics, rewrite, auto_subscribe, handover, steering, mesh, storage, topics, rules, schemas, validations, webhooks, bridges, sinks, sources, uplink, lake, admin, log, traces, v2x, shutdown, .. }: &T| (); T::disk_profile; T::sockets_max; }
 { use verge::config::ConfigError as T; |it: &T| match it { T::Read { path, source } => (), T::Syntax { path, line, detail } => (), T::UnknownKey { place, key, nearest } => (), T::Value { place, key, value, detail } => (), T::Set { text } => (), T::Conflict { 0: _ } => () }; }
 { use verge::config::Loaded as T; |T { config, sources }: &T| (); }
 { use verge::config::Loader as T; T::new; T::file; T::set; T::finish; }
@@ -215,17 +215,17 @@ fn main() {
 { use verge::config::sections::AdminAccess as T; |T { public_listen, cert, key, hosts, api_keys, users_file, operators, audit_file, peers, map_tiles }: &T| (); }
 { use verge::config::sections::AdminSection as T; |T { listen, listen_name, access }: &T| (); }
 { use verge::config::sections::Anonymous as T; |it: &T| match it { T::Loopback => (), T::Always => (), T::Never => () }; T::allows; }
-{ use verge::config::sections::AuthSection as T; |T { allow_anonymous, users_file, chain, flapping_connects_max, flapping_window, flapping_ban }: &T| (); }
+{ use verge::config::sections::AuthSection as T; |T { allow_anonymous, users_file, chain, flapping_connects_max, flapping_window, flapping_ban, .. }: &T| (); }
 { use verge::config::sections::CertificateSection as T; |T { names, cert, key, key_passphrase_file }: &T| (); }
 { use verge::config::sections::ClientCertificate as T; |it: &T| match it { T::None => (), T::Optional => (), T::Required => () }; }
 { use verge::config::sections::CopiesPromise as T; |it: &T| match it { T::Available => (), T::Strict => () }; }
 { use verge::config::sections::DiskProfile as T; |it: &T| match it { T::Auto => (), T::Is { 0: _ } => () }; }
 { use verge::config::sections::HandoverSection as T; |T { lookup, hold, unreachable_wait, unreachable, linger, imports_max, will, .. }: &T| (); }
 { use verge::config::sections::LakeSection as T; |T { dir, commit_interval, commit_rows_max, retention, vacuum_after, log_retention, upkeep_interval }: &T| (); }
-{ use verge::config::sections::ListenerSection as T; |T { url, promise, connections_max, connecting_max, connecting_per_address_max, connect_rate_max, proxy_protocol, proxy_trusted, auth, allow_anonymous, mountpoint, origins, forwarded_for }: &T| (); T::of; }
+{ use verge::config::sections::ListenerSection as T; |T { url, promise, connections_max, connecting_max, connecting_per_address_max, connect_rate_max, proxy_protocol, proxy_trusted, auth, allow_anonymous, mountpoint, origins, forwarded_for, .. }: &T| (); T::of; }
 { use verge::config::sections::LogFormat as T; |it: &T| match it { T::Text => (), T::Json => () }; }
 { use verge::config::sections::LogSection as T; |T { format, level }: &T| (); }
-{ use verge::config::sections::MeshSection as T; |T { listen, listen_name, advertise, advertise_name, join, join_names, dials_only, dev, cert, key, key_passphrase_file, ca, crl, wire_max, late_routes_age_max, late_routes_bytes_max, forget_after }: &T| (); T::is_on; }
+{ use verge::config::sections::MeshSection as T; |T { listen, listen_name, advertise, advertise_name, join, join_names, dials_only, dev, cert, key, key_passphrase_file, ca, crl, wire_max, late_routes_age_max, late_routes_bytes_max, forget_after, .. }: &T| (); T::is_on; }
 { use verge::config::sections::NodeSection as T; |T { id, role, region, position, data_dir, shards, memory_bytes_max }: &T| (); }
 { use verge::config::sections::QueueSection as T; |T { messages_max, bytes_max, policy, age_max, output_bytes_high, publisher_hold_max, output_bytes_total }: &T| (); }
 { use verge::config::sections::SessionSection as T; |T { expiry_max, v3_expiry, park_after, copies, copies_promise, receive_maximum, inflight_max, topic_alias_maximum, topic_alias_maximum_out, keep_alive_max, packet_bytes_max, connect_timeout, client_id_bytes_max, subscriptions_max, qos_max, retain_available, wildcard_subscription_available, subscription_identifier_available, shared_subscription_available, response_information, payload_format_checked, publish_rate_max, publish_bytes_rate_max }: &T| (); T::copying; }
@@ -239,9 +239,9 @@ fn main() {
 { use verge::config::security::{AdminRole, ApiKeySection, AuthzSection, BackendKind, BackendSection, CertificateField, DenyAction, HttpMethod, OcspMode, OnFailure, OperatorSection, RevocationSection, SettingsSection, TokenPlace, UserIdType}; }
 { use verge::config::security::AdminRole as T; |it: &T| match it { T::Viewer => (), T::Operator => (), T::Administrator => () }; }
 { use verge::config::security::ApiKeySection as T; |T { name, role, secret_file, secret_env }: &T| (); }
-{ use verge::config::security::AuthzSection as T; |T { acl_file, no_match, deny_action, sources }: &T| (); }
+{ use verge::config::security::AuthzSection as T; |T { acl_file, no_match, deny_action, sources, .. }: &T| (); }
 { use verge::config::security::BackendKind as T; |it: &T| match it { T::Certificate => (), T::PasswordFile => (), T::File => (), T::Builtin => (), T::Jwt => (), T::Http => (), T::Postgres => (), T::Mysql => (), T::Redis => (), T::Ldap => () }; T::as_str; }
-{ use verge::config::security::BackendSection as T; |T { kind, name, roles, path, field, user_id_type, secret_file, secret_env, secret_base64, public_key_file, jwks_url, jwks_refresh, from, identity_claim, acl_claim, roles_claim, verify_claims, url, ca_file, method, headers, body, query, hash, salt_position, mac_fun, iterations, bind_dn, base_dn, filter, check_deliveries, pool_size, timeout, cache_ttl, cache_entries_max, offline_grace, on_failure }: &T| (); T::name; T::scheme; }
+{ use verge::config::security::BackendSection as T; |T { kind, name, roles, path, field, user_id_type, secret_file, secret_env, secret_base64, public_key_file, jwks_url, jwks_refresh, from, identity_claim, acl_claim, roles_claim, verify_claims, url, ca_file, method, headers, body, query, hash, salt_position, mac_fun, iterations, bind_dn, base_dn, filter, check_deliveries, pool_size, timeout, cache_ttl, cache_entries_max, offline_grace, on_failure, .. }: &T| (); T::name; T::scheme; }
 { use verge::config::security::CertificateField as T; |it: &T| match it { T::Cn => (), T::O => (), T::Ou => (), T::SerialNumber => (), T::Uid => (), T::Subject => (), T::SanDns => (), T::SanUri => (), T::SanEmail => () }; }
 { use verge::config::security::DenyAction as T; |it: &T| match it { T::Ignore => (), T::Disconnect => () }; }
 { use verge::config::security::HttpMethod as T; |it: &T| match it { T::Get => (), T::Post => () }; }

@@ -143,6 +143,9 @@ impl Bans {
         client: &Client<'_>,
         is_wanted: impl Fn(&Ban) -> bool,
     ) -> Option<&Ban> {
+        if self.exact.is_empty() && self.ranges.is_empty() {
+            return None;
+        }
         let context = client.login.context();
         let in_realm =
             |name: &str| Some(Principal::text(name, Some(context.realm.as_ref()?), None));

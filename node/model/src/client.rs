@@ -73,11 +73,9 @@ impl ClientKey {
     }
 
     fn hash_with(&self, principal: &str) -> u64 {
-        let bytes = principal.bytes().chain([0]).chain(self.client_id.bytes());
-        let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-        for byte in bytes {
-            hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        }
+        let add = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
+        let mut hash = add(principal.bytes().fold(0xcbf2_9ce4_8422_2325, add), 0);
+        hash = self.client_id.bytes().fold(hash, add);
         // The finaliser of MurmurHash3.
         hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
         hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);

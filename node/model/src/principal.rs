@@ -26,9 +26,15 @@ pub struct Principal<'a> {
 impl<'a> Principal<'a> {
     /// Reads the principal of a [`ClientKey`](crate::ClientKey).
     #[must_use]
+    #[inline]
     pub fn parse(text: &'a str) -> Self {
-        let mut parts = text.split(SEPARATOR);
-        Self { name: parts.next().filter(|name| !name.is_empty()), realm: parts.next() }
+        // Every CONNECT comes here, and `str::split` costs more than these short texts.
+        let first = |text: &'a str| match text.bytes().position(|byte| byte == SEPARATOR as u8) {
+            Some(at) => (&text[..at], Some(&text[at + 1..])),
+            None => (text, None),
+        };
+        let (name, rest) = first(text);
+        Self { name: Some(name).filter(|name| !name.is_empty()), realm: rest.map(|it| first(it).0) }
     }
 
     /// The ClientId and the principal in an [author](crate::ClientKey::author).

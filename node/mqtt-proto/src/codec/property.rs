@@ -310,7 +310,11 @@ impl<'a> UserProperties<'a> {
 
     /// The value of the first pair with this name.
     #[must_use]
+    #[inline]
     pub fn get(&self, name: &str) -> Option<&'a str> {
+        if matches!(self.0, Pairs::Section([])) {
+            return None;
+        }
         self.iter().find(|pair| pair.0 == name).map(|pair| pair.1)
     }
 }

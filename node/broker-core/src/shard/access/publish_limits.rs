@@ -49,7 +49,7 @@ impl Meter {
 
 impl Shard {
     /// Whether to take a PUBLISH; if not, its client was told.
-    #[inline]
+    #[inline(always)]
     pub(in crate::shard) fn admits(
         &mut self,
         via: Via,

@@ -29,6 +29,7 @@ use crate::shard::{Lookup, Shard};
 
 impl Shard {
     /// The key of a client whose verified name, or claim to one, is `name`.
+    #[inline(always)]
     pub(in crate::shard) fn key_of(
         &mut self,
         id: ConnId,
@@ -39,18 +40,22 @@ impl Shard {
         let admission = conn.guard.as_mut().and_then(|guard| guard.admission.take());
         let login = admission.as_ref().map_or(Login::none(), |admission| &admission.login);
         let is_trusted = self.authz.trusts_claimed_name(login);
-        let claimed = credentials(connect).0.filter(|_| name.is_empty());
+        let may_claim = name.is_empty() && connect.username.is_some();
+        let claimed = may_claim.then(|| credentials(connect).0).flatten();
         if let Some(claimed) = claimed.filter(|_| is_trusted || self.shared.extensions.keep_user())
         {
             conn.guard.get_or_insert_default().claimed_user = Some(without_token(claimed).into());
         }
-        let (peer, listener) = (conn.peer, Arc::clone(&conn.listener.name));
         let username = Some(&*name).filter(|it| !it.is_empty()).or(claimed.filter(|_| is_trusted));
         let client_id = match bound(login.context().client_id, username, connect.client_id)? {
             _ if !is_valid_part(&name) => return Err(ReasonCode::NotAuthorized),
             "" => self.assign_client_id(&name),
             given => given.into(),
         };
+        let Some(conn) = admission.as_ref().and_then(|_| self.conns.get_mut(&id)) else {
+            return Ok(ClientKey { principal: name, client_id });
+        };
+        let (peer, listener) = (conn.peer, Arc::clone(&conn.listener.name));
         let client = Client { client_id: &client_id, username, peer, listener: &listener, login };
         let mountpoint =
             admission.as_ref().and_then(|it| it.mountpoint.as_ref()?.mountpoint(&client));
@@ -58,14 +63,20 @@ impl Shard {
             (None, None) => name,
             (realm, mountpoint) => Principal::text(&name, realm, mountpoint),
         };
-        if let Some(guard) = self.conns.get_mut(&id).and_then(|conn| conn.guard.as_mut()) {
-            guard.admission = admission;
-        }
+        conn.guard.get_or_insert_default().admission = admission;
         Ok(ClientKey { principal, client_id })
     }
 
     /// Places the CONNECT of an admitted client under its key, or under that of its older session.
-    pub(super) fn place_in_realm(&mut self, mut pending: PendingConnect, now: Now) {
+    #[inline]
+    pub(super) fn place_in_realm(&mut self, pending: PendingConnect, now: Now) {
+        match pending.client.realm() {
+            Some(_) => self.place_tenant(pending, now),
+            None => self.place(pending, now),
+        }
+    }
+
+    fn place_tenant(&mut self, mut pending: PendingConnect, now: Now) {
         let mountpoint = self.conns.get(&pending.conn).and_then(|conn| conn.mountpoint());
         let mountpoint = mountpoint.filter(|_| self.shared.realms.has_older_sessions());
         let Some(mountpoint) = mountpoint.map(str::to_owned) else {
