@@ -137,13 +137,17 @@ impl Bans {
         self.exact.values().flat_map(HashMap::values).chain(self.ranges.values().map(|it| &it.1))
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.exact.is_empty() && self.ranges.is_empty()
+    }
+
     /// A ban that names a client, and `is_wanted`.
     pub(crate) fn find(
         &self,
         client: &Client<'_>,
         is_wanted: impl Fn(&Ban) -> bool,
     ) -> Option<&Ban> {
-        if self.exact.is_empty() && self.ranges.is_empty() {
+        if self.is_empty() {
             return None;
         }
         let context = client.login.context();

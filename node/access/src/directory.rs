@@ -51,6 +51,7 @@ pub struct Directory {
 
 #[derive(Debug, Default)]
 struct Inner {
+    has_loose_names: bool,
     users: BTreeMap<String, Arc<User>>,
     /// By key without [`ACL_PREFIX`]: the rules, and their JSON.
     acls: BTreeMap<String, (RuleSet, Box<[u8]>)>,
@@ -140,9 +141,34 @@ impl Directory {
     /// Whether a ban holds at `now` for the [author](verge_model::ClientKey::author) of a message,
     /// whose address and certificate are no longer known. Its name stands for the common name.
     #[must_use]
-    pub fn bans_author(&self, author: &str, now: u64) -> bool {
+    pub fn bans_author(&self, author: &str, topic: &str, now: u64) -> bool {
+        /// Most levels of a mountpoint that are looked for.
+        const LEVELS_MAX: usize = 8;
         let holds = |ban: &Ban| ban.kind != BanKind::Peerhost && ban.is_in_force(now);
-        Client::of_author(author, |client| self.inner.read().bans.find(client, holds).is_some())
+        let inner = self.inner.read();
+        Client::of_author(author, |client| {
+            let is_banned_in = |realm: Option<&str>| {
+                let mut login = client.login.clone();
+                login.change_context(|context| {
+                    context.realm = realm.map(Into::into);
+                    if inner.has_loose_names {
+                        context.name = NameSource::AsTyped;
+                    }
+                });
+                inner.bans.find(&Client { login: &login, ..*client }, holds).is_some()
+            };
+            let realm = client.login.context().realm.as_deref();
+            // A mounted session from before realms has none in its key, and its topics begin with it.
+            let mut mounted =
+                topic.match_indices('/').take(LEVELS_MAX).map(|(at, _)| Some(&topic[..at]));
+            !inner.bans.is_empty()
+                && (is_banned_in(realm) || realm.is_none() && mounted.any(is_banned_in))
+        })
+    }
+
+    /// Says whether some link admits names as their clients spell them.
+    pub fn set_loose_names(&self, has_any: bool) {
+        self.inner.write().has_loose_names = has_any;
     }
 
     /// The user whose roles a client has. One with a password is that client only if the password
@@ -211,10 +237,20 @@ mod tests {
         let [of_a, of_all] = [Some("a"), None].map(|it| banning(BanKind::Username, &principal(it)));
         for realm in [None, Some("a"), Some("b")] {
             let author = format!("c\0{}", principal(realm));
-            assert_eq!(of_a.bans_author(&author, 0), realm == Some("a"));
-            assert!(of_all.bans_author(&author, 0));
+            assert_eq!(of_a.bans_author(&author, "t", 0), realm == Some("a"));
+            assert!(of_all.bans_author(&author, "t", 0));
         }
-        assert!(!banning(BanKind::Peerhost, "0.0.0.0/0").bans_author("c", 0));
+        assert!(!banning(BanKind::Peerhost, "0.0.0.0/0").bans_author("c", "t", 0));
+
+        let of_a =
+            banning(BanKind::Username, &verge_model::Principal::text("car", Some("t/a"), None));
+        let bans = |author, topic| of_a.bans_author(author, topic, 0);
+        assert_eq!(
+            [bans("c\0car", "t/a/x"), bans("c\0car", "t/b/x"), bans("c\0CAR", "t/a/x")],
+            [true, false, false]
+        );
+        of_a.set_loose_names(true);
+        assert!(bans("c\0CAR", "t/a/x"));
     }
 
     #[test]

@@ -11,6 +11,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use verge_model::Principal;
+
 use crate::client::Client;
 use crate::context::NameSource;
 use crate::directory::Directory;
@@ -176,11 +178,15 @@ impl Policy {
     #[must_use]
     pub fn keeps_retained(&self, author: &str, topic: &str, qos: u8) -> bool {
         Client::of_author(author, |client| {
-            let realm = client.login.context().realm.as_deref();
-            let unmounted = realm.and_then(|realm| topic.strip_prefix(realm)?.strip_prefix('/'));
+            let mountpoint = Principal::mountpoint_of(author);
+            let unmounted = mountpoint.and_then(|it| topic.strip_prefix(it)?.strip_prefix('/'));
             let roles: Vec<String> = self.roles_in_files(client).collect();
-            self.files().any(|rules| {
-                let topic = unmounted.filter(|_| rules.listener.is_none()).unwrap_or(topic);
+            // A realm that a link names may be no mountpoint, so the whole topic counts too.
+            let short = self
+                .files()
+                .filter(|it| it.listener.is_none())
+                .flat_map(|it| Some((it, unmounted?)));
+            self.files().map(|it| (it, topic)).chain(short).any(|(rules, topic)| {
                 let request = Request { action: Action::Publish, topic, qos, retain: true };
                 let allows = |username| {
                     let verdict =
@@ -364,6 +370,16 @@ mod tests {
         assert_eq!(
             [keeps("c\0u", "a/x"), keeps("c\0u", "a/y"), keeps("c", "a/x")],
             [true, false, false]
+        );
+    }
+
+    #[test]
+    fn the_publisher_of_a_retained_message_is_judged_without_its_mountpoint() {
+        let policy = of_file(file::parse("user u\ntopic x").unwrap());
+        let author = format!("c\0{}", Principal::text("u", Some("north"), Some("t/north/")));
+        assert_eq!(
+            ["t/north/x", "t/north/y"].map(|it| policy.keeps_retained(&author, it, 1)),
+            [true, false]
         );
     }
 

@@ -44,6 +44,12 @@ impl<'a> Principal<'a> {
         (client_id, Self::parse(principal))
     }
 
+    /// The mountpoint, without its `/`, that an [author](crate::ClientKey::author) has if it has any.
+    #[must_use]
+    pub fn mountpoint_of(author: &str) -> Option<&str> {
+        author.split_once('\0')?.1.rsplit_once(SEPARATOR).map(|(_, last)| last)
+    }
+
     /// The text of a name in the realm that its link names, under a mountpoint.
     #[must_use]
     pub fn text(name: &str, named_realm: Option<&str>, mountpoint: Option<&str>) -> Arc<str> {

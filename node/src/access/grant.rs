@@ -98,8 +98,8 @@ pub(super) fn login_of(fields: &Fields, acl: &str, roles: &str) -> Result<Login,
 
 /// A time in seconds since 1970, as milliseconds. `None` if the field is absent.
 pub(super) fn time_of(fields: &Fields, name: &str) -> Result<Option<u64>, String> {
-    /// A later time is probably in milliseconds: the year 5138.
-    const SECS_MAX: f64 = 1e11;
+    /// A later time is probably in milliseconds: it is beyond the year 9999.
+    const SECS_MAX: f64 = 3e11;
     let Some(value) = fields.get(name).filter(|value| !value.is_null()) else { return Ok(None) };
     let secs = data::scalar(value).and_then(|text| text.parse::<f64>().ok());
     let secs = secs.filter(|secs| (0.0..SECS_MAX).contains(secs));

@@ -160,6 +160,7 @@ impl Access {
     /// Sends the current policy to every shard, which then reviews its connections.
     pub fn publish(&self) {
         let _turn = self.publishing.lock();
+        self.directory.set_loose_names(self.state.load().has_loose_names());
         let policy = Arc::new(self.policy());
         for shard in self.shards.get().into_iter().flat_map(|shards| shards.iter()) {
             shard.put(ShardMail(Mail::Policy(Arc::clone(&policy))));

@@ -33,6 +33,7 @@ enum Source {
 }
 
 /// How an ACL file is read.
+#[derive(Clone)]
 struct FileReader {
     key: String,
     /// The URL and the mountpoint of the listener whose file it is.
@@ -71,7 +72,20 @@ impl Sources {
                 None => Source::load(&key, entry, previous),
             }
         });
-        of_listeners.chain(first).chain(listed).collect::<Result<_, _>>().map(Self)
+        // The clients of a listener that a reload removes stay connected, and its file must stay with them.
+        let is_gone = |url: &String| config.listeners.iter().all(|it| it.url.0.to_string() != *url);
+        let of_removed = previous.iter().flat_map(|it| &it.0).filter_map(|source| {
+            let Source::File { reader, watch, rules } = source else { return None };
+            reader.listener.as_ref().filter(|(url, _)| is_gone(url))?;
+            let (watch, rules) = (FileWatch::new(watch.path()), ArcSwap::new(rules.load_full()));
+            Some(Ok(Source::File { reader: reader.clone(), watch, rules }))
+        });
+        of_listeners
+            .chain(of_removed)
+            .chain(first)
+            .chain(listed)
+            .collect::<Result<_, _>>()
+            .map(Self)
     }
 
     pub(super) fn for_policy(&self) -> Vec<policy::Source> {

@@ -118,6 +118,14 @@ impl State {
         self.links.iter().filter_map(Link::jwt).for_each(|jwt| jwt.refresh_keys());
     }
 
+    /// Whether a back end may confirm a name without returning its stored spelling.
+    pub(super) fn has_loose_names(&self) -> bool {
+        let is_loose = |kind| matches!(kind, BackendKind::Http | BackendKind::Postgres);
+        self.links
+            .iter()
+            .any(|link| is_loose(link.section.kind) && link.section.name_field.is_none())
+    }
+
     /// What is wrong with the key sets just now.
     pub(crate) fn troubles(&self) -> impl Iterator<Item = String> {
         let of =

@@ -3,7 +3,7 @@
 use serde_json::json;
 use verge_mqtt_proto::{QoS, ReasonCode};
 
-use super::{log_in, may_publish, may_subscribe, node_with, refusal, topics_before};
+use super::{log_in, may_publish, may_subscribe, node_with, refusal, topics_before, write};
 use crate::client::{Client, Testament};
 use crate::ports;
 use crate::site::Site;
@@ -84,5 +84,23 @@ fn web_sockets_check_origins_and_forwarded_clients_are_not_local() {
     for header in ["X-Forwarded-For: 127.0.0.1", "Forwarded: for=192.0.2.7", "X-Real-IP: 192.0.2.7"]
     {
         assert_eq!(Web::with_header(web, header), Ok(0x87), "{header}");
+    }
+}
+
+#[test]
+fn security_a_client_keeps_the_acl_file_of_a_listener_that_a_reload_removes() {
+    let site = Site::new();
+    let (mqtt, acl) = (ports::free(), write(&site, "acl", "user car\ntopic own"));
+    let toml = |at| {
+        format!(
+            "[[listeners]]\nurl = 'tcp://{at}'\nacl_file = '{acl}'\n[authz]\nno_match = 'allow'\n"
+        )
+    };
+    let node = site.configured("moved", mqtt, &toml(mqtt)).started();
+    let mut car = log_in(&node, "car", "").unwrap();
+    for _ in 0..3 {
+        assert!(may_publish(&mut car, "own") && !may_publish(&mut car, "other"));
+        site.configure("moved", &toml(ports::free()));
+        node.ctl(["reload"]);
     }
 }

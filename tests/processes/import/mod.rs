@@ -45,7 +45,8 @@ fn an_imported_configuration_has_the_users_permissions_and_bridge_of_its_source(
     let notes = String::from_utf8(imported.stderr).unwrap();
     assert!(
         notes.starts_with("verge: mosquitto.conf:8: log_dest: not carried over")
-            && notes.matches("mosquitto.conf:").count() == 1,
+            && notes.matches("mosquitto.conf:").count() == 1
+            && notes.contains("bridge.conf:4: topic: a message that the other broker retains"),
         "{notes}"
     );
     let node =

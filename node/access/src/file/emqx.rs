@@ -37,6 +37,7 @@ pub(super) fn parse(text: &str) -> Result<RuleSet, LineError> {
 
 fn rule(line: usize, term: &Term) -> Result<Rule, String> {
     const FORM: &str = "expected {allow | deny, WHO, ACTION, TOPICS} or {allow | deny, all}";
+    const PREFIXES: [&str; 4] = ["$share/", "$queue/", "$exclusive/", "$delayed/"];
     let (permission, rest) = match term.tagged() {
         Some(("allow", rest)) => (Permission::Allow, rest),
         Some(("deny", rest)) => (Permission::Deny, rest),
@@ -49,9 +50,17 @@ fn rule(line: usize, term: &Term) -> Result<Rule, String> {
             rule.who = who(clients)?;
             action(&mut rule, what)?;
             rule.topics = filters.items().iter().map(topics).collect::<Result<_, _>>()?;
+            let texts = || filters.items().iter().filter_map(Term::text);
+            let is_prefixed = |text: &&str| PREFIXES.iter().any(|it| text.starts_with(it));
+            if let Some(text) = texts().find(is_prefixed).filter(|_| permission == Permission::Deny)
+            {
+                return Err(format!(
+                    "this denial would never apply: rules see {text:?} without its prefix; \
+                     Verge's format has the keys subscription and group"
+                ));
+            }
             // EMQX 4 fills these in, and EMQX 5 does not. A denial holds in both readings.
-            let old = filters.items().iter().filter_map(Term::text);
-            let old = old.filter(|it| permission == Permission::Deny && !it.starts_with("eq "));
+            let old = texts().filter(|it| permission == Permission::Deny && !it.starts_with("eq "));
             for text in old.filter(|text| text.contains("%u") || text.contains("%c")) {
                 let text = text.replace("%u", "${username}").replace("%c", "${clientid}");
                 rule.topics.push(Topics::parse(&text)?);

@@ -139,8 +139,51 @@ impl Bridge {
             bridges.push(bridge);
             rules.extend(outgoing(&name, local, &topics));
         }
-        for topic in self.topics.iter().filter(|it| it.goes_out && it.comes_in) {
-            report.note(&topic.line, "the other broker sends this node's messages back, so local subscribers get those twice");
+        self.report_differences(report);
+    }
+
+    /// Mosquitto has one connection, on which no message returns. The result has several.
+    fn report_differences(&self, report: &mut Report) {
+        let incoming = || self.topics.iter().filter(|it| it.comes_in);
+        for topic in incoming() {
+            report.note(
+                &topic.line,
+                "a message that the other broker retains later is delivered here, but not retained",
+            );
+        }
+        for out in self.topics.iter().filter(|it| it.goes_out) {
+            let is_apart = |it: &&Topic| (&it.local, &it.remote) != (&out.local, &out.remote);
+            if incoming()
+                .filter(is_apart)
+                .any(|it| overlap(&it.filter(&it.local), &out.filter(&out.local)))
+            {
+                report.refuse(
+                    &out.line,
+                    "it would send on what comes in under other prefixes, which can loop",
+                );
+            } else if out.filter(&out.local).starts_with('$') {
+                report.note(&out.line, "rules do not see $ topics, so it sends nothing");
+            } else if out.remote.starts_with('$') {
+                report.refuse(&out.line, "a bridge cannot publish to $ topics");
+            } else if incoming().any(|it| overlap(&it.filter(&it.remote), &out.filter(&out.remote)))
+            {
+                report.note(&out.line, "the other broker sends this node's messages back, so local subscribers get those twice");
+            }
+        }
+        for topic in incoming().filter(|it| it.filter(&it.local).starts_with('$')) {
+            report.refuse(&topic.line, "a bridge cannot publish to $ topics");
+        }
+    }
+}
+
+/// Whether some topic matches both filters.
+fn overlap(one: &str, other: &str) -> bool {
+    let (mut one, mut other) = (one.split('/'), other.split('/'));
+    loop {
+        match (one.next(), other.next()) {
+            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
+            (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
+            _ => return false,
         }
     }
 }
@@ -166,6 +209,10 @@ fn outgoing(bridge: &str, prefix: &str, topics: &[&Topic]) -> Option<Table> {
 }
 
 impl Topic {
+    fn filter(&self, prefix: &str) -> String {
+        format!("{prefix}{}", self.pattern)
+    }
+
     fn parse(line: &Line) -> Result<Self, String> {
         let words = words(&line.value);
         let word = |place: usize| words.get(place).cloned().unwrap_or_default();

@@ -3,6 +3,8 @@
 //! The result is never more open than its source: a protection that cannot be carried over stops
 //! the import. Every other difference gets a note.
 
+use std::collections::BTreeMap;
+
 use toml::{Table, Value};
 use verge_config::check::PACKET_BYTES_MAX_RANGE;
 
@@ -20,12 +22,15 @@ const HEADERS_BYTES: i64 = 128 << 10;
 struct Import {
     config: Table,
     report: Report,
-    /// It takes `port`, `bind_address`, and the options before the first `listener`.
+    /// It takes `port`, `bind_address`, and the options before a file's first `listener`.
     default_listener: Listener,
-    /// The first of those options.
-    first_of_default: Option<Line>,
+    /// Those options.
+    of_default: Vec<Line>,
     listeners: Vec<Listener>,
     bridges: Vec<Bridge>,
+    /// For each file, the places of its latest listener and bridge.
+    listener_in: BTreeMap<Option<usize>, usize>,
+    bridge_in: BTreeMap<Option<usize>, usize>,
     per_listener_settings: bool,
     security: Security,
     check_retain_source: Option<Line>,
@@ -37,8 +42,8 @@ struct Import {
 pub(super) fn convert(lines: &[Line]) -> Result<(Table, Report), String> {
     let mut import = Import::default();
     for line in lines {
-        let is_taken = match import.bridges.last_mut() {
-            Some(bridge) => bridge.take(line, &mut import.report)?,
+        let is_taken = match import.bridge_in.get(&line.included) {
+            Some(place) => import.bridges[*place].take(line, &mut import.report)?,
             None => false,
         };
         if !is_taken && !import.take_listener(line)? && !import.take(line)? {
@@ -53,7 +58,10 @@ impl Import {
     fn take(&mut self, line: &Line) -> Result<bool, String> {
         let if_positive = || Ok::<_, String>((line.number()? > 0).then(|| line.clone()));
         match line.key.as_str() {
-            "connection" => self.bridges.push(Bridge::new(line, self.bridges.len())),
+            "connection" => {
+                self.bridge_in.insert(line.included, self.bridges.len());
+                self.bridges.push(Bridge::new(line, self.bridges.len()));
+            }
             "per_listener_settings" => {
                 let Security { password_file, acl_file, allow_anonymous } = &self.security;
                 let is_late =
@@ -96,16 +104,19 @@ impl Import {
     /// Takes an option of a listener. False if it is none.
     fn take_listener(&mut self, line: &Line) -> Result<bool, String> {
         match line.key.as_str() {
-            "listener" => self.listeners.push(Listener::new(line, &mut self.report)?),
+            "listener" => {
+                self.listener_in.insert(line.included, self.listeners.len());
+                self.listeners.push(Listener::new(line, &mut self.report)?);
+            }
             "port" => self.default_listener.port = Some(line.port()?),
             "bind_address" => self.default_listener.bind(line, line.word(), &mut self.report),
             _ => {
-                let listener = self.listeners.last_mut().unwrap_or(&mut self.default_listener);
+                let place = self.listener_in.get(&line.included).copied();
+                let listener =
+                    place.map_or(&mut self.default_listener, |it| &mut self.listeners[it]);
                 let is_taken = listener.take(line, &mut self.report)?
                     || self.per_listener_settings && listener.security.take(line)?;
-                if is_taken && self.listeners.is_empty() {
-                    self.first_of_default.get_or_insert_with(|| line.clone());
-                }
+                self.of_default.extend((is_taken && place.is_none()).then(|| line.clone()));
                 return Ok(is_taken);
             }
         }
@@ -148,11 +159,10 @@ impl Import {
         }
         if has_address || is_local_only {
             all.insert(0, default);
-        } else if let Some(line) = &self.first_of_default {
-            self.report.left_out(
-                line,
-                "options before the first listener line apply to no other listener",
-            );
+        } else {
+            for line in &self.of_default {
+                self.report.left_out(line, "no listener line comes before it in its file");
+            }
         }
         let first = all[0].line.clone();
         all.retain(|it| !it.is_left_out);

@@ -12,6 +12,8 @@ const INCLUDED_MAX: usize = 1_000;
 pub(super) struct Line {
     /// `FILE:LINE`
     place: String,
+    /// The included file that it is in, if any. Each begins outside all listeners and bridges.
+    pub(super) included: Option<usize>,
     pub(super) key: String,
     pub(super) value: String,
 }
@@ -56,10 +58,11 @@ pub(super) fn read(path: &Path) -> Result<Vec<Line>, String> {
             Ok(paths) => {
                 for path in paths {
                     let text = files::read("file", &path).map_err(|it| line.remark(&it))?;
+                    let included = Some(all.len());
                     // Mosquitto ignores `include_dir` in an included file.
-                    all.extend(
-                        parse(&path, &text).into_iter().filter(|it| it.key != "include_dir"),
-                    );
+                    let lines =
+                        parse(&path, &text).into_iter().filter(|it| it.key != "include_dir");
+                    all.extend(lines.map(|line| Line { included, ..line }));
                 }
             }
             // The file may have been copied from another machine.
@@ -76,6 +79,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Vec<Line> {
         let (key, value) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         Line {
             place: format!("{}:{number}", path.display()),
+            included: None,
             key: key.to_owned(),
             value: value.trim().to_owned(),
         }

@@ -92,6 +92,7 @@ fn security_a_protection_that_would_be_lost_stops_the_import_with_its_line() {
         format!("{asking}\n{asking}2"),
         format!("{asking}\n{asking}\ncrlfile r"),
         "connection up\naddress h\nbridge_psk 00".to_owned(),
+        "connection up\naddress h\ntopic # in 1 cmd/ s/cmd/\ntopic # out 1 \"\" s/".to_owned(),
         "connection up\naddress h\nbridge_capath /etc/ours".to_owned(),
         "connection up\naddress h\nbridge_require_ocsp true".to_owned(),
     ] {
@@ -107,4 +108,27 @@ fn security_a_bridge_that_trusts_the_system_has_tls() {
             imported(&format!("connection up\naddress h:1\ntopic #\n{line}")).unwrap();
         assert_eq!(config["bridges"][0]["url"].as_str(), Some("tls://h:1"));
     }
+}
+
+#[test]
+fn security_an_option_belongs_to_a_listener_of_its_own_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let main = format!(
+        "per_listener_settings true\nlistener 1\ninclude_dir {}\nallow_anonymous true",
+        dir.path().display()
+    );
+    for (name, text) in
+        [("main", &*main), ("1.conf", "listener 2"), ("2.conf", "allow_anonymous true")]
+    {
+        std::fs::write(dir.path().join(name), text).unwrap();
+    }
+    let (config, report) =
+        convert::convert(&file::read(&dir.path().join("main")).unwrap()).unwrap();
+    let of =
+        |place: usize| config["listeners"][place].get("allow_anonymous").and_then(|it| it.as_str());
+    assert_eq!(
+        (config["auth"]["allow_anonymous"].as_str(), of(0), of(1)),
+        (Some("never"), Some("always"), None)
+    );
+    assert!(report.notes[0].contains("2.conf:1: allow_anonymous: not carried over"));
 }

@@ -162,8 +162,9 @@ impl Authorizer {
     }
 
     /// Whether the author of a Will or a delayed message is banned by now, which is counted.
-    pub(in crate::shard) fn bans(&self, author: &str, now: Now) -> bool {
-        let is_banned = self.has_policy() && self.policy.directory.bans_author(author, now.wall.0);
+    pub(in crate::shard) fn bans(&self, author: &str, topic: &str, now: Now) -> bool {
+        let is_banned =
+            self.has_policy() && self.policy.directory.bans_author(author, topic, now.wall.0);
         if is_banned {
             self.count_denial(Action::Publish);
             let client_id = logged(Principal::of_author(author).0);

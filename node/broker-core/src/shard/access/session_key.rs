@@ -24,6 +24,7 @@ use verge_mqtt_proto::{Connect, ReasonCode};
 use crate::ledger::Settled;
 use crate::router::parts::FilterParts;
 use crate::shard::api::ConnId;
+use crate::shard::connection::Conn;
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::{Lookup, Shard};
 
@@ -77,7 +78,12 @@ impl Shard {
     }
 
     fn place_tenant(&mut self, mut pending: PendingConnect, now: Now) {
-        let mountpoint = self.conns.get(&pending.conn).and_then(|conn| conn.mountpoint());
+        // No link named a realm in those releases.
+        let has_no_name = |conn: &&Conn| {
+            self.authz.client(conn).is_some_and(|client| client.login.named_realm().is_none())
+        };
+        let conn = self.conns.get(&pending.conn).filter(has_no_name);
+        let mountpoint = conn.and_then(|conn| conn.mountpoint());
         let mountpoint = mountpoint.filter(|_| self.shared.realms.has_older_sessions());
         let Some(mountpoint) = mountpoint.map(str::to_owned) else {
             return self.place_within_quota(pending, now);
@@ -102,8 +108,7 @@ impl Shard {
                 self.end_with_logs(no, Settled::Discarded, now);
             }
             (_, Some(true)) => self.use_key(&mut pending, older),
-            (None, _) if pending.clean_start && is_mixed => self.use_key(&mut pending, older),
-            (None, _) => pending.may_be_older = true,
+            (None, _) => pending.may_be_older = is_mixed || !pending.clean_start,
             (Some(_), _) => {}
         }
         self.place_within_quota(pending, now);

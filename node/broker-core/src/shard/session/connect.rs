@@ -240,6 +240,9 @@ impl Shard {
         if !self.config.mesh {
             return self.begin(Claim { epoch: 1, node: self.config.node }, pending, now);
         }
+        if pending.clean_start && pending.may_be_older {
+            return self.seek_older(pending, now);
+        }
         if pending.clean_start {
             return self.start_clean(pending, Claim::default(), now);
         }
