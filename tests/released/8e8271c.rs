@@ -248,7 +248,7 @@ fn main() {
 { use verge::config::security::OcspMode as T; |it: &T| match it { T::Off => (), T::Soft => (), T::Hard => () }; }
 { use verge::config::security::OnFailure as T; |it: &T| match it { T::Deny => (), T::Pass => () }; }
 { use verge::config::security::OperatorSection as T; |T { name, role }: &T| (); }
-{ use verge::config::security::RevocationSection as T; |T { client_crl_urls, mesh_crl_urls, refresh, stale_crl, ocsp, ocsp_url, mesh_ocsp_url }: &T| (); }
+{ use verge::config::security::RevocationSection as T; |T { client_crl_urls, mesh_crl_urls, refresh, stale_crl, ocsp, ocsp_url, mesh_ocsp_url, .. }: &T| (); }
 { use verge::config::security::SettingsSection as T; |T { issuers }: &T| (); }
 { use verge::config::security::TokenPlace as T; |it: &T| match it { T::Password => (), T::Username => () }; }
 { use verge::config::security::UserIdType as T; |it: &T| match it { T::Username => (), T::Clientid => () }; }

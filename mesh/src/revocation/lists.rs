@@ -91,6 +91,10 @@ impl Lists {
         self.0.extend(other.0.iter().cloned());
     }
 
+    pub(super) fn has_list_for(&self, certificate: &Issued) -> bool {
+        self.0.iter().any(|list| list.is_for(certificate))
+    }
+
     /// Checks one certificate. False if its issuer has lists and all are out of date.
     pub(super) fn check(all: [&Self; 2], certificate: &Issued, now: i64) -> Result<bool, Refusal> {
         let (mut has_any, mut has_signed, mut has_fresh) = (false, false, false);

@@ -44,6 +44,7 @@ struct State {
     downloaded: Arc<Lists>,
     noted: BTreeSet<Issued>,
     refuses_stale: bool,
+    requires_list: bool,
 }
 
 /// Why a verified chain is refused.
@@ -56,7 +57,7 @@ pub enum Refusal {
     Expired,
     /// An issuer's newest list is past its `nextUpdate`, and such lists are refused.
     Stale,
-    /// A list names an issuer of the chain, but does not bear its signature.
+    /// An issuer of the chain has signed no list, although one names it or one is required.
     Unsigned,
     /// The chain cannot be parsed, or is too long.
     Unreadable,
@@ -70,7 +71,7 @@ impl Refusal {
             Self::Revoked => "the certificate is revoked",
             Self::Expired => "the certificate has expired",
             Self::Stale => "the revocation list of the certificate's issuer is out of date",
-            Self::Unsigned => "the revocation list is not signed by the certificate's issuer",
+            Self::Unsigned => "no revocation list is signed by the certificate's issuer",
             Self::Unreadable => "the certificate chain is unreadable or too long",
         }
     }
@@ -114,6 +115,11 @@ impl Revocation {
     /// Sets whether an issuer's certificates are refused while its lists are out of date.
     pub fn set_refuses_stale(&self, refuses: bool) {
         self.state.write().refuses_stale = refuses;
+    }
+
+    /// Sets whether a peer is refused while the issuer of its own certificate has no list.
+    pub fn set_requires_list(&self, requires: bool) {
+        self.state.write().requires_list = requires;
     }
 
     /// Remembers that an OCSP responder called a certificate revoked. True if that is new.
@@ -172,6 +178,10 @@ impl Revocation {
     /// Any refusal but [`Refusal::Expired`], which callers handle with [`Path::not_after`].
     pub fn check(&self, path: &Path, now: i64) -> Result<(), Refusal> {
         let state = self.state.read();
+        let has_list = |it| state.from_file.has_list_for(it) || state.downloaded.has_list_for(it);
+        if state.requires_list && !path.certificates().first().is_some_and(has_list) {
+            return Err(Refusal::Unsigned);
+        }
         for certificate in path.certificates() {
             let lists = [&*state.from_file, &*state.downloaded];
             let is_fresh = Lists::check(lists, certificate, now)?;
@@ -196,7 +206,8 @@ impl Revocation {
         now: i64,
     ) -> Result<(), Refusal> {
         let state = self.state.read();
-        if state.from_file.is_empty() && state.downloaded.is_empty() && state.noted.is_empty() {
+        let has_none = state.from_file.is_empty() && state.downloaded.is_empty();
+        if has_none && state.noted.is_empty() && !state.requires_list {
             return Ok(());
         }
         drop(state);

@@ -111,3 +111,18 @@ fn security_a_responders_word_outlasts_a_reload_until_it_is_withdrawn() {
     reloaded.note_good(&issued);
     assert_eq!(reloaded.check_chain(&middle.cert, &[], NOW), Ok(()));
 }
+
+#[test]
+fn security_a_list_of_the_leafs_own_issuer_can_be_required() {
+    let ([root, middle, leaf], check) = chain();
+    check.set_requires_list(true);
+    for (lists, wanted) in
+        [(Lists::default(), false), (root.revoking(&[]), false), (middle.revoking(&[]), true)]
+    {
+        check.set_file(lists);
+        assert_eq!(
+            check.check_chain(&leaf.cert, std::slice::from_ref(&middle.cert), NOW).is_ok(),
+            wanted
+        );
+    }
+}

@@ -107,7 +107,7 @@ fn apply(rule: &mut Rule, who: &mut Vec<Who>, key: &str, value: &Value) -> Resul
         })?),
         ("ipaddr", _) => who.push(any(&Who::from_network)?),
         _ if FACTS.contains(&key) => {
-            who.push(any(&|text| Ok(Who::Is(key.to_owned(), text.to_owned())))?);
+            who.push(any(&|text| Ok(Who::having(key, text)))?);
         }
         _ => match key.strip_suffix("_re").filter(|name| FACTS.contains(name)) {
             Some(name) => who.push(any(&|text| Who::matching(name, text))?),

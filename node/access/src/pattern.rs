@@ -17,6 +17,9 @@ enum Level {
     One,
     /// `#`
     Rest,
+    /// `+` and `#` in a denial of EMQX. They match any level: one that begins with `$`, or `#`.
+    AnyOne,
+    AnyRest,
     /// Text with at least one placeholder.
     Template(Template),
 }
@@ -67,11 +70,22 @@ impl Pattern {
         Ok(Self(levels))
     }
 
+    /// Makes its wildcards match as those of EMQX's rules do.
+    pub(crate) fn widen(&mut self) {
+        for level in &mut self.0 {
+            match level {
+                Level::One => *level = Level::AnyOne,
+                Level::Rest => *level = Level::AnyRest,
+                Level::AnyOne | Level::AnyRest | Level::Text(_) | Level::Template(_) => {}
+            }
+        }
+    }
+
     /// The leading literal levels, joined by `/`. Every matching topic starts with them.
     pub(crate) fn prefix(&self, levels_max: usize) -> String {
         let texts = self.0.iter().take(levels_max).map_while(|level| match level {
             Level::Text(text) => Some(text.as_str()),
-            Level::One | Level::Rest | Level::Template(_) => None,
+            Level::One | Level::Rest | Level::AnyOne | Level::AnyRest | Level::Template(_) => None,
         });
         texts.collect::<Vec<_>>().join("/")
     }
@@ -89,9 +103,10 @@ impl Pattern {
         let mut given = filter.split('/');
         for (place, level) in self.0.iter().enumerate() {
             let text: Cow<'_, str> = match level {
-                Level::Rest => return true,
+                Level::Rest | Level::AnyRest => return true,
+                Level::AnyOne if given.next().is_some() => continue,
                 Level::One if given.next().is_some_and(|level| level != "#") => continue,
-                Level::One => return false,
+                Level::One | Level::AnyOne => return false,
                 Level::Text(text) => text.into(),
                 Level::Template(template) => {
                     let Some(text) = template.render(|name| client.value(name)) else {

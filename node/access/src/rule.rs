@@ -274,6 +274,17 @@ impl Who {
         }
     }
 
+    /// The clients for whom a placeholder has a value. A password file admits a user under its
+    /// name after SASLprep, so that spelling counts too.
+    pub(crate) fn having(placeholder: &str, value: &str) -> Self {
+        let is = |value: &str| Self::Is(placeholder.to_owned(), value.to_owned());
+        let prepared = (placeholder == "username").then(|| crate::password::name::prepare(value));
+        match prepared.flatten().filter(|name| name.as_str() != value) {
+            Some(name) => Self::Any(vec![is(value), is(name.as_str())]),
+            None => is(value),
+        }
+    }
+
     /// The one value of a placeholder that all of these clients have, if there is one.
     pub(crate) fn required(&self, placeholder: &str) -> Option<&str> {
         match self {

@@ -128,6 +128,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("revocation.client_crl_urls", List(&Text), "URLs of revocation lists for client certificates"),
     ("revocation.mesh_crl_urls", List(&Text), "URLs of revocation lists for mesh certificates"),
     ("revocation.refresh", Duration, "interval between downloads of each list, and between OCSP requests for one certificate"),
+    ("revocation.missing_crl", PERMISSION, "whether a client is accepted while the issuer of its certificate has no list"),
     ("revocation.stale_crl", PERMISSION, "whether an issuer's other certificates are accepted while its lists are out of date"),
     ("revocation.ocsp", Choice(&["off", "soft", "hard"]), "OCSP for client certificates; hard also refuses those whose status is unknown"),
     ("revocation.ocsp_url", Text, "OCSP responder for client certificates, in place of the one that each names"),

@@ -198,6 +198,8 @@ pub struct RevocationSection {
     pub refresh: Text<Span>,
     /// Whether an issuer's certificates are accepted while its lists are out of date.
     pub stale_crl: Permission,
+    /// Whether a client is accepted while the issuer of its certificate has no list.
+    pub missing_crl: Permission,
     /// Whether client certificates are checked by OCSP.
     pub ocsp: OcspMode,
     /// The responder for client certificates, in place of the one that each names.
@@ -370,6 +372,7 @@ impl Default for RevocationSection {
             mesh_crl_urls: Vec::new(),
             refresh: secs(300),
             stale_crl: Permission::Allow,
+            missing_crl: Permission::Allow,
             ocsp: OcspMode::Off,
             ocsp_url: None,
             mesh_ocsp_url: None,

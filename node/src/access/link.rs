@@ -199,6 +199,9 @@ async fn remote(
             return earlier.unwrap_or_else(|| Outcome::Failed(failure.to_string()));
         }
     };
+    if matches!(outcome, Outcome::Allow(_)) {
+        backend.forget_other_password(&values, key);
+    }
     if !matches!(outcome, Outcome::Busy) {
         backend.remember(key, Some(outcome.clone()).filter(is_current));
     }

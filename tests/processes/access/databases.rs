@@ -4,6 +4,7 @@ use verge_mqtt_proto::ReasonCode::{BadUserNameOrPassword, ServerUnavailable};
 
 use super::{log_in, may_publish, may_subscribe, node_with, refusal, sha256, topics_before};
 use crate::node::Node;
+use crate::programs::output_of;
 use crate::servers::{PASSWORD, Server};
 use crate::site::Site;
 
@@ -173,4 +174,79 @@ fn postgresql_columns_are_read_by_their_types() {
     let node = node_with(&site, &toml).env("BACK_END", PASSWORD).started();
     let mut car = log_in(&node, "car", "right").unwrap();
     assert!(may_publish(&mut car, id) && !may_publish(&mut car, "car"));
+}
+
+/// A user with the key 0 and one with 17.
+fn numbered_users(site: &Site, kind: &str, url: &str) -> Node {
+    let users = "SELECT password_hash, salt FROM keyed WHERE id = ${username}";
+    let node = node_for(site, kind, url, (users, RULES));
+    for name in ["017", "+17", "17.0", "17abc", "admin"] {
+        assert!(refusal(&node, name, "right").is_some(), "{name}");
+    }
+    assert_eq!(refusal(&node, "17", "right"), None);
+    node
+}
+
+fn keyed() -> String {
+    let hash = sha256("salt", "right");
+    format!(
+        "{} CREATE TABLE keyed (id int, password_hash varchar(99), salt varchar(9)); \
+         INSERT INTO keyed VALUES (0, '{hash}', 'salt'), (17, '{hash}', 'salt');",
+        tables()
+    )
+}
+
+#[test]
+fn security_a_numeric_key_has_one_spelling_and_a_replaced_password_no_grace() {
+    let (site, mut server) = (Site::new(), Server::postgres(&keyed()));
+    let node =
+        numbered_users(&site, "postgres", &format!("postgres://verge@{}/postgres", server.addr));
+    output_of(
+        &mut server.psql(&format!("UPDATE keyed SET password_hash = '{}'", sha256("salt", "new"))),
+    );
+    assert_eq!(refusal(&node, "17", "new"), None);
+    server.stop();
+    assert_eq!(
+        ["new", "right"].map(|it| refusal(&node, "17", it)),
+        [None, Some(ServerUnavailable)]
+    );
+}
+
+#[test]
+fn security_mariadb_gives_a_name_neither_the_row_nor_the_rules_of_another() {
+    let twin = format!(
+        "INSERT INTO mqtt_user VALUES ('CAR', '{}', 'salt', false);",
+        sha256("salt", "right")
+    );
+    let (site, server) = (Site::new(), Server::mariadb(&(keyed() + &twin)));
+    let url = format!("mysql://verge@{}/mqtt", server.addr);
+    drop(numbered_users(&site, "mysql", &url));
+    let node = node_for(&site, "mysql", &url, (USERS, RULES));
+    let subscribes = |name| may_subscribe(&mut log_in(&node, name, "right").unwrap(), "cmd/#");
+    assert_eq!(["car", "CAR"].map(subscribes), [true, false]);
+}
+
+#[test]
+fn security_two_directory_entries_of_one_name_are_refused() {
+    let person = |place: &str, name: &str| {
+        entry(name).replacen(&format!("uid={name},"), &format!("l={place},"), 1).replacen(
+            "uid:",
+            &format!("l: {place}\nuid:"),
+            1,
+        )
+    };
+    let (site, server) = (
+        Site::new(),
+        Server::openldap(&[person("a", "ann"), person("b", "ann"), person("c", "bob")].concat()),
+    );
+    let toml = format!(
+        "[[auth.chain]]\ntype = 'ldap'\nurl = 'ldap://{}'\nbind_dn = 'cn=admin,dc=fleet'\n\
+         secret_env = 'BACK_END'\nbase_dn = 'dc=fleet'\nfilter = '(l=${{username}})'\n",
+        server.addr
+    );
+    let node = node_with(&site, &toml).env("BACK_END", PASSWORD).started();
+    assert_eq!(
+        ["b", "c"].map(|it| refusal(&node, it, "right")),
+        [Some(BadUserNameOrPassword), None]
+    );
 }

@@ -69,7 +69,14 @@ fn rule(line: usize, term: &Term) -> Result<Rule, String> {
         _ => return Err(FORM.to_owned()),
     }
     match permission {
-        Permission::Deny => can_apply(&rule.who).map(|()| rule),
+        Permission::Deny => {
+            for topics in &mut rule.topics {
+                if let Topics::Pattern(pattern) = topics {
+                    pattern.widen();
+                }
+            }
+            can_apply(&rule.who).map(|()| rule)
+        }
         Permission::Allow => Ok(rule),
     }
 }
@@ -118,7 +125,7 @@ fn who(term: &Term) -> Result<Who, String> {
 
 fn comparison(name: &str, value: &Term) -> Result<Who, String> {
     match (value.text(), value.tagged()) {
-        (Some(text), _) => Ok(Who::Is(name.to_owned(), text.to_owned())),
+        (Some(text), _) => Ok(Who::having(name, text)),
         (None, Some(("re", [Text(expression)]))) => Who::matching(name, expression),
         (None, _) => Err(format!("{name}: expected a string or {{re, PATTERN}}")),
     }

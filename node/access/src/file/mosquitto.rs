@@ -20,7 +20,7 @@ pub(super) fn parse(text: &str) -> Result<RuleSet, LineError> {
         let failed = |cause| LineError { line, cause };
         match first_word(content) {
             ("user", name) if !name.is_empty() => {
-                user = Who::Is("username".to_owned(), name.to_owned());
+                user = Who::having("username", name);
             }
             ("topic", rest) => {
                 let rule = rule(line, rest, Pattern::plain).map_err(failed)?;

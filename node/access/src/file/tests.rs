@@ -109,3 +109,18 @@ fn security_an_emqx_denial_applies_or_is_refused() {
         "deny"
     );
 }
+
+#[test]
+fn security_a_denial_reaches_as_far_as_in_its_own_broker() {
+    for (text, user, action, topic) in [
+        ("{deny, all, all, [\"#\"]}. {allow, all}.", "u", crate::Action::Subscribe, "$SYS/#"),
+        ("{deny, all, all, [\"car/+\"]}. {allow, all}.", "u", crate::Action::Subscribe, "car/#"),
+        // A password file admits the user of the micro sign under the Greek letter.
+        ("pattern #\nuser \u{b5}bus\ntopic deny k", "\u{3bc}bus", crate::Action::Publish, "k"),
+    ] {
+        let request = crate::Request { action, topic, qos: 0, retain: false };
+        let verdict =
+            super::parse(text).unwrap().decide(&crate::Client::named("c", user), &[], &request);
+        assert_eq!(verdict.unwrap().permission, crate::Permission::Deny, "{text}");
+    }
+}

@@ -47,6 +47,7 @@ pub struct CrlWatch {
     downloads: Vec<Download>,
     refresh: Duration,
     refuses_stale: bool,
+    requires_list: bool,
     /// Whether the lists came from the data directory, and may be old.
     is_due: bool,
 }
@@ -66,7 +67,10 @@ impl CrlWatch {
     /// A URL has never been downloaded, and cannot be now.
     pub fn for_clients(config: &Config, check: Option<&Revocation>) -> Result<Self, String> {
         let keys = ("tls.client_crl", "revocation.client_crl_urls");
-        Self::open(keys, &config.revocation.client_crl_urls, config, check)
+        let mut this = Self::open(keys, &config.revocation.client_crl_urls, config, check)?;
+        this.requires_list = config.revocation.missing_crl == Permission::Deny;
+        check.inspect(|check| this.give_to(check));
+        Ok(this)
     }
 
     /// The lists for mesh certificates. The data directory must exist.
@@ -90,6 +94,7 @@ impl CrlWatch {
             downloads: Vec::new(),
             refresh: config.revocation.refresh.0.0,
             refuses_stale: config.revocation.stale_crl == Permission::Deny,
+            requires_list: false,
             is_due: false,
         };
         let unused = Revocation::new(Vec::new(), Lists::default());
@@ -121,6 +126,7 @@ impl CrlWatch {
         self.downloads.iter().for_each(|download| all.extend(&download.lists));
         check.set_downloaded(Arc::new(all));
         check.set_refuses_stale(self.refuses_stale);
+        check.set_requires_list(self.requires_list);
     }
 
     async fn download(mut self, subscriber: Arc<dyn Subscriber>) {

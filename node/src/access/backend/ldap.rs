@@ -77,19 +77,34 @@ impl Ldap {
         if !entries.is_empty() || values.get("password").is_empty() {
             return Ok(result("deny"));
         }
+        let first = |wanted: &str| {
+            let values = entry.attrs.iter().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
+            values.filter_map(|(_, values)| values.first()).min().map(String::as_str)
+        };
+        let named = self.name_attributes.iter().find_map(|it| Some((it, first(it)?)));
+        if let Some((attribute, name)) = named {
+            // Two entries of one name would share their sessions and permissions.
+            let same = format!("({attribute}={})", ldap3::ldap_escape(name));
+            if !same.eq_ignore_ascii_case(&filter) {
+                let search = ldap.with_search_options(SearchOptions::new().sizelimit(2));
+                let found = search.search(&base, Scope::Subtree, &same, ["1.1"]).await?;
+                if found.1.rc == SIZE_LIMIT_EXCEEDED || found.success()?.0.len() > 1 {
+                    tracing::warn!(
+                        attribute,
+                        "several LDAP entries have a client's name: set name_field"
+                    );
+                    return Ok(result("deny"));
+                }
+            }
+        }
         let bound = ldap.simple_bind(&entry.dn, values.get("password")).await?;
         if REFUSALS.contains(&bound.rc) {
             return Ok(result("deny"));
         }
         bound.success()?;
         let mut fields = result("allow");
-        let first = |wanted: &str| {
-            let values = entry.attrs.iter().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
-            values.filter_map(|(_, values)| values.first()).min().map(|it| Value::from(it.as_str()))
-        };
-        let name = self.name_attributes.iter().find_map(|name| first(name));
-        fields.extend(name.map(|name| ("username".to_owned(), name)));
-        fields.extend(first(SUPERUSER).map(|flag| ("is_superuser".to_owned(), flag)));
+        fields.extend(named.map(|(_, name)| ("username".to_owned(), name.into())));
+        fields.extend(first(SUPERUSER).map(|flag| ("is_superuser".to_owned(), flag.into())));
         Ok(fields)
     }
 }

@@ -109,6 +109,8 @@ pub(super) struct Backend<T> {
     placeholders: Vec<String>,
     pool: Box<dyn Fetch>,
     cache: Cache<T>,
+    /// The key of the latest login of each client.
+    latest: Cache<Key>,
     outage_at: Mutex<Option<Instant>>,
     /// Counts the server's answers.
     answers: AtomicU64,
@@ -178,6 +180,7 @@ impl<T: Clone> Backend<T> {
             placeholders: pool.placeholders(),
             pool,
             cache: Cache::new(section.cache_entries_max),
+            latest: Cache::new(section.cache_entries_max),
             outage_at: Mutex::default(),
             answers: AtomicU64::new(0),
             failures: AtomicU64::new(0),
@@ -224,6 +227,16 @@ impl<T: Clone> Backend<T> {
     /// Remembers a result, or forgets the previous one.
     pub(super) fn remember(&self, key: Key, result: Option<T>) {
         self.cache.set(key, result);
+    }
+
+    /// A login has succeeded, so the password of the last one with these values may have been replaced.
+    pub(super) fn forget_other_password(&self, values: &Values, key: Key) {
+        let others = values.0.iter().filter(|(name, _)| *name != "password");
+        let client = self.latest.key(others.map(|(_, value)| value.as_bytes()));
+        if let Some(earlier) = self.latest.get(&client, Duration::MAX).filter(|it| *it != key) {
+            self.cache.set(earlier, None);
+        }
+        self.latest.set(client, Some(key));
     }
 
     /// Asks the server. `has_fallback` says that `offline_grace` can serve the request.

@@ -8,7 +8,7 @@ use verge_access::data::RULES_MAX;
 use verge_config::security::BackendSection;
 use verge_connect::mysql::{Connector, marker};
 
-use super::sql::{Statement, name_column};
+use super::sql::{Statement, is_plain_number, name_column};
 use super::{Driver, Failure, Fields, Purpose, Reply, Values, verified_name};
 
 /// The server has too many connections, is shutting down, or has ended this connection.
@@ -17,9 +17,16 @@ const UNAVAILABLE: [u16; 4] = [1040, 1053, 1927, 4031];
 pub(super) struct Mysql {
     connector: Connector,
     statement: Statement,
-    /// For a login: the column with the stored name, and the statement to use if the result lacks it.
-    /// The usual collations ignore case, accents and trailing spaces, so that one compares bytes.
-    exact: Option<(String, String)>,
+    purpose: Purpose,
+    exact: Option<Exact>,
+}
+
+/// Compares a client's name byte for byte. The usual collations ignore case, accents and trailing spaces.
+struct Exact {
+    placeholder: &'static str,
+    /// A login needs no such comparison if its result has this column.
+    name_column: String,
+    text: String,
 }
 
 /// A connection, and whether it uses [`Mysql::exact`].
@@ -33,16 +40,33 @@ impl Mysql {
     ) -> Result<Self, String> {
         let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
         let statement = Statement::of(section, purpose, marker)?;
-        let name =
-            verified_name(&statement.parameters).filter(|_| purpose == Purpose::Authentication);
+        let name = verified_name(&statement.parameters);
         let marked = Statement::of(section, purpose, |_| "\0".to_owned())?.text;
         let exact = name.map(|name| {
             let marker = |it: &String| if it == name { "CAST(? AS BINARY)" } else { "?" };
             let markers = statement.parameters.iter().map(marker).chain([""]);
             let text = marked.split('\0').zip(markers).flat_map(<[&str; 2]>::from).collect();
-            (name_column(section), text)
+            Exact { placeholder: name, name_column: name_column(section), text }
         });
-        Ok(Self { connector, statement, exact })
+        Ok(Self { connector, statement, purpose, exact })
+    }
+
+    async fn rows(
+        &self,
+        conn: &mut Conn,
+        text: &str,
+        value: impl Fn(&str) -> String,
+    ) -> Result<Vec<Fields>, Failure> {
+        let parameters: Vec<_> = self.statement.parameters.iter().map(|it| value(it)).collect();
+        let (mut result, mut rows) =
+            (conn.exec_iter(text, parameters).await.map_err(failed)?, Vec::new());
+        while let Some(row) = result.next().await.map_err(failed)? {
+            if rows.len() == RULES_MAX {
+                return Err(Failure::Fault(format!("more than {RULES_MAX} rows")));
+            }
+            rows.push(fields(&row, self.exact.as_ref().map(|it| it.name_column.as_str())));
+        }
+        Ok(rows)
     }
 }
 
@@ -55,11 +79,13 @@ impl Driver for Mysql {
 
     async fn connect(&self) -> Result<Connection, Failure> {
         let mut conn = self.connector.connect().await.map_err(failed)?;
-        let Some((column, _)) = &self.exact else { return Ok(Connection(conn, false)) };
+        let Some(Exact { name_column: column, .. }) = &self.exact else {
+            return Ok(Connection(conn, false));
+        };
         let prepared = conn.prep(self.statement.text.as_str()).await.map_err(failed)?;
         let has_name =
             prepared.columns().iter().any(|it| it.name_str().eq_ignore_ascii_case(column));
-        Ok(Connection(conn, !has_name))
+        Ok(Connection(conn, !has_name || self.purpose == Purpose::Authorisation))
     }
 
     async fn fetch(
@@ -67,18 +93,32 @@ impl Driver for Mysql {
         Connection(conn, is_exact): &mut Connection,
         values: &Values,
     ) -> Result<Reply, Failure> {
-        let names = self.statement.parameters.iter();
-        let parameters: Vec<mysql_async::Value> =
-            names.map(|name| values.get(name).into()).collect();
-        let text =
-            self.exact.as_ref().filter(|_| *is_exact).map_or(&self.statement.text, |it| &it.1);
-        let (mut result, mut rows) =
-            (conn.exec_iter(text.as_str(), parameters).await.map_err(failed)?, Vec::new());
-        while let Some(row) = result.next().await.map_err(failed)? {
-            if rows.len() == RULES_MAX {
-                return Err(Failure::Fault(format!("more than {RULES_MAX} rows")));
+        let value = |name: &str| values.get(name).to_owned();
+        let Some(exact) = self.exact.as_ref().filter(|_| *is_exact) else {
+            return self.rows(conn, &self.statement.text, value).await.map(Reply::Rows);
+        };
+        let mut rows = self.rows(conn, &exact.text, value).await?;
+        if self.purpose == Purpose::Authorisation {
+            // A denial holds under every spelling, and a permission under its own.
+            let denies = |row: &Fields| {
+                row.get("permission")
+                    .and_then(Value::as_str)
+                    .is_some_and(|it| it.eq_ignore_ascii_case("deny"))
+            };
+            let mut all = self.rows(conn, &self.statement.text, value).await?;
+            if all.len() != rows.len() {
+                all.retain(|row| denies(row) || rows.contains(row));
             }
-            rows.push(fields(&row));
+            return Ok(Reply::Rows(all));
+        }
+        // Beside a numeric column, MySQL reads `17abc` as 17 and `admin` as 0, and so ignores this suffix.
+        let longer =
+            |name: &str| value(name) + if name == exact.placeholder { "\u{1}" } else { "" };
+        if !rows.is_empty()
+            && !is_plain_number(values.get(exact.placeholder))
+            && self.rows(conn, &exact.text, longer).await? == rows
+        {
+            rows.clear();
         }
         Ok(Reply::Rows(rows))
     }
@@ -99,7 +139,7 @@ fn failed(error: mysql_async::Error) -> Failure {
     }
 }
 
-fn fields(row: &Row) -> Fields {
+fn fields(row: &Row, name_column: Option<&str>) -> Fields {
     use mysql_async::Value::{Bytes, Int, UInt};
     let cell = |at: usize| match row.as_ref(at) {
         Some(Bytes(bytes)) if row.columns_ref()[at].column_type() == ColumnType::MYSQL_TYPE_BIT => {
@@ -111,5 +151,9 @@ fn fields(row: &Row) -> Fields {
         Some(_) | None => Value::Null,
     };
     let columns = row.columns_ref().iter().enumerate();
-    columns.map(|(at, column)| (column.name_str().to_lowercase(), cell(at))).collect()
+    let key = |name: &str| match name_column.filter(|it| it.eq_ignore_ascii_case(name)) {
+        Some(configured) => configured.to_owned(),
+        None => name.to_lowercase(),
+    };
+    columns.map(|(at, column)| (key(&column.name_str()), cell(at))).collect()
 }

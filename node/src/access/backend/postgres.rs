@@ -11,8 +11,8 @@ use verge_access::data::RULES_MAX;
 use verge_config::security::BackendSection;
 use verge_connect::postgres::{Connector, marker, parameter};
 
-use super::sql::{Statement, name_column};
-use super::{Driver, Failure, Fields, Purpose, Reply, Values};
+use super::sql::{Statement, is_plain_number, name_column};
+use super::{Driver, Failure, Fields, Purpose, Reply, Values, verified_name};
 
 type BoxError = Box<dyn Error + Sync + Send>;
 
@@ -35,6 +35,7 @@ pub(super) struct Postgres {
     connector: Connector,
     statement: Statement,
     name_column: String,
+    purpose: Purpose,
 }
 
 /// A connection and its prepared statement.
@@ -51,7 +52,7 @@ impl Postgres {
     ) -> Result<Self, String> {
         let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
         let statement = Statement::of(section, purpose, marker)?;
-        Ok(Self { connector, statement, name_column: name_column(section) })
+        Ok(Self { connector, statement, name_column: name_column(section), purpose })
     }
 }
 
@@ -69,7 +70,18 @@ impl Driver for Postgres {
     }
 
     async fn fetch(&self, connection: &mut Connection, values: &Values) -> Result<Reply, Failure> {
-        let names = self.statement.parameters.iter();
+        let (names, prepared) = (self.statement.parameters.iter(), &connection.prepared);
+        let verified = verified_name(&self.statement.parameters);
+        let is_respelt = |(name, kind): (&String, &Type)| {
+            Some(name.as_str()) == verified && !is_usual_spelling(values.get(name), kind)
+        };
+        // Without the stored name, each spelling of a key would be another principal.
+        if prepared.columns().iter().all(|it| it.name() != self.name_column)
+            && self.purpose == Purpose::Authentication
+            && names.clone().zip(prepared.params()).any(is_respelt)
+        {
+            return Ok(Reply::Rows(Vec::new()));
+        }
         let parameters: Vec<_> =
             names.map(|name| parameter(Some(values.get(name).to_owned().into()))).collect();
         let stream = connection.open.client.query_raw(&connection.prepared, parameters).await;
@@ -81,6 +93,14 @@ impl Driver for Postgres {
             rows.push(fields(&row, &self.name_column)?);
         }
         Ok(Reply::Rows(rows))
+    }
+}
+
+fn is_usual_spelling(text: &str, kind: &Type) -> bool {
+    match *kind {
+        Type::INT2 | Type::INT4 | Type::INT8 | Type::NUMERIC => is_plain_number(text),
+        Type::UUID => text.split('-').map(str::len).eq([8, 4, 4, 4, 12]),
+        _ => true,
     }
 }
 

@@ -73,7 +73,12 @@ impl Driver for Redis {
             Purpose::Authentication => {
                 vec![pairs.map(|(name, text)| (name, text.into())).collect()]
             }
-            Purpose::Authorisation => pairs.map(rule).collect(),
+            Purpose::Authorisation => {
+                // A hash has no order, so denials come first.
+                let mut rules: Vec<Fields> = pairs.map(rule).collect();
+                rules.sort_by_key(|rule| rule["permission"] == "allow");
+                rules
+            }
         }))
     }
 }

@@ -29,3 +29,8 @@ impl Statement {
 pub(super) fn name_column(section: &BackendSection) -> String {
     section.name_field.clone().unwrap_or("username".to_owned())
 }
+
+/// Whether a text is a whole number in its one usual spelling. A database also takes `017` for 17.
+pub(super) fn is_plain_number(text: &str) -> bool {
+    text.parse::<i128>().is_ok_and(|number| number.to_string() == text)
+}

@@ -71,7 +71,7 @@ impl Demands {
     }
 
     /// RFC 7519, section 4.1.3.
-    fn is_audience_of(&self, claims: &Fields) -> bool {
+    pub(super) fn is_audience_of(&self, claims: &Fields) -> bool {
         match &self.section.audience[..] {
             [] if self.section.verify_claims.contains_key("aud") => true,
             [] => field_at(claims, "aud").is_none() || has(claims, "aud", OWN_AUDIENCE),

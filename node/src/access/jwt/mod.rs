@@ -40,7 +40,9 @@ pub(super) enum Fit {
     Key,
     /// It names the link's issuer, whose key may be new.
     Issuer,
+    /// Key and issuer are right, but the link demands another audience.
     Both,
+    All,
 }
 
 enum Keys {
@@ -84,6 +86,7 @@ impl Jwt {
         };
         let claims = unverified_claims(&token).unwrap_or_default();
         match (is_signed, self.demands.is_issuer_of(&claims)) {
+            (true, Some(true) | None) if self.demands.is_audience_of(&claims) => Fit::All,
             (true, Some(true) | None) => Fit::Both,
             (true, Some(false)) => Fit::Key,
             (false, Some(true)) => Fit::Issuer,

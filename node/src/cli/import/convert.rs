@@ -134,6 +134,11 @@ impl Import {
             ),
         ];
         self.config.extend(sections.map(|(name, table)| (name.to_owned(), table.into())));
+        if self.config["tls"].get("client_crl").is_some() {
+            // As OpenSSL does.
+            self.set(("revocation", "stale_crl"), "deny");
+            self.set(("revocation", "missing_crl"), "deny");
+        }
         self.sizes(&mut listeners)?;
         self.max_qos(&listeners)?;
         self.note_defaults(&listeners);

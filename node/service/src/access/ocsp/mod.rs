@@ -147,7 +147,9 @@ impl Ocsp {
                 return true;
             }
             unused += 1;
-            let holds = |it: &Answer| it.status.is_some_and(|(_, until)| now_secs() <= until);
+            let holds = |it: &Answer| {
+                it.status.is_some_and(|(status, until)| status.is_revoked() || now_secs() <= until)
+            };
             unused <= UNUSED_MAX && watched.answer.try_lock().is_ok_and(|answer| holds(&answer))
         });
         let mut running = tokio::task::JoinSet::new();
