@@ -145,6 +145,13 @@ fn a_realm_that_has_queued_or_retained_its_quota_is_refused_and_loses_nothing() 
     car.disconnect();
     let taken = (0..100).take_while(|_| is_taken("cmd/x", &"x".repeat(1_000), false)).count();
     assert!((10..=21).contains(&taken), "{taken}");
+    let mut reader = Client::v5("reader").with_user("car", "right");
+    reader.connect(tenants.node.mqtt);
+    assert!(may_subscribe(&mut reader, "live"));
+    let mut office = tenants.office();
+    office.publish("a/live", "x", QoS::ExactlyOnce);
+    assert_eq!(reader.next().topic, "live", "a full realm costs a connected client nothing");
+    reader.disconnect();
     let mut other = user("sender");
     other.connect(tenants.b);
     other.publish_with("3", "x", QoS::AtLeastOnce, true);
@@ -198,6 +205,18 @@ fn security_a_ban_stops_wills_and_delayed_messages() {
     pause(millis(2_000));
     assert!(topics_before(&mut office, "a/van/later").is_empty());
     tenants.node.balances();
+}
+
+#[test]
+fn a_ban_in_a_realm_spares_the_delayed_messages_of_a_namesake_outside() {
+    let site = Site::new();
+    let tenants = Tenants::new(&site, "").with_users(&["car"]);
+    tenants.node.ctl(["ban", "principal", "a:car"]);
+    let mut car = user("car");
+    car.connect(tenants.whole);
+    assert!(may_subscribe(&mut car, "a/#"));
+    car.publish("$delayed/1/a/later", "x", QoS::AtLeastOnce);
+    assert_eq!(car.next().topic, "a/later");
 }
 
 #[test]

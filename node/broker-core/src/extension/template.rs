@@ -70,7 +70,7 @@ impl Template {
     }
 
     /// The text for a client. `None` if something is not known of it, or what is known has a
-    /// wildcard: a client must not choose what it is subscribed to by its name.
+    /// wildcard or would begin it with `$`: a client must not choose what it is subscribed to by its name.
     #[must_use]
     pub fn fill(
         &self,
@@ -94,7 +94,7 @@ impl Template {
                 Piece::Host => facts.peer?.ip().to_string(),
                 Piece::Port => facts.peer?.port().to_string(),
             };
-            if value.contains(['+', '#']) {
+            if value.contains(['+', '#']) || out.is_empty() && value.starts_with('$') {
                 return None;
             }
             out.push_str(&value);

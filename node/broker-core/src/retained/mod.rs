@@ -274,7 +274,8 @@ impl Retained {
             return Learnt::Known;
         }
         let stamp = value.stamp;
-        if set(&self.limits, &mut store, topic, value).is_err() {
+        // Another node has acknowledged it, within the quota there.
+        if set_in_any_realm(&self.limits, &mut store, topic, value).is_err() {
             return Learnt::Full;
         }
         self.count_if_ahead(stamp, wall);

@@ -18,6 +18,7 @@ use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Entry;
 
 use super::guard::Guard;
+use crate::realms::Realms;
 use crate::rules::input::RULE_PRINCIPAL;
 use crate::shard::api::ConnId;
 use crate::shard::connection::Conn;
@@ -162,7 +163,15 @@ impl Authorizer {
     }
 
     /// Whether the author of a Will or a delayed message is banned by now, which is counted.
-    pub(in crate::shard) fn bans(&self, author: &str, topic: &str, now: Now) -> bool {
+    pub(in crate::shard) fn bans(
+        &self,
+        author: &str,
+        topic: &str,
+        realms: &Realms,
+        now: Now,
+    ) -> bool {
+        // The topic stands for the realm of a session from before realms.
+        let topic = if realms.has_older_sessions() { topic } else { "" };
         let is_banned =
             self.has_policy() && self.policy.directory.bans_author(author, topic, now.wall.0);
         if is_banned {

@@ -144,7 +144,7 @@ impl Shard {
     }
 
     /// Returns an entry that may be queued. It is dropped, as by a full queue, if its realm is full,
-    /// its client is away or behind, and its publisher could not be refused.
+    /// its client is offline, and its publisher could not be refused.
     #[inline(never)]
     pub(in crate::shard) fn within_quota(
         &mut self,
@@ -192,6 +192,5 @@ fn is_droppable(session: &Session, entry: &Entry, shared: &NodeShared) -> bool {
     let message = &entry.message;
     let realm = Principal::of_author(&message.publisher).1.realm;
     let was_admitted = message.id.node == shared.node && realm == session.client.realm();
-    let keeps_up = session.conn.is_some() && session.outbound.may_send_now();
-    !was_admitted && !keeps_up && session.moving.fragments.is_empty()
+    !was_admitted && session.conn.is_none() && session.moving.fragments.is_empty()
 }

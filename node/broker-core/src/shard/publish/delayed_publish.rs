@@ -140,11 +140,15 @@ impl Shard {
             payload: accepted.payload.clone(),
             row: None,
         });
-        let (plan, republished) =
-            match self.authz.bans(&message.publisher, message.topic.as_str(), now) {
-                true => <_>::default(),
-                false => self.plan_with_rules(&message, now),
-            };
+        let (plan, republished) = match self.authz.bans(
+            &message.publisher,
+            message.topic.as_str(),
+            &self.shared.realms,
+            now,
+        ) {
+            true => <_>::default(),
+            false => self.plan_with_rules(&message, now),
+        };
         if delayed.stored {
             self.turn.batch.delete(&delayed.key());
         }

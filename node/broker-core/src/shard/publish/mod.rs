@@ -394,7 +394,9 @@ impl Shard {
 
     /// Publishes a Will, or a message of the node itself.
     pub(in crate::shard) fn publish_will(&mut self, publisher: Arc<str>, will: &Will, now: Now) {
-        if !self.is_first(will, now) || self.authz.bans(&publisher, will.topic.as_str(), now) {
+        if !self.is_first(will, now)
+            || self.authz.bans(&publisher, will.topic.as_str(), &self.shared.realms, now)
+        {
             return;
         }
         if will.topic.as_str().starts_with('$') {
