@@ -7,7 +7,7 @@ pub(super) fn run(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     let rules = match file::parse(text) {
         Ok(rules) => rules,
-        Err(error) => return assert!(error.line <= text.lines().count() + 1, "{error:?}"),
+        Err(error) => return assert!(error.line <= text.split(['\n', '\r']).count(), "{error:?}"),
     };
     for (client_id, user) in [("car", "ann"), ("#", "a/+"), ("", "$SYS")] {
         let (peer, login) = (([192, 0, 2, 1], 1).into(), Login::none());
