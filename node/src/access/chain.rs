@@ -169,7 +169,7 @@ impl Access {
         let (state, transport) = (self.state(), attempt.login());
         let (mut link, mut result) = (None, None);
         for candidate in state.links_for(attempt) {
-            // Only the keys of another issuer can make up for a key set that is missing.
+            // After a key set was unavailable, only other JWT links are asked.
             if result.is_some() && candidate.jwt().is_none() {
                 break;
             }
