@@ -43,7 +43,7 @@ impl Web {
     }
 
     /// After the HTTP exchange.
-    fn granted(addr: SocketAddr) -> Self {
+    pub(crate) fn granted(addr: SocketAddr) -> Self {
         let mut web = Self::open(addr);
         web.send(REQUEST.as_bytes());
         let head = web.head();

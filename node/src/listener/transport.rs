@@ -143,7 +143,7 @@ impl Socket {
 
     /// Whether the peer has closed its side. With `ask`, the kernel is asked, in case the shard has not
     /// been told yet.
-    pub(crate) fn has_ended(&self, ask: bool) -> bool {
+    fn has_ended(&self, ask: bool) -> bool {
         let Home::Shard { stream, ended, .. } = &self.0 else { return false };
         let mut watched = [PollFd::new(stream, PollFlags::RDHUP)];
         *ended || ask && rustix::event::poll(&mut watched, 0).is_ok_and(|ready| ready > 0)
@@ -368,6 +368,24 @@ impl Transport {
             Self::Tcp(_) | Self::Tls(_) | Self::Ws(_) | Self::Wss(_) => None,
             Self::Quic(streams) => streams.moved(now),
         }
+    }
+
+    /// Whether the client has closed its side, as far as that is read: by FIN, TLS close_notify,
+    /// WebSocket Close or QUIC CONNECTION_CLOSE. `ask` is for [`Socket::has_ended`].
+    pub(crate) fn has_ended(&mut self, ask: bool) -> bool {
+        let has_said_so = match self {
+            Self::Tcp(_) => false,
+            Self::Tls(stream) => stream.has_peer_closed(),
+            Self::Ws(stream) => stream.has_peer_closed(),
+            Self::Wss(stream) => stream.has_peer_closed() || stream.get_ref().has_peer_closed(),
+            Self::Quic(transport) => transport.is_closed(),
+        };
+        has_said_so || self.socket().is_some_and(|socket| socket.has_ended(ask))
+    }
+
+    /// Whether the client's close can be among its bytes, so that only a read shows it.
+    pub(crate) fn closes_in_band(&self) -> bool {
+        matches!(self, Self::Tls(_) | Self::Ws(_) | Self::Wss(_))
     }
 
     /// The socket of its own; QUIC's clients share one that belongs to no shard.

@@ -3,7 +3,8 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-use verge_mqtt_proto::{Connect, ProtocolVersion, QoS, ReasonCode};
+use verge_model::wire::TOKEN;
+use verge_mqtt_proto::{Connect, ProtocolVersion, QoS, ReasonCode, UserProperties};
 
 use super::country::Country;
 use super::relay::Way;
@@ -11,6 +12,7 @@ use crate::client::{Client, NoConnection, Testament, bytes_of, connect};
 use crate::node::{Node, linked, routed};
 use crate::site::Site;
 use crate::time::{SOON, millis, pause, until};
+use crate::ws::{Web, frame};
 
 #[test]
 fn a_client_is_refused_while_the_replicas_are_silent_and_keeps_its_session() {
@@ -73,6 +75,62 @@ fn a_connect_whose_socket_is_closed_evicts_nobody() {
         operator.settle();
         assert_eq!(vehicle.next().text(), "still there");
     }
+}
+
+#[test]
+fn a_client_that_gives_up_behind_a_stalled_link_keeps_its_old_connection() {
+    let site = Site::new();
+    let country = Country::new(&site, 2, []).started();
+    let (region, rsu) = (&country.nodes[0], &country.nodes[1]);
+    let mut vehicle = Client::v5("vehicle");
+    vehicle.connect(region.mqtt);
+    vehicle.subscribe("commands", QoS::ExactlyOnce);
+    routed(rsu, "commands", region);
+
+    country.relay.around(1, Way::CUT);
+    let token = [(TOKEN, vehicle.told.iter().find(|(name, _)| name == TOKEN).unwrap().1.as_str())];
+    let mut packet = connect("vehicle", ProtocolVersion::V5, false);
+    packet.properties.user_properties = UserProperties::from_pairs(&token);
+    let mut socket = TcpStream::connect(rsu.mqtt).unwrap();
+    socket.write_all(&bytes_of(&packet, ProtocolVersion::V5)).unwrap();
+    until("the claim has begun", || rsu.metric("verge_handover_started_sessions_total", "") == 1);
+    drop(socket);
+    pause(millis(1_000));
+    country.relay.around(1, Way::CLEAR);
+    until("the claim is given back", || rsu.metric("verge_handover_given_sessions_total", "") == 1);
+
+    let mut operator = Client::v5("operator");
+    operator.connect(rsu.mqtt);
+    operator.publish("commands", "still there", QoS::ExactlyOnce);
+    operator.settle();
+    assert_eq!(vehicle.next().text(), "still there");
+}
+
+#[test]
+fn a_websocket_close_without_fin_evicts_nobody() {
+    let (site, ws) = (Site::new(), crate::ports::free());
+    let live = site.mesh_node("live", "regional", &[]).started();
+    let mut rsu = site.mesh_node("rsu", "rsu", &[&live]);
+    rsu.args(["--listen", &format!("ws://{ws}")]);
+    rsu.start();
+    linked(&[&live, &rsu]);
+    let mut vehicle = Client::v5("vehicle");
+    vehicle.connect(live.mqtt);
+    vehicle.subscribe("commands", QoS::AtLeastOnce);
+
+    live.signal("STOP");
+    pause(millis(200));
+    let packet = bytes_of(&connect("vehicle", ProtocolVersion::V5, false), ProtocolVersion::V5);
+    let mut web = Web::granted(ws);
+    web.send(&frame(0x82, &packet));
+    pause(millis(200));
+    web.send(&frame(0x88, &1_000_u16.to_be_bytes()));
+    pause(millis(200));
+    live.signal("CONT");
+    pause(millis(1_500));
+
+    vehicle.publish("commands", "still there", QoS::AtLeastOnce);
+    assert_eq!(vehicle.next().text(), "still there");
 }
 
 #[test]

@@ -148,6 +148,11 @@ enum Event {
         from: usize,
         to: usize,
     },
+    /// It checks whether a silent peer acknowledges packets again.
+    Watch {
+        from: usize,
+        to: usize,
+    },
     Datagram {
         from: usize,
         to: usize,

@@ -25,6 +25,8 @@ pub(crate) struct Network {
     busy_until: BTreeMap<(usize, usize, u8), u64>,
     /// Until when what one node says does not reach another: frames wait, datagrams are lost.
     deaf_until: BTreeMap<(usize, usize), u64>,
+    /// Nodes, each with a peer that it has found silent.
+    pub(super) watched: BTreeSet<(usize, usize)>,
     /// Share of datagrams that are lost.
     pub(crate) datagram_loss: f64,
     /// Share of frames that have to be sent again.

@@ -154,7 +154,7 @@ pub(crate) enum HubIn {
     /// A datagram.
     Datagram(NodeKey, Bytes),
     /// The peer has acknowledged nothing for this long.
-    Unanswered(NodeKey, Duration),
+    Unanswered(NodeKey, Option<Duration>),
     /// A commit of the hub.
     Committed(Ticket),
     /// Rows of logs.

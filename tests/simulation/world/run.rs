@@ -75,7 +75,20 @@ impl World {
             Event::Check { from, to } => {
                 let link = self.network.link(from, to, verge_mesh_proto::LinkKind::Fast);
                 if link.is_some() && self.is_silent_to(from, to) {
-                    self.tell_hub(from, HubIn::Unanswered(self.nodes[to].id.key(), SILENCE));
+                    self.tell_hub(from, HubIn::Unanswered(self.nodes[to].id.key(), Some(SILENCE)));
+                    if self.network.watched.insert((from, to)) {
+                        self.at(SILENCE.as_micros() as u64, Event::Watch { from, to });
+                    }
+                }
+            }
+            Event::Watch { from, to } => {
+                let link = self.network.link(from, to, verge_mesh_proto::LinkKind::Fast);
+                if link.is_some() && self.is_silent_to(from, to) {
+                    return self.at(SILENCE.as_micros() as u64, Event::Watch { from, to });
+                }
+                self.network.watched.remove(&(from, to));
+                if link.is_some() {
+                    self.tell_hub(from, HubIn::Unanswered(self.nodes[to].id.key(), None));
                 }
             }
             Event::Accept { conn } => self.accept(conn, ShardIn::Open),
@@ -345,7 +358,7 @@ impl World {
                 HubIn::LinkDown(peer, kind) => hub.handle_link_down(peer, kind, now),
                 HubIn::Frame(peer, lane, frame) => hub.handle_frame(peer, lane, frame, now),
                 HubIn::Datagram(peer, bytes) => hub.handle_datagram(peer, &bytes, now),
-                HubIn::Unanswered(peer, time) => hub.note_unanswered(peer, Some(time), now),
+                HubIn::Unanswered(peer, time) => hub.note_unanswered(peer, time, now),
                 HubIn::Committed(ticket) => hub.handle_commit(ticket, Ok(()), now),
                 HubIn::Appended(rows) => hub.handle_appended(rows, now),
                 HubIn::Service(service) => hub.set_service(service, now),

@@ -439,6 +439,9 @@ impl Shard {
             }
         };
         tracing::trace!(peer = %from, ?frame, "handover");
+        if self.settle_intent(from, (&frame, bytes), now) {
+            return;
+        }
         let HandoverFrame { client, fragment, claim, body } = frame;
         let answered = Answer::of(&body).map(|answer| (answer, client.clone()));
         match body {

@@ -128,6 +128,11 @@ impl QuicTransport {
         }
     }
 
+    /// Whether the connection is closed or has timed out.
+    pub(in crate::listener) fn is_closed(&self) -> bool {
+        self.connection.close_reason().is_some()
+    }
+
     /// Reads what is there of the control stream.
     pub fn poll_read(
         &mut self,

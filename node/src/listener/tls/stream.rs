@@ -98,6 +98,11 @@ impl<S> TlsStream<S> {
         &mut self.stream
     }
 
+    /// Whether the client's close_notify was read.
+    pub(in crate::listener) fn has_peer_closed(&self) -> bool {
+        self.peer_closed
+    }
+
     /// What it could not finish.
     pub(in crate::listener) fn held(&self) -> Held {
         let unsent = self.outgoing.capacity();

@@ -88,6 +88,11 @@ impl<S> Ws<S> {
         &mut self.stream
     }
 
+    /// Whether the client's Close was read.
+    pub(super) fn has_peer_closed(&self) -> bool {
+        self.frames.is_ended()
+    }
+
     /// Takes what was read of the stream; gives how much payload is at its front.
     pub(super) fn handle_bytes(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         self.frames.handle_bytes(bytes, &mut self.owed).map_err(|violation| {

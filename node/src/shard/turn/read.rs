@@ -56,7 +56,14 @@ impl Driver {
             let owed = self.core.unwritten(id).map_or(0, |out| out.remaining());
             connection.is_heard |= owed >= high && connection.write_blocked;
             let waits = connection.behind_large || connection.waits_as_flood();
-            if owed >= high || waits || !self.core.wants_bytes(id) {
+            let is_wanted = self.core.wants_bytes(id);
+            // A client that waits for CONNACK is read on, up to a backlog, to see whether it gives up.
+            let peeks = !is_wanted
+                && connection.transport.closes_in_band()
+                && self.core.may_be_abandoned(id)
+                && connection.partial().len() + (*left).len() < READ_BYTES
+                && !connection.transport.has_ended(false);
+            if owed >= high || waits || !(is_wanted || peeks) {
                 self.look_for_end(id, false);
                 return Poll::Pending;
             }
@@ -104,6 +111,11 @@ impl Driver {
             let ended =
                 read.err().or_else(|| (count == 0).then(|| io::ErrorKind::UnexpectedEof.into()));
             match ended {
+                // The next read finds the end again.
+                Some(error) if peeks && error.kind() == io::ErrorKind::UnexpectedEof => {
+                    self.look_for_end(id, true);
+                    return Poll::Pending;
+                }
                 None if begins && self.is_of_a_crowd(self.scratch[left.end]) => {
                     left.end += count;
                     self.put_among_floods(id);
@@ -132,8 +144,8 @@ impl Driver {
 
     /// Tells the core if a client has closed its side behind bytes that are still unread, such as its CONNECT.
     pub(super) fn look_for_end(&mut self, id: ConnId, ask: bool) {
-        let socket = self.connections.get_mut(id).and_then(|it| it.transport.socket());
-        if socket.is_some_and(|socket| socket.has_ended(ask)) {
+        let connection = self.connections.get_mut(id);
+        if connection.is_some_and(|it| it.transport.has_ended(ask)) {
             self.core.handle_input_ended(id, self.clock.now());
             self.wake_turn();
         }

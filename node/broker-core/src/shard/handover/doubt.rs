@@ -46,6 +46,9 @@ pub(crate) struct Doubt {
     pub(in crate::shard) held: HeldPackets,
     /// How many packets were held when the last connection ended. Its client will repeat them.
     pub(super) unanswered: usize,
+    /// Whether later QoS 2 messages wait behind those in doubt until the session's hold ends: the rival
+    /// that caused the doubt is expected to answer within a round trip.
+    pub(super) is_brief: bool,
     /// When the limit ends a doubt next, if anything waits.
     pub(crate) until: Option<Millis>,
 }
@@ -85,6 +88,7 @@ impl Doubt {
             restored_at: None,
             held: HeldPackets::new(),
             unanswered: 0,
+            is_brief: false,
             until: None,
         }
     }
@@ -95,7 +99,7 @@ impl Doubt {
     }
 
     pub(super) fn keeps_order(&self) -> bool {
-        self.resume.is_some_and(|resume| resume.keeps_order)
+        self.is_brief || self.resume.is_some_and(|resume| resume.keeps_order)
     }
 
     pub(super) fn is_none(&self) -> bool {

@@ -53,6 +53,13 @@ impl Session {
         doubt.restored_at = None;
     }
 
+    /// Keeps the order of QoS 2 messages through a doubt that should end before `until`.
+    pub(in crate::shard) fn doubt_briefly(&mut self, until: Millis) {
+        let moves = self.moving.change();
+        moves.doubt.is_brief = true;
+        moves.hold_until = moves.hold_until.max(Some(until));
+    }
+
     pub(in crate::shard) fn knows_id(&self, id: PacketId) -> bool {
         self.inbound.iter().any(|known| known == id)
             || self.streams.as_ref().is_some_and(|streams| streams.is_pending(id))

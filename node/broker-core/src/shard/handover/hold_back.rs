@@ -19,14 +19,18 @@ impl Shard {
     /// New messages wait no longer.
     pub(in crate::shard) fn let_go(&mut self, no: SessionNo, now: Now) {
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let behind = session.is_behind();
+        let (behind, was_brief) = (session.is_behind(), session.moving.doubt.is_brief);
         if let Some(moves) = session.moving.kept() {
+            moves.doubt.is_brief = false;
             if moves.straight.let_go() || behind {
                 self.shared.counters.order_given_up(1);
             }
             (moves.hold_until, moves.pace) = (None, Pace::default());
         }
         session.hold();
+        if was_brief {
+            self.review_doubt(no, now);
+        }
         self.pump(no, now);
     }
 

@@ -14,6 +14,7 @@
 //! |---|---|
 //! | `target` | the new owner: claim, request, import |
 //! | `source` | the old owner: seal, send, delete |
+//! | `intent` | keeps a claim that no client waits for from closing a connection |
 //! | `state` | a session's state while it moves |
 //! | `sealed` | the index of sealed segments |
 //! | `requests` | sends segment requests within the pull window |
@@ -46,6 +47,7 @@ pub(super) mod drain;
 mod held_packets;
 pub mod history;
 mod hold_back;
+mod intent;
 mod late_retained;
 mod merge;
 pub(super) mod offer;

@@ -144,10 +144,13 @@ impl PullWindow {
 pub(in crate::shard) struct Answer(&'static [Kind]);
 
 impl Answer {
+    /// Answers a Takeover.
+    pub(super) const HEADER: Self = Self(&[Kind::Header]);
+
     /// `None`: it is none.
     pub(in crate::shard) fn of(body: &Body) -> Option<Self> {
         match body {
-            Body::Sealed(_) => Some(Self(&[Kind::Header])),
+            Body::Sealed(_) => Some(Self::HEADER),
             Body::Entries { .. } => Some(Self(&[Kind::Part, Kind::Rest])),
             Body::Refused(_) => Some(Self(&Kind::ALL)),
             Body::Takeover

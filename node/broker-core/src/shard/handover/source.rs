@@ -161,7 +161,7 @@ impl Shard {
             moves.straight.seal(moves.hold_until);
             (moves.hold_until, moves.claiming, moves.superseded) = (None, None, None);
             (moves.reminder, moves.homes) = (None, Homes::Heard);
-            (moves.doubt.resume, moves.doubt.until) = (None, None);
+            (moves.doubt.resume, moves.doubt.until, moves.doubt.is_brief) = (None, None, false);
         }
         session.outbound.hold(Hold::None);
         session.will_due = Due::NEVER;

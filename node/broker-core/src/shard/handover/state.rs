@@ -12,6 +12,7 @@ use verge_mqtt_proto::matches;
 use crate::router::parts::FilterParts;
 use crate::shard::handover::completed::Completed;
 use crate::shard::handover::doubt::Doubt;
+use crate::shard::handover::intent::Question;
 use crate::shard::handover::qos2_ids::Received;
 use crate::shard::handover::reorder::Straight;
 use crate::shard::registry::roaming_token::Unproven;
@@ -286,6 +287,8 @@ pub(crate) struct Fragment {
     pub(super) has_given_ids: bool,
     /// Whether its node was silent when it was last asked, and order is not worth a wait for that.
     pub(super) is_absent: bool,
+    /// What its node last asked before it would close the client's connection.
+    pub(super) question: Option<Question>,
     /// Since when it is known here.
     pub(crate) since: Millis,
     /// Of its header, if that came while another was to decide.
@@ -314,6 +317,7 @@ impl Fragment {
             is_rival: false,
             has_given_ids: false,
             is_absent: false,
+            question: None,
             since: now.mono,
             received: None,
             search: None,

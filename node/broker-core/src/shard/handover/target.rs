@@ -22,6 +22,7 @@ use crate::ledger::{DropReason, Opened, Settled};
 use crate::router::parts::FilterParts;
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo, Side};
+use crate::shard::handover::intent::{Intent, encode_with};
 use crate::shard::handover::late_retained::{Late, restatements};
 use crate::shard::handover::state::{Fragment, Homes, Pace};
 use crate::shard::registry::lookup::LogThatWaits;
@@ -221,7 +222,11 @@ impl Shard {
                 Action::Send(body) => {
                     let Some(session) = self.sessions.get(&no) else { return };
                     let (client, claim) = (session.client.clone(), session.claim);
-                    let frame = HandoverFrame { client, fragment, claim, body }.encode();
+                    let frame = HandoverFrame { client, fragment, claim, body };
+                    let frame = match frame.body == Body::Takeover {
+                        true => encode_with(&frame, &Intent::of(session, fragment, now)),
+                        false => frame.encode(),
+                    };
                     self.send_handover(fragment.node, frame);
                 }
                 Action::Header(header) => self.take_header(no, fragment, &header, now),
@@ -609,7 +614,7 @@ impl Shard {
     }
 
     /// A link leads to a node that may hold logs of a session.
-    pub(super) fn ask_linked(&mut self, no: SessionNo, peer: NodeKey, now: Now) {
+    pub(in crate::shard) fn ask_linked(&mut self, no: SessionNo, peer: NodeKey, now: Now) {
         let session = self.sessions.get_mut(&no).filter(|session| !session.is_sealed());
         let Some(moves) = session.and_then(|session| session.moving.kept()) else { return };
         let logs = moves.fragments.iter_mut().filter(|(log, _)| log.node == peer);

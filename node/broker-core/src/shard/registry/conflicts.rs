@@ -195,11 +195,16 @@ impl Shard {
         }
         // The winner may not know that there is a log here.
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        session.moving.change().superseded = session.moving.superseded.max(Some(winner));
         // The winner may have sent the client what waits here.
         if session.conn.is_some() {
+            if session.moving.superseded.is_none()
+                && self.shared.silences.since(winner.node).is_none()
+            {
+                session.doubt_briefly(now.mono + self.config.handover_hold);
+            }
             session.doubt_all(now);
         }
+        session.moving.change().superseded = session.moving.superseded.max(Some(winner));
         self.remind(no, now);
     }
 

@@ -23,6 +23,12 @@ impl Shard {
         }
     }
 
+    /// Whether a connection has no CONNACK yet, and is not known to be closed.
+    #[must_use]
+    pub fn may_be_abandoned(&self, id: ConnId) -> bool {
+        self.conns.get(&id).is_some_and(|conn| conn.is_waiting()) && !self.is_abandoned(id)
+    }
+
     /// Whether a client closed its side before CONNACK.
     pub(in crate::shard) fn is_abandoned(&self, id: ConnId) -> bool {
         self.abandoned.contains(&id)

@@ -400,6 +400,9 @@ impl Shard {
         if session.moving.claiming.is_some() && session.moving.superseded.is_none() {
             // It is being claimed for an earlier connection of the client, which is gone now.
             session.pending = Some(Box::new(PendingConnect { deadline, ..pending }));
+            if let Some(log) = session.moving.claiming {
+                self.ask_linked(no, log.node, now);
+            }
             return self.arm(no);
         }
         if let Some(winner) = session.moving.superseded {

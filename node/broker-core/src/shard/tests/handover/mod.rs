@@ -1,5 +1,6 @@
 //! Tests of the `handover` subsystem.
 
+mod abandoned;
 pub(super) mod history;
 pub(super) mod moves;
 pub(super) mod offer;

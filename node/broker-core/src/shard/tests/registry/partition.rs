@@ -87,6 +87,7 @@ fn one_that_ends_with_its_connection_does_so_while_its_older_logs_are_open_mqtt_
 fn a_log_of_a_session_that_ended_elsewhere_is_given_up() {
     let mut mesh = Mesh::new(&["a", "b"]);
     subscribed(&mut mesh, 0);
+    mesh.wait(1_000);
     mesh.lost = vec!["Routed", "Refused"];
     let client = mesh.at(1, |b| b.connect(&v5("v").persistent().expiry(1)));
     mesh.at(1, |b| b.lose(client));
