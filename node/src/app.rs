@@ -195,7 +195,7 @@ impl Node {
             .with_storage(Arc::clone(store.health()))
             .with_memory(memory::ceiling(config.node.memory_bytes_max))
             .with_retained(settings::retained(&config))
-            .with_realms(Realms::open(&config.realms, &*store)?)
+            .with_realms(Realms::open(&config.realms, &*store, identity.incarnation)?)
             .with_store(Arc::clone(&store) as Arc<dyn Store>)
             .with_doubt_max(config.handover.doubt_max.0.0)
             .with_copies(config.session.copying());

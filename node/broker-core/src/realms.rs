@@ -6,11 +6,15 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use verge_model::Incarnation;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, KeyRange, Op, Store, StoreError};
 
 /// The key of a row in `meta`. While it is there, no session from before realms exists in the mesh.
 const ALL_IN_REALMS: &[u8] = b"sessions-have-realms";
+
+/// The key of a row in `meta`: the first incarnation that knew realms, on a store with older sessions.
+const REALMS_SINCE: &[u8] = b"realms-since";
 
 /// `[[realms]]`: what each realm of a name may use at one node. 0 is unlimited.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,6 +99,8 @@ pub struct Realms {
     usage: Mutex<BTreeMap<Box<str>, Weak<Usage>>>,
     has_older_sessions: AtomicBool,
     has_older_nodes: AtomicBool,
+    /// This node stored no older session in this incarnation or a later one.
+    since: Incarnation,
 }
 
 impl Realms {
@@ -102,17 +108,41 @@ impl Realms {
     ///
     /// # Errors
     /// The store's.
-    pub fn open(quotas: &[RealmQuota], store: &dyn Store) -> Result<Self, StoreError> {
-        let is_marked = store.get(Family::Meta, ALL_IN_REALMS)?.is_some();
-        let is_new =
-            !is_marked && store.scan(Family::Session, &KeyRange::all(), 1)?.rows.is_empty();
-        if is_new {
-            let (mut batch, key) = (Batch::new(), KeyBuf::from_slice(ALL_IN_REALMS));
-            batch.push(Op::Put { family: Family::Meta, key, value: <_>::default() });
-            // Without the row, a later start only looks for older sessions in vain.
+    pub fn open(
+        quotas: &[RealmQuota],
+        store: &dyn Store,
+        incarnation: Incarnation,
+    ) -> Result<Self, StoreError> {
+        // Without a row, a later start only looks for older sessions in vain.
+        let put = |key, value: &[u8]| {
+            let (mut batch, key) = (Batch::new(), KeyBuf::from_slice(key));
+            batch.push(Op::Put { family: Family::Meta, key, value: value.to_vec().into() });
             let _ = store.commit(&[batch], false);
+        };
+        if store.get(Family::Meta, ALL_IN_REALMS)?.is_some() {
+            return Ok(Self::with(quotas));
         }
-        Ok(Self { has_older_sessions: (!is_marked && !is_new).into(), ..Self::with(quotas) })
+        if store.scan(Family::Session, &KeyRange::all(), 1)?.rows.is_empty() {
+            put(ALL_IN_REALMS, &[]);
+            return Ok(Self::with(quotas));
+        }
+        let since = store.get(Family::Meta, REALMS_SINCE)?;
+        let since = since.and_then(|row| row[..].try_into().ok()).map(Incarnation::from_be_bytes);
+        if since.is_none() {
+            put(REALMS_SINCE, &incarnation.to_be_bytes());
+        }
+        let since = since.unwrap_or(incarnation);
+        Ok(Self { has_older_sessions: true.into(), since, ..Self::with(quotas) })
+    }
+
+    /// Whether this node may have stored sessions under keys without their realms in an incarnation.
+    pub(crate) fn is_before(&self, incarnation: u64) -> bool {
+        incarnation < u64::from(self.since)
+    }
+
+    /// Whether new sessions without a realm must be told from older ones, and can be.
+    pub(crate) fn marks_sessions(&self) -> bool {
+        self.has_older_sessions() && !self.has_older_nodes()
     }
 
     pub(crate) fn with(quotas: &[RealmQuota]) -> Self {
@@ -194,7 +224,7 @@ mod tests {
     #[test]
     fn a_new_node_looks_for_older_sessions_only_after_a_peer_has_some() {
         let store = MemoryStore::new(&"n".parse().unwrap(), 1);
-        let realms = Realms::open(&[], &store).unwrap();
+        let realms = Realms::open(&[], &store, 1).unwrap();
         assert!(!realms.has_older_sessions());
         let mut batch = Batch::new();
         batch.push(Op::Put {
@@ -203,9 +233,11 @@ mod tests {
             value: <_>::default(),
         });
         store.commit(&[std::mem::take(&mut batch)], false).unwrap();
-        assert!(!Realms::open(&[], &store).unwrap().has_older_sessions());
+        assert!(!Realms::open(&[], &store, 1).unwrap().has_older_sessions());
         realms.note_peers(false, true, &mut batch);
         store.commit(&[batch], false).unwrap();
-        assert!(Realms::open(&[], &store).unwrap().has_older_sessions());
+        assert!(Realms::open(&[], &store, 3).unwrap().has_older_sessions());
+        let later = Realms::open(&[], &store, 9).unwrap();
+        assert!(later.is_before(2) && !later.is_before(3));
     }
 }

@@ -335,6 +335,11 @@ impl NodeShared {
         SessionNo(self.session_no.fetch_add(1, Ordering::Relaxed))
     }
 
+    /// Whether a session was stored here before this node knew realms.
+    pub(crate) fn predates_realms(&self, no: SessionNo) -> bool {
+        self.realms.is_before(no.0 >> LIFE_BITS)
+    }
+
     /// A stamp greater than any this node gave before, unless its clock was set back by more than
     /// ten seconds: a clock that was corrected must not keep stamps in the future.
     #[must_use]

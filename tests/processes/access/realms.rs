@@ -98,6 +98,26 @@ fn mounted_sessions_users_and_bans_of_the_release_before_realms_open_whole() {
 }
 
 #[test]
+fn security_after_an_upgrade_a_tenant_does_not_get_the_session_of_an_unmounted_namesake() {
+    let site = Site::new();
+    formats::copy("format-3", "guarded", &site);
+    let quota = "[[realms]]\nname = 'a'\nsessions_max = 2\n";
+    let mut tenants = Tenants::new(&site, quota).with_users(&["twin", "third"]);
+    let mut unmounted = user("twin");
+    unmounted.connect(tenants.whole);
+    assert!(may_subscribe(&mut unmounted, "a/cmd"));
+    unmounted.disconnect();
+    tenants.node.terminate();
+    tenants.node.start();
+    assert!(!user("twin").connect(tenants.node.mqtt));
+    assert!(unmounted.connect(tenants.whole));
+
+    assert!(user("car").connect(tenants.node.mqtt));
+    let full = Err(NoConnection::Refused(ReasonCode::QuotaExceeded));
+    assert_eq!(user("third").try_connect(tenants.node.mqtt), full, "the older session counts");
+}
+
+#[test]
 fn a_realm_has_no_more_connections_and_sessions_than_its_quota() {
     let site = Site::new();
     let quota = "[[realms]]\nname = 'a'\nconnections_max = 1\nsessions_max = 2\n";

@@ -147,6 +147,11 @@ fn generate(site: &Site, dice: &mut StdRng) -> (String, Vec<Listener>) {
         }
         listeners.push(listener);
     }
+    let acl_files = lines.iter().filter(|line| line.starts_with("acl_file")).count();
+    if is_per_listener && (1..listeners.len()).contains(&acl_files) {
+        // The import refuses the default.
+        lines.insert(1, "check_retain_source false".to_owned());
+    }
     (lines.join("\n") + "\n", listeners)
 }
 

@@ -76,4 +76,9 @@ fn security_an_import_that_would_lose_a_protection_has_no_result() {
     let said = refusal_of(&mut site.verge(["import", "mosquitto", "m.conf"]), 2);
     assert!(said.contains("m.conf:3: plugin: cannot be carried over"), "{said}");
     assert!(run(&mut site.verge(["import", "mosquitto", "m.conf"])).stdout.is_empty());
+
+    fs::write(site.path("acl"), "user car\u{a0}\ntopic readwrite #\n").unwrap();
+    fs::write(site.path("m.conf"), "listener 1883\nacl_file acl\n").unwrap();
+    let said = refusal_of(&mut site.verge(["import", "mosquitto", "m.conf"]), 2);
+    assert!(said.contains("m.conf:2: acl_file: cannot be carried over: line 1 of"), "{said}");
 }

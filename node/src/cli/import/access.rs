@@ -175,11 +175,10 @@ pub(super) fn authz(
         first,
         "it applies to its listener only; a listener without acl_file allows everything",
     );
-    let cause = "a retained message does not record its listener, and one listener has no acl_file";
-    match check_retain_source {
-        _ if !checks => {}
-        Some(line) => report.refuse(line, cause),
-        None => report.note(first, &format!("check_retain_source is off: {cause}")),
+    if checks {
+        let cause = "check_retain_source, which is on by default, needs an acl_file on every listener; \
+                     set it to false, or give the others a file with `pattern readwrite #`";
+        report.refuse(check_retain_source.unwrap_or(first), cause);
     }
     Ok(section)
 }

@@ -9,6 +9,7 @@ mod convert;
 mod file;
 mod listener;
 mod options;
+mod referenced;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -36,7 +37,9 @@ pub enum ImportCommand {
 /// A file cannot be read, a value is malformed, or a protection would be lost.
 pub fn run(ImportCommand::Mosquitto { file }: &ImportCommand) -> Result<(), Failure> {
     let lines = file::read(file).map_err(Failure::setup)?;
-    let (config, Report { notes, refusals }) = convert::convert(&lines).map_err(Failure::setup)?;
+    let (config, mut report) = convert::convert(&lines).map_err(Failure::setup)?;
+    referenced::check(&lines, &mut report);
+    let Report { notes, refusals } = report;
     if let Some((last, others)) = refusals.split_last() {
         others.iter().for_each(|refusal| eprintln!("verge: {refusal}"));
         return Err(Failure::setup(last));

@@ -84,6 +84,7 @@ fn security_a_protection_that_would_be_lost_stops_the_import_with_its_line() {
         "listener 1\nlistener 2\nmax_qos 0".to_owned(),
         "per_listener_settings true\nlistener 1\nacl_file a\nlistener 2\ncheck_retain_source true"
             .to_owned(),
+        "per_listener_settings true\nlistener 1\nlistener 2\nacl_file a".to_owned(),
         format!("{tls}\ntls_version tlsv1.3"),
         format!("{tls}\nuse_identity_as_username true"),
         format!("{tls}\nrequire_certificate true"),

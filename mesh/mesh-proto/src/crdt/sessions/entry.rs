@@ -17,6 +17,10 @@ use crate::limits::{
 /// Claims of logs that are over in a set's clock, after which its owner starts a new generation.
 const CLOCK_CLAIMS_MAX: usize = 32;
 
+/// A drained pseudo-segment that marks a session whose client has no realm. As the greatest claim it is
+/// never forgotten, by earlier versions either.
+const WITHOUT_REALM: Claim = Claim { epoch: encoding::COUNTER_MAX, node: NodeKey(0) };
+
 /// What a session's homes know of it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RegistryEntry {
@@ -176,8 +180,25 @@ impl RegistryEntry {
     /// Whether it was [begun so](Self::begun_unasked), and knows of no session before it or beside it.
     #[must_use]
     pub fn is_unasked(&self) -> bool {
-        let mut logs = self.fragments.keys();
-        logs.next() == Some(&ANYWHERE) && logs.all(|log| log.node == self.owner.marker.node)
+        let mut logs = self.logs();
+        logs.next() == Some(ANYWHERE) && logs.all(|log| log.node == self.owner.marker.node)
+    }
+
+    /// Records that a version with realms began the session for a client that has none. Earlier versions
+    /// used the same key for mounted clients.
+    pub fn mark_without_realm(&mut self) {
+        self.mark_drained(WITHOUT_REALM);
+    }
+
+    /// Whether it is [marked so](Self::mark_without_realm).
+    #[must_use]
+    pub fn is_without_realm(&self) -> bool {
+        self.fragments.contains_key(&WITHOUT_REALM)
+    }
+
+    /// The log segments that it knows of, open or not, oldest first.
+    pub fn logs(&self) -> impl Iterator<Item = Claim> {
+        self.fragments.keys().copied().filter(|log| *log != WITHOUT_REALM)
     }
 
     /// Records that the session ended: nobody owes it anything, and its entry may be forgotten.
@@ -357,6 +378,21 @@ mod tests {
 
     fn claim(epoch: u64, node: u64) -> Claim {
         Claim { epoch, node: NodeKey(node) }
+    }
+
+    #[test]
+    fn the_mark_of_a_session_without_realm_outlasts_any_number_of_moves() {
+        let mut entry = RegistryEntry::new(claim(1, 1), false);
+        entry.mark_without_realm();
+        entry.begun_unasked();
+        assert!(entry.is_unasked());
+        for epoch in 2..200 {
+            entry.mark_drained(claim(epoch - 1, 1));
+            entry.claim(claim(epoch, 1), false);
+        }
+        let read = RegistryEntry::decode(&entry.encode().unwrap()).unwrap();
+        assert!(read.is_without_realm());
+        assert_eq!(read.logs().last(), Some(claim(199, 1)));
     }
 
     fn subscription(filter: &str, qos: u8) -> SubscriptionEntry {

@@ -24,4 +24,4 @@ pub(super) mod guard;
 pub(super) mod publish_limits;
 pub(super) mod quota;
 pub(super) mod resolve_topic;
-mod session_key;
+pub(super) mod session_key;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
-use verge_model::{ClientKey, Millis, Now, Principal};
+use verge_model::{Millis, Now, Principal};
 use verge_mqtt_proto::ReasonCode;
 use verge_mqtt_proto::session::Entry;
 use verge_storage::key::OpenKey;
@@ -54,10 +54,10 @@ impl Tenants {
     pub(in crate::shard) fn insert(
         &mut self,
         no: SessionNo,
-        client: &ClientKey,
+        realm: Option<&str>,
         shared: &NodeShared,
     ) {
-        if let Some(usage) = self.is_on.then(|| shared.realms.usage(client.realm())).flatten() {
+        if let Some(usage) = self.is_on.then(|| shared.realms.usage(realm)).flatten() {
             usage
                 .sessions
                 .change(0, usize::from(self.members.insert(no, Arc::clone(&usage)).is_none()));
@@ -100,7 +100,7 @@ impl Shard {
             self.shared.store().rows::<OpenKey>(KeyRange::all()).map_while(Result::ok)
         {
             if ShardIndex::of(&client, self.config.count) == self.config.index {
-                self.tenants.insert(SessionNo(row.session_no), &client, &self.shared);
+                self.tenants.insert(SessionNo(row.session_no), client.realm(), &self.shared);
             }
         }
         self.tenants_timeout(now);

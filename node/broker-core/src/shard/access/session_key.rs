@@ -2,7 +2,8 @@
 //!
 //! Releases before realms stored the sessions of mounted clients without one. Such an *older session*
 //! keeps its key until it ends, because nodes that have not been upgraded know it by that key. It
-//! belongs to the client under whose mountpoint its subscriptions are.
+//! belongs to the client under whose mountpoint its subscriptions are. An unmounted client's session has
+//! the same key, and is told apart by a mark in its registry entry or, without a mesh, by its number.
 //!
 //! | the client has | the node |
 //! |---|---|
@@ -23,10 +24,13 @@ use verge_mqtt_proto::{Connect, ReasonCode};
 
 use crate::ledger::Settled;
 use crate::router::parts::FilterParts;
+use crate::shard::access::quota::Tenants;
 use crate::shard::api::ConnId;
 use crate::shard::connection::Conn;
+use crate::shard::session::Session;
 use crate::shard::session::connect::PendingConnect;
 use crate::shard::{Lookup, Shard};
+use crate::shared::NodeShared;
 
 impl Shard {
     /// The key of a client whose verified name, or claim to one, is `name`.
@@ -100,7 +104,11 @@ impl Shard {
         };
         let is_own = no.and_then(|no| self.sessions.get(&no)).map(|session| {
             let filters = session.subscriptions.keys().map(|filter| filter.as_str());
-            is_under(&mountpoint, filters).unwrap_or(is_mixed)
+            let may_be_older = match &session.entry {
+                Some(entry) => !entry.is_without_realm(),
+                None => is_mixed || self.shared.predates_realms(session.no),
+            };
+            may_be_older && is_under(&mountpoint, filters).unwrap_or(is_mixed)
         });
         match (no, is_own) {
             (Some(no), Some(true)) if pending.clean_start && !is_mixed => {
@@ -130,8 +138,12 @@ impl Shard {
         let Some(mountpoint) = self.conns.get(&pending.conn).and_then(|it| it.mountpoint()) else {
             return;
         };
-        let filters = entry.filter(|entry| !entry.is_ended()).map(RegistryEntry::subscriptions);
-        let is_own = filters.and_then(|all| is_under(mountpoint, all.keys().map(String::as_str)));
+        let is_own = entry.filter(|entry| !entry.is_ended()).and_then(|entry| {
+            match entry.is_without_realm() {
+                true => Some(false),
+                false => is_under(mountpoint, entry.subscriptions().keys().map(String::as_str)),
+            }
+        });
         if is_own.unwrap_or(self.shared.realms.has_older_nodes()) {
             self.use_key(&mut pending, older);
         }
@@ -143,6 +155,24 @@ impl Shard {
             conn.client = Some(key.clone());
         }
         (pending.client, pending.token) = (key, None);
+    }
+}
+
+/// A connection of `realm` gets a session whose key has none. Counts an older session in that realm, and
+/// marks a new one of a client without a realm.
+#[cold]
+pub(in crate::shard) fn note_realm(
+    session: &mut Session,
+    (realm, is_new): (Option<&str>, bool),
+    tenants: &mut Tenants,
+    shared: &NodeShared,
+) {
+    match (realm, &mut session.entry) {
+        (Some(_), _) => tenants.insert(session.no, realm, shared),
+        (None, Some(entry)) if is_new && shared.realms.marks_sessions() => {
+            entry.mark_without_realm()
+        }
+        (None, _) => {}
     }
 }
 

@@ -13,6 +13,7 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `target` | the new owner: claim, request, import |
+//! | `storing` | stores what it has pulled |
 //! | `source` | the old owner: seal, send, delete |
 //! | `intent` | keeps a claim that no client waits for from closing a connection |
 //! | `state` | a session's state while it moves |
@@ -62,4 +63,5 @@ pub(super) mod sealed;
 pub(super) mod source;
 pub(super) mod state;
 pub(super) mod steer;
+mod storing;
 pub(super) mod target;

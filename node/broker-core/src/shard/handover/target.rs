@@ -9,21 +9,14 @@ use std::time::Duration;
 
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::handover::{
-    Action, Body, EntryState, HandoverFrame, Import, ImportConfig, Refusal, SealedHeader,
-    TransferEntry,
+    Action, Body, HandoverFrame, Import, ImportConfig, Refusal, SealedHeader,
 };
 use verge_model::{Claim, ClientKey, Mutation, NodeKey, Now};
-use verge_mqtt_proto::QoS;
-use verge_mqtt_proto::session::Stored;
-use verge_storage::key::LANE_OWN;
 
-use crate::debts;
-use crate::ledger::{DropReason, Opened, Settled};
 use crate::router::parts::FilterParts;
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo, Side};
 use crate::shard::handover::intent::{Intent, encode_with};
-use crate::shard::handover::late_retained::{Late, restatements};
 use crate::shard::handover::state::{Fragment, Homes, Pace};
 use crate::shard::registry::lookup::LogThatWaits;
 use crate::shard::registry::update::merge_entry;
@@ -406,114 +399,6 @@ impl Shard {
         for (fragment, actions) in all {
             self.act(no, fragment, actions, now);
         }
-    }
-
-    /// Takes in entries of an older log, in order.
-    fn take_entries(
-        &mut self,
-        no: SessionNo,
-        fragment: Claim,
-        entries: Vec<TransferEntry>,
-        now: Now,
-    ) {
-        self.note_entries(no, fragment, entries.len());
-        let mut storing = Vec::with_capacity(entries.len());
-        let mut promise = self.config.promise;
-        let mut late = Vec::new();
-        for mut transfer in entries {
-            self.shared.peer_clocks.translate(&mut transfer.message.expires_at, fragment.node, now);
-            promise = self.shared.rules.custody_promise(&transfer.message.topic, promise);
-            if transfer.qos == QoS::ExactlyOnce.bits() && transfer.state != EntryState::Queued {
-                promise = self.shared.rules.packet_id_promise(promise);
-            }
-            let id = transfer.name();
-            // The giver takes it off its books, whatever becomes of it here.
-            let class = transfer.message.class;
-            self.shared.ledger.open(Opened::Imported, class, 1);
-            let overtaken =
-                self.sessions.get(&no).and_then(|it| Late::of(&transfer, it, &self.shared));
-            let settled = match self.take_entry(no, fragment, transfer, now) {
-                Ok(None) => {
-                    late.extend(overtaken);
-                    storing.push(id);
-                    continue;
-                }
-                Ok(Some(settled)) => settled,
-                Err(error) => {
-                    self.shared.counters.bad_frame(1);
-                    tracing::error!(%error, "skipped an unreadable log segment entry");
-                    Settled::Dropped(DropReason::Unreadable)
-                }
-            };
-            self.shared.ledger.settle(settled, class, 1);
-        }
-        if let Some(session) = self.sessions.get_mut(&no) {
-            if let Some(moves) = session.moving.kept() {
-                moves.pace.came = true;
-                moves.storing += 1;
-                if let Some(state) = moves.fragments.get_mut(&fragment) {
-                    state.storing = storing;
-                }
-            }
-            session.hold();
-        }
-        self.turn.promise(promise);
-        self.turn.when_durable(Effect::EntriesStored { session: no, fragment });
-        self.shared.counters.retained_superseded(late.len());
-        for delivery in restatements(late, no, &self.shared, now) {
-            debts::put_delivery(&delivery, LANE_OWN, now, &mut self.turn.batch);
-            self.turn.when_durable(Effect::Replayed(delivery));
-        }
-    }
-
-    /// A batch with entries or a header is stored, or will not be.
-    pub(in crate::shard) fn not_storing(&mut self, no: SessionNo) {
-        let session = self.sessions.get_mut(&no);
-        if let Some(moves) = session.and_then(|session| session.moving.kept()) {
-            moves.storing = moves.storing.saturating_sub(1);
-        }
-    }
-
-    /// Entries were not stored, and come again: until then only memory has them.
-    pub(in crate::shard) fn entries_not_stored(
-        &mut self,
-        no: SessionNo,
-        fragment: Claim,
-        now: Now,
-    ) {
-        self.not_storing(no);
-        if let Some(session) = self.sessions.get_mut(&no)
-            && let Some(state) = session.moving.fragment_mut(fragment)
-        {
-            state.import.not_stored(now.mono);
-            for id in std::mem::take(&mut state.storing) {
-                session.outbound.note_stored(id, Stored::Nowhere);
-            }
-        }
-        self.pump(no, now);
-        self.arm(no);
-    }
-
-    /// The header of an older log was not stored, and comes again.
-    pub(in crate::shard) fn header_not_stored(&mut self, no: SessionNo, fragment: Claim, now: Now) {
-        self.not_storing(no);
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        let decides = session.moving.claiming == Some(fragment);
-        let Some(state) = session.moving.fragment_mut(fragment) else { return };
-        state.headed &= !decides;
-        state.import.not_stored(now.mono);
-        self.arm(no);
-    }
-
-    /// Entries are stored: the giver may forget them, the client may have them.
-    pub(in crate::shard) fn entries_stored(&mut self, no: SessionNo, fragment: Claim, now: Now) {
-        self.not_storing(no);
-        let Some(session) = self.sessions.get_mut(&no) else { return };
-        let Some(state) = session.moving.fragment_mut(fragment) else { return self.pump(no, now) };
-        let actions = state.import.entries_durable(now.mono);
-        self.act(no, fragment, actions, now);
-        self.pump(no, now);
-        self.arm(no);
     }
 
     /// An older log is over.

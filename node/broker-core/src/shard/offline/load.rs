@@ -510,7 +510,7 @@ impl Shard {
         match record.state {
             SessionState::Open => {
                 self.open.insert(&record.client, no);
-                self.tenants.insert(no, &record.client, &self.shared);
+                self.tenants.insert(no, record.client.realm(), &self.shared);
             }
             SessionState::Sealed { to, sealed_at } => {
                 session.will_due = Due::NEVER;

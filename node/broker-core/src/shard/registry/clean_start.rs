@@ -120,8 +120,7 @@ impl Shard {
             let mut both = ours.entry();
             both.merge(older.clone()).is_ok() && *both == **ours
         };
-        if older.fragments.keys().eq([&first]) && session.entry.as_deref().is_some_and(says_no_more)
-        {
+        if older.logs().eq([first]) && session.entry.as_deref().is_some_and(says_no_more) {
             // They have heard of this one already, and of no other.
             return;
         }
@@ -132,6 +131,9 @@ impl Shard {
         older.claim(beyond, true);
         session.claim = beyond;
         session.note_subscriptions(&mut older);
+        if session.entry.as_ref().is_some_and(|ours| ours.is_without_realm()) {
+            older.mark_without_realm();
+        }
         session.entry = Some(Replica::new(older));
         self.forget_copied(&client, first);
         self.turn.change_owner();

@@ -164,6 +164,7 @@ impl Shard {
             Lookup::Clean(client) => self.claim_clean(&client, ticket, entry, answered, now),
             Lookup::Confirm(client) => {
                 if let Some(no) = self.open_of(&client) {
+                    let entry = entry.or_else(|| self.entry_of_sealed(&client));
                     self.homes_heard(no, entry, now);
                     self.count_silence(&client, now);
                 }
@@ -203,6 +204,8 @@ impl Shard {
                     self.confirm(no, entry);
                     return self.place(*pending, now);
                 }
+                let entry = entry.or_else(|| self.entry_of_sealed(&pending.client));
+                let is_living = entry.as_ref().is_some_and(|entry| !entry.is_ended());
                 if pending.may_be_older && !is_living {
                     return self.seek_older(*pending, now);
                 }

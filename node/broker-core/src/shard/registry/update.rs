@@ -179,6 +179,16 @@ impl Shard {
         .max()
     }
 
+    /// What this node knows of a session whose log it still keeps for a later owner. Replicas that stand in
+    /// for failed ones may not have heard of it.
+    pub(super) fn entry_of_sealed(&self, client: &ClientKey) -> Option<Box<RegistryEntry>> {
+        let logs = self.sealed.of_client(client, Claim::default());
+        let last = logs.filter_map(|no| self.sessions.get(&no)).last()?;
+        let mut entry = last.entry.as_ref()?.entry();
+        entry.claim(self.sealed_of(client)?, false);
+        Some(entry)
+    }
+
     pub(in crate::shard) fn pointer_of(&self, client: &ClientKey) -> Option<Claim> {
         self.pointers.get(client)
     }

@@ -32,6 +32,7 @@ use crate::parked::Counted;
 use crate::shard::access::authenticate::Authentication;
 use crate::shard::access::authorize::logged;
 use crate::shard::access::publish_limits::Meter;
+use crate::shard::access::session_key::note_realm;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo, Side};
 use crate::shard::connection::{Conn, Phase};
 use crate::shard::handover::state::Fragment;
@@ -314,7 +315,7 @@ impl Shard {
         session.pending = Some(Box::new(pending));
         self.turn.put_session(&mut session);
         self.open.insert(&session.client, no);
-        self.tenants.insert(no, &session.client, &self.shared);
+        self.tenants.insert(no, session.client.realm(), &self.shared);
         self.sessions.insert(Box::new(session));
         self.shared.counters.handover_started(1);
         self.turn.change_owner();
@@ -388,7 +389,7 @@ impl Shard {
             self.turn.outputs.push_back(Output::Hub(HubMail::Begun(begun)));
         }
         self.open.insert(&session.client, no);
-        self.tenants.insert(no, &session.client, &self.shared);
+        self.tenants.insert(no, session.client.realm(), &self.shared);
         self.sessions.insert(Box::new(session));
         self.attach(no, pending, false, now);
     }
@@ -444,6 +445,10 @@ impl Shard {
             let mut entry = RegistryEntry::new(session.claim, false);
             session.note_subscriptions(&mut entry);
             session.entry = Some(Replica::new(entry));
+        }
+        if self.shared.realms.has_older_sessions() && session.client.realm().is_none() {
+            let realm = self.conns.get(&pending.conn).and_then(|conn| conn.realm());
+            note_realm(session, (realm, !session_present), &mut self.tenants, &self.shared);
         }
         if durable || was_durable {
             self.turn.put_session(session);

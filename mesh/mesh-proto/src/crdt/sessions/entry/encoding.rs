@@ -15,7 +15,7 @@ use crate::limits::{ENTRY_BYTES_MAX, ENTRY_FRAGMENTS_MAX, ENTRY_SUBSCRIPTIONS_MA
 const VERSION: u8 = 1;
 
 /// Beyond it an epoch or a dot's counter is not believed: no session moves or subscribes that often.
-const COUNTER_MAX: u64 = 1 << 48;
+pub(super) const COUNTER_MAX: u64 = 1 << 48;
 
 impl RegistryEntry {
     /// The canonical bytes: equal entries have equal bytes on every node.
