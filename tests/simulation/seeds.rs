@@ -364,10 +364,16 @@ fn seeds_that_broke_a_guarantee_around_a_silent_node() {
         6_000_000_089,
         // A held publication replaced a newer retained value.
         8_000_000_086,
+        // The only replica in reach was the node itself, which still kept a segment of the session.
+        14_000_000_024,
         // Packet ids were awaited from the wrong owner.
         17_000_000_024,
         // The owner that a segment was sealed for first was unknown to the next.
         17_000_000_025,
+        // The next owner was told of only one of the segments whose packet ids were awaited.
+        17_000_000_294,
+        // A node took its own answer for the confirmation that no other had served the client.
+        17_000_000_590,
         // A replica had a message whose completion its owner forgot in a restart.
         18_000_000_011,
     ] {

@@ -72,6 +72,8 @@ struct Pending {
     unheard: Option<bool>,
     /// Whether another home in this region answered. This node counts only if it reaches no other.
     is_heard: bool,
+    /// Whether that was another node.
+    has_reply: bool,
     deadline: Millis,
 }
 
@@ -132,6 +134,7 @@ impl Registry {
             has_dead_home: false,
             unheard: None,
             is_heard: is_alone && homes.contains(&self.own),
+            has_reply: false,
             deadline,
             client: client.clone(),
         };
@@ -169,6 +172,7 @@ impl Registry {
         let LookupReply { id, entry } = reply;
         let Some(pending) = self.lookups.get_mut(id) else { return };
         pending.is_heard |= pending.waiting.contains(&peer);
+        pending.has_reply |= pending.waiting.contains(&peer);
         if !pending.heard(peer) {
             return;
         }
@@ -279,10 +283,13 @@ fn pop_due(lookups: &mut BTreeMap<u64, Pending>, now: Millis) -> Option<(u64, Pe
 
 fn answer(pending: Pending, fx: &mut Effects) {
     let unheard = pending.unheard.filter(|_| !pending.is_near);
+    // Homes that are alive and out of reach may know better than this one.
+    let counts = pending.has_reply || pending.complete;
     let Pending { ticket, client, found: entry, complete, is_heard: heard, has_dead_home, .. } =
         pending;
     let complete = complete && unheard != Some(true) && (heard || !has_dead_home);
     let all = unheard.is_none() && !has_dead_home;
+    let heard = heard && counts;
     fx.push(Output::Lookup(LookupAnswer { ticket, client, entry, complete, all, heard }));
 }
 

@@ -25,6 +25,8 @@ pub(crate) struct Received {
     before: Option<Claim>,
     /// The log without whose ids its owner served the client.
     lacking: Option<Claim>,
+    /// The logs that its owner would have turned to if that one had no list.
+    fallbacks: Vec<Claim>,
 }
 
 impl Received {
@@ -32,7 +34,15 @@ impl Received {
         let logs = &header.open_fragments;
         let lacking =
             logs.split_last().filter(|(last, rest)| rest.contains(last)).map(|(last, _)| *last);
-        Self { ids: header.received.clone(), before: logs.iter().max().copied(), lacking }
+        let is_repeated = |(at, log): &(usize, &Claim)| logs[..*at].contains(log);
+        let repeated = logs.iter().enumerate().filter(is_repeated).map(|(_, log)| *log);
+        let fallbacks = repeated.filter(|log| Some(*log) != lacking).collect();
+        Self {
+            ids: header.received.clone(),
+            before: logs.iter().max().copied(),
+            lacking,
+            fallbacks,
+        }
     }
 
     /// Whether they are all that the client may repeat, whatever is known of earlier owners.
@@ -155,10 +165,15 @@ impl Shard {
             let next = received.as_ref().and_then(|it| it.awaited().or(it.lacking));
             let earlier =
                 received.as_ref().and_then(|it| it.lacking).filter(|it| Some(*it) != next);
+            let has_given = |log: &Claim| {
+                moves.fragments.get(log).is_some_and(|it| it.has_given_ids && it.received.is_none())
+            };
+            moves.doubt.ids_from_before.retain(|log| !has_given(log));
             let before =
                 received.is_none().then(|| moves.doubt.ids_from_before.pop_last()).flatten();
             moves.doubt.ids_from = next.or(before);
             moves.doubt.ids_from_before.extend(earlier);
+            moves.doubt.ids_from_before.extend(received.iter().flat_map(|it| &it.fallbacks));
             // Two nodes that claimed the same epoch did not know of each other.
             let mut rivals =
                 moves.fragments.iter().filter(|(_, it)| !it.gathered && !it.has_given_ids);
@@ -219,6 +234,8 @@ impl Shard {
             let copied =
                 moves.doubt.ids_from.filter(|it| it.epoch >= decides.epoch && *it != decides);
             moves.doubt.ids_from = copied.or(received.lacking);
+            moves.doubt.ids_from_before.extend(received.lacking.filter(|_| copied.is_some()));
+            moves.doubt.ids_from_before.extend(&received.fallbacks);
             match earlier.and_then(|log| moves.fragments.get_mut(&log)) {
                 Some(_) if Mutation::UnservedOwnerDecides.is_on() => moves.claiming = Some(log),
                 Some(state) => {

@@ -191,10 +191,13 @@ impl Moves {
         import.is_some_and(|it| !it.has_begun() || !it.is_asking() && self.storing > 0)
     }
 
-    /// The older logs as a header or a row lists them: the one whose packet ids are awaited is named a
-    /// second time, at the end. Earlier versions read that as one.
+    /// The older logs as a header or a row lists them. Those whose packet ids may be awaited are named a
+    /// second time, the one that is awaited now at the end. Earlier versions read that as one.
     pub(crate) fn listed(&self) -> impl Iterator<Item = (&Claim, &Fragment)> {
-        let awaited = self.doubt.ids_from.and_then(|log| self.fragments.get_key_value(&log));
+        let now = self.doubt.ids_from.filter(|log| self.fragments.contains_key(log));
+        let next =
+            self.doubt.ids_from_before.iter().filter(move |log| now.is_some_and(|it| it != **log));
+        let awaited = next.copied().chain(now).filter_map(|log| self.fragments.get_key_value(&log));
         self.fragments.iter().chain(awaited).map(|(log, state)| (log, &**state))
     }
 

@@ -446,7 +446,8 @@ impl Shard {
             let state = Fragment::new(import, fragment.headed, now);
             let moves = session.moving.change();
             if moves.fragments.insert(fragment.claim, state).is_some() {
-                moves.doubt.ids_from = Some(fragment.claim);
+                let earlier = moves.doubt.ids_from.replace(fragment.claim);
+                moves.doubt.ids_from_before.extend(earlier);
             }
         }
         if !session.moving.fragments.is_empty() && !sealed {
