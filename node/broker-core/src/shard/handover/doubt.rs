@@ -15,7 +15,7 @@
 //!
 //! This file has the state and the rules; `doubt_wait` applies them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rustc_hash::FxHashMap;
 use verge_mesh_proto::handover::Cursor;
@@ -96,6 +96,13 @@ impl Doubt {
     /// Whether a packet that names an unknown packet id has to wait.
     pub(crate) fn awaits_ids(&self) -> bool {
         self.ids_from.is_some() || self.resume.is_some()
+    }
+
+    /// The awaited segment has no list of packet ids: turns to the latest other that may have one.
+    pub(super) fn await_next_ids(&mut self, logs: &BTreeMap<Claim, Box<Fragment>>) {
+        let has_given = |it: &Fragment| it.has_given_ids && it.received.is_none();
+        self.ids_from_before.retain(|log| !logs.get(log).is_some_and(|it| has_given(it)));
+        self.ids_from = self.ids_from_before.pop_last();
     }
 
     pub(super) fn keeps_order(&self) -> bool {

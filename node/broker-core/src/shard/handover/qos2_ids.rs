@@ -165,13 +165,10 @@ impl Shard {
             let next = received.as_ref().and_then(|it| it.awaited().or(it.lacking));
             let earlier =
                 received.as_ref().and_then(|it| it.lacking).filter(|it| Some(*it) != next);
-            let has_given = |log: &Claim| {
-                moves.fragments.get(log).is_some_and(|it| it.has_given_ids && it.received.is_none())
-            };
-            moves.doubt.ids_from_before.retain(|log| !has_given(log));
-            let before =
-                received.is_none().then(|| moves.doubt.ids_from_before.pop_last()).flatten();
-            moves.doubt.ids_from = next.or(before);
+            match received {
+                Some(_) => moves.doubt.ids_from = next,
+                None => moves.doubt.await_next_ids(&moves.fragments),
+            }
             moves.doubt.ids_from_before.extend(earlier);
             moves.doubt.ids_from_before.extend(received.iter().flat_map(|it| &it.fallbacks));
             // Two nodes that claimed the same epoch did not know of each other.
@@ -233,9 +230,15 @@ impl Shard {
             // Still awaited are the ids of a later owner, or of the node that a copy stands for.
             let copied =
                 moves.doubt.ids_from.filter(|it| it.epoch >= decides.epoch && *it != decides);
-            moves.doubt.ids_from = copied.or(received.lacking);
-            moves.doubt.ids_from_before.extend(received.lacking.filter(|_| copied.is_some()));
-            moves.doubt.ids_from_before.extend(&received.fallbacks);
+            let replaced =
+                std::mem::replace(&mut moves.doubt.ids_from, copied.or(received.lacking));
+            let (awaited, before) = (moves.doubt.ids_from, &mut moves.doubt.ids_from_before);
+            if received.is_last_word() && awaited.is_none() {
+                before.clear();
+            } else {
+                let others = replaced.iter().chain(&received.lacking).chain(&received.fallbacks);
+                before.extend(others.filter(|log| Some(**log) != awaited));
+            }
             match earlier.and_then(|log| moves.fragments.get_mut(&log)) {
                 Some(_) if Mutation::UnservedOwnerDecides.is_on() => moves.claiming = Some(log),
                 Some(state) => {

@@ -294,7 +294,9 @@ impl Shard {
     fn take_header(&mut self, no: SessionNo, fragment: Claim, header: &SealedHeader, now: Now) {
         self.take_will(no, header, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        session.moving.change().hear_later(fragment);
+        let moves = session.moving.change();
+        moves.heard_epoch = moves.heard_epoch.max(Some(fragment.epoch));
+        moves.hear_later(fragment);
         let decides = session.moving.claiming == Some(fragment);
         // Who was here when its client went elsewhere, and was not told, is owed what comes late.
         // The header of an older log may be here before the one that decides.
@@ -427,7 +429,12 @@ impl Shard {
         session.hold();
         if session.moving.claiming == Some(fragment) {
             // The node that was thought to have the session has none.
-            let held = held || session.moving.passed_on;
+            let moves = session.moving.change();
+            let went_on = moves.passed_on || moves.heard_epoch > Some(fragment.epoch);
+            if went_on && moves.doubt.ids_from.is_none() {
+                moves.doubt.await_next_ids(&moves.fragments);
+            }
+            let held = held || went_on;
             self.owner_heard(no, held, now);
             if !self.sessions.contains_key(&no) {
                 return;
