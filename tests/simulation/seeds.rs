@@ -370,8 +370,12 @@ fn seeds_that_broke_a_guarantee_around_a_silent_node() {
         17_000_000_024,
         // The owner that a segment was sealed for first was unknown to the next.
         17_000_000_025,
+        // The segment that was to decide had become part of a later one.
+        17_000_000_063,
         // The next owner was told of only one of the segments whose packet ids were awaited.
         17_000_000_294,
+        // A node that had just started took another region for dead.
+        17_000_000_557,
         // A node took its own answer for the confirmation that no other had served the client.
         17_000_000_590,
         // A replica had a message whose completion its owner forgot in a restart.

@@ -160,7 +160,8 @@ impl Registry {
             let asked = homes.iter().find(|home| fx.send(**home, Lane::Control, &ask));
             pending.abroad.extend(asked.copied());
             if asked.is_none() {
-                pending.unheard = pending.unheard.max(Some(homes.iter().copied().any(&is_up)));
+                let may_be_up = !has_settled || homes.iter().copied().any(&is_up);
+                pending.unheard = pending.unheard.max(Some(may_be_up));
             }
         }
         pending.is_near = self.is_near(pending.found.as_ref());

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustc_hash::{FxBuildHasher, FxHashSet};
 use verge_mesh_proto::handover::{Cursor, Import, ImportConfig};
-use verge_model::{Claim, Epoch, MessageId, Millis, Mutation, Now};
+use verge_model::{Claim, MessageId, Millis, Mutation, Now};
 use verge_mqtt_proto::matches;
 
 use crate::router::parts::FilterParts;
@@ -35,8 +35,6 @@ pub(crate) struct Moves {
     pub(crate) claiming: Option<Claim>,
     /// Whether a later owner than that had the session, and left the word to it.
     pub(crate) passed_on: bool,
-    /// The latest epoch of which a header has come: no earlier segment's absence means that the session has ended.
-    pub(crate) heard_epoch: Option<Epoch>,
     /// Whether the session's homes say that it has ended: it is not served without the word of its last owner.
     pub(crate) has_ended: bool,
     /// A greater claim than ours, whose owner has not come for our log yet.
@@ -148,7 +146,6 @@ impl Moves {
         Self {
             claiming: None,
             passed_on: false,
-            heard_epoch: None,
             has_ended: false,
             superseded: None,
             unconfirmed: false,
@@ -181,6 +178,17 @@ impl Moves {
             self.fragments.iter_mut().for_each(|(it, state)| state.headed = *it != log);
             self.claiming = Some(log);
         }
+    }
+
+    /// The log that was to decide is absent. If a later owner's is known, its header is asked for again and
+    /// decides instead. Returns whether one is.
+    pub(crate) fn ask_later(&mut self, absent: Claim, now: Now) -> bool {
+        let mut logs = self.fragments.iter_mut().rev();
+        let later = logs.find(|(log, state)| **log > absent && !state.gathered);
+        let Some((log, state)) = later else { return false };
+        (state.import, state.headed) = (Import::new(ImportConfig::default(), now.mono), false);
+        self.claiming = Some(*log);
+        true
     }
 
     /// Whether only its client has said that there is such a session, and the homes are still asked.
@@ -241,7 +249,6 @@ impl Moves {
             offered,
             // These are set only beside others.
             passed_on: _,
-            heard_epoch: _,
             has_ended: _,
             unproven: _,
             without_owner: _,

@@ -294,9 +294,7 @@ impl Shard {
     fn take_header(&mut self, no: SessionNo, fragment: Claim, header: &SealedHeader, now: Now) {
         self.take_will(no, header, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
-        let moves = session.moving.change();
-        moves.heard_epoch = moves.heard_epoch.max(Some(fragment.epoch));
-        moves.hear_later(fragment);
+        session.moving.change().hear_later(fragment);
         let decides = session.moving.claiming == Some(fragment);
         // Who was here when its client went elsewhere, and was not told, is owed what comes late.
         // The header of an older log may be here before the one that decides.
@@ -427,14 +425,16 @@ impl Shard {
             self.importing.remove(&no);
         }
         session.hold();
-        if session.moving.claiming == Some(fragment) {
+        let moves = session.moving.change();
+        let decides = moves.claiming == Some(fragment);
+        if decides && !held && !moves.passed_on && moves.ask_later(fragment, now) {
+            self.store_claim(no);
+        } else if decides {
             // The node that was thought to have the session has none.
-            let moves = session.moving.change();
-            let went_on = moves.passed_on || moves.heard_epoch > Some(fragment.epoch);
-            if went_on && moves.doubt.ids_from.is_none() {
+            if moves.passed_on && moves.doubt.ids_from.is_none() {
                 moves.doubt.await_next_ids(&moves.fragments);
             }
-            let held = held || went_on;
+            let held = held || moves.passed_on;
             self.owner_heard(no, held, now);
             if !self.sessions.contains_key(&no) {
                 return;
