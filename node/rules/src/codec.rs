@@ -9,24 +9,67 @@ use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqA
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::Result;
+use crate::room::{MAP_BYTES, Room, VALUE_BYTES};
 use crate::value::{DEPTH_MAX, Map, Value};
 
-/// Most values in one document. It bounds what a small document can make a rule allocate.
-const VALUES_MAX: usize = 250_000;
+/// From this magnitude on, `serde_json` may have rounded an integer to a float.
+const ROUNDED_MIN: f64 = 9.2e18;
 
 /// Parses JSON.
 ///
 /// # Errors
 /// It is invalid or too large.
 pub fn from_json(bytes: &[u8]) -> Result<Value> {
-    fields_of_json(bytes, None)
+    read_json(bytes, None, &mut Room::new())
 }
 
 /// Parses JSON. Of an object, only the fields in `wanted` are kept, if it is given.
-pub(crate) fn fields_of_json(bytes: &[u8], wanted: Option<&[Bytes]>) -> Result<Value> {
-    let (mut reader, mut left) = (serde_json::Deserializer::from_slice(bytes), VALUES_MAX);
-    let value = Reader { depth: 0, left: &mut left, wanted }.deserialize(&mut reader);
-    value.and_then(|it| reader.end().map(|()| it)).map_err(|error| format!("invalid JSON: {error}"))
+pub(crate) fn read_json(bytes: &[u8], wanted: Option<&[Bytes]>, room: &mut Room) -> Result<Value> {
+    let parse = |bytes: &[u8], document: &mut Document<'_>| {
+        let mut reader = serde_json::Deserializer::from_slice(bytes);
+        let value = Reader { depth: 0, document, wanted }.deserialize(&mut reader);
+        value.and_then(|it| reader.end().map(|()| it)).map_err(|it| format!("invalid JSON: {it}"))
+    };
+    let mut document = Document::new(room);
+    let value = parse(bytes, &mut document)?;
+    if !document.has_large_float {
+        return Ok(value);
+    }
+    drop(value);
+    // The mark is random, so that no text of the document has it.
+    let mark = format!("{:032x}", rand::random::<u128>());
+    let marked = with_long_integers_quoted(bytes, &mark);
+    parse(&marked, &mut Document { mark: Some(mark), ..Document::new(&mut Room::new()) })
+}
+
+/// Turns each integer of valid JSON that needs 65 to 128 bits into a string that begins with `mark`.
+fn with_long_integers_quoted(mut json: &[u8], mark: &str) -> Vec<u8> {
+    let mut out = Vec::with_capacity(json.len());
+    while let Some(first) = json.first() {
+        let length = match first {
+            b'"' => {
+                let mut is_escaped = true;
+                let ends = |byte: &u8| {
+                    let was_escaped = is_escaped;
+                    is_escaped = *byte == b'\\' && !was_escaped;
+                    *byte == b'"' && !was_escaped
+                };
+                json.iter().position(ends).map_or(json.len(), |at| at + 1)
+            }
+            b'-' | b'0'..=b'9' => {
+                json.iter().take_while(|it| it.is_ascii_digit() || b"+-.eE".contains(it)).count()
+            }
+            _ => 1,
+        };
+        let (token, rest) = json.split_at(length);
+        let number = str::from_utf8(token).ok().and_then(|it| it.parse::<i128>().ok());
+        match number.filter(|it| i64::try_from(*it).is_err() && u64::try_from(*it).is_err()) {
+            Some(number) => out.extend(format!("\"{mark}{number}\"").bytes()),
+            None => out.extend(token),
+        }
+        json = rest;
+    }
+    out
 }
 
 /// Parses MessagePack.
@@ -34,12 +77,19 @@ pub(crate) fn fields_of_json(bytes: &[u8], wanted: Option<&[Bytes]>) -> Result<V
 /// # Errors
 /// It is invalid or too large.
 pub fn from_msgpack(bytes: &[u8]) -> Result<Value> {
-    rmp_serde::from_slice(bytes).map_err(|error| format!("invalid MessagePack: {error}"))
+    read_msgpack(bytes, &mut Room::new())
 }
 
-pub(crate) fn from_cbor(bytes: &[u8]) -> Result<Value> {
-    ciborium::de::from_reader_with_recursion_limit(bytes, DEPTH_MAX)
-        .map_err(|error| format!("invalid CBOR: {error}"))
+pub(crate) fn read_msgpack(bytes: &[u8], room: &mut Room) -> Result<Value> {
+    let reader = Reader { depth: 0, document: &mut Document::new(room), wanted: None };
+    let value = reader.deserialize(&mut rmp_serde::Deserializer::from_read_ref(bytes));
+    value.map_err(|error| format!("invalid MessagePack: {error}"))
+}
+
+pub(crate) fn read_cbor(bytes: &[u8], room: &mut Room) -> Result<Value> {
+    let read = ciborium::de::from_reader_with_recursion_limit(bytes, DEPTH_MAX);
+    let Measured(value, used) = read.map_err(|error| format!("invalid CBOR: {error}"))?;
+    room.take(0, used).map(|()| value)
 }
 
 /// Writes JSON. Undefined becomes the text `undefined`, and bytes that are not UTF-8 base64.
@@ -77,7 +127,8 @@ impl Serialize for Value {
                 (Ok(number), _) => to.serialize_i64(number),
                 (_, Ok(number)) => to.serialize_u64(number),
                 _ if is_text => to.serialize_i128(*number),
-                _ => to.serialize_f64(*number as f64),
+                // A float would round it.
+                _ => to.collect_str(number),
             },
             Self::Float(number) => to.serialize_f64(*number),
             Self::Str(bytes) if is_text => to.serialize_str(&printable(bytes)),
@@ -93,32 +144,75 @@ impl Serialize for Value {
 
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Self, D::Error> {
-        Reader { depth: 0, left: &mut { VALUES_MAX }, wanted: None }.deserialize(from)
+        Measured::deserialize(from).map(|Measured(value, _)| value)
     }
 }
 
-/// Reads one value within the limits of depth and count.
-struct Reader<'a> {
+/// A value, and the bytes that it holds.
+struct Measured(Value, usize);
+
+impl<'de> Deserialize<'de> for Measured {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Self, D::Error> {
+        let mut room = Room::new();
+        let reader = Reader { depth: 0, document: &mut Document::new(&mut room), wanted: None };
+        let value = reader.deserialize(from)?;
+        Ok(Self(value, room.used()))
+    }
+}
+
+/// What the readers of one document share.
+struct Document<'a> {
+    room: &'a mut Room,
+    has_large_float: bool,
+    /// What the strings begin with that stand for integers.
+    mark: Option<String>,
+}
+
+impl<'a> Document<'a> {
+    fn new(room: &'a mut Room) -> Self {
+        Self { room, has_large_float: false, mark: None }
+    }
+}
+
+/// Reads one value within the limits of depth and memory.
+struct Reader<'a, 'b> {
     depth: usize,
-    left: &'a mut usize,
+    document: &'a mut Document<'b>,
     wanted: Option<&'a [Bytes]>,
 }
 
-impl Reader<'_> {
-    fn inner(&mut self) -> Reader<'_> {
-        Reader { depth: self.depth + 1, left: self.left, wanted: None }
+impl<'b> Reader<'_, 'b> {
+    fn inner(&mut self) -> Reader<'_, 'b> {
+        Reader { depth: self.depth + 1, document: self.document, wanted: None }
+    }
+
+    fn take<E: de::Error>(&mut self, values: usize, bytes: usize) -> std::result::Result<(), E> {
+        self.document.room.take(values, bytes).map_err(E::custom)
+    }
+
+    fn insert<'de, A: MapAccess<'de>>(
+        &mut self,
+        (map, key): (&mut Map, Bytes),
+        fields: &mut A,
+    ) -> std::result::Result<(), A::Error> {
+        // The key and the value pay for their entry.
+        self.take(0, if map.is_empty() { MAP_BYTES } else { 0 })?;
+        map.insert(key, fields.next_value_seed(self.inner())?);
+        Ok(())
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Reader<'_> {
+impl<'de> DeserializeSeed<'de> for Reader<'_, '_> {
     type Value = Value;
 
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> std::result::Result<Value, D::Error> {
-        if self.depth > DEPTH_MAX || *self.left == 0 {
-            let limit = format!("more than {DEPTH_MAX} levels or {VALUES_MAX} values");
-            return Err(de::Error::custom(limit));
+    fn deserialize<D: Deserializer<'de>>(
+        mut self,
+        from: D,
+    ) -> std::result::Result<Value, D::Error> {
+        if self.depth > DEPTH_MAX {
+            return Err(de::Error::custom(format!("more than {DEPTH_MAX} levels")));
         }
-        *self.left -= 1;
+        self.take(1, VALUE_BYTES)?;
         from.deserialize_any(self)
     }
 }
@@ -131,7 +225,7 @@ macro_rules! scalars {
     )*};
 }
 
-impl<'de> Visitor<'de> for Reader<'_> {
+impl<'de> Visitor<'de> for Reader<'_, '_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -143,9 +237,26 @@ impl<'de> Visitor<'de> for Reader<'_> {
         visit_i64(it: i64) => Value::Int(it.into());
         visit_u64(it: u64) => it.into();
         visit_i128(it: i128) => it.into();
-        visit_f64(it: f64) => Value::finite(it).unwrap_or(Value::Null);
-        visit_str(it: &str) => it.into();
-        visit_bytes(it: &[u8]) => it.into();
+    }
+
+    fn visit_u128<E: de::Error>(self, number: u128) -> std::result::Result<Value, E> {
+        Ok(i128::try_from(number).map_or(Value::Float(number as f64), Value::Int))
+    }
+
+    fn visit_f64<E: de::Error>(self, number: f64) -> std::result::Result<Value, E> {
+        self.document.has_large_float |= number.abs() >= ROUNDED_MIN;
+        Ok(Value::finite(number).unwrap_or(Value::Null))
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> std::result::Result<Value, E> {
+        match self.document.mark.as_deref().and_then(|mark| text.strip_prefix(mark)?.parse().ok()) {
+            Some(number) => Ok(Value::Int(number)),
+            None => self.visit_bytes(text.as_bytes()),
+        }
+    }
+
+    fn visit_bytes<E: de::Error>(mut self, bytes: &[u8]) -> std::result::Result<Value, E> {
+        self.take(0, bytes.len()).map(|()| bytes.into())
     }
 
     fn visit_unit<E: de::Error>(self) -> std::result::Result<Value, E> {
@@ -181,13 +292,17 @@ impl<'de> Visitor<'de> for Reader<'_> {
         if let Some(wanted) = self.wanted {
             while let Some(key) = fields.next_key_seed(WantedKey(wanted))? {
                 match key {
-                    Some(key) => drop(map.insert(key, fields.next_value_seed(self.inner())?)),
+                    Some(key) => self.insert((&mut map, key), &mut fields)?,
                     None => drop(fields.next_value::<IgnoredAny>()?),
                 }
             }
         } else {
             while let Some(key) = fields.next_key_seed(self.inner())? {
-                map.insert(key.text(), fields.next_value_seed(self.inner())?);
+                // As text, each level of such keys would double the escapes of the one below.
+                if matches!(key, Value::Array(_) | Value::Map(_)) {
+                    return Err(de::Error::custom("a key is an array or a map"));
+                }
+                self.insert((&mut map, key.text()), &mut fields)?;
             }
         }
         Ok(map.into())

@@ -6,11 +6,15 @@ use bytes::Bytes;
 
 use crate::ast::{Case, Expr, Field, Path, Step};
 use crate::functions::Call;
+use crate::room::Room;
 use crate::value::{Map, Value, spend};
 use crate::{Result, codec, operators};
 
 /// The work that one rule may do for one input: about the bytes that it reads and makes.
 pub(crate) const WORK_MAX: usize = 16 << 20;
+
+/// Bytes of a decoded document in memory that count as one of work.
+pub(crate) const HELD_PER_WORK: usize = 8;
 
 /// What a rule reads: a message or an event. Fields are computed when they are asked for.
 pub trait Input {
@@ -19,6 +23,12 @@ pub trait Input {
 
     /// All fields.
     fn all(&self) -> Map;
+
+    /// The input whose fields some of these hide.
+    #[doc(hidden)]
+    fn beneath(&self) -> Option<&dyn Input> {
+        None
+    }
 }
 
 impl Input for Map {
@@ -43,6 +53,10 @@ impl Input for Over<'_> {
         let mut all = self.1.all();
         all.extend(self.0.clone());
         all
+    }
+
+    fn beneath(&self) -> Option<&dyn Input> {
+        Some(self.1)
     }
 }
 
@@ -197,7 +211,16 @@ impl<'a> Evaluation<'a> {
                 return Ok(value);
             }
         }
-        self.walk(scope.input.get(&path.root), path, scope)
+        let mut input = scope.input;
+        let mut root = input.get(&path.root);
+        let mut value = self.walk(root.clone(), path, scope)?;
+        // `SELECT payload.a` makes a map with one field, which must not hide the others.
+        while let (Value::Undefined, Value::Map(_), Some(next)) = (&value, &root, input.beneath()) {
+            (input, root) = (next, next.get(&path.root));
+            // A map that was decoded from a binary payload may have taken its name.
+            value = self.walk(root.clone(), path, scope).unwrap_or_default();
+        }
+        Ok(value)
     }
 
     fn walk(&mut self, mut value: Value, path: &Path, scope: Scope<'_>) -> Result<Value> {
@@ -237,7 +260,7 @@ impl<'a> Evaluation<'a> {
             return Ok(json.clone());
         }
         spend(&mut self.budget, bytes.len())?;
-        let json = codec::fields_of_json(bytes, self.payload_keys);
+        let json = codec::read_json(bytes, self.payload_keys, &mut Room::new());
         let json = json.map_err(|cause| format!("payload: {cause}"))?;
         self.payload = Some((bytes.clone(), json.clone()));
         Ok(json)

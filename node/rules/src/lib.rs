@@ -5,7 +5,7 @@
 //!
 //! | what | module |
 //! |---|---|
-//! | data | [`value`], [`codec`], [`schema`] |
+//! | data | [`value`], [`codec`], [`schema`], `room` |
 //! | SQL | `parse`, `ast`, [`query`], `eval`, `operators`, `functions`, `window` |
 //! | rules | [`rule`], [`action`], [`template`], [`event`] |
 
@@ -23,6 +23,7 @@ mod functions;
 mod operators;
 mod parse;
 pub mod query;
+mod room;
 pub mod rule;
 pub mod schema;
 pub mod template;

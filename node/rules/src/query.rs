@@ -76,6 +76,22 @@ impl Query {
         let closed = self.groups.lock().close(window, now);
         closed.into_iter().filter_map(|closed| window.row(closed, now).transpose()).collect()
     }
+
+    /// The open windows, for [`Self::restore_windows`] of the same statement; `None` without `GROUP BY`.
+    #[must_use]
+    pub fn save_windows(&self) -> Option<Vec<u8>> {
+        self.statement.window.as_ref().map(|_| self.groups.lock().save())
+    }
+
+    /// Replaces the open windows.
+    ///
+    /// # Errors
+    /// The bytes are not from [`Self::save_windows`].
+    pub fn restore_windows(&self, saved: &[u8]) -> Result<()> {
+        let window = self.statement.window.as_ref().ok_or("the statement has no window")?;
+        *self.groups.lock() = Groups::restore(window, saved)?;
+        Ok(())
+    }
 }
 
 fn for_each(

@@ -14,6 +14,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use crate::Result;
+use crate::room::Room;
 use crate::value::Value;
 
 /// The schemas of a node.
@@ -28,7 +29,12 @@ pub struct MessageType(Arc<dyn Codec>);
 type Types = BTreeMap<String, MessageType>;
 
 trait Codec: Debug + Send + Sync {
-    fn decode(&self, bytes: &[u8]) -> Result<Value>;
+    fn decode(&self, bytes: &[u8], room: &mut Room) -> Result<Value>;
+
+    fn validate(&self, bytes: &[u8]) -> Result<()> {
+        self.decode(bytes, &mut Room::new()).map(drop)
+    }
+
     fn encode(&self, value: &Value) -> Result<Vec<u8>>;
 }
 
@@ -95,7 +101,19 @@ impl MessageType {
     /// # Errors
     /// The bytes are no message of this type.
     pub fn decode(&self, bytes: &[u8]) -> Result<Value> {
-        self.0.decode(bytes)
+        self.decode_within(bytes, &mut Room::new())
+    }
+
+    /// Checks that bytes are a message of this type. For Protobuf this allocates nothing.
+    ///
+    /// # Errors
+    /// They are not.
+    pub fn validate(&self, bytes: &[u8]) -> Result<()> {
+        self.0.validate(bytes)
+    }
+
+    pub(crate) fn decode_within(&self, bytes: &[u8], room: &mut Room) -> Result<Value> {
+        self.0.decode(bytes, room)
     }
 
     pub(crate) fn encode(&self, value: &Value) -> Result<Vec<u8>> {

@@ -1,18 +1,24 @@
 //! Text with `${a.b}` placeholders, which read a row. `${.}` is the row as JSON, `${$}` a dollar.
+//!
+//! In a template that is a JSON object or array, a value stays one value, or part of its string.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::Result;
 use crate::value::{Value, spend};
+use crate::{Result, codec};
 
 /// Longest rendered text.
 const RENDERED_BYTES_MAX: usize = 16 << 20;
 
 /// A parsed template.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Template(Vec<Part>);
+pub struct Template {
+    parts: Vec<Part>,
+    /// If it is JSON: for each part, whether that begins within a string.
+    in_string: Option<Vec<bool>>,
+}
 
 /// A part of a template.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,13 +77,13 @@ impl Template {
             });
         }
         parts.retain(|part| !matches!(part, Part::Text(text) if text.is_empty()));
-        Ok(Self(parts))
+        Ok(Self { in_string: json_strings(&parts), parts })
     }
 
     /// The parts, in order.
     #[must_use]
     pub fn parts(&self) -> &[Part] {
-        &self.0
+        &self.parts
     }
 
     /// The value of a template that is one placeholder, with its type. Otherwise the text.
@@ -85,7 +91,7 @@ impl Template {
     /// # Errors
     /// As [`Self::render`].
     pub fn value(&self, row: &Value) -> Result<Value> {
-        match &self.0[..] {
+        match &self.parts[..] {
             [Part::Field(path)] => Ok(path.get(row)),
             _ => self.render(row).map(Value::Str),
         }
@@ -96,7 +102,10 @@ impl Template {
     /// # Errors
     /// It is too long.
     pub fn render(&self, row: &Value) -> Result<Bytes> {
-        self.render_with(row, |text| Cow::Borrowed(text))
+        self.fill(row, |place, value| match &self.in_string {
+            Some(in_string) => in_json(value, in_string[place]),
+            None => value.text(),
+        })
     }
 
     /// As [`Self::render`], with each value passed through `escape`.
@@ -108,17 +117,59 @@ impl Template {
         row: &Value,
         escape: impl Fn(&[u8]) -> Cow<'_, [u8]>,
     ) -> Result<Bytes> {
+        self.fill(row, |_, value| escape(&value.text()).into_owned().into())
+    }
+
+    fn fill(&self, row: &Value, text_of: impl Fn(usize, &Value) -> Bytes) -> Result<Bytes> {
         let (mut text, mut room) = (Vec::new(), RENDERED_BYTES_MAX);
-        for part in &self.0 {
+        for (place, part) in self.parts.iter().enumerate() {
             match part {
                 Part::Text(literal) => text.extend_from_slice(literal.as_bytes()),
                 Part::Field(path) => {
-                    let value = path.get(row).text();
+                    let value = text_of(place, &path.get(row));
                     spend(&mut room, value.len())?;
-                    text.extend_from_slice(&escape(&value));
+                    text.extend_from_slice(&value);
                 }
             }
         }
         Ok(text.into())
     }
+}
+
+/// For each part, whether it begins within a string; `None` unless the parts form an object or an array.
+fn json_strings(parts: &[Part]) -> Option<Vec<bool>> {
+    let (mut sample, mut is_within, mut is_escaped) = (String::new(), false, false);
+    let mut all = Vec::new();
+    for part in parts {
+        all.push(is_within);
+        let Part::Text(text) = part else {
+            sample.push('1');
+            continue;
+        };
+        for ch in text.chars() {
+            is_within ^= ch == '"' && !is_escaped;
+            is_escaped = is_within && ch == '\\' && !is_escaped;
+        }
+        sample.push_str(text);
+    }
+    let has_brackets = sample.trim_start().starts_with(['{', '[']);
+    (has_brackets && is_json(sample.as_bytes())).then_some(all)
+}
+
+/// Outside a string, text that is JSON itself goes in as it is, so that `{"data": ${payload}}` works.
+fn in_json(value: &Value, is_in_string: bool) -> Bytes {
+    let quoted = || Bytes::from(codec::to_json(&Value::Str(value.text())));
+    match value {
+        _ if is_in_string => {
+            let quoted = quoted();
+            quoted.slice(1..quoted.len() - 1)
+        }
+        Value::Undefined => "null".into(),
+        Value::Str(text) if str::from_utf8(text).is_err() || !is_json(text) => quoted(),
+        _ => value.text(),
+    }
+}
+
+fn is_json(text: &[u8]) -> bool {
+    serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok()
 }

@@ -51,6 +51,10 @@ impl Value {
             Self::Undefined => "undefined".into(),
             Self::Str(bytes) => bytes.clone(),
             Self::Int(number) => number.to_string().into(),
+            // Ten decimals would leave few of its digits, or none.
+            Self::Float(number) if number.abs() < 1e-6 && *number != 0.0 => {
+                number.to_string().into()
+            }
             Self::Float(number) => decimals(*number, 10).into(),
             Self::Null | Self::Bool(_) | Self::Array(_) | Self::Map(_) => {
                 codec::to_json(self).into()

@@ -1,28 +1,27 @@
 //! Tumbling and sliding windows per key.
 //!
-//! Time is the node's wall clock, cut into *panes* of one step. A key keeps one summary per pane,
-//! so its state does not grow with the number of messages. A window merges its panes when it ends.
+//! Time is cut into *panes* of one step. A key keeps one summary per pane, so its state does not
+//! grow with the number of messages. A window merges its panes when the node's clock has passed its
+//! end by the rule's lateness.
 
-use std::collections::{BTreeMap, VecDeque};
+mod groups;
 
+pub(crate) use self::groups::Groups;
 use crate::ast::{Aggregates, Expr, Field, Operator};
 use crate::eval::{Evaluation, Input, Over};
 use crate::value::{Map, Value};
 use crate::{Result, codec, operators};
 
-/// The fields that hold a window's first millisecond, and the one after its last.
-pub(crate) const BOUNDS: [&str; 2] = ["window_start", "window_end"];
+/// The fields that hold a window's first millisecond, the one after its last, and whether it lacks inputs.
+pub(crate) const CLOSING_FIELDS: [&str; 3] = ["window_start", "window_end", "window_incomplete"];
+
+/// Most state of one rule, about in bytes, unless it says otherwise.
+pub(crate) const STATE_BYTES_DEFAULT: usize = 64 << 20;
 
 /// Shortest step, in milliseconds.
 const STEP_MIN: u64 = 100;
 /// Most steps in one window.
 const PANES_MAX: u64 = 60;
-/// Most keys of one rule.
-const KEYS_MAX: usize = 10_000;
-/// Most state of one rule, about in bytes.
-const STATE_BYTES_MAX: usize = 16 << 20;
-/// What a pane costs beside its values.
-const PANE_BYTES: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Aggregate {
@@ -32,6 +31,8 @@ pub(crate) enum Aggregate {
     Min,
     Max,
     Last,
+    /// The value for the last input, even if that is undefined.
+    OfLastInput,
 }
 
 /// `GROUP BY … HAVING …`, and the fields that need aggregates.
@@ -39,14 +40,23 @@ pub(crate) enum Aggregate {
 pub(crate) struct Window {
     pub(crate) length: u64,
     pub(crate) step: u64,
+    /// An input's own time; `None` for the node's clock.
+    pub(crate) time: Option<Expr>,
+    pub(crate) lateness: u64,
+    pub(crate) bytes_max: usize,
     pub(crate) keys: Vec<Expr>,
     pub(crate) aggregates: Aggregates,
     pub(crate) fields: Vec<Field>,
     pub(crate) having: Option<Expr>,
 }
 
-/// What one input adds: its key, and a summary for each aggregate.
-pub(crate) struct Sample(Vec<u8>, Vec<Summary>);
+/// What one input adds.
+pub(crate) struct Sample {
+    key: Vec<u8>,
+    /// Its own time, if the window has one.
+    time: Option<u64>,
+    summaries: Vec<Summary>,
+}
 
 /// How many values there were, and their sum, extreme or last one.
 #[derive(Debug, Clone, Default)]
@@ -56,18 +66,10 @@ struct Summary(u64, Value);
 #[derive(Debug, Clone)]
 pub(crate) struct Pane {
     end: u64,
+    /// The time of its last input.
+    at: u64,
     summaries: Vec<Summary>,
     row: Map,
-    bytes: usize,
-}
-
-/// The open panes of one rule.
-#[derive(Debug, Default)]
-pub(crate) struct Groups {
-    panes: BTreeMap<Vec<u8>, VecDeque<Pane>>,
-    bytes: usize,
-    /// The end of the last window that was closed.
-    closed: u64,
 }
 
 impl Aggregate {
@@ -91,9 +93,9 @@ impl Aggregate {
             Self::Sum | Self::Avg => {
                 operators::apply(Operator::Add, &old, &new, &mut 0).unwrap_or_default()
             }
-            Self::Min => std::cmp::min_by(old, new, operators::order),
-            Self::Max => std::cmp::max_by(old, new, operators::order),
-            Self::Count | Self::Last => new,
+            Self::Min => std::cmp::min_by(old, new, order),
+            Self::Max => std::cmp::max_by(old, new, order),
+            Self::Count | Self::Last | Self::OfLastInput => new,
         };
         Summary(count + more, value)
     }
@@ -104,7 +106,7 @@ impl Aggregate {
             Self::Avg => {
                 value.float().and_then(|sum| Value::finite(sum / count as f64)).unwrap_or_default()
             }
-            Self::Sum | Self::Min | Self::Max | Self::Last => value,
+            Self::Sum | Self::Min | Self::Max | Self::Last | Self::OfLastInput => value,
         }
     }
 }
@@ -125,10 +127,19 @@ impl Window {
         row: &Map,
         input: &dyn Input,
     ) -> Result<Sample> {
-        let key: Value =
-            self.keys.iter().map(|key| run.value(key, row, input)).collect::<Result<_>>()?;
+        let key = |expr| {
+            // 1 and 1.0 are one key.
+            Ok(match run.value(expr, row, input)? {
+                Value::Float(it) if it.fract() == 0.0 && it.abs() < 1e38 => Value::Int(it as i128),
+                other => other,
+            })
+        };
+        let key: Value = self.keys.iter().map(key).collect::<Result<_>>()?;
+        let time =
+            self.time.as_ref().map(|expr| millis(&run.value(expr, row, input)?)).transpose()?;
         let summaries =
             self.aggregates.iter().map(|(kind, expr)| match (kind, run.value(expr, row, input)?) {
+                (Aggregate::OfLastInput, value) => Ok(Summary(1, value)),
                 (_, Value::Undefined | Value::Null) => Ok(Summary::default()),
                 (Aggregate::Count, _) => Ok(Summary(1, Value::Undefined)),
                 (Aggregate::Sum | Aggregate::Avg, value) => {
@@ -136,20 +147,24 @@ impl Window {
                 }
                 (_, value) => Ok(Summary(1, value)),
             });
-        Ok(Sample(codec::to_msgpack(&key), summaries.collect::<Result<_>>()?))
+        Ok(Sample {
+            key: codec::to_msgpack(&key),
+            time,
+            summaries: summaries.collect::<Result<_>>()?,
+        })
     }
 
     /// The row of a closed window, unless HAVING refuses it.
     pub(crate) fn row(
         &self,
-        Pane { end, summaries, mut row, .. }: Pane,
+        (Pane { end, summaries, mut row, .. }, is_incomplete): (Pane, bool),
         now: u64,
     ) -> Result<Option<Map>> {
         let mut run = Evaluation::new(now, None);
         let results = self.aggregates.iter().zip(summaries);
         run.aggregates = results.map(|((kind, _), summary)| kind.result(summary)).collect();
-        let bounds = BOUNDS.into_iter().zip([end.saturating_sub(self.length), end]);
-        let bounds: Map = bounds.map(|(name, time)| (name.into(), time.into())).collect();
+        let values = [end.saturating_sub(self.length).into(), end.into(), is_incomplete.into()];
+        let bounds: Map = CLOSING_FIELDS.map(Into::into).into_iter().zip(values).collect();
         run.select(&self.fields, &bounds, &mut row)?;
         Ok(run.holds(self.having.as_ref(), &Over(&row, &bounds))?.then_some(row))
     }
@@ -161,55 +176,15 @@ impl Window {
     }
 }
 
-impl Groups {
-    pub(crate) fn add(
-        &mut self,
-        window: &Window,
-        Sample(key, summaries): Sample,
-        row: Map,
-        now: u64,
-    ) -> Result<()> {
-        // After the clock was set back, input goes to the first window that is still open.
-        let end = (now.max(self.closed) / window.step + 1) * window.step;
-        let mut pane = Pane { end, summaries, row, bytes: 0 };
-        let last = self.panes.get(&key).and_then(VecDeque::back).filter(|last| last.end >= end);
-        let replaced = last.map(|last| last.bytes);
-        if let Some(last) = last {
-            pane = Pane { end: last.end, ..window.merged(last.clone(), pane) };
-        }
-        let room = STATE_BYTES_MAX - self.bytes + replaced.unwrap_or(0);
-        let mut left = room.saturating_sub(PANE_BYTES + key.len());
-        let mut values = pane.row.values().chain(pane.summaries.iter().map(|it| &it.1));
-        let has_place = self.panes.len() < KEYS_MAX || self.panes.contains_key(&key);
-        if !has_place || values.any(|value| value.weigh(&mut left).is_err()) || left == 0 {
-            return Err(format!("the windows have {KEYS_MAX} keys or {STATE_BYTES_MAX} bytes"));
-        }
-        (pane.bytes, self.bytes) = (room - left, STATE_BYTES_MAX - left);
-        let panes = self.panes.entry(key).or_default();
-        replaced.and_then(|_| panes.pop_back());
-        panes.push_back(pane);
-        Ok(())
-    }
+/// Text that holds a number counts as that number, so that "120" is more than "95".
+fn order(left: &Value, right: &Value) -> std::cmp::Ordering {
+    let number = |it: &Value| {
+        it.bytes().and_then(|text| Value::number_of(text)).unwrap_or_else(|_| it.clone())
+    };
+    operators::order(&number(left), &number(right))
+}
 
-    /// Returns each window that has ended at `now` and is not empty, merged into one pane.
-    pub(crate) fn close(&mut self, window: &Window, now: u64) -> Vec<Pane> {
-        let (mut closed, upto) = (Vec::new(), now / window.step * window.step);
-        for panes in self.panes.values_mut() {
-            let mut end = self.closed;
-            while let Some(first) = panes.front() {
-                end = first.end.max(end + window.step);
-                if end > upto {
-                    break;
-                }
-                let within = panes.iter().take_while(|pane| pane.end <= end).cloned();
-                let whole = within.reduce(|earlier, later| window.merged(earlier, later));
-                closed.extend(whole.map(|whole| Pane { end, ..whole }));
-                let is_spent = |pane: &mut Pane| pane.end + window.length <= end + window.step;
-                self.bytes -= panes.pop_front_if(is_spent).map_or(0, |pane| pane.bytes);
-            }
-        }
-        self.panes.retain(|_, panes| !panes.is_empty());
-        self.closed = self.closed.max(upto);
-        closed
-    }
+fn millis(time: &Value) -> Result<u64> {
+    let millis = time.float().ok().filter(|it| (0.0..1e15).contains(it));
+    millis.map(|it| it as u64).ok_or("time: expected milliseconds since 1970".to_owned())
 }

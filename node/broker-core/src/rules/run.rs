@@ -81,7 +81,7 @@ impl Active {
         // An empty retained message removes one, and has no content to validate.
         let has_content = !(retain && payload.is_empty());
         let mut all = self.validations.iter().filter(|it| has_content && it.filter.matches(topic));
-        let failed = all.find(|it| it.message_type.decode(payload).is_err())?;
+        let failed = all.find(|it| it.message_type.validate(payload).is_err())?;
         failed.refused.fetch_add(1, Ordering::Relaxed);
         Some(failed)
     }

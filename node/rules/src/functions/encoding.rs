@@ -26,11 +26,11 @@ const LEVEL: Compression = Compression::new(6);
 
 pub(super) const TABLE: &[Function] = &[
     f("json_encode", 1..=1, |a| Ok(codec::to_json(&a[0]).into())),
-    f("json_decode", 1..=1, |a| codec::from_json(a[0].bytes()?)),
+    f("json_decode", 1..=1, |a| a.decode(|room| codec::read_json(a[0].bytes()?, None, room))),
     f("cbor_encode", 1..=1, |a| Ok(codec::to_cbor(&a[0]).into())),
-    f("cbor_decode", 1..=1, |a| codec::from_cbor(a[0].bytes()?)),
+    f("cbor_decode", 1..=1, |a| a.decode(|room| codec::read_cbor(a[0].bytes()?, room))),
     f("msgpack_encode", 1..=1, |a| Ok(codec::to_msgpack(&a[0]).into())),
-    f("msgpack_decode", 1..=1, |a| codec::from_msgpack(a[0].bytes()?)),
+    f("msgpack_decode", 1..=1, |a| a.decode(|room| codec::read_msgpack(a[0].bytes()?, room))),
     f("schema_decode", 2..=3, schema_decode).prepared_by(prepare),
     f("schema_encode", 2..=3, schema_encode).prepared_by(prepare),
     f("schema_check", 2..=3, schema_check).prepared_by(prepare),
@@ -78,7 +78,8 @@ fn message_type<'a>(call: &Call<'a>) -> Result<&'a MessageType> {
 }
 
 fn schema_decode(call: &Call<'_>) -> Result<Value> {
-    message_type(call)?.decode(call[1].bytes()?)
+    let of = message_type(call)?;
+    call.decode(|room| of.decode_within(call[1].bytes()?, room))
 }
 
 fn schema_encode(call: &Call<'_>) -> Result<Value> {
@@ -90,7 +91,7 @@ fn schema_check(call: &Call<'_>) -> Result<Value> {
     let of = message_type(call)?;
     Ok(call[1]
         .bytes()
-        .map_or_else(|_| of.encode(&call[1]).is_ok(), |it| of.decode(it).is_ok())
+        .map_or_else(|_| of.encode(&call[1]).is_ok(), |it| of.validate(it).is_ok())
         .into())
 }
 

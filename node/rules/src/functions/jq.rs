@@ -6,6 +6,7 @@
 
 mod delete;
 mod fuel;
+mod growth;
 
 use std::fmt::{self, Display, Write};
 use std::sync::Arc;
@@ -83,6 +84,7 @@ fn compile(program: &str) -> Result<Program> {
     let definitions = definitions.filter(|definition| definition.name != "delpaths");
     let paths = jaq_core::load::parse(PATHS, |parser| parser.defs()).ok_or(INVALID)?;
     let mut definitions = needed(definitions.chain(paths).collect(), &code);
+    definitions.iter_mut().for_each(|it| fuel::Meter::of_library().term(&mut it.body));
     let mut body = jaq_core::load::parse(&code, |parser| parser.term()).ok_or(INVALID)?;
     fuel::Meter::default().term(&mut body);
     definitions.push(Def { name: "main", args: Vec::new(), body });
@@ -91,7 +93,7 @@ fn compile(program: &str) -> Result<Program> {
     let modules = modules.map_err(|_| INVALID)?;
     let standard = jaq_std::funs().filter(|(name, ..)| !WITHHELD.contains(name));
     let json = jaq_json::funs().filter(|(name, ..)| *name != "fromjson").chain([from_json()]);
-    let own = fuel::filters().into_iter().chain([delete::filter()]);
+    let own = fuel::filters().into_iter().chain(growth::filters()).chain([delete::filter()]);
     let functions = jaq_core::funs().chain(standard).chain(json).chain(own);
     let filter = Compiler::default().with_funs(functions).compile(modules).map_err(|errors| {
         let names = errors.iter().flat_map(|(_, errors)| errors).map(|(name, _)| *name);

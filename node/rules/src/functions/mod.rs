@@ -21,7 +21,8 @@ use verge_model::feature::MissingFeature;
 
 use crate::Result;
 use crate::ast::Expr;
-use crate::eval::Input;
+use crate::eval::{HELD_PER_WORK, Input};
+use crate::room::Room;
 use crate::schema::{MessageType, Schemas};
 use crate::value::{Value, spend};
 
@@ -107,6 +108,11 @@ pub(crate) fn signatures() -> impl Iterator<Item = (&'static str, RangeInclusive
 }
 
 impl Function {
+    /// Whether it reads the message.
+    pub(crate) fn is_of_message(&self) -> bool {
+        message::TABLE.iter().any(|it| it.name == self.name)
+    }
+
     const fn prepared_by(self, prepare: Prepare) -> Self {
         Self { prepare: Some(prepare), ..self }
     }
@@ -132,6 +138,13 @@ impl Call<'_> {
     fn spend(&self, bytes: usize) -> Result<()> {
         let mut budget = self.budget.get();
         spend(&mut budget, bytes).map(|()| self.budget.set(budget))
+    }
+
+    /// Decodes a document, and charges for the memory that it holds.
+    fn decode(&self, read: impl FnOnce(&mut Room) -> Result<Value>) -> Result<Value> {
+        let mut room = Room::new();
+        let value = read(&mut room)?;
+        self.spend(room.used() / HELD_PER_WORK).map(|()| value)
     }
 
     /// An array of `items`. They count against the budget as they are made.

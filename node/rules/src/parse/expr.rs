@@ -112,7 +112,16 @@ impl Parser<'_> {
     fn comparison(&mut self) -> Result<Expr> {
         let left = self.sum()?;
         if let Some(operator) = self.operator(COMPARISONS) {
-            return Ok(binary(operator, left, self.sum()?));
+            let test = match operator {
+                Operator::Equal => Some("is_null_var"),
+                Operator::NotEqual => Some("is_not_null_var"),
+                _ => None,
+            };
+            let is_name = !["(", ".", "["].iter().any(|next| self.tokens.is_nth(1, next));
+            return match test.filter(|_| is_name && self.tokens.take(&["NULL"])) {
+                Some(function) => functions::call(function, vec![left], self.schemas),
+                None => Ok(binary(operator, left, self.sum()?)),
+            };
         }
         for (words, function) in
             [(&["IS", "NULL"][..], "is_null_var"), (&["IS", "NOT", "NULL"], "is_not_null_var")]
@@ -175,7 +184,8 @@ impl Parser<'_> {
             Lexeme::Number(digits) => {
                 Value::number_of(digits.as_bytes()).or_else(|_| self.tokens.expected("a number"))?
             }
-            Lexeme::Word(word) if word == "true" || word == "false" => (word == "true").into(),
+            Lexeme::Word(_) if self.tokens.is_nth(0, "true") => true.into(),
+            Lexeme::Word(_) if self.tokens.is_nth(0, "false") => false.into(),
             _ => return self.named(),
         };
         self.tokens.advance();

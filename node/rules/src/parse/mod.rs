@@ -1,13 +1,14 @@
 //! Parses a statement.
 //!
 //! ```text
-//! SELECT fields FROM topics [WHERE cond] [GROUP BY [expr, …] window [HAVING cond]]
+//! SELECT fields FROM topics [WHERE cond] [GROUP BY [expr, …] window [WITH (options)] [HAVING cond]]
 //! FOREACH fields [DO fields] [INCASE cond] FROM topics [WHERE cond]
 //! ```
 
 mod expr;
 mod lexer;
 mod tokens;
+mod window;
 
 use bytes::Bytes;
 use verge_mqtt_proto::TopicFilter;
@@ -18,7 +19,7 @@ use crate::Result;
 use crate::ast::{Aggregates, Each, Expr, Field, Path, Statement, Step};
 use crate::event::Event;
 use crate::schema::Schemas;
-use crate::window::{self, Window};
+use crate::window::CLOSING_FIELDS;
 
 /// Longest statement.
 const SQL_BYTES_MAX: usize = 32 * 1024;
@@ -49,7 +50,7 @@ pub(crate) fn statement(sql: &str, schemas: &Schemas) -> Result<Statement> {
         depth: 0,
         payload_keys: Some(Vec::new()),
         aggregates: has_window.then(Vec::new),
-        closing_names: window::BOUNDS.map(Bytes::from).to_vec(),
+        closing_names: CLOSING_FIELDS.map(Bytes::from).to_vec(),
         is_closing: false,
     }
     .statement()
@@ -73,7 +74,7 @@ impl Parser<'_> {
         statement.filters = self.list(Self::filter)?;
         statement.condition = self.clause("WHERE")?;
         if let Some(aggregates) = aggregates {
-            statement.window = Some(self.window(aggregates, closing)?);
+            statement.window = Some(self.window(aggregates, (&statement.fields, closing))?);
         }
         self.tokens.take(&[";"]);
         if *self.tokens.peek() != Lexeme::End {
@@ -155,54 +156,6 @@ impl Parser<'_> {
             Ok(_) => self.tokens.advance(),
         }
         Ok(filter)
-    }
-
-    fn window(&mut self, aggregates: Aggregates, fields: Vec<Field>) -> Result<Window> {
-        self.tokens.expect("GROUP")?;
-        self.tokens.expect("BY")?;
-        let (start, mut spans) = (self.tokens.location(), None);
-        let keys = self.list(|this| {
-            let is_sliding = this.tokens.take(&["sliding", "("]);
-            if !is_sliding && !this.tokens.take(&["tumbling", "("]) {
-                return this.expr().map(Some);
-            }
-            let length = this.duration()?;
-            let step =
-                if is_sliding { this.tokens.expect(",").and(this.duration())? } else { length };
-            spans = Some((length, step));
-            this.tokens.expect(")").map(|()| None)
-        })?;
-        let Some((length, step)) = spans else {
-            return self.tokens.expected("tumbling('10s') or sliding('1m', '10s') in GROUP BY");
-        };
-        self.aggregates = Some(aggregates);
-        let having = self.clause("HAVING")?;
-        let (keys, aggregates) = (keys.into_iter().flatten().collect(), self.aggregates.take());
-        let window = Window {
-            length,
-            step,
-            keys,
-            aggregates: aggregates.unwrap_or_default(),
-            fields,
-            having,
-        };
-        window.check().map_err(|cause| at(start, &cause))?;
-        Ok(window)
-    }
-
-    /// A duration in milliseconds.
-    fn duration(&mut self) -> Result<u64> {
-        let units = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
-        let of = |text: &str, (unit, millis): (&str, u64)| {
-            Some(u64::from(text.strip_suffix(unit)?.trim().parse::<u32>().ok()?) * millis)
-        };
-        if let Lexeme::Text(text) = self.tokens.peek()
-            && let Some(millis) = units.into_iter().find_map(|unit| of(text, unit))
-        {
-            self.tokens.advance();
-            return Ok(millis);
-        }
-        self.tokens.expected("a duration such as '500ms', '10s', '5m' or '1h'")
     }
 
     fn clause(&mut self, keyword: &str) -> Result<Option<Expr>> {

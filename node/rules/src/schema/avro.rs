@@ -8,7 +8,8 @@ use apache_avro::{Schema, util};
 use serde_json::Value as Json;
 
 use super::Codec;
-use crate::value::{DEPTH_MAX, Value};
+use crate::room::{ENTRY_BYTES, MAP_BYTES, Room, VALUE_BYTES};
+use crate::value::{DEPTH_MAX, Map, Value};
 use crate::{Result, codec};
 
 /// Most memory that decoding one datum takes.
@@ -30,7 +31,7 @@ pub(super) fn compile(text: &str) -> Result<Schema> {
 }
 
 impl Codec for Schema {
-    fn decode(&self, mut bytes: &[u8]) -> Result<Value> {
+    fn decode(&self, mut bytes: &[u8], room: &mut Room) -> Result<Value> {
         let datum =
             GenericDatumReader::builder(self).build().and_then(|it| it.read_value(&mut bytes));
         let datum = datum.map_err(|error| error.to_string())?;
@@ -38,8 +39,7 @@ impl Codec for Schema {
         if !bytes.is_empty() || datum.validate(self).is_err() {
             return Err("the bytes are not exactly one datum".to_owned());
         }
-        let json = serde_json::Value::try_from(datum).map_err(|error| error.to_string())?;
-        codec::from_json(json.to_string().as_bytes())
+        value_of(datum, room)
     }
 
     fn encode(&self, value: &Value) -> Result<Vec<u8>> {
@@ -47,11 +47,59 @@ impl Codec for Schema {
         if !UnionWork::fits(self, &json) {
             return Err("the value has too many nested unions to encode".to_owned());
         }
-        let datum = Datum::try_from(json).and_then(|datum| datum.resolve(self));
+        let datum = datum_of(value).and_then(|datum| datum.resolve(self));
         let bytes =
             datum.and_then(|it| GenericDatumWriter::builder(self).build()?.write_value_to_vec(it));
         bytes.map_err(|error| error.to_string())
     }
+}
+
+fn value_of(datum: Datum, room: &mut Room) -> Result<Value> {
+    fn map_of(fields: impl IntoIterator<Item = (String, Datum)>, room: &mut Room) -> Result<Value> {
+        room.take(0, MAP_BYTES)?;
+        let entry = |(key, field): (String, Datum)| {
+            room.take(0, ENTRY_BYTES + key.len())?;
+            Ok((key.into(), value_of(field, room)?))
+        };
+        fields.into_iter().map(entry).collect::<Result<Map>>().map(Value::from)
+    }
+    room.take(1, VALUE_BYTES)?;
+    Ok(match datum {
+        Datum::Null => Value::Null,
+        Datum::Boolean(it) => it.into(),
+        Datum::Int(it) => Value::Int(it.into()),
+        Datum::Long(it) => Value::Int(it.into()),
+        Datum::Float(it) => Value::finite(it.into()).unwrap_or(Value::Null),
+        Datum::Double(it) => Value::finite(it).unwrap_or(Value::Null),
+        Datum::Bytes(it) | Datum::Fixed(_, it) => room.take(0, it.len()).map(|()| it.into())?,
+        Datum::String(it) | Datum::Enum(_, it) => room.take(0, it.len()).map(|()| it.into())?,
+        Datum::Union(_, it) => value_of(*it, room)?,
+        Datum::Array(items) => {
+            items.into_iter().map(|it| value_of(it, room)).collect::<Result<_>>()?
+        }
+        Datum::Map(fields) => map_of(fields, room)?,
+        Datum::Record(fields) => map_of(fields, room)?,
+        logical => {
+            let json = Json::try_from(logical).map_err(|error| error.to_string())?;
+            codec::read_json(json.to_string().as_bytes(), None, room)?
+        }
+    })
+}
+
+/// A datum for `Datum::resolve`, which gives it the schema's types.
+fn datum_of(value: &Value) -> apache_avro::AvroResult<Datum> {
+    Ok(match value {
+        Value::Str(bytes) if str::from_utf8(bytes).is_err() => Datum::Bytes(bytes.to_vec()),
+        Value::Array(items) => {
+            Datum::Array(items.iter().map(datum_of).collect::<apache_avro::AvroResult<_>>()?)
+        }
+        Value::Map(map) => {
+            let entries =
+                map.iter().map(|(key, it)| Ok((codec::printable(key).into(), datum_of(it)?)));
+            Datum::Map(entries.collect::<apache_avro::AvroResult<_>>()?)
+        }
+        scalar => Datum::try_from(serde_json::to_value(scalar).unwrap_or_default())?,
+    })
 }
 
 /// Predicts the cost of `Datum::resolve`. It copies and resolves a value to choose a union's

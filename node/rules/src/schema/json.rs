@@ -3,6 +3,7 @@
 use jsonschema::{PatternOptions, Validator};
 
 use super::Codec;
+use crate::room::Room;
 use crate::value::Value;
 use crate::{Result, codec};
 
@@ -13,16 +14,16 @@ pub(super) fn compile(text: &str) -> Result<Validator> {
 }
 
 impl Codec for Validator {
-    fn decode(&self, bytes: &[u8]) -> Result<Value> {
+    fn decode(&self, bytes: &[u8], room: &mut Room) -> Result<Value> {
         // Our own parser comes first, because it limits the depth and the number of values.
-        let value = codec::from_json(bytes)?;
-        let document = serde_json::to_value(&value).map_err(|error| error.to_string())?;
-        self.validate(&document).map_err(|error| error.masked().to_string())?;
+        let value = codec::read_json(bytes, None, room)?;
+        let document = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+        Self::validate(self, &document).map_err(|error| error.masked().to_string())?;
         Ok(value)
     }
 
     fn encode(&self, value: &Value) -> Result<Vec<u8>> {
         let json = codec::to_json(value);
-        self.decode(&json).map(|_| json)
+        Codec::validate(self, &json).map(|()| json)
     }
 }

@@ -3,6 +3,7 @@
 mod bounds;
 mod dialect;
 mod extensions;
+mod results;
 
 use serde_json::json;
 

@@ -3,6 +3,8 @@
 //! Every term of the program is piped into a native filter that counts its outputs, and halts the
 //! program when the fuel is used up. `try` cannot catch a halt.
 //!
+//! An operation whose result can be far larger than its operands is charged first ([`super::growth`]).
+//!
 //! `jaq` also prints, compares and drops values recursively, so a second filter halts a program
 //! that nests them too deep. It takes samples: checking every output would make a `reduce` that
 //! collects its input quadratic.
@@ -83,14 +85,25 @@ pub(super) fn filters() -> [Fun<Data>; 3] {
 pub(super) struct Meter {
     /// The places so far at which the depth is checked.
     sites: usize,
+    /// The definitions of `jaq` cost only their call and what they make.
+    is_library: bool,
 }
 
 impl Meter {
+    pub(super) fn of_library() -> Self {
+        Self { sites: 0, is_library: true }
+    }
+
     /// Makes a term, and each term within it, count its outputs.
     pub(super) fn term(&mut self, term: &mut Term<&str>) {
         self.within(term);
+        if self.is_library {
+            return super::growth::charge_first(term);
+        }
         let grows = matches!(term, Term::BinOp(_, BinaryOp::Math(_), _) | Term::Str(..));
-        if matches!(term, Term::Arr(Some(_)) | Term::Obj(_)) {
+        let nests = matches!(term, Term::Arr(Some(_)) | Term::Obj(_));
+        super::growth::charge_first(term);
+        if nests {
             self.check_depth(term);
         }
         pipe(term, Term::Call(if grows { GROWTH } else { STEP }, Vec::new()));
@@ -99,8 +112,10 @@ impl Meter {
     fn check_depth(&mut self, term: &mut Term<&str>) {
         static NUMBERS: LazyLock<[String; SITES]> =
             LazyLock::new(|| std::array::from_fn(|site| site.to_string()));
-        pipe(term, Term::Call(DEPTH, vec![Term::Num(&NUMBERS[self.sites % SITES])]));
-        self.sites += 1;
+        if !self.is_library {
+            pipe(term, Term::Call(DEPTH, vec![Term::Num(&NUMBERS[self.sites % SITES])]));
+            self.sites += 1;
+        }
     }
 
     fn within(&mut self, term: &mut Term<&str>) {
@@ -162,7 +177,7 @@ impl Meter {
     }
 }
 
-fn pipe<'s>(term: &mut Term<&'s str>, filter: Term<&'s str>) {
+pub(super) fn pipe<'s>(term: &mut Term<&'s str>, filter: Term<&'s str>) {
     *term = Term::BinOp(std::mem::take(term).into(), BinaryOp::Pipe(None), filter.into());
 }
 
@@ -200,6 +215,11 @@ pub(super) fn is_deeper(value: &Val, levels: usize, left: &mut usize) -> bool {
 pub(super) fn spend<'a, T>(cost: usize, output: T) -> Result<T, Exn<'a, Val>> {
     FUEL.set(FUEL.get().saturating_sub(cost));
     if FUEL.get() == 0 { Err(Exn::halt(1)) } else { Ok(output) }
+}
+
+/// The fuel that is left.
+pub(super) fn left() -> usize {
+    FUEL.get()
 }
 
 pub(super) fn size(value: &Val) -> usize {

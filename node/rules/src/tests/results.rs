@@ -1,0 +1,148 @@
+//! A statement gives the right rows or fails, whatever a payload holds.
+
+use serde_json::json;
+
+use super::{NOW, eval, json_of, rows, value_of};
+use crate::{Query, Schemas, Template, Value};
+
+const PAYLOAD: &str = r#"{"vin":"V7","speed":40,"limit":30,"cells":[1],"none":null,"on":true}"#;
+
+#[test]
+fn no_field_of_the_message_reads_as_undefined() {
+    let context = json!({"topic": "t", "clientid": "car", "payload": PAYLOAD});
+    let window = "FROM 't' GROUP BY clientid, tumbling('10s')";
+    for (sql, x) in [
+        ("FOREACH payload.cells DO payload.vin AS x FROM 't'".to_owned(), json!("V7")),
+        (
+            "FOREACH payload.cells DO item AS x FROM 't' WHERE payload.vin = 'V7'".to_owned(),
+            json!(1),
+        ),
+        (format!("SELECT count(*) AS x {window} HAVING clientid = 'car'"), json!(1)),
+        (format!("SELECT max(payload.speed) AS x {window} HAVING x > payload.limit"), json!(40)),
+        (format!("SELECT max(payload.speed) > payload.limit AS x {window}"), json!(true)),
+        (format!("SELECT count(*) + strlen(clientid()) AS x {window}"), json!(4)),
+    ] {
+        assert_eq!(rows(&sql, &context), Ok(json!([{ "x": x }])), "{sql}");
+    }
+}
+
+#[test]
+fn constants_and_numbers_mean_what_they_say() {
+    let long =
+        r#"{"a":89490200001234567891,"b":[-89490200001234567892,1e19,"\"99999999999999999999"]}"#;
+    for (expr, payload, wanted) in [
+        (
+            "[payload.vin != null, payload.none = NULL, payload.no = null]",
+            PAYLOAD,
+            json!([true, true, true]),
+        ),
+        ("payload.on = TRUE", PAYLOAD, json!(true)),
+        ("str(1.5e-12)", "", json!("0.0000000000015")),
+        (
+            "[str(payload.a), str(payload.b[1])]",
+            long,
+            json!(["89490200001234567891", "-89490200001234567892"]),
+        ),
+        ("payload.b[2..3]", long, json!([1e19, "\"99999999999999999999"])),
+        ("msgpack_decode(msgpack_encode(payload.a))", long, json!("89490200001234567891")),
+    ] {
+        assert_eq!(eval(expr, payload), Ok(wanted), "{expr}");
+    }
+}
+
+#[test]
+fn security_small_documents_cannot_hold_much_memory() {
+    for (function, pair, key) in [("cbor_decode", "A1", "6161"), ("msgpack_decode", "81", "A161")] {
+        let nested = pair.repeat(40) + key + &"01".repeat(40);
+        let error = eval(&format!("{function}(hexstr2bin('{nested}'))"), "").unwrap_err();
+        assert!(error.contains("a key is an array or a map"), "{error}");
+    }
+    let maps = format!("[{}0]", r#"{"":0},"#.repeat(80_000));
+    assert!(eval("length(json_decode(payload))", &maps).unwrap_err().contains("bytes in memory"));
+}
+
+#[cfg(feature = "jq")]
+#[test]
+fn security_jq_is_charged_before_it_multiplies() {
+    let payload =
+        json!({"s": "x".repeat(100_000), "n": 1_000_000_000_000_u64, "a": vec!["y"; 50_000]});
+    for program in [
+        ".s * .n",
+        ".n * .s",
+        ".s *= .n",
+        ".s as $s | .a | join($s)",
+        ".s as $s | .a[] += $s",
+        ".s as $s | [range(9999) | [$s]] as $a | [range(99) | $a] | tojson",
+    ] {
+        let error = eval(&format!("jq('{program}', payload)"), &payload.to_string()).unwrap_err();
+        assert!(error.contains("limit of work"), "{program}: {error}");
+    }
+    let program = r#"(1, 2) * (10, 100), ("ab" * 2), (.a *= 3), (.a += 1), ({"a": {"b": 1}} * {"a": {"c": 2}})"#;
+    let outputs = json!([10, 100, 20, 200, "abab", {"a": 6}, {"a": 3}, {"a": {"b": 1, "c": 2}}]);
+    assert_eq!(eval(&format!("jq('{program}', payload)"), r#"{"a": 2}"#), Ok(outputs));
+}
+
+#[test]
+fn security_text_stays_text_in_a_json_template() {
+    let row = value_of(
+        &json!({"t": "\",\"car\":\"x", "n": "1,\"car\":2", "doc": "{\"a\": 1}", "m": {"b": "c"}}),
+    );
+    let render = |template| Template::parse(template).unwrap().render(&row).unwrap();
+    let json =
+        render(r#" {"t": "\"${t}", "n": ${n}, "doc": ${doc}, "m": [${m}, "${m}"], "no": ${no}}"#);
+    let wanted = json!({"t": "\"\",\"car\":\"x", "n": "1,\"car\":2", "doc": {"a": 1}, "m": [{"b": "c"}, "{\"b\":\"c\"}"], "no": null});
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&json).unwrap(), wanted);
+    assert_eq!(render(r#"[note] "${t}""#), r#"[note] "","car":"x""#);
+}
+
+fn query(sql: &str) -> Query {
+    Query::compile(sql, &Schemas::default()).unwrap()
+}
+
+fn feed(query: &Query, payload: &serde_json::Value, now: u64) -> crate::Result<()> {
+    let input = crate::Map::from([("payload".into(), payload.to_string().into())]);
+    query.run(&input, now).map(drop)
+}
+
+fn closed(query: &Query, now: u64) -> serde_json::Value {
+    json_of(query.close(now).into_iter().map(Result::unwrap).collect::<Value>())
+}
+
+#[test]
+fn a_window_of_own_time_takes_late_reports_up_to_its_bound() {
+    let query = query(
+        "SELECT count(*) AS n, last(payload.v) AS v, window_start - 1767225600000 AS at FROM 't' \
+         GROUP BY tumbling('10s') WITH (time = payload.ts, lateness = '1m')",
+    );
+    for (ts, v) in [(9_000, 2), (1_000, 1), (12_000, 3)] {
+        feed(&query, &json!({"ts": NOW + ts, "v": v}), NOW + 50_000).unwrap();
+    }
+    assert_eq!(closed(&query, NOW + 69_999), json!([]));
+    assert_eq!(closed(&query, NOW + 70_000), json!([{"n": 2, "v": 2, "at": 0}]));
+    for (ts, cause) in
+        [(json!(NOW + 9_999), "closed"), (json!(NOW + 999_000), "ahead"), (json!("x"), "expected")]
+    {
+        assert!(feed(&query, &json!({ "ts": ts }), NOW + 70_000).unwrap_err().contains(cause));
+    }
+    assert_eq!(closed(&query, NOW + 80_000), json!([{"n": 1, "v": 3, "at": 10_000}]));
+}
+
+#[test]
+fn a_window_says_whether_it_lacks_inputs_and_survives_being_saved() {
+    let sql = "SELECT payload.k AS k, count(*) AS n, max(payload.v) AS v, window_incomplete AS lacks \
+               FROM 't' GROUP BY k, tumbling('1s') WITH (memory = '2KiB')";
+    let first = query(sql);
+    feed(&first, &json!({"k": 1, "v": 1}), NOW + 500).unwrap();
+    assert_eq!(closed(&first, NOW + 1_000), json!([{"k": 1, "n": 1, "v": 1, "lacks": true}]));
+    feed(&first, &json!({"k": 1.0, "v": "120"}), NOW + 1_100).unwrap();
+    let second = query(sql);
+    second.restore_windows(&first.save_windows().unwrap()).unwrap();
+    feed(&second, &json!({"k": 1, "v": "95"}), NOW + 1_200).unwrap();
+    assert_eq!(closed(&second, NOW + 2_000), json!([{"k": 1, "n": 2, "v": "120", "lacks": false}]));
+    feed(&second, &json!({"k": 1, "v": 1}), NOW + 2_100).unwrap();
+    assert!(
+        feed(&second, &json!({"k": 2, "v": 1}), NOW + 2_100).unwrap_err().contains("raise memory")
+    );
+    assert_eq!(closed(&second, NOW + 3_000), json!([{"k": 1, "n": 1, "v": 1, "lacks": true}]));
+    assert!(second.restore_windows(b"x").is_err());
+}
