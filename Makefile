@@ -160,13 +160,16 @@ quick: ## The cores' tests, in seconds, without RocksDB.
 INTEROP := $(abspath $(TARGET))/interop
 KEYCLOAK := 26.5.6
 KEYCLOAK_ARCHIVE := $(INTEROP)/keycloak-quarkus-dist-$(KEYCLOAK).tar.gz
-interop: test-programs ## Tests with real servers and tools: S3, MongoDB, Keycloak, a function in Rust, packages, image, Compose file, Helm chart. Needs root and micromamba.
+interop: test-programs ## Tests with real servers and tools: S3, MongoDB, Keycloak, Apache Kafka, a function in Rust, packages, image, Compose file, Helm chart. Needs root and micromamba.
 	@command -v micromamba >/dev/null || { echo "make interop needs micromamba on PATH"; exit 2; }
 	@deploy/install-packages.sh $(INTEROP_PACKAGES)
 	test -x $(INTEROP)/bin/weed -a -x $(INTEROP)/bin/mongod || micromamba create -q -y -p $(INTEROP) -c conda-forge seaweedfs mongodb
 	test -f $(KEYCLOAK_ARCHIVE) || mvn -q dependency:copy -Dartifact=org.keycloak:keycloak-quarkus-dist:$(KEYCLOAK):tar.gz -DoutputDirectory=$(INTEROP)
 	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} KEYCLOAK_ARCHIVE=$(KEYCLOAK_ARCHIVE) PATH="$$PATH:$(INTEROP)/bin" \
 		$(CARGO) test $(CHECKED) --test processes -- --ignored seaweedfs:: mongodb:: keycloak::
+	test -d $(INTEROP)/kafka || mvn -q -f tests/interop/kafka-pom.xml dependency:copy-dependencies -DoutputDirectory=$(INTEROP)/kafka
+	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} KAFKA_LIBS=$(INTEROP)/kafka \
+		$(CARGO) test $(CHECKED) --test processes -- --ignored --test-threads 1 apache_kafka::
 	tests/deploy/install.sh $(DIRS)
 	tests/deploy/container.sh $(DIRS)
 	tests/deploy/helm.sh $(DIRS)

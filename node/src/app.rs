@@ -37,6 +37,7 @@ use verge_service::backup::manifest::MANIFEST;
 use verge_service::mesh::links::{IdentitySetupError, links_config};
 use verge_service::mesh::names::resolve_own;
 use verge_service::telemetry::otlp::Exporter;
+use verge_storage::outbox_runs::Runs;
 use verge_storage::{Store, StoreError};
 use verge_storage_rocksdb::{RocksStore, Writer};
 
@@ -136,6 +137,7 @@ pub struct Node {
     alarms: Alarms,
     /// Watches security files and asks back ends.
     access_runtime: AccessRuntime,
+    rules: Arc<Rules>,
     threads: Threads,
     /// Registered by `announce`, for `wait`.
     signals: OnceLock<io::Result<Signals>>,
@@ -206,6 +208,11 @@ impl Node {
             Exporter::open(&config, "verge", &shared.spans).map_err(StartError::Access)?;
         let rules = Rules::open(&config, Arc::clone(&shared), &stored_settings);
         let rules = Arc::new(rules.map_err(StartError::Access)?);
+        rules.restore_windows(&*store);
+        if let Err(error) = Runs::begin(&*store, rand::random()) {
+            // A full disk takes no rows either, and the node must start to be emptied.
+            tracing::warn!(%error, "new outbox rows keep the log id of the last start");
+        }
         let functions =
             Functions::open(&config, Arc::clone(&shared), Arc::clone(&rules), &stored_settings);
         let functions = Arc::new(functions);
@@ -368,7 +375,7 @@ impl Node {
             wanted: want,
             listeners: Arc::clone(&listeners),
             access,
-            rules,
+            rules: Arc::clone(&rules),
             functions,
             settings: replicated,
             guard,
@@ -407,6 +414,7 @@ impl Node {
             wanted,
             alarms,
             access_runtime,
+            rules,
             threads,
             signals: OnceLock::new(),
         })
@@ -516,6 +524,9 @@ impl Node {
         done &= threads::join_by(threads.admin.take(), deadline);
         // Every handle of the writer went with its thread, so it flushes and ends.
         done &= threads::join_by(threads.writer.take(), deadline);
+        if done {
+            self.rules.save_windows(&*self.disk);
+        }
         if done && let Err(error) = self.disk.write_out() {
             tracing::warn!(%error, "the next start replays the write-ahead log");
         }

@@ -28,6 +28,7 @@ pub mod log;
 pub mod memory;
 pub mod migrate;
 pub mod numbering;
+pub mod outbox_runs;
 pub mod promise;
 pub mod record;
 pub mod references;

@@ -410,6 +410,11 @@ impl Client {
         }
     }
 
+    /// Whether a message with this text has arrived, and was not taken.
+    pub(crate) fn has_received(&self, text: &str) -> bool {
+        self.inbox.iter().any(|message| message.payload == text.as_bytes())
+    }
+
     /// What has arrived.
     pub(crate) fn take(&mut self) -> Option<Message> {
         self.inbox.pop_front()

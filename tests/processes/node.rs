@@ -233,6 +233,17 @@ impl Node {
         answer.body_mut().read_json().expect("the admin API answers with JSON")
     }
 
+    /// The answer to a POST, which must succeed.
+    pub(crate) fn post(&self, path: &str, body: &Value) -> Value {
+        let mut answer = agent()
+            .post(format!("http://{}{path}", self.admin))
+            .send_json(body)
+            .expect("the API answers");
+        let body: Value = answer.body_mut().read_json().expect("the answer is JSON");
+        assert!(answer.status().is_success(), "{path}: {body}");
+        body
+    }
+
     /// The entries of a list.
     pub(crate) fn list(&self, what: &str) -> Vec<Value> {
         let page = self.get(&format!("/api/v1/{what}?limit=1000"));

@@ -198,6 +198,45 @@ impl Server {
         this
     }
 
+    /// A cluster of Apache Kafka, each server a broker and a controller.
+    pub(crate) fn apache_kafka(count: usize) -> Vec<Self> {
+        let jars =
+            format!("{}/*", std::env::var("KAFKA_LIBS").expect("make interop sets KAFKA_LIBS"));
+        let java = ["-Xmx400m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", &jars];
+        let controllers: Vec<_> = (0..count).map(|_| ports::free()).collect();
+        let voters: Vec<_> =
+            controllers.iter().enumerate().map(|(id, at)| format!("{id}@{at}")).collect();
+        let broker = |(id, controller)| {
+            let (mut this, in_sync) = (Self::new(), count / 2 + 1);
+            let config = format!(
+                "process.roles=broker,controller\nnode.id={id}\ncontroller.quorum.voters={}\nlog.dirs=data\n\
+                 listeners=PLAINTEXT://{},CONTROLLER://{controller}\ncontroller.listener.names=CONTROLLER\n\
+                 default.replication.factor={count}\nmin.insync.replicas={in_sync}\n\
+                 offsets.topic.replication.factor={count}\noffsets.topic.num.partitions=1\n\
+                 transaction.state.log.replication.factor={count}\ntransaction.state.log.min.isr={in_sync}\n\
+                 transaction.state.log.num.partitions=1\ngroup.initial.rebalance.delay.ms=0\n\
+                 auto.create.topics.enable=false\nbroker.session.timeout.ms=4000\nbroker.heartbeat.interval.ms=1000\n",
+                voters.join(","),
+                this.addr
+            );
+            fs::write(this.path("server.properties"), config).unwrap();
+            let format =
+                "kafka.tools.StorageTool format -t q1Sh-9_ISia_zwGINzRvyQ -c server.properties";
+            output_of(this.command(&located("java")).args(java).args(format.split(' ')));
+            let args = java.into_iter().chain(["kafka.Kafka", "server.properties"]);
+            this.started_as = (located("java"), args.map(str::to_owned).collect());
+            this
+        };
+        let mut all: Vec<Self> = controllers.iter().enumerate().map(broker).collect();
+        // None listens before most have started.
+        std::thread::scope(|scope| {
+            for it in &mut all {
+                scope.spawn(|| it.start_again());
+            }
+        });
+        all
+    }
+
     /// A command that prints the values of a query, a line for each row.
     pub(crate) fn psql(&self, sql: &str) -> Command {
         let mut psql = Command::new(self.started_as.0.with_file_name("psql"));
@@ -269,6 +308,13 @@ impl Server {
         self
     }
 
+    /// Ends the server with SIGKILL.
+    pub(crate) fn kill(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            child.kill().and_then(|()| child.wait()).unwrap();
+        }
+    }
+
     /// Shuts the server down, and waits for that.
     pub(crate) fn stop(&mut self) {
         let Some(mut child) = self.child.take() else { return };
@@ -323,6 +369,10 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
+        // The last brokers of a cluster would wait for minutes for a controller.
+        if self.started_as.0.ends_with("java") {
+            self.kill();
+        }
         self.stop();
     }
 }

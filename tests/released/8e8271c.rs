@@ -124,7 +124,7 @@ fn main() {
 { use verge::cli::access::AuthCommand as T; |it: &T| match it { T::Test { 0: _ } => () }; }
 { use verge::cli::access::UserCommand as T; |it: &T| match it { T::Set { name, no_password, roles, superuser } => (), T::Delete { name } => (), T::Import { file, hash, salt_position, mac_fun, iterations } => () }; }
 { use verge::cli::ctl::{BackupArgs, CtlArgs, CtlCommand, run, run_backup}; }
-{ use verge::cli::ctl::CtlCommand as T; |it: &T| match it { T::Nodes => (), T::Clients => (), T::Sessions { client } => (), T::Handovers => (), T::Subscriptions => (), T::Routes => (), T::Retained => (), T::Ledger { mesh } => (), T::Storage => (), T::Backup { dir } => (), T::Drain { 0: _ } => (), T::ForgetNode { node } => (), T::Reload => (), T::Kick { client } => (), T::Access { 0: _ } => (), T::Rules { change } => (), T::Outbox => () }; }
+{ use verge::cli::ctl::CtlCommand as T; |it: &T| match it { T::Nodes => (), T::Clients => (), T::Sessions { client } => (), T::Handovers => (), T::Subscriptions => (), T::Routes => (), T::Retained => (), T::Ledger { mesh } => (), T::Storage => (), T::Backup { dir } => (), T::Drain { 0: _ } => (), T::ForgetNode { node } => (), T::Reload => (), T::Kick { client } => (), T::Access { 0: _ } => (), T::Rules { change } => (), T::Outbox => (), _ => () }; }
 { use verge::cli::functions::{FnArgs, run}; }
 { use verge::cli::import::{ImportCommand, run}; }
 { use verge::cli::import::ImportCommand as T; |it: &T| match it { T::Mosquitto { file } => () }; }
@@ -183,14 +183,14 @@ fn main() {
 { use verge::config::check::{check}; }
 { use verge::config::compare::{differences, take_over}; }
 { use verge::config::dataflow::{BridgeSection, SchemaSection, SinkKind, SinkSection, SourceSection, ValidationSection, WebhookMethod, WebhookSection}; }
-{ use verge::config::dataflow::BridgeSection as T; |T { name, url, mqtt5, username, secret_file, secret_env, ca_file, cert, key, topic, payload, retain, subscribe, local_topic, remote_prefix }: &T| (); T::outgoing; T::incoming; }
+{ use verge::config::dataflow::BridgeSection as T; |T { name, url, mqtt5, username, secret_file, secret_env, ca_file, cert, key, topic, payload, retain, subscribe, local_topic, remote_prefix, .. }: &T| (); T::outgoing; T::incoming; }
 { use verge::config::dataflow::SchemaSection as T; |T { name, descriptor_file, json_file, avro_file }: &T| (); }
 { use verge::config::dataflow::SinkKind as T; |it: &T| match it { T::Kafka => (), T::Postgres => (), T::Mysql => (), T::Clickhouse => (), T::Influxdb => (), T::Redis => (), T::Mongodb => (), T::Delta => () }; T::as_str; }
 { use verge::config::dataflow::SinkSection as T; |T { name, kind, brokers, url, username, secret_file, secret_env, ca_file, topic, key, value, headers, options, table, columns, types, sql, tags, id_field, trace_field, batch_rows_max, linger, timeout }: &T| (); }
 { use verge::config::dataflow::SourceSection as T; |T { name, brokers, topics, username, secret_file, secret_env, ca_file, options, bridge }: &T| (); }
 { use verge::config::dataflow::ValidationSection as T; |T { name, filter, schema, message_type }: &T| (); }
 { use verge::config::dataflow::WebhookMethod as T; |it: &T| match it { T::Post => (), T::Put => () }; }
-{ use verge::config::dataflow::WebhookSection as T; |T { name, url, method, headers, body, secret_file, secret_env, ca_file, timeout }: &T| (); }
+{ use verge::config::dataflow::WebhookSection as T; |T { name, url, method, headers, body, secret_file, secret_env, ca_file, timeout, .. }: &T| (); }
 { use verge::config::endpoint::{Endpoint, HostName}; }
 { use verge::config::endpoint::Endpoint as T; |it: &T| match it { T::Addr { 0: _ } => (), T::Name { 0: _ } => () }; T::addr; T::name; T::of_http; }
 { use verge::config::endpoint::HostName as T; |T { host, port }: &T| (); }
@@ -235,7 +235,7 @@ fn main() {
 { use verge::config::sections::TlsSection as T; |T { cert, key, key_passphrase_file, client_ca, client_crl, client_certificate, certificates }: &T| (); }
 { use verge::config::sections::TopicSection as T; |T { filter, class, scope, promise, queue_policy }: &T| (); }
 { use verge::config::sections::TracesSection as T; |T { otlp_url, ca_file }: &T| (); }
-{ use verge::config::sections::UplinkSection as T; |T { select, batch_rows_max, batch_bytes_max, linger, backlog_bytes_max }: &T| (); }
+{ use verge::config::sections::UplinkSection as T; |T { select, batch_rows_max, batch_bytes_max, linger, backlog_bytes_max, .. }: &T| (); }
 { use verge::config::security::{AdminRole, ApiKeySection, AuthzSection, BackendKind, BackendSection, CertificateField, DenyAction, HttpMethod, OcspMode, OnFailure, OperatorSection, RevocationSection, SettingsSection, TokenPlace, UserIdType}; }
 { use verge::config::security::AdminRole as T; |it: &T| match it { T::Viewer => (), T::Operator => (), T::Administrator => () }; }
 { use verge::config::security::ApiKeySection as T; |T { name, role, secret_file, secret_env }: &T| (); }
@@ -761,7 +761,7 @@ fn main() {
 { use verge_broker_core::sql::{Custody, Engine, Ingress, Outputs, RowSource, Validation}; }
 { use verge_broker_core::sql::Custody as T; |T { 0: _ }: &T| (); }
 { use verge_broker_core::sql::Engine as T; T::replace; T::replace_functions; }
-{ use verge_broker_core::sql::Ingress as T; |T { source, publication, custody }: &T| (); }
+{ use verge_broker_core::sql::Ingress as T; |T { source, publication, custody, .. }: &T| (); }
 { use verge_broker_core::sql::Outputs as T; |T { function, effects, callers, custody }: &T| (); }
 { use verge_broker_core::sql::RowSource as T; |T { rule, trace }: &T| (); T::parse; }
 { use verge_broker_core::sql::Validation as T; |T { name, filter, message_type, refused }: &T| (); }

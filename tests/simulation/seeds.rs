@@ -366,6 +366,10 @@ fn seeds_that_broke_a_guarantee_around_a_silent_node() {
         8_000_000_086,
         // The only replica in reach was the node itself, which still kept a segment of the session.
         14_000_000_024,
+        // A later owner kept a gathered segment open, so that no more was gathered.
+        6_000_000_731,
+        // A silent replica let a new QoS 2 message overtake, although waiting was preferred.
+        14_000_000_614,
         // Packet ids were awaited from the wrong owner.
         17_000_000_024,
         // The owner that a segment was sealed for first was unknown to the next.

@@ -112,6 +112,8 @@ node:
 # One pod, because a sink must be defined at one verge-cloud only.
 cloud:
   enabled: true
+  # Two take over from each other. They need one lake, so set config.lake.dir.
+  replicas: 1
   # The lake is on the pod's volume, unless lake.dir is s3://bucket/prefix.
   config: {}
   storage:

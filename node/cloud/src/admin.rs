@@ -9,8 +9,10 @@
 //! | `/api/v1/members?page=1&limit=100` | the mesh |
 //! | `/api/v1/uplinks?page=1&limit=100` | every log: watermark and lag |
 //! | `/api/v1/sinks` | every sink: health, lag and counts |
+//! | `/api/v1/dead-letters`, with `/replay` and `/discard` | rows that sinks and sources gave up |
 //! | `POST /api/v1/query` | the rows of a read-only query |
 
+pub(crate) mod dead_letters;
 pub(crate) mod query;
 
 use std::net::SocketAddr;
@@ -30,6 +32,8 @@ use verge_service::admin::guard::Guard;
 use verge_service::admin::server::AdminServer;
 
 use self::query::Queries;
+pub use self::query::worker::run_if_asked as run_query_worker_if_asked;
+use crate::leases::Held;
 use crate::sinks::{SinkView, SinkViews};
 use crate::status::{MemberView, NodeView, Status, UplinkView};
 
@@ -50,14 +54,21 @@ pub struct AdminState {
     pub expiries: ExpirySource,
 }
 
-/// Gives metrics in Prometheus's text format.
-pub(crate) type Metrics = Arc<dyn Fn() -> String + Send + Sync>;
+/// The state of the sources.
+pub(crate) trait SourceViews: Send + Sync {
+    /// In Prometheus's text format.
+    fn metrics(&self) -> String;
+    /// The names of those whose last attempt has failed.
+    fn failing(&self) -> Vec<String>;
+}
 
 /// What handlers read of sinks, sources and the lake.
 #[derive(Clone, Default)]
 pub(crate) struct Extras {
     pub(crate) sinks: SinkViews,
-    pub(crate) source_metrics: Option<Metrics>,
+    pub(crate) sources: Option<Arc<dyn SourceViews>>,
+    pub(crate) held: Held,
+    pub(crate) dead_letters: Router,
     pub(crate) queries: Option<Arc<Queries>>,
 }
 
@@ -101,7 +112,7 @@ pub async fn serve(listener: TcpListener, state: AdminState) {
 
 /// Answers the callers that `server` admits until the process ends.
 pub(crate) async fn run(server: AdminServer, state: AdminState, extras: Extras) {
-    let mut routes = router(state);
+    let mut routes = router(state).merge(extras.dead_letters.clone());
     if let Some(queries) = extras.queries.clone() {
         routes = routes.route("/api/v1/query", post(query::query).layer(Extension(queries)));
     }
@@ -136,6 +147,8 @@ async fn readyz(
             let sinks = extras.sinks.snapshot().into_iter();
             let failing =
                 sinks.filter(|it| it.error.is_some()).map(|it| format!("sink {} fails", it.name));
+            let sources = extras.sources.iter().flat_map(|it| it.failing());
+            let failing = failing.chain(sources.map(|name| format!("source {name} fails")));
             let warnings = guard.warning().map(str::to_owned).into_iter().chain(failing);
             let warnings: String =
                 warnings.map(|warning| format!("warning: {warning}\n")).collect();
@@ -149,7 +162,8 @@ async fn metrics(
     Extension(extras): Extension<Extras>,
 ) -> impl IntoResponse {
     let certificates = verge_service::admin::metrics::certificates(&(state.expiries)());
-    let sources = extras.source_metrics.map(|metrics| metrics()).unwrap_or_default();
+    let sources =
+        extras.sources.map(|it| it.metrics()).unwrap_or_default() + &extras.held.metrics();
     let text = state.status.borrow().metrics() + &certificates + &extras.sinks.metrics() + &sources;
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text)
 }

@@ -29,9 +29,11 @@ use verge_storage::identity::first_life;
 use verge_storage_rocksdb::{RocksStore, Writer};
 
 use crate::admin::query::Queries;
-use crate::admin::{self, AdminState, Extras, Metrics};
+use crate::admin::{self, AdminState, Extras, SourceViews};
+use crate::leases::{self, Held, Keeper};
 use crate::member::Member;
 use crate::reload::Reloader;
+use crate::replay::Replayers;
 use crate::sinks::Sinks;
 use crate::status::{NodeView, Status};
 use crate::trust::{Trust, crl_file};
@@ -56,9 +58,10 @@ pub struct App {
     ready: watch::Sender<bool>,
     writer: JoinHandle<()>,
     reloader: Reloader,
-    /// Ends the two tasks below.
+    /// Ends the tasks below.
     stop_tasks: watch::Sender<bool>,
     upkeep: tokio::task::JoinHandle<()>,
+    keeper: tokio::task::JoinHandle<()>,
     disk_watch: tokio::task::JoinHandle<()>,
 }
 
@@ -126,22 +129,32 @@ impl App {
         if let Some(exporter) = Exporter::open(&config, "verge-cloud", &spans)? {
             tokio::spawn(exporter.run());
         }
-        let sinks = Sinks::start(&config.sinks, (&sink, &spans), clock)?;
+        let of_sinks = config.sinks.iter().map(|it| leases::of_sink(&it.name));
+        let held = Held::new(of_sinks.chain([leases::LAKE.to_owned()]));
+        let keeper =
+            Keeper::open(node_id.to_string(), (sink.tables(), held.clone()), status.subscribe());
+        let keeper = keeper.await.map_err(|e| format!("lake '{lake}': leases: {e}"))?;
+        let mut replayers = Replayers::default();
+        let sinks = Sinks::start(&config.sinks, (&sink, &spans), (&held, &mut replayers), clock)?;
         let (respond, responses) = mpsc::channel(ADMIN_RESPONSES_MAX);
         let (remote, inbox) =
             Remote::new(&config, Box::new(move |to, frame| drop(respond.try_send((to, frame)))));
         let server = server.with_remote(remote);
         let extras = Extras {
             sinks: sinks.views.clone(),
-            source_metrics: start_sources(&config)?,
-            queries: Some(Arc::new(Queries::new(lake))),
+            sources: start_sources(&config, &sink, &mut replayers)?,
+            held: held.clone(),
+            dead_letters: admin::dead_letters::routes(sink.clone(), replayers),
+            queries: Some(Arc::new(Queries::new(lake, &config.lake.dir))),
         };
-        let sink = commit::spawn(sink);
+        let (followed, sink) = (sink.tables(), commit::spawn(sink));
+        let keeper = tokio::spawn(keeper.run(tasks_stopped.clone()));
         let upkeep = Upkeep::new(tables, Arc::clone(&sink.counters), tasks_stopped);
         let upkeep = tokio::spawn(upkeep.run(settings.clone()));
         let receiver = receiver_config(&config.lake);
         let uplinks = Uplinks::new(member, receiver, sink, clock, node, status)
             .following(settings)
+            .leased(held.gate(leases::LAKE), followed)
             .with_sinks(sinks)
             .with_admin(inbox, responses);
         let state = AdminState { status: uplinks.status_reader(), ready: ready_reader, expiries };
@@ -157,6 +170,7 @@ impl App {
             reloader,
             stop_tasks,
             upkeep,
+            keeper,
             disk_watch,
         })
     }
@@ -179,7 +193,8 @@ impl App {
     /// # Errors
     /// Something failed that only a restart mends.
     pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), UplinksError> {
-        let Self { config, uplinks, ready, writer, stop_tasks, upkeep, disk_watch, .. } = self;
+        let Self { config, uplinks, ready, writer, stop_tasks, upkeep, keeper, disk_watch, .. } =
+            self;
         let mut stopped = stop.clone();
         tokio::spawn(async move {
             let _ = stopped.wait_for(|stop| *stop).await;
@@ -188,6 +203,7 @@ impl App {
         let outcome = uplinks.run(stop, config.shutdown.deadline.0.0).await;
         stop_tasks.send_replace(true);
         let _ = disk_watch.await;
+        let _ = tokio::time::timeout(UPKEEP_STOP_WAIT, keeper).await;
         if tokio::time::timeout(UPKEEP_STOP_WAIT, upkeep).await.is_err() {
             tracing::info!("upkeep was interrupted; it resumes at the next start");
         }
@@ -197,16 +213,21 @@ impl App {
     }
 }
 
-/// Starts the Kafka sources. They run for as long as their metrics can be asked for.
-fn start_sources(config: &Config) -> Result<Option<Metrics>, String> {
+/// Starts the Kafka sources. They run for as long as their state can be asked for.
+#[allow(unused_variables, reason = "only Kafka sources need the lake and the replayers")]
+fn start_sources(
+    config: &Config,
+    lake: &DeltaSink,
+    replayers: &mut Replayers,
+) -> Result<Option<Arc<dyn SourceViews>>, String> {
     #[cfg(feature = "kafka")]
-    let metrics = crate::sources::Sources::start(config)
-        .map(|it| Some(Arc::new(move || it.metrics()) as Metrics));
+    let views = crate::sources::Sources::start(config, lake, replayers)
+        .map(|it| Some(Arc::new(it) as Arc<dyn SourceViews>));
     #[cfg(not(feature = "kafka"))]
-    let metrics = config.sources.first().map_or(Ok(None), |_| {
+    let views = config.sources.first().map_or(Ok(None), |_| {
         Err(format!("sources: {}", verge_model::feature::MissingFeature::new("kafka")))
     });
-    metrics
+    views
 }
 
 /// Looks after the disk for as long as the store is open.

@@ -15,8 +15,11 @@ pub mod admin;
 pub mod app;
 pub mod backup;
 pub mod cli;
+mod dead_letters;
+mod leases;
 pub mod member;
 pub mod reload;
+mod replay;
 pub mod sinks;
 #[cfg(feature = "kafka")]
 pub mod sources;

@@ -34,6 +34,9 @@ const COMMIT: &str =
 const STACK_BYTES: usize = 64 << 20;
 
 fn main() -> ExitCode {
+    if let Some(code) = verge_cloud::admin::run_query_worker_if_asked() {
+        return code;
+    }
     let done = match parse_args::<Cli>(COMMIT, FEATURES).command {
         Command::Run(args) => run(&args),
         Command::Query(args) => on_large_stack(move || ask(&args)),

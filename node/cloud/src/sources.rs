@@ -1,41 +1,75 @@
 //! Kafka sources: publishes records as MQTT messages, at least once.
 //!
 //! A source is an MQTT client of a node, through an entry of `[[bridges]]`, so the node's
-//! permissions apply to it. It commits an offset only after the PUBACK of its message.
+//! permissions apply to it. It commits an offset only after the PUBACK of its message, or
+//! once the record is a dead letter. Processes share a source by its consumer group.
 
-use std::convert::Infallible;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _};
 use rdkafka::consumer::{CommitMode, Consumer as _, StreamConsumer};
+use rdkafka::error::KafkaError;
 use rdkafka::message::{BorrowedMessage, Headers as _};
-use rdkafka::{ClientConfig, Message as _};
+use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
 use verge_config::Config;
 use verge_config::dataflow::SourceSection;
 use verge_connect::kafka::{client_config, reach};
+use verge_lake::delta::DeltaSink;
+use verge_model::{NodeId, UnixMillis};
+use verge_rules::delivery::pause_after;
 use verge_rules::{Map, Value};
+use verge_runtime::clock::wall;
 use verge_runtime::files::Secret;
+use verge_runtime::supervise::supervise;
 use verge_service::admin::metrics::family;
-use verge_service::bridge::Bridge;
+use verge_service::bridge::{Bridge, Exchange, Report};
 
-/// Most records that are published before their acknowledgements are awaited.
+use crate::admin::SourceViews;
+use crate::dead_letters::{self, Letter};
+use crate::replay::{REPLAY_TIME, Replayers, Request};
+
+/// Most records that are taken from the consumer at once.
 const BATCH_MAX: usize = 256;
-
-/// The pause before a source that has failed starts again, from its committed offsets.
-const RESTART_AFTER: Duration = Duration::from_secs(2);
 
 /// How long a check waits for Kafka.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The labels of [`Count`].
+const RESULTS: [&str; 5] = ["published", "rejected", "failed", "expired", "skipped"];
+
+#[derive(Clone, Copy)]
+enum Count {
+    Published,
+    Rejected,
+    Failed,
+    Expired,
+    Skipped,
+}
+
 struct Source {
     section: SourceSection,
+    node: NodeId,
     client: ClientConfig,
-    bridge: Bridge,
-    /// Records that were published, records that were rejected, and failures.
-    counts: [AtomicU64; 3],
+    bridge: Arc<Bridge>,
+    /// Whether a record without a value clears a retained message.
+    is_retained: bool,
+    counts: [AtomicU64; RESULTS.len()],
+    is_failing: AtomicBool,
+}
+
+/// A record whose offset is not committed.
+struct Taken {
+    place: (String, i32, i64),
+    made_at: UnixMillis,
+    /// Undefined once it is settled.
+    row: Value,
 }
 
 /// The running sources. Dropping it ends them.
@@ -45,26 +79,43 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    pub(crate) fn start(config: &Config) -> Result<Self, String> {
-        let sections = config.sources.iter().enumerate();
-        let all = sections
-            .map(|(index, it)| Source::new(&format!("sources[{index}]"), it, config).map(Arc::new));
-        let all: Vec<Arc<Source>> = all.collect::<Result<_, _>>()?;
-        Ok(Self { _tasks: all.iter().map(|source| Arc::clone(source).run()).collect(), all })
+    pub(crate) fn start(
+        config: &Config,
+        lake: &DeltaSink,
+        replayers: &mut Replayers,
+    ) -> Result<Self, String> {
+        let (mut all, mut tasks) = (Vec::new(), JoinSet::new());
+        for (index, section) in config.sources.iter().enumerate() {
+            let source = Arc::new(Source::new(&format!("sources[{index}]"), section, config)?);
+            let (running, failing, lake) = (Arc::clone(&source), Arc::clone(&source), lake.clone());
+            let start = move || Arc::clone(&running).forward(lake.clone());
+            tasks.spawn(supervise(start, move |cause| failing.note_failure(&cause)));
+            tasks.spawn(Arc::clone(&source).replay(replayers.add(source.destination())));
+            all.push(source);
+        }
+        Ok(Self { all, _tasks: tasks })
+    }
+}
+
+impl SourceViews for Sources {
+    fn metrics(&self) -> String {
+        let sources = self.all.iter().map(|it| (("source", it.section.name.as_str()), it));
+        let up = sources
+            .clone()
+            .map(|(name, it)| (vec![name], (!it.is_failing.load(Ordering::Relaxed)).into()));
+        let results = sources.flat_map(|(name, it)| {
+            let counts = RESULTS.into_iter().zip(&it.counts);
+            counts.map(move |(result, count)| {
+                (vec![name, ("result", result)], count.load(Ordering::Relaxed))
+            })
+        });
+        family("source_results_total", "Records of each Kafka source, and its failures", results)
+            + &family("source_up", "Whether the source's last attempt succeeded", up)
     }
 
-    pub(crate) fn metrics(&self) -> String {
-        let samples = self.all.iter().flat_map(|source| {
-            ["published", "rejected", "failed"].into_iter().zip(&source.counts).map(
-                |(result, count)| {
-                    (
-                        vec![("source", source.section.name.as_str()), ("result", result)],
-                        count.load(Ordering::Relaxed),
-                    )
-                },
-            )
-        });
-        family("source_results_total", "Records of each Kafka source, and its failures", samples)
+    fn failing(&self) -> Vec<String> {
+        let failing = self.all.iter().filter(|it| it.is_failing.load(Ordering::Relaxed));
+        failing.map(|it| it.section.name.clone()).collect()
     }
 }
 
@@ -88,6 +139,10 @@ impl Source {
         let mut options = section.options.clone();
         options.entry("group.id".to_owned()).or_insert(format!("verge-{}", section.name));
         options.entry("auto.offset.reset".to_owned()).or_insert("earliest".to_owned());
+        // Another process takes over this one's partitions after that time.
+        if options.get("group.protocol").is_none_or(|it| it == "classic") {
+            options.entry("session.timeout.ms".to_owned()).or_insert("10000".to_owned());
+        }
         for name in ["enable.auto.commit", "enable.auto.offset.store"] {
             options.insert(name.to_owned(), "false".to_owned());
         }
@@ -98,8 +153,12 @@ impl Source {
         Ok(Self {
             section: section.clone(),
             client: client.map_err(|cause| format!("{key}.{cause}"))?,
-            bridge: Bridge::new(&format!("bridges[{index}]"), bridge, config.node.id.as_str())?,
+            node: config.node.id.clone(),
+            bridge: Bridge::new(&format!("bridges[{index}]"), bridge, config.node.id.as_str())?
+                .into(),
+            is_retained: bridge.retain == "true",
             counts: <_>::default(),
+            is_failing: AtomicBool::new(false),
         })
     }
 
@@ -111,70 +170,185 @@ impl Source {
         missing.map_or(Ok(()), |name| Err(format!("Kafka shows no topic {name:?}")))
     }
 
-    async fn run(self: Arc<Self>) {
-        loop {
-            let Err(error) = self.forward().await;
-            tracing::error!(
-                source = self.section.name,
-                error,
-                "a source has failed; it starts again"
-            );
-            self.counts[2].fetch_add(1, Ordering::Relaxed);
-            tokio::time::sleep(RESTART_AFTER).await;
-        }
-    }
-
-    async fn forward(&self) -> Result<Infallible, String> {
-        let failed = |error: rdkafka::error::KafkaError| error.to_string();
-        let mut session = self.bridge.session(&self.section.name);
-        let mut connection = self.bridge.connect(&mut session).await?;
+    /// Ends only with an error that the consumer does not recover from.
+    async fn forward(self: Arc<Self>, mut lake: DeltaSink) -> Result<(), String> {
+        let failed = |error: KafkaError| error.to_string();
         let consumer: StreamConsumer = self.client.create().map_err(failed)?;
         let topics: Vec<&str> = self.section.topics.iter().map(String::as_str).collect();
         consumer.subscribe(&topics).map_err(failed)?;
-        let mut stream = consumer.stream();
+        let mut records = consumer.stream();
+        let mut exchange = Exchange::of_source(Arc::clone(&self.bridge), &self.section.name);
+        let (mut taken, mut last, log_id) = (BTreeMap::<u64, Taken>::new(), 0, rand::random());
         loop {
-            let first = tokio::select! {
-                record = stream.next() => record,
-                // It serves the keep alive meanwhile, and reports only the connection's end.
-                _ = connection.next() => return Err("the node closed the connection".to_owned()),
-            };
-            let ready = std::iter::from_fn(|| stream.next().now_or_never().flatten());
-            let records: Vec<_> = first
-                .into_iter()
-                .chain(ready)
-                .take(BATCH_MAX)
-                .collect::<Result<_, _>>()
-                .map_err(failed)?;
-            let rows: Vec<Value> = records.iter().map(row_of).collect();
-            let rejections = self.bridge.publish(&mut connection, &rows).await?;
-            for cause in &rejections {
-                tracing::warn!(
-                    source = self.section.name,
-                    cause,
-                    "a record was rejected and is skipped"
-                );
+            let mut reports = Vec::new();
+            let takes = exchange.has_room() && (exchange.is_connected() || taken.is_empty());
+            tokio::select! {
+                some = exchange.next() => reports = some,
+                first = records.next(), if takes => {
+                    let ready = std::iter::from_fn(|| records.next().now_or_never().flatten());
+                    for record in first.into_iter().chain(ready).take(BATCH_MAX) {
+                        match record {
+                            Ok(record) => {
+                                last += 1;
+                                let it = taken.entry(last).or_insert(Taken::of(&record));
+                                if record.payload().is_none() && !self.is_retained {
+                                    self.count(Count::Skipped);
+                                } else if let Err(cause) = exchange.push(last, &it.row, it.made_at) {
+                                    reports.push(Report::Dead(last, cause));
+                                }
+                            }
+                            Err(error @ KafkaError::MessageConsumptionFatal(_)) => return Err(failed(error)),
+                            Err(error) => self.note_failure(&failed(error)),
+                        }
+                    }
+                }
             }
-            self.counts[0].fetch_add((rows.len() - rejections.len()) as u64, Ordering::Relaxed);
-            self.counts[1].fetch_add(rejections.len() as u64, Ordering::Relaxed);
-            records
-                .iter()
-                .try_for_each(|record| consumer.store_offset_from_message(record))
-                .map_err(failed)?;
-            consumer.commit_consumer_state(CommitMode::Async).map_err(failed)?;
+            let letters = reports.into_iter().filter_map(|it| self.handle(it, &mut taken, log_id));
+            self.set_aside(&Vec::from_iter(letters), &mut lake).await;
+            let open = taken.split_off(&exchange.first().unwrap_or(u64::MAX));
+            commit(&consumer, std::mem::replace(&mut taken, open)).map_err(failed)?;
+        }
+    }
+
+    /// Counts a report, and returns the dead letter that it makes.
+    fn handle(
+        &self,
+        report: Report,
+        taken: &mut BTreeMap<u64, Taken>,
+        log_id: u64,
+    ) -> Option<Letter> {
+        let (id, count) = match &report {
+            Report::Delivered(id) => (id, Count::Published),
+            Report::Expired(id) => (id, Count::Expired),
+            Report::Dead(id, _) => (id, Count::Rejected),
+            Report::Failing(cause) => {
+                self.note_failure(cause);
+                return None;
+            }
+            Report::Working | Report::Received(..) | Report::Unsubscribed | _ => {
+                self.is_failing.store(false, Ordering::Relaxed);
+                return None;
+            }
+        };
+        self.count(count);
+        let (seq, it) = (*id, taken.get_mut(id)?);
+        let (row, made_at) = (std::mem::take(&mut it.row), it.made_at);
+        let Report::Dead(_, reason) = report else { return None };
+        let (to, origin, rule) = (self.destination(), self.node.clone(), String::new());
+        Some(Letter {
+            to,
+            origin,
+            log_id,
+            seq,
+            stream: 0,
+            rule,
+            made_at,
+            reason,
+            row,
+            message: None,
+        })
+    }
+
+    /// Returns once the lake has the letters.
+    async fn set_aside(&self, letters: &[Letter], lake: &mut DeltaSink) {
+        let Some(Letter { reason, .. }) = letters.first() else { return };
+        let mut failures = 0_u32;
+        while let Err(error) = dead_letters::store(lake, letters).await {
+            self.note_failure(&error.to_string());
+            failures = failures.saturating_add(1);
+            sleep(pause_after(failures)).await;
+        }
+        let (source, rows) = (&self.section.name, letters.len());
+        tracing::warn!(source, rows, reason, "records went to dead_letters");
+    }
+
+    /// Publishes dead letters again, over a connection of their own. One that has expired is settled.
+    async fn replay(self: Arc<Self>, mut requests: mpsc::Receiver<Request>) {
+        while let Some((letters, answer)) = requests.recv().await {
+            let role = format!("{}-replay", self.section.name);
+            let mut exchange = Exchange::of_source(Arc::clone(&self.bridge), &role);
+            let (mut waiting, end) = ((0..).zip(&letters), Instant::now() + REPLAY_TIME);
+            let (mut settled, mut error) = (Vec::new(), None);
+            loop {
+                while exchange.has_room()
+                    && let Some((id, it)) = waiting.next()
+                {
+                    error = exchange.push(id, &it.row, it.made_at).err().or(error);
+                }
+                if exchange.first().is_none() {
+                    break;
+                }
+                let Ok(reports) = timeout_at(end, exchange.next()).await else { break };
+                for report in reports {
+                    if let Report::Delivered(id) | Report::Expired(id) = report {
+                        settled.extend(usize::try_from(id).ok().map(|at| letters[at].clone()));
+                    } else if let Report::Dead(_, cause) | Report::Failing(cause) = report {
+                        error = Some(cause);
+                    }
+                }
+            }
+            drop(answer.send((settled, error)));
+        }
+    }
+
+    fn destination(&self) -> String {
+        format!("source:{}", self.section.name)
+    }
+
+    fn count(&self, count: Count) -> u64 {
+        self.counts[count as usize].fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// It logs the first of the failures in a row, and ever fewer of the others.
+    fn note_failure(&self, error: &str) {
+        let was_failing = self.is_failing.swap(true, Ordering::Relaxed);
+        if self.count(Count::Failed).is_power_of_two() || !was_failing {
+            tracing::error!(
+                source = self.section.name,
+                error,
+                "a source has failed; it tries again"
+            );
         }
     }
 }
 
-/// The fields that the bridge's templates can read.
-fn row_of(record: &BorrowedMessage<'_>) -> Value {
-    let headers = record.headers().into_iter().flat_map(|headers| headers.iter());
-    let headers: Map = headers.map(|it| (it.key.to_owned().into(), it.value.into())).collect();
-    Value::object([
-        ("topic", record.topic().into()),
-        ("key", record.key().into()),
-        ("payload", record.payload().unwrap_or_default().into()),
-        ("headers", headers.into()),
-        ("partition", Value::Int(record.partition().into())),
-        ("offset", Value::Int(record.offset().into())),
-    ])
+impl Taken {
+    /// Its row has the fields that the bridge's templates can read.
+    fn of(record: &BorrowedMessage<'_>) -> Self {
+        let headers = record.headers().into_iter().flat_map(|all| {
+            // rdkafka panics at a name that is not UTF-8.
+            (0..all.count())
+                .filter_map(move |at| catch_unwind(AssertUnwindSafe(|| all.try_get(at))).ok()?)
+        });
+        let headers: Map = headers.map(|it| (it.key.to_owned().into(), it.value.into())).collect();
+        let made_at = record.timestamp().to_millis().and_then(|it| u64::try_from(it).ok());
+        let made_at = made_at.map_or_else(wall, UnixMillis);
+        let row = Value::object([
+            ("topic", record.topic().into()),
+            ("key", record.key().into()),
+            ("payload", record.payload().unwrap_or_default().into()),
+            ("headers", headers.into()),
+            ("partition", Value::Int(record.partition().into())),
+            ("offset", Value::Int(record.offset().into())),
+            ("timestamp", made_at.0.into()),
+        ]);
+        Self {
+            place: (record.topic().to_owned(), record.partition(), record.offset()),
+            made_at,
+            row,
+        }
+    }
+}
+
+/// Commits the offsets behind settled records.
+fn commit(consumer: &StreamConsumer, settled: BTreeMap<u64, Taken>) -> Result<(), KafkaError> {
+    let places = settled.into_values().map(|it| ((it.place.0, it.place.1), it.place.2 + 1));
+    let mut is_stored = false;
+    for ((topic, partition), next) in places.collect::<BTreeMap<_, _>>() {
+        let mut offsets = TopicPartitionList::new();
+        offsets.add_partition_offset(&topic, partition, Offset::Offset(next))?;
+        // A partition that has gone to another process is read there again.
+        is_stored |= consumer.store_offsets(&offsets).is_ok();
+    }
+    if is_stored { consumer.commit_consumer_state(CommitMode::Async) } else { Ok(()) }
 }

@@ -2,6 +2,7 @@
 //! outputs.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,12 +11,17 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
 use verge_config::sections::LakeSection;
 use verge_lake::commit::{Answer, Request, SinkHandle};
+use verge_lake::tables::Tables;
 use verge_mesh_proto::Output;
-use verge_mesh_proto::uplink::{Receiver, ReceiverConfig, ReceiverOutput, StreamKey, StreamStatus};
-use verge_model::{Incarnation, NodeKey};
+use verge_mesh_proto::uplink::{
+    DEFAULT_STREAM_NAME, Frame, OFFER_RETRY, Receiver, ReceiverConfig, ReceiverOutput, StreamKey,
+    StreamStatus, is_stream_name,
+};
+use verge_model::{Incarnation, Millis, NodeKey};
 use verge_runtime::clock::Clock;
 use verge_service::admin::remote::Inbox;
 
+use crate::leases::{self, Gate, Held};
 use crate::member::{Member, MemberError, MemberEvent};
 use crate::sinks::Sinks;
 use crate::status::{NodeView, Status};
@@ -57,6 +63,10 @@ pub struct Uplinks {
     unloaded: BTreeMap<(NodeKey, u16), StreamStatus>,
     /// They take the frames of rules' streams.
     sinks: Option<Sinks>,
+    /// The lease of the lake.
+    gate: Gate,
+    /// The tables, and when a standby loads `messages` again.
+    followed: Option<(Arc<Tables>, Millis)>,
     /// Takes the admin requests of other nodes, and gives the responses.
     admin: Option<(Inbox, mpsc::Receiver<(NodeKey, Bytes)>)>,
 }
@@ -84,6 +94,8 @@ impl Uplinks {
             settings: None,
             unloaded: BTreeMap::new(),
             sinks: None,
+            gate: Held::default().gate(leases::LAKE),
+            followed: None,
             admin: None,
         };
         this.publish();
@@ -93,6 +105,10 @@ impl Uplinks {
     /// Takes the commit interval and size from `settings` whenever they change.
     pub(crate) fn following(self, settings: watch::Receiver<LakeSection>) -> Self {
         Self { settings: Some(settings), ..self }
+    }
+
+    pub(crate) fn leased(self, gate: Gate, tables: Arc<Tables>) -> Self {
+        Self { gate, followed: Some((tables, Millis(0))), ..self }
     }
 
     pub(crate) fn with_sinks(self, sinks: Sinks) -> Self {
@@ -171,10 +187,41 @@ impl Uplinks {
             Some(Some((peer, frame))) = OptionFuture::from(self.admin.as_mut().map(|it| it.1.recv())) => {
                 self.member.core_mut().send_admin(peer, frame);
             }
+            () = self.gate.changed() => self.begin(),
             () = timer => self.receiver.handle_timeout(self.clock.now()),
         }
         self.perform();
         Ok(())
+    }
+
+    /// The lease has changed: forgets all watermarks, and takes up what nodes have offered.
+    fn begin(&mut self) {
+        let config = self.settings.as_ref().map(|it| receiver_config(&it.borrow()));
+        self.receiver = Receiver::new(config.unwrap_or_default());
+        self.unloaded.clear();
+        for (from, offer) in self.gate.offers() {
+            self.receiver.handle_frame(from, &offer, self.clock.now());
+        }
+    }
+
+    /// A standby asks for no rows. It acknowledges those that the table has, so that nodes which wait
+    /// for every process can delete them.
+    fn on_frame(&mut self, from: NodeKey, bytes: &Bytes) {
+        let (offer, now) = (self.gate.note(from, bytes), self.clock.now());
+        if self.gate.is_open() {
+            self.receiver.handle_frame(from, bytes, now);
+        } else if let Some(Frame::Offer { stream, origin_id, name, first, next }) = offer
+            && first < next
+            && is_stream_name(&name)
+        {
+            if let Some((tables, due)) = self.followed.as_mut().filter(|(_, due)| *due <= now.mono)
+            {
+                tables.close(|table| table == DEFAULT_STREAM_NAME);
+                *due = now.mono + OFFER_RETRY / 2;
+            }
+            // The node repeats its offer.
+            let _ = self.sink.requests.try_send(Request::Load { stream, origin_id, table: name });
+        }
     }
 
     fn on_tick(&mut self) {
@@ -196,7 +243,7 @@ impl Uplinks {
         match output {
             Output::Uplink { from, bytes } => {
                 if self.open && !self.sinks.as_ref().is_some_and(|sinks| sinks.take(from, &bytes)) {
-                    self.receiver.handle_frame(from, &bytes, self.clock.now());
+                    self.on_frame(from, &bytes);
                 }
             }
             Output::Admin { from, bytes } => {
@@ -256,6 +303,10 @@ impl Uplinks {
     fn on_answer(&mut self, answer: Answer) {
         let now = self.clock.now();
         match answer {
+            Answer::Loaded { stream, last: Some(last) } if !self.gate.is_open() => {
+                let ack = Frame::Ack { stream, last }.encode();
+                let _ = self.member.core_mut().send_uplink(stream.origin, ack);
+            }
             Answer::Loaded { stream, last: Some(last) } => {
                 self.unloaded.remove(&(stream.origin, stream.stream));
                 self.receiver.handle_loaded(stream, last);

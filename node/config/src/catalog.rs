@@ -76,6 +76,13 @@ impl Catalog {
 
     /// Checks that a rule's webhooks and bridges are configured here.
     pub fn has_destinations(&self, rule: &Rule) -> Result<(), String> {
+        let is_known = |name: &&str| {
+            Destination::new(Destination::BRIDGE, name)
+                .is_ok_and(|it| self.destinations.contains(&it))
+        };
+        if let Some(name) = rule.query().bridges().find(|name| !is_known(name)) {
+            return Err(format!("sql: the bridge {name} is not configured at this node"));
+        }
         let missing =
             rule.destinations().find(|it| !it.is_sink() && !self.destinations.contains(it));
         missing.map_or(Ok(()), |it| Err(format!("actions: {it} is not configured at this node")))

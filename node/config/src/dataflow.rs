@@ -66,6 +66,10 @@ pub struct WebhookSection {
     pub ca_file: Option<PathBuf>,
     /// Time for one request.
     pub timeout: Text<Span>,
+    /// The template of the key whose rows keep their order.
+    pub order_key: String,
+    /// Most requests at once.
+    pub parallel: usize,
 }
 
 /// The method of a webhook's requests.
@@ -112,6 +116,27 @@ pub struct BridgeSection {
     pub local_topic: String,
     /// What is removed from the start of an incoming topic, before that template reads it.
     pub remote_prefix: String,
+    /// Other prefixes for some incoming topics. The first match applies.
+    pub remap: Vec<Remap>,
+    /// The ClientId, in which `${node}` is this node's name.
+    pub client_id: Option<String>,
+    /// The template of the outgoing Message Expiry Interval, in place of the row's own.
+    pub expiry: Option<String>,
+}
+
+/// An entry of `bridges.remap`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Remap {
+    /// The topics of the other broker that it applies to.
+    pub filter: String,
+    /// What is removed from their start.
+    #[serde(default)]
+    pub remote: String,
+    /// What is put there.
+    #[serde(default)]
+    pub local: String,
 }
 
 /// `[[sinks]]`, which `verge-cloud` reads.
@@ -236,7 +261,8 @@ impl BridgeSection {
     pub fn outgoing(&self) -> PublishSpec {
         let (topic, payload) = (self.topic.clone(), Some(self.payload.clone()));
         let (qos, retain) = (Some(1.into()), Some(self.retain.as_str().into()));
-        PublishSpec { topic, payload, qos, retain, ..PublishSpec::default() }
+        let expiry = self.expiry.as_deref().map(Into::into);
+        PublishSpec { topic, payload, qos, retain, expiry, ..PublishSpec::default() }
     }
 
     /// How a message of the other broker becomes one of this node.
@@ -258,6 +284,8 @@ impl Default for WebhookSection {
             secret_env: None,
             ca_file: None,
             timeout: Text(Span(Duration::from_secs(10))),
+            order_key: "${clientid}".to_owned(),
+            parallel: 16,
         }
     }
 }
@@ -280,6 +308,9 @@ impl Default for BridgeSection {
             subscribe: Vec::new(),
             local_topic: "${topic}".to_owned(),
             remote_prefix: String::new(),
+            remap: Vec::new(),
+            client_id: None,
+            expiry: None,
         }
     }
 }

@@ -238,6 +238,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("uplink.batch_rows_max", Count, "maximum rows per batch"),
     ("uplink.batch_bytes_max", Size, "maximum bytes per batch, before compression"),
     ("uplink.backlog_bytes_max", Size, "maximum bytes that wait for one sink, webhook or bridge; the oldest rows are dropped"),
+    ("uplink.shared_lake", Flag, "all verge-cloud processes write one lake, so rows wait for no process that is down"),
     ("uplink.linger", Duration, "how long rows wait for a batch to fill"),
     ("lake.dir", Text, "directory or s3://bucket/prefix of the cloud tier's tables"),
     ("lake.commit_interval", Duration, "how long batches are collected for one commit"),

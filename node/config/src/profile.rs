@@ -185,6 +185,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
         sources: Vec::new(),
         uplink: UplinkSection {
             backlog_bytes_max: 1 << 30,
+            shared_lake: false,
             select: Vec::new(),
             batch_rows_max: 4_096,
             batch_bytes_max: MIB,

@@ -433,6 +433,8 @@ pub struct UplinkSection {
     pub linger: Text<Span>,
     /// Most bytes of rows that wait for one sink, webhook or bridge.
     pub backlog_bytes_max: usize,
+    /// Whether all processes of the cloud tier write one lake, so that one acknowledgement is enough.
+    pub shared_lake: bool,
 }
 
 /// `[lake]`

@@ -4,6 +4,7 @@ import { bansPage } from './pages/bans.js';
 import { clientPage } from './pages/client.js';
 import { clientsPage } from './pages/clients.js';
 import { consolePage } from './pages/console.js';
+import { deadLettersPage } from './pages/dead-letters.js';
 import { functionPage } from './pages/function.js';
 import { functionsPage } from './pages/functions.js';
 import { handoversPage } from './pages/handovers.js';
@@ -60,6 +61,7 @@ export const ROUTES = {
     { path: 'functions', title: 'Functions', icon: 'braces', show: functionsPage },
     { path: 'function', title: 'Function', parent: 'functions', show: functionPage },
     { path: 'sinks', title: 'Sinks', icon: 'export', show: sinksPage },
+    { path: 'dead-letters', title: 'Dead letters', parent: 'sinks', show: deadLettersPage },
     { path: 'sql', title: 'SQL', icon: 'database', show: sqlPage },
     { path: 'console', title: 'Test client', icon: 'terminal', show: consolePage },
   ],

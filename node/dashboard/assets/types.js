@@ -261,4 +261,13 @@
  * @property {string | null} error
  */
 
+/**
+ * @typedef {object} DeadLetter
+ * @property {string} destination
+ * @property {number | string} id
+ * @property {string} reason
+ * @property {string | null} made_at
+ * @property {unknown} row
+ */
+
 export {};

@@ -84,6 +84,7 @@ pub struct Publisher {
     expiry: Template,
     user_properties: Template,
     skips_rules: bool,
+    allows_dollar: bool,
 }
 
 /// A message that a row became.
@@ -235,6 +236,18 @@ impl Publisher {
     /// # Errors
     /// The key that is invalid, and why.
     pub fn compile(spec: &PublishSpec) -> Result<Self> {
+        Self::parse(spec, false)
+    }
+
+    /// The same for a bridge, whose topics may begin with `$`.
+    ///
+    /// # Errors
+    /// The key that is invalid, and why.
+    pub fn compile_for_bridge(spec: &PublishSpec) -> Result<Self> {
+        Self::parse(spec, true)
+    }
+
+    fn parse(spec: &PublishSpec, allows_dollar: bool) -> Result<Self> {
         let template = |key, text: &str| Template::parse(text).map_err(|it| format!("{key}: {it}"));
         let scalar = |key, value: &Option<serde_json::Value>, default| match value {
             Some(serde_json::Value::String(text)) => template(key, text),
@@ -253,6 +266,7 @@ impl Publisher {
                 spec.user_properties.as_deref().unwrap_or(""),
             )?,
             skips_rules: spec.direct_dispatch,
+            allows_dollar,
         };
         // With every placeholder undefined, only the constant parts can be wrong.
         this.publication(&Value::Undefined).map(|_| this)
@@ -275,7 +289,7 @@ impl Publisher {
         let expiry = given(&self.expiry)?.map(|secs| secs.parse()).transpose();
         Ok(Publication {
             topic: match topic {
-                Ok(topic) if topic.as_str().starts_with('$') => {
+                Ok(topic) if topic.as_str().starts_with('$') && !self.allows_dollar => {
                     return Err("topic: it begins with $".into());
                 }
                 topic => topic.map_err(|cause| format!("topic: {cause}"))?,

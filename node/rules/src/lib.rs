@@ -8,6 +8,7 @@
 //! | data | [`value`], [`codec`], [`schema`], `room` |
 //! | SQL | `parse`, `ast`, [`query`], `eval`, `operators`, `functions`, `window` |
 //! | rules | [`rule`], [`action`], [`template`], [`event`] |
+//! | retries and dead letters | [`delivery`] |
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -17,6 +18,7 @@
 pub mod action;
 mod ast;
 pub mod codec;
+pub mod delivery;
 mod eval;
 pub mod event;
 mod functions;

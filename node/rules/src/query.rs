@@ -11,6 +11,9 @@ use crate::value::{Map, Value};
 use crate::window::Groups;
 use crate::{Result, parse};
 
+/// What begins the name of a bridge in FROM.
+pub(crate) const BRIDGES: &str = "$bridges/mqtt:";
+
 /// Most rows that `FOREACH` makes of one input.
 pub const ROWS_MAX: usize = 1_000;
 
@@ -34,7 +37,12 @@ impl Query {
     #[must_use]
     pub fn takes_topic(&self, topic: &str) -> bool {
         let mut filters = self.statement.filters.iter();
-        filters.any(|filter| matches(filter, topic) && !Event::is_topic(filter))
+        filters.any(|it| matches(it, topic) && !Event::is_topic(it) && !it.starts_with(BRIDGES))
+    }
+
+    /// The names of the bridges whose incoming messages FROM selects.
+    pub fn bridges(&self) -> impl Iterator<Item = &str> {
+        self.statement.filters.iter().filter_map(|filter| filter.strip_prefix(BRIDGES))
     }
 
     /// The events that FROM selects.

@@ -5,5 +5,6 @@ pub mod command;
 pub mod descriptors;
 pub mod files;
 pub mod memory;
+pub mod supervise;
 pub mod systemd;
 pub mod thread;

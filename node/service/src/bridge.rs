@@ -1,19 +1,33 @@
 //! Exchanges messages with another broker, at QoS 1 and at least once in each direction.
 //!
-//! Each direction has a connection of its own. `verge-cloud` publishes Kafka records through the
-//! outgoing one.
+//! One connection carries both directions. `verge-cloud` publishes Kafka records in the same way.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `mapping` | rows to messages, and remote topics to local ones |
+//! | `protocol` | the MQTT of one connection, without I/O |
+//! | `exchange` | connects, and sends rows again or gives them up |
+
+mod exchange;
+mod mapping;
+mod protocol;
 
 use std::time::Duration;
 
 use tokio::time::timeout;
 use verge_client::net::{ConnectOptions, Connection};
 use verge_client::tls::TlsOptions;
-use verge_client::{Address, ClientSession, Incoming, Publication, Scheme, SessionOptions};
+use verge_client::{Address, ClientSession, Publication, Scheme, SessionOptions};
 use verge_config::dataflow::BridgeSection;
 use verge_mqtt_proto::{ProtocolVersion, ReasonCode};
-use verge_rules::action::Publisher;
 use verge_rules::{Destination, Value};
 use verge_runtime::files::Secret;
+
+pub use self::exchange::{Exchange, Receipt, Report};
+use self::mapping::Mapping;
+
+/// How long the other broker keeps messages for a bridge that subscribes.
+const SESSION_EXPIRY_SECS: u32 = 7 * 86_400;
 
 /// Time for connecting, and for each acknowledgement.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -28,10 +42,9 @@ pub struct Bridge {
     address: Address,
     connect: ConnectOptions,
     session: SessionOptions,
-    outgoing: Publisher,
-    incoming: Publisher,
-    filters: Vec<String>,
-    remote_prefix: String,
+    /// Whether the ClientId is configured.
+    is_named: bool,
+    mapping: Mapping,
 }
 
 impl Bridge {
@@ -50,6 +63,8 @@ impl Bridge {
             .then(|| tls.client_config())
             .transpose();
         let version = if section.mqtt5 { ProtocolVersion::V5 } else { ProtocolVersion::V4 };
+        let client_id = section.client_id.as_ref().map(|it| it.replace("${node}", node));
+        let client_id = client_id.unwrap_or_else(|| format!("{node}-{}", section.name));
         Ok(Self {
             destination: Destination::new(Destination::BRIDGE, &section.name)?,
             address,
@@ -60,12 +75,10 @@ impl Bridge {
             session: SessionOptions {
                 username: section.username.clone(),
                 password: secret.map(|secret| secret.expose().into()),
-                ..SessionOptions::new(&format!("{node}-{}", section.name), version)
+                ..SessionOptions::new(&client_id, version)
             },
-            outgoing: Publisher::compile(&section.outgoing())?,
-            incoming: Publisher::compile(&section.incoming())?,
-            filters: section.subscribe.clone(),
-            remote_prefix: section.remote_prefix.clone(),
+            is_named: section.client_id.is_some(),
+            mapping: Mapping::new(section)?,
         })
     }
 
@@ -100,7 +113,7 @@ impl Bridge {
     ) -> Result<Vec<String>, String> {
         let (mut tickets, mut rejections) = (Vec::new(), Vec::new());
         for row in rows {
-            let ticket = self.outgoing.publication(row).and_then(|it| {
+            let ticket = self.mapping.outgoing.publication(row).and_then(|it| {
                 let (topic, payload) = (it.topic.as_str().to_owned(), it.payload);
                 let message = Publication { topic, payload, qos: it.qos, retain: it.retain };
                 connection.publish(message).map_err(|error| error.to_string())
@@ -142,23 +155,18 @@ impl Bridge {
     /// The filters to subscribe to at the other broker.
     #[must_use]
     pub fn filters(&self) -> &[String] {
-        &self.filters
+        &self.mapping.filters
     }
 
-    /// What a message from the other broker is published as.
-    ///
-    /// # Errors
-    /// The templates give no valid message.
-    pub fn localise(&self, message: Incoming) -> Result<verge_rules::action::Publication, String> {
-        let row = Value::object([
-            (
-                "topic",
-                message.topic.strip_prefix(&self.remote_prefix).unwrap_or(&message.topic).into(),
-            ),
-            ("payload", message.payload.into()),
-            ("qos", message.qos.bits().into()),
-            ("retain", message.retain.into()),
-        ]);
-        self.incoming.publication(&row)
+    /// The options of a node's connection. Without a configured ClientId, one that subscribes ends in `-in`,
+    /// under which the other broker has its queue.
+    fn node_options(&self) -> SessionOptions {
+        let subscribes = !self.filters().is_empty();
+        let named = self.options(if subscribes { "in" } else { "out" });
+        SessionOptions {
+            clean_start: !subscribes,
+            session_expiry_secs: if subscribes { SESSION_EXPIRY_SECS } else { 0 },
+            ..if self.is_named { self.session.clone() } else { named }
+        }
     }
 }

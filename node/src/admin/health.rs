@@ -41,6 +41,7 @@ impl Admin {
             .chain(unread)
             .chain(full)
             .chain(security)
+            .chain(self.rules.warnings())
             .collect()
     }
 }

@@ -7,6 +7,7 @@
 mod access;
 mod cloud;
 pub mod dashboard;
+mod dead_letters;
 pub mod drain;
 pub mod extensions;
 pub(crate) mod functions;
@@ -163,6 +164,7 @@ fn api() -> Api {
         .merge(messages::routes())
         .merge(functions::routes())
         .merge(rules::routes())
+        .merge(dead_letters::routes())
         .merge(access::routes())
 }
 

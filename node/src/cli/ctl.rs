@@ -119,6 +119,12 @@ pub enum CtlCommand {
     },
     /// List the rows that wait for sinks, webhooks and bridges
     Outbox,
+    /// List, replay or discard the rows that webhooks and bridges did not take
+    DeadLetters {
+        /// What becomes of them; lists them if left out.
+        #[command(subcommand)]
+        change: Option<super::dead_letters::DeadLetterChange>,
+    },
 }
 
 /// Columns of each list: title, and the field of an entry.
@@ -183,6 +189,9 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
         }
         CtlCommand::Access(command) => access::run(&args.api, command, &page)?,
         CtlCommand::Rules { change } => rules::ctl(&args.api, change.as_ref(), &page)?,
+        CtlCommand::DeadLetters { change } => {
+            super::dead_letters::ctl(&args.api, change.as_ref(), &page)?
+        }
         CtlCommand::Outbox => {
             let path = format!("/api/v1/outbox{page}");
             (args.api.call(ureq::http::Method::GET, &path, None)?, rules::OUTBOX)

@@ -6,6 +6,7 @@
 pub mod access;
 mod api;
 pub mod ctl;
+pub mod dead_letters;
 mod drain;
 pub mod functions;
 pub mod import;

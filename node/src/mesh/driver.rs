@@ -518,6 +518,7 @@ impl Driver {
             }
         }
         let core = self.hub.core();
+        self.uplink.forget_peers(core.forgotten());
         let stats = self.links.as_ref().map_or_else(LinkStats::default, Links::stats);
         let (members, peers) = (core.members(), core.peers());
         let others = u32::try_from(members.len()).unwrap_or(u32::MAX);

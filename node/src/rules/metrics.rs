@@ -2,8 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
+use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_rules::rule::Count;
 use verge_service::admin::metrics::family;
+use verge_storage::LogKey;
 
 use super::{Backlog, Rules};
 
@@ -30,7 +32,25 @@ impl Rules {
                     .map(|it| (vec![("destination", it.destination.as_str())], value(it))),
             )
         };
+        let uplink = self.shared.store().log_bounds(LogKey::Outbox { stream: UPLINK_STREAM });
+        let uplink = uplink.ok().map(|it| (Vec::new(), it.next.saturating_sub(it.first)));
+        let bridges =
+            self.bridges.iter().map(|it| (("destination", &**it.bridge.destination().text()), it));
+        let connected =
+            bridges.clone().map(|(name, it)| (vec![name], it.connected.load(Ordering::Relaxed)));
+        let crossed = bridges.flat_map(|(name, it)| {
+            [
+                ("sent", &it.sent),
+                ("expired", &it.expired),
+                ("received", &it.received),
+                ("skipped", &it.skipped),
+            ]
+            .map(|(result, count)| (vec![name, ("result", result)], count.load(Ordering::Relaxed)))
+        });
         [
+            family("uplink_rows", "Messages of uplink.select that wait for the cloud tier", uplink),
+            family("bridge_connected", "Whether a bridge has a connection", connected),
+            family("bridge_messages_total", "Messages of each bridge, by result", crossed),
             family("rule_results_total", "Inputs and actions of each rule, by result", counts),
             family(
                 "validation_refused_total",
@@ -38,7 +58,7 @@ impl Rules {
                 refused,
             ),
             of_backlogs("outbox_rows", "Rows that wait for a destination", |it| it.rows),
-            of_backlogs("outbox_bytes", "Estimated bytes of those rows", |it| it.bytes),
+            of_backlogs("outbox_bytes", "Bytes of those rows", |it| it.bytes),
             of_backlogs(
                 "outbox_dropped_rows_total",
                 "Rows dropped at uplink.backlog_bytes_max",
@@ -46,8 +66,23 @@ impl Rules {
             ),
             of_backlogs(
                 "outbox_rejected_rows_total",
-                "Rows that a webhook or bridge refused",
+                "Rows of a webhook or bridge that became dead letters",
                 |it| it.rejected,
+            ),
+            family(
+                "outbox_dead_letters",
+                "Dead letters that wait for the operator",
+                backlogs.iter().map(|it| {
+                    (
+                        vec![("destination", it.destination.as_str())],
+                        self.dead_letters().count(&it.destination),
+                    )
+                }),
+            ),
+            of_backlogs(
+                "outbox_up",
+                "Whether the last attempt at a webhook or bridge succeeded",
+                |it| it.error.is_none().into(),
             ),
             of_backlogs("outbox_failures_total", "Failed attempts at a webhook or bridge", |it| {
                 it.failures

@@ -5,15 +5,22 @@
 //!
 //! | file | responsibility |
 //! |---|---|
-//! | `backlog` | bounds each stream, and reads it for its destination |
+//! | `backlog`, `tally` | bounds each stream, and counts its bytes |
+//! | `reader` | reads a stream for its destination |
+//! | `dead_letters` | keeps the rows that a webhook or bridge did not take |
+//! | `windows` | keeps open windows over a restart |
 //! | `webhook` | sends rows to HTTP services |
-//! | `bridge_tasks` | exchanges messages with other brokers |
+//! | `bridge_task` | exchanges messages with other brokers |
 //! | `metrics` | Prometheus counters |
 
 mod backlog;
-mod bridge_tasks;
+mod bridge_task;
+pub(crate) mod dead_letters;
 mod metrics;
+mod reader;
+mod tally;
 mod webhook;
+mod windows;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,13 +34,19 @@ use verge_broker_core::shard::api::Mail;
 use verge_broker_core::shared::NodeShared;
 use verge_config::Config;
 pub use verge_config::catalog::Catalog;
+use verge_connect::web::blocking;
 use verge_mesh_proto::settings::Setting;
 use verge_rules::{Destination, Rule, RuleSet, RuleSpec};
 use verge_runtime::clock::wall;
+use verge_runtime::supervise::supervise;
 pub use verge_service::bridge;
 use verge_service::bridge::Bridge;
+use verge_storage::Batch;
 
 pub use self::backlog::{Backlog, Outbox};
+use self::bridge_task::NodeBridge;
+use self::dead_letters::DeadLetters;
+use self::reader::Reader;
 use self::webhook::Webhook;
 use crate::mailbox::shard::{ShardMail, ShardMailbox};
 
@@ -49,7 +62,7 @@ pub struct Rules {
     entries: Mutex<Entries>,
     running: watch::Sender<RuleSet>,
     webhooks: Vec<Arc<Webhook>>,
-    bridges: Vec<Arc<Bridge>>,
+    bridges: Vec<Arc<NodeBridge>>,
     backlogs: backlog::Backlogs,
 }
 
@@ -89,7 +102,7 @@ impl Rules {
         });
         let bridges = config.bridges.iter().enumerate().map(|(index, section)| {
             Bridge::new(&format!("bridges[{index}]"), section, config.node.id.as_str())
-                .map(Arc::new)
+                .map(|bridge| Arc::new(NodeBridge::new(bridge)))
         });
         let this = Self {
             catalog: Catalog::load(config)?,
@@ -177,15 +190,70 @@ impl Rules {
     pub fn start(self: &Arc<Self>, runtime: &Handle, outbox: &Outbox, shards: &[ShardMailbox]) {
         runtime.spawn(close_windows(self.running.subscribe(), shards[0].clone()));
         runtime.spawn(self.backlogs.clone().keep(outbox.clone(), self.running.subscribe()));
-        for webhook in &self.webhooks {
-            let stream = self.backlogs.reader(outbox.clone(), webhook.destination.clone());
-            runtime.spawn(Arc::clone(webhook).run(stream));
+        if let Err(error) = self.dead_letters().load(&*outbox.store) {
+            tracing::error!(%error, "dead letters cannot be read");
         }
-        for (bridge, shard) in self.bridges.iter().zip(shards.iter().cycle()) {
-            let stream = self.backlogs.reader(outbox.clone(), bridge.destination().clone());
-            runtime.spawn(bridge_tasks::send(Arc::clone(bridge), stream));
-            runtime.spawn(bridge_tasks::receive(Arc::clone(bridge), shard.clone()));
+        for webhook in self.webhooks.iter().cloned() {
+            let to = webhook.destination.clone();
+            self.serve((runtime, outbox), to, move |stream| Arc::clone(&webhook).run(stream));
         }
+        for (bridge, shard) in self.bridges.iter().cloned().zip(shards.iter().cloned().cycle()) {
+            let (to, parts) = (bridge.bridge.destination().clone(), (shard, outbox.clone()));
+            self.serve((runtime, outbox), to, move |it| Arc::clone(&bridge).run(parts.clone(), it));
+        }
+    }
+
+    /// Runs a task of a destination, and again if it fails.
+    fn serve<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        (runtime, outbox): (&Handle, &Outbox),
+        to: Destination,
+        task: impl Fn(Reader) -> F + Send + 'static,
+    ) {
+        self.backlogs.name(&to);
+        let (backlogs, outbox, reported) =
+            (self.backlogs.clone(), outbox.clone(), (self.backlogs.clone(), to.clone()));
+        let start = move || {
+            let task = Reader::new(backlogs.clone(), outbox.clone(), to.clone()).map(&task);
+            async move {
+                task?.await;
+                Ok(())
+            }
+        };
+        runtime.spawn(supervise(start, move |cause| reported.0.note_failure(&reported.1, cause)));
+    }
+
+    pub(crate) fn dead_letters(&self) -> &DeadLetters {
+        &self.backlogs.dead_letters
+    }
+
+    /// Discards some dead letters of a destination, or all; with `replays` it sends their rows again. Returns
+    /// how many there were.
+    pub(crate) async fn take_dead_letters(
+        &self,
+        outbox: &Outbox,
+        (to, numbers, replays): (Destination, Option<Vec<u64>>, bool),
+    ) -> Result<usize, String> {
+        let letters = self.dead_letters().clone();
+        let numbers =
+            numbers.unwrap_or_else(|| letters.list(Some(&to)).into_iter().map(|it| it.1).collect());
+        let store = Arc::clone(&outbox.store);
+        let taking = blocking(move || {
+            let mut batch = Batch::new();
+            let count = letters.take(&*store, (&to, &numbers, replays), &mut batch);
+            count.map(|count| (count, batch)).map_err(|error| error.to_string())
+        });
+        let outcome = match taking.await {
+            Ok((count, batch)) => outbox.commit(batch).await.map(|()| count),
+            Err(cause) => Err(cause),
+        };
+        outcome.inspect_err(|_| drop(self.dead_letters().load(&*outbox.store)))
+    }
+
+    /// A line for each webhook and bridge whose last attempt has failed.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        let failing = self.backlogs().into_iter().filter(|backlog| backlog.error.is_some());
+        failing.map(|backlog| format!("{} fails", backlog.destination.replace(':', " ")))
     }
 
     fn entry(

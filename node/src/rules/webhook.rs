@@ -1,19 +1,34 @@
-//! Sends rows to an HTTP service: one request a row, in order, at least once.
+//! Sends rows to an HTTP service: one request a row, in order for each key, at least once.
 
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 use ureq::Agent;
+use ureq::http::header::RETRY_AFTER;
 use ureq::http::{Method, Request};
 use verge_broker_core::spans::{TRACEPARENT, TraceParent};
 use verge_config::dataflow::{WebhookMethod, WebhookSection};
 use verge_connect::web;
+use verge_model::Millis;
+use verge_rules::delivery::{Lanes, Outcome};
 use verge_rules::{Destination, Template, Value};
+use verge_runtime::clock::{instant, wall};
 use verge_runtime::files::Secret;
 
-use super::backlog::{Reader, Row};
+use super::reader::{POLL_EVERY, Reader, Row};
 
-/// Statuses that refuse one row. Any other failure may be the service's, and the row is sent again.
-const REJECTIONS: [u16; 6] = [400, 409, 413, 414, 415, 422];
+/// Rows are read while fewer than these, with fewer bytes, are not settled.
+const OPEN_MAX: (usize, usize) = (4_096, 16 << 20);
+
+/// Most rows that are sent beyond one that is not settled. A restart sends them again.
+const AHEAD_MAX: u64 = 65_536;
+
+/// How an attempt ended, and the pause that the service asks for.
+type Answer = (Outcome, Option<Duration>);
 
 pub(super) struct Webhook {
     pub(super) destination: Destination,
@@ -22,6 +37,8 @@ pub(super) struct Webhook {
     url: Template,
     headers: Vec<(String, Template)>,
     body: Template,
+    order_key: Template,
+    parallel: usize,
 }
 
 impl Webhook {
@@ -42,41 +59,74 @@ impl Webhook {
         }
         Ok(Self {
             destination: Destination::new(Destination::WEBHOOK, &section.name)?,
-            agent: web::agent(&roots, section.timeout.0.0, 1),
+            agent: web::agent(&roots, section.timeout.0.0, section.parallel),
             method: if section.method == WebhookMethod::Put { Method::PUT } else { Method::POST },
             url: Template::parse(&section.url)?,
             headers,
             body: Template::parse(&section.body)?,
+            order_key: Template::parse(&section.order_key)?,
+            parallel: section.parallel,
         })
     }
 
     pub(super) async fn run(self: Arc<Self>, mut stream: Reader) {
+        let (mut lanes, mut requests) = (Lanes::new(self.parallel), JoinSet::new());
+        // Each row that is not settled, and whether an attempt at it may have reached the service unanswered.
+        let mut open: BTreeMap<u64, (Row, bool)> = BTreeMap::new();
+        let (keys, start, mut read_at) = (RandomState::new(), instant(), Millis(0));
+        let now = || Millis(0) + instant().duration_since(start);
+        let (mut last, mut bytes) = (0, 0);
         loop {
-            if let Err(cause) = self.send_page(&mut stream).await {
+            let has_room = open.len() < OPEN_MAX.0
+                && bytes < OPEN_MAX.1
+                && lanes.first().is_none_or(|first| last - first < AHEAD_MAX);
+            if has_room && read_at <= now() {
+                let rows = stream
+                    .page()
+                    .await
+                    .map_err(|cause| stream.note_failure(cause))
+                    .unwrap_or_default();
+                read_at = if rows.is_empty() { now() + POLL_EVERY } else { Millis(0) };
+                for row in rows {
+                    lanes.push(row.seq, keys.hash_one(self.order_key.render(&row.value).ok()));
+                    (last, bytes) = (row.seq, bytes + row.bytes.len());
+                    open.insert(row.seq, (row, false));
+                }
+            }
+            while let Some(seq) = lanes.poll(now()) {
+                let ((row, is_unsure), agent) = (&open[&seq], self.agent.clone());
+                let (request, is_unsure) =
+                    (self.request(&row.value, &stream.id_of(seq), row.trace), *is_unsure);
+                requests.spawn_blocking(move || match request {
+                    Ok(request) => (seq, send(&agent, request, is_unsure)),
+                    Err(cause) => (seq, ((Outcome::Rejected(cause), None), true)),
+                });
+            }
+            if let Err(cause) = stream.settle(lanes.first()).await {
                 stream.back_off(cause).await;
             }
-        }
-    }
-
-    async fn send_page(&self, stream: &mut Reader) -> Result<(), String> {
-        let rows = stream.page().await?;
-        if rows.is_empty() {
-            Reader::rest().await;
-        }
-        for Row { seq, value, trace } in rows {
-            match self.request(&value, &stream.id_of(seq), trace) {
-                Ok(request) => match self.status_of(request).await? {
-                    200..300 => {}
-                    status if REJECTIONS.contains(&status) => {
-                        stream.reject(&format!("HTTP status {status}"))
-                    }
-                    status => return Err(format!("HTTP status {status}")),
-                },
-                Err(cause) => stream.reject(&cause),
+            let due = lanes.poll_timeout().into_iter().chain(has_room.then_some(read_at)).min();
+            let first = tokio::select! {
+                Some(ended) = requests.join_next() => Some(ended),
+                () = sleep(due.map_or(POLL_EVERY, |due| due.since(now()))) => None,
+            };
+            for ended in first.into_iter().chain(std::iter::from_fn(|| requests.try_join_next())) {
+                let (seq, (answer, is_answered)) = ended.expect("sending does not panic");
+                open.entry(seq).and_modify(|(_, is_unsure)| *is_unsure |= !is_answered);
+                if answer.0 == Outcome::Delivered {
+                    bytes -= open.remove(&seq).map_or(0, |(row, _)| row.bytes.len());
+                    stream.note_success();
+                } else if let Outcome::Failed(cause) | Outcome::Unavailable(cause) = &answer.0 {
+                    stream.note_failure(cause.clone());
+                }
+                if let Some((dead, reason)) = lanes.handle(seq, answer, now())
+                    && let Some((row, _)) = open.remove(&dead)
+                {
+                    bytes -= row.bytes.len();
+                    stream.give_up((dead, row.bytes), reason);
+                }
             }
-            stream.done(seq).await;
         }
-        Ok(())
     }
 
     fn request(
@@ -98,15 +148,66 @@ impl Webhook {
         }
         request.body(self.body.render(row)?.into()).map_err(|error| error.to_string())
     }
+}
 
-    async fn status_of(&self, request: Request<Vec<u8>>) -> Result<u16, String> {
-        let agent = self.agent.clone();
-        web::blocking(move || {
-            let mut response = agent.run(request).map_err(|error| error.to_string())?;
-            // The connection is used again only after its response has been read.
-            let _ = response.body_mut().with_config().limit(64 * 1024).read_to_vec();
-            Ok(response.status().as_u16())
-        })
-        .await
+/// Also returns whether the service has answered. `is_unsure` says that an earlier attempt may still run there.
+fn send(agent: &Agent, request: Request<Vec<u8>>, is_unsure: bool) -> (Answer, bool) {
+    let mut response = match agent.run(request) {
+        Ok(response) => response,
+        Err(error) => {
+            let is_unreachable = matches!(
+                &error,
+                ureq::Error::Timeout(ureq::Timeout::Resolve | ureq::Timeout::Connect)
+                    | ureq::Error::HostNotFound
+                    | ureq::Error::ConnectionFailed
+            ) || matches!(&error, ureq::Error::Io(it) if it.kind() == std::io::ErrorKind::ConnectionRefused);
+            let outcome = if is_unreachable { Outcome::Unavailable } else { Outcome::Failed };
+            return ((outcome(error.to_string()), None), is_unreachable);
+        }
+    };
+    // The connection is used again only after its response has been read.
+    let _ = response.body_mut().with_config().limit(64 * 1024).read_to_vec();
+    let wait =
+        response.headers().get(RETRY_AFTER).and_then(|it| wait_of(it.to_str().ok()?, wall().0));
+    ((outcome_of(response.status().as_u16(), wait.is_some(), is_unsure), wait), true)
+}
+
+fn outcome_of(status: u16, names_a_wait: bool, is_unsure: bool) -> Outcome {
+    let cause = format!("HTTP status {status}");
+    match status {
+        200..300 => Outcome::Delivered,
+        429 => Outcome::Unavailable(cause),
+        503 | 413 if names_a_wait => Outcome::Unavailable(cause),
+        // The row's Idempotency-Key is in use by its own earlier attempt.
+        409 if names_a_wait || is_unsure => Outcome::Failed(cause),
+        400 | 409 | 413 | 414 | 415 | 422 => Outcome::Rejected(cause),
+        _ => Outcome::Failed(cause),
+    }
+}
+
+/// The value of `Retry-After`: seconds, or a date (RFC 9110, 10.2.3).
+fn wait_of(text: &str, now_millis: u64) -> Option<Duration> {
+    text.trim().parse().ok().map(Duration::from_secs).or_else(|| {
+        let at = httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
+        Some(at.saturating_sub(Duration::from_millis(now_millis)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let waits =
+            [" 6", "Thu, 01 Jan 1970 00:01:00 GMT", "soon", "-1"].map(|it| wait_of(it, 15_000));
+        assert_eq!(waits, [Some(6), Some(45), None, None].map(|it| it.map(Duration::from_secs)));
+    }
+
+    #[test]
+    fn a_conflict_with_its_own_attempt_does_not_reject_a_row() {
+        assert!(matches!(outcome_of(409, false, false), Outcome::Rejected(_)));
+        assert!(matches!(outcome_of(409, false, true), Outcome::Failed(_)));
+        assert!(matches!(outcome_of(429, false, false), Outcome::Unavailable(_)));
     }
 }

@@ -1,9 +1,12 @@
 //! The node's side of the uplink: sends outbox rows to the cloud tier.
 //!
-//! [`Outlets`] holds the protocol logic. This module reads rows, compresses them on a thread that
+//! [`Outlets`](verge_mesh_proto::uplink::Outlets) holds the protocol logic. This module reads rows, compresses them on a thread that
 //! may block, and waits briefly to fill batches when rows arrive slowly.
 
+mod stream;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,12 +14,15 @@ use tokio::sync::mpsc;
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_config::sections::UplinkSection;
 use verge_mesh_proto::uplink::{
-    DEFAULT_STREAM_NAME, ENCODING_ZSTD_ROWS, EncodedRows, Frame, Outlets, SINK_PREFIX,
-    SenderOutput, StreamConfig, StreamKey, encode_rows,
+    DEFAULT_STREAM_NAME, ENCODING_ZSTD_ROWS, EncodedRows, Frame, SINK_PREFIX, SenderOutput,
+    StreamConfig, StreamKey, encode_rows,
 };
 use verge_model::{Millis, NodeKey, Now, client_id_of};
+use verge_storage::outbox_runs::Runs;
 use verge_storage::record::{OutboxRecord, Record as _};
-use verge_storage::{Batch, LogBounds, LogKey, Store, StoreError};
+use verge_storage::{Batch, LogKey, Store, StoreError};
+
+use self::stream::Stream;
 
 /// zstd's level: above it, time grows faster than the batch shrinks.
 const COMPRESSION_LEVEL: i32 = 3;
@@ -54,19 +60,10 @@ pub struct Uplink {
     peers: BTreeMap<NodeKey, bool>,
     /// Those that take the principal with a row's ClientId.
     with_principals: BTreeSet<NodeKey>,
+    runs: Runs,
     section: UplinkSection,
     store: Arc<dyn Store>,
     read: mpsc::Sender<RowsRead>,
-}
-
-/// The messages of `uplink.select`, or the rows of one sink.
-struct Stream {
-    outlets: Outlets,
-    /// The end of the log as the outlets know it, and as it is.
-    told: u64,
-    next: u64,
-    /// When the outlets hear of rows that came meanwhile.
-    tell_at: Option<Millis>,
 }
 
 impl Uplink {
@@ -80,7 +77,8 @@ impl Uplink {
     ) -> Result<(Self, mpsc::Receiver<RowsRead>), StoreError> {
         let (read, rows) = mpsc::channel(READS_MAX);
         let (streams, peers, with_principals) = <_>::default();
-        let mut this = Self { streams, peers, with_principals, section, store, read };
+        let runs = Runs::load(&*store)?;
+        let mut this = Self { streams, peers, with_principals, runs, section, store, read };
         this.open(UPLINK_STREAM)?;
         for log in this.store.logs()? {
             if let LogKey::Outbox { stream } = log {
@@ -93,13 +91,22 @@ impl Uplink {
     /// A node of the cloud tier exists; it holds the outbox until it has taken it.
     pub fn add_peer(&mut self, peer: NodeKey) {
         self.peers.entry(peer).or_default();
-        self.all().for_each(|stream| stream.outlets.add_peer(peer));
+        self.all().for_each(|stream| stream.add_peer(peer));
+    }
+
+    /// Stops holding rows for the nodes of the cloud tier that were decommissioned.
+    pub(crate) fn forget_peers(&mut self, forgotten: impl Iterator<Item = NodeKey>) {
+        for peer in forgotten {
+            if self.peers.remove(&peer).is_some() {
+                self.all().for_each(|stream| stream.forget_peer(peer));
+            }
+        }
     }
 
     /// There is a new bulk link to a node of the cloud tier.
     pub fn handle_link_up(&mut self, peer: NodeKey, now: Now) {
         self.peers.insert(peer, true);
-        self.all().for_each(|stream| stream.outlets.handle_link_up(peer, now));
+        self.all().for_each(|stream| stream.handle_link_up(peer, now));
     }
 
     /// Says whether a node of the cloud tier reads principals, before its link is up.
@@ -113,14 +120,22 @@ impl Uplink {
     /// The bulk link to a node is gone.
     pub fn handle_link_down(&mut self, peer: NodeKey) {
         self.peers.entry(peer).and_modify(|is_linked| *is_linked = false);
-        self.all().for_each(|stream| stream.outlets.handle_link_down(peer));
+        self.all().for_each(|stream| stream.handle_link_down(peer));
     }
 
     /// An uplink frame arrived.
     pub fn handle_frame(&mut self, from: NodeKey, bytes: &Bytes, now: Now) {
-        match Frame::decode(bytes) {
-            Ok(frame) => self.all().for_each(|it| it.outlets.handle_frame(from, &frame, now)),
-            Err(error) => tracing::debug!(%from, %error, "uplink frame skipped"),
+        let frame = match Frame::decode(bytes) {
+            Ok(frame) => frame,
+            Err(error) => return tracing::debug!(%from, %error, "uplink frame skipped"),
+        };
+        let number = frame.stream().stream;
+        if let Some(Some(stream)) = self.streams.get_mut(&number) {
+            stream.handle_frame(
+                (from, &frame),
+                || self.runs.join(&*self.store, number).is_ok(),
+                now,
+            );
         }
     }
 
@@ -137,12 +152,12 @@ impl Uplink {
         }
         let Some(Some(stream)) = self.streams.get_mut(&number) else { return };
         for (peer, is_linked) in self.peers.iter().filter(|_| is_new) {
-            stream.outlets.add_peer(*peer);
+            stream.add_peer(*peer);
             if *is_linked {
-                stream.outlets.handle_link_up(*peer, now);
+                stream.handle_link_up(*peer, now);
             }
         }
-        stream.next = stream.next.max(seq + 1);
+        stream.handle_appended(seq, now);
         if stream.next - stream.told >= self.section.batch_rows_max as u64 {
             stream.tell();
         } else {
@@ -153,27 +168,19 @@ impl Uplink {
     /// Rows that were asked for were read.
     pub fn handle_rows(&mut self, read: RowsRead, now: Now) {
         if let Some(Some(stream)) = self.streams.get_mut(&read.stream) {
-            stream.outlets.handle_rows(read.peer, read.from, read.rows, now);
+            stream.handle_rows((read.peer, read.from), read.rows, now);
         }
     }
 
     /// Does what is due.
     pub fn handle_timeout(&mut self, now: Now) {
-        for stream in self.all() {
-            if stream.tell_at.is_some_and(|due| due <= now.mono) {
-                stream.tell();
-            }
-            if stream.outlets.poll_timeout().is_some_and(|due| due <= now.mono) {
-                stream.outlets.handle_timeout(now);
-            }
-        }
+        self.all().for_each(|stream| stream.handle_timeout(now));
     }
 
     /// When [`Uplink::handle_timeout`] wants to be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Millis> {
-        let streams = self.streams.values().flatten();
-        streams.flat_map(|stream| [stream.tell_at, stream.outlets.poll_timeout()]).flatten().min()
+        self.streams.values().flatten().filter_map(Stream::poll_timeout).min()
     }
 
     /// The streams that wait for their batch to fill, and will look at new rows when that is over.
@@ -190,8 +197,8 @@ impl Uplink {
     pub fn poll_output(&mut self) -> Option<UplinkOutput> {
         loop {
             let mut streams = self.streams.iter_mut();
-            let (stream, output) = streams
-                .find_map(|(number, it)| Some((*number, it.as_mut()?.outlets.poll_output()?)))?;
+            let (stream, (output, end)) =
+                streams.find_map(|(number, it)| Some((*number, it.as_mut()?.poll_output()?)))?;
             match output {
                 SenderOutput::Send { peer, frame } => {
                     return Some(UplinkOutput::Send { peer, frame });
@@ -199,7 +206,12 @@ impl Uplink {
                 SenderOutput::Read { peer, from, rows_max, bytes_max } => {
                     let rows_max = rows_max.min(self.section.batch_rows_max);
                     let bytes_max = bytes_max.min(self.section.batch_bytes_max);
-                    self.begin_read((stream, peer), from, rows_max, bytes_max);
+                    self.begin_read(
+                        (stream, peer),
+                        from..end.unwrap_or(u64::MAX),
+                        rows_max,
+                        bytes_max,
+                    );
                 }
                 SenderOutput::Trim { upto } => {
                     let mut batch = Batch::new();
@@ -227,42 +239,46 @@ impl Uplink {
             return Ok(());
         }
         let (log, identity) = (LogKey::Outbox { stream: number }, self.store.identity());
-        let LogBounds { first, next } = self.store.log_bounds(log)?;
-        let (origin_id, log_id) = (identity.node_id.clone(), identity.log_id);
-        let stream = StreamKey { origin: origin_id.key(), log_id, stream: number };
-        let outlets = |name: &str| {
-            Outlets::new(StreamConfig { stream, origin_id, name: name.into() }, first, next)
-        };
-        let outlets = if number == UPLINK_STREAM {
-            Some(outlets(DEFAULT_STREAM_NAME))
+        let bounds = self.store.log_bounds(log)?;
+        let name = if number == UPLINK_STREAM {
+            Some(DEFAULT_STREAM_NAME.into())
         } else {
-            let rows = self.store.read_log(log, next.saturating_sub(1), 1, 1)?;
+            let rows = self.store.read_log(log, bounds.next.saturating_sub(1), 1, 1)?;
             let Some(Ok(row)) = rows.first().map(|(_, row)| OutboxRecord::decode(row)) else {
                 return Ok(());
             };
-            row.topic.starts_with(SINK_PREFIX).then(|| outlets(&row.topic).for_one_peer())
+            row.topic.starts_with(SINK_PREFIX).then(|| row.topic.to_string())
         };
-        self.streams.insert(
-            number,
-            outlets.map(|outlets| Stream { outlets, told: next, next, tell_at: None }),
-        );
+        let (origin_id, runs) = (identity.node_id.clone(), self.runs.of(number));
+        let stream = StreamKey { origin: origin_id.key(), log_id: 0, stream: number };
+        let runs = (runs, runs.last().is_some_and(|run| self.runs.is_provisional(*run)));
+        let stream = name.map(|name| {
+            Stream::new(
+                &StreamConfig { stream, origin_id, name },
+                runs,
+                bounds,
+                number == UPLINK_STREAM && !self.section.shared_lake,
+            )
+        });
+        self.streams.insert(number, stream);
         Ok(())
     }
 
     fn begin_read(
         &self,
         (stream, peer): (u16, NodeKey),
-        from: u64,
+        range: Range<u64>,
         rows_max: usize,
         bytes_max: usize,
     ) {
+        let from = range.start;
         let (store, done) = (Arc::clone(&self.store), self.read.clone());
         let strips = stream == UPLINK_STREAM && !self.with_principals.contains(&peer);
         tokio::task::spawn_blocking(move || {
             let rows = match read_rows(
                 &*store,
                 (LogKey::Outbox { stream }, strips),
-                from,
+                range,
                 rows_max,
                 bytes_max,
             ) {
@@ -278,17 +294,6 @@ impl Uplink {
     }
 }
 
-impl Stream {
-    fn tell(&mut self) {
-        self.tell_at = None;
-        if self.told < self.next {
-            self.told = self.next;
-            // The outlets know how far they trimmed.
-            self.outlets.handle_bounds(1, self.next);
-        }
-    }
-}
-
 /// Reads and compresses rows; `None` if there are none.
 ///
 /// They are synced first, whatever their promise: the sequence of a row that a power failure takes is given to
@@ -296,18 +301,21 @@ impl Stream {
 fn read_rows(
     store: &dyn Store,
     (log, strips_principals): (LogKey, bool),
-    from: u64,
+    range: Range<u64>,
     rows_max: usize,
     bytes_max: usize,
 ) -> Result<Option<EncodedRows>, StoreError> {
-    let mut rows = store.read_log(log, from, rows_max, bytes_max)?;
+    let mut rows = store.read_log(log, range.start, rows_max, bytes_max)?;
+    // If the outbox's bound has dropped the rest of the range, the batch is empty.
+    let Some(last) = rows.last().map(|(last, _)| (range.end - 1).min(*last)) else {
+        return Ok(None);
+    };
+    rows.retain(|(seq, _)| *seq <= last);
     for (_, row) in rows.iter_mut().filter(|_| strips_principals) {
         if let Ok(record) = OutboxRecord::decode(row) {
             *row = OutboxRecord { client_id: client_id_of(&record.client_id), ..record }.encode();
         }
     }
-    let Some((last, _)) = rows.last() else { return Ok(None) };
-    let last = *last;
     store.sync()?;
     let raw = encode_rows(&rows);
     let io = |detail: String| StoreError::Io { detail };
@@ -345,12 +353,12 @@ mod tests {
             batch.append_outbox(UPLINK_STREAM, &record(seq));
         }
         store.commit(&[batch], false).unwrap();
-        let read = read_rows(&store, (LOG, false), 2, 3, 1 << 20).unwrap().unwrap();
+        let read = read_rows(&store, (LOG, false), 2..9, 3, 1 << 20).unwrap().unwrap();
         assert_eq!(read.last, 4);
         let raw = zstd::bulk::decompress(&read.bytes, read.raw_len as usize).unwrap();
         let rows = decode_rows(&raw, 2, 4).unwrap();
         assert_eq!(rows, [2, 3, 4].map(|seq| (seq, record(seq))));
-        assert_eq!(read_rows(&store, (LOG, false), 6, 3, 1 << 20).unwrap(), None);
+        assert_eq!(read_rows(&store, (LOG, false), 6..9, 3, 1 << 20).unwrap(), None);
 
         let disk = store.durable_copy(Crash::Power);
         let store = MemoryStore::open(disk, &store.identity().node_id, 7).unwrap();

@@ -65,7 +65,37 @@ impl DeltaSink {
         Arc::clone(&self.tables)
     }
 
-    async fn try_commit(&self, name: &str, group: &[StreamRows]) -> Result<Vec<Mark>, TableError> {
+    /// Commits rows whether or not the watermarks of their logs cover them, and raises those.
+    ///
+    /// # Errors
+    /// The store's. The rows may or may not be stored.
+    pub async fn append(&self, name: &str, group: &[StreamRows]) -> Result<(), SinkError> {
+        self.commit_rows(name, (group, false)).await.map(drop)
+    }
+
+    async fn commit_rows(
+        &self,
+        name: &str,
+        rows: (&[StreamRows], bool),
+    ) -> Result<Vec<Mark>, SinkError> {
+        for _ in 0..CONFLICTS_MAX {
+            match self.try_commit(name, rows).await {
+                Ok(marks) => return Ok(marks),
+                Err(TableError::Conflict) => {
+                    tracing::debug!(table = name, "commit met another writer's");
+                }
+                Err(error @ TableError::Failed(_)) => return Err(sink_error(name, error)),
+            }
+        }
+        Err(sink_error(name, TableError::Conflict))
+    }
+
+    /// With `skips`, it leaves out the rows that a watermark covers.
+    async fn try_commit(
+        &self,
+        name: &str,
+        (group, skips): (&[StreamRows], bool),
+    ) -> Result<Vec<Mark>, TableError> {
         let mut table = self.tables.lock(name).await?;
         let rows: usize = group.iter().map(|stream| stream.rows.len()).sum();
         let mut builder = TableBuilder::with_capacity(rows);
@@ -83,9 +113,9 @@ impl DeltaSink {
                     "the table has lost rows that were acknowledged"
                 );
             }
-            builder.append(stream, before);
+            builder.append(stream, if skips { before } else { 0 });
             let last = stream.last.max(before);
-            if last > before {
+            if last > before || !skips {
                 moved.insert(app_id, last);
             }
             marks.push(Mark { stream: stream.stream, last });
@@ -116,16 +146,7 @@ impl TableWriter for DeltaSink {
     }
 
     async fn commit(&mut self, name: &str, group: &[StreamRows]) -> Result<Vec<Mark>, SinkError> {
-        for _ in 0..CONFLICTS_MAX {
-            match self.try_commit(name, group).await {
-                Ok(marks) => return Ok(marks),
-                Err(TableError::Conflict) => {
-                    tracing::debug!(table = name, "commit met another writer's");
-                }
-                Err(error @ TableError::Failed(_)) => return Err(sink_error(name, error)),
-            }
-        }
-        Err(sink_error(name, TableError::Conflict))
+        self.commit_rows(name, (group, true)).await
     }
 }
 

@@ -63,6 +63,17 @@ impl Lake {
         Ok(names)
     }
 
+    /// The files of a directory of the lake that is no table. It is made if it is not there.
+    ///
+    /// # Errors
+    /// The directory cannot be made.
+    pub fn files(&self, name: &str) -> Result<Arc<dyn object_store::ObjectStore>, LakeError> {
+        let store = self.table(name).and_then(|it| it.build_storage());
+        let store =
+            store.map_err(|it| LakeError::Store(self.to_string(), one_line(&it.to_string())));
+        Ok(store?.object_store(None))
+    }
+
     /// What opens a table. Its directory is made if it is not there.
     pub(crate) fn table(&self, name: &str) -> DeltaResult<DeltaTableBuilder> {
         let address = match self {

@@ -96,7 +96,7 @@ pub async fn plan(
     sql: &str,
     runtime: Arc<RuntimeEnv>,
 ) -> Result<DataFrame, QueryError> {
-    let context = session(lake, runtime).await?;
+    let context = session(lake, sql, runtime).await?;
     if sql.to_lowercase().contains(LAST_STATE)
         && context.table_exist("messages")?
         && !context.table_exist(LAST_STATE)?
@@ -111,15 +111,30 @@ pub async fn plan(
     Ok(context.sql_with_options(sql, read_only).await?)
 }
 
-async fn session(lake: &Lake, runtime: Arc<RuntimeEnv>) -> Result<SessionContext, QueryError> {
+/// A session with the tables that `sql` names.
+async fn session(
+    lake: &Lake,
+    sql: &str,
+    runtime: Arc<RuntimeEnv>,
+) -> Result<SessionContext, QueryError> {
     let config = SessionConfig::new().with_information_schema(true);
     let mut context = SessionContext::new_with_config_rt(config, runtime);
     datafusion_functions_json::register_all(&mut context)?;
+    let state = context.state();
+    let named = state.resolve_table_references(
+        &state.sql_to_statement(sql, &state.config().options().sql_parser.dialect)?,
+    )?;
+    let lists_all = named.iter().any(|table| table.schema() == Some("information_schema"));
     for name in lake.tables().await? {
-        register(&context, lake, &name).await.map_err(|error| QueryError::Table {
-            table: name.clone(),
-            detail: one_line(&error.to_string()),
-        })?;
+        let is_named = named
+            .iter()
+            .any(|it| it.table() == name || it.table() == LAST_STATE && name == "messages");
+        if (is_named || lists_all)
+            && let Err(error) = register(&context, lake, &name).await
+            && is_named
+        {
+            return Err(QueryError::Table { table: name, detail: one_line(&error.to_string()) });
+        }
     }
     Ok(context)
 }

@@ -45,6 +45,12 @@ pub fn open(section: &SinkSection, tables: Arc<Tables>) -> Result<Box<dyn Sink>,
         Ok((name_of(name), Kind::named(kind).map_err(|cause| format!("types.{name}: {cause}"))?))
     };
     let types = section.types.iter().map(typed).collect::<Result<_, String>>()?;
+    let mut names = BTreeMap::new();
+    for name in section.columns.keys() {
+        if let Some(other) = names.insert(name_of(name), name) {
+            return Err(format!("columns: {}", collision(other, name)));
+        }
+    }
     Ok(Box::new(Delta { tables, name, columns: Columns::of(section)?, types }))
 }
 
@@ -59,10 +65,15 @@ impl Delta {
     fn cells(&self, rows: &[Row]) -> Result<BTreeMap<String, Vec<Value>>, Failure> {
         let mut cells = BTreeMap::new();
         for (index, row) in rows.iter().enumerate() {
-            for (name, value) in self.columns.values(row)? {
+            let values = self.columns.values(row)?;
+            for (name, value) in &values {
                 if !matches!(value, Value::Undefined | Value::Null) {
-                    let column = cells.entry(name_of(&name));
-                    column.or_insert_with(|| vec![Value::Null; rows.len()])[index] = value;
+                    let column =
+                        cells.entry(name_of(name)).or_insert_with(|| vec![Value::Null; rows.len()]);
+                    if std::mem::replace(&mut column[index], value.clone()) != Value::Null {
+                        let other = values.keys().find(|it| name_of(it) == name_of(name));
+                        return Err(Failure::Rejected(collision(other.unwrap_or(name), name)));
+                    }
                 }
                 if cells.len() > COLUMNS_MAX {
                     return Err(too_wide());
@@ -90,6 +101,11 @@ impl Sink for Delta {
         Ok(Some(self.lock().await?.mark(&app_id(log)).await?))
     }
 
+    async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
+        self.write(rows, &[]).await
+    }
+
+    /// Without progress, it only converts the rows.
     async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
         let (cells, mut table) = (self.cells(rows)?, self.lock().await?);
         let schema = table.writer()?.arrow_schema();
@@ -117,6 +133,9 @@ impl Sink for Delta {
         if schema.fields().len() + new.len() > COLUMNS_MAX {
             return Err(too_wide());
         }
+        if progress.is_empty() {
+            return Ok(());
+        }
         if !new.is_empty() {
             table.add_columns(new).await?;
             drop(table);
@@ -138,6 +157,10 @@ impl Sink for Delta {
 
 fn app_id(log: &str) -> String {
     format!("verge/sink/{log}")
+}
+
+fn collision(one: &str, other: &str) -> String {
+    format!("{one:?} and {other:?} would both be the column {}; rename one", name_of(one))
 }
 
 fn too_wide() -> Failure {

@@ -59,8 +59,14 @@ impl Tables {
         Self { lake, registry: Mutex::default(), wake: Notify::new() }
     }
 
-    pub(crate) fn lake(&self) -> &Lake {
+    /// Where the tables are.
+    pub fn lake(&self) -> &Lake {
         &self.lake
+    }
+
+    /// Has the chosen tables loaded again before their next use, since another process writes them.
+    pub fn close(&self, is_chosen: impl Fn(&str) -> bool) {
+        self.registry().slots.retain(|name, _| !is_chosen(name));
     }
 
     /// Locks a table. Loads it if it is closed or stale, and creates it if it does not exist.

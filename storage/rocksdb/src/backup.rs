@@ -6,6 +6,7 @@ use rocksdb::WriteOptions;
 use rocksdb::checkpoint::Checkpoint;
 use verge_model::{Incarnation, NodeId};
 use verge_storage::key::MetaKey;
+use verge_storage::outbox_runs::FIRST_LOG_ID_KEY;
 use verge_storage::{Family, Key, StoreError};
 
 use crate::error;
@@ -46,6 +47,11 @@ pub fn renew(dir: &Path, node: &NodeId, boots: Incarnation, log_id: u64) -> Resu
         return Err(damaged("it belongs to a different node than its manifest names"));
     }
     let mut batch = rocksdb::WriteBatch::default();
+    let read =
+        |key: &[u8]| db.get_cf(meta, key).map_err(|error| error::read(&error, Family::Meta, key));
+    if let (None, Some(first)) = (read(FIRST_LOG_ID_KEY)?, read(&MetaKey::LogId.encode())?) {
+        batch.put_cf(meta, FIRST_LOG_ID_KEY, first);
+    }
     batch.put_cf(meta, MetaKey::Boots.encode(), boots.to_be_bytes());
     batch.put_cf(meta, MetaKey::LogId.encode(), log_id.to_be_bytes());
     let mut synced = WriteOptions::default();

@@ -11,7 +11,8 @@ use super::http::Http;
 use crate::sink::{Columns, Failure, Progress, Row, Sink, quoted_table};
 
 /// ClickHouse's codes for a value that it cannot parse or convert, or that violates a constraint.
-const VALUE_ERRORS: [u32; 13] = [6, 25, 26, 27, 38, 41, 53, 69, 70, 72, 130, 131, 469];
+const VALUE_ERRORS: [u32; 18] =
+    [6, 25, 26, 27, 38, 41, 53, 69, 70, 72, 130, 131, 376, 467, 469, 675, 676, 691];
 
 struct Clickhouse {
     http: Http,
@@ -39,6 +40,14 @@ impl Sink for Clickhouse {
         self.http
             .post(&self.url_of(&format!("DESCRIBE TABLE {}", self.table)), Vec::new(), |_, _| false)
             .await
+    }
+
+    fn can_rehearse(&self) -> bool {
+        false
+    }
+
+    async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
+        self.write(rows, &[]).await
     }
 
     async fn write(&mut self, rows: &[Row], _: &[Progress]) -> Result<(), Failure> {

@@ -60,7 +60,7 @@ impl Http {
         });
         match sent.await.map_err(Failure::Unavailable)? {
             (200..300, _) => Ok(()),
-            (status, text) => Err(Failure::of(
+            (status, text) => Err(Failure::of_answer(
                 is_rejected(status, &text),
                 format!("HTTP status {status}: {text}"),
             )),

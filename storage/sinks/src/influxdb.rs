@@ -54,17 +54,21 @@ impl Influxdb {
 #[async_trait]
 impl Sink for Influxdb {
     async fn check(&mut self) -> Result<(), Failure> {
-        // Version 2 answers an empty write with 400, after it has found the token and the bucket.
+        // Versions 2 and 3 answer an empty write with 400, after they have found the token and the bucket.
         match self
             .http
             .post(&self.http.url, Vec::new(), |status, text| {
-                status == 400 && text.contains("points")
+                status == 400 && (text.contains("points") || text.contains("was empty"))
             })
             .await
         {
             Err(Failure::Rejected(_)) => Ok(()),
             other => other,
         }
+    }
+
+    async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
+        self.write(rows, &[]).await
     }
 
     async fn write(&mut self, rows: &[Row], _: &[Progress]) -> Result<(), Failure> {

@@ -21,8 +21,8 @@ use rdkafka::{ClientConfig, ClientContext, Message as _, Offset, TopicPartitionL
 use verge_broker_core::spans::TRACEPARENT;
 use verge_config::dataflow::SinkSection;
 use verge_connect::kafka::{client_config, reach};
-use verge_rules::Template;
 use verge_rules::template::Part;
+use verge_rules::{Template, Value};
 
 use crate::sink::{Failure, PROGRESS, Progress, Row, Sink, templates};
 
@@ -52,6 +52,8 @@ struct Record {
     key: Option<Bytes>,
     value: Bytes,
     headers: Option<OwnedHeaders>,
+    /// In milliseconds since 1970; the time of sending if `None`.
+    time: Option<i64>,
 }
 
 /// Keeps the first error among the deliveries of a transaction.
@@ -75,6 +77,12 @@ pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sin
     let mut options = section.options.clone();
     let transactional_id =
         options.remove("transactional.id").unwrap_or(format!("verge-{}", section.name));
+    if let Some((key, acks)) =
+        options.iter().find(|(key, _)| ["acks", "request.required.acks"].contains(&key.as_str()))
+        && !["all", "-1"].contains(&acks.as_str())
+    {
+        return Err(format!("options: {key}: transactions need all"));
+    }
     let account = (section.username.as_deref(), password);
     Ok(Box::new(Kafka {
         client: client_config(&section.brokers, account, section.ca_file.as_deref(), &options)?,
@@ -108,7 +116,10 @@ impl Kafka {
         self.reach().await?;
         let admin: AdminClient<DefaultClientContext> = self.client.create()?;
         let topic = NewTopic::new(&self.progress_topic, 1, TopicReplication::Fixed(-1))
-            .set("cleanup.policy", "compact");
+            .set("cleanup.policy", "compact")
+            // Kafka never compacts the active segment, and each new producer reads all of it.
+            .set("segment.bytes", "4194304")
+            .set("segment.ms", "3600000");
         // It may exist already, or be the operator's to create. Reading it tells.
         let _ = admin
             .create_topics([&topic], &AdminOptions::new().request_timeout(Some(self.timeout / 2)))
@@ -150,15 +161,25 @@ impl Kafka {
             let header = Header { key: TRACEPARENT, value: Some(&trace.to_string()) };
             headers = Some(headers.unwrap_or_default().insert(header));
         }
-        let key = self.key.as_ref().map(|key| key.render(&row.value)).transpose()?;
-        Ok(Record { topic, key, value: self.value.value(&row.value)?.text(), headers })
+        let key = self.key.as_ref().map(|key| key.value(&row.value)).transpose()?;
+        let key =
+            key.filter(|it| !matches!(it, Value::Undefined | Value::Null)).map(|it| it.text());
+        let time = i64::try_from(row.nanos / 1_000_000).ok();
+        Ok(Record { topic, key, value: self.value.value(&row.value)?.text(), headers, time })
     }
 }
 
 #[async_trait]
 impl Sink for Kafka {
     async fn check(&mut self) -> Result<(), Failure> {
-        self.reach().await
+        self.reach().await?;
+        let constant = self.topic.parts().iter().all(|part| matches!(part, Part::Text(_)));
+        let row = Row::new((0, "".into()), 0, 0, Value::Undefined);
+        if constant { self.record(&row).map(drop).map_err(Failure::Unavailable) } else { Ok(()) }
+    }
+
+    async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
+        self.write(rows, &[]).await
     }
 
     async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {
@@ -173,6 +194,7 @@ impl Sink for Kafka {
             key: Some(step.log.clone().into()),
             value: step.last.to_string().into(),
             headers: None,
+            time: None,
         }));
         let is_named_by_rows =
             !rows.is_empty() && self.topic.parts().iter().any(|it| matches!(it, Part::Field(_)));
@@ -184,7 +206,9 @@ impl Sink for Kafka {
             return Err(Failure::overtaken());
         }
         let producer = Arc::clone(&session.producer);
-        blocking(move || transact(&producer, records, timeout, is_named_by_rows)).await?;
+        let commits = !progress.is_empty();
+        blocking(move || transact(&producer, records, timeout, (is_named_by_rows, commits)))
+            .await?;
         session.progress.extend(progress.iter().map(|step| (step.log.clone(), step.last)));
         Ok(())
     }
@@ -196,22 +220,29 @@ impl Sink for Kafka {
     }
 }
 
+/// Without `commits`, the transaction is aborted once the brokers have taken its records.
 fn transact(
     producer: &ThreadedProducer<Deliveries>,
     records: Vec<Record>,
     timeout: Duration,
-    is_named_by_rows: bool,
+    (is_named_by_rows, commits): (bool, bool),
 ) -> Result<(), Failure> {
     let first_failure =
         || producer.context().0.lock().unwrap_or_else(PoisonError::into_inner).take();
     first_failure();
     producer.begin_transaction()?;
-    let sent = records.into_iter().try_for_each(|Record { topic, key, value, headers }| {
+    let sent = records.into_iter().try_for_each(|Record { topic, key, value, headers, time }| {
         let mut record = BaseRecord::<[u8], [u8]>::to(&topic).payload(&value);
-        (record.key, record.headers) = (key.as_deref(), headers);
+        (record.key, record.headers, record.timestamp) = (key.as_deref(), headers, time);
         producer.send(record).map_err(|(error, _)| error)
     });
-    let Err(error) = sent.and_then(|()| producer.commit_transaction(timeout)) else {
+    let end = |()| match commits {
+        true => producer.commit_transaction(timeout),
+        false => producer.flush(timeout).and_then(|()| {
+            first_failure().map_or_else(|| producer.abort_transaction(timeout), Err)
+        }),
+    };
+    let Err(error) = sent.and_then(end) else {
         return Ok(());
     };
     let error = first_failure().unwrap_or(error);
@@ -224,11 +255,16 @@ fn transact(
             code,
             Some(Code::UnknownTopic | Code::UnknownTopicOrPartition | Code::InvalidTopic)
         );
-    // After any other failure, the next producer ends the transaction.
-    if is_rejected {
-        producer.abort_transaction(timeout)?;
+    let is_refused = matches!(
+        code,
+        Some(Code::TopicAuthorizationFailed | Code::InvalidTimestamp | Code::PolicyViolation)
+    );
+    if !is_rejected && !is_refused {
+        // The next producer ends the transaction.
+        return Err(error.into());
     }
-    Err(Failure::of(is_rejected, error.to_string()))
+    producer.abort_transaction(timeout)?;
+    Err(Failure::of_answer(is_rejected, error.to_string()))
 }
 
 /// Reads the committed records of the progress topic, which has one partition.

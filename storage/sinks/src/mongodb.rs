@@ -1,6 +1,7 @@
 //! MongoDB, exactly once: a row's id is its document's `_id`, so a repeated insert changes nothing.
 //!
-//! This needs no transaction, and therefore no replica set.
+//! This needs no transaction, and therefore no replica set. The progress is stored afterwards, so that a
+//! node that starts from an older copy of its disk learns that its numbers are taken.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,8 +15,9 @@ use mongodb::{Client, Database};
 use verge_config::dataflow::SinkSection;
 use verge_rules::{Value, codec};
 
-use crate::sink::{Columns, Failure, Progress, Row, Sink};
+use crate::sink::{Columns, Failure, PROGRESS, Progress, Row, Sink};
 
+const UNAUTHORISED: i32 = 13;
 const DUPLICATE_KEY: i32 = 11_000;
 
 /// Errors that a document's content causes: BadValue, TypeMismatch, Overflow,
@@ -62,10 +64,25 @@ impl Mongodb {
         options.server_selection_timeout.get_or_insert(SELECTION_TIMEOUT);
         options.write_concern.get_or_insert_with(WriteConcern::majority);
         if let Some(path) = self.ca_file.clone() {
-            options.tls = Some(Tls::Enabled(TlsOptions::builder().ca_file_path(path).build()));
+            // The URL may name a client certificate.
+            let mut tls = if let Some(Tls::Enabled(tls)) = options.tls.take() {
+                tls
+            } else {
+                TlsOptions::default()
+            };
+            tls.ca_file_path = Some(path);
+            options.tls = Some(Tls::Enabled(tls));
         }
         let name = options.default_database.clone().unwrap_or_default();
-        Ok(self.database.insert(Client::with_options(options)?.database(&name)).clone())
+        let database = Client::with_options(options)?.database(&name);
+        let filter = doc! { "name": &self.collection, "type": "timeseries" };
+        let series =
+            database.list_collection_names().filter(filter).authorized_collections(true).await;
+        if series.is_ok_and(|names| !names.is_empty()) {
+            let cause = "a time series collection has no unique _id, so rows would repeat";
+            return Err(Failure::Unavailable(cause.to_owned()));
+        }
+        Ok(self.database.insert(database).clone())
     }
 
     fn document(&self, row: &Row) -> Result<Document, Failure> {
@@ -82,7 +99,29 @@ impl Sink for Mongodb {
         Ok(self.connected().await?.run_command(doc! { "ping": 1 }).await.map(drop)?)
     }
 
-    async fn write(&mut self, rows: &[Row], _: &[Progress]) -> Result<(), Failure> {
+    async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {
+        let all = self.connected().await?.collection::<Document>(PROGRESS);
+        match all.find_one(doc! { "_id": log }).await {
+            Ok(found) => Ok(found.and_then(|it| it.get_i64("seq").ok()).map(i64::unsigned_abs)),
+            Err(error) if is_unauthorised(&error) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
+        self.try_rows(rows).await?;
+        let all = self.connected().await?.collection::<Document>(PROGRESS);
+        for Progress { log, last, .. } in progress {
+            let step =
+                all.update_one(doc! { "_id": log }, doc! { "$max": { "seq": last.cast_signed() } });
+            if let Some(error) = step.upsert(true).await.err().filter(|it| !is_unauthorised(it)) {
+                return Err(Failure::Unavailable(error.kind.to_string()));
+            }
+        }
+        Ok(())
+    }
+
+    async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
         if rows.is_empty() {
             return Ok(());
         }
@@ -99,13 +138,18 @@ impl Sink for Mongodb {
         let mut errors = outcome.write_errors.iter().flatten();
         let failed = errors.find(|it| it.code != DUPLICATE_KEY || !it.message.contains(" _id_ "));
         failed.map_or(Ok(()), |it| {
-            Err(Failure::of(REJECTIONS.contains(&it.code), it.message.clone()))
+            Err(Failure::of_answer(REJECTIONS.contains(&it.code), it.message.clone()))
         })
     }
 
     fn disconnect(&mut self) {
         self.database = None;
     }
+}
+
+/// An account may have rights to the sink's own collection only.
+fn is_unauthorised(error: &Error) -> bool {
+    matches!(&*error.kind, ErrorKind::Command(it) if it.code == UNAUTHORISED)
 }
 
 fn bson(value: &Value) -> Bson {

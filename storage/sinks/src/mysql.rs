@@ -49,7 +49,7 @@ async fn connected<'a>(
 ) -> Result<&'a mut Conn, Failure> {
     let open = match connection.take() {
         Some(open) => open,
-        None => connector.connect().await?,
+        None => connector.connect().await.map_err(|it| Failure::Unavailable(it.to_string()))?,
     };
     Ok(connection.insert(open))
 }
@@ -57,7 +57,9 @@ async fn connected<'a>(
 #[async_trait]
 impl Sink for Mysql {
     async fn check(&mut self) -> Result<(), Failure> {
-        let probe = format!("SELECT * FROM {} LIMIT 0", self.table);
+        let names: Vec<_> =
+            self.columns.names().map(|name| quoted(name, '`')).chain(["1".to_owned()]).collect();
+        let probe = format!("SELECT {} FROM {} LIMIT 0", names.join(", "), self.table);
         let sql = self.statement.as_ref().map_or(probe, |statement| statement.text.clone());
         Ok(connected(&mut self.connection, &self.connector).await?.prep(sql).await.map(drop)?)
     }
@@ -80,6 +82,25 @@ impl Sink for Mysql {
     }
 
     async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
+        Ok(self.store(rows, progress).await?.commit().await?)
+    }
+
+    async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
+        Ok(self.store(rows, &[]).await?.rollback().await?)
+    }
+
+    fn disconnect(&mut self) {
+        self.connection = None;
+    }
+}
+
+impl Mysql {
+    /// The open transaction with the rows and their progress.
+    async fn store(
+        &mut self,
+        rows: &[Row],
+        progress: &[Progress],
+    ) -> Result<Transaction<'_>, Failure> {
         let connection = connected(&mut self.connection, &self.connector).await?;
         let mut transaction = connection.start_transaction(TxOpts::default()).await?;
         let advance = format!("UPDATE {PROGRESS} SET seq = ? WHERE log = ? AND seq = ?");
@@ -98,11 +119,7 @@ impl Sink for Mysql {
             }
             None => insert(&mut transaction, &self.table, self.columns.table(rows)?).await?,
         }
-        Ok(transaction.commit().await?)
-    }
-
-    fn disconnect(&mut self) {
-        self.connection = None;
+        Ok(transaction)
     }
 }
 
@@ -137,8 +154,13 @@ fn parameter(value: &Value) -> mysql_async::Value {
 
 impl From<mysql_async::Error> for Failure {
     fn from(error: mysql_async::Error) -> Self {
-        let is_rejected = matches!(&error, mysql_async::Error::Server(it)
-            if it.state.starts_with("22") || it.state.starts_with("23") || VALUE_ERRORS.contains(&it.code));
-        Self::of(is_rejected, error.to_string())
+        // Class 08 is about the connection, and 70 about an interruption.
+        if let mysql_async::Error::Server(it) = &error
+            && let Some(class) = it.state.get(..2).filter(|class| !["08", "70"].contains(class))
+        {
+            let is_rejected = ["22", "23"].contains(&class) || VALUE_ERRORS.contains(&it.code);
+            return Self::of_answer(is_rejected, error.to_string());
+        }
+        Self::Unavailable(error.to_string())
     }
 }

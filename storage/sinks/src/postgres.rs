@@ -1,24 +1,30 @@
 //! PostgreSQL and TimescaleDB, exactly once: rows and progress are one transaction.
 
+mod text;
+
 use std::error::Error;
 use std::pin::pin;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::SinkExt as _;
 use futures::future::try_join_all;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Transaction};
 use verge_config::dataflow::SinkSection;
 use verge_connect::postgres::{Connection, Connector, marker, parameter, text_of};
 use verge_rules::Value;
 
+use self::text::text_for;
 use crate::sink::{
-    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, cell, quoted, quoted_table,
+    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, quoted, quoted_table,
 };
 
 struct Postgres {
     connector: Connector,
     target: Target,
+    timeout: Duration,
     connection: Option<Connection>,
 }
 
@@ -36,14 +42,14 @@ pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sin
         Some(sql) => Target::Sql(Statement::of(sql, marker)?),
         None => Target::Table(quoted_table(section, '"'), Columns::of(section)?),
     };
-    Ok(Box::new(Postgres { connector, target, connection: None }))
+    Ok(Box::new(Postgres { connector, target, timeout: section.timeout.0.0, connection: None }))
 }
 
 impl Postgres {
     async fn connected(&mut self) -> Result<(&mut Client, &Target), Failure> {
         let connection = match self.connection.take().filter(|it| !it.client.is_closed()) {
             Some(connection) => connection,
-            None => self.connector.connect().await?,
+            None => self.connector.connect().await.map_err(unavailable)?,
         };
         Ok((&mut self.connection.insert(connection).client, &self.target))
     }
@@ -54,7 +60,10 @@ impl Sink for Postgres {
     async fn check(&mut self) -> Result<(), Failure> {
         let (client, target) = self.connected().await?;
         let sql = match target {
-            Target::Table(table, _) => &format!("SELECT * FROM {table} LIMIT 0"),
+            Target::Table(table, columns) => {
+                let names: Vec<_> = columns.names().map(|name| quoted(name, '"')).collect();
+                &format!("SELECT {} FROM {table} LIMIT 0", names.join(", "))
+            }
             Target::Sql(statement) => &statement.text,
         };
         Ok(client.prepare(sql).await.map(drop)?)
@@ -79,8 +88,33 @@ impl Sink for Postgres {
     }
 
     async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
+        Ok(self.store(rows, progress).await?.commit().await?)
+    }
+
+    async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
+        let transaction = self.store(rows, &[]).await?;
+        transaction.batch_execute("SET CONSTRAINTS ALL IMMEDIATE").await?;
+        Ok(transaction.rollback().await?)
+    }
+
+    fn disconnect(&mut self) {
+        self.connection = None;
+    }
+}
+
+impl Postgres {
+    /// The open transaction with the rows and their progress.
+    async fn store(
+        &mut self,
+        rows: &[Row],
+        progress: &[Progress],
+    ) -> Result<Transaction<'_>, Failure> {
+        // The server does not notice that a client has left while it waits for a lock.
+        let limit =
+            format!("SET LOCAL statement_timeout = {}", self.timeout.as_millis().clamp(1, 1 << 30));
         let (client, target) = self.connected().await?;
         let transaction = client.transaction().await?;
+        transaction.batch_execute(&limit).await?;
         let advance = format!(
             "INSERT INTO {PROGRESS} AS p VALUES ($1, $2) ON CONFLICT (log) DO UPDATE SET seq = $2 WHERE p.seq = $3"
         );
@@ -98,19 +132,17 @@ impl Sink for Postgres {
             }
             Target::Sql(statement) => {
                 let prepared = transaction.prepare(&statement.text).await.map_err(unavailable)?;
-                let values =
-                    |row| statement.values(row).iter().map(cell).map(parameter).collect::<Vec<_>>();
+                let values = |row| {
+                    let typed = statement.values(row).into_iter().zip(prepared.params());
+                    typed.map(|(value, of)| parameter(text_for(&value, of))).collect::<Vec<_>>()
+                };
                 try_join_all(
                     rows.iter().map(|row| transaction.execute_raw(&prepared, values(row))),
                 )
                 .await?;
             }
         }
-        Ok(transaction.commit().await?)
-    }
-
-    fn disconnect(&mut self) {
-        self.connection = None;
+        Ok(transaction)
     }
 }
 
@@ -125,7 +157,7 @@ async fn copy(
     for row in &rows {
         for (index, (value, column)) in row.iter().zip(described.columns()).enumerate() {
             data.extend((index > 0).then_some(b'\t'));
-            match cell(value) {
+            match text_for(value, column.type_()) {
                 Some(text) => escape(&text_of(text, column.type_()), &mut data),
                 None => data.extend(b"\\N"),
             }
@@ -157,9 +189,19 @@ fn unavailable(error: tokio_postgres::Error) -> Failure {
 
 impl From<tokio_postgres::Error> for Failure {
     fn from(error: tokio_postgres::Error) -> Self {
-        // Data exceptions, violated constraints, and limits such as that of an index entry.
-        let class = error.code().and_then(|state| state.code().get(..2));
         let cause = error.source().map_or(error.to_string(), ToString::to_string);
-        Self::of(matches!(class, Some("22" | "23" | "54")), cause)
+        let Some(answer) = error.as_db_error() else { return Self::Unavailable(cause) };
+        // A missing partition has the code of a violated CHECK, but no constraint.
+        let lacks_partition =
+            *answer.code() == SqlState::CHECK_VIOLATION && answer.constraint().is_none();
+        match answer.code().code().get(..2) {
+            // Data exceptions, violated constraints, and limits such as that of an index entry.
+            Some("22" | "23" | "54") if !lacks_partition => Self::Rejected(cause),
+            // The connection, resources, a shutdown and the system.
+            Some("08" | "53" | "57" | "58") if *answer.code() != SqlState::QUERY_CANCELED => {
+                Self::Unavailable(cause)
+            }
+            _ => Self::Refused(cause),
+        }
     }
 }

@@ -14,7 +14,7 @@ const FIELDS_MAX: usize = 1_000;
 /// Its keys are the progress and each row's stream. Its arguments are the number of logs, each
 /// log with its old and new progress, and then each row's number of words and those words.
 ///
-/// A script is not rolled back, so it checks everything before its first write.
+/// A script is not rolled back, so it checks everything before its first write. Without logs it only checks.
 const SCRIPT: &str = r"
 local logs = tonumber(ARGV[1])
 for at = 2, logs * 3 + 1, 3 do
@@ -24,6 +24,7 @@ for row = 2, #KEYS do
   local kind = redis.call('TYPE', KEYS[row]).ok
   if KEYS[row] == KEYS[1] or (kind ~= 'stream' and kind ~= 'none') then return 'no stream' end
 end
+if logs == 0 then return 'done' end
 local at = logs * 3 + 2
 for row = 2, #KEYS do
   local words = tonumber(ARGV[at])
@@ -58,14 +59,28 @@ impl Redis {
             Some(connection) => connection,
             None => self.connector.connect().await.map_err(failed)?,
         };
-        command.query_async(self.connection.insert(connection)).await.map_err(failed)
+        let answer = command.query_async(self.connection.insert(connection)).await;
+        answer.map_err(|it| {
+            if it.code().is_some() { Failure::Refused(it.to_string()) } else { failed(it) }
+        })
     }
 }
 
 #[async_trait]
 impl Sink for Redis {
     async fn check(&mut self) -> Result<(), Failure> {
-        self.run(&redis::cmd("PING")).await
+        self.run::<()>(&redis::cmd("PING")).await?;
+        // An account need not be allowed to ask.
+        let info: String = self.run(&redis::cmd("INFO")).await.unwrap_or_default();
+        let unfit = [("role:slave", "a replica"), ("cluster_enabled:1", "part of a Redis Cluster")];
+        match unfit.iter().find(|(line, _)| info.lines().any(|it| it == *line)) {
+            Some((_, what)) => Err(Failure::Unavailable(format!("the server is {what}"))),
+            None => Ok(()),
+        }
+    }
+
+    async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
+        self.write(rows, &[]).await
     }
 
     async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {

@@ -32,6 +32,15 @@ pub trait Sink: Send {
     /// Stores rows, of which there may be none, and moves the progress of their logs.
     async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure>;
 
+    /// Whether [`Self::try_rows`] may be repeated, and followed by a write of the same rows.
+    fn can_rehearse(&self) -> bool {
+        true
+    }
+
+    /// Finds out whether rows can be stored, and moves no progress. It leaves nothing behind that a later
+    /// write would double, unless the sink cannot [rehearse](Self::can_rehearse): then the rows are stored.
+    async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure>;
+
     /// Drops the connection after a failure. The next call makes a new one.
     fn disconnect(&mut self) {}
 }
@@ -98,12 +107,23 @@ pub enum Failure {
     /// The content of at least one row can never be stored.
     #[error("{0}")]
     Rejected(String),
+    /// The server has answered with an error that a row may or may not have caused. The connection is intact.
+    #[error("{0}")]
+    Refused(String),
+    /// There was no answer in time. The rows may or may not be stored.
+    #[error("no answer within {0:?}")]
+    Late(Duration),
 }
 
 impl Failure {
     /// A rejection, or else unavailability.
     pub fn of(is_rejected: bool, cause: String) -> Self {
         if is_rejected { Self::Rejected(cause) } else { Self::Unavailable(cause) }
+    }
+
+    /// A server's error: a rejection, or else a refusal.
+    pub fn of_answer(is_rejected: bool, cause: String) -> Self {
+        if is_rejected { Self::Rejected(cause) } else { Self::Refused(cause) }
     }
 
     /// The failure for a progress other than [`Progress::after`].
@@ -117,8 +137,7 @@ pub async fn within<T>(
     time: Duration,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let late = || Failure::Unavailable(format!("no answer within {time:?}"));
-    tokio::time::timeout(time, work).await.map_err(|_| late())?
+    tokio::time::timeout(time, work).await.map_err(|_| Failure::Late(time))?
 }
 
 /// The columns of a sink: those of `columns`, or else the fields of its rows.
@@ -128,6 +147,11 @@ impl Columns {
     /// Parses the templates of `columns`.
     pub fn of(section: &SinkSection) -> Result<Self, String> {
         templates(&section.columns).map(Self)
+    }
+
+    /// The names in `columns`.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| name.as_str())
     }
 
     /// The columns of one row.

@@ -88,6 +88,26 @@ export function dataSuite() {
     await rowWith(page, 'speeding').waitFor({ state: 'detached' });
   });
 
+  it('lists, replays and discards a dead letter', async (t) => {
+    // The row has no topic, so the bridge never connects.
+    const client = await connect(t, mesh.regional, 'car-bridge');
+    await client.publishAsync('to/bridge', HOSTILE, { qos: 1 });
+    const page = await visit(t, 'sinks');
+    await link(page, 'Dead letters').click();
+    await showsAfterRefresh(page, 'bridge:city');
+    await assertNoMarkup(page);
+    await button(page, 'Replay').click();
+    await confirm(page, 'Replay');
+    await eventually(async () => {
+      const { items } = await api(mesh.regional, 'GET', 'dead-letters');
+      assert.equal(items[0]?.id, 2);
+    });
+    await page.reload();
+    await button(page, 'Discard').click();
+    await confirm(page, 'Discard');
+    await showsAfterRefresh(page, 'no dead letters');
+  });
+
   it('shows a failing sink with its lag, and queries the cloud tier', async (t) => {
     const client = await connect(t, mesh.regional, 'car-lake');
     await client.publishAsync('to/sink', '{}', { qos: 1 });

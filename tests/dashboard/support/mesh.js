@@ -67,6 +67,13 @@ secret_file = "${role}.secret"`,
 id = "configured"
 sql = 'SELECT * FROM "to/sink"'
 actions = [{ type = "sink", name = "warehouse" }]
+[[rules]]
+id = "unsendable"
+sql = 'SELECT payload FROM "to/bridge"'
+actions = [{ type = "bridge", name = "city" }]
+[[bridges]]
+name = "city"
+url = "tcp://127.0.0.1:1"
 `;
 
 export async function startMesh() {

@@ -46,7 +46,7 @@ fn an_imported_configuration_has_the_users_permissions_and_bridge_of_its_source(
     assert!(
         notes.starts_with("verge: mosquitto.conf:8: log_dest: not carried over")
             && notes.matches("mosquitto.conf:").count() == 1
-            && notes.contains("bridge.conf:4: topic: a message that the other broker retains"),
+            && !notes.contains("bridge.conf"),
         "{notes}"
     );
     let node =

@@ -76,6 +76,36 @@ fn a_backlog_drops_its_oldest_rows_at_its_bound_and_counts_them() {
 }
 
 #[test]
+fn a_row_that_a_webhook_keeps_refusing_waits_as_a_dead_letter_until_it_is_replayed() {
+    let site = Site::new();
+    let (is_known, taken) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
+    let (knows, seen) = (Arc::clone(&is_known), Arc::clone(&taken));
+    let service = web::serve(move |_, body| {
+        let is_taken = body != b"1" || knows.load(Ordering::Relaxed);
+        seen.lock().unwrap().extend(is_taken.then(|| body[0]));
+        (if is_taken { 204 } else { 404 }, Vec::new())
+    });
+    let toml = format!(
+        "[[webhooks]]\nname = 'w'\nurl = 'http://{service}/'\nbody = '${{payload}}'\n{}",
+        rule("r", "SELECT * FROM 't'", "{ type = 'webhook', name = 'w' }")
+    );
+    let mut node = configured(&site, site.node("hooks"), &toml).started();
+    let mut client = connected(&node, "client");
+    (1..=3).for_each(|number| send(&mut client, "t", &json!(number)));
+    until("later rows pass", || node.metric("verge_outbox_dead_letters", "webhook:w") == 1);
+    until("they are settled", || {
+        taken.lock().unwrap().len() == 2 && node.metric("verge_outbox_rows", "webhook:w") == 0
+    });
+    node.kill();
+    node.start();
+    assert!(node.ctl(["dead-letters"]).contains("HTTP status 404"));
+    is_known.store(true, Ordering::Relaxed);
+    node.ctl(["dead-letters", "replay", "webhook:w", "--all"]);
+    until("it is delivered", || taken.lock().unwrap().ends_with(b"1"));
+    assert_eq!(node.list("dead-letters").len(), 0);
+}
+
+#[test]
 fn a_bridge_exchanges_messages_with_mosquitto_without_a_loop() {
     let site = Site::new();
     let other = ports::free();

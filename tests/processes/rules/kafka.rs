@@ -41,29 +41,32 @@ pub(crate) fn with_topic() -> Server {
     server
 }
 
-#[test]
-fn sink() {
-    let site = Site::new();
-    let server = with_topic();
+/// The sink that writes to the topic `t` of a server, and of the other brokers of its cluster.
+pub(super) fn sink_of(server: Server, others: &[Server]) -> Subject {
+    let brokers: Vec<_> = others.iter().chain([&server]).map(|it| it.addr.to_string()).collect();
     let config = format!(
-        "type = 'kafka'\nbrokers = ['{}']\ntopic = 't'\nkey = '${{n}}'\nheaders = {{ number = '${{n}}' }}\n\
-         timeout = '6s'\noptions = {{ 'compression.type' = 'zstd' }}",
-        server.addr
+        "type = 'kafka'\nbrokers = {brokers:?}\ntopic = 't'\nkey = '${{n}}'\nheaders = {{ number = '${{n}}' }}\n\
+         timeout = '6s'\noptions = {{ 'compression.type' = 'zstd', partitioner = 'murmur2_random' }}"
     );
     let read = |server: &Server| lines(&python(server, READ));
-    contract(
-        &site,
-        Subject { server, config, poison: json!({"n": 0, "text": "x".repeat(1_200_000)}), read },
-    );
+    Subject { server, config, poison: json!({"n": 0, "text": "x".repeat(1_200_000)}), read }
+}
+
+#[test]
+fn sink() {
+    contract(&Site::new(), sink_of(with_topic(), &[]));
 }
 
 #[test]
 fn a_source_commits_offsets_only_after_a_node_has_the_commands() {
+    source_of(&with_topic());
+}
+
+pub(super) fn source_of(server: &Server) {
     let site = Site::new();
-    let server = with_topic();
     let produce = |records: &Value| {
         python(
-            &server,
+            server,
             &format!(
                 "p = k.Producer(server)\nfor key, value in {records}: p.produce('t', value, key)\nassert p.flush(20) == 0"
             ),
@@ -82,6 +85,10 @@ fn a_source_commits_offsets_only_after_a_node_has_the_commands() {
     assert_eq!(checked, "commands (source): ok\n");
     produce(&json!([["car", "1"], ["#", "no topic"]]));
     until("both are dealt with", || cloud.metric("verge_source_results_total", "rejected") == 1);
+    until("it is a dead letter", || cloud.list("dead-letters").len() == 1);
+    let replayed =
+        cloud.post("/api/v1/dead-letters/replay", &json!({"destination": "source:commands"}));
+    assert_eq!((&replayed["count"], &replayed["left"]), (&json!(0), &json!(1)), "{replayed}");
 
     // The node takes no custody of this one, and the cloud tier ends meanwhile.
     node.signal("STOP");

@@ -1,8 +1,11 @@
 //! SQL rules at real nodes, and their way to other systems.
 
 mod actions;
+mod apache_kafka;
 mod bench;
+mod bridges;
 mod delta;
+mod failover;
 pub(crate) mod kafka;
 mod management;
 mod mongodb;

@@ -42,7 +42,7 @@ impl Subject {
         numbers
     }
 
-    fn has_all_up_to(&self, last: u64) {
+    pub(super) fn has_all_up_to(&self, last: u64) {
         until("the last row has arrived", || self.numbers().last() == Some(&last));
         let numbers = self.numbers();
         assert!(numbers.iter().copied().eq(1..=last), "{} rows for {last}", numbers.len());
@@ -100,13 +100,20 @@ pub(super) fn contract(site: &Site, mut subject: Subject) {
         agent().post(format!("http://{}/api/v1/query", cloud.admin)).send_json(sql).unwrap();
     let letters = answer.body_mut().read_json::<Value>().unwrap()["rows"].take();
     assert_eq!(letters, json!([{"topic": "out", "has_reason": true}]));
+    let replayed = cloud.post("/api/v1/dead-letters/replay", &json!({"destination": "sink:out"}));
+    assert_eq!((&replayed["count"], &replayed["left"]), (&json!(0), &json!(1)), "{replayed}");
+    let id = cloud.list("dead-letters")[0]["id"].take();
+    cloud.post("/api/v1/dead-letters/discard", &json!({"destination": "sink:out", "ids": [id]}));
+    assert_eq!(cloud.list("dead-letters").len(), 0);
     assert!(!cloud.log().contains(PASSWORD));
 }
 
+pub(super) fn kills() -> usize {
+    std::env::var("VERGE_SINK_KILLS").map_or(4, |count| count.parse().unwrap())
+}
+
 /// Publishes the numbers after `last` exactly once each, and returns the last of them.
-pub(super) fn publish_through_kills(mut processes: [&mut Node; 2], mut last: u64) -> u64 {
-    let kills = std::env::var("VERGE_SINK_KILLS").map_or(4, |count| count.parse().unwrap());
-    let at = processes[0].mqtt;
+pub(super) fn publish_during(at: std::net::SocketAddr, mut last: u64, work: impl FnOnce()) -> u64 {
     let publisher = |is_over: &AtomicBool| {
         let mut client = Client::v5("vehicle");
         let mut deadline = None;
@@ -129,9 +136,14 @@ pub(super) fn publish_through_kills(mut processes: [&mut Node; 2], mut last: u64
         }
         last
     };
-    beside(publisher, || {
+    beside(publisher, work)
+}
+
+/// The same while a node and the cloud tier are killed in turn.
+pub(super) fn publish_through_kills(mut processes: [&mut Node; 2], last: u64) -> u64 {
+    publish_during(processes[0].mqtt, last, || {
         let mut rng = StdRng::seed_from_u64(49);
-        for kill in 0..kills {
+        for kill in 0..kills() {
             let written = |cloud: &Node| cloud.metric("verge_sink_rows_total", "\"out\"");
             let before = written(processes[1]);
             until("rows flow", || written(processes[1]) > before);
@@ -142,7 +154,7 @@ pub(super) fn publish_through_kills(mut processes: [&mut Node; 2], mut last: u64
     })
 }
 
-fn postgres(target: &str) -> Subject {
+pub(super) fn postgres(target: &str) -> Subject {
     let server = Server::postgres("CREATE TABLE t (n bigint NOT NULL, text text)");
     let url = format!("postgres://verge@{}/postgres", server.addr);
     Subject {
@@ -290,5 +302,30 @@ fn the_cloud_tier_answers_queries_within_limits() {
         "SELECT * FROM '/etc/passwd'",
     ] {
         assert_eq!(ask(json!({ "sql": sql })).0, 400, "{sql}");
+    }
+}
+
+#[test]
+fn dead_letters_are_replayed_once_when_their_cause_is_mended() {
+    let (site, subject) = (Site::new(), postgres("table = 't'"));
+    output_of(&mut subject.server.psql("ALTER TABLE t ADD CONSTRAINT odd CHECK (n % 2 = 1)"));
+    let toml = rule("r", "SELECT payload.n AS n FROM 'up'", "{ type = 'sink', name = 'out' }");
+    let node = configured(&site, site.mesh_node("origin", "rsu", &[]), &toml).started();
+    let toml = format!("[[sinks]]\nname = 'out'\n{}", subject.config);
+    let cloud =
+        configured(&site, site.cloud("cloud", &[&node]), &toml).env("SECRET", PASSWORD).started();
+    let mut car = connected(&node, "car");
+    (1..=7).for_each(|n| send(&mut car, "up", &json!({"n": n})));
+    until("the odd rows are stored", || subject.numbers() == [1, 3, 5, 7]);
+    let letters = node.get("/api/v1/dead-letters?node=cloud")["items"].take();
+    let letters = letters.as_array().unwrap();
+    assert_eq!(Vec::from_iter(letters.iter().map(|it| &it["row"]["n"])), [2, 4, 6]);
+
+    output_of(&mut subject.server.psql("ALTER TABLE t DROP CONSTRAINT odd"));
+    cloud.ctl(["dead-letters", "replay", "sink:out", letters[1]["id"].as_str().unwrap()]);
+    assert_eq!(subject.numbers(), [1, 3, 4, 5, 7]);
+    for _ in 0..2 {
+        cloud.ctl(["dead-letters", "replay", "sink:out", "--all"]);
+        subject.has_all_up_to(7);
     }
 }

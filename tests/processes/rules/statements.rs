@@ -219,3 +219,20 @@ fn denials_and_alarms_are_events() {
     other.kill();
     assert_eq!(next_row(&mut out), json!({"name": "member_down"}));
 }
+
+#[test]
+fn a_window_survives_an_orderly_restart() {
+    let site = Site::new();
+    let sql = "SELECT count(*) AS n FROM 't' \
+               GROUP BY tumbling('1s') WITH (time = payload.at, lateness = '12s')";
+    let toml = rule("r", sql, &republish("out"));
+    let mut node = configured(&site, site.node("windows"), &toml).started();
+    let mut reader = subscriber(&node, "reader", "out");
+    let report = json!({"at": std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1_000});
+    send(&mut reader, "t", &report);
+    assert!(node.terminate().success());
+    node.start();
+    reader.connect(node.mqtt);
+    send(&mut reader, "t", &report);
+    assert_eq!(next_row(&mut reader)["n"], 2);
+}

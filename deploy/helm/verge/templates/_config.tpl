@@ -75,6 +75,13 @@ log:
 node:
   role: regional
   data_dir: /var/lib/verge/data
+{{- if and .Values.cloud.enabled (gt (int .Values.cloud.replicas) 1) }}
+{{- if not (dig "lake" "dir" "" .Values.cloud.config) }}
+{{- fail "cloud.replicas: more than one need a shared lake: set cloud.config.lake.dir" }}
+{{- end }}
+uplink:
+  shared_lake: true
+{{- end }}
 listeners:
   {{- range $scheme, $listener := $clients.listeners }}
   {{- if $listener.enabled }}

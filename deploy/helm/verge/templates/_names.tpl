@@ -20,7 +20,7 @@ node{{ if .Values.cloud.enabled }} cloud{{ end }}
 {{- end }}
 
 {{- define "verge.replicas" -}}
-{{ ternary 1 (int .root.Values.node.replicas) (eq .tier "cloud") }}
+{{ int (default 1 (get .root.Values .tier).replicas) }}
 {{- end }}
 
 {{/* The pods of a tier, separated by spaces. */}}

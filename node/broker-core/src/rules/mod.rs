@@ -75,6 +75,8 @@ pub struct Ingress {
     pub source: Destination,
     /// The message.
     pub publication: Publication,
+    /// Its properties, but for those that `publication` has.
+    pub properties: verge_mqtt_proto::OwnedPublishProperties,
     /// Told whether it is in this node's custody.
     pub custody: Custody,
 }

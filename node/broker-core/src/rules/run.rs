@@ -114,9 +114,13 @@ impl<'a> Run<'a> {
     pub(crate) fn message(&mut self, message: &Message, sender: Option<Sender<'_>>) {
         let input = MessageInput { message, sender, node: &self.active.node, now: self.now.wall };
         let outer = std::mem::replace(&mut self.trace, TraceParent::of(message));
+        let source = self.source.clone().filter(|_| self.chain.is_empty());
+        let bridge = source.as_ref().and_then(|it| it.text().split_once(':')).map(|(_, name)| name);
         for rule in self.active.rules.rules() {
             let has_run = || self.chain.iter().any(|earlier| std::ptr::eq(*earlier, &**rule));
-            if rule.query().takes_topic(message.topic.as_str()) && !has_run() {
+            let is_selected = rule.query().takes_topic(message.topic.as_str())
+                || bridge.is_some_and(|name| rule.query().bridges().any(|it| it == name));
+            if is_selected && !has_run() {
                 self.apply(rule, rule.run(&input, self.now.wall.0));
             }
         }
@@ -207,7 +211,12 @@ impl<'a> Run<'a> {
     }
 
     /// Plans a message of `sender`, which is a rule, bridge or function, and runs the rules that select it.
-    pub(crate) fn publish(&mut self, sender: &str, publication: Publication) {
+    pub(crate) fn publish(
+        &mut self,
+        sender: &str,
+        publication: Publication,
+        others: OwnedPublishProperties,
+    ) {
         let Publication { topic, payload, qos, retain, expiry_secs, user_properties, skips_rules } =
             publication;
         let (shared, wall) = (self.shared, self.now.wall);
@@ -219,8 +228,7 @@ impl<'a> Run<'a> {
             .into_iter()
             .map(|(name, value)| (name.into(), value.into()))
             .chain(trace);
-        let properties =
-            OwnedPublishProperties { user_properties: pairs.collect(), ..<_>::default() };
+        let properties = OwnedPublishProperties { user_properties: pairs.collect(), ..others };
         let message = Message {
             id: shared.next_message_id(),
             publisher: [sender, RULE_PRINCIPAL].join("\0").into(),
@@ -263,7 +271,7 @@ impl<'a> Run<'a> {
 
     fn carry_out(&mut self, rule: &str, effect: Effect) -> Result<(), String> {
         match effect {
-            Effect::Publish(publication) => self.publish(rule, publication),
+            Effect::Publish(publication) => self.publish(rule, publication, <_>::default()),
             Effect::Log(row) => tracing::info!(rule, row, "rule output"),
             Effect::Call(name, row) => {
                 let function = self.active.functions.iter().find(|it| *it.name() == name);

@@ -1,4 +1,9 @@
 //! `POST /api/v1/query`: read-only SQL, within limits of time, memory and rows.
+//!
+//! The SQL engine bounds neither its stack nor most of its allocations, and cannot be interrupted while it
+//! plans. So the program runs each query in a process of its own ([`worker`]).
+
+pub(crate) mod worker;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +16,7 @@ use deltalake::arrow::json::writer::{JsonArray, WriterBuilder};
 use deltalake::datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use deltalake::datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use futures::StreamExt as _;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::Semaphore;
 use verge_lake::lake::Lake;
@@ -28,10 +33,12 @@ const AT_ONCE: usize = 2;
 /// The lake, for queries.
 pub(crate) struct Queries {
     lake: Lake,
+    /// How a worker finds the lake. Without it, queries run in this process.
+    for_workers: Option<String>,
     places: Semaphore,
 }
 
-#[derive(Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Question {
     sql: String,
@@ -40,8 +47,23 @@ pub(crate) struct Question {
 }
 
 impl Queries {
-    pub(crate) fn new(lake: Lake) -> Self {
-        Self { lake, places: Semaphore::new(AT_ONCE) }
+    /// `named` is the lake as it is configured.
+    pub(crate) fn new(lake: Lake, named: &str) -> Self {
+        let for_workers = worker::is_available().then(|| named.to_owned());
+        Self { lake, for_workers, places: Semaphore::new(AT_ONCE) }
+    }
+
+    async fn respond(&self, question: Question) -> Result<Vec<u8>, (StatusCode, String)> {
+        if let Some(lake) = &self.for_workers {
+            return worker::ask(lake, &question).await;
+        }
+        self.answer(question).await.map_err(|error| {
+            let is_sql = matches!(error, QueryError::Sql(_));
+            (
+                if is_sql { StatusCode::BAD_REQUEST } else { StatusCode::SERVICE_UNAVAILABLE },
+                error.to_string(),
+            )
+        })
     }
 
     /// `{"rows": […], "truncated": …}`
@@ -81,10 +103,9 @@ pub(crate) async fn query(
     let Ok(_place) = queries.places.try_acquire() else {
         return refusal(StatusCode::TOO_MANY_REQUESTS, format!("{AT_ONCE} queries are running"));
     };
-    match tokio::time::timeout(TIME_MAX, queries.answer(question)).await {
+    match tokio::time::timeout(TIME_MAX, queries.respond(question)).await {
         Ok(Ok(body)) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
-        Ok(Err(error @ QueryError::Sql(_))) => refusal(StatusCode::BAD_REQUEST, error.to_string()),
-        Ok(Err(error)) => refusal(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+        Ok(Err((status, cause))) => refusal(status, cause),
         Err(_) => refusal(StatusCode::GATEWAY_TIMEOUT, format!("no answer within {TIME_MAX:?}")),
     }
 }

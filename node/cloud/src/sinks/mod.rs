@@ -5,7 +5,7 @@
 //!
 //! | file | responsibility |
 //! |---|---|
-//! | `writer` | skips stored rows, and moves rejected ones to the dead-letter table |
+//! | `writer` | skips stored rows, and finds those that the sink does not take |
 //! | `task` | the uplink protocol of one sink |
 
 mod task;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Serialize;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use verge_broker_core::spans::Spans;
 use verge_config::dataflow::{SinkKind, SinkSection};
@@ -26,10 +26,14 @@ use verge_model::NodeKey;
 use verge_model::feature::MissingFeature;
 use verge_runtime::clock::Clock;
 use verge_runtime::files::Secret;
+use verge_runtime::supervise::supervise;
 use verge_service::admin::metrics::family;
 use verge_sinks::sink::Sink;
 
+use self::task::Inputs;
 use self::writer::Writer;
+use crate::leases::{self, Held};
+use crate::replay::Replayers;
 
 /// Frames that wait for one sink, and answers that wait for the mesh. A frame beyond it is dropped,
 /// and its node sends it again.
@@ -76,6 +80,7 @@ impl Sinks {
     pub(crate) fn start(
         sections: &[SinkSection],
         (lake, spans): (&DeltaSink, &Arc<Spans>),
+        (held, replayers): (&Held, &mut Replayers),
         clock: Clock,
     ) -> Result<Self, String> {
         let (mut inboxes, mut views, mut tasks) = (BTreeMap::new(), Vec::new(), JoinSet::new());
@@ -83,14 +88,33 @@ impl Sinks {
         for (index, section) in sections.iter().enumerate() {
             let (name, kind) = (section.name.clone(), section.kind.as_str());
             let (view, reader) = watch::channel(SinkView { name, kind, ..SinkView::default() });
-            let writer = Writer::new(
-                open(index, section, lake)?,
-                section,
-                (lake.clone(), Arc::clone(spans)),
-                view.clone(),
-            );
+            open(index, section, lake)?;
             let (inbox, frames) = mpsc::channel(FRAMES_MAX);
-            tasks.spawn(task::Task::new(section, writer, answer.clone(), view, clock).run(frames));
+            let replays = replayers.add(format!("{SINK_PREFIX}{}", section.name));
+            let gate = held.gate(&leases::of_sink(&section.name));
+            let inputs = Arc::new(Mutex::new(Inputs { frames, replays, gate }));
+            let parts =
+                (section.clone(), lake.clone(), Arc::clone(spans), answer.clone(), view.clone());
+            let start = move || {
+                let ((section, lake, spans, answer, view), inputs) =
+                    (parts.clone(), Arc::clone(&inputs));
+                async move {
+                    let writer = Writer::new(
+                        open(index, &section, &lake)?,
+                        &section,
+                        (lake, spans),
+                        view.clone(),
+                    );
+                    task::Task::new(&section, writer, answer, view, clock)
+                        .run(&mut *inputs.lock().await)
+                        .await;
+                    Ok(())
+                }
+            };
+            let report = move |cause| {
+                view.send_modify(|it| (it.failures, it.error) = (it.failures + 1, Some(cause)))
+            };
+            tasks.spawn(supervise(start, report));
             inboxes.insert(format!("{SINK_PREFIX}{}", section.name), inbox);
             views.push(reader);
         }

@@ -14,12 +14,23 @@ use verge_runtime::clock::Clock;
 
 use super::writer::Writer;
 use super::{Addressed, SinkView};
+use crate::leases::Gate;
+use crate::replay::Request;
 
 /// How often a sink that has failed is tried, while it has nothing to commit.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 
+/// What a task listens to. It outlives a task that panics.
+pub(super) struct Inputs {
+    pub(super) frames: mpsc::Receiver<Addressed>,
+    pub(super) replays: mpsc::Receiver<Request>,
+    pub(super) gate: Gate,
+}
+
 pub(super) struct Task {
     receiver: Receiver,
+    /// What a new receiver is made of.
+    settings: (ReceiverConfig, String),
     writer: Writer,
     answers: mpsc::Sender<Addressed>,
     view: watch::Sender<SinkView>,
@@ -41,35 +52,53 @@ impl Task {
             commit_rows_max: section.batch_rows_max as u64,
             ..ReceiverConfig::default()
         };
-        let receiver = Receiver::of_sink(config, format!("{SINK_PREFIX}{}", section.name));
-        Self { receiver, writer, answers, view, clock, offered: BTreeMap::new() }
+        let settings = (config, format!("{SINK_PREFIX}{}", section.name));
+        let receiver = Receiver::of_sink(settings.0, settings.1.clone());
+        Self { receiver, settings, writer, answers, view, clock, offered: BTreeMap::new() }
     }
 
-    pub(super) async fn run(mut self, mut frames: mpsc::Receiver<Addressed>) {
+    /// Without the lease it answers no node, since one acknowledgement is enough for a sink's rows.
+    pub(super) async fn run(mut self, Inputs { frames, replays, gate }: &mut Inputs) {
         self.writer.probe().await;
+        self.begin(gate);
         loop {
+            self.perform().await;
             let due = self.receiver.poll_timeout();
             let needs_probe = due.is_none() && self.view.borrow().error.is_some();
             let wake = self.clock.instant_of(due.unwrap_or(self.clock.now().mono + PROBE_EVERY));
             tokio::select! {
                 frame = frames.recv() => match frame {
-                    Some(frame) => self.take(frame),
+                    Some(frame) => self.take(frame, gate),
                     None => return,
+                },
+                () = gate.changed() => self.begin(gate),
+                Some((letters, answer)) = replays.recv() => if gate.is_open() {
+                    drop(answer.send(self.writer.replay(&letters).await));
                 },
                 () = sleep_until(wake.into()), if due.is_some() => {}
                 () = sleep_until(wake.into()), if needs_probe => self.writer.probe().await,
             }
             for _ in 0..frames.len() {
-                frames.try_recv().into_iter().for_each(|frame| self.take(frame));
+                frames.try_recv().into_iter().for_each(|frame| self.take(frame, gate));
             }
             self.receiver.handle_timeout(self.clock.now());
-            self.perform().await;
         }
     }
 
-    fn take(&mut self, (from, bytes): Addressed) {
-        if let Ok(Frame::Offer { stream, first, next, .. }) = Frame::decode(&bytes)
-            && stream.origin == from
+    /// Forgets what another process may have changed, and takes up what nodes have offered.
+    fn begin(&mut self, gate: &mut Gate) {
+        self.receiver = Receiver::of_sink(self.settings.0, self.settings.1.clone());
+        self.offered.clear();
+        self.writer.reset();
+        gate.offers().into_iter().for_each(|frame| self.take(frame, gate));
+    }
+
+    fn take(&mut self, (from, bytes): Addressed, gate: &mut Gate) {
+        let offer = gate.note(from, &bytes);
+        if !gate.is_open() {
+            return;
+        }
+        if let Some(Frame::Offer { stream, first, next, .. }) = offer
             && self.offered.len() < STREAMS_MAX
         {
             self.offered.insert(stream, (first, next));

@@ -1,6 +1,7 @@
 //! Writes the rows of logs to a store once each, and sets aside those that it rejects.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,15 +10,21 @@ use verge_broker_core::rules::RowSource;
 use verge_broker_core::spans::{Span, Spans, Step};
 use verge_config::dataflow::SinkSection;
 use verge_lake::delta::DeltaSink;
-use verge_lake::ingest::{StreamRows, TableWriter as _};
+use verge_lake::ingest::StreamRows;
 use verge_mesh_proto::uplink::StreamKey;
 use verge_model::{NodeId, UnixMillis};
+use verge_rules::delivery::{Outcome, Sieve};
 use verge_rules::{Value, codec};
-use verge_runtime::clock::wall;
-use verge_sinks::sink::{DEAD_LETTERS, Failure, Progress, Row, Sink, within};
+use verge_runtime::clock::{instant, wall};
+use verge_sinks::sink::{Failure, Progress, Row, Sink, within};
 use verge_storage::record::OutboxRecord;
 
 use super::SinkView;
+use crate::dead_letters::{self, Letter};
+use crate::replay::{REPLAY_TIME, Replayed};
+
+/// Least rows that are searched when a write has failed: later ones may show that the sink works.
+const SIFTED_MIN: usize = 4_096;
 
 pub(super) struct Writer {
     store: Box<dyn Sink>,
@@ -30,6 +37,11 @@ pub(super) struct Writer {
     view: watch::Sender<SinkView>,
     /// Each log's last stored row, and whether the store must be asked again after a failure.
     stored: BTreeMap<String, (u64, bool)>,
+    /// Rows beyond that which are dead letters, or were stored during a search.
+    settled: BTreeSet<(Arc<str>, u64)>,
+    /// The rows of one write: as configured, and at present. A timeout halves the latter.
+    rows_max: usize,
+    rows: usize,
 }
 
 impl Writer {
@@ -50,6 +62,9 @@ impl Writer {
             lake,
             view,
             stored: BTreeMap::new(),
+            settled: BTreeSet::new(),
+            rows_max: section.batch_rows_max.max(1),
+            rows: section.batch_rows_max.max(1),
         }
     }
 
@@ -82,33 +97,157 @@ impl Writer {
             rows.extend(new.map(|(seq, record)| self.row((index, stream, &log_id), *seq, record)));
             logs.push(log);
         }
-        // A rejected range is halved until its rejected rows stand alone. The order is kept.
-        let mut ranges = vec![&rows[..]];
-        while let Some(range) = ranges.pop().filter(|range| !range.is_empty()) {
-            match (self.write(range, range, &logs).await, range) {
-                (Ok(()), _) => self.view.send_modify(|view| view.rows += range.len() as u64),
-                (Err(Failure::Rejected(reason)), [row]) => {
-                    self.set_aside(&group[row.log], row, &reason).await?;
-                    self.write(&[], range, &logs).await?;
-                    self.view.send_modify(|view| view.rejected += 1);
+        let mut rest = &rows[..];
+        while !rest.is_empty() {
+            let (size, began) = (self.rows.min(rest.len()), instant());
+            match self.write(&rest[..size], &logs).await {
+                Ok(()) => {
+                    rest = &rest[size..];
+                    if size == self.rows && instant().duration_since(began) < self.timeout / 4 {
+                        self.rows = self.rows_max.min(size.saturating_mul(2));
+                    }
                 }
-                (Err(Failure::Rejected(_)), _) => {
-                    let (first, second) = range.split_at(range.len() / 2);
-                    ranges.extend([second, first]);
+                Err(failure @ Failure::Unavailable(_)) => return Err(failure),
+                // It may have been committed, so the next attempt begins by reading the progress.
+                Err(failure @ Failure::Late(_)) if size > 1 => {
+                    self.rows = size / 2;
+                    return Err(failure);
                 }
-                (Err(failure), _) => return Err(failure),
+                Err(failure) => {
+                    let end = rest.len().min(size.max(SIFTED_MIN));
+                    let rows = &rest[..end];
+                    self.find_fault((group, &logs), (rows, size), failure).await?;
+                }
             }
         }
         Ok(())
     }
 
-    /// Writes `rows`, and moves the progress past `covered`.
-    async fn write(
+    /// A write of the first `size` rows has failed. Settles those at fault, or makes the next write smaller.
+    async fn find_fault(
         &mut self,
-        rows: &[Row],
-        covered: &[Row],
-        logs: &[String],
+        (group, logs): (&[StreamRows], &[String]),
+        (rows, size): (&[Row], usize),
+        failure: Failure,
     ) -> Result<(), Failure> {
+        if let Failure::Late(_) = failure {
+            self.reset();
+            // If it was committed after all, the rows are read anew.
+            if self.last_stored(&logs[rows[0].log]).await? >= rows[0].seq {
+                return Err(failure);
+            }
+        }
+        let (open, before) = (self.unsettled(rows).into_owned(), self.settled.len());
+        let mut sieve = Sieve::new(open.len(), self.store.can_rehearse());
+        while let Some(range) = sieve.poll() {
+            let rows = &open[range];
+            let tried = async { readable(rows).map(|()| self.store.try_rows(rows))?.await };
+            sieve.handle(match within(self.timeout, tried).await {
+                Ok(()) => {
+                    if !self.store.can_rehearse() {
+                        self.note_stored(rows);
+                        self.settled.extend(rows.iter().map(id_of));
+                    }
+                    Outcome::Delivered
+                }
+                Err(Failure::Rejected(cause)) => Outcome::Rejected(cause),
+                Err(Failure::Refused(cause)) => Outcome::Failed(cause),
+                Err(failure) => {
+                    self.store.disconnect();
+                    self.show(Some(&failure));
+                    let is_late = matches!(failure, Failure::Late(_));
+                    (if is_late { Outcome::Failed } else { Outcome::Unavailable })(
+                        failure.to_string(),
+                    )
+                }
+            });
+        }
+        let (dead, waits) = sieve.finish();
+        let letters: Vec<_> = dead.into_iter().map(|(at, reason)| (&open[at], reason)).collect();
+        if let Some((_, reason)) = letters.first() {
+            let kept = letters.iter().filter_map(|(row, reason)| self.letter(row, reason, group));
+            let kept: Vec<Letter> = kept.collect();
+            let stored = dead_letters::store(&mut self.lake, &kept).await;
+            stored.map_err(|error| Failure::Unavailable(error.to_string()))?;
+            tracing::warn!(
+                sink = self.name,
+                rows = letters.len(),
+                reason,
+                "rows went to dead_letters"
+            );
+            self.settled.extend(letters.iter().map(|(row, _)| id_of(row)));
+            self.view.send_modify(|view| view.rejected += letters.len() as u64);
+        }
+        match waits {
+            Some(cause) => Err(Failure::Unavailable(cause)),
+            None if self.settled.len() > before => Ok(()),
+            None if size == 1 => Err(failure),
+            None => {
+                self.rows = size / 2;
+                Ok(())
+            }
+        }
+    }
+
+    fn letter(&self, row: &Row, reason: &str, group: &[StreamRows]) -> Option<Letter> {
+        let StreamRows { stream, origin, rows, .. } = &group[row.log];
+        let (_, record) = &rows[rows.binary_search_by_key(&row.seq, |(seq, _)| *seq).ok()?];
+        Some(Letter {
+            to: self.name.clone(),
+            origin: origin.clone(),
+            log_id: stream.log_id,
+            seq: row.seq,
+            stream: stream.stream,
+            rule: RowSource::parse(&record.client_id).rule.to_owned(),
+            made_at: record.published_at,
+            reason: reason.to_owned(),
+            row: row.value.clone(),
+            message: Some(record.id),
+        })
+    }
+
+    /// Writes dead letters again, and splits the writes that fail.
+    pub(super) async fn replay(&mut self, letters: &[Letter]) -> Replayed {
+        let (mut written, mut error, began) = (Vec::new(), None, instant());
+        let mut open: Vec<&[Letter]> = letters.chunks(self.rows).rev().collect();
+        while let Some(some) = open.pop().filter(|_| instant().duration_since(began) < REPLAY_TIME)
+        {
+            match self.write_letters(some).await {
+                Ok(()) => written.extend_from_slice(some),
+                Err(Failure::Rejected(_) | Failure::Refused(_)) if some.len() > 1 => {
+                    let (first, second) = some.split_at(some.len() / 2);
+                    open.extend([second, first]);
+                }
+                Err(Failure::Rejected(cause) | Failure::Refused(cause)) => error = Some(cause),
+                Err(failure) => {
+                    self.reset();
+                    return (written, Some(failure.to_string()));
+                }
+            }
+        }
+        (written, error)
+    }
+
+    /// The write has a progress of its own, so that repeating it after a crash stores nothing.
+    async fn write_letters(&mut self, letters: &[Letter]) -> Result<(), Failure> {
+        let row = |it: &Letter| {
+            let log = format!("{}/{:016x}", it.origin, it.log_id).into();
+            Row::new((0, log), it.seq, nanos_of(it.made_at, it.log_id, it.seq), it.row.clone())
+        };
+        let rows: Vec<Row> = letters.iter().map(row).collect();
+        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+        let hash = rows.iter().flat_map(|it| it.id().into_bytes()).fold(0xcbf2_9ce4_8422_2325, mix);
+        let log = format!("{}/replay/{hash:016x}", self.name);
+        readable(&rows)?;
+        if within(self.timeout, self.store.progress(&log)).await?.unwrap_or(0) == 0 {
+            within(self.timeout, self.store.write(&rows, &[Progress::new(log, 0, 1)])).await?;
+            self.note_stored(&rows);
+        }
+        Ok(())
+    }
+
+    /// Writes those of `covered` that are not settled, and moves the progress past all.
+    async fn write(&mut self, covered: &[Row], logs: &[String]) -> Result<(), Failure> {
         let step = |of_log: &[Row]| {
             let last = of_log.last()?;
             let log = logs[last.log].clone();
@@ -117,13 +256,29 @@ impl Writer {
         };
         let progress: Vec<Progress> =
             covered.chunk_by(|a, b| a.log == b.log).filter_map(step).collect();
-        if rows.iter().any(|row| !matches!(row.value, Value::Map(_))) {
-            return Err(Failure::Rejected("the row cannot be read".to_owned()));
-        }
-        within(self.timeout, self.store.write(rows, &progress)).await?;
-        self.record_spans(rows);
+        let rows = self.unsettled(covered);
+        readable(&rows)?;
+        within(self.timeout, self.store.write(&rows, &progress)).await?;
+        self.note_stored(&rows);
         self.stored.extend(progress.into_iter().map(|step| (step.log, (step.last, false))));
+        if !self.settled.is_empty() {
+            for row in covered {
+                self.settled.remove(&id_of(row));
+            }
+        }
         Ok(())
+    }
+
+    fn unsettled<'a>(&self, rows: &'a [Row]) -> Cow<'a, [Row]> {
+        if self.settled.is_empty() {
+            return rows.into();
+        }
+        rows.iter().filter(|row| !self.settled.contains(&id_of(row))).cloned().collect()
+    }
+
+    fn note_stored(&self, rows: &[Row]) {
+        self.view.send_modify(|view| view.rows += rows.len() as u64);
+        self.record_spans(rows);
     }
 
     fn record_spans(&self, rows: &[Row]) {
@@ -153,27 +308,6 @@ impl Writer {
         Ok(last)
     }
 
-    /// Adds a row to the dead-letter table, where its log's watermark keeps it from doubling.
-    async fn set_aside(
-        &mut self,
-        stream: &StreamRows,
-        row: &Row,
-        reason: &str,
-    ) -> Result<(), Failure> {
-        tracing::warn!(sink = self.name, reason, "a row was rejected; it goes to dead_letters");
-        let letter = Value::object([("reason", reason.into()), ("row", row.value.clone())]);
-        let found = stream.rows.iter().find(|(seq, _)| *seq == row.seq);
-        let rows = found.map(|(seq, record)| {
-            let (topic, payload) = (self.name.as_str().into(), codec::to_json(&letter).into());
-            let client_id = RowSource::parse(&record.client_id).rule.into();
-            (*seq, OutboxRecord { client_id, topic, payload, ..record.clone() })
-        });
-        let (origin, rows) = (stream.origin.clone(), rows.into_iter().collect());
-        let letters = StreamRows { stream: stream.stream, origin, after: 0, last: row.seq, rows };
-        let stored = self.lake.commit(DEAD_LETTERS, &[letters]).await;
-        stored.map(drop).map_err(|error| Failure::Unavailable(error.to_string()))
-    }
-
     fn row(
         &self,
         (log, stream, log_id): (usize, &StreamRows, &Arc<str>),
@@ -182,8 +316,7 @@ impl Writer {
     ) -> Row {
         let value =
             codec::from_msgpack(&record.payload).unwrap_or_else(|_| record.payload.clone().into());
-        let within_milli = stream.stream.log_id.wrapping_add(seq) % 1_000_000;
-        let nanos = record.published_at.0.saturating_mul(1_000_000).saturating_add(within_milli);
+        let nanos = nanos_of(record.published_at, stream.stream.log_id, seq);
         let trace = RowSource::parse(&record.client_id).trace;
         let mut row = Row::new((log, Arc::clone(log_id)), seq, nanos, value);
         row.trace = trace;
@@ -202,20 +335,41 @@ impl Writer {
     }
 
     fn note<T>(&mut self, outcome: Result<T, Failure>) -> Option<T> {
-        let error = outcome.as_ref().err().map(|it| verge_lake::lake::one_line(&it.to_string()));
+        self.show(outcome.as_ref().err());
+        outcome.inspect_err(|_| self.reset()).ok()
+    }
+
+    fn show(&self, failure: Option<&Failure>) {
+        let error = failure.map(|it| verge_lake::lake::one_line(&it.to_string()));
         if let Some(error) = &error {
             tracing::error!(
                 sink = self.name,
                 error,
                 "a sink has failed; its rows wait at the nodes"
             );
-            self.store.disconnect();
-            self.stored.values_mut().for_each(|(_, is_stale)| *is_stale = true);
         }
         self.view.send_modify(|view| {
             view.failures += u64::from(error.is_some());
             view.error = error;
         });
-        outcome.ok()
     }
+
+    /// After a failure, or a change of the lease, the connection and the progress are in doubt.
+    pub(super) fn reset(&mut self) {
+        self.store.disconnect();
+        self.stored.values_mut().for_each(|(_, is_stale)| *is_stale = true);
+    }
+}
+
+fn nanos_of(made_at: UnixMillis, log_id: u64, seq: u64) -> u64 {
+    made_at.0.saturating_mul(1_000_000).saturating_add(log_id.wrapping_add(seq) % 1_000_000)
+}
+
+fn id_of(row: &Row) -> (Arc<str>, u64) {
+    (Arc::clone(&row.log_id), row.seq)
+}
+
+fn readable(rows: &[Row]) -> Result<(), Failure> {
+    let are_maps = rows.iter().all(|row| matches!(row.value, Value::Map(_)));
+    are_maps.then_some(()).ok_or_else(|| Failure::Rejected("the row cannot be read".to_owned()))
 }

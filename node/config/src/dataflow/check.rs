@@ -70,6 +70,10 @@ fn webhook(section: &WebhookSection) -> Result<(), String> {
     endpoint(&section.url)?;
     templates("url", [&section.url])?;
     templates("body", [&section.body])?;
+    templates("order_key", [&section.order_key])?;
+    if !(1..=64).contains(&section.parallel) {
+        return Err("parallel: expected 1 to 64".to_owned());
+    }
     if let Some(name) =
         section.headers.keys().find(|it| it.parse::<ureq::http::HeaderName>().is_err())
     {
@@ -86,8 +90,21 @@ fn bridge(section: &BridgeSection) -> Result<(), String> {
     for filter in &section.subscribe {
         TopicFilter::parse(filter).map_err(|cause| format!("subscribe: {filter:?}: {cause}"))?;
     }
-    Publisher::compile(&section.outgoing())?;
-    Publisher::compile(&section.incoming()).map(drop).map_err(|cause| format!("local_{cause}"))
+    for it in &section.remap {
+        TopicFilter::parse(&it.filter)
+            .map_err(|cause| format!("remap: {:?}: {cause}", it.filter))?;
+    }
+    if section
+        .client_id
+        .as_ref()
+        .is_some_and(|it| it.is_empty() || it.replace("${node}", "").contains("${"))
+    {
+        return Err("client_id: expected a text whose only placeholder is ${node}".to_owned());
+    }
+    Publisher::compile_for_bridge(&section.outgoing())?;
+    Publisher::compile_for_bridge(&section.incoming())
+        .map(drop)
+        .map_err(|cause| format!("local_{cause}"))
 }
 
 fn sink(section: &SinkSection) -> Result<(), String> {

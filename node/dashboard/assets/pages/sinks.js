@@ -1,6 +1,6 @@
 // Sinks at the cloud tier, and the rows that wait for them at the nodes.
 
-import { get, ifMissing } from '../api.js';
+import { get, ifMissing, may } from '../api.js';
 import { fill, h, patch } from '../dom.js';
 import { bytes, count } from '../format.js';
 import { href } from '../links.js';
@@ -61,9 +61,12 @@ export function sinksPage(page) {
     ],
   });
   outbox.element.prepend(h('header', {}, h('h2', {}, 'Outbox of a node')));
+  const lead = 'Rows of rules wait in each node’s outbox until their destination has them.';
+  const letters =
+    may('operator') && h('a', { class: 'button', href: href('dead-letters') }, 'Dead letters');
   fill(
     root,
-    heading('Sinks', 'Rows of rules wait in each node’s outbox until their destination has them.'),
+    heading('Sinks', lead, letters),
     card('Sinks at the cloud tier', [errors.element, sinks.element], cloud),
     fullest,
     outbox.element,

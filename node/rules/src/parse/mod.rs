@@ -147,12 +147,16 @@ impl Parser<'_> {
             return self.tokens.expected("a topic filter in quotes");
         };
         let refuse = |cause: &str| Err(at(self.tokens.location(), &format!("{filter:?}: {cause}")));
+        let bridge = filter.strip_prefix(crate::query::BRIDGES);
+        let is_other_source = (filter.starts_with("$bridges/") || filter.starts_with("$sources/"))
+            && bridge.is_none_or(|name| crate::action::check_name(name).is_err());
         match TopicFilter::parse(&filter) {
             Err(error) => return refuse(&error.to_string()),
             Ok(parsed) if parsed.share().is_some() => return refuse("a rule is in no group"),
             Ok(_) if Event::is_topic(&filter) && Event::matching(&filter).next().is_none() => {
                 return refuse("no such event");
             }
+            Ok(_) if is_other_source => return refuse("expected $bridges/mqtt:NAME"),
             Ok(_) => self.tokens.advance(),
         }
         Ok(filter)

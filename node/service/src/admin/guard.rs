@@ -60,8 +60,14 @@ const OPERATOR_PATHS: [&str; 4] =
     ["/api/v1/bans", "/api/v1/clients", "/api/v1/drain", "/api/v1/topic-metrics"];
 
 /// The paths that send or show payloads. They need an operator, with any method.
-const MESSAGE_PATHS: [&str; 5] =
-    [FUNCTION_LOGS, "/api/v1/publish", "/api/v1/request", "/api/v1/subscribe", "/api/v1/traces"];
+const MESSAGE_PATHS: [&str; 6] = [
+    FUNCTION_LOGS,
+    "/api/v1/dead-letters",
+    "/api/v1/publish",
+    "/api/v1/request",
+    "/api/v1/subscribe",
+    "/api/v1/traces",
+];
 
 /// The logs of functions, which may quote payloads.
 pub(crate) const FUNCTION_LOGS: &str = "/api/v1/function-logs";

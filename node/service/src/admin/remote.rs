@@ -38,8 +38,9 @@ const SERVING_MAX: usize = 16;
 const QUERY_PATH: &str = "/api/v1/query";
 
 /// The lists that other nodes may read, below `/api/v1/`.
-const READS: [&str; 14] = [
+const READS: [&str; 15] = [
     "clients",
+    "dead-letters",
     "function-logs",
     "functions",
     "handovers",
@@ -207,10 +208,13 @@ impl Remote {
     }
 
     /// Without `admin.peers`, any member may read lists. Kicks, traces, logs and SQL are then for
-    /// the issuers, since a roadside unit may be stolen. Without issuers, only SQL is refused.
+    /// the issuers, since a roadside unit may be stolen. Without issuers, only SQL and dead letters are refused.
     fn admits(&self, from: &NodeId, method: &Method, path: &str) -> bool {
         if !self.peers.is_empty() {
             return self.peers.contains(from);
+        }
+        if path.starts_with("/api/v1/dead-letters") {
+            return self.is_dev || self.issuers.contains(from);
         }
         let shows_payloads =
             ["/api/v1/traces", super::guard::FUNCTION_LOGS].iter().any(|it| path.starts_with(it));
@@ -233,7 +237,11 @@ pub fn is_served(method: &Method, path: &str) -> bool {
     let list = path.strip_prefix("/api/v1/").and_then(|rest| rest.split('/').next());
     match *method {
         Method::GET => list.is_some_and(|list| READS.contains(&list)),
-        Method::POST => path == QUERY_PATH || (list == Some("clients") && path.ends_with("/kick")),
+        Method::POST => {
+            path == QUERY_PATH
+                || list == Some("dead-letters")
+                || (list == Some("clients") && path.ends_with("/kick"))
+        }
         Method::PUT | Method::DELETE => list == Some("traces"),
         _ => false,
     }

@@ -29,6 +29,10 @@ pub(in crate::admin) struct Message {
     pub(super) retain: bool,
     #[serde(default)]
     pub(super) properties: Properties,
+    /// They are refused, because a misspelt `payload` would remove a retained message.
+    #[serde(flatten, skip_serializing)]
+    #[schema(ignore)]
+    unknown: BTreeMap<String, serde::de::IgnoredAny>,
 }
 
 /// The properties of MQTT 5.0.
@@ -57,6 +61,10 @@ impl Message {
     /// # Errors
     /// The field that no PUBLISH can carry, and why.
     pub(super) fn encode(&self, packet_id: PacketId) -> Result<BytesMut, String> {
+        // EMQX ignores `clientid` too.
+        if let Some(name) = self.unknown.keys().find(|name| *name != "clientid") {
+            return Err(format!("unknown field {name:?}"));
+        }
         TopicName::parse(&self.topic).map_err(|error| format!("topic: {error}"))?;
         let qos = QoS::from_bits(self.qos).ok_or("qos: 0, 1 or 2")?;
         let payload = match self.payload_encoding {
@@ -118,6 +126,14 @@ impl From<&Publish<'_>> for Message {
                 .collect(),
         };
         let (topic, qos) = (publish.topic.to_owned(), publish.qos.bits());
-        Self { topic, payload, payload_encoding, qos, retain: publish.retain, properties }
+        Self {
+            topic,
+            payload,
+            payload_encoding,
+            qos,
+            retain: publish.retain,
+            properties,
+            unknown: BTreeMap::new(),
+        }
     }
 }

@@ -33,6 +33,8 @@ pub(super) struct Link {
     input: BytesMut,
     output: BytesMut,
     window: usize,
+    /// The largest packet that the node takes.
+    packet_bytes_max: usize,
     messages: VecDeque<Message>,
     /// The reason codes of PUBRECs whose PUBCOMP has not come.
     released: BTreeMap<u16, ReasonCode>,
@@ -79,7 +81,15 @@ impl Link {
         let stream = stream
             .map_err(|error| ApiError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()))?;
         let (input, output, messages, released) = <_>::default();
-        let mut this = Self { stream, input, output, window: 1, messages, released };
+        let mut this = Self {
+            stream,
+            input,
+            output,
+            window: 1,
+            packet_bytes_max: usize::MAX,
+            messages,
+            released,
+        };
         this.granted().await?;
         Ok(this)
     }
@@ -106,7 +116,12 @@ impl Link {
         packets: &[(BytesMut, bool)],
     ) -> (BTreeMap<usize, ReasonCode>, Option<ReasonCode>) {
         let (mut reasons, mut waiting) = (BTreeMap::new(), 0);
-        let mut packets = packets.iter().peekable();
+        // One that is too large would end the connection, and hide what became of the others.
+        let max = self.packet_bytes_max;
+        let too_large = packets.iter().enumerate().filter(|(_, it)| it.0.len() > max);
+        reasons.extend(too_large.map(|(place, _)| (place, ReasonCode::PacketTooLarge)));
+        let fitting: Vec<_> = packets.iter().filter(|it| it.0.len() <= max).collect();
+        let mut packets = fitting.into_iter().peekable();
         let mut is_pinged = false;
         loop {
             while let Some((bytes, is_acknowledged)) = packets.next_if(|_| waiting < self.window) {
@@ -184,6 +199,8 @@ impl Link {
             Packet::Connack(it) => {
                 self.window =
                     it.properties.receive_maximum.unwrap_or(u16::MAX).min(WINDOW_MAX).into();
+                self.packet_bytes_max =
+                    it.properties.maximum_packet_size.map_or(usize::MAX, |it| it as usize);
                 return Ok(Answer::Granted(it.reason));
             }
             Packet::Suback(it) => {

@@ -1,8 +1,6 @@
 //! Maps a Mosquitto `connection` to entries of `[[bridges]]` and `[[rules]]`.
 //!
-//! Outgoing topics become rules. Each pair of prefixes of incoming topics needs its own bridge.
-
-use std::collections::BTreeMap;
+//! Outgoing topics become rules, one for each run of topics with the same prefixes.
 
 use toml::{Table, toml};
 
@@ -74,6 +72,7 @@ impl Bridge {
                 );
                 set("secret_env", variable.into());
             }
+            "remote_clientid" | "clientid" => set("client_id", line.value.as_str().into()),
             "bridge_protocol_version" => set("mqtt5", (line.word() == "mqttv50").into()),
             "bridge_cafile" => set("ca_file", line.value.as_str().into()),
             "bridge_certfile" => set("cert", line.value.as_str().into()),
@@ -111,68 +110,41 @@ impl Bridge {
         let (scheme, port) =
             (if self.has_tls { "tls" } else { "tcp" }, if has_port { "" } else { ":1883" });
         self.keys.insert("url".into(), format!("{scheme}://{address}{port}").into());
-        let mut by_prefixes = BTreeMap::<_, Vec<&Topic>>::new();
-        for topic in &self.topics {
-            let key = (topic.remote.as_str(), topic.local.as_str());
-            by_prefixes.entry(key).or_default().push(topic);
-        }
-        for (place, ((remote, local), topics)) in by_prefixes.into_iter().enumerate() {
-            let name =
-                if place == 0 { self.name.clone() } else { format!("{}_{}", self.name, place + 1) };
-            let mut bridge = self.keys.clone();
-            bridge.insert("name".into(), name.as_str().into());
-            let incoming =
-                topics.iter().filter(|it| it.comes_in).map(|it| format!("{remote}{}", it.pattern));
-            bridge.insert("subscribe".into(), incoming.collect::<Vec<_>>().into());
-            for (key, prefix) in [("topic", remote), ("local_topic", local)]
-                .into_iter()
-                .filter(|it| !it.1.is_empty())
-            {
-                bridge.insert(
-                    key.into(),
-                    format!("{}${{topic}}", prefix.replace('$', "${$}")).into(),
-                );
+        let incoming: Vec<&Topic> = self.topics.iter().filter(|it| it.comes_in).collect();
+        let filters = incoming.iter().map(|it| it.filter(&it.remote));
+        self.keys.insert("subscribe".into(), filters.collect::<Vec<_>>().into());
+        // Mosquitto applies the first topic that matches and has a prefix.
+        let remap = incoming.iter().filter(|it| it.has_prefix()).map(|it| {
+            let (filter, remote, local) =
+                (it.filter(&it.remote), it.remote.as_str(), it.local.as_str());
+            toml! {
+                filter = filter
+                remote = remote
+                local = local
             }
-            if !remote.is_empty() {
-                bridge.insert("remote_prefix".into(), remote.into());
-            }
-            bridges.push(bridge);
-            rules.extend(outgoing(&name, local, &topics));
+        });
+        let remap: Vec<Table> = remap.collect();
+        if !remap.is_empty() {
+            self.keys.insert("remap".into(), remap.into());
         }
-        self.report_differences(report);
-    }
-
-    /// Mosquitto has one connection, on which no message returns. The result has several.
-    fn report_differences(&self, report: &mut Report) {
-        let incoming = || self.topics.iter().filter(|it| it.comes_in);
-        for topic in incoming() {
-            report.note(
-                &topic.line,
-                "a message that the other broker retains later is delivered here, but not retained",
-            );
+        self.keys.insert("name".into(), self.name.as_str().into());
+        let mut outgoing: Vec<&Topic> = self.topics.iter().filter(|it| it.goes_out).collect();
+        outgoing.sort_by_key(|it| !it.has_prefix());
+        let mut done = 0;
+        for (place, run) in
+            outgoing.chunk_by(|a, b| (&a.local, &a.remote) == (&b.local, &b.remote)).enumerate()
+        {
+            rules.push(rule((&self.name, place), run, &outgoing[..done]));
+            done += run.len();
         }
-        for out in self.topics.iter().filter(|it| it.goes_out) {
-            let is_apart = |it: &&Topic| (&it.local, &it.remote) != (&out.local, &out.remote);
-            if incoming()
-                .filter(is_apart)
-                .any(|it| overlap(&it.filter(&it.local), &out.filter(&out.local)))
-            {
-                report.refuse(
-                    &out.line,
-                    "it would send on what comes in under other prefixes, which can loop",
-                );
-            } else if out.filter(&out.local).starts_with('$') {
-                report.note(&out.line, "rules do not see $ topics, so it sends nothing");
-            } else if out.remote.starts_with('$') {
-                report.refuse(&out.line, "a bridge cannot publish to $ topics");
-            } else if incoming().any(|it| overlap(&it.filter(&it.remote), &out.filter(&out.remote)))
-            {
-                report.note(&out.line, "the other broker sends this node's messages back, so local subscribers get those twice");
+        for topic in self.topics.iter().filter(|it| it.filter(&it.local).starts_with("$SYS/")) {
+            if topic.comes_in {
+                report.refuse(&topic.line, "a bridge cannot publish to $SYS/: give a local prefix");
+            } else {
+                report.note(&topic.line, "rules do not see $SYS/ topics, so it sends nothing");
             }
         }
-        for topic in incoming().filter(|it| it.filter(&it.local).starts_with('$')) {
-            report.refuse(&topic.line, "a bridge cannot publish to $ topics");
-        }
+        bridges.push(self.keys);
     }
 }
 
@@ -188,27 +160,41 @@ fn overlap(one: &str, other: &str) -> bool {
     }
 }
 
-/// The rule that sends the outgoing ones of these topics, without their prefix.
-fn outgoing(bridge: &str, prefix: &str, topics: &[&Topic]) -> Option<Table> {
+/// The rule that sends these topics, which have the same prefixes, but for what `earlier` ones send.
+fn rule((bridge, place): (&str, usize), topics: &[&Topic], earlier: &[&Topic]) -> Table {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', "''"));
-    let filters =
-        topics.iter().filter(|it| it.goes_out).map(|it| quoted(&format!("{prefix}{}", it.pattern)));
-    let filters = Some(filters.collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty())?;
-    let topic = if prefix.is_empty() {
-        "topic".to_owned()
+    let Topic { local, remote, .. } = topics[0];
+    let filters: Vec<String> = topics.iter().map(|it| it.filter(local)).collect();
+    let mut topic = "topic".to_owned();
+    if !local.is_empty() {
+        topic = format!("rm_prefix({topic}, {})", quoted(local));
+    }
+    if !remote.is_empty() {
+        topic = format!("concat({}, {topic})", quoted(remote));
+    }
+    let taken = earlier.iter().map(|it| it.filter(&it.local));
+    let taken = taken.filter(|it| filters.iter().any(|filter| overlap(it, filter)));
+    let others: Vec<String> = taken.map(|it| format!("NOT (source =~ {})", quoted(&it))).collect();
+    let from = filters.iter().map(|it| quoted(it)).collect::<Vec<_>>().join(", ");
+    let fields = format!("{topic} AS topic, payload, flags, pub_props");
+    let sql = if others.is_empty() {
+        format!("SELECT {fields} FROM {from}")
     } else {
-        format!("rm_prefix(topic, {}) AS topic", quoted(prefix))
+        format!("SELECT topic AS source, {fields} FROM {from} WHERE {}", others.join(" AND "))
     };
-    let (id, sql) =
-        (format!("to_{bridge}"), format!("SELECT {topic}, payload, flags FROM {filters}"));
-    Some(toml! {
+    let id = if place == 0 { format!("to_{bridge}") } else { format!("to_{bridge}_{}", place + 1) };
+    toml! {
         id = id
         sql = sql
         actions = [{ type = "bridge", name = bridge }]
-    })
+    }
 }
 
 impl Topic {
+    fn has_prefix(&self) -> bool {
+        !(self.local.is_empty() && self.remote.is_empty())
+    }
+
     fn filter(&self, prefix: &str) -> String {
         format!("{prefix}{}", self.pattern)
     }

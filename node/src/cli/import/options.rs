@@ -8,7 +8,7 @@ use super::report::Report;
 const LOG: &str = "the node logs to standard error: see [log]";
 const STORE: &str = "every change is stored as it happens, in node.data_dir";
 const CIPHERS: &str = "the node has only cipher suites with forward secrecy and AEAD";
-const BRIDGE: &str = "a bridge keeps one persistent session open, under a ClientId of its own";
+const BRIDGE: &str = "a bridge keeps one persistent session open";
 const PLUGINS: &str = "plugins do not run here: see [[auth.chain]] and [[authz.sources]]";
 
 /// Options whose loss admits nobody, and what holds instead. A final `*` matches any end.
@@ -29,7 +29,6 @@ const HARMLESS: &[(&str, &str)] = &[
     ("bridge_tcp_*", ""),
     ("ciphers*", CIPHERS),
     ("cleansession", BRIDGE),
-    ("clientid", BRIDGE),
     ("connection_messages", LOG),
     ("dhparamfile", CIPHERS),
     ("disable_client_cert_date_checks", "the validity of certificates is always checked"),
@@ -47,7 +46,6 @@ const HARMLESS: &[(&str, &str)] = &[
     ("pid_file", ""),
     ("psk_file", "there is no TLS-PSK: use certificates"),
     ("queue_qos0_messages", "QoS 0 is never queued for an offline client"),
-    ("remote_clientid", BRIDGE),
     ("restart_timeout", ""),
     ("retain_expiry_interval", ""),
     ("retained_persistence", STORE),

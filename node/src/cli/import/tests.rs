@@ -93,7 +93,7 @@ fn security_a_protection_that_would_be_lost_stops_the_import_with_its_line() {
         format!("{asking}\n{asking}2"),
         format!("{asking}\n{asking}\ncrlfile r"),
         "connection up\naddress h\nbridge_psk 00".to_owned(),
-        "connection up\naddress h\ntopic # in 1 cmd/ s/cmd/\ntopic # out 1 \"\" s/".to_owned(),
+        "connection up\naddress h\ntopic $SYS/# in 1".to_owned(),
         "connection up\naddress h\nbridge_capath /etc/ours".to_owned(),
         "connection up\naddress h\nbridge_require_ocsp true".to_owned(),
     ] {

@@ -13,6 +13,7 @@ use verge_storage::Batch;
 
 use crate::shard::Shard;
 use crate::shard::api::SessionNo;
+use crate::shard::handover::state::Moves;
 use crate::shard::session::Session;
 use crate::shard::turn::Effect;
 
@@ -78,6 +79,21 @@ impl Received {
     /// The log for whose header its owner was still waiting.
     fn awaited(&self) -> Option<Claim> {
         self.before.filter(|_| !self.is_all() && self.ids.last() == Some(&0))
+    }
+}
+
+impl Moves {
+    /// Whether a segment was gathered for a silent node, and so has no packet identifiers.
+    ///
+    /// An owner that inherits such a segment is not told so. It goes by the name, which has the epoch
+    /// of a segment that does not answer, and by a header that has no identifiers and awaits none.
+    pub(super) fn stands_in_without_ids(&self, log: Claim) -> bool {
+        let Some(state) = self.fragments.get(&log) else { return false };
+        let is_empty = |it: &Received| it.ids.iter().all(|id| *id == 0) && it.is_last_word();
+        let mut others = self.fragments.iter().filter(|(other, _)| **other != log);
+        state.gathered
+            || state.received.as_deref().is_some_and(is_empty)
+                && others.any(|(other, it)| other.epoch == log.epoch && it.search.is_some())
     }
 }
 

@@ -47,7 +47,7 @@ impl Shard {
         let session = self.open_of(client).and_then(|no| self.sessions.get_mut(&no));
         let is_unserved = session.as_ref().is_some_and(|it| {
             // What was gathered has no packet ids, and its node gathers no more until it has ended.
-            let is_gathered = it.moving.fragments.get(&fragment).is_some_and(|it| it.gathered);
+            let is_gathered = it.moving.stands_in_without_ids(fragment);
             it.moving.claiming.is_some() || it.moving.doubt.ids_from.is_some() && !is_gathered
         });
         let Some(state) = session.and_then(|it| it.moving.fragment_mut(fragment)) else {

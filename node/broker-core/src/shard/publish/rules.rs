@@ -103,7 +103,7 @@ impl Shard {
 
     /// Publishes a message from a bridge. One that fails a validation is counted and dropped.
     pub(in crate::shard) fn take_ingress(&mut self, ingress: Ingress, now: Now) {
-        let Ingress { source, publication, custody } = ingress;
+        let Ingress { source, publication, properties, custody } = ingress;
         if self.shutting_down || self.shared.storage.is_refusing() {
             return custody.0(false);
         }
@@ -112,7 +112,7 @@ impl Shard {
         }
         let stored = self.with_run(now, |run| {
             run.source = Some(source.clone());
-            run.publish(source.text(), publication);
+            run.publish(source.text(), publication, properties);
         });
         if stored { self.turn.when_durable(Effect::Custody(custody)) } else { custody.0(true) }
     }

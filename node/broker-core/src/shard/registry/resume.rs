@@ -10,6 +10,7 @@ use verge_model::{Claim, ClientKey, Now};
 use crate::shard::api::{Answered, SessionNo};
 use crate::shard::handover::doubt::Resume;
 use crate::shard::registry::lookup::Lookup;
+use crate::shard::registry::unreachable::prefers_waiting;
 use crate::shard::{Shard, Timer};
 
 /// How soon replicas that did not answer are asked again.
@@ -65,8 +66,9 @@ impl Shard {
         now: Now,
     ) {
         let (again, is_cut_off) = (self.number(), self.peers.is_empty());
-        let (hold, is_any_silent) =
-            (self.config.handover_hold, self.shared.silences.latest().is_some());
+        let hold = self.config.handover_hold;
+        let is_any_silent =
+            self.shared.silences.latest().is_some() && !prefers_waiting(&self.config);
         let Some(resume) = self.resume_of(&client).filter(|it| it.ticket == Some(ticket)) else {
             return;
         };

@@ -141,7 +141,7 @@ impl Shard {
     }
 }
 
-fn prefers_waiting(config: &ShardConfig) -> bool {
+pub(super) fn prefers_waiting(config: &ShardConfig) -> bool {
     config.handover_unreachable_wait > WAIT_DEFAULT || config.terms.unreachable != Unreachable::Wait
 }
 

@@ -1,0 +1,426 @@
+//! Keeps a bridge's connection, sends rows over it as [`Lanes`] directs, and reports what comes in.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Buf as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
+use tokio::time::{sleep, timeout};
+use verge_client::SessionOptions;
+use verge_client::net::{Transport, open};
+use verge_model::{Millis, UnixMillis};
+use verge_mqtt_proto::{OwnedPublishProperties, PacketId, ReasonCode};
+use verge_rules::Value;
+use verge_rules::action::Publication;
+use verge_rules::delivery::{Lanes, Outcome, pause_after};
+use verge_runtime::clock::{instant, wall};
+
+use super::mapping::Outgoing;
+use super::protocol::{Event, Fault, Protocol, WINDOW};
+use super::{Bridge, REJECTIONS, TIMEOUT};
+
+/// The longest pause between attempts to connect.
+const RECONNECT_MAX: Duration = Duration::from_secs(4);
+
+/// No message is written behind so many bytes that wait for the transport.
+const OUTPUT_BYTES_MAX: usize = 64 << 10;
+
+/// Rows are taken while fewer than these, with fewer bytes, are not settled.
+const OPEN_MAX: (usize, usize) = (1_024, 16 << 20);
+
+/// Most rows that are sent beyond one that is not settled. A restart sends them again.
+const AHEAD_MAX: u64 = 65_536;
+
+type Opening = Pin<Box<dyn Future<Output = Result<Box<dyn Transport>, String>> + Send>>;
+
+/// What a bridge's task has to act on.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Report {
+    /// The broker has accepted the connection, or a row.
+    Working,
+    /// An attempt has failed, and will be repeated.
+    Failing(String),
+    /// The broker has a row.
+    Delivered(u64),
+    /// A row's message has expired before it could be sent.
+    Expired(u64),
+    /// A row is given up, and why.
+    Dead(u64, String),
+    /// A message to publish here and its other properties, or why it is skipped.
+    Received(Receipt, Result<Box<(Publication, OwnedPublishProperties)>, String>),
+    /// The broker has dropped the removed filters.
+    Unsubscribed,
+}
+
+/// What [`Exchange::acknowledge`] needs: the number of the connection, and the packet identifier.
+#[derive(Debug, Clone, Copy)]
+pub struct Receipt(u64, Option<PacketId>);
+
+/// The rows of a bridge that are not settled, and its connection.
+pub struct Exchange {
+    bridge: Arc<Bridge>,
+    options: SessionOptions,
+    filters: Vec<String>,
+    removed: Vec<String>,
+    lanes: Lanes,
+    rows: BTreeMap<u64, Outgoing>,
+    bytes: usize,
+    last: u64,
+    topics: RandomState,
+    state: State,
+    connections: u64,
+    /// Connections in a row that the broker did not accept, or that ended early.
+    failures: u32,
+    /// Whether the next CONNECT has the bridge flag.
+    is_flagged: bool,
+    /// A refused subscription is an error for as long as the connection lasts.
+    refusal: Option<String>,
+    reports: Vec<Report>,
+    start: Instant,
+}
+
+enum State {
+    /// It connects at this time, if there is anything to do.
+    Closed(Millis),
+    Opening(Opening),
+    Open(Box<Link>),
+}
+
+struct Link {
+    protocol: Protocol,
+    reader: ReadHalf<Box<dyn Transport>>,
+    writer: WriteHalf<Box<dyn Transport>>,
+    is_flushed: bool,
+    opened_at: Millis,
+    written_at: Millis,
+    /// When the transport last moved bytes, or an answer was first awaited.
+    active_at: Millis,
+    is_pinged: bool,
+}
+
+impl Exchange {
+    /// The exchange of a node. It pipelines rows, subscribes, and unsubscribes from `removed`.
+    #[must_use]
+    pub fn of_node(bridge: Arc<Bridge>, removed: Vec<String>) -> Self {
+        let (options, filters) = (bridge.node_options(), bridge.filters().to_vec());
+        Self { filters, removed, ..Self::new(bridge, options, true) }
+    }
+
+    /// The exchange of a source. It has one message of each topic in flight, so that a refusal
+    /// repeats no other.
+    #[must_use]
+    pub fn of_source(bridge: Arc<Bridge>, name: &str) -> Self {
+        let options = bridge.options(name);
+        Self::new(bridge, options, false)
+    }
+
+    fn new(bridge: Arc<Bridge>, options: SessionOptions, is_pipelined: bool) -> Self {
+        Self {
+            bridge,
+            options,
+            filters: Vec::new(),
+            removed: Vec::new(),
+            lanes: Lanes::over_one_connection(WINDOW.into(), is_pipelined),
+            rows: BTreeMap::new(),
+            bytes: 0,
+            last: 0,
+            topics: RandomState::new(),
+            state: State::Closed(Millis(0)),
+            connections: 0,
+            failures: 0,
+            is_flagged: true,
+            refusal: None,
+            reports: Vec::new(),
+            start: instant(),
+        }
+    }
+
+    /// Whether it takes more rows.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.rows.len() < OPEN_MAX.0
+            && self.bytes < OPEN_MAX.1
+            && self.first().is_none_or(|first| self.last - first < AHEAD_MAX)
+    }
+
+    /// The first row that is not settled.
+    #[must_use]
+    pub fn first(&self) -> Option<u64> {
+        self.lanes.first()
+    }
+
+    /// Whether the broker has accepted the present connection.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        matches!(&self.state, State::Open(link) if link.protocol.is_accepted())
+    }
+
+    /// Adds a row. Numbers ascend.
+    ///
+    /// # Errors
+    /// The templates give no valid message.
+    pub fn push(&mut self, id: u64, row: &Value, made_at: UnixMillis) -> Result<(), String> {
+        let outgoing = self.bridge.mapping.outward(row, made_at)?;
+        self.lanes.push(id, self.topics.hash_one(&outgoing.0.topic));
+        (self.last, self.bytes) = (id, self.bytes + outgoing.0.payload.len());
+        self.rows.insert(id, outgoing);
+        Ok(())
+    }
+
+    /// Acknowledges a message, unless its connection has ended. Call it in the order of arrival.
+    pub fn acknowledge(&mut self, Receipt(connection, id): Receipt) {
+        if let (State::Open(link), Some(id), true) =
+            (&mut self.state, id, connection == self.connections)
+            && let Err(fault) = link.protocol.acknowledge(id)
+        {
+            self.close(fault.to_string());
+        }
+    }
+
+    /// Ends the connection. The broker sends what was not acknowledged again.
+    pub fn close(&mut self, cause: String) {
+        let now = self.now();
+        let (mut rows, mut is_idle) = (Vec::new(), false);
+        if let State::Open(link) = &self.state {
+            rows.extend(link.protocol.in_flight());
+            is_idle = link.protocol.is_accepted() && !self.has_work();
+            if now.since(link.opened_at) > RECONNECT_MAX && link.protocol.is_accepted() {
+                self.failures = 0;
+            }
+        }
+        // Under 3.1.1 a broker can refuse a message only by closing.
+        let outcome = if rows.len() == 1 { Outcome::Failed } else { Outcome::Unavailable };
+        for row in rows {
+            self.settle(row, outcome(cause.clone()));
+        }
+        self.failures = self.failures.saturating_add(1);
+        self.state = State::Closed(now + pause_after(self.failures).min(RECONNECT_MAX));
+        self.reports.extend((!is_idle).then_some(Report::Failing(cause)));
+    }
+
+    /// Works until there is something to report. Dropping the future loses nothing.
+    pub async fn next(&mut self) -> Vec<Report> {
+        while self.reports.is_empty() {
+            if let Err(cause) = self.step().await {
+                self.close(cause);
+            }
+        }
+        std::mem::take(&mut self.reports)
+    }
+
+    fn has_work(&self) -> bool {
+        !(self.rows.is_empty() && self.filters.is_empty())
+    }
+
+    async fn step(&mut self) -> Result<(), String> {
+        let (now, has_work) = (self.now(), self.has_work());
+        match &mut self.state {
+            State::Closed(_) if !has_work => std::future::pending().await,
+            State::Closed(at) => {
+                sleep(at.since(now)).await;
+                let bridge = Arc::clone(&self.bridge);
+                self.state = State::Opening(Box::pin(async move {
+                    let opened = timeout(TIMEOUT, open(&bridge.address, &bridge.connect)).await;
+                    let opened = opened.map_err(|_| "no connection in time")?;
+                    opened.map(|(transport, _)| transport).map_err(|error| error.to_string())
+                }));
+            }
+            State::Opening(opening) => {
+                let (reader, writer) = tokio::io::split(opening.await?);
+                let protocol = Protocol::new(&self.options, self.is_flagged);
+                let (protocol, now) = (protocol.map_err(|it| it.to_string())?, self.now());
+                (self.connections, self.refusal) = (self.connections + 1, None);
+                self.state = State::Open(Box::new(Link {
+                    protocol,
+                    reader,
+                    writer,
+                    is_flushed: true,
+                    opened_at: now,
+                    written_at: now,
+                    active_at: now,
+                    is_pinged: false,
+                }));
+            }
+            State::Open(_) => {
+                let outcome = self.serve().await;
+                if let (Err(cause), false) = (&outcome, self.is_connected()) {
+                    self.note_not_accepted(cause);
+                }
+                return outcome;
+            }
+        }
+        Ok(())
+    }
+
+    /// A broker that does not know the bridge flag refuses the version, or just closes. So does one that
+    /// is stopping, so then the flag is left out only of every fourth attempt.
+    fn note_not_accepted(&mut self, cause: &str) {
+        let is_version =
+            cause == Fault::Refused(ReasonCode::UnsupportedProtocolVersion).to_string();
+        self.is_flagged = !(self.is_flagged && (is_version || self.failures % 4 == 2));
+    }
+
+    async fn serve(&mut self) -> Result<(), String> {
+        self.send_rows();
+        let (start, rows_due) = (self.start, self.lanes.poll_timeout());
+        let State::Open(link) = &mut self.state else { return Ok(()) };
+        if self.reports.is_empty() {
+            let rows_due = rows_due.filter(|_| link.has_room());
+            link.turn(rows_due, move || Millis(0) + instant().duration_since(start)).await?;
+        }
+        while let State::Open(link) = &mut self.state
+            && let Some(event) = link.protocol.poll().map_err(|it| it.to_string())?
+        {
+            self.handle(event).map_err(|it| it.to_string())?;
+        }
+        Ok(())
+    }
+
+    fn send_rows(&mut self) {
+        let (now, wall) = (self.now(), wall());
+        while let State::Open(link) = &mut self.state
+            && link.has_room()
+            && let Some(id) = self.lanes.poll(now)
+        {
+            let Some(message) = self.rows.get(&id).and_then(|row| row.at(wall)) else {
+                // It says nothing about the broker.
+                self.lanes.handle(id, (Outcome::Rejected(String::new()), None), now);
+                self.remove(id, Report::Expired(id));
+                continue;
+            };
+            if !link.awaits_answer() {
+                link.active_at = now;
+            }
+            if let Some(reason) = link.protocol.publish(id, &message) {
+                self.answered(id, reason);
+            }
+        }
+    }
+
+    fn handle(&mut self, event: Event) -> Result<(), Fault> {
+        match event {
+            Event::Accepted => {
+                if let State::Open(link) = &mut self.state {
+                    link.protocol.subscribe(&self.filters, &self.removed)?;
+                }
+                if !(self.is_flagged || self.options.version.is_v5() || self.filters.is_empty()) {
+                    let to = self.bridge.destination();
+                    tracing::warn!(%to, "connected without the bridge flag: the broker may echo messages");
+                }
+                self.reports.push(Report::Working);
+            }
+            Event::Answered(id, reason) => self.answered(id, reason),
+            Event::Received(id, message) => {
+                let local = message.and_then(|it| self.bridge.mapping.inward(it)).map(Box::new);
+                self.reports.push(Report::Received(Receipt(self.connections, id), local));
+            }
+            Event::Subscribed(refused) => {
+                self.refusal = refused.first().and_then(|(at, reason)| {
+                    Some(format!("subscribe: {:?}: {}", self.filters.get(*at)?, reason.name()))
+                });
+                self.reports.extend(self.refusal.clone().map(Report::Failing));
+            }
+            Event::Unsubscribed => {
+                self.removed.clear();
+                self.reports.push(Report::Unsubscribed);
+            }
+        }
+        Ok(())
+    }
+
+    fn answered(&mut self, id: u64, reason: ReasonCode) {
+        let cause = || reason.name().to_owned();
+        if !reason.is_error() {
+            self.reports.extend(self.refusal.is_none().then_some(Report::Working));
+            self.settle(id, Outcome::Delivered);
+        } else if REJECTIONS.contains(&reason) {
+            self.settle(id, Outcome::Rejected(cause()));
+        } else {
+            self.reports.push(Report::Failing(cause()));
+            self.settle(id, Outcome::Failed(cause()));
+        }
+    }
+
+    fn settle(&mut self, id: u64, outcome: Outcome) {
+        let (is_delivered, now) = (outcome == Outcome::Delivered, self.now());
+        let dead = self.lanes.handle(id, (outcome, None), now);
+        if is_delivered && !self.lanes.holds(id) {
+            self.remove(id, Report::Delivered(id));
+        }
+        if let Some((dead, reason)) = dead {
+            self.remove(dead, Report::Dead(dead, reason));
+        }
+    }
+
+    fn remove(&mut self, id: u64, report: Report) {
+        self.bytes -= self.rows.remove(&id).map_or(0, |row| row.0.payload.len());
+        self.reports.push(report);
+    }
+
+    fn now(&self) -> Millis {
+        Millis(0) + instant().duration_since(self.start)
+    }
+}
+
+impl Link {
+    fn has_room(&self) -> bool {
+        self.protocol.has_room() && self.protocol.output.len() < OUTPUT_BYTES_MAX
+    }
+
+    fn awaits_answer(&self) -> bool {
+        self.is_pinged || !self.protocol.is_accepted() || self.protocol.in_flight().len() > 0
+    }
+
+    /// Waits once for the transport, the keep alive, or `due`.
+    async fn turn(&mut self, due: Option<Millis>, now: impl Fn() -> Millis) -> Result<(), String> {
+        let keep_alive = Duration::from_secs(self.protocol.keep_alive_secs.into());
+        let ping_at = (!keep_alive.is_zero() && !self.is_pinged && self.protocol.is_accepted())
+            .then(|| self.written_at + keep_alive / 2);
+        let late_at = self.awaits_answer().then(|| self.active_at + TIMEOUT);
+        let wake = [due, ping_at, late_at].into_iter().flatten().min();
+        let Self { protocol: Protocol { input, output, .. }, reader, writer, is_flushed, .. } =
+            self;
+        let has_output = !(output.is_empty() && *is_flushed);
+        let outward = async {
+            if output.is_empty() {
+                writer.flush().await.map(|()| 0)
+            } else {
+                writer.write(output).await
+            }
+        };
+        input.reserve(16 << 10);
+        tokio::select! {
+            // After a pause of the caller, an answer that has come goes before its deadline.
+            biased;
+            written = outward, if has_output => {
+                let written = written.map_err(|error| error.to_string())?;
+                output.advance(written);
+                (*is_flushed, self.written_at) = (written == 0, now());
+                if !output.is_empty() {
+                    self.active_at = now();
+                }
+            }
+            read = reader.read_buf(input) => match read.map_err(|error| error.to_string())? {
+                0 => return Err("the broker has closed the connection".to_owned()),
+                _ => (self.active_at, self.is_pinged) = (now(), false),
+            },
+            () = sleep(wake.map_or(TIMEOUT, |wake| wake.since(now()))) => {
+                if late_at.is_some_and(|at| at <= now()) {
+                    return Err("no answer in time".to_owned());
+                }
+                if ping_at.is_some_and(|at| at <= now()) {
+                    if !self.awaits_answer() {
+                        self.active_at = now();
+                    }
+                    self.is_pinged = true;
+                    self.protocol.ping().map_err(|fault| fault.to_string())?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

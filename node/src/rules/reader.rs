@@ -1,0 +1,152 @@
+//! Reads the outbox stream of a webhook or a bridge, and settles its rows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::sleep;
+use verge_broker_core::rules::RowSource;
+use verge_broker_core::spans::TraceParent;
+use verge_connect::web::blocking;
+use verge_model::UnixMillis;
+use verge_rules::delivery::pause_after;
+use verge_rules::{Destination, Value, codec};
+use verge_storage::outbox_runs::Runs;
+use verge_storage::record::{OutboxRecord, Record as _};
+use verge_storage::{Batch, LogKey};
+
+use super::backlog::{Backlogs, Outbox};
+use super::dead_letters::Letter;
+
+/// How often a reader looks at its empty stream.
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// Most rows and bytes that are read at once.
+const PAGE: (usize, usize) = (256, 1 << 20);
+
+pub(super) struct Reader {
+    backlogs: Backlogs,
+    outbox: Outbox,
+    destination: Destination,
+    runs: Runs,
+    /// The first row that was not read, and the last that is settled.
+    next: u64,
+    settled: u64,
+    /// Dead letters that are not stored yet.
+    letters: Vec<(u64, Letter)>,
+    /// Failed attempts in a row.
+    failures: u32,
+}
+
+/// One row of a stream.
+pub(super) struct Row {
+    pub(super) seq: u64,
+    pub(super) value: Value,
+    pub(super) trace: Option<TraceParent>,
+    pub(super) made_at: UnixMillis,
+    /// As it is stored.
+    pub(super) bytes: Bytes,
+}
+
+impl Reader {
+    pub(super) fn new(
+        backlogs: Backlogs,
+        outbox: Outbox,
+        destination: Destination,
+    ) -> Result<Self, String> {
+        let runs = Runs::load(&*outbox.store).map_err(|error| error.to_string())?;
+        Ok(Self {
+            backlogs,
+            outbox,
+            destination,
+            runs,
+            next: 0,
+            settled: 0,
+            letters: Vec::new(),
+            failures: 0,
+        })
+    }
+
+    /// The next rows, without waiting for any. They are synced first, so that no number is given again
+    /// after a power failure. One that cannot be decoded becomes a dead letter.
+    pub(super) async fn page(&mut self) -> Result<Vec<Row>, String> {
+        let (store, from, log) = (Arc::clone(&self.outbox.store), self.next, self.log());
+        let read = move || {
+            let rows =
+                store.read_log(log, from.max(store.log_bounds(log)?.first), PAGE.0, PAGE.1)?;
+            if rows.is_empty() { Ok(rows) } else { store.sync().map(|()| rows) }
+        };
+        let mut rows = Vec::new();
+        for (seq, bytes) in blocking(move || read().map_err(|error| error.to_string())).await? {
+            let record = OutboxRecord::decode(&bytes).map_err(|error| error.to_string());
+            let trace = record.as_ref().ok().and_then(|it| RowSource::parse(&it.client_id).trace);
+            match record.and_then(|it| Ok((codec::from_msgpack(&it.payload)?, it.published_at))) {
+                Ok((value, made_at)) => rows.push(Row { seq, value, trace, made_at, bytes }),
+                Err(cause) => self.give_up((seq, bytes), cause),
+            }
+            self.next = seq + 1;
+        }
+        Ok(rows)
+    }
+
+    /// A row's id, which is the same whenever it is sent.
+    pub(super) fn id_of(&self, seq: u64) -> String {
+        let (node, stream) = (&self.outbox.store.identity().node_id, self.destination.stream());
+        format!("{node}/{:016x}/{stream}/{seq}", self.runs.log_id_of(stream, seq))
+    }
+
+    /// Makes a row a dead letter. [`Self::settle`] stores it.
+    pub(super) fn give_up(&mut self, (seq, row): (u64, Bytes), reason: String) {
+        self.letters.push((seq, Letter { reason, row }));
+    }
+
+    /// Deletes the rows that were read, but for those from `open` on, and stores the dead letters.
+    pub(super) async fn settle(&mut self, open: Option<u64>) -> Result<(), String> {
+        let upto = open.unwrap_or(self.next).saturating_sub(1);
+        if upto <= self.settled && self.letters.is_empty() {
+            return Ok(());
+        }
+        let (mut batch, to) = (Batch::new(), &self.destination);
+        let add = |(seq, letter): &(u64, Letter)| {
+            self.backlogs.dead_letters.add((to, *seq), letter, &mut batch)
+        };
+        let dropped: u64 = self.letters.iter().map(add).sum();
+        batch.trim(self.log(), upto);
+        self.outbox.commit(batch).await?;
+        let rows = self.letters.len() as u64;
+        if let Some((_, Letter { reason, .. })) = self.letters.first() {
+            tracing::warn!(%to, rows, reason, "rows became dead letters");
+        }
+        self.backlogs.change(to.stream(), |it| {
+            (it.rejected, it.dropped) = (it.rejected + rows, it.dropped + dropped)
+        });
+        self.settled = upto;
+        self.letters.clear();
+        Ok(())
+    }
+
+    /// An attempt has succeeded.
+    pub(super) fn note_success(&mut self) {
+        self.failures = 0;
+        self.backlogs.change(self.destination.stream(), |backlog| backlog.error = None);
+    }
+
+    /// Counts a failed attempt. It logs ever fewer of those that follow each other.
+    pub(super) fn note_failure(&mut self, cause: String) {
+        self.failures = self.failures.saturating_add(1);
+        if self.failures.is_power_of_two() {
+            tracing::warn!(to = %self.destination, cause, "an attempt has failed, and will be repeated");
+        }
+        self.backlogs.note_failure(&self.destination, cause);
+    }
+
+    /// Counts a failed attempt, and waits for the next.
+    pub(super) async fn back_off(&mut self, cause: String) {
+        self.note_failure(cause);
+        sleep(pause_after(self.failures)).await;
+    }
+
+    fn log(&self) -> LogKey {
+        LogKey::Outbox { stream: self.destination.stream() }
+    }
+}

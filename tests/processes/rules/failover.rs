@@ -1,0 +1,90 @@
+//! Two processes of the cloud tier with one configuration take over from each other.
+
+use serde_json::json;
+
+use super::sinks::{Subject, postgres, publish_during};
+use super::{configured, rule};
+use crate::node::{Node, agent};
+use crate::servers::PASSWORD;
+use crate::site::Site;
+use crate::time::{millis, pause, until};
+
+/// A node whose topic `up` goes to the lake and to the sink `out`, and two processes that have that sink.
+pub(super) fn started(site: &Site, sink: &str, shared_lake: bool) -> (Node, [Node; 2]) {
+    let sql = "SELECT payload.n AS n, payload.text AS text FROM 'up'";
+    let toml = format!(
+        "[uplink]\nselect = ['up']\nlinger = '20ms'\nshared_lake = {shared_lake}\n{}",
+        rule("r", sql, "{ type = 'sink', name = 'out' }")
+    );
+    let node = configured(site, site.mesh_node("origin", "rsu", &[]), &toml).started();
+    let toml = format!("[[sinks]]\nname = 'out'\n{sink}");
+    let cloud = |name| configured(site, site.cloud(name, &[&node]), &toml).env("SECRET", PASSWORD);
+    let clouds = ["cloud-a", "cloud-b"].map(|name| cloud(name).started());
+    (node, clouds)
+}
+
+/// Waits until exactly one process holds a lease, and returns its place.
+pub(super) fn holder(clouds: &[Node; 2], lease: &str) -> usize {
+    let mut held = [0; 2];
+    until("one process holds the lease", || {
+        held = clouds.each_ref().map(|it| it.metric("verge_cloud_lease_held", lease));
+        held[0] != held[1]
+    });
+    usize::from(held[1] == 1)
+}
+
+pub(super) fn writes(cloud: &Node) {
+    let before = cloud.metric("verge_sink_rows_total", "out");
+    until("it writes rows", || cloud.metric("verge_sink_rows_total", "out") > before);
+}
+
+fn waiting(node: &Node) -> u64 {
+    node.metric("verge_outbox_rows", "") + node.metric("verge_uplink_rows", "")
+}
+
+fn has_all(subject: &Subject, cloud: &Node, last: u64) {
+    subject.has_all_up_to(last);
+    let sql =
+        json!({"sql": "SELECT count(*) AS n, count(DISTINCT json) AS different FROM messages"});
+    until("the lake has each message once", || {
+        let url = format!("http://{}/api/v1/query", cloud.admin);
+        let answer: serde_json::Value =
+            agent().post(url).send_json(&sql).unwrap().body_mut().read_json().unwrap();
+        pause(millis(200));
+        answer["rows"] == json!([{"n": last, "different": last}])
+    });
+}
+
+#[test]
+fn a_standby_takes_over_from_a_process_that_is_killed_or_paused() {
+    let (site, subject) = (Site::new(), postgres("table = 't'"));
+    let (node, mut clouds) = started(&site, &subject.config, true);
+    let last = publish_during(node.mqtt, 0, || {
+        let first = holder(&clouds, "sink-out");
+        writes(&clouds[first]);
+        clouds[first].signal("STOP");
+        writes(&clouds[1 - first]);
+        // It wakes with rows in hand, and believes that it holds the lease.
+        clouds[first].signal("CONT");
+        pause(millis(1_000));
+        clouds[1 - first].kill();
+        writes(&clouds[first]);
+        clouds.swap(0, first);
+    });
+    has_all(&subject, &clouds[0], last);
+    until("no row waits for the dead process", || waiting(&node) == 0);
+}
+
+#[test]
+fn a_standby_acknowledges_what_the_holder_has_stored() {
+    let (site, subject) = (Site::new(), postgres("table = 't'"));
+    let (node, clouds) = started(&site, &subject.config, false);
+    let last = publish_during(node.mqtt, 0, || {
+        until("the leases are shared out", || {
+            holder(&clouds, "lake") != holder(&clouds, "sink-out")
+        });
+        writes(&clouds[holder(&clouds, "sink-out")]);
+    });
+    has_all(&subject, &clouds[0], last);
+    until("the node deletes its rows", || waiting(&node) == 0);
+}
