@@ -216,7 +216,7 @@ groups:
         expr: increase(verge_outbox_rejected_rows_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.destination }} rejected rows of {{ $labels.instance }}, and they are lost."
+          summary: "{{ $labels.destination }} rejected rows of {{ $labels.instance }}; they are dead letters."
 
   - name: verge-cloud
     rules:

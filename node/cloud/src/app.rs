@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 use verge_config::Config;
 use verge_lake::commit;
 use verge_lake::delta::DeltaSink;
@@ -62,6 +63,7 @@ pub struct App {
     stop_tasks: watch::Sender<bool>,
     upkeep: tokio::task::JoinHandle<()>,
     keeper: tokio::task::JoinHandle<()>,
+    consumers: JoinSet<()>,
     disk_watch: tokio::task::JoinHandle<()>,
 }
 
@@ -140,9 +142,15 @@ impl App {
         let (remote, inbox) =
             Remote::new(&config, Box::new(move |to, frame| drop(respond.try_send((to, frame)))));
         let server = server.with_remote(remote);
+        let mut consumers = JoinSet::new();
         let extras = Extras {
             sinks: sinks.views.clone(),
-            sources: start_sources(&config, &sink, &mut replayers)?,
+            sources: start_sources(
+                &config,
+                &sink,
+                (&mut replayers, &tasks_stopped),
+                &mut consumers,
+            )?,
             held: held.clone(),
             dead_letters: admin::dead_letters::routes(sink.clone(), replayers),
             queries: Some(Arc::new(Queries::new(lake, &config.lake.dir))),
@@ -171,6 +179,7 @@ impl App {
             stop_tasks,
             upkeep,
             keeper,
+            consumers,
             disk_watch,
         })
     }
@@ -193,8 +202,18 @@ impl App {
     /// # Errors
     /// Something failed that only a restart mends.
     pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), UplinksError> {
-        let Self { config, uplinks, ready, writer, stop_tasks, upkeep, keeper, disk_watch, .. } =
-            self;
+        let Self {
+            config,
+            uplinks,
+            ready,
+            writer,
+            stop_tasks,
+            upkeep,
+            keeper,
+            consumers,
+            disk_watch,
+            ..
+        } = self;
         let mut stopped = stop.clone();
         tokio::spawn(async move {
             let _ = stopped.wait_for(|stop| *stop).await;
@@ -203,7 +222,10 @@ impl App {
         let outcome = uplinks.run(stop, config.shutdown.deadline.0.0).await;
         stop_tasks.send_replace(true);
         let _ = disk_watch.await;
-        let _ = tokio::time::timeout(UPKEEP_STOP_WAIT, keeper).await;
+        let _ = tokio::time::timeout(UPKEEP_STOP_WAIT, async {
+            tokio::join!(keeper, consumers.join_all())
+        })
+        .await;
         if tokio::time::timeout(UPKEEP_STOP_WAIT, upkeep).await.is_err() {
             tracing::info!("upkeep was interrupted; it resumes at the next start");
         }
@@ -213,15 +235,16 @@ impl App {
     }
 }
 
-/// Starts the Kafka sources. They run for as long as their state can be asked for.
-#[allow(unused_variables, reason = "only Kafka sources need the lake and the replayers")]
+/// Starts the Kafka sources. Their tasks join `consumers`.
+#[allow(unused_variables, reason = "only Kafka sources need most of them")]
 fn start_sources(
     config: &Config,
     lake: &DeltaSink,
-    replayers: &mut Replayers,
+    inputs: (&mut Replayers, &watch::Receiver<bool>),
+    consumers: &mut JoinSet<()>,
 ) -> Result<Option<Arc<dyn SourceViews>>, String> {
     #[cfg(feature = "kafka")]
-    let views = crate::sources::Sources::start(config, lake, replayers)
+    let views = crate::sources::Sources::start(config, lake, inputs, consumers)
         .map(|it| Some(Arc::new(it) as Arc<dyn SourceViews>));
     #[cfg(not(feature = "kafka"))]
     let views = config.sources.first().map_or(Ok(None), |_| {

@@ -15,7 +15,7 @@ use rdkafka::consumer::{CommitMode, Consumer as _, StreamConsumer};
 use rdkafka::error::KafkaError;
 use rdkafka::message::{BorrowedMessage, Headers as _};
 use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use verge_config::Config;
@@ -72,7 +72,7 @@ struct Taken {
     row: Value,
 }
 
-/// The running sources. Dropping it ends them.
+/// The state of the sources, and the tasks that replay their dead letters.
 pub(crate) struct Sources {
     all: Vec<Arc<Source>>,
     _tasks: JoinSet<()>,
@@ -82,14 +82,16 @@ impl Sources {
     pub(crate) fn start(
         config: &Config,
         lake: &DeltaSink,
-        replayers: &mut Replayers,
+        (replayers, stop): (&mut Replayers, &watch::Receiver<bool>),
+        consumers: &mut JoinSet<()>,
     ) -> Result<Self, String> {
         let (mut all, mut tasks) = (Vec::new(), JoinSet::new());
         for (index, section) in config.sources.iter().enumerate() {
             let source = Arc::new(Source::new(&format!("sources[{index}]"), section, config)?);
             let (running, failing, lake) = (Arc::clone(&source), Arc::clone(&source), lake.clone());
-            let start = move || Arc::clone(&running).forward(lake.clone());
-            tasks.spawn(supervise(start, move |cause| failing.note_failure(&cause)));
+            let stop = stop.clone();
+            let start = move || Arc::clone(&running).forward(lake.clone(), stop.clone());
+            consumers.spawn(supervise(start, move |cause| failing.note_failure(&cause)));
             tasks.spawn(Arc::clone(&source).replay(replayers.add(source.destination())));
             all.push(source);
         }
@@ -170,8 +172,12 @@ impl Source {
         missing.map_or(Ok(()), |name| Err(format!("Kafka shows no topic {name:?}")))
     }
 
-    /// Ends only with an error that the consumer does not recover from.
-    async fn forward(self: Arc<Self>, mut lake: DeltaSink) -> Result<(), String> {
+    /// Ends at `stop`, and leaves its group, or with an error that the consumer does not recover from.
+    async fn forward(
+        self: Arc<Self>,
+        mut lake: DeltaSink,
+        mut stop: watch::Receiver<bool>,
+    ) -> Result<(), String> {
         let failed = |error: KafkaError| error.to_string();
         let consumer: StreamConsumer = self.client.create().map_err(failed)?;
         let topics: Vec<&str> = self.section.topics.iter().map(String::as_str).collect();
@@ -183,6 +189,7 @@ impl Source {
             let mut reports = Vec::new();
             let takes = exchange.has_room() && (exchange.is_connected() || taken.is_empty());
             tokio::select! {
+                _ = stop.wait_for(|stop| *stop) => break,
                 some = exchange.next() => reports = some,
                 first = records.next(), if takes => {
                     let ready = std::iter::from_fn(|| records.next().now_or_never().flatten());
@@ -208,6 +215,9 @@ impl Source {
             let open = taken.split_off(&exchange.first().unwrap_or(u64::MAX));
             commit(&consumer, std::mem::replace(&mut taken, open)).map_err(failed)?;
         }
+        drop(records);
+        let closed = tokio::task::spawn_blocking(move || drop(consumer)).await;
+        closed.map_err(|error| error.to_string())
     }
 
     /// Counts a report, and returns the dead letter that it makes.

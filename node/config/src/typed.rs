@@ -72,6 +72,10 @@ pub(crate) fn complaint(
         Kind::Network => parsed(is_text, r#"a network, such as "10.0.0.0/8""#),
         Kind::Position => parsed(is_text, r#""LAT,LON" or [LAT, LON], in degrees"#),
         Kind::Scope => parsed(is_text, "node, region, mesh or radius:METRES"),
+        Kind::List(Kind::Map) if error.to_string().contains(" field `") => parsed(true, ""),
+        Kind::List(Kind::Map) => {
+            r#"expected a list of tables of texts, such as [{ name = "value" }]"#.to_owned()
+        }
         Kind::List(_) => {
             let all_text = value.as_array().is_some_and(|items| items.iter().all(Value::is_string));
             parsed(all_text, r#"a list of texts in quotes, such as ["a", "b"]"#)

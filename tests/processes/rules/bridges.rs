@@ -81,8 +81,11 @@ fn an_imported_bridge_carries_what_mosquitto_carries() {
                  topic $aws/up out 1\ntopic $aws/down in 1\n"
             );
             if !is_verge {
-                let _near = mosquitto(&site, near, &format!("allow_duplicate_messages false\n{bridge}"));
-                return exchanged(near, far);
+                let _near = mosquitto(&site, near, &bridge);
+                let mut got = exchanged(near, far);
+                // Mosquitto sends a message once for each topic that matches it, and a node once.
+                got[1].dedup_by(|one, other| one == other && one.starts_with("special/"));
+                return got;
             }
             std::fs::write(site.path("old.conf"), listener(near) + &bridge).unwrap();
             let toml = output_of(&mut site.verge(["import", "mosquitto", "old.conf"]));

@@ -323,12 +323,14 @@ fn a_sliding_window_counts_an_input_in_every_window_that_holds_it() {
 
 #[test]
 fn windows_refuse_new_keys_at_their_limit() {
-    let sql = "SELECT payload.v, count(*) AS n FROM 't' GROUP BY payload.k, tumbling('1s')";
+    let sql = "SELECT payload.v, count(*) AS n FROM 't' GROUP BY payload.k, tumbling('1s') WITH (memory = '1MiB')";
     let query = Query::compile(sql, &Schemas::default()).unwrap();
-    let refused = (0..10_005).filter(|key| feed(&query, 0, &json!({"k": key})).is_err()).count();
-    assert_eq!((refused, feed(&query, 0, &json!({"k": 0}))), (5, Ok(())));
-    assert_eq!(query.close(NOW + 1_000).len(), 10_000);
-    assert!(feed(&query, 1_000, &json!({"k": "x".repeat(15 << 20)})).is_err());
+    let taken = (0..10_000).take_while(|key| feed(&query, 0, &json!({"k": key})).is_ok()).count();
+    assert!((500..5_000).contains(&taken), "{taken}");
+    assert!(feed(&query, 0, &json!({"k": 10_000})).is_err());
+    assert_eq!(feed(&query, 0, &json!({"k": 0})), Ok(()));
+    assert_eq!(query.close(NOW + 1_000).len(), taken);
+    assert!(feed(&query, 1_000, &json!({"k": "x".repeat(1 << 20)})).is_err());
     assert_eq!(feed(&query, 1_000, &json!({"k": 20_000})), Ok(()));
 }
 
