@@ -48,6 +48,8 @@ pub enum UplinkOutput {
 pub struct RowsRead {
     stream: u16,
     peer: NodeKey,
+    /// The first row of the run that was read.
+    run: u64,
     from: u64,
     rows: Option<EncodedRows>,
 }
@@ -168,7 +170,7 @@ impl Uplink {
     /// Rows that were asked for were read.
     pub fn handle_rows(&mut self, read: RowsRead, now: Now) {
         if let Some(Some(stream)) = self.streams.get_mut(&read.stream) {
-            stream.handle_rows((read.peer, read.from), read.rows, now);
+            stream.handle_rows((read.peer, read.run, read.from), read.rows, now);
         }
     }
 
@@ -197,7 +199,7 @@ impl Uplink {
     pub fn poll_output(&mut self) -> Option<UplinkOutput> {
         loop {
             let mut streams = self.streams.iter_mut();
-            let (stream, (output, end)) =
+            let (stream, (output, run)) =
                 streams.find_map(|(number, it)| Some((*number, it.as_mut()?.poll_output()?)))?;
             match output {
                 SenderOutput::Send { peer, frame } => {
@@ -206,12 +208,7 @@ impl Uplink {
                 SenderOutput::Read { peer, from, rows_max, bytes_max } => {
                     let rows_max = rows_max.min(self.section.batch_rows_max);
                     let bytes_max = bytes_max.min(self.section.batch_bytes_max);
-                    self.begin_read(
-                        (stream, peer),
-                        from..end.unwrap_or(u64::MAX),
-                        rows_max,
-                        bytes_max,
-                    );
+                    self.begin_read((stream, peer), (from, run), rows_max, bytes_max);
                 }
                 SenderOutput::Trim { upto } => {
                     let mut batch = Batch::new();
@@ -267,11 +264,12 @@ impl Uplink {
     fn begin_read(
         &self,
         (stream, peer): (u16, NodeKey),
-        range: Range<u64>,
+        (from, run): (u64, Range<u64>),
         rows_max: usize,
         bytes_max: usize,
     ) {
-        let from = range.start;
+        // A peer that has no row of a run asks from 1 on, where the rows of earlier runs are.
+        let (range, run) = (from.max(run.start)..run.end, run.start);
         let (store, done) = (Arc::clone(&self.store), self.read.clone());
         let strips = stream == UPLINK_STREAM && !self.with_principals.contains(&peer);
         tokio::task::spawn_blocking(move || {
@@ -289,7 +287,7 @@ impl Uplink {
                 }
             };
             // The receiver is gone only when the node goes down.
-            let _ = done.blocking_send(RowsRead { stream, peer, from, rows });
+            let _ = done.blocking_send(RowsRead { stream, peer, run, from, rows });
         });
     }
 }

@@ -4,6 +4,7 @@
 //! one before, so rows keep their order.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use verge_mesh_proto::uplink::{
@@ -139,13 +140,14 @@ impl Stream {
         self.offer(now);
     }
 
+    /// `run` is the first row of the run that was read.
     pub(super) fn handle_rows(
         &mut self,
-        (peer, from): (NodeKey, u64),
+        (peer, run, from): (NodeKey, u64, u64),
         rows: Option<EncodedRows>,
         now: Now,
     ) {
-        if let Some(part) = self.parts.iter_mut().rfind(|part| part.run.first <= from) {
+        if let Some(part) = self.parts.iter_mut().rfind(|part| part.run.first == run) {
             part.outlets.handle_rows(peer, from, rows, now);
         }
     }
@@ -172,14 +174,14 @@ impl Stream {
         self.parts.iter().filter_map(|part| part.outlets.poll_timeout()).chain(self.tell_at).min()
     }
 
-    /// The next output, and the number after the last row of its run, unless that is the last run.
-    pub(super) fn poll_output(&mut self) -> Option<(SenderOutput, Option<u64>)> {
+    /// The next output, and the rows of its run.
+    pub(super) fn poll_output(&mut self) -> Option<(SenderOutput, Range<u64>)> {
         let mut parts = self.parts.iter_mut().enumerate();
         let (at, output) = parts.find_map(|(at, part)| Some((at, part.outlets.poll_output()?)))?;
         if let SenderOutput::Trim { upto } = output {
             self.first = self.first.max(upto + 1);
         }
-        Some((output, self.end_of(at)))
+        Some((output, self.parts[at].run.first..self.end_of(at).unwrap_or(u64::MAX)))
     }
 
     /// Offers each linked peer the first run that it lacks, and stops offering it those before.

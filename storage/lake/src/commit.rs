@@ -164,7 +164,11 @@ async fn store_table(
 ) -> Result<Vec<Mark>, SinkError> {
     let marks = sink.commit(table, group).await?;
     let rows: u64 = group.iter().map(|stream| stream.rows.len() as u64).sum();
-    let sequences: u64 = group.iter().map(|stream| stream.last - stream.after).sum();
+    // A new log id continues the numbers of the one before.
+    let start = |it: &StreamRows| {
+        it.rows.first().filter(|_| it.after == 0).map_or(it.after, |row| row.0 - 1)
+    };
+    let sequences: u64 = group.iter().map(|stream| stream.last - start(stream)).sum();
     counts.commits.fetch_add(1, Ordering::Relaxed);
     counts.rows.fetch_add(rows, Ordering::Relaxed);
     counts.rows_missing.fetch_add(sequences.saturating_sub(rows), Ordering::Relaxed);

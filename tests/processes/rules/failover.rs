@@ -1,10 +1,11 @@
-//! Two processes of the cloud tier with one configuration take over from each other.
+//! Rows reach the lake and a sink once, whichever process of the cloud tier or copy of a disk has them.
 
 use serde_json::json;
 
 use super::sinks::{Subject, postgres, publish_during};
-use super::{configured, rule};
+use super::{configured, connected, rule, send};
 use crate::node::{Node, agent};
+use crate::programs::{installed, output_of};
 use crate::servers::PASSWORD;
 use crate::site::Site;
 use crate::time::{millis, pause, until};
@@ -87,4 +88,32 @@ fn a_standby_acknowledges_what_the_holder_has_stored() {
     });
     has_all(&subject, &clouds[0], last);
     until("the node deletes its rows", || waiting(&node) == 0);
+}
+
+#[test]
+fn a_node_that_starts_from_a_snapshot_of_its_disk_loses_and_doubles_no_row() {
+    let (site, subject) = (Site::new(), postgres("table = 't'"));
+    let (mut node, mut clouds) = started(&site, &subject.config, true);
+    let publish = |node: &Node, numbers: std::ops::RangeInclusive<u64>| {
+        let mut car = connected(node, "car");
+        numbers.for_each(|n| send(&mut car, "up", &json!({"n": n})));
+    };
+    clouds.iter_mut().for_each(|cloud| assert!(cloud.terminate().success()));
+    publish(&node, 1..=5);
+    node.kill();
+    let (data, snapshot) = (site.path("origin.data"), site.path("snapshot"));
+    output_of(installed("cp").arg("-a").args([&data, &snapshot]));
+    node.start();
+    publish(&node, 6..=10);
+    clouds[0].start();
+    has_all(&subject, &clouds[0], 10);
+
+    node.kill();
+    std::fs::remove_dir_all(&data).and_then(|()| std::fs::rename(&snapshot, &data)).unwrap();
+    assert!(clouds[0].terminate().success());
+    node.start();
+    publish(&node, 11..=20);
+    clouds[0].start();
+    has_all(&subject, &clouds[0], 20);
+    assert_eq!(clouds[0].metric("lake_rows_missing_total", ""), 0);
 }

@@ -326,7 +326,7 @@ fn windows_refuse_new_keys_at_their_limit() {
     let sql = "SELECT payload.v, count(*) AS n FROM 't' GROUP BY payload.k, tumbling('1s') WITH (memory = '1MiB')";
     let query = Query::compile(sql, &Schemas::default()).unwrap();
     let taken = (0..10_000).take_while(|key| feed(&query, 0, &json!({"k": key})).is_ok()).count();
-    assert!((500..5_000).contains(&taken), "{taken}");
+    assert!((200..2_000).contains(&taken), "{taken}");
     assert!(feed(&query, 0, &json!({"k": 10_000})).is_err());
     assert_eq!(feed(&query, 0, &json!({"k": 0})), Ok(()));
     assert_eq!(query.close(NOW + 1_000).len(), taken);
