@@ -48,7 +48,7 @@ struct DeadLetterChoice {
     #[schema(example = "webhook:dispatch")]
     destination: String,
     /// All if left out.
-    ids: Option<Vec<u64>>,
+    ids: Option<Vec<i64>>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -104,9 +104,9 @@ async fn take(
     replays: bool,
 ) -> Result<Json<DeadLettersTaken>, ApiError> {
     let outbox = Outbox { store: Arc::clone(&admin.store), writer: admin.writer.clone() };
-    let taking = admin
-        .rules
-        .take_dead_letters(&outbox, (destination(&choice.destination)?, choice.ids, replays));
+    let ids = choice.ids.map(|ids| ids.into_iter().filter_map(|id| id.try_into().ok()).collect());
+    let taking =
+        admin.rules.take_dead_letters(&outbox, (destination(&choice.destination)?, ids, replays));
     taking.await.map(|count| Json(DeadLettersTaken { count })).map_err(|cause| unavailable(&cause))
 }
 
