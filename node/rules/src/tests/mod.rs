@@ -4,6 +4,7 @@ mod bounds;
 mod dialect;
 mod extensions;
 mod results;
+mod values;
 
 use serde_json::json;
 
