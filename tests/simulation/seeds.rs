@@ -226,6 +226,8 @@ fn who_starts_clean_or_changes_its_mind_loses_nothing() {
     holds_unasked(seeds(STRANDED, SEEDS_OF_WHIMS / 3));
     // An answer for a node's last life was taken for that about another client.
     holds_unasked(WHIMS + 1_571..WHIMS + 1_572);
+    // A paused node finds a Clean Start whose socket is closed.
+    holds_unasked(WHIMS + 1_994..WHIMS + 1_995);
 }
 
 #[test]

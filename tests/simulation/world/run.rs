@@ -152,11 +152,21 @@ impl World {
         if core.poll_timeout().is_some_and(|due| due <= now.mono) {
             core.handle_timeout(now);
         }
-        for input in std::mem::take(&mut process.shard_in[shard]) {
+        let inputs = std::mem::take(&mut process.shard_in[shard]);
+        let is_closed = |input: &ShardIn| {
+            let ShardIn::Closed(conn) = input else { return None };
+            Some(*conn)
+        };
+        let ended: Vec<ConnId> = inputs.iter().filter_map(is_closed).collect();
+        for input in inputs {
             let core = &mut process.shards[shard];
             match input {
                 ShardIn::Open(conn) => core.handle_open(conn, info(promise), now),
                 ShardIn::Bytes(conn, bytes) => {
+                    // As the driver does, which sees the end of a socket behind its unread bytes.
+                    if ended.contains(&conn) {
+                        core.handle_input_ended(conn, now);
+                    }
                     process.unread.entry(conn).or_default().extend_from_slice(&bytes);
                     process.feed(shard, conn, now);
                 }
