@@ -46,8 +46,8 @@ pub(crate) struct Doubt {
     pub(in crate::shard) held: HeldPackets,
     /// How many packets were held when the last connection ended. Its client will repeat them.
     pub(super) unanswered: usize,
-    /// Whether later QoS 2 messages wait behind those in doubt until the session's hold ends: the rival
-    /// that caused the doubt is expected to answer within a round trip.
+    /// Whether later QoS 2 messages wait behind those in doubt until the session's hold ends: the node
+    /// with the conflicting claim is expected to answer within a round trip.
     pub(super) is_brief: bool,
     /// When the limit ends a doubt next, if anything waits.
     pub(crate) until: Option<Millis>,
