@@ -10,7 +10,7 @@ use verge_model::{Incarnation, NodeId};
 use verge_storage::key::MetaKey;
 use verge_storage::log::LogTable;
 use verge_storage::migrate::{self, Progress};
-use verge_storage::{Family, Key, KeyRange, LogKey, StoreError, identity};
+use verge_storage::{Family, Key, KeyRange, LogKey, StoreError, Trouble, identity};
 
 use crate::priority::give_way;
 use crate::profile::Profile;
@@ -87,7 +87,14 @@ impl RocksStore {
         if let Some(from) = boot.migrate_from {
             migrate_rows(&store, dir, from)?;
         }
-        identity::begin(&store, boot.batch)?;
+        // A compaction may already have met a damaged file, which stops writes until it is salvaged.
+        let mut salvages = 0..Family::ALL.len();
+        while let Err(error) = identity::begin(&store, boot.batch.clone()) {
+            if store.health.trouble() != Some(Trouble::Corrupt) || salvages.next().is_none() {
+                return Err(error);
+            }
+            store.look_after();
+        }
         Ok(store)
     }
 }

@@ -95,17 +95,19 @@ fn salvages(packs: bool, damage: fn(&mut [u8])) {
     fs::write(&file, bytes).unwrap();
 
     let store = open(dir.path());
-    let error = loop {
+    // The start has salvaged the file if a compaction came to it before the first write.
+    while !dir.path().join("salvage").exists() {
         assert!(next < ROWS_MAX, "no compaction came to the file");
-        match store.commit(&[row(next)], false) {
-            Ok(_) => next += 1,
-            Err(error) => break error,
-        }
-    };
-    assert!(error.to_string().contains(file.file_name().unwrap().to_str().unwrap()), "{error}");
-    assert_eq!(store.health().trouble(), Some(Trouble::Corrupt));
-    assert!(store.commit(&[row(next)], false).is_err(), "until it is looked after");
-    store.look_after();
+        let Err(error) = store.commit(&[row(next)], false) else {
+            next += 1;
+            continue;
+        };
+        assert!(error.to_string().contains(file.file_name().unwrap().to_str().unwrap()), "{error}");
+        assert_eq!(store.health().trouble(), Some(Trouble::Corrupt));
+        assert!(store.commit(&[row(next)], false).is_err(), "until it is looked after");
+        store.look_after();
+        break;
+    }
     assert_eq!(store.health().trouble(), None);
 
     let left = rows(&store);
