@@ -91,6 +91,23 @@ impl Drop for Seat {
     }
 }
 
+/// Bytes that count as queued in a realm, until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Charge(Arc<Usage>, usize);
+
+impl Charge {
+    pub(crate) fn new(usage: Arc<Usage>, bytes: usize) -> Self {
+        usage.queued_bytes.change(0, bytes);
+        Self(usage, bytes)
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.0.queued_bytes.change(self.1, 0);
+    }
+}
+
 /// The realms of a node.
 #[derive(Debug, Default)]
 pub struct Realms {
@@ -179,6 +196,11 @@ impl Realms {
 
     pub(crate) fn quotas(&self) -> &Arc<[RealmQuota]> {
         &self.quotas
+    }
+
+    /// The usage of the realm of a message's author.
+    pub(crate) fn usage_of_author(&self, author: &str) -> Option<Arc<Usage>> {
+        self.usage(verge_model::Principal::of_author(author).1.realm)
     }
 
     /// The usage of a realm; `None` if it has no quota.

@@ -228,6 +228,54 @@ fn security_a_ban_stops_wills_and_delayed_messages() {
 }
 
 #[test]
+fn security_a_ban_of_an_unverified_name_stops_them_too_after_a_restart() {
+    let site = Site::new();
+    let mut node = node_with(&site, "trust_username = true\n").started();
+    let mut office = Client::v5("office");
+    office.connect(node.mqtt);
+    assert!(may_subscribe(&mut office, "#"));
+    office.disconnect();
+    for (name, secs) in [("car", 4), ("van", 6)] {
+        let mut client = Client::v5(&format!("unit-{secs}")).with_user(name, "any");
+        client.testament =
+            Some(Testament { topic: format!("{name}/will"), text: "x".into(), delay_secs: 4 });
+        client.connect(node.mqtt);
+        client.publish(&format!("$delayed/{secs}/{name}/later"), "x", QoS::AtLeastOnce);
+        client.settle();
+        client.vanish();
+    }
+    until("both have left", || node.list("clients").is_empty());
+    node.ctl(["ban", "username", "car"]);
+    node.terminate();
+    node.start();
+    office.connect(node.mqtt);
+    let mut topics = [office.next().topic, office.next().topic];
+    topics.sort();
+    assert_eq!(topics, ["van/later", "van/will"]);
+}
+
+#[test]
+fn delayed_messages_count_towards_the_quota_of_their_realm() {
+    let site = Site::new();
+    let quota = "[[realms]]\nname = '*'\nqueued_bytes_max = 20000\n";
+    let mut tenants = Tenants::new(&site, quota).with_users(&["car"]);
+    let taken = |at, topic: &str| {
+        let mut car = user("car");
+        car.connect(at);
+        car.refused = Some(Vec::new());
+        (0..50).for_each(|_| car.publish(topic, &"x".repeat(1_000), QoS::AtLeastOnce));
+        car.settle();
+        50 - car.refused.take().unwrap().len()
+    };
+    assert!((10..=21).contains(&taken(tenants.node.mqtt, "$delayed/3600/x")));
+    tenants.node.terminate();
+    tenants.node.start();
+    assert_eq!(taken(tenants.node.mqtt, "$delayed/3600/x"), 0);
+    assert!(taken(tenants.b, "$delayed/1/x") >= 10);
+    until("published messages no longer count", || taken(tenants.b, "x") == 50);
+}
+
+#[test]
 fn a_ban_in_a_realm_spares_the_delayed_messages_of_a_namesake_outside() {
     let site = Site::new();
     let tenants = Tenants::new(&site, "").with_users(&["car"]);

@@ -10,7 +10,7 @@ use verge_access::Template;
 use verge_config::security::{BackendSection, HttpMethod};
 use verge_connect::web;
 
-use super::{Driver, Failure, Fields, Purpose, Reply, Values, ca_certificates};
+use super::{Driver, Failure, Fields, Purpose, Reply, Values, ca_certificates, is_tls_fault};
 
 /// Largest response.
 const BODY_BYTES_MAX: u64 = 1 << 20;
@@ -131,9 +131,9 @@ impl Driver for Http {
 }
 
 fn failure(error: ureq::Error) -> Failure {
-    use ureq::Error::{BadUri, ConnectionFailed, HostNotFound, Io, Rustls, Timeout, Tls};
-    if matches!(error, Io(_) | Timeout(_) | HostNotFound | ConnectionFailed | Tls(_) | Rustls(_)) {
-        return Failure::Outage(error.to_string());
+    use ureq::Error::{BadUri, ConnectionFailed, HostNotFound, Io, Timeout};
+    if matches!(error, Io(_) | Timeout(_) | HostNotFound | ConnectionFailed) {
+        return Failure::of(!matches!(&error, Io(it) if is_tls_fault(it)), error.to_string());
     }
     // The URL may hold a password.
     Failure::Fault(if matches!(error, BadUri(_)) {

@@ -8,7 +8,7 @@ use verge_access::Template;
 use verge_config::security::BackendSection;
 use verge_connect::web::client_config;
 
-use super::{Driver, Failure, Fields, Purpose, Reply, Values};
+use super::{Driver, Failure, Fields, Purpose, Reply, Values, is_tls_fault};
 
 /// Result codes (RFC 4511, appendix A).
 const SIZE_LIMIT_EXCEEDED: u32 = 4;
@@ -153,6 +153,7 @@ fn failed(error: LdapError) -> Failure {
         [BUSY, UNAVAILABLE].contains(&result.rc)
     } else {
         !matches!(error, LdapError::FilterParsing | LdapError::DecodingUTF8)
+            && !is_tls_fault(&error)
     };
     Failure::of(is_outage, error.to_string())
 }

@@ -18,6 +18,9 @@ mod sql;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::error::Error;
+use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -57,9 +60,21 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    #[cfg(any(feature = "ldap", feature = "mysql", feature = "postgres", feature = "redis"))]
     fn of(is_outage: bool, cause: String) -> Self {
         if is_outage { Self::Outage(cause) } else { Self::Fault(cause) }
+    }
+}
+
+/// Whether TLS has failed with a peer that answers, as for a wrong or expired certificate.
+/// That is no outage, although the drivers report it as an I/O error.
+fn is_tls_fault(error: &(dyn Error + 'static)) -> bool {
+    // `source` of these two wrappers skips the error that they hold.
+    if let Some(shared) = error.downcast_ref::<Arc<dyn Error + Send + Sync>>() {
+        return is_tls_fault(&**shared);
+    }
+    match error.downcast_ref::<io::Error>() {
+        Some(io) => io.get_ref().is_some_and(|inner| is_tls_fault(inner)),
+        None => error.is::<rustls::Error>() || error.source().is_some_and(is_tls_fault),
     }
 }
 
@@ -287,4 +302,17 @@ fn ca_certificates(
 ) -> Result<Vec<rustls::pki_types::CertificateDer<'static>>, String> {
     verge_connect::web::roots(section.ca_file.as_deref())
         .map_err(|cause| format!("ca_file: {cause}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_certificate_is_told_from_a_lost_connection() {
+        let expired = io::Error::other(rustls::Error::from(rustls::CertificateError::Expired));
+        assert!(is_tls_fault(&expired));
+        assert!(is_tls_fault(&(Arc::new(expired) as Arc<dyn Error + Send + Sync>)));
+        assert!(!is_tls_fault(&io::Error::new(io::ErrorKind::UnexpectedEof, "tls handshake eof")));
+    }
 }

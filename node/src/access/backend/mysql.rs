@@ -9,7 +9,7 @@ use verge_config::security::BackendSection;
 use verge_connect::mysql::{Connector, marker};
 
 use super::sql::{Statement, is_plain_number, name_column};
-use super::{Driver, Failure, Fields, Purpose, Reply, Values, verified_name};
+use super::{Driver, Failure, Fields, Purpose, Reply, Values, is_tls_fault, verified_name};
 
 /// The server has too many connections, is shutting down, or has ended this connection.
 const UNAVAILABLE: [u16; 4] = [1040, 1053, 1927, 4031];
@@ -133,7 +133,7 @@ fn failed(error: mysql_async::Error) -> Failure {
         }
         Error::Server(server) => Failure::of(UNAVAILABLE.contains(&server.code), error.to_string()),
         Error::Io(_) | Error::Driver(DriverError::ConnectionClosed) => {
-            Failure::Outage(error.to_string())
+            Failure::of(!is_tls_fault(&error), error.to_string())
         }
         Error::Driver(_) | Error::Other(_) | Error::Url(_) => Failure::Fault(error.to_string()),
     }

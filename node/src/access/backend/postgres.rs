@@ -12,7 +12,7 @@ use verge_config::security::BackendSection;
 use verge_connect::postgres::{Connector, marker, parameter};
 
 use super::sql::{Statement, is_plain_number, name_column};
-use super::{Driver, Failure, Fields, Purpose, Reply, Values, verified_name};
+use super::{Driver, Failure, Fields, Purpose, Reply, Values, is_tls_fault, verified_name};
 
 type BoxError = Box<dyn Error + Sync + Send>;
 
@@ -126,7 +126,7 @@ fn cause(error: &tokio_postgres::Error) -> Failure {
         let source = error.source().map(|source| format!(": {source}")).unwrap_or_default();
         let is_lost =
             error.is_closed() || error.source().is_some_and(|it| it.is::<std::io::Error>());
-        return Failure::of(is_lost, format!("{error}{source}"));
+        return Failure::of(is_lost && !is_tls_fault(error), format!("{error}{source}"));
     };
     let code = db.code().code();
     // Connection exceptions, too many connections, and a server that starts or stops.

@@ -8,7 +8,7 @@ use verge_access::Template;
 use verge_config::security::BackendSection;
 use verge_connect::redis::Connector;
 
-use super::{Driver, Failure, Fields, Purpose, Reply, Values};
+use super::{Driver, Failure, Fields, Purpose, Reply, Values, is_tls_fault};
 
 pub(super) struct Redis {
     connector: Connector,
@@ -85,7 +85,7 @@ impl Driver for Redis {
 
 fn failed(error: redis::RedisError) -> Failure {
     let is_unavailable = matches!(error.code(), Some("LOADING" | "MASTERDOWN" | "CLUSTERDOWN"));
-    Failure::of(error.is_io_error() || is_unavailable, error.to_string())
+    Failure::of(error.is_io_error() && !is_tls_fault(&error) || is_unavailable, error.to_string())
 }
 
 /// An allow rule from a filter and its action, which may be JSON, or a number as in EMQX 4.

@@ -20,6 +20,7 @@ use verge_mqtt_proto::session::Entry;
 use super::guard::Guard;
 use crate::realms::Realms;
 use crate::rules::input::RULE_PRINCIPAL;
+use crate::shard::access::origin::Origin;
 use crate::shard::api::ConnId;
 use crate::shard::connection::Conn;
 
@@ -162,18 +163,25 @@ impl Authorizer {
         std::mem::take(&mut self.denied)
     }
 
+    /// What later bans can name of a connection; `None` where there are no bans.
+    #[cold]
+    pub(in crate::shard) fn origin(&self, conn: Option<&Conn>) -> Option<Origin> {
+        self.client(conn?).filter(|_| self.has_policy()).as_ref().map(Origin::of)
+    }
+
     /// Whether the author of a Will or a delayed message is banned by now, which is counted.
     pub(in crate::shard) fn bans(
         &self,
-        author: &str,
+        (author, origin): (&str, Option<&Origin>),
         topic: &str,
         realms: &Realms,
         now: Now,
     ) -> bool {
         // The topic stands for the realm of a session from before realms.
         let topic = if realms.has_older_sessions() { topic } else { "" };
-        let is_banned =
-            self.has_policy() && self.policy.directory.bans_author(author, topic, now.wall.0);
+        let is_banned = self.has_policy()
+            && (self.policy.directory.bans_author(author, topic, now.wall.0)
+                || origin.is_some_and(|it| it.is_banned(&self.policy, now)));
         if is_banned {
             self.count_denial(Action::Publish);
             let client_id = logged(Principal::of_author(author).0);

@@ -11,6 +11,7 @@
 //! | `capabilities` | limits and features granted to clients |
 //! | `enforce` | admits, refuses, pauses and disconnects clients |
 //! | `guard` | the login and cached decisions of one connection |
+//! | `origin` | what bans can name of the author of a Will or a delayed message |
 //! | `publish_limits` | checks a PUBLISH against them, and refuses it |
 //! | `quota` | the quotas of realms |
 //! | `resolve_topic` | prefixes and rewrites of topics and filters |
@@ -21,6 +22,7 @@ pub(super) mod authorize;
 pub mod capabilities;
 mod enforce;
 pub(super) mod guard;
+pub(super) mod origin;
 pub(super) mod publish_limits;
 pub(super) mod quota;
 pub(super) mod resolve_topic;

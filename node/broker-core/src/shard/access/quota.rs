@@ -135,7 +135,7 @@ impl Shard {
     }
 
     /// Whether the queues of a realm are full.
-    pub(super) fn is_beyond_queue_quota(&mut self, usage: &Usage, now: Now) -> bool {
+    pub(in crate::shard) fn is_beyond_queue_quota(&mut self, usage: &Usage, now: Now) -> bool {
         let is_full = || usage.queued_bytes.has_reached(usage.quota.queued_bytes_max);
         if is_full() {
             self.measure_queues(now);
@@ -183,7 +183,7 @@ impl Shard {
 
 impl Conn {
     /// What its realm uses, if that has a quota.
-    pub(super) fn usage(&self) -> Option<&Arc<Usage>> {
+    pub(in crate::shard) fn usage(&self) -> Option<&Arc<Usage>> {
         Some(&self.guard.as_ref()?.seat.as_ref()?.0)
     }
 }

@@ -225,7 +225,7 @@ impl Shard {
             was_served && reference.is_none() && self.config.terms.publishes_will_on_takeover();
         if let Some(will) = session.will.take_if(|will| is_due && will.delay_secs == 0) {
             let publisher = session.client.author();
-            self.publish_will(publisher, &will, now);
+            self.publish_will((publisher, None), &will, now);
         }
     }
 

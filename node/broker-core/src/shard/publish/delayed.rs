@@ -22,10 +22,13 @@ use verge_storage::record::DelayedRecord;
 
 use crate::extension::Extensions;
 use crate::extension::counts::Counted;
+use crate::realms::Charge;
 use crate::record::{BadRecord, message_from_record, message_to_record};
+use crate::shard::access::origin::{Origin, OriginKey};
 use crate::shard::api::{DelayedView, ShardIndex};
 use crate::shard::turn::deadline::Due;
 use crate::shard::turn::timers::{Timer, Timers};
+use crate::shared::NodeShared;
 
 /// Messages published in one turn; more that are due at once wait for the next, so that other
 /// clients are served in between.
@@ -47,6 +50,10 @@ pub(in crate::shard) struct DelayedMessage {
     due: Millis,
     /// Whether a row stands for it.
     pub(super) stored: bool,
+    /// Its connection. That of a stored message has a row too.
+    pub(super) origin: Option<Box<Origin>>,
+    /// Its share of its realm's `queued_bytes_max`.
+    pub(super) charge: Option<Charge>,
 }
 
 impl DelayedMessage {
@@ -102,7 +109,15 @@ impl Delayed {
         extensions.counts.add(Counted::DelayedAccepted);
         let (due_at, due) = (now.wall + delay, now.mono + delay);
         let stored = message.qos != QoS::AtMostOnce;
-        Some(DelayedMessage { message: Arc::new(message), expiry_secs, due_at, due, stored })
+        Some(DelayedMessage {
+            message: Arc::new(message),
+            expiry_secs,
+            due_at,
+            due,
+            stored,
+            origin: None,
+            charge: None,
+        })
     }
 
     /// Releases the room of a message that was published.
@@ -131,14 +146,17 @@ impl Delayed {
     pub(super) fn restore(
         &mut self,
         restored: RestoredDelayed,
-        extensions: &Extensions,
+        shared: &NodeShared,
         now: Now,
         timers: &mut Timers,
     ) -> Result<(), BadRecord> {
         let RestoredDelayed { key, record } = restored;
         let message = Arc::new(message_from_record(record.message)?);
-        extensions.delayed.take_stored(message.queue_bytes());
+        shared.extensions.delayed.take_stored(message.queue_bytes());
+        let usage = shared.realms.usage_of_author(&message.publisher);
         let delayed = DelayedMessage {
+            origin: OriginKey::Delayed(message.id).load(shared.store()).map(Box::new),
+            charge: usage.map(|usage| Charge::new(usage, message.queue_bytes())),
             message,
             expiry_secs: record.message_expiry_secs,
             due_at: key.due_at,

@@ -8,13 +8,16 @@ use bytes::Bytes;
 use verge_model::Now;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Will;
-use verge_mqtt_proto::{InboundPublish, KeptProperties, ReasonCode};
+use verge_mqtt_proto::{InboundPublish, KeptProperties, QoS, ReasonCode};
 
+use crate::extension::counts::Counted;
 use crate::extension::delayed::DelayedTopic;
 use crate::planner::Plan;
+use crate::realms::Charge;
 use crate::record::BadRecord;
 use crate::shard::Shard;
-use crate::shard::api::SessionNo;
+use crate::shard::access::origin::OriginKey;
+use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::publish::Source;
 use crate::shard::publish::delayed::{Delayed, DelayedMessage, RestoredDelayed};
@@ -30,7 +33,7 @@ impl Shard {
         restored: RestoredDelayed,
         now: Now,
     ) -> Result<(), BadRecord> {
-        self.delayed.restore(restored, &self.shared.extensions, now, &mut self.timers)
+        self.delayed.restore(restored, &self.shared, now, &mut self.timers)
     }
 
     /// A PUBLISH to be published later: acknowledged when it is stored.
@@ -60,7 +63,8 @@ impl Shard {
         let properties = publish.properties.as_deref();
         let expiry = properties.and_then(|properties| properties.message_expiry_interval);
         let promise = rules.promise.or(self.conns.get(&via.conn).map(|conn| conn.listener.promise));
-        let Some(stored) = self.take_later(message, expiry, later.delay, now) else {
+        let Some(stored) = self.take_later((message, Some(via.conn)), expiry, later.delay, now)
+        else {
             return self.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now);
         };
         if let Some(promise) = promise.filter(|_| stored) {
@@ -91,7 +95,9 @@ impl Shard {
             payload: will.payload.clone(),
             row: None,
         };
-        if self.take_later(message, will.message_expiry_secs, later.delay, now) == Some(true) {
+        if self.take_later((message, None), will.message_expiry_secs, later.delay, now)
+            == Some(true)
+        {
             self.turn.promise(self.storage_promise());
         }
     }
@@ -99,14 +105,30 @@ impl Shard {
     /// Stores or schedules a message. Returns whether it has a row, or `None` if there is no room.
     fn take_later(
         &mut self,
-        message: Message,
+        (message, from): (Message, Option<ConnId>),
         expiry_secs: Option<u32>,
         delay: Duration,
         now: Now,
     ) -> Option<bool> {
-        let delayed = Delayed::reserve(message, expiry_secs, delay, &self.shared.extensions, now)?;
+        let conn = from.and_then(|id| self.conns.get(&id));
+        let origin = self.authz.origin(conn).map(Box::new);
+        let usage = conn.and_then(|conn| conn.usage().cloned());
+        let usage = usage.or_else(|| self.shared.realms.usage_of_author(&message.publisher));
+        // A PUBLISH that can be refused has passed this check already.
+        let is_unchecked = from.is_none() || message.qos == QoS::AtMostOnce;
+        if is_unchecked && usage.as_ref().is_some_and(|it| self.is_beyond_queue_quota(it, now)) {
+            self.shared.extensions.counts.add(Counted::DelayedFull);
+            return None;
+        }
+        let mut delayed =
+            Delayed::reserve(message, expiry_secs, delay, &self.shared.extensions, now)?;
+        delayed.charge = usage.map(|usage| Charge::new(usage, delayed.bytes()));
+        delayed.origin = origin;
         let stored = delayed.stored;
         if stored {
+            if let Some(origin) = &delayed.origin {
+                OriginKey::Delayed(delayed.message.id).put(origin, &mut self.turn.batch);
+            }
             self.turn.batch.put(&delayed.key(), &delayed.record());
             self.turn.when_durable(Effect::Waits(Box::new(delayed)));
         } else {
@@ -141,7 +163,7 @@ impl Shard {
             row: None,
         });
         let (plan, republished) = match self.authz.bans(
-            &message.publisher,
+            (&message.publisher, delayed.origin.as_deref()),
             message.topic.as_str(),
             &self.shared.realms,
             now,
@@ -151,6 +173,9 @@ impl Shard {
         };
         if delayed.stored {
             self.turn.batch.delete(&delayed.key());
+            if delayed.origin.is_some() {
+                OriginKey::Delayed(message.id).delete(&mut self.turn.batch);
+            }
         }
         if delayed.stored || plan.stored {
             self.turn.promise(rules.promise.unwrap_or(self.config.promise));

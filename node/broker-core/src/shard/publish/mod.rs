@@ -48,6 +48,7 @@ use crate::planner::Plan;
 use crate::rules::Interest;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
+use crate::shard::access::origin::OriginKey;
 use crate::shard::access::resolve_topic::Named;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::streams::api::Via;
@@ -392,10 +393,22 @@ impl Shard {
         self.accept(Plan::default(), Source::Asks(via, kind, packet_id, reason), false, now);
     }
 
-    /// Publishes a Will, or a message of the node itself.
-    pub(in crate::shard) fn publish_will(&mut self, publisher: Arc<str>, will: &Will, now: Now) {
+    /// Publishes a Will, or a message of the node itself. `of` is its session, if that is here.
+    pub(in crate::shard) fn publish_will(
+        &mut self,
+        (publisher, of): (Arc<str>, Option<SessionNo>),
+        will: &Will,
+        now: Now,
+    ) {
+        let waited = of.filter(|_| will.delay_secs > 0 && self.authz.has_policy());
+        let origin = waited.and_then(|no| OriginKey::Will(no).load(self.shared.store()));
         if !self.is_first(will, now)
-            || self.authz.bans(&publisher, will.topic.as_str(), &self.shared.realms, now)
+            || self.authz.bans(
+                (&publisher, origin.as_ref()),
+                will.topic.as_str(),
+                &self.shared.realms,
+                now,
+            )
         {
             return;
         }

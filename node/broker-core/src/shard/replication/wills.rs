@@ -185,7 +185,7 @@ impl Shard {
             return;
         }
         tracing::debug!(client_id = &*client.client_id, "the Will of a client of a dead node");
-        self.publish_will(client.author(), &will, now);
+        self.publish_will((client.author(), None), &will, now);
         self.turn.when_durable(Effect::WillPublished(kept.id));
     }
 

@@ -31,6 +31,7 @@ use verge_storage::StoreError;
 use crate::parked::Counted;
 use crate::shard::access::authenticate::Authentication;
 use crate::shard::access::authorize::logged;
+use crate::shard::access::origin::OriginKey;
 use crate::shard::access::publish_limits::Meter;
 use crate::shard::access::session_key::note_realm;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo, Side};
@@ -441,6 +442,12 @@ impl Shard {
         session.expires_due = Due::NEVER;
         session.conn = Some(pending.conn);
         let durable = session.is_durable();
+        if durable
+            && session.will.as_ref().is_some_and(|will| will.delay_secs > 0)
+            && let Some(origin) = self.authz.origin(self.conns.get(&pending.conn))
+        {
+            OriginKey::Will(no).put(&origin, &mut self.turn.batch);
+        }
         if durable && self.config.mesh && session.entry.is_none() {
             let mut entry = RegistryEntry::new(session.claim, false);
             session.note_subscriptions(&mut entry);
