@@ -253,6 +253,9 @@ pub(crate) const BUSIER: u64 = 18_000_000_000;
 /// The first seed of families with fickle vehicles.
 pub(crate) const WHIMS: u64 = 19_000_000_000;
 
+/// From here on a vehicle leaves its group while its last node still gets messages for it.
+pub(crate) const LEAVERS: u64 = 19_500_000_000;
+
 /// The first of more seeds in which they come to a node that is cut off.
 pub(crate) const STRANDED: u64 = 20_000_000_000;
 
@@ -465,6 +468,7 @@ impl Family {
             BROWNOUTS.. => &power::BUFFERED[..],
             OUTAGES.. => &power::FAMILIES[..],
             STRANDED.. => &[Self::FickleAlone],
+            LEAVERS.. => &[Self::Fickle],
             WHIMS.. => &Self::FICKLE[..],
             BUSIER.. => &Self::BUSIER[..],
             BUSY.. => &Self::BUSY[..],

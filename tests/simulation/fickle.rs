@@ -5,7 +5,7 @@ use verge_mesh_proto::LinkKind;
 use verge_mqtt_proto::QoS;
 
 use crate::client::Terms;
-use crate::family::Family;
+use crate::family::{Family, LEAVERS, STRANDED};
 use crate::oracle::GROUP;
 use crate::plan::{Maker, TROUBLE};
 use crate::troubles::SHORT;
@@ -26,6 +26,9 @@ const ALONE: usize = 1;
 impl Maker {
     /// A publisher and a worker that stay, such vehicles, and the trouble of the family.
     pub(crate) fn fickle(&mut self) {
+        if (LEAVERS..STRANDED).contains(&self.plan.seed) {
+            return self.leaver();
+        }
         let node = self.node();
         let client = self.add("app-0".into(), Vec::new(), node);
         for _ in 0..120 {
@@ -55,6 +58,25 @@ impl Maker {
         }
         if family == Family::FickleAlone {
             self.backhaul_fails();
+        }
+    }
+
+    /// A member moves and then unsubscribes. A slow link to a third node keeps its old segment open.
+    fn leaver(&mut self) {
+        let from = self.node();
+        let [to, third] = [1, 2].map(|step| (from + step) % self.plan.nodes);
+        let publisher = self.add("app-0".into(), Vec::new(), from);
+        let stays_at = if self.rng.random() { from } else { to };
+        self.add(WORKER.into(), vec![(filter_of(4), QoS::ExactlyOnce)], stays_at);
+        let (client, polite) =
+            (self.add(format!("{FICKLE}0"), Vec::new(), from), self.rng.random());
+        self.put(SECOND, Act::Toggle { client, filter: filter_of(4) });
+        self.put(3 * SECOND, Act::Deaf { from: third, to: from, down: 1_500 * MS });
+        self.put(3 * SECOND, Act::Roam { client, to, polite });
+        self.put(3_400 * MS, Act::Toggle { client, filter: filter_of(4) });
+        for _ in 0..60 {
+            let (at, topic) = (self.rng.random_range(2 * SECOND..5 * SECOND), TOPICS[4].into());
+            self.put(at, Act::Publish { client: publisher, topic, qos: QoS::ExactlyOnce });
         }
     }
 

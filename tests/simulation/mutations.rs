@@ -6,7 +6,7 @@ use verge_model::Mutation;
 use verge_model::mutation::choose;
 
 use crate::family::{
-    BROWNOUTS, COPIES, FETCHED, Family, JAMS, NEWS, ORDER, REACH, RUSH, STRANDED, WHIMS,
+    BROWNOUTS, COPIES, FETCHED, Family, JAMS, LEAVERS, NEWS, ORDER, REACH, RUSH, STRANDED,
 };
 use crate::plan::Plan;
 use crate::shrink::judge;
@@ -53,7 +53,7 @@ fn first_seed(mutation: Mutation) -> u64 {
     } else if stranded.contains(&mutation) {
         STRANDED
     } else if mutation == Mutation::GroupNotLeft {
-        WHIMS
+        LEAVERS
     } else if order.contains(&mutation) {
         ORDER
     } else if mutation == Mutation::EarlierTrailsUntold {

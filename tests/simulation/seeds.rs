@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use crate::family::{
     ABSENCES, BLACKOUTS, BORDERS, BROWNOUTS, BUSIER, BUSY, COPIES, COUNTRY, FETCHED, Family,
-    GRIDLOCKS, HASTY, JAMS, NEWS, ORDER, OUTAGES, REACH, READERS, RUSH, SENT, SIGNS, SKEWS, SLOW,
-    STORMS, STRANDED, TAKEOVERS, WHIMS, WIDE,
+    GRIDLOCKS, HASTY, JAMS, LEAVERS, NEWS, ORDER, OUTAGES, REACH, READERS, RUSH, SENT, SIGNS,
+    SKEWS, SLOW, STORMS, STRANDED, TAKEOVERS, WHIMS, WIDE,
 };
 use crate::plan::Plan;
 use crate::scenario::run;
@@ -223,6 +223,7 @@ fn busy_lanes_lose_nothing_of_nodes_that_are_slow_lost_or_forgotten() {
 #[test]
 fn who_starts_clean_or_changes_its_mind_loses_nothing() {
     holds_unasked(seeds(WHIMS, SEEDS_OF_WHIMS));
+    holds_unasked(seeds(LEAVERS, SEEDS_OF_WHIMS / 3));
     holds_unasked(seeds(STRANDED, SEEDS_OF_WHIMS / 3));
     // An answer for a node's last life was taken for that about another client.
     holds_unasked(WHIMS + 1_571..WHIMS + 1_572);
@@ -384,6 +385,8 @@ fn seeds_that_broke_a_guarantee_around_a_silent_node() {
         17_000_000_557,
         // A node took its own answer for the confirmation that no other had served the client.
         17_000_000_590,
+        // The one replica that another region asks had not been repaired yet.
+        17_000_000_629,
         // A replica had a message whose completion its owner forgot in a restart.
         18_000_000_011,
     ] {

@@ -15,6 +15,9 @@
 //!
 //! The first node keeps the entry until this replica has it, and a link's stream is ordered, so one
 //! of the two knows the entry.
+//!
+//! A node of another region asks only one replica. While that one may still be under repair, it passes
+//! the question on to the other replicas in the same way.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +35,9 @@ use crate::wire::{Frame, LookupAsk, LookupReply};
 /// Marks the number of a question that a home asks for another node. It is answered at once.
 const FOR_ANOTHER: u64 = 1 << 63;
 
+/// Periods of repair for which a replica may lack entries that the others have.
+const CATCH_UP_PERIODS: u8 = 3;
+
 /// Who asked last, and who waits for what those say.
 #[derive(Debug, Default)]
 pub(super) struct FirstAskers {
@@ -41,17 +47,30 @@ pub(super) struct FirstAskers {
     pub(super) next: u64,
     /// By the number of the question, and so by deadline.
     waiting: BTreeMap<u64, Waiting>,
+    /// What is left of [`CATCH_UP_PERIODS`].
+    catching_up: u8,
 }
 
 #[derive(Debug)]
 struct Waiting {
     asker: NodeKey,
     ask: LookupAsk,
-    first: NodeKey,
+    /// The nodes that have yet to answer, and what the others have said.
+    asked: Vec<NodeKey>,
+    said: Vec<Bytes>,
     since: Millis,
 }
 
 impl FirstAskers {
+    /// A repair begins, or has found differences.
+    pub(super) fn note_repair(&mut self) {
+        self.catching_up = CATCH_UP_PERIODS;
+    }
+
+    pub(super) fn note_repair_period(&mut self) {
+        self.catching_up = self.catching_up.saturating_sub(1);
+    }
+
     fn of(&self, client: &ClientKey, now: Millis) -> Option<NodeKey> {
         let hash = client.stable_hash();
         let (node, at) = self.recent.get(&hash).or_else(|| self.older.get(&hash))?;
@@ -79,7 +98,7 @@ impl Registry {
         fx: &mut Effects,
     ) {
         if ask.id & FOR_ANOTHER != 0 {
-            return self.reply(peer, &ask, None, fx);
+            return self.reply(peer, &ask, Vec::new(), fx);
         }
         let is_unheard = |node: &NodeKey| match self.entry(&ask.client).filter(|it| !it.is_ended())
         {
@@ -89,32 +108,52 @@ impl Registry {
             None => self.is_abroad(peer) || !self.homes_of(&ask.client).contains(node),
         };
         let first = self.first.of(&ask.client, now).filter(|it| *it != peer).filter(is_unheard);
-        if let Some(first) = first.filter(|_| self.first.waiting.len() < FIRST_ASKERS_MAX) {
+        let mut asked = Vec::from_iter(first);
+        if self.first.catching_up > 0
+            && self.is_abroad(peer)
+            && self.entry(&ask.client).is_none_or(|it| it.is_ended())
+        {
+            let others = self
+                .homes_of(&ask.client)
+                .iter()
+                .filter(|it| **it != self.own && Some(**it) != first);
+            asked.extend(others.filter(|it| !self.lookups.silent.contains(it)));
+        }
+        if !asked.is_empty() && self.first.waiting.len() < FIRST_ASKERS_MAX {
             self.first.next += 1;
-            let (id, client) = (self.first.next | FOR_ANOTHER, ask.client.clone());
-            if fx.send(first, Lane::Control, &Frame::LookupAsk(LookupAsk { id, client })) {
-                self.first.waiting.insert(id, Waiting { asker: peer, ask, first, since: now });
+            let id = self.first.next | FOR_ANOTHER;
+            let frame = Frame::LookupAsk(LookupAsk { id, client: ask.client.clone() });
+            asked.retain(|node| fx.send(*node, Lane::Control, &frame));
+            if !asked.is_empty() {
+                self.first
+                    .waiting
+                    .insert(id, Waiting { asker: peer, ask, asked, said: Vec::new(), since: now });
                 return;
             }
         }
         self.first.note(&ask.client, peer, now);
-        self.reply(peer, &ask, None, fx);
+        self.reply(peer, &ask, Vec::new(), fx);
     }
 
     pub(crate) fn handle_reply(&mut self, peer: NodeKey, reply: LookupReply, fx: &mut Effects) {
         if reply.id & FOR_ANOTHER == 0 {
             return self.home_replied(peer, reply, fx);
         }
-        if self.first.waiting.get(&reply.id).is_some_and(|waiting| waiting.first == peer) {
-            self.pass_back(reply.id, reply.entry, fx);
+        let waiting = self.first.waiting.get_mut(&reply.id);
+        let Some(waiting) = waiting.filter(|it| it.asked.contains(&peer)) else { return };
+        waiting.asked.retain(|node| *node != peer);
+        waiting.said.extend(reply.entry);
+        if waiting.asked.is_empty() {
+            self.pass_back(reply.id, fx);
         }
     }
 
     /// A node that is gone does not answer.
     pub(super) fn first_asker_down(&mut self, peer: NodeKey, fx: &mut Effects) {
-        let of_peer = self.first.waiting.iter().filter(|(_, waiting)| waiting.first == peer);
+        let of_peer =
+            self.first.waiting.iter().filter(|(_, waiting)| waiting.asked.contains(&peer));
         for id in of_peer.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.pass_back(id, None, fx);
+            self.handle_reply(peer, LookupReply { id, entry: None }, fx);
         }
     }
 
@@ -123,27 +162,28 @@ impl Registry {
         while self.first.poll_timeout().is_some_and(|due| due <= now)
             && let Some(id) = self.first.waiting.keys().next().copied()
         {
-            self.pass_back(id, None, fx);
+            self.pass_back(id, fx);
         }
     }
 
-    fn pass_back(&mut self, id: u64, entry: Option<Bytes>, fx: &mut Effects) {
-        let Some(Waiting { asker, ask, since, .. }) = self.first.waiting.remove(&id) else {
+    fn pass_back(&mut self, id: u64, fx: &mut Effects) {
+        let Some(Waiting { asker, ask, said, since, .. }) = self.first.waiting.remove(&id) else {
             return;
         };
         self.first.note(&ask.client, asker, since);
-        self.reply(asker, &ask, entry, fx);
+        self.reply(asker, &ask, said, fx);
     }
 
-    /// Says what is known here, with what another node said.
-    fn reply(&self, to: NodeKey, ask: &LookupAsk, said: Option<Bytes>, fx: &mut Effects) {
+    /// Says what is known here, with what other nodes said.
+    fn reply(&self, to: NodeKey, ask: &LookupAsk, said: Vec<Bytes>, fx: &mut Effects) {
         let known = self.table.get(&ask.client).map(|row| Bytes::copy_from_slice(row.entry));
-        let merged = said.as_ref().and_then(|said| {
-            let mut entry = self.entry(&ask.client)?;
+        let merged = |known: &Bytes, said: &Bytes| {
+            let mut entry = RegistryEntry::decode(known).ok()?;
             entry.merge(RegistryEntry::decode(said).ok()?).ok()?;
             entry.encode().ok()
-        });
-        let entry = merged.or(known).or(said);
+        };
+        let entry =
+            known.into_iter().chain(said).reduce(|all, it| merged(&all, &it).unwrap_or(all));
         fx.send(to, Lane::Control, &Frame::LookupReply(LookupReply { id: ask.id, entry }));
     }
 }
@@ -220,6 +260,20 @@ mod tests {
         assert_eq!(home.hear(THIRD, None), [], "it was not asked");
         assert_eq!(home.hear(FIRST, entry.clone()), [reply(NEXT, 9, entry)]);
         assert_eq!(home.ask(THIRD, 1, Millis(3)), [ask(NEXT, PASSED + 1)]);
+    }
+
+    #[test]
+    fn a_replica_under_repair_asks_the_others_for_another_region() {
+        let (mut home, entry) = (Home::asked_once(), entry().encode().ok());
+        let all = [HOME, FIRST, THIRD].map(|node| Candidate { node, regional: true });
+        home.0.set_candidates(all.to_vec(), &mut home.1);
+        home.0.place_abroad(NEXT, NodeKey(100), true);
+        home.said();
+        assert_eq!(home.ask(NEXT, 9, Millis(60_000)).len(), 2);
+        assert_eq!(home.hear(THIRD, entry.clone()), []);
+        assert_eq!(home.hear(FIRST, None), [reply(NEXT, 9, entry)]);
+        (0..CATCH_UP_PERIODS).for_each(|_| home.0.first.note_repair_period());
+        assert_eq!(home.ask(NEXT, 10, Millis(60_000)), [reply(NEXT, 10, None)]);
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub(super) struct Lookups {
     /// Those that no other home has answered even then, and that this node cannot answer itself.
     unanswered: BTreeMap<u64, Pending>,
     /// Linked nodes that do not acknowledge packets.
-    silent: BTreeSet<NodeKey>,
+    pub(super) silent: BTreeSet<NodeKey>,
 }
 
 impl Lookups {

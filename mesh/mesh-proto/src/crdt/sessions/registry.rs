@@ -79,7 +79,7 @@ struct Dirty {
 /// What a merge did.
 pub(super) struct Merged {
     /// The owner's claim before.
-    before: Option<Claim>,
+    pub(super) before: Option<Claim>,
     winner: Claim,
     clean: bool,
     /// Nodes with logs that were open, and that a later session does without.
@@ -142,6 +142,7 @@ impl Registry {
         };
         self.earlier = std::mem::replace(&mut self.homes, homes);
         self.candidates = candidates;
+        self.first.note_repair();
         let dirty: Vec<ClientKey> = self.dirty.keys().cloned().collect();
         for client in dirty {
             self.finish_if_acked(&client, fx);
@@ -190,6 +191,9 @@ impl Registry {
         if Mutation::HomesNotRepaired.is_on() {
             return;
         }
+        if (0..=u8::MAX).any(|group| self.shared(group, peer)) {
+            self.first.note_repair();
+        }
         self.untold.peer_up(peer, fx);
         self.send_dirty(peer, fx);
         self.begin_repair(peer, fx);
@@ -197,6 +201,7 @@ impl Registry {
 
     /// Once per [`REPAIR_PERIOD`](crate::REPAIR_PERIOD).
     pub(crate) fn tick(&mut self, now: Millis, fx: &mut Effects) {
+        self.first.note_repair_period();
         self.go_on_anyway(fx);
         self.offer_strays(fx);
         self.begin_forgetting(now, fx);

@@ -138,7 +138,12 @@ impl Registry {
             let merged =
                 RegistryEntry::decode(&entry).and_then(|entry| self.merge(&client, entry, fx));
             match merged {
-                Ok(merged) => self.notify_losers(&client, &merged, None, fx),
+                Ok(merged) => {
+                    if merged.before.is_none() {
+                        self.first.note_repair();
+                    }
+                    self.notify_losers(&client, &merged, None, fx);
+                }
                 Err(_) => self.refused += 1,
             }
         }
