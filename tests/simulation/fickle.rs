@@ -61,21 +61,25 @@ impl Maker {
         }
     }
 
-    /// A member moves and then unsubscribes. A slow link to a third node keeps its old segment open.
+    /// A member moves and then unsubscribes. A slow link to a third node keeps its old segment open, and
+    /// that gets messages of the group while the other member is offline. That one is back before they are pulled.
     fn leaver(&mut self) {
         let from = self.node();
         let [to, third] = [1, 2].map(|step| (from + step) % self.plan.nodes);
         let publisher = self.add("app-0".into(), Vec::new(), from);
-        let stays_at = if self.rng.random() { from } else { to };
-        self.add(WORKER.into(), vec![(filter_of(4), QoS::ExactlyOnce)], stays_at);
+
+        let worker = self.add(WORKER.into(), vec![(filter_of(4), QoS::ExactlyOnce)], to);
         let (client, polite) =
             (self.add(format!("{FICKLE}0"), Vec::new(), from), self.rng.random());
         self.put(SECOND, Act::Toggle { client, filter: filter_of(4) });
-        self.put(3 * SECOND, Act::Deaf { from: third, to: from, down: 1_500 * MS });
-        self.put(3 * SECOND, Act::Roam { client, to, polite });
+        self.put(2_700 * MS, Act::Deaf { from: third, to: from, down: 1_500 * MS });
+        self.put(2_700 * MS, Act::Roam { client, to, polite });
         self.put(3_400 * MS, Act::Toggle { client, filter: filter_of(4) });
-        for _ in 0..60 {
-            let (at, topic) = (self.rng.random_range(2 * SECOND..5 * SECOND), TOPICS[4].into());
+        self.put(3_400 * MS, Act::Park { client: worker, polite });
+        self.put(3_450 * MS, Act::Deaf { from, to, down: 900 * MS });
+        self.put(3_700 * MS, Act::Roam { client: worker, to, polite });
+        for _ in 0..12 {
+            let (at, topic) = (self.rng.random_range(3_550..3_650) * MS, TOPICS[4].into());
             self.put(at, Act::Publish { client: publisher, topic, qos: QoS::ExactlyOnce });
         }
     }

@@ -199,7 +199,8 @@ fn what_a_busy_lane_leaves_out_is_made_good() {
     holds_unasked(BUSY + 468..BUSY + 469);
     // Who asked for what was gathered got an older session under that name.
     holds_unasked(BUSY + 108..BUSY + 109);
-    // What came late across a border went to a log that had never wanted anything.
+    // What came late across a border went to a log that had never wanted anything, and a node took its
+    // own earlier claim for a lost segment.
     holds_unasked(BUSY + 2_165..BUSY + 2_166);
 }
 

@@ -112,11 +112,15 @@ impl Shard {
     /// Whether a later log of this node has all that `log` had: the session was claimed anew without having
     /// left, or has imported it.
     fn went_on_here(&self, client: &ClientKey, log: Claim) -> bool {
-        let later = self.sealed.of_client(client, log);
-        later.filter_map(|no| self.sessions.get(&no)).any(|session| {
-            let state = session.entry.as_ref().and_then(|entry| entry.fragments.get(&log));
-            state == Some(&FragmentState::Drained) && !session.moving.fragments.contains_key(&log)
-        })
+        let is_drained = |session: &Session| {
+            session.entry.as_ref().and_then(|entry| entry.fragments.get(&log))
+                == Some(&FragmentState::Drained)
+        };
+        let mut later = self.sealed.of_client(client, log).filter_map(|no| self.sessions.get(&no));
+        // The open session itself asks, when another node's header still lists its earlier claim.
+        self.open_of(client).and_then(|no| self.sessions.get(&no)).is_some_and(is_drained)
+            || later
+                .any(|session| is_drained(session) && !session.moving.fragments.contains_key(&log))
     }
 
     /// A claim later than the log asked for that whoever claims it cannot have known of: the one
