@@ -13,8 +13,10 @@ BUILD_PACKAGES := build-essential pkg-config cmake clang lld libclang-dev libssl
 PACKAGING_PACKAGES := python3 file
 CROSS_PACKAGES := g++-aarch64-linux-gnu qemu-user
 LINT_PACKAGES := git python3-venv shellcheck $(if $(shell command -v npm),,nodejs npm)
-TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip iproute2 openssl valgrind tzdata libfontconfig1
-INTEROP_PACKAGES := buildah lintian maven mmdebstrap systemd-container
+TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip iproute2 openssl valgrind tzdata libfontconfig1 \
+	$(if $(shell command -v mvn),,maven)
+INTEROP_PACKAGES := buildah lintian mmdebstrap systemd-container
+KAFKA_POM := tests/interop/kafka-pom.xml
 QUICK := --release --config deploy/quick.toml
 # The tests of a quick build, with debug assertions.
 CHECKED := $(QUICK) --config tests/checked.toml --workspace --exclude verge-counts
@@ -56,6 +58,9 @@ deps: ## Install what the build needs (Debian packages; needs root or sudo), and
 test-deps: deps ## Install the tests' tools, and unpack their servers into the build folder.
 	@deploy/install-packages.sh $(TEST_PACKAGES)
 	@deploy/unpack-servers.sh $(TARGET)
+	@cmp -s $(KAFKA_POM) $(TOOLS)/kafka/pom.xml || { rm -rf $(TOOLS)/kafka \
+		&& mvn -B -q -f $(KAFKA_POM) dependency:copy-dependencies -DoutputDirectory=$(TOOLS)/kafka \
+		&& cp $(KAFKA_POM) $(TOOLS)/kafka/pom.xml; }
 	@command -v cargo-nextest >/dev/null \
 		|| { command -v micromamba >/dev/null \
 			&& micromamba create -q -y -p $(TOOLS)/cargo-nextest -c conda-forge cargo-nextest=$(NEXTEST_VERSION); } \
@@ -160,15 +165,14 @@ quick: ## The cores' tests, in seconds, without RocksDB.
 INTEROP := $(abspath $(TARGET))/interop
 KEYCLOAK := 26.5.6
 KEYCLOAK_ARCHIVE := $(INTEROP)/keycloak-quarkus-dist-$(KEYCLOAK).tar.gz
-interop: test-programs ## Tests with real servers and tools: S3, MongoDB, Keycloak, Apache Kafka, a function in Rust, packages, image, Compose file, Helm chart. Needs root and micromamba.
+interop: test-programs ## Tests with real servers and tools: S3, MongoDB, Keycloak, a Kafka cluster, a function in Rust, packages, image, Compose file, Helm chart. Needs root and micromamba.
 	@command -v micromamba >/dev/null || { echo "make interop needs micromamba on PATH"; exit 2; }
 	@deploy/install-packages.sh $(INTEROP_PACKAGES)
 	test -x $(INTEROP)/bin/weed -a -x $(INTEROP)/bin/mongod || micromamba create -q -y -p $(INTEROP) -c conda-forge seaweedfs mongodb
 	test -f $(KEYCLOAK_ARCHIVE) || mvn -q dependency:copy -Dartifact=org.keycloak:keycloak-quarkus-dist:$(KEYCLOAK):tar.gz -DoutputDirectory=$(INTEROP)
 	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} KEYCLOAK_ARCHIVE=$(KEYCLOAK_ARCHIVE) PATH="$$PATH:$(INTEROP)/bin" \
 		$(CARGO) test $(CHECKED) --test processes -- --ignored seaweedfs:: mongodb:: keycloak::
-	test -d $(INTEROP)/kafka || mvn -q -f tests/interop/kafka-pom.xml dependency:copy-dependencies -DoutputDirectory=$(INTEROP)/kafka
-	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} KAFKA_LIBS=$(INTEROP)/kafka \
+	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} \
 		$(CARGO) test $(CHECKED) --test processes -- --ignored --test-threads 1 apache_kafka::
 	tests/deploy/install.sh $(DIRS)
 	tests/deploy/container.sh $(DIRS)
@@ -178,12 +182,12 @@ interop: test-programs ## Tests with real servers and tools: S3, MongoDB, Keyclo
 .PHONY: soak-once
 soak-once: build test-deps ## The large and the timed tests, one at a time, and a whole round of the simulation.
 	$(TEST) --lib --test processes -- --ignored --test-threads 1 \
-		--skip abuse:: --skip seaweedfs:: --skip mongodb:: --skip keycloak:: --skip upkeep::bench --skip rules::bench --skip functions::bench
+		--skip abuse:: --skip seaweedfs:: --skip mongodb:: --skip keycloak:: --skip apache_kafka:: --skip upkeep::bench --skip rules::bench --skip functions::bench
 	VERGE_SIM_ROUND=0 $(TEST) --test simulation -- --include-ignored
 
 soak: soak-once ## The same, then hundreds of kills, long storms, and simulation until interrupted.
 	VERGE_CRASH_KILLS=$${VERGE_CRASH_KILLS:-250} $(TEST) --test processes crash:: -- --include-ignored --nocapture
-	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} $(TEST) --test processes -- --test-threads 1 rules::sinks rules::kafka::sink rules::delta
+	VERGE_SINK_KILLS=$${VERGE_SINK_KILLS:-50} $(TEST) --test processes -- --test-threads 1 rules::sinks rules::kafka:: rules::delta _contract
 	$(MAKE) storms
 	@round=1; while :; do \
 		VERGE_SIM_ROUND=$$round $(TEST) --test simulation -- --include-ignored --nocapture || exit 1; \
@@ -249,7 +253,8 @@ fuzz: deps ## Fuzz every entry point for FUZZ_SECONDS each, from the committed c
 	@set -e; cd tests/fuzz; for target in targets/*.rs; do \
 		name=$$(basename $$target .rs); echo "== $$name"; mkdir -p $(FUZZ_DIR)/corpus/$$name; \
 		RUSTC_BOOTSTRAP=1 CARGO_TARGET_DIR=$(FUZZ_DIR) $(CARGO) fuzz run --fuzz-dir . $$name \
-			$(FUZZ_DIR)/corpus/$$name corpus/$$name -- -max_total_time=$(FUZZ_SECONDS) -max_len=4096; \
+			$(FUZZ_DIR)/corpus/$$name corpus/$$name -- -max_total_time=$(FUZZ_SECONDS) -max_len=4096 \
+			-malloc_limit_mb=128 -rss_limit_mb=1024 -timeout=10; \
 	done
 
 fmt: ## Format the code.

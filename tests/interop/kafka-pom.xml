@@ -1,4 +1,4 @@
-<!-- Apache Kafka for `make interop`: `mvn dependency:copy-dependencies` fetches its jars. -->
+<!-- Apache Kafka for the tests: `mvn dependency:copy-dependencies` fetches its jars. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>verge</groupId>

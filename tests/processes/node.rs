@@ -110,6 +110,12 @@ impl Node {
         self
     }
 
+    /// With the program of that name in another directory.
+    pub(crate) fn built_in(mut self, dir: &Path) -> Self {
+        self.program = dir.join(self.program.file_name().expect("a program has a name"));
+        self
+    }
+
     /// Another home, and so another development authority.
     pub(crate) fn at_home(mut self, home: PathBuf) -> Self {
         fs::create_dir_all(&home).expect("a directory can be made");

@@ -35,6 +35,17 @@ fn rows_stay_exactly_once_in_seaweedfs_through_upkeep_and_kills() {
     assert!(said.contains(LAKE) && said.contains("SignatureDoesNotMatch"), "{said}");
 }
 
+#[test]
+#[ignore = "needs SeaweedFS: make interop"]
+fn a_standby_takes_over_by_leases_in_a_bucket() {
+    let site = Site::new();
+    let (_server, endpoint) = start_seaweedfs(&site);
+    crate::rules::failover::a_standby_takes_over(&site, |name, node| {
+        let cloud = site.cloud_with(name, LAKE, &[node]);
+        settings_for(&endpoint).iter().fold(cloud, |cloud, (name, value)| cloud.env(name, value))
+    });
+}
+
 /// A server with the bucket `vehicles` and the keys of [`settings_for`], and its endpoint.
 fn start_seaweedfs(site: &Site) -> (Running, String) {
     let dir = site.path("weed");

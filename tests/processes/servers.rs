@@ -11,7 +11,6 @@ use tempfile::TempDir;
 use crate::certificates::Certificates;
 use crate::ports;
 use crate::programs::{installed, located, output_of, run, servers_dir};
-use crate::python::python_with;
 use crate::time::until;
 
 /// The password of the account that a node uses.
@@ -174,34 +173,30 @@ impl Server {
         this
     }
 
-    /// noida-db, which imitates Kafka. It acknowledges before it saves, so it is never killed.
-    pub(crate) fn kafka_imitation() -> Self {
+    /// Mosquitto with persistent sessions, and packets of up to 10,000 bytes.
+    pub(crate) fn mosquitto() -> Self {
         let mut this = Self::new();
-        let locate = "import noida_db; print(noida_db.__path__[0], end='')";
-        let package = output_of(Command::new(python_with("noida-db==0.2.3")).args(["-c", locate]));
-        let program = Path::new(package.trim()).join("noida-db");
-        let port = this.addr.port().to_string();
-        this.start(
-            &program,
-            &[
-                "start",
-                "--host",
-                "127.0.0.1",
-                "--data-dir",
-                "data",
-                "--only",
-                "kafka",
-                "--kafka-port",
-                &port,
-            ],
+        let config = format!(
+            "listener {} 127.0.0.1\nallow_anonymous true\nuser root\npersistence true\n\
+             max_queued_messages 0\nmax_packet_size 10000\nset_tcp_nodelay true\n",
+            this.addr.port()
         );
+        fs::write(this.path("mosquitto.conf"), config).unwrap();
+        this.start(&located("mosquitto"), &["-c", "mosquitto.conf"]);
+        this
+    }
+
+    /// An imitation of an operator's HTTP service.
+    pub(crate) fn webhook() -> Self {
+        let mut this = Self::new();
+        let port = this.addr.port().to_string();
+        this.start(&located("python3"), &["-c", include_str!("webhook_server.py"), &port]);
         this
     }
 
     /// A cluster of Apache Kafka, each server a broker and a controller.
     pub(crate) fn apache_kafka(count: usize) -> Vec<Self> {
-        let jars =
-            format!("{}/*", std::env::var("KAFKA_LIBS").expect("make interop sets KAFKA_LIBS"));
+        let jars = servers_dir().with_file_name("kafka").join("*").display().to_string();
         let java = ["-Xmx400m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", &jars];
         let controllers: Vec<_> = (0..count).map(|_| ports::free()).collect();
         let voters: Vec<_> =
@@ -308,6 +303,19 @@ impl Server {
         self
     }
 
+    /// Sends a signal to the server, and to its children, which serve PostgreSQL's clients.
+    pub(crate) fn signal(&self, name: &str) {
+        let Some(pid) = self.child.as_ref().map(Child::id) else { return };
+        let parent = format!("\nPPid:\t{pid}\n");
+        let all = fs::read_dir("/proc").unwrap().flatten();
+        let children = all.filter(|it| {
+            fs::read_to_string(it.path().join("status")).is_ok_and(|it| it.contains(&parent))
+        });
+        let children: Vec<_> = children.map(|it| it.file_name().into_string().unwrap()).collect();
+        run(Command::new("/bin/sh")
+            .args(["-c", &format!("kill -{name} {pid} {}", children.join(" "))]));
+    }
+
     /// Ends the server with SIGKILL.
     pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
@@ -335,7 +343,7 @@ impl Server {
         }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
@@ -373,6 +381,7 @@ impl Drop for Server {
         if self.started_as.0.ends_with("java") {
             self.kill();
         }
+        self.signal("CONT");
         self.stop();
     }
 }

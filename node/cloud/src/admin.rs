@@ -58,8 +58,8 @@ pub struct AdminState {
 pub(crate) trait SourceViews: Send + Sync {
     /// In Prometheus's text format.
     fn metrics(&self) -> String;
-    /// The names of those whose last attempt has failed.
-    fn failing(&self) -> Vec<String>;
+    /// A line for each that fails or is stuck.
+    fn warnings(&self) -> Vec<String>;
 }
 
 /// What handlers read of sinks, sources and the lake.
@@ -144,11 +144,8 @@ async fn readyz(
     match problem {
         Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {problem}\n")),
         None => {
-            let sinks = extras.sinks.snapshot().into_iter();
             let failing =
-                sinks.filter(|it| it.error.is_some()).map(|it| format!("sink {} fails", it.name));
-            let sources = extras.sources.iter().flat_map(|it| it.failing());
-            let failing = failing.chain(sources.map(|name| format!("source {name} fails")));
+                extras.sinks.warnings().chain(extras.sources.iter().flat_map(|it| it.warnings()));
             let warnings = guard.warning().map(str::to_owned).into_iter().chain(failing);
             let warnings: String =
                 warnings.map(|warning| format!("warning: {warning}\n")).collect();

@@ -21,12 +21,14 @@ use tokio::time::{Instant, sleep, timeout_at};
 use verge_config::Config;
 use verge_config::dataflow::SourceSection;
 use verge_connect::kafka::{client_config, reach};
+use verge_connect::web::blocking;
 use verge_lake::delta::DeltaSink;
 use verge_model::{NodeId, UnixMillis};
 use verge_rules::delivery::pause_after;
 use verge_rules::{Map, Value};
-use verge_runtime::clock::wall;
+use verge_runtime::clock::{instant, wall};
 use verge_runtime::files::Secret;
+use verge_runtime::stall::Stall;
 use verge_runtime::supervise::supervise;
 use verge_service::admin::metrics::family;
 use verge_service::bridge::{Bridge, Exchange, Report};
@@ -41,6 +43,9 @@ const BATCH_MAX: usize = 256;
 /// How long a check waits for Kafka.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// How often a running source checks its topics.
+const WATCH_EVERY: Duration = Duration::from_secs(10);
+
 /// The labels of [`Count`].
 const RESULTS: [&str; 5] = ["published", "rejected", "failed", "expired", "skipped"];
 
@@ -53,6 +58,13 @@ enum Count {
     Skipped,
 }
 
+/// The places in [`Source::is_failing`].
+#[derive(Clone, Copy)]
+enum Side {
+    Delivery,
+    Kafka,
+}
+
 struct Source {
     section: SourceSection,
     node: NodeId,
@@ -61,7 +73,9 @@ struct Source {
     /// Whether a record without a value clears a retained message.
     is_retained: bool,
     counts: [AtomicU64; RESULTS.len()],
-    is_failing: AtomicBool,
+    /// Whether the last attempt has failed at the node or the lake, and at Kafka.
+    is_failing: [AtomicBool; 2],
+    stall: Stall,
 }
 
 /// A record whose offset is not committed.
@@ -91,7 +105,9 @@ impl Sources {
             let (running, failing, lake) = (Arc::clone(&source), Arc::clone(&source), lake.clone());
             let stop = stop.clone();
             let start = move || Arc::clone(&running).forward(lake.clone(), stop.clone());
-            consumers.spawn(supervise(start, move |cause| failing.note_failure(&cause)));
+            consumers
+                .spawn(supervise(start, move |cause| failing.note_failure(Side::Kafka, &cause)));
+            tasks.spawn(Arc::clone(&source).watch_topics());
             tasks.spawn(Arc::clone(&source).replay(replayers.add(source.destination())));
             all.push(source);
         }
@@ -102,9 +118,9 @@ impl Sources {
 impl SourceViews for Sources {
     fn metrics(&self) -> String {
         let sources = self.all.iter().map(|it| (("source", it.section.name.as_str()), it));
-        let up = sources
-            .clone()
-            .map(|(name, it)| (vec![name], (!it.is_failing.load(Ordering::Relaxed)).into()));
+        let up = sources.clone().map(|(name, it)| (vec![name], (!it.fails()).into()));
+        let stalled =
+            sources.clone().map(|(name, it)| (vec![name], it.stall.time(instant()).as_secs()));
         let results = sources.flat_map(|(name, it)| {
             let counts = RESULTS.into_iter().zip(&it.counts);
             counts.map(move |(result, count)| {
@@ -113,11 +129,18 @@ impl SourceViews for Sources {
         });
         family("source_results_total", "Records of each Kafka source, and its failures", results)
             + &family("source_up", "Whether the source's last attempt succeeded", up)
+            + &family(
+                "source_stalled_seconds",
+                "Time for which the oldest record has waited",
+                stalled,
+            )
     }
 
-    fn failing(&self) -> Vec<String> {
-        let failing = self.all.iter().filter(|it| it.is_failing.load(Ordering::Relaxed));
-        failing.map(|it| it.section.name.clone()).collect()
+    fn warnings(&self) -> Vec<String> {
+        let of = |it: &Arc<Source>| {
+            it.stall.warning(&format!("source {}", it.section.name), it.fails(), instant())
+        };
+        self.all.iter().filter_map(of).collect()
     }
 }
 
@@ -160,7 +183,8 @@ impl Source {
                 .into(),
             is_retained: bridge.retain == "true",
             counts: <_>::default(),
-            is_failing: AtomicBool::new(false),
+            is_failing: <_>::default(),
+            stall: Stall::default(),
         })
     }
 
@@ -170,6 +194,20 @@ impl Source {
         let mut names = self.section.topics.iter().filter(|name| !name.starts_with('^'));
         let missing = names.find(|name| !all.topics().iter().any(|topic| topic.name() == *name));
         missing.map_or(Ok(()), |name| Err(format!("Kafka shows no topic {name:?}")))
+    }
+
+    /// A consumer is silent both without records and without an answer, so this asks Kafka itself.
+    async fn watch_topics(self: Arc<Self>) {
+        loop {
+            let (this, failed) = (Arc::clone(&self), &self.counts[Count::Failed as usize]);
+            let before = failed.load(Ordering::Relaxed);
+            sleep(WATCH_EVERY).await;
+            match blocking(move || this.check_topics()).await {
+                Ok(()) if failed.load(Ordering::Relaxed) > before => {}
+                Ok(()) => self.is_failing[Side::Kafka as usize].store(false, Ordering::Relaxed),
+                Err(cause) => self.note_failure(Side::Kafka, &cause),
+            }
+        }
     }
 
     /// Ends at `stop`, and leaves its group, or with an error that the consumer does not recover from.
@@ -205,14 +243,16 @@ impl Source {
                                 }
                             }
                             Err(error @ KafkaError::MessageConsumptionFatal(_)) => return Err(failed(error)),
-                            Err(error) => self.note_failure(&failed(error)),
+                            Err(error) => self.note_failure(Side::Kafka, &failed(error)),
                         }
                     }
                 }
             }
+            self.stall.note(taken.keys().next().copied(), instant());
             let letters = reports.into_iter().filter_map(|it| self.handle(it, &mut taken, log_id));
             self.set_aside(&Vec::from_iter(letters), &mut lake).await;
             let open = taken.split_off(&exchange.first().unwrap_or(u64::MAX));
+            self.stall.note(exchange.first(), instant());
             commit(&consumer, std::mem::replace(&mut taken, open)).map_err(failed)?;
         }
         drop(records);
@@ -232,11 +272,11 @@ impl Source {
             Report::Expired(id) => (id, Count::Expired),
             Report::Dead(id, _) => (id, Count::Rejected),
             Report::Failing(cause) => {
-                self.note_failure(cause);
+                self.note_failure(Side::Delivery, cause);
                 return None;
             }
             Report::Working | Report::Received(..) | Report::Unsubscribed | _ => {
-                self.is_failing.store(false, Ordering::Relaxed);
+                self.is_failing[Side::Delivery as usize].store(false, Ordering::Relaxed);
                 return None;
             }
         };
@@ -264,7 +304,7 @@ impl Source {
         let Some(Letter { reason, .. }) = letters.first() else { return };
         let mut failures = 0_u32;
         while let Err(error) = dead_letters::store(lake, letters).await {
-            self.note_failure(&error.to_string());
+            self.note_failure(Side::Delivery, &error.to_string());
             failures = failures.saturating_add(1);
             sleep(pause_after(failures)).await;
         }
@@ -301,6 +341,10 @@ impl Source {
         }
     }
 
+    fn fails(&self) -> bool {
+        self.is_failing.iter().any(|it| it.load(Ordering::Relaxed))
+    }
+
     fn destination(&self) -> String {
         format!("source:{}", self.section.name)
     }
@@ -310,8 +354,8 @@ impl Source {
     }
 
     /// It logs the first of the failures in a row, and ever fewer of the others.
-    fn note_failure(&self, error: &str) {
-        let was_failing = self.is_failing.swap(true, Ordering::Relaxed);
+    fn note_failure(&self, side: Side, error: &str) {
+        let was_failing = self.is_failing[side as usize].swap(true, Ordering::Relaxed);
         if self.count(Count::Failed).is_power_of_two() || !was_failing {
             tracing::error!(
                 source = self.section.name,

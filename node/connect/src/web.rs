@@ -2,12 +2,14 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use rustls::pki_types::CertificateDer;
 use ureq::http::Response;
+use ureq::http::header::RETRY_AFTER;
 use ureq::tls::{Certificate, TlsConfig};
 use ureq::{Agent, Body};
+use verge_runtime::clock::wall;
 
 /// The certificates of `ca_file`, or else the system's.
 ///
@@ -93,4 +95,41 @@ pub fn percent_encoded(bytes: &[u8]) -> String {
     let encoded =
         url::form_urlencoded::byte_serialize(bytes).collect::<String>().replace('+', "%20");
     if bytes.iter().all(|byte| *byte == b'.') { encoded.replace('.', "%2E") } else { encoded }
+}
+
+/// Whether a request has failed before the server could see it.
+#[must_use]
+pub fn is_unreachable(error: &ureq::Error) -> bool {
+    use std::io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable};
+
+    use ureq::Error::{ConnectionFailed, HostNotFound, Io, Timeout};
+    use ureq::Timeout::{Connect, Resolve};
+    matches!(error, Timeout(Resolve | Connect) | HostNotFound | ConnectionFailed)
+        || matches!(error, Io(it) if matches!(it.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable))
+}
+
+/// The pause that a response asks for.
+#[must_use]
+pub fn retry_after(response: &Response<Body>) -> Option<Duration> {
+    wait_of(response.headers().get(RETRY_AFTER)?.to_str().ok()?, wall().0)
+}
+
+/// The value of `Retry-After`: seconds, or a date (RFC 9110, 10.2.3).
+fn wait_of(text: &str, now_millis: u64) -> Option<Duration> {
+    text.trim().parse().ok().map(Duration::from_secs).or_else(|| {
+        let at = httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
+        Some(at.saturating_sub(Duration::from_millis(now_millis)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let waits =
+            [" 6", "Thu, 01 Jan 1970 00:01:00 GMT", "soon", "-1"].map(|it| wait_of(it, 15_000));
+        assert_eq!(waits, [Some(6), Some(45), None, None].map(|it| it.map(Duration::from_secs)));
+    }
 }

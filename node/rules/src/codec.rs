@@ -80,8 +80,20 @@ pub fn from_msgpack(bytes: &[u8]) -> Result<Value> {
     read_msgpack(bytes, &mut Room::new())
 }
 
+/// As [`from_msgpack`], but keys and strings refer to `bytes`, and keep all of them in memory.
+///
+/// # Errors
+/// It is invalid or too large.
+pub fn from_shared_msgpack(bytes: &Bytes) -> Result<Value> {
+    read_msgpack_as(bytes, Document { source: Some(bytes), ..Document::new(&mut Room::new()) })
+}
+
 pub(crate) fn read_msgpack(bytes: &[u8], room: &mut Room) -> Result<Value> {
-    let reader = Reader { depth: 0, document: &mut Document::new(room), wanted: None };
+    read_msgpack_as(bytes, Document::new(room))
+}
+
+fn read_msgpack_as(bytes: &[u8], mut document: Document<'_>) -> Result<Value> {
+    let reader = Reader { depth: 0, document: &mut document, wanted: None };
     let value = reader.deserialize(&mut rmp_serde::Deserializer::from_read_ref(bytes));
     value.map_err(|error| format!("invalid MessagePack: {error}"))
 }
@@ -166,11 +178,13 @@ struct Document<'a> {
     has_large_float: bool,
     /// What the strings begin with that stand for integers.
     mark: Option<String>,
+    /// The document's bytes, if strings may refer to them.
+    source: Option<&'a Bytes>,
 }
 
 impl<'a> Document<'a> {
     fn new(room: &'a mut Room) -> Self {
-        Self { room, has_large_float: false, mark: None }
+        Self { room, has_large_float: false, mark: None, source: None }
     }
 }
 
@@ -253,6 +267,11 @@ impl<'de> Visitor<'de> for Reader<'_, '_> {
             Some(number) => Ok(Value::Int(number)),
             None => self.visit_bytes(text.as_bytes()),
         }
+    }
+
+    fn visit_borrowed_str<E: de::Error>(mut self, text: &'de str) -> std::result::Result<Value, E> {
+        let Some(source) = self.document.source else { return self.visit_str(text) };
+        self.take(0, text.len()).map(|()| source.slice_ref(text.as_bytes()).into())
     }
 
     fn visit_bytes<E: de::Error>(mut self, bytes: &[u8]) -> std::result::Result<Value, E> {

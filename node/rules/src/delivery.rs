@@ -11,7 +11,7 @@ mod sieve;
 use std::time::Duration;
 
 pub use self::lanes::Lanes;
-pub use self::sieve::Sieve;
+pub use self::sieve::{Faults, Sieve};
 
 /// How one attempt ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +29,12 @@ pub enum Outcome {
 
 /// A row that is given up, and why.
 pub type DeadLetter<Id> = (Id, String);
+
+/// Failures after which a row is given up, if others succeed meanwhile.
+const ATTEMPTS: u32 = 5;
+
+/// The longest `Retry-After` that is obeyed.
+pub const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
 /// First and longest pause after a failure.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(15));

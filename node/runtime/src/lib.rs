@@ -5,6 +5,7 @@ pub mod command;
 pub mod descriptors;
 pub mod files;
 pub mod memory;
+pub mod stall;
 pub mod supervise;
 pub mod systemd;
 pub mod thread;

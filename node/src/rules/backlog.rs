@@ -12,6 +12,8 @@ use utoipa::ToSchema;
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_connect::web::blocking;
 use verge_rules::{Destination, RuleSet};
+use verge_runtime::clock::instant;
+use verge_runtime::stall::Stall;
 use verge_storage::record::{OutboxRecord, Record as _};
 use verge_storage::{Batch, LogKey, Promise, Store, StoreError};
 use verge_storage_rocksdb::WriterHandle;
@@ -56,6 +58,8 @@ pub(super) struct Backlogs {
     bytes_max: u64,
     all: Arc<Mutex<BTreeMap<u16, Backlog>>>,
     tallies: Arc<Mutex<BTreeMap<u16, Tally>>>,
+    /// By destination.
+    stalls: Arc<Mutex<BTreeMap<String, Stall>>>,
     pub(super) dead_letters: DeadLetters,
 }
 
@@ -76,12 +80,18 @@ impl Backlogs {
             bytes_max,
             all: Arc::default(),
             tallies: Arc::default(),
+            stalls: Arc::default(),
             dead_letters: DeadLetters::default(),
         }
     }
 
     pub(super) fn snapshot(&self) -> Vec<Backlog> {
         self.all.lock().values().filter(|it| !it.destination.is_empty()).cloned().collect()
+    }
+
+    /// How long the first row of a stream has been the first.
+    pub(super) fn stall(&self, of: &Backlog) -> Stall {
+        self.stalls.lock().entry(of.destination.clone()).or_default().clone()
     }
 
     /// Lists a destination from now on.
@@ -149,6 +159,7 @@ impl Backlogs {
                 if let Some(record) = record {
                     backlog.destination = record.topic.to_string();
                 }
+                self.stall(backlog).note((backlog.rows > 0).then_some(bounds.first), instant());
             });
             let upto = tally.excess(store, log, self.bytes_max)?;
             excess.extend(upto.map(|upto| (stream, upto, upto + 1 - bounds.first)));

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_rules::rule::Count;
+use verge_runtime::clock::instant;
 use verge_service::admin::metrics::family;
 use verge_storage::LogKey;
 
@@ -76,6 +77,16 @@ impl Rules {
                     (
                         vec![("destination", it.destination.as_str())],
                         self.dead_letters().count(&it.destination),
+                    )
+                }),
+            ),
+            family(
+                "outbox_stalled_seconds",
+                "Time for which rows have waited and none has left",
+                backlogs.iter().map(|it| {
+                    (
+                        vec![("destination", it.destination.as_str())],
+                        self.backlogs.stall(it).time(instant()).as_secs(),
                     )
                 }),
             ),

@@ -36,8 +36,9 @@ use verge_config::Config;
 pub use verge_config::catalog::Catalog;
 use verge_connect::web::blocking;
 use verge_mesh_proto::settings::Setting;
+use verge_mesh_proto::uplink::SINK_PREFIX;
 use verge_rules::{Destination, Rule, RuleSet, RuleSpec};
-use verge_runtime::clock::wall;
+use verge_runtime::clock::{instant, wall};
 use verge_runtime::supervise::supervise;
 pub use verge_service::bridge;
 use verge_service::bridge::Bridge;
@@ -188,8 +189,18 @@ impl Rules {
 
     /// Starts the tasks that close windows, bound the outbox, and serve webhooks and bridges.
     pub fn start(self: &Arc<Self>, runtime: &Handle, outbox: &Outbox, shards: &[ShardMailbox]) {
-        runtime.spawn(close_windows(self.running.subscribe(), shards[0].clone()));
-        runtime.spawn(self.backlogs.clone().keep(outbox.clone(), self.running.subscribe()));
+        let parts =
+            (self.running.subscribe(), shards[0].clone(), self.backlogs.clone(), outbox.clone());
+        let start = move || {
+            let (rules, shard, backlogs, outbox) = parts.clone();
+            async move {
+                tokio::join!(close_windows(rules.clone(), shard), backlogs.keep(outbox, rules));
+                Ok(())
+            }
+        };
+        runtime.spawn(supervise(start, |cause| {
+            tracing::error!(cause, "the upkeep of windows and outboxes restarts")
+        }));
         if let Err(error) = self.dead_letters().load(&*outbox.store) {
             tracing::error!(%error, "dead letters cannot be read");
         }
@@ -250,10 +261,16 @@ impl Rules {
         outcome.inspect_err(|_| drop(self.dead_letters().load(&*outbox.store)))
     }
 
-    /// A line for each webhook and bridge whose last attempt has failed.
+    /// A line for each webhook and bridge that fails or is stuck. The cloud tier reports on sinks.
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
-        let failing = self.backlogs().into_iter().filter(|backlog| backlog.error.is_some());
-        failing.map(|backlog| format!("{} fails", backlog.destination.replace(':', " ")))
+        let own = self.backlogs().into_iter().filter(|it| !it.destination.starts_with(SINK_PREFIX));
+        own.filter_map(|it| {
+            self.backlogs.stall(&it).warning(
+                &it.destination.replace(':', " "),
+                it.error.is_some(),
+                instant(),
+            )
+        })
     }
 
     fn entry(

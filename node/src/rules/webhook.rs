@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use ureq::Agent;
-use ureq::http::header::RETRY_AFTER;
 use ureq::http::{Method, Request};
 use verge_broker_core::spans::{TRACEPARENT, TraceParent};
 use verge_config::dataflow::{WebhookMethod, WebhookSection};
@@ -16,7 +15,7 @@ use verge_connect::web;
 use verge_model::Millis;
 use verge_rules::delivery::{Lanes, Outcome};
 use verge_rules::{Destination, Template, Value};
-use verge_runtime::clock::{instant, wall};
+use verge_runtime::clock::instant;
 use verge_runtime::files::Secret;
 
 use super::reader::{POLL_EVERY, Reader, Row};
@@ -155,20 +154,14 @@ fn send(agent: &Agent, request: Request<Vec<u8>>, is_unsure: bool) -> (Answer, b
     let mut response = match agent.run(request) {
         Ok(response) => response,
         Err(error) => {
-            let is_unreachable = matches!(
-                &error,
-                ureq::Error::Timeout(ureq::Timeout::Resolve | ureq::Timeout::Connect)
-                    | ureq::Error::HostNotFound
-                    | ureq::Error::ConnectionFailed
-            ) || matches!(&error, ureq::Error::Io(it) if it.kind() == std::io::ErrorKind::ConnectionRefused);
+            let is_unreachable = web::is_unreachable(&error);
             let outcome = if is_unreachable { Outcome::Unavailable } else { Outcome::Failed };
             return ((outcome(error.to_string()), None), is_unreachable);
         }
     };
     // The connection is used again only after its response has been read.
     let _ = response.body_mut().with_config().limit(64 * 1024).read_to_vec();
-    let wait =
-        response.headers().get(RETRY_AFTER).and_then(|it| wait_of(it.to_str().ok()?, wall().0));
+    let wait = web::retry_after(&response);
     ((outcome_of(response.status().as_u16(), wait.is_some(), is_unsure), wait), true)
 }
 
@@ -185,24 +178,9 @@ fn outcome_of(status: u16, names_a_wait: bool, is_unsure: bool) -> Outcome {
     }
 }
 
-/// The value of `Retry-After`: seconds, or a date (RFC 9110, 10.2.3).
-fn wait_of(text: &str, now_millis: u64) -> Option<Duration> {
-    text.trim().parse().ok().map(Duration::from_secs).or_else(|| {
-        let at = httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
-        Some(at.saturating_sub(Duration::from_millis(now_millis)))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn retry_after_is_seconds_or_a_date() {
-        let waits =
-            [" 6", "Thu, 01 Jan 1970 00:01:00 GMT", "soon", "-1"].map(|it| wait_of(it, 15_000));
-        assert_eq!(waits, [Some(6), Some(45), None, None].map(|it| it.map(Duration::from_secs)));
-    }
 
     #[test]
     fn a_conflict_with_its_own_attempt_does_not_reject_a_row() {

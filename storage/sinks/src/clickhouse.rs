@@ -8,11 +8,14 @@ use verge_config::dataflow::SinkSection;
 use verge_rules::Value;
 
 use super::http::Http;
-use crate::sink::{Columns, Failure, Progress, Row, Sink, quoted_table};
+use crate::sink::{Columns, Failure, Progress, Row, Sink, quoted, quoted_table};
 
 /// ClickHouse's codes for a value that it cannot parse or convert, or that violates a constraint.
 const VALUE_ERRORS: [u32; 18] =
     [6, 25, 26, 27, 38, 41, 53, 69, 70, 72, 130, 131, 376, 467, 469, 675, 676, 691];
+
+/// With this setting, which is on by default, a field without a column is dropped without an error.
+const SKIPS_UNKNOWN: &str = "input_format_skip_unknown_fields";
 
 struct Clickhouse {
     http: Http,
@@ -29,6 +32,9 @@ pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sin
 impl Clickhouse {
     fn url_of(&self, query: &str) -> Url {
         let mut url = self.http.url.clone();
+        if url.query_pairs().all(|(name, _)| name != SKIPS_UNKNOWN) {
+            url.query_pairs_mut().append_pair(SKIPS_UNKNOWN, "0");
+        }
         url.query_pairs_mut().append_pair("query", query);
         url
     }
@@ -37,9 +43,12 @@ impl Clickhouse {
 #[async_trait]
 impl Sink for Clickhouse {
     async fn check(&mut self) -> Result<(), Failure> {
-        self.http
-            .post(&self.url_of(&format!("DESCRIBE TABLE {}", self.table)), Vec::new(), |_, _| false)
-            .await
+        // The server resolves the columns and the permission before it finds that there are no rows.
+        let names: Vec<_> = self.columns.names().map(|name| quoted(name, '`')).collect();
+        let names =
+            if names.is_empty() { String::new() } else { format!("({})", names.join(", ")) };
+        let url = self.url_of(&format!("INSERT INTO {} {names} FORMAT JSONEachRow", self.table));
+        self.http.post(url, Vec::new(), |_, _| false).await
     }
 
     fn can_rehearse(&self) -> bool {
@@ -66,7 +75,7 @@ impl Sink for Clickhouse {
             body.push(b'\n');
         }
         let url = self.url_of(&format!("INSERT INTO {} FORMAT JSONEachRow", self.table));
-        if rows.is_empty() { Ok(()) } else { self.http.post(&url, body, is_rejected).await }
+        if rows.is_empty() { Ok(()) } else { self.http.post(url, body, is_rejected).await }
     }
 }
 

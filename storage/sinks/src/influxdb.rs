@@ -5,7 +5,7 @@ use verge_config::dataflow::SinkSection;
 use verge_rules::{Value, codec};
 
 use super::http::Http;
-use crate::sink::{Columns, Failure, Progress, Row, Sink, cell};
+use crate::sink::{Columns, Failure, Progress, Row, Sink, cell, each};
 
 struct Influxdb {
     http: Http,
@@ -57,7 +57,7 @@ impl Sink for Influxdb {
         // Versions 2 and 3 answer an empty write with 400, after they have found the token and the bucket.
         match self
             .http
-            .post(&self.http.url, Vec::new(), |status, text| {
+            .post(self.http.url.clone(), Vec::new(), |status, text| {
                 status == 400 && (text.contains("points") || text.contains("was empty"))
             })
             .await
@@ -72,14 +72,14 @@ impl Sink for Influxdb {
     }
 
     async fn write(&mut self, rows: &[Row], _: &[Progress]) -> Result<(), Failure> {
-        let body: String = rows.iter().map(|row| self.line(row)).collect::<Result<_, _>>()?;
+        let body = each(rows, |row| self.line(row))?.concat();
         let is_rejected = |status, text: &str| {
             matches!(status, 413 | 422) || status == 400 && !text.contains("is required")
         };
         if rows.is_empty() {
             Ok(())
         } else {
-            self.http.post(&self.http.url, body.into(), is_rejected).await
+            self.http.post(self.http.url.clone(), body.into(), is_rejected).await
         }
     }
 }

@@ -3,73 +3,43 @@
 //! One transaction holds the records and, in a compacted topic, the progress of their logs. A new
 //! producer fences the earlier one with the same `transactional.id`, and then reads that topic.
 
+mod producer;
+mod progress;
+mod record;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use bytes::Bytes;
-use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
+use rdkafka::ClientConfig;
+use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, ResourceSpecifier, TopicReplication};
 use rdkafka::client::DefaultClientContext;
-use rdkafka::consumer::{BaseConsumer, Consumer as _};
-use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::message::{Header, OwnedHeaders};
-use rdkafka::producer::{
-    BaseRecord, DeliveryResult, Producer as _, ProducerContext, ThreadedProducer,
-};
-use rdkafka::{ClientConfig, ClientContext, Message as _, Offset, TopicPartitionList};
-use verge_broker_core::spans::TRACEPARENT;
+use rdkafka::error::KafkaError;
+use rdkafka::metadata::Metadata;
 use verge_config::dataflow::SinkSection;
 use verge_connect::kafka::{client_config, reach};
-use verge_rules::template::Part;
-use verge_rules::{Template, Value};
+use verge_runtime::clock::{instant, wall};
 
-use crate::sink::{Failure, PROGRESS, Progress, Row, Sink, templates};
-
-/// Longest name of a topic.
-const TOPIC_BYTES_MAX: usize = 249;
+use self::producer::Producer;
+use self::record::Layout;
+use crate::sink::{Failure, PROGRESS, Progress, Row, Sink, each};
 
 struct Kafka {
     client: ClientConfig,
     transactional_id: String,
-    progress_topic: String,
+    progress_topic: Arc<str>,
     timeout: Duration,
-    topic: Template,
-    key: Option<Template>,
-    value: Template,
-    headers: Vec<(String, Template)>,
+    layout: Layout,
+    /// Locked by the thread that connects, which can outlive its attempt.
+    reader: Arc<Mutex<progress::Reader>>,
     session: Option<Session>,
 }
 
 /// A producer that has fenced its predecessors, and the progress that they had committed.
 struct Session {
-    producer: Arc<ThreadedProducer<Deliveries>>,
-    progress: BTreeMap<String, u64>,
-}
-
-struct Record {
-    topic: String,
-    key: Option<Bytes>,
-    value: Bytes,
-    headers: Option<OwnedHeaders>,
-    /// In milliseconds since 1970; the time of sending if `None`.
-    time: Option<i64>,
-}
-
-/// Keeps the first error among the deliveries of a transaction.
-#[derive(Default)]
-struct Deliveries(Mutex<Option<KafkaError>>);
-
-impl ClientContext for Deliveries {}
-
-impl ProducerContext for Deliveries {
-    type DeliveryOpaque = ();
-
-    fn delivery(&self, result: &DeliveryResult<'_>, (): ()) {
-        if let Err((error, _)) = result {
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error.clone());
-        }
-    }
+    producer: Producer,
+    progress: BTreeMap<Vec<u8>, u64>,
 }
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
@@ -87,95 +57,98 @@ pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sin
     Ok(Box::new(Kafka {
         client: client_config(&section.brokers, account, section.ca_file.as_deref(), &options)?,
         transactional_id,
-        progress_topic: format!("{PROGRESS}_{}", section.name),
+        progress_topic: format!("{PROGRESS}_{}", section.name).into(),
         timeout: section.timeout.0.0,
-        topic: Template::parse(section.topic.as_deref().unwrap_or_default())?,
-        key: section.key.as_deref().map(Template::parse).transpose()?,
-        value: Template::parse(&section.value)?,
-        headers: templates(&section.headers)?,
+        layout: Layout::of(section).map_err(|error| format!("topic: {error}"))?,
+        reader: Arc::default(),
         session: None,
     }))
 }
 
+impl Session {
+    fn last(&self, log: &str) -> u64 {
+        self.progress.get(log.as_bytes()).copied().unwrap_or(0)
+    }
+}
+
 impl Kafka {
-    async fn session(&mut self) -> Result<&mut Session, Failure> {
-        let session = match self.session.take() {
-            Some(session) => session,
-            None => self.connect().await?,
-        };
-        Ok(self.session.insert(session))
+    /// It is before the caller's, who would suspect the rows when a partition has no leader.
+    fn deadline(&self) -> Instant {
+        instant() + self.timeout.mul_f32(0.8)
     }
 
-    async fn reach(&self) -> Result<(), Failure> {
+    async fn reach(&self) -> Result<Metadata, Failure> {
         let (client, timeout) = (self.client.clone(), self.timeout);
-        blocking(move || reach(&client, timeout).map(drop).map_err(Failure::Unavailable)).await
+        blocking(move || reach(&client, timeout)).await?.map_err(Failure::Unavailable)
     }
 
-    async fn connect(&self) -> Result<Session, Failure> {
+    async fn take_session(&mut self, end: Instant) -> Result<Session, Failure> {
+        if let Some(session) = self.session.take() {
+            return Ok(session);
+        }
         // The steps below would only time out, without naming the cause.
-        self.reach().await?;
+        if partitions(&self.reach().await?, &self.progress_topic).is_none() {
+            self.create_progress_topic().await?;
+        }
+        let (client, id) = (self.client.clone(), self.transactional_id.clone());
+        let (topic, reader) = (Arc::clone(&self.progress_topic), Arc::clone(&self.reader));
+        let connect = move || {
+            let mut reader = reader.lock().unwrap_or_else(PoisonError::into_inner);
+            let producer = Producer::open(client.clone(), &id, end)?;
+            Ok(Session { progress: reader.read((client, &topic), &producer, end)?, producer })
+        };
+        blocking(connect)
+            .await?
+            .map_err(|failure: Failure| Failure::Unavailable(failure.to_string()))
+    }
+
+    async fn create_progress_topic(&self) -> Result<(), Failure> {
         let admin: AdminClient<DefaultClientContext> = self.client.create()?;
         let topic = NewTopic::new(&self.progress_topic, 1, TopicReplication::Fixed(-1))
             .set("cleanup.policy", "compact")
             // Kafka never compacts the active segment, and each new producer reads all of it.
             .set("segment.bytes", "4194304")
             .set("segment.ms", "3600000");
-        // It may exist already, or be the operator's to create. Reading it tells.
-        let _ = admin
-            .create_topics([&topic], &AdminOptions::new().request_timeout(Some(self.timeout / 2)))
-            .await;
-        let (mut producing, client) = (self.client.clone(), self.client.clone());
-        producing
-            .set("transactional.id", &self.transactional_id)
-            .set("queue.buffering.max.messages", "0");
-        let (topic, timeout) = (self.progress_topic.clone(), self.timeout);
-        blocking(move || {
-            drop(admin);
-            let producer: ThreadedProducer<_> =
-                producing.create_with_context(Deliveries::default())?;
-            producer.init_transactions(timeout)?;
-            Ok(Session {
-                producer: Arc::new(producer),
-                progress: read_progress(client, &topic, timeout)?,
-            })
-        })
-        .await
+        // It may be the operator's to create. Reading it tells.
+        let _ = admin.create_topics([&topic], &self.admin_options()).await;
+        blocking(move || drop(admin)).await
     }
 
-    fn record(&self, row: &Row) -> Result<Record, String> {
-        let topic = String::from_utf8_lossy(&self.topic.render(&row.value)?).into_owned();
-        let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        if !(1..=TOPIC_BYTES_MAX).contains(&topic.len())
-            || !topic.bytes().all(is_legal)
-            || topic.starts_with(PROGRESS)
-        {
-            return Err("the topic's name is not allowed".to_owned());
-        }
-        let mut headers = (!self.headers.is_empty()).then(OwnedHeaders::new);
-        for (key, template) in &self.headers {
-            let value = template.render(&row.value)?;
-            headers = headers.map(|all| all.insert(Header { key, value: Some(&value[..]) }));
-        }
-        if let Some(trace) = row.trace.filter(|_| self.headers.iter().all(|it| it.0 != TRACEPARENT))
-        {
-            let header = Header { key: TRACEPARENT, value: Some(&trace.to_string()) };
-            headers = Some(headers.unwrap_or_default().insert(header));
-        }
-        let key = self.key.as_ref().map(|key| key.value(&row.value)).transpose()?;
-        let key =
-            key.filter(|it| !matches!(it, Value::Undefined | Value::Null)).map(|it| it.text());
-        let time = i64::try_from(row.nanos / 1_000_000).ok();
-        Ok(Record { topic, key, value: self.value.value(&row.value)?.text(), headers, time })
+    /// `None` if the account may not read it.
+    async fn setting(&self, of: ResourceSpecifier<'_>, name: &str) -> Option<String> {
+        let admin: AdminClient<DefaultClientContext> = self.client.create().ok()?;
+        let described = admin.describe_configs([&of], &self.admin_options()).await;
+        tokio::task::spawn_blocking(move || drop(admin));
+        described.ok()?.pop()?.ok()?.get(name)?.value.clone()
+    }
+
+    fn admin_options(&self) -> AdminOptions {
+        AdminOptions::new().request_timeout(Some(self.timeout / 4))
     }
 }
 
 #[async_trait]
 impl Sink for Kafka {
     async fn check(&mut self) -> Result<(), Failure> {
-        self.reach().await?;
-        let constant = self.topic.parts().iter().all(|part| matches!(part, Part::Text(_)));
-        let row = Row::new((0, "".into()), 0, 0, Value::Undefined);
-        if constant { self.record(&row).map(drop).map_err(Failure::Unavailable) } else { Ok(()) }
+        let (cluster, progress) = (self.reach().await?, &self.progress_topic);
+        if let Some(topic) =
+            self.layout.fixed_topic.as_ref().filter(|it| partitions(&cluster, it).is_none())
+        {
+            let broker =
+                ResourceSpecifier::Broker(cluster.brokers().first().map_or(0, |it| it.id()));
+            if self.setting(broker, "auto.create.topics.enable").await.is_none_or(|it| it != "true")
+            {
+                return Err(Failure::Unavailable(format!("Kafka shows no topic {topic:?}")));
+            }
+        }
+        let Some(count) = partitions(&cluster, progress) else { return Ok(()) };
+        let policy = self.setting(ResourceSpecifier::Topic(progress), "cleanup.policy").await;
+        if count != 1 || policy.is_some_and(|it| it != "compact") {
+            return Err(Failure::Unavailable(format!(
+                "the topic {progress} must have cleanup.policy=compact and one partition"
+            )));
+        }
+        Ok(())
     }
 
     async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
@@ -183,34 +156,32 @@ impl Sink for Kafka {
     }
 
     async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {
-        Ok(Some(self.session().await?.progress.get(log).copied().unwrap_or(0)))
+        let session = self.take_session(self.deadline()).await?;
+        Ok(Some(self.session.insert(session).last(log)))
     }
 
     async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
-        let records = rows.iter().map(|row| self.record(row)).collect::<Result<Vec<_>, _>>();
-        let (mut records, timeout) = (records.map_err(Failure::Rejected)?, self.timeout);
-        records.extend(progress.iter().map(|step| Record {
-            topic: self.progress_topic.clone(),
-            key: Some(step.log.clone().into()),
-            value: step.last.to_string().into(),
-            headers: None,
-            time: None,
-        }));
-        let is_named_by_rows =
-            !rows.is_empty() && self.topic.parts().iter().any(|it| matches!(it, Part::Field(_)));
-        let session = self.session().await?;
-        if progress
-            .iter()
-            .any(|step| session.progress.get(&step.log).copied().unwrap_or(0) != step.after)
-        {
-            return Err(Failure::overtaken());
-        }
-        let producer = Arc::clone(&session.producer);
-        let commits = !progress.is_empty();
-        blocking(move || transact(&producer, records, timeout, (is_named_by_rows, commits)))
-            .await?;
-        session.progress.extend(progress.iter().map(|step| (step.log.clone(), step.last)));
-        Ok(())
+        let (end, now) = (self.deadline(), wall().0);
+        let mut records = each(rows, |row| self.layout.record(row, now))?;
+        let mut session = self.take_session(end).await?;
+        let (steps, topic) = (progress.to_vec(), Arc::clone(&self.progress_topic));
+        let is_fixed = self.layout.fixed_topic.is_some();
+        let write = move |session: &mut Session| {
+            if steps.iter().any(|step| session.last(&step.log) != step.after) {
+                return Err(Failure::overtaken());
+            }
+            match session.producer.require_topics(&records, end) {
+                Err(failure) if is_fixed => return Err(Failure::Unavailable(failure.to_string())),
+                outcome => outcome?,
+            }
+            records.extend(steps.iter().map(|it| progress::record(&topic, &it.log, it.last)));
+            session.producer.transact(records, !steps.is_empty(), end)?;
+            session.progress.extend(steps.into_iter().map(|it| (it.log.into(), it.last)));
+            Ok(())
+        };
+        let (outcome, session) = blocking(move || (write(&mut session), session)).await?;
+        self.session = Some(session);
+        outcome
     }
 
     fn disconnect(&mut self) {
@@ -220,94 +191,14 @@ impl Sink for Kafka {
     }
 }
 
-/// Without `commits`, the transaction is aborted once the brokers have taken its records.
-fn transact(
-    producer: &ThreadedProducer<Deliveries>,
-    records: Vec<Record>,
-    timeout: Duration,
-    (is_named_by_rows, commits): (bool, bool),
-) -> Result<(), Failure> {
-    let first_failure =
-        || producer.context().0.lock().unwrap_or_else(PoisonError::into_inner).take();
-    first_failure();
-    producer.begin_transaction()?;
-    let sent = records.into_iter().try_for_each(|Record { topic, key, value, headers, time }| {
-        let mut record = BaseRecord::<[u8], [u8]>::to(&topic).payload(&value);
-        (record.key, record.headers, record.timestamp) = (key.as_deref(), headers, time);
-        producer.send(record).map_err(|(error, _)| error)
-    });
-    let end = |()| match commits {
-        true => producer.commit_transaction(timeout),
-        false => producer.flush(timeout).and_then(|()| {
-            first_failure().map_or_else(|| producer.abort_transaction(timeout), Err)
-        }),
-    };
-    let Err(error) = sent.and_then(end) else {
-        return Ok(());
-    };
-    let error = first_failure().unwrap_or(error);
-    let code = error.rdkafka_error_code();
-    let is_rejected = matches!(
-        code,
-        Some(Code::MessageSizeTooLarge | Code::InvalidRecord | Code::MessageBatchTooLarge)
-    ) || is_named_by_rows
-        && matches!(
-            code,
-            Some(Code::UnknownTopic | Code::UnknownTopicOrPartition | Code::InvalidTopic)
-        );
-    let is_refused = matches!(
-        code,
-        Some(Code::TopicAuthorizationFailed | Code::InvalidTimestamp | Code::PolicyViolation)
-    );
-    if !is_rejected && !is_refused {
-        // The next producer ends the transaction.
-        return Err(error.into());
-    }
-    producer.abort_transaction(timeout)?;
-    Err(Failure::of_answer(is_rejected, error.to_string()))
-}
-
-/// Reads the committed records of the progress topic, which has one partition.
-fn read_progress(
-    mut client: ClientConfig,
-    topic: &str,
-    timeout: Duration,
-) -> Result<BTreeMap<String, u64>, Failure> {
-    client.set("group.id", PROGRESS).set("enable.auto.commit", "false");
-    let consumer: BaseConsumer = client
-        .set("isolation.level", "read_committed")
-        .set("enable.partition.eof", "true")
-        .create()?;
-    if consumer
-        .fetch_metadata(Some(topic), timeout)?
-        .topics()
-        .iter()
-        .any(|it| it.partitions().len() != 1)
-    {
-        return Err(Failure::Unavailable(format!(
-            "the topic {topic} must exist, compacted, with one partition"
-        )));
-    }
-    let mut partition = TopicPartitionList::new();
-    partition.add_partition_offset(topic, 0, Offset::Beginning)?;
-    consumer.assign(&partition)?;
-    let mut progress = BTreeMap::new();
-    loop {
-        let message = match consumer.poll(timeout) {
-            Some(Err(KafkaError::PartitionEOF(_))) => return Ok(progress),
-            Some(message) => message?,
-            None => return Err(Failure::Unavailable(format!("the topic {topic} cannot be read"))),
-        };
-        let text =
-            |bytes: Option<&[u8]>| String::from_utf8_lossy(bytes.unwrap_or_default()).into_owned();
-        progress.insert(text(message.key()), text(message.payload()).parse().unwrap_or(0));
-    }
+fn partitions(cluster: &Metadata, topic: &str) -> Option<usize> {
+    cluster.topics().iter().find(|it| it.name() == topic).map(|it| it.partitions().len())
 }
 
 async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+    work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work).await.map_err(|it| Failure::Unavailable(it.to_string()))?
+    tokio::task::spawn_blocking(work).await.map_err(|it| Failure::Unavailable(it.to_string()))
 }
 
 impl From<KafkaError> for Failure {

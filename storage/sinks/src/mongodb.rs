@@ -15,7 +15,7 @@ use mongodb::{Client, Database};
 use verge_config::dataflow::SinkSection;
 use verge_rules::{Value, codec};
 
-use crate::sink::{Columns, Failure, PROGRESS, Progress, Row, Sink};
+use crate::sink::{Columns, Failure, PROGRESS, Progress, Row, Sink, each};
 
 const UNAUTHORISED: i32 = 13;
 const DUPLICATE_KEY: i32 = 11_000;
@@ -125,8 +125,7 @@ impl Sink for Mongodb {
         if rows.is_empty() {
             return Ok(());
         }
-        let documents: Vec<_> =
-            rows.iter().map(|it| self.document(it)).collect::<Result<_, _>>()?;
+        let documents = each(rows, |row| self.document(row))?;
         let collection = self.connected().await?.collection::<Document>(&self.collection);
         let Err(error) = collection.insert_many(documents).ordered(false).await else {
             return Ok(());

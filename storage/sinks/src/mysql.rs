@@ -57,11 +57,21 @@ async fn connected<'a>(
 #[async_trait]
 impl Sink for Mysql {
     async fn check(&mut self) -> Result<(), Failure> {
-        let names: Vec<_> =
-            self.columns.names().map(|name| quoted(name, '`')).chain(["1".to_owned()]).collect();
-        let probe = format!("SELECT {} FROM {} LIMIT 0", names.join(", "), self.table);
+        // Preparing an INSERT checks its columns and the permission.
+        let names: Vec<_> = self.columns.names().map(|name| quoted(name, '`')).collect();
+        let markers = vec!["?"; names.len()].join(", ");
+        let probe = format!("INSERT INTO {} ({}) VALUES ({markers})", self.table, names.join(", "));
         let sql = self.statement.as_ref().map_or(probe, |statement| statement.text.clone());
-        Ok(connected(&mut self.connection, &self.connector).await?.prep(sql).await.map(drop)?)
+        let connection = connected(&mut self.connection, &self.connector).await?;
+        connection.prep(sql).await?;
+        let engine = "SELECT engine FROM information_schema.tables JOIN information_schema.engines USING (engine) \
+            WHERE transactions = 'NO' AND CONCAT('`', table_schema, '`.`', table_name, '`') IN (?, CONCAT('`', DATABASE(), '`.', ?))";
+        match connection.exec_first::<String, _, _>(engine, (&self.table, &self.table)).await? {
+            Some(engine) => Err(Failure::Unavailable(format!(
+                "the table's engine {engine} has no transactions, so rows would repeat"
+            ))),
+            None => Ok(()),
+        }
     }
 
     async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {
@@ -161,6 +171,6 @@ impl From<mysql_async::Error> for Failure {
             let is_rejected = ["22", "23"].contains(&class) || VALUE_ERRORS.contains(&it.code);
             return Self::of_answer(is_rejected, error.to_string());
         }
-        Self::Unavailable(error.to_string())
+        Self::Broken(error.to_string())
     }
 }

@@ -8,18 +8,32 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::SinkExt as _;
 use futures::future::try_join_all;
-use tokio_postgres::error::SqlState;
+use futures::{SinkExt as _, StreamExt as _};
+use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::{Client, Transaction};
 use verge_config::dataflow::SinkSection;
 use verge_connect::postgres::{Connection, Connector, marker, parameter, text_of};
 use verge_rules::Value;
+use verge_rules::delivery::Faults;
 
 use self::text::text_for;
 use crate::sink::{
     Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, quoted, quoted_table,
 };
+
+/// Statements that are sent before the first is answered.
+const PIPELINED_MAX: usize = 1_024;
+
+/// Why the account cannot write to the table `$1` with its progress in `$2`, or NULL.
+const OBSTACLE: &str = "SELECT CASE
+    WHEN current_setting('transaction_read_only') = 'on' THEN 'the server is read-only'
+    WHEN NOT has_any_column_privilege($1::text, 'INSERT') THEN 'the account lacks INSERT on ' || $1
+    WHEN to_regclass($2::text) IS NULL AND has_schema_privilege(current_schema(), 'CREATE') IS NOT TRUE
+        THEN 'the account may not create the table ' || $2
+    ELSE (SELECT 'the account lacks ' || min(it) || ' on ' || $2 FROM unnest('{SELECT,INSERT,UPDATE}'::text[]) it
+        WHERE NOT has_table_privilege(to_regclass($2), it))
+END";
 
 struct Postgres {
     connector: Connector,
@@ -66,7 +80,11 @@ impl Sink for Postgres {
             }
             Target::Sql(statement) => &statement.text,
         };
-        Ok(client.prepare(sql).await.map(drop)?)
+        client.prepare(sql).await?;
+        let table = if let Target::Table(table, _) = target { Some(table) } else { None };
+        let obstacle: Option<String> =
+            client.query_one(OBSTACLE, &[&table, &PROGRESS]).await?.try_get(0)?;
+        obstacle.map_or(Ok(()), |cause| Err(Failure::Unavailable(cause)))
     }
 
     async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {
@@ -118,10 +136,15 @@ impl Postgres {
         let advance = format!(
             "INSERT INTO {PROGRESS} AS p VALUES ($1, $2) ON CONFLICT (log) DO UPDATE SET seq = $2 WHERE p.seq = $3"
         );
-        for Progress { log, after, last } in progress {
-            let (after, last) = (after.cast_signed(), last.cast_signed());
-            if transaction.execute(&advance, &[log, &last, &after]).await.map_err(unavailable)? != 1
-            {
+        if !progress.is_empty() {
+            let advance = transaction.prepare(&advance).await.map_err(unavailable)?;
+            let (transaction, advance) = (&transaction, &advance);
+            let steps = progress.iter().map(|Progress { log, after, last }| async move {
+                transaction
+                    .execute(advance, &[log, &last.cast_signed(), &after.cast_signed()])
+                    .await
+            });
+            if try_join_all(steps).await.map_err(unavailable)?.contains(&0) {
                 return Err(Failure::overtaken());
             }
         }
@@ -136,10 +159,15 @@ impl Postgres {
                     let typed = statement.values(row).into_iter().zip(prepared.params());
                     typed.map(|(value, of)| parameter(text_for(&value, of))).collect::<Vec<_>>()
                 };
-                try_join_all(
-                    rows.iter().map(|row| transaction.execute_raw(&prepared, values(row))),
-                )
-                .await?;
+                let runs: Vec<_> = rows
+                    .iter()
+                    .map(|row| transaction.execute_raw(&prepared, values(row)))
+                    .collect();
+                // In order, because every statement behind a failed one fails too.
+                let mut results = futures::stream::iter(runs).buffered(PIPELINED_MAX).enumerate();
+                while let Some((row, result)) = results.next().await {
+                    result.map_err(|error| at(Some(row), error))?;
+                }
             }
         }
         Ok(transaction)
@@ -166,7 +194,26 @@ async fn copy(
     }
     let mut sink = pin!(transaction.copy_in(&format!("COPY {table} ({names}) FROM STDIN")).await?);
     sink.send(Bytes::from(data)).await?;
-    Ok(sink.finish().await.map(drop)?)
+    sink.finish()
+        .await
+        .map(drop)
+        .map_err(|error| at(error.as_db_error().and_then(|it| copied_row(it.where_()?)), error))
+}
+
+/// The place of the row that an error's context names. A context of several lines may quote a client's text.
+fn copied_row(context: &str) -> Option<usize> {
+    let mut lines = context.lines().filter(|line| line.starts_with("COPY "));
+    let (_, rest) = lines.next().filter(|_| lines.next().is_none())?.split_once(", line ")?;
+    rest.split([',', ':']).next()?.parse::<usize>().ok()?.checked_sub(1)
+}
+
+/// The failure for an error at a row, if that is known.
+fn at(row: Option<usize>, error: tokio_postgres::Error) -> Failure {
+    match (row, error.into()) {
+        (Some(row), Failure::Rejected(cause)) => Failure::At(Faults::first((row, cause), true)),
+        (Some(row), Failure::Refused(cause)) => Failure::At(Faults::first((row, cause), false)),
+        (_, failure) => failure,
+    }
 }
 
 /// Appends a value in COPY's text format.
@@ -190,18 +237,36 @@ fn unavailable(error: tokio_postgres::Error) -> Failure {
 impl From<tokio_postgres::Error> for Failure {
     fn from(error: tokio_postgres::Error) -> Self {
         let cause = error.source().map_or(error.to_string(), ToString::to_string);
-        let Some(answer) = error.as_db_error() else { return Self::Unavailable(cause) };
+        let Some(answer) = error.as_db_error() else { return Self::Broken(cause) };
         // A missing partition has the code of a violated CHECK, but no constraint.
         let lacks_partition =
             *answer.code() == SqlState::CHECK_VIOLATION && answer.constraint().is_none();
         match answer.code().code().get(..2) {
             // Data exceptions, violated constraints, and limits such as that of an index entry.
             Some("22" | "23" | "54") if !lacks_partition => Self::Rejected(cause),
-            // The connection, resources, a shutdown and the system.
-            Some("08" | "53" | "57" | "58") if *answer.code() != SqlState::QUERY_CANCELED => {
-                Self::Unavailable(cause)
+            _ if answer.parsed_severity().is_some_and(|it| it != Severity::Error) => {
+                Self::Broken(cause)
             }
+            // Small writes still succeed on a full disk, and would be evidence against other rows.
+            _ if *answer.code() == SqlState::DISK_FULL => Self::Unavailable(cause),
             _ => Self::Refused(cause),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_context_of_an_error_names_its_row() {
+        for (context, row) in [
+            (r#"COPY t, line 3, column n: "x, line 9""#, Some(2)),
+            ("PL/pgSQL function f() line 7 at RAISE\nCOPY t, line 1: \"5\"", Some(0)),
+            ("COPY t, line 3, column n: \"x\nCOPY t, line 1\"", None),
+            ("COPY t, Zeile 3", None),
+        ] {
+            assert_eq!(copied_row(context), row, "{context}");
         }
     }
 }

@@ -61,7 +61,11 @@ impl Redis {
         };
         let answer = command.query_async(self.connection.insert(connection)).await;
         answer.map_err(|it| {
-            if it.code().is_some() { Failure::Refused(it.to_string()) } else { failed(it) }
+            if it.code().is_some() {
+                Failure::Refused(it.to_string())
+            } else {
+                Failure::Broken(it.to_string())
+            }
         })
     }
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use verge_broker_core::spans::TraceParent;
 use verge_config::dataflow::SinkSection;
 use verge_connect::sql::with_parameters;
+use verge_rules::delivery::Faults;
 use verge_rules::template::{FieldPath, Part};
 use verge_rules::{Template, Value, codec};
 
@@ -110,6 +111,12 @@ pub enum Failure {
     /// The server has answered with an error that a row may or may not have caused. The connection is intact.
     #[error("{0}")]
     Refused(String),
+    /// Like the two above, and the rows at fault are known.
+    #[error("{}", .0.cause())]
+    At(Faults),
+    /// The connection has ended during the request, which a row may have caused. The rows may or may not be stored.
+    #[error("{0}")]
+    Broken(String),
     /// There was no answer in time. The rows may or may not be stored.
     #[error("no answer within {0:?}")]
     Late(Duration),
@@ -130,6 +137,21 @@ impl Failure {
     pub fn overtaken() -> Self {
         Self::Unavailable("another writer has moved this sink's progress".to_owned())
     }
+}
+
+/// Converts every row, or names all that cannot be converted.
+pub fn each<T, E: ToString>(
+    rows: &[Row],
+    mut convert: impl FnMut(&Row) -> Result<T, E>,
+) -> Result<Vec<T>, Failure> {
+    let (mut converted, mut faults) = (Vec::with_capacity(rows.len()), Vec::new());
+    for (at, row) in rows.iter().enumerate() {
+        match convert(row) {
+            Ok(it) => converted.push(it),
+            Err(error) => faults.push((at, error.to_string())),
+        }
+    }
+    if faults.is_empty() { Ok(converted) } else { Err(Failure::At(Faults::all(faults))) }
 }
 
 /// Limits the time of a call to a sink.

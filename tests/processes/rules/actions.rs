@@ -1,5 +1,7 @@
 //! Webhooks and bridges, which buffer on disk.
 
+use std::fs::File;
+use std::io::Write as _;
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -7,12 +9,66 @@ use std::sync::{Arc, Mutex};
 use serde_json::json;
 use verge_mqtt_proto::QoS;
 
+use super::contract::{Kind, Subject, contract, lines};
 use super::{configured, connected, rule, send, subscriber};
 use crate::client::Client;
 use crate::programs::{Running, installed};
+use crate::servers::Server;
 use crate::site::Site;
-use crate::time::until;
+use crate::time::{millis, until};
 use crate::{ports, web};
+
+#[test]
+fn webhook_contract() {
+    let server = Server::webhook();
+    let config = format!("url = 'http://{}/'", server.addr);
+    let poison = json!({"n": "many"});
+    contract(
+        &Site::new(),
+        Subject { kind: Kind::Webhook, server, config, poison, refuses: true, read: logged_rows },
+    );
+}
+
+#[test]
+fn bridge_contract() {
+    contract(&Site::new(), mosquitto(Kind::Bridge, "payload = '${.}'"));
+}
+
+/// A destination that ends at Mosquitto. `config` is followed by the keys of a bridge to it.
+pub(super) fn mosquitto(kind: Kind, config: &str) -> Subject {
+    let server = Server::mosquitto();
+    let read = |server: &Server| {
+        let mut reader = Client::v5("reader");
+        reader.connect(server.addr);
+        reader.subscribe("t", QoS::AtLeastOnce);
+        reader.publish("t", "end", QoS::AtLeastOnce);
+        let texts = std::iter::repeat_with(|| reader.next().text().to_owned());
+        let mut texts: Vec<_> = texts.take_while(|text| text != "end").collect();
+        reader.work(millis(20));
+        texts.extend(std::iter::from_fn(|| reader.take()).map(|it| it.text().to_owned()));
+        let mut log = File::options().create(true).append(true).open(server.path("rows")).unwrap();
+        texts
+            .iter()
+            .filter(|text| *text != "end")
+            .for_each(|text| writeln!(log, "{text}").unwrap());
+        logged_rows(server)
+    };
+    read(&server);
+    let config = format!("{config}\nurl = 'tcp://{}'\ntopic = 't'", server.addr);
+    Subject {
+        kind,
+        server,
+        config,
+        poison: json!({"text": "x".repeat(20_000)}),
+        refuses: false,
+        read,
+    }
+}
+
+fn logged_rows(server: &Server) -> Vec<serde_json::Value> {
+    let text = std::fs::read_to_string(server.path("rows")).unwrap();
+    lines(text.rsplit_once('\n').map_or("", |(whole, _)| whole))
+}
 
 #[test]
 fn a_webhook_gets_its_rows_in_order_after_an_outage_and_a_kill() {

@@ -1,139 +1,237 @@
-//! The rate from a rule to a sink beside that of the server's own client, and the memory of a
-//! backlog. A message gives 100 rows, so that the test's client is not the limit.
+//! What rows cost on their way from a rule to a sink, each figure beside a reference from the same run.
 
-use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rdkafka::ClientConfig;
-use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, ThreadedProducer};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use serde_json::{Value, json};
 use verge_mqtt_proto::QoS;
 
+use super::contract::publish_during;
+use super::failover::{holder, started, writes};
 use super::{configured, connected, kafka, rule};
 use crate::node::Node;
-use crate::programs::output_of;
+use crate::programs::{self, output_of};
 use crate::servers::{PASSWORD, Server};
 use crate::site::Site;
 use crate::time::{millis, now, pause};
 
 const ROWS: u64 = 500_000;
+
+/// So many that the test's client is not the limit.
 const ROWS_A_MESSAGE: u64 = 100;
 
 /// The default of `batch_rows_max`.
-const ROWS_A_TRANSACTION: u64 = 16_384;
+const ROWS_A_TRANSACTION: usize = 16_384;
+
+const MICROS_A_TICK: f64 = 10_000.0;
 
 fn row(n: u64) -> Value {
     json!({"n": n, "text": format!("VRGAB12C3DE456789 at 48.137154,11.576124 with {n:08}")})
 }
 
-fn origin(site: &Site) -> Node {
-    let toml = rule(
-        "r",
-        "FOREACH payload DO item.n AS n, item.text AS text FROM 'up'",
-        "{ type = 'sink', name = 'out' }",
-    );
-    configured(site, site.mesh_node("origin", "rsu", &[]), &toml)
-        .with(["uplink.backlog_bytes_max=8GiB"])
-        .started()
+/// The rows of one message.
+fn rows() -> Value {
+    (0..ROWS_A_MESSAGE).map(row).collect()
 }
 
-fn publish(node: &Node, rows: u64) {
-    let (mut car, payload) =
-        (connected(node, "car"), (0..ROWS_A_MESSAGE).map(row).collect::<Value>().to_string());
-    for _ in 0..rows / ROWS_A_MESSAGE {
+fn origin(site: &Site) -> Node {
+    let sql = "FOREACH payload DO item.n AS n, item.text AS text FROM 'up'";
+    let toml = rule("r", sql, "{ type = 'sink', name = 'out' }");
+    configured(site, site.mesh_node("origin", "rsu", &[]), &toml)
+        .with(["uplink.backlog_bytes_max=8GiB"])
+}
+
+fn publish(node: &Node, message: &Value, rows: u64) {
+    let (mut car, payload) = (connected(node, "car"), message.to_string());
+    for _ in 0..rows / message.as_array().unwrap().len() as u64 {
         car.publish("up", &payload, QoS::AtLeastOnce);
         car.work_until("there is room", |car| car.unacknowledged() < 16);
     }
     car.settle();
 }
 
-/// Rows a second, from the first PUBLISH until the sink has written the last row.
-fn through_verge(site: &Site, sink: &str) -> f64 {
-    let node = origin(site);
-    let cloud = configured(
-        site,
-        site.cloud("cloud", &[&node]),
-        &format!("[[sinks]]\nname = 'out'\n{sink}"),
-    );
-    let cloud = cloud.env("SECRET", PASSWORD).started();
-    let mut sent = 0;
-    let mut send = |rows| {
-        publish(&node, rows);
-        sent += rows;
-        while cloud.metric("verge_sink_rows_total", "") < sent {
-            pause(millis(20));
+/// A node and the cloud tier, whose link and sink have carried one message.
+struct Pipeline {
+    node: Node,
+    cloud: Node,
+    _site: Site,
+}
+
+impl Pipeline {
+    fn start(programs: &Path, sink: &str) -> Self {
+        let site = Site::new();
+        let node = origin(&site).built_in(programs).started();
+        let cloud = configured(
+            &site,
+            site.cloud("cloud", &[&node]),
+            &format!("[[sinks]]\nname = 'out'\n{sink}"),
+        );
+        let this = Self {
+            cloud: cloud.built_in(programs).env("SECRET", PASSWORD).started(),
+            node,
+            _site: site,
+        };
+        publish(&this.node, &rows(), ROWS_A_MESSAGE);
+        this.wait_for(ROWS_A_MESSAGE);
+        this
+    }
+
+    /// Waits until so many rows are written or rejected, and returns their number.
+    fn wait_for(&self, rows: u64) -> u64 {
+        loop {
+            let names = ["verge_sink_rows_total", "verge_sink_rejected_rows_total"];
+            match names.iter().map(|name| self.cloud.metric(name, "")).sum() {
+                settled if settled >= rows => return settled,
+                _ => pause(millis(50)),
+            }
         }
-    };
-    // The first rows wait for the link and the sink's connection.
-    send(ROWS_A_MESSAGE);
-    rate(|| send(ROWS))
+    }
+
+    /// Rows a second from the first PUBLISH to the last write, and the microseconds of CPU that a row
+    /// takes in the node and in the cloud tier.
+    fn carry(self, message: &Value) -> (f64, [f64; 2]) {
+        let before = [&self.node, &self.cloud].map(|it| (it, it.ticks()));
+        let rate = rate(|| {
+            publish(&self.node, message, ROWS);
+            self.wait_for(ROWS + ROWS_A_MESSAGE) - ROWS_A_MESSAGE
+        });
+        (
+            rate,
+            before.map(|(it, before)| (it.ticks() - before) as f64 * MICROS_A_TICK / ROWS as f64),
+        )
+    }
+
+    /// Rows a second at which a backlog leaves the node, from the first write on.
+    fn drain(mut self, backlog: u64) -> f64 {
+        self.cloud.terminate();
+        publish(&self.node, &rows(), backlog);
+        self.cloud.start();
+        let first = self.wait_for(2 * ROWS_A_MESSAGE);
+        rate(|| self.wait_for(backlog) - first)
+    }
 }
 
-fn rate(work: impl FnOnce()) -> f64 {
+/// `work` returns its rows.
+fn rate(work: impl FnOnce() -> u64) -> f64 {
     let began = now();
-    work();
-    ROWS as f64 / (now() - began).as_secs_f64()
+    work() as f64 / (now() - began).as_secs_f64()
 }
 
-fn report(what: &str, verge: f64, bare: f64) {
-    println!("{what}: {verge:.0} rows/s from a rule, {bare:.0} bare, ratio {:.2}", verge / bare);
+fn this_build() -> PathBuf {
+    programs::verge().with_file_name("")
+}
+
+fn postgres() -> (Server, String) {
+    let server = Server::postgres("CREATE TABLE t (n bigint, text text)");
+    let url = format!("postgres://verge@{}/postgres", server.addr);
+    (server, format!("type = 'postgres'\nurl = '{url}'\nsecret_env = 'SECRET'\ntable = 't'"))
+}
+
+fn count(server: &Server) -> u64 {
+    output_of(&mut server.psql("SELECT count(*) FROM t")).trim().parse().unwrap()
+}
+
+/// `VERGE_BASELINE_DIR` names other programs to compare with.
+#[test]
+#[ignore = "benchmark: make bench-sinks"]
+fn cpu_of_a_row() {
+    let cost = |programs: &Path| {
+        let (server, sink) = postgres();
+        let (rate, [node, cloud]) = Pipeline::start(programs, &sink).carry(&rows());
+        assert_eq!(count(&server), ROWS + ROWS_A_MESSAGE);
+        println!(
+            "{}: {node:.2} µs in the node, {cloud:.2} in the cloud tier, {rate:.0} rows/s",
+            programs.display()
+        );
+        node + cloud
+    };
+    let ours = cost(&this_build());
+    if let Some(baseline) = std::env::var_os("VERGE_BASELINE_DIR") {
+        println!("rows per CPU second: ratio {:.2}", cost(baseline.as_ref()) / ours);
+    }
 }
 
 #[test]
 #[ignore = "benchmark: make bench-sinks"]
-fn postgresql_beside_copy() {
-    let (site, server) = (Site::new(), Server::postgres("CREATE TABLE t (n bigint, text text)"));
-    let mut file = std::io::BufWriter::new(std::fs::File::create(site.path("rows")).unwrap());
-    (0..ROWS).for_each(|n| writeln!(file, "{n}\t{}", row(n)["text"].as_str().unwrap()).unwrap());
-    drop(file);
-    let bare = rate(|| {
-        drop(output_of(
-            &mut server.psql(&format!("\\copy t FROM '{}'", site.path("rows").display())),
-        ))
-    });
-    let sink = format!(
-        "type = 'postgres'\nurl = 'postgres://verge@{}/postgres'\nsecret_env = 'SECRET'\ntable = 't'",
-        server.addr
+fn one_bad_row_in_a_hundred_beside_none() {
+    let ((server, sink), mut spoilt) = (postgres(), rows());
+    spoilt[37]["n"] = "many".into();
+    let [clean, bad] =
+        [rows(), spoilt].map(|it| Pipeline::start(&this_build(), &sink).carry(&it).0);
+    assert_eq!(count(&server), 2 * (ROWS + ROWS_A_MESSAGE) - ROWS / 100);
+    println!(
+        "PostgreSQL: {bad:.0} rows/s with 1 % bad rows, {clean:.0} without, ratio {:.2}",
+        bad / clean
     );
-    report("PostgreSQL", through_verge(&site, &sink), bare);
-    let count = output_of(&mut server.psql("SELECT count(*) FROM t"));
-    assert_eq!(count.trim(), (2 * ROWS + ROWS_A_MESSAGE).to_string());
 }
 
 #[test]
 #[ignore = "benchmark: make bench-sinks"]
-fn kafka_imitation_beside_rdkafka() {
-    let (site, server, timeout) = (Site::new(), kafka::with_topic(), Duration::from_secs(60));
+fn a_backlog_into_kafka_beside_a_bare_producer() {
+    let (server, timeout, backlog) = (kafka::with_topic(), Duration::from_secs(60), 4 * ROWS);
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", server.addr.to_string()).set("transactional.id", "bare");
-    let producer: ThreadedProducer<DefaultProducerContext> = config.create().unwrap();
+    let producer: BaseProducer = config.create().unwrap();
     producer.init_transactions(timeout).unwrap();
-    let values: Vec<String> = (0..ROWS).map(|n| row(n).to_string()).collect();
-    let bare = rate(|| {
-        for batch in values.chunks(ROWS_A_TRANSACTION as usize) {
+    let values: Vec<String> = (0..backlog).map(|n| row(n).to_string()).collect();
+    let produce = || {
+        for batch in values.chunks(ROWS_A_TRANSACTION) {
             producer.begin_transaction().unwrap();
             batch
                 .iter()
                 .for_each(|it| producer.send(BaseRecord::<(), _>::to("t").payload(it)).unwrap());
+            // A commit would wait in whole steps of 100 ms.
+            while producer.flush(millis(2)).is_err() {}
             producer.commit_transaction(timeout).unwrap();
         }
-    });
+        backlog
+    };
+    // The first run warms the broker up.
+    produce();
+    let bare = rate(produce);
     let sink = format!("type = 'kafka'\nbrokers = ['{}']\ntopic = 't'", server.addr);
-    report("noida-db", through_verge(&site, &sink), bare);
+    let verge = Pipeline::start(&this_build(), &sink).drain(backlog);
+    println!(
+        "Apache Kafka: {verge:.0} rows/s from a backlog, {bare:.0} bare, ratio {:.2}",
+        verge / bare
+    );
+}
+
+#[test]
+#[ignore = "benchmark: make bench-sinks"]
+fn takeover_by_a_standby() {
+    let (site, subject) = (Site::new(), kafka::sink_of(kafka::with_topic(), &[]));
+    let (node, mut clouds) = started(&site, &subject.config, true);
+    let last = publish_during(node.mqtt, 0, || {
+        for _ in 0..3 {
+            // The leases are shared out first.
+            pause(Duration::from_secs(10));
+            let first = holder(&clouds, "sink-out");
+            writes(&clouds[first]);
+            let began = now();
+            clouds[first].kill();
+            writes(&clouds[1 - first]);
+            println!("the standby writes to Kafka {:.1?} after the kill", now() - began);
+            clouds[first].start();
+        }
+    });
+    subject.has_all_up_to(last);
 }
 
 #[test]
 #[ignore = "benchmark: make bench-sinks"]
 fn memory_while_a_sink_is_down() {
     let site = Site::new();
-    let node = origin(&site);
+    let node = origin(&site).started();
     let toml = format!(
         "[[sinks]]\nname = 'out'\ntype = 'redis'\nurl = 'redis://{}'\ntopic = 't'",
         crate::ports::free()
     );
     let _cloud = configured(&site, site.cloud("cloud", &[&node]), &toml).started();
     for (more, all) in [(1_000_000, 1_000_000), (9_000_000, 10_000_000)] {
-        publish(&node, more);
+        publish(&node, &rows(), more);
         pause(Duration::from_secs(20));
         assert_eq!(node.metric("verge_outbox_rows", ""), all);
         println!(

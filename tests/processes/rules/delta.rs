@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::sinks::{HOSTILE, publish_through_kills};
+use super::contract::{HOSTILE, publish_through_kills};
 use super::{configured, connected, rule, send};
 use crate::programs::run;
 use crate::site::Site;
@@ -19,11 +19,11 @@ fn a_table_gets_the_columns_of_its_rule_and_each_row_once() {
     let site = Site::new();
     let sql = "SELECT payload.n AS n, payload.text AS text, payload.v AS Speed, payload.v AS day FROM 'up'";
     let toml = rule("r", sql, "{ type = 'sink', name = 'out' }");
-    let mut node = configured(&site, site.mesh_node("origin", "rsu", &[]), &toml)
+    let node = configured(&site, site.mesh_node("origin", "rsu", &[]), &toml)
         .with(["uplink.linger=20ms"])
         .started();
     let toml = "[[sinks]]\nname = 'out'\ntype = 'delta'\ntable = 't'\ntypes = { n = 'long' }";
-    let mut cloud = configured(&site, site.cloud("cloud", &[&node]), toml)
+    let cloud = configured(&site, site.cloud("cloud", &[&node]), toml)
         .with(["lake.upkeep_interval=200ms"])
         .started();
 
@@ -44,7 +44,10 @@ fn a_table_gets_the_columns_of_its_rule_and_each_row_once() {
         rows(&site, "SELECT n, text, speed, day_ FROM t ORDER BY n") == wanted
     });
 
-    let last = publish_through_kills([&mut node, &mut cloud], 3);
+    let mut both = [node, cloud];
+    let last =
+        publish_through_kills(&mut both, 3, |cloud| cloud.metric("verge_sink_rows_total", "out"));
+    let [node, cloud] = both;
     until("the node has trimmed its outbox", || node.metric("verge_outbox_rows", "sink:out") == 0);
     let counts = || {
         rows(&site, "SELECT count(*) AS rows, count(DISTINCT n) AS numbers, max(n) AS last FROM t")

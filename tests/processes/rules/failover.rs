@@ -2,7 +2,8 @@
 
 use serde_json::json;
 
-use super::sinks::{Subject, postgres, publish_during};
+use super::contract::{Subject, publish_during};
+use super::sinks::postgres;
 use super::{configured, connected, rule, send};
 use crate::node::{Node, agent};
 use crate::programs::{installed, output_of};
@@ -12,6 +13,14 @@ use crate::time::{millis, pause, until};
 
 /// A node whose topic `up` goes to the lake and to the sink `out`, and two processes that have that sink.
 pub(super) fn started(site: &Site, sink: &str, shared_lake: bool) -> (Node, [Node; 2]) {
+    started_with(site, (sink, shared_lake), |name, node| site.cloud(name, &[node]))
+}
+
+fn started_with(
+    site: &Site,
+    (sink, shared_lake): (&str, bool),
+    cloud: impl Fn(&str, &Node) -> Node,
+) -> (Node, [Node; 2]) {
     let sql = "SELECT payload.n AS n, payload.text AS text FROM 'up'";
     let toml = format!(
         "[uplink]\nselect = ['up']\nlinger = '20ms'\nshared_lake = {shared_lake}\n{}",
@@ -19,7 +28,7 @@ pub(super) fn started(site: &Site, sink: &str, shared_lake: bool) -> (Node, [Nod
     );
     let node = configured(site, site.mesh_node("origin", "rsu", &[]), &toml).started();
     let toml = format!("[[sinks]]\nname = 'out'\n{sink}");
-    let cloud = |name| configured(site, site.cloud(name, &[&node]), &toml).env("SECRET", PASSWORD);
+    let cloud = |name| configured(site, cloud(name, &node), &toml).env("SECRET", PASSWORD);
     let clouds = ["cloud-a", "cloud-b"].map(|name| cloud(name).started());
     (node, clouds)
 }
@@ -58,8 +67,14 @@ fn has_all(subject: &Subject, cloud: &Node, last: u64) {
 
 #[test]
 fn a_standby_takes_over_from_a_process_that_is_killed_or_paused() {
-    let (site, subject) = (Site::new(), postgres("table = 't'"));
-    let (node, mut clouds) = started(&site, &subject.config, true);
+    let site = Site::new();
+    a_standby_takes_over(&site, |name, node| site.cloud(name, &[node]));
+}
+
+/// `cloud` prepares a process that joins a node.
+pub(crate) fn a_standby_takes_over(site: &Site, cloud: impl Fn(&str, &Node) -> Node) {
+    let subject = postgres("table = 't'");
+    let (node, mut clouds) = started_with(site, (&subject.config, true), cloud);
     let last = publish_during(node.mqtt, 0, || {
         let first = holder(&clouds, "sink-out");
         writes(&clouds[first]);

@@ -1,8 +1,8 @@
-//! The Kafka sink and source, against noida-db, which imitates Kafka.
+//! The Kafka sink and source, against one broker of Apache Kafka.
 
 use serde_json::{Value, json};
 
-use super::sinks::{Subject, contract, lines};
+use super::contract::{Kind, Subject, contract, lines};
 use super::{configured, subscriber};
 use crate::programs::output_of;
 use crate::python::python_with;
@@ -33,12 +33,22 @@ pub(crate) fn python(server: &Server, code: &str) -> String {
 }
 
 pub(crate) fn with_topic() -> Server {
-    let server = Server::kafka_imitation();
+    cluster(1).remove(0)
+}
+
+/// Brokers that have the topic `t`, on all of them.
+pub(super) fn cluster(count: usize) -> Vec<Server> {
+    let brokers = Server::apache_kafka(count);
+    create_topic(&brokers[0], &format!("'t', 1, {count}"));
+    brokers
+}
+
+pub(super) fn create_topic(server: &Server, arguments: &str) {
+    let created = format!("admin.create_topics([k.admin.NewTopic({arguments})])");
     python(
-        &server,
-        "admin = k.admin.AdminClient(server)\nadmin.create_topics([k.admin.NewTopic('t', 1, 1)])['t'].result()",
+        server,
+        &format!("admin = k.admin.AdminClient(server)\n{created}.popitem()[1].result()"),
     );
-    server
 }
 
 /// The sink that writes to the topic `t` of a server, and of the other brokers of its cluster.
@@ -49,7 +59,7 @@ pub(super) fn sink_of(server: Server, others: &[Server]) -> Subject {
          timeout = '6s'\noptions = {{ 'compression.type' = 'zstd', partitioner = 'murmur2_random' }}"
     );
     let read = |server: &Server| lines(&python(server, READ));
-    Subject { server, config, poison: json!({"n": 0, "text": "x".repeat(1_200_000)}), read }
+    Subject::sink(server, config, json!({"n": 0, "text": "x".repeat(1_200_000)}), read)
 }
 
 #[test]
@@ -58,12 +68,19 @@ fn sink() {
 }
 
 #[test]
-fn a_source_commits_offsets_only_after_a_node_has_the_commands() {
-    source_of(&with_topic());
+fn source() {
+    let kafka = with_topic();
+    let brokers = format!("brokers = ['{}']", kafka.addr);
+    let config = format!(
+        "type = 'kafka'\n{brokers}\ntopic = 't'\n[[sources]]\nname = 'out'\n{brokers}\ntopics = ['t']\nbridge = 'b'\n\
+         options = {{ 'group.instance.id' = 'cloud' }}\n[[bridges]]\nname = 'b'"
+    );
+    contract(&Site::new(), super::actions::mosquitto(Kind::Source, &config));
 }
 
-pub(super) fn source_of(server: &Server) {
-    let site = Site::new();
+#[test]
+fn a_source_commits_offsets_only_after_a_node_has_the_commands() {
+    let (site, server) = (Site::new(), &with_topic());
     let produce = |records: &Value| {
         python(
             server,

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use super::sinks::{Subject, contract, lines};
+use super::contract::{Subject, contract, lines};
 use crate::programs::output_of;
 use crate::python::python_with;
 use crate::servers::{PASSWORD, Server};
@@ -39,5 +39,5 @@ fn sink() {
     let config = format!("type = 'mongodb'\nurl = '{url}'\nsecret_env = 'SECRET'\ntable = 't'");
     let read =
         |server: &Server| lines(&as_user(server, "for row in db.t.find(): print(json.dumps(row))"));
-    contract(&site, Subject { server, config, poison: json!({"n": "many"}), read });
+    contract(&site, Subject::sink(server, config, json!({"n": "many"}), read));
 }

@@ -1,167 +1,48 @@
-//! The contract that every sink passes, against its server.
-//!
-//! `VERGE_SINK_KILLS` sets how often the node and the cloud tier are killed.
+//! The sinks for databases, and queries of the lake.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
-use verge_mqtt_proto::QoS;
 
+use super::contract::{Subject, contract, lines};
 use super::{configured, connected, rule, send};
-use crate::background::beside;
-use crate::client::Client;
-use crate::node::{Node, agent};
+use crate::node::agent;
 use crate::programs::{output_of, run};
 use crate::servers::{PASSWORD, Server};
 use crate::site::Site;
-use crate::time::{SOON, millis, now, pause, until};
-
-/// Text that breaks a sink which does not escape.
-pub(super) const HOSTILE: &str = "x'); DROP TABLE t; -- \" \\N \\ \t,= ${n} ü\n2nd line";
-
-/// A sink under test.
-pub(super) struct Subject {
-    pub(super) server: Server,
-    /// Its entry of `[[sinks]]`, without the name. Rows have the fields `n` and `text`.
-    pub(super) config: String,
-    /// A row that it can never store.
-    pub(super) poison: Value,
-    /// Its rows, as objects.
-    pub(super) read: fn(&Server) -> Vec<Value>,
-}
-
-impl Subject {
-    /// The numbers of its rows, in ascending order.
-    fn numbers(&self) -> Vec<u64> {
-        let number = |row: Value| row["n"].as_u64().or_else(|| row["n"].as_str()?.parse().ok());
-        let mut numbers: Vec<u64> =
-            (self.read)(&self.server).into_iter().filter_map(number).collect();
-        numbers.sort_unstable();
-        numbers
-    }
-
-    pub(super) fn has_all_up_to(&self, last: u64) {
-        until("the last row has arrived", || self.numbers().last() == Some(&last));
-        let numbers = self.numbers();
-        assert!(numbers.iter().copied().eq(1..=last), "{} rows for {last}", numbers.len());
-    }
-}
-
-pub(super) fn lines(text: &str) -> Vec<Value> {
-    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
-}
-
-/// Runs the whole contract. A second sink, which never answers, must hold up nothing.
-pub(super) fn contract(site: &Site, mut subject: Subject) {
-    let actions = "{ type = 'sink', name = 'out' }, { type = 'sink', name = 'down' }";
-    let toml = rule("r", "SELECT payload.n AS n, payload.text AS text FROM 'up'", actions);
-    let settings = ["session.packet_bytes_max=2MiB", "uplink.linger=20ms"];
-    let mut node =
-        configured(site, site.mesh_node("origin", "rsu", &[]), &toml).with(settings).started();
-    let toml = format!(
-        "[[sinks]]\nname = 'out'\n{}\n[[sinks]]\nname = 'down'\ntype = 'redis'\nurl = 'redis://{}'\ntopic = 't'\n",
-        subject.config,
-        crate::ports::free()
-    );
-    let mut cloud =
-        configured(site, site.cloud("cloud", &[&node]), &toml).env("SECRET", PASSWORD).started();
-    let checked =
-        run(site.verge_cloud(["check", "--config", "cloud.toml"]).env("SECRET", PASSWORD));
-    let said = String::from_utf8_lossy(&checked.stdout);
-    assert!(
-        checked.status.code() == Some(1) && said.contains("): ok\ndown (redis): "),
-        "{checked:?}"
-    );
-
-    let mut car = connected(&node, "car");
-    for row in
-        [&json!({"n": 1, "text": HOSTILE}), &subject.poison, &json!({"n": 2, "text": "after"})]
-    {
-        send(&mut car, "up", row);
-    }
-    subject.has_all_up_to(2);
-    assert!((subject.read)(&subject.server).iter().any(|row| row["text"] == HOSTILE));
-
-    subject.server.stop();
-    send(&mut car, "up", &json!({"n": 3, "text": "during the outage"}));
-    let is_failing = |sink: &Value| sink["error"].is_string() && sink["lag"].as_u64() > Some(0);
-    until("health and lag show the outage", || cloud.list("sinks").iter().all(is_failing));
-    subject.server.start_again();
-    until("the sink is up again", || cloud.metric("verge_sink_up", "\"out\"") == 1);
-    subject.has_all_up_to(3);
-
-    subject.has_all_up_to(publish_through_kills([&mut node, &mut cloud], 3));
-    until("the node has trimmed its outbox", || node.metric("verge_outbox_rows", "sink:out") == 0);
-    let sql =
-        json!({"sql": "SELECT topic, json LIKE '{\"reason\":%' AS has_reason FROM dead_letters"});
-    let mut answer =
-        agent().post(format!("http://{}/api/v1/query", cloud.admin)).send_json(sql).unwrap();
-    let letters = answer.body_mut().read_json::<Value>().unwrap()["rows"].take();
-    assert_eq!(letters, json!([{"topic": "out", "has_reason": true}]));
-    let replayed = cloud.post("/api/v1/dead-letters/replay", &json!({"destination": "sink:out"}));
-    assert_eq!((&replayed["count"], &replayed["left"]), (&json!(0), &json!(1)), "{replayed}");
-    let id = cloud.list("dead-letters")[0]["id"].take();
-    cloud.post("/api/v1/dead-letters/discard", &json!({"destination": "sink:out", "ids": [id]}));
-    assert_eq!(cloud.list("dead-letters").len(), 0);
-    assert!(!cloud.log().contains(PASSWORD));
-}
-
-pub(super) fn kills() -> usize {
-    std::env::var("VERGE_SINK_KILLS").map_or(4, |count| count.parse().unwrap())
-}
-
-/// Publishes the numbers after `last` exactly once each, and returns the last of them.
-pub(super) fn publish_during(at: std::net::SocketAddr, mut last: u64, work: impl FnOnce()) -> u64 {
-    let publisher = |is_over: &AtomicBool| {
-        let mut client = Client::v5("vehicle");
-        let mut deadline = None;
-        while !is_over.load(Ordering::Acquire) || client.unacknowledged() > 0 {
-            if is_over.load(Ordering::Acquire) {
-                let deadline = *deadline.get_or_insert_with(|| now() + SOON);
-                assert!(now() < deadline, "{} unacknowledged", client.unacknowledged());
-            }
-            if !client.is_connected() && client.try_connect(at).is_err() {
-                pause(millis(10));
-            } else if !is_over.load(Ordering::Acquire) && client.unacknowledged() < 8 {
-                last += 1;
-                client.publish(
-                    "up",
-                    &json!({"n": last, "text": "x"}).to_string(),
-                    QoS::ExactlyOnce,
-                );
-            }
-            client.work(millis(2));
-        }
-        last
-    };
-    beside(publisher, work)
-}
-
-/// The same while a node and the cloud tier are killed in turn.
-pub(super) fn publish_through_kills(mut processes: [&mut Node; 2], last: u64) -> u64 {
-    publish_during(processes[0].mqtt, last, || {
-        let mut rng = StdRng::seed_from_u64(49);
-        for kill in 0..kills() {
-            let written = |cloud: &Node| cloud.metric("verge_sink_rows_total", "\"out\"");
-            let before = written(processes[1]);
-            until("rows flow", || written(processes[1]) > before);
-            pause(millis(rng.random_range(0..300)));
-            processes[kill % 2].kill();
-            processes[kill % 2].start();
-        }
-    })
-}
+use crate::time::until;
 
 pub(super) fn postgres(target: &str) -> Subject {
-    let server = Server::postgres("CREATE TABLE t (n bigint NOT NULL, text text)");
+    let server = Server::postgres(
+        "CREATE TABLE t (n bigint NOT NULL, text text, arrival bigserial);
+         CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''no''; END';
+         CREATE TRIGGER r BEFORE INSERT ON t FOR EACH ROW WHEN (NEW.text = 'refused') EXECUTE FUNCTION refuse()",
+    );
     let url = format!("postgres://verge@{}/postgres", server.addr);
-    Subject {
-        server,
-        config: format!("type = 'postgres'\nurl = '{url}'\nsecret_env = 'SECRET'\n{target}"),
-        poison: json!({"n": "many"}),
-        read: |server| lines(&output_of(&mut server.psql("SELECT to_json(t) FROM t"))),
+    let config = format!("type = 'postgres'\nurl = '{url}'\nsecret_env = 'SECRET'\n{target}");
+    let read = |server: &Server| {
+        lines(&output_of(&mut server.psql("SELECT to_json(t) FROM t ORDER BY arrival")))
+    };
+    Subject { refuses: true, ..Subject::sink(server, config, json!({"n": "many"}), read) }
+}
+
+#[test]
+fn check_names_the_permission_that_an_account_lacks() {
+    let (site, subject) = (Site::new(), postgres("table = 't'"));
+    let config = subject.config.replace("verge@", "app@");
+    let file = site.configure("cloud", &format!("[[sinks]]\nname = 'out'\n{config}"));
+    for (sql, said) in [
+        (&*format!("CREATE USER app PASSWORD '{PASSWORD}'"), "lacks INSERT on \"t\""),
+        ("GRANT INSERT ON t TO app", "may not create the table verge_progress"),
+        (
+            "CREATE TABLE verge_progress (); GRANT SELECT, INSERT ON verge_progress TO app",
+            "lacks UPDATE",
+        ),
+        ("GRANT UPDATE ON verge_progress TO app", ": ok"),
+        ("ALTER USER app SET default_transaction_read_only = on", "read-only"),
+    ] {
+        output_of(&mut subject.server.psql(sql));
+        let checked = run(site.verge_cloud(["check", "--config", &file]).env("SECRET", PASSWORD));
+        assert!(String::from_utf8_lossy(&checked.stdout).contains(said), "{checked:?}");
+        assert_eq!(checked.status.success(), said == ": ok");
     }
 }
 
@@ -178,7 +59,10 @@ fn postgresql_statement() {
 #[test]
 fn mariadb() {
     let site = Site::new();
-    let server = Server::mariadb("CREATE TABLE t (n bigint NOT NULL, text text) CHARSET utf8mb4");
+    let server = Server::mariadb(
+        "CREATE TABLE t (n bigint NOT NULL, text text) CHARSET utf8mb4;\nDELIMITER //\n\
+         CREATE TRIGGER r BEFORE INSERT ON t FOR EACH ROW IF NEW.text = 'refused' THEN SIGNAL SQLSTATE '45000'; END IF//",
+    );
     let config = format!(
         "type = 'mysql'\nurl = 'mysql://verge@{}/mqtt'\nsecret_env = 'SECRET'\ntable = 't'",
         server.addr
@@ -188,7 +72,10 @@ fn mariadb() {
             &mut server.mariadb_client("SELECT JSON_OBJECT('n', n, 'text', text) FROM mqtt.t"),
         ))
     };
-    contract(&site, Subject { server, config, poison: json!({"n": "many"}), read });
+    contract(
+        &site,
+        Subject { refuses: true, ..Subject::sink(server, config, json!({"n": "many"}), read) },
+    );
 }
 
 #[test]
@@ -209,7 +96,7 @@ fn redis() {
             .map(|it| json!({"n": it[1][1], "text": it[1][3]}))
             .collect()
     };
-    contract(&site, Subject { server, config, poison: json!({}), read });
+    contract(&site, Subject::sink(server, config, json!({}), read));
 }
 
 fn clickhouse_query(server: &Server, sql: &str) -> String {
@@ -226,7 +113,8 @@ fn clickhouse() {
     let server = Server::clickhouse();
     clickhouse_query(
         &server,
-        "CREATE TABLE t (id String, n UInt32, text String) ENGINE = ReplacingMergeTree ORDER BY id",
+        "CREATE TABLE t (id String, n UInt32, text String, x UInt8 MATERIALIZED throwIf(text = 'refused')) \
+         ENGINE = ReplacingMergeTree ORDER BY id",
     );
     let config = format!(
         "type = 'clickhouse'\nurl = 'http://{}'\nusername = 'default'\nsecret_env = 'SECRET'\ntable = 't'\nid_field = 'id'",
@@ -234,9 +122,15 @@ fn clickhouse() {
     );
     // Its engine merges the rows that were written twice.
     let read = |server: &Server| {
-        lines(&clickhouse_query(server, "SELECT n, text FROM t FINAL FORMAT JSONEachRow"))
+        lines(&clickhouse_query(
+            server,
+            "SELECT n, text FROM t FINAL ORDER BY n FORMAT JSONEachRow",
+        ))
     };
-    contract(&site, Subject { server, config, poison: json!({"n": "many"}), read });
+    contract(
+        &site,
+        Subject { refuses: true, ..Subject::sink(server, config, json!({"n": "many"}), read) },
+    );
 }
 
 fn influx_query(server: &Server, query: &str) -> Value {
@@ -262,7 +156,7 @@ fn influxdb() {
             .map(|it| json!({"n": it[1], "text": it[2]}))
             .collect()
     };
-    contract(&site, Subject { server, config, poison: json!({}), read });
+    contract(&site, Subject::sink(server, config, json!({}), read));
 }
 
 #[test]
@@ -323,9 +217,9 @@ fn dead_letters_are_replayed_once_when_their_cause_is_mended() {
 
     output_of(&mut subject.server.psql("ALTER TABLE t DROP CONSTRAINT odd"));
     cloud.ctl(["dead-letters", "replay", "sink:out", letters[1]["id"].as_str().unwrap()]);
-    assert_eq!(subject.numbers(), [1, 3, 4, 5, 7]);
+    assert_eq!(subject.numbers(), [1, 3, 5, 7, 4]);
     for _ in 0..2 {
         cloud.ctl(["dead-letters", "replay", "sink:out", "--all"]);
-        subject.has_all_up_to(7);
+        assert_eq!(subject.numbers(), [1, 3, 5, 7, 4, 2, 6]);
     }
 }

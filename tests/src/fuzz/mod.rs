@@ -7,6 +7,7 @@ mod acl;
 mod certificates;
 mod codec;
 mod connection;
+mod decoders;
 mod frames;
 mod rules;
 mod shard;
@@ -29,6 +30,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "certificates", run: certificates::run },
     Target { name: "codec", run: codec::run },
     Target { name: "connection", run: connection::run },
+    Target { name: "decoders", run: decoders::run },
     Target { name: "frames", run: frames::run },
     Target { name: "rules", run: rules::run },
     Target { name: "shard", run: shard::run },

@@ -1,5 +1,7 @@
 //! The cloud's side: receives the logs of all nodes into one sink.
 
+mod undecided;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -149,6 +151,8 @@ pub struct Receiver {
     /// When the oldest held row was accepted.
     held_since: Option<Millis>,
     committing: Option<Committing>,
+    /// Commits in a row that were [undecided](Self::handle_commit_undecided), and when the next may begin.
+    undecided: (u32, Millis),
     next_id: u64,
     /// The last stream of the last commit; the next one begins after it.
     turn: Option<StreamKey>,
@@ -191,6 +195,7 @@ impl Receiver {
             held_rows: 0,
             held_since: None,
             committing: None,
+            undecided: (0, Millis(0)),
             next_id: 1,
             turn: None,
             flushing: false,
@@ -250,6 +255,7 @@ impl Receiver {
     /// not stored: its rows cannot be read, and its node begins again at the watermark.
     pub fn handle_committed(&mut self, id: u64, marks: &[(StreamKey, u64)], now: Now) {
         let Some(committing) = self.committing.take_if(|c| c.commit.id == id) else { return };
+        self.undecided = (0, Millis(0));
         for part in committing.commit.parts {
             let key = part.stream;
             let mark = marks.iter().find(|(stream, _)| *stream == key).map(|(_, last)| *last);
@@ -303,7 +309,9 @@ impl Receiver {
     pub fn poll_timeout(&self) -> Option<Millis> {
         match &self.committing {
             Some(committing) => committing.retry_at,
-            None => self.held_since.map(|since| since + self.config.commit_interval),
+            None => self
+                .held_since
+                .map(|since| (since + self.config.commit_interval).max(self.undecided.1)),
         }
     }
 
@@ -443,7 +451,7 @@ impl Receiver {
     }
 
     fn commit_if_due(&mut self, now: Now) {
-        if self.committing.is_some() || self.held_rows == 0 {
+        if self.committing.is_some() || self.held_rows == 0 || now.mono < self.undecided.1 {
             return;
         }
         let waited = self

@@ -6,6 +6,23 @@ use super::*;
 use crate::uplink::{EncodedRows, Outlets, SenderOutput, StreamConfig};
 
 #[test]
+fn an_undecided_commit_is_made_anew_with_later_rows() {
+    let mut r = loaded(0);
+    batch(&mut r, 1, 2, 0);
+    r.handle_timeout(at(2_000));
+    assert_eq!(said(&mut r), ["commit 1: rsu after 0 to 2"]);
+    r.handle_commit_undecided(1, &[(key(5), 1)], at(2_000));
+    (3..=5).for_each(|seq| batch(&mut r, seq, seq, 2_100));
+    r.handle_timeout(at(4_000));
+    assert_eq!(said(&mut r), ["ack 1", "commit 2: rsu after 1 to 5"]);
+    r.handle_commit_undecided(2, &[], at(4_000));
+    assert_eq!(said(&mut r), ["resume 1"], "four small batches fill the window");
+    batch(&mut r, 2, 90, 4_000);
+    r.handle_timeout(at(6_000));
+    assert_eq!(said(&mut r), ["commit 3: rsu after 1 to 90"]);
+}
+
+#[test]
 fn batches_wait_for_the_interval_and_are_acknowledged_after_the_commit() {
     let mut r = loaded(0);
     batch(&mut r, 1, 3, 0);

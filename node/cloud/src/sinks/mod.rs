@@ -24,8 +24,9 @@ use verge_lake::delta::DeltaSink;
 use verge_mesh_proto::uplink::{Frame, SINK_PREFIX};
 use verge_model::NodeKey;
 use verge_model::feature::MissingFeature;
-use verge_runtime::clock::Clock;
+use verge_runtime::clock::{Clock, instant};
 use verge_runtime::files::Secret;
+use verge_runtime::stall::Stall;
 use verge_runtime::supervise::supervise;
 use verge_service::admin::metrics::family;
 use verge_sinks::sink::Sink;
@@ -64,7 +65,7 @@ pub struct SinkView {
 
 /// The states of all sinks.
 #[derive(Debug, Clone, Default)]
-pub struct SinkViews(Arc<Vec<watch::Receiver<SinkView>>>);
+pub struct SinkViews(Arc<Vec<(watch::Receiver<SinkView>, Stall)>>);
 
 /// The running sinks. Dropping it ends them.
 pub(crate) struct Sinks {
@@ -93,17 +94,19 @@ impl Sinks {
             let replays = replayers.add(format!("{SINK_PREFIX}{}", section.name));
             let gate = held.gate(&leases::of_sink(&section.name));
             let inputs = Arc::new(Mutex::new(Inputs { frames, replays, gate }));
+            let stall = Stall::default();
+            views.push((reader, stall.clone()));
             let parts =
                 (section.clone(), lake.clone(), Arc::clone(spans), answer.clone(), view.clone());
             let start = move || {
-                let ((section, lake, spans, answer, view), inputs) =
-                    (parts.clone(), Arc::clone(&inputs));
+                let ((section, lake, spans, answer, view), inputs, stall) =
+                    (parts.clone(), Arc::clone(&inputs), stall.clone());
                 async move {
                     let writer = Writer::new(
                         open(index, &section, &lake)?,
                         &section,
                         (lake, spans),
-                        view.clone(),
+                        (view.clone(), stall),
                     );
                     task::Task::new(&section, writer, answer, view, clock)
                         .run(&mut *inputs.lock().await)
@@ -116,7 +119,6 @@ impl Sinks {
             };
             tasks.spawn(supervise(start, report));
             inboxes.insert(format!("{SINK_PREFIX}{}", section.name), inbox);
-            views.push(reader);
         }
         Ok(Self { inboxes, answers, views: SinkViews(Arc::new(views)), _tasks: tasks })
     }
@@ -151,7 +153,15 @@ impl SinkViews {
     /// The present states.
     #[must_use]
     pub fn snapshot(&self) -> Vec<SinkView> {
-        self.0.iter().map(|view| view.borrow().clone()).collect()
+        self.0.iter().map(|(view, _)| view.borrow().clone()).collect()
+    }
+
+    /// A line for each sink that fails or is stuck.
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.0.iter().filter_map(|(view, stall)| {
+            let view = view.borrow();
+            stall.warning(&format!("sink {}", view.name), view.error.is_some(), instant())
+        })
     }
 
     /// The metrics in Prometheus's text format.
@@ -161,7 +171,15 @@ impl SinkViews {
         let of = |name, help, value: fn(&SinkView) -> u64| {
             family(name, help, views.iter().map(|it| (vec![("sink", it.name.as_str())], value(it))))
         };
+        let stalled = views.iter().zip(&*self.0).map(|(view, (_, stall))| {
+            (vec![("sink", view.name.as_str())], stall.time(instant()).as_secs())
+        });
         [
+            family(
+                "sink_stalled_seconds",
+                "Time for which rows have waited and none was written",
+                stalled,
+            ),
             of("sink_up", "Whether the sink's last attempt succeeded", |it| {
                 it.error.is_none().into()
             }),

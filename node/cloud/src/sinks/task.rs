@@ -12,7 +12,7 @@ use verge_mesh_proto::uplink::{
 };
 use verge_runtime::clock::Clock;
 
-use super::writer::Writer;
+use super::writer::{Unstored, Writer};
 use super::{Addressed, SinkView};
 use crate::leases::Gate;
 use crate::replay::Request;
@@ -159,8 +159,11 @@ impl Task {
         let group: Vec<_> = readable.collect();
         let marks: Vec<_> = group.iter().map(|stream| (stream.stream, stream.last)).collect();
         match self.writer.commit(&group).await {
-            Some(()) => self.receiver.handle_committed(id, &marks, self.clock.now()),
-            None => self.receiver.handle_commit_failed(id, self.clock.now()),
+            Ok(()) => self.receiver.handle_committed(id, &marks, self.clock.now()),
+            Err(Unstored::Undecided(marks)) => {
+                self.receiver.handle_commit_undecided(id, &marks, self.clock.now())
+            }
+            Err(Unstored::Outage) => self.receiver.handle_commit_failed(id, self.clock.now()),
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Writes the rows of logs to a store once each, and sets aside those that it rejects.
 
+mod replay;
+mod search;
+
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,18 +16,21 @@ use verge_lake::delta::DeltaSink;
 use verge_lake::ingest::StreamRows;
 use verge_mesh_proto::uplink::StreamKey;
 use verge_model::{NodeId, UnixMillis};
-use verge_rules::delivery::{Outcome, Sieve};
 use verge_rules::{Value, codec};
 use verge_runtime::clock::{instant, wall};
-use verge_sinks::sink::{Failure, Progress, Row, Sink, within};
+use verge_runtime::stall::Stall;
+use verge_sinks::sink::{Failure, Progress, Row, Sink, each, within};
 use verge_storage::record::OutboxRecord;
 
 use super::SinkView;
-use crate::dead_letters::{self, Letter};
-use crate::replay::{REPLAY_TIME, Replayed};
 
-/// Least rows that are searched when a write has failed: later ones may show that the sink works.
-const SIFTED_MIN: usize = 4_096;
+/// Why a commit is not stored, or not all of it.
+pub(super) enum Unstored {
+    /// The same rows are tried again.
+    Outage,
+    /// The sink answers, and every row beyond these marks fails.
+    Undecided(Vec<(StreamKey, u64)>),
+}
 
 pub(super) struct Writer {
     store: Box<dyn Sink>,
@@ -35,6 +41,7 @@ pub(super) struct Writer {
     timeout: Duration,
     lake: DeltaSink,
     view: watch::Sender<SinkView>,
+    stall: Stall,
     /// Each log's last stored row, and whether the store must be asked again after a failure.
     stored: BTreeMap<String, (u64, bool)>,
     /// Rows beyond that which are dead letters, or were stored during a search.
@@ -49,7 +56,7 @@ impl Writer {
         store: Box<dyn Sink>,
         section: &SinkSection,
         (lake, spans): (DeltaSink, Arc<Spans>),
-        view: watch::Sender<SinkView>,
+        (view, stall): (watch::Sender<SinkView>, Stall),
     ) -> Self {
         let (name, id_field) = (section.name.clone(), section.id_field.clone());
         Self {
@@ -61,6 +68,7 @@ impl Writer {
             timeout: section.timeout.0.0,
             lake,
             view,
+            stall,
             stored: BTreeMap::new(),
             settled: BTreeSet::new(),
             rows_max: section.batch_rows_max.max(1),
@@ -76,15 +84,28 @@ impl Writer {
 
     /// The last stored row of a log; `None` after a failure.
     pub(super) async fn resume_point(&mut self, origin: &NodeId, stream: StreamKey) -> Option<u64> {
+        self.note_busy();
         let last = self.last_stored(&self.log_name(origin, stream)).await;
+        if last.is_ok() && self.view.borrow().error.is_none() {
+            self.stall.note(None, instant());
+        }
         // An answer may need no store, and so says nothing about its health.
         if last.is_ok() { last.ok() } else { self.note(last) }
     }
 
-    /// Stores the rows that are not stored yet; `None` after a failure.
-    pub(super) async fn commit(&mut self, group: &[StreamRows]) -> Option<()> {
+    /// Stores the rows that are not stored yet.
+    pub(super) async fn commit(&mut self, group: &[StreamRows]) -> Result<(), Unstored> {
+        self.note_busy();
         let outcome = self.try_commit(group).await;
-        self.note(outcome)
+        let is_undecided = matches!(outcome, Err(Failure::Refused(_)));
+        let mark = |it: &StreamRows| {
+            Some((it.stream, self.stored.get(&self.log_name(&it.origin, it.stream))?.0))
+        };
+        let unstored = match is_undecided {
+            true => Unstored::Undecided(group.iter().filter_map(mark).collect()),
+            false => Unstored::Outage,
+        };
+        self.note(outcome).ok_or(unstored)
     }
 
     async fn try_commit(&mut self, group: &[StreamRows]) -> Result<(), Failure> {
@@ -103,145 +124,24 @@ impl Writer {
             match self.write(&rest[..size], &logs).await {
                 Ok(()) => {
                     rest = &rest[size..];
+                    self.note_busy();
                     if size == self.rows && instant().duration_since(began) < self.timeout / 4 {
                         self.rows = self.rows_max.min(size.saturating_mul(2));
                     }
                 }
-                Err(failure @ Failure::Unavailable(_)) => return Err(failure),
                 // It may have been committed, so the next attempt begins by reading the progress.
                 Err(failure @ Failure::Late(_)) if size > 1 => {
                     self.rows = size / 2;
                     return Err(failure);
                 }
-                Err(failure) => {
-                    let end = rest.len().min(size.max(SIFTED_MIN));
-                    let rows = &rest[..end];
-                    self.find_fault((group, &logs), (rows, size), failure).await?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// A write of the first `size` rows has failed. Settles those at fault, or makes the next write smaller.
-    async fn find_fault(
-        &mut self,
-        (group, logs): (&[StreamRows], &[String]),
-        (rows, size): (&[Row], usize),
-        failure: Failure,
-    ) -> Result<(), Failure> {
-        if let Failure::Late(_) = failure {
-            self.reset();
-            // If it was committed after all, the rows are read anew.
-            if self.last_stored(&logs[rows[0].log]).await? >= rows[0].seq {
-                return Err(failure);
-            }
-        }
-        let (open, before) = (self.unsettled(rows).into_owned(), self.settled.len());
-        let mut sieve = Sieve::new(open.len(), self.store.can_rehearse());
-        while let Some(range) = sieve.poll() {
-            let rows = &open[range];
-            let tried = async { readable(rows).map(|()| self.store.try_rows(rows))?.await };
-            sieve.handle(match within(self.timeout, tried).await {
-                Ok(()) => {
-                    if !self.store.can_rehearse() {
-                        self.note_stored(rows);
-                        self.settled.extend(rows.iter().map(id_of));
+                Err(failure @ Failure::Unavailable(_)) => {
+                    if instant().duration_since(began) > self.timeout / 2 {
+                        self.rows = size.div_ceil(2);
                     }
-                    Outcome::Delivered
+                    return Err(failure);
                 }
-                Err(Failure::Rejected(cause)) => Outcome::Rejected(cause),
-                Err(Failure::Refused(cause)) => Outcome::Failed(cause),
-                Err(failure) => {
-                    self.store.disconnect();
-                    self.show(Some(&failure));
-                    let is_late = matches!(failure, Failure::Late(_));
-                    (if is_late { Outcome::Failed } else { Outcome::Unavailable })(
-                        failure.to_string(),
-                    )
-                }
-            });
-        }
-        let (dead, waits) = sieve.finish();
-        let letters: Vec<_> = dead.into_iter().map(|(at, reason)| (&open[at], reason)).collect();
-        if let Some((_, reason)) = letters.first() {
-            let kept = letters.iter().filter_map(|(row, reason)| self.letter(row, reason, group));
-            let kept: Vec<Letter> = kept.collect();
-            let stored = dead_letters::store(&mut self.lake, &kept).await;
-            stored.map_err(|error| Failure::Unavailable(error.to_string()))?;
-            tracing::warn!(
-                sink = self.name,
-                rows = letters.len(),
-                reason,
-                "rows went to dead_letters"
-            );
-            self.settled.extend(letters.iter().map(|(row, _)| id_of(row)));
-            self.view.send_modify(|view| view.rejected += letters.len() as u64);
-        }
-        match waits {
-            Some(cause) => Err(Failure::Unavailable(cause)),
-            None if self.settled.len() > before => Ok(()),
-            None if size == 1 => Err(failure),
-            None => {
-                self.rows = size / 2;
-                Ok(())
+                Err(failure) => self.find_fault((group, &logs), (rest, size), failure).await?,
             }
-        }
-    }
-
-    fn letter(&self, row: &Row, reason: &str, group: &[StreamRows]) -> Option<Letter> {
-        let StreamRows { stream, origin, rows, .. } = &group[row.log];
-        let (_, record) = &rows[rows.binary_search_by_key(&row.seq, |(seq, _)| *seq).ok()?];
-        Some(Letter {
-            to: self.name.clone(),
-            origin: origin.clone(),
-            log_id: stream.log_id,
-            seq: row.seq,
-            stream: stream.stream,
-            rule: RowSource::parse(&record.client_id).rule.to_owned(),
-            made_at: record.published_at,
-            reason: reason.to_owned(),
-            row: row.value.clone(),
-            message: Some(record.id),
-        })
-    }
-
-    /// Writes dead letters again, and splits the writes that fail.
-    pub(super) async fn replay(&mut self, letters: &[Letter]) -> Replayed {
-        let (mut written, mut error, began) = (Vec::new(), None, instant());
-        let mut open: Vec<&[Letter]> = letters.chunks(self.rows).rev().collect();
-        while let Some(some) = open.pop().filter(|_| instant().duration_since(began) < REPLAY_TIME)
-        {
-            match self.write_letters(some).await {
-                Ok(()) => written.extend_from_slice(some),
-                Err(Failure::Rejected(_) | Failure::Refused(_)) if some.len() > 1 => {
-                    let (first, second) = some.split_at(some.len() / 2);
-                    open.extend([second, first]);
-                }
-                Err(Failure::Rejected(cause) | Failure::Refused(cause)) => error = Some(cause),
-                Err(failure) => {
-                    self.reset();
-                    return (written, Some(failure.to_string()));
-                }
-            }
-        }
-        (written, error)
-    }
-
-    /// The write has a progress of its own, so that repeating it after a crash stores nothing.
-    async fn write_letters(&mut self, letters: &[Letter]) -> Result<(), Failure> {
-        let row = |it: &Letter| {
-            let log = format!("{}/{:016x}", it.origin, it.log_id).into();
-            Row::new((0, log), it.seq, nanos_of(it.made_at, it.log_id, it.seq), it.row.clone())
-        };
-        let rows: Vec<Row> = letters.iter().map(row).collect();
-        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-        let hash = rows.iter().flat_map(|it| it.id().into_bytes()).fold(0xcbf2_9ce4_8422_2325, mix);
-        let log = format!("{}/replay/{hash:016x}", self.name);
-        readable(&rows)?;
-        if within(self.timeout, self.store.progress(&log)).await?.unwrap_or(0) == 0 {
-            within(self.timeout, self.store.write(&rows, &[Progress::new(log, 0, 1)])).await?;
-            self.note_stored(&rows);
         }
         Ok(())
     }
@@ -274,6 +174,12 @@ impl Writer {
             return rows.into();
         }
         rows.iter().filter(|row| !self.settled.contains(&id_of(row))).cloned().collect()
+    }
+
+    /// Work waits, and has come as far as the counts say.
+    fn note_busy(&self) {
+        let view = self.view.borrow();
+        self.stall.note(Some(view.rows + view.rejected), instant());
     }
 
     fn note_stored(&self, rows: &[Row]) {
@@ -336,7 +242,7 @@ impl Writer {
 
     fn note<T>(&mut self, outcome: Result<T, Failure>) -> Option<T> {
         self.show(outcome.as_ref().err());
-        outcome.inspect_err(|_| self.reset()).ok()
+        outcome.inspect(|_| self.stall.note(None, instant())).inspect_err(|_| self.reset()).ok()
     }
 
     fn show(&self, failure: Option<&Failure>) {
@@ -370,6 +276,8 @@ fn id_of(row: &Row) -> (Arc<str>, u64) {
 }
 
 fn readable(rows: &[Row]) -> Result<(), Failure> {
-    let are_maps = rows.iter().all(|row| matches!(row.value, Value::Map(_)));
-    are_maps.then_some(()).ok_or_else(|| Failure::Rejected("the row cannot be read".to_owned()))
+    let read = |row: &Row| {
+        matches!(row.value, Value::Map(_)).then_some(()).ok_or("the row cannot be read")
+    };
+    each(rows, read).map(drop)
 }

@@ -6,7 +6,7 @@
 //! | other rows succeed meanwhile, and none of them after a failure | a dead letter after [`ATTEMPTS`] |
 //! | other rows succeed between its attempts, some after failures | a dead letter after [`ATTEMPTS_MAX`] |
 //! | the last row of its key was a dead letter for the same cause | a dead letter |
-//! | no other row can be tried | the next of its key is; if that succeeds, a dead letter |
+//! | no other row can be tried | the next of its key is; if that succeeds and this fails again, a dead letter |
 //! | other rows fail too | an outage: one request at a time, at growing intervals |
 //!
 //! Over one connection, a row can end that for all that are in flight. So a row that has failed, or
@@ -18,16 +18,12 @@ use std::time::Duration;
 
 use verge_model::Millis;
 
-use super::{DeadLetter, Outcome, pause_after};
+use super::{ATTEMPTS, DeadLetter, Outcome, WAIT_MAX, pause_after};
 
-const ATTEMPTS: u32 = 5;
 const ATTEMPTS_MAX: u32 = 20;
 
 /// Rows that fail one after another, at which the destination is taken to be down.
 const OUTAGE_ROWS: usize = 4;
-
-/// The longest `Retry-After` that is obeyed.
-const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
 /// Keys whose last dead letter is remembered.
 const CONDEMNED_MAX: usize = 4_096;
@@ -61,9 +57,10 @@ struct Row {
     is_in_flight: bool,
     /// Whether an attempt at it has not succeeded.
     is_suspect: bool,
+    /// Whether a later row of its key has succeeded in its place.
+    is_passed: bool,
     not_before: Millis,
     failures: u32,
-    cause: String,
     /// Failures since another row last recovered, and the counts of [`Lanes`] at the first of them.
     streak: (u32, u64, u64),
     /// Failures that followed a success of another row, and the count of successes at the last failure.
@@ -155,7 +152,8 @@ impl Lanes {
                 self.successes += 1;
                 self.recoveries += u64::from(row.failures > 0 && suspect.is_none());
                 (self.outage, self.failing) = (0, BTreeSet::new());
-                self.condemned.remove(&row.key);
+                let key = row.key;
+                self.condemned.remove(&key);
                 let is_overtaken = |it: &Row| it.key == row.key && it.is_suspect;
                 if self.is_pipelined
                     && suspect.is_none()
@@ -163,12 +161,16 @@ impl Lanes {
                 {
                     self.rows.insert(id, row);
                 }
-                let suspect = suspect?;
-                self.rows.remove(&suspect).map(|row| (suspect, row.cause))
+                for (_, passed) in self.rows.range_mut(suspect?..id).filter(|(_, it)| it.key == key)
+                {
+                    (passed.is_passed, passed.not_before) = (true, now);
+                }
+                None
             }
             Outcome::Rejected(cause) => Some((id, cause)),
+            Outcome::Failed(cause) if row.is_passed => Some((id, cause)),
             Outcome::Unavailable(_) => {
-                row.streak = (0, 0, 0);
+                (row.streak, row.is_passed) = ((0, 0, 0), false);
                 self.rows.insert(id, row);
                 self.pause(wait, now);
                 None
@@ -203,7 +205,7 @@ impl Lanes {
             self.condemned.insert(row.key, cause.clone());
             return Some((id, cause));
         }
-        (row.failures, row.cause) = (row.failures + 1, cause);
+        row.failures += 1;
         row.not_before = now + pause_after(row.failures).max(wait);
         if is_first && !is_probe && self.failing.len() < OUTAGE_ROWS {
             self.failing.insert(id);
@@ -302,6 +304,8 @@ mod tests {
     fn a_bad_row_of_the_only_key_is_passed() {
         let (delivered, dead, _) = run(&[7; 5], |id, _| failing_if(id == 1));
         assert_eq!((delivered, dead), (vec![0, 2, 3, 4], vec![1]));
+        let (delivered, dead, _) = run(&[7; 5], |id, _| failing_if(id < 4));
+        assert_eq!((delivered, dead), (vec![4], vec![0, 1, 2, 3]));
     }
 
     #[test]

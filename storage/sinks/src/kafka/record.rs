@@ -1,0 +1,132 @@
+//! Turns rows into records.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rdkafka::message::{Header, OwnedHeaders};
+use verge_broker_core::spans::TRACEPARENT;
+use verge_config::dataflow::SinkSection;
+use verge_rules::template::Part;
+use verge_rules::{Template, Value};
+
+use crate::sink::{PROGRESS, Row, templates};
+
+/// Longest name of a topic.
+const TOPIC_BYTES_MAX: usize = 249;
+
+/// librdkafka's default of `message.max.bytes`.
+const RECORD_BYTES_MAX: usize = 1_000_000;
+
+/// A time before 2020, or more than ten minutes ahead, is from a wrong clock. Kafka would delete such a
+/// record at once, or refuse it.
+const PLAUSIBLE_MILLIS: (u64, u64) = (1_577_836_800_000, 600_000);
+
+pub(super) struct Record {
+    pub(super) topic: Arc<str>,
+    pub(super) key: Option<Bytes>,
+    pub(super) value: Bytes,
+    pub(super) headers: Option<OwnedHeaders>,
+    /// In milliseconds since 1970; the time of sending if `None`.
+    pub(super) time: Option<i64>,
+}
+
+/// The templates of a sink.
+pub(super) struct Layout {
+    topic: Template,
+    /// The topic, unless rows name it.
+    pub(super) fixed_topic: Option<Arc<str>>,
+    key: Option<Template>,
+    value: Template,
+    headers: Vec<(String, Template)>,
+    bytes_max: usize,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RecordError {
+    #[error("{0}")]
+    Template(String),
+    #[error("the topic's name is not allowed")]
+    Topic,
+    #[error("the record is larger than message.max.bytes")]
+    TooLarge,
+}
+
+impl From<String> for RecordError {
+    fn from(cause: String) -> Self {
+        Self::Template(cause)
+    }
+}
+
+impl Layout {
+    pub(super) fn of(section: &SinkSection) -> Result<Self, RecordError> {
+        let topic = Template::parse(section.topic.as_deref().unwrap_or_default())?;
+        let is_fixed = topic.parts().iter().all(|part| matches!(part, Part::Text(_)));
+        let bytes_max = section.options.get("message.max.bytes").and_then(|it| it.parse().ok());
+        Ok(Self {
+            fixed_topic: is_fixed.then(|| topic_of(&topic, &Value::Undefined)).transpose()?,
+            topic,
+            key: section.key.as_deref().map(Template::parse).transpose()?,
+            value: Template::parse(&section.value)?,
+            headers: templates(&section.headers)?,
+            bytes_max: bytes_max.unwrap_or(RECORD_BYTES_MAX),
+        })
+    }
+
+    pub(super) fn record(&self, row: &Row, now_millis: u64) -> Result<Record, RecordError> {
+        let topic =
+            self.fixed_topic.clone().map_or_else(|| topic_of(&self.topic, &row.value), Ok)?;
+        let mut headers = (!self.headers.is_empty()).then(OwnedHeaders::new);
+        for (key, template) in &self.headers {
+            let value = template.render(&row.value)?;
+            headers = headers.map(|all| all.insert(Header { key, value: Some(&value[..]) }));
+        }
+        if let Some(trace) = row.trace.filter(|_| self.headers.iter().all(|it| it.0 != TRACEPARENT))
+        {
+            let header = Header { key: TRACEPARENT, value: Some(&trace.to_string()) };
+            headers = Some(headers.unwrap_or_default().insert(header));
+        }
+        let key = self.key.as_ref().map(|key| key.value(&row.value)).transpose()?;
+        let key =
+            key.filter(|it| !matches!(it, Value::Undefined | Value::Null)).map(|it| it.text());
+        let value = self.value.value(&row.value)?.text();
+        if value.len() + key.as_ref().map_or(0, Bytes::len) > self.bytes_max {
+            return Err(RecordError::TooLarge);
+        }
+        let plausible = PLAUSIBLE_MILLIS.0..now_millis + PLAUSIBLE_MILLIS.1;
+        let time = Some(row.nanos / 1_000_000).filter(|it| plausible.contains(it));
+        Ok(Record { topic, key, value, headers, time: time.map(u64::cast_signed) })
+    }
+}
+
+fn topic_of(template: &Template, row: &Value) -> Result<Arc<str>, RecordError> {
+    let topic = template.render(row)?;
+    let is_legal = (1..=TOPIC_BYTES_MAX).contains(&topic.len())
+        && topic.iter().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(byte))
+        && !matches!(&topic[..], b"." | b"..")
+        && !topic.starts_with(PROGRESS.as_bytes());
+    is_legal.then(|| String::from_utf8_lossy(&topic).into()).ok_or(RecordError::Topic)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_has_a_legal_topic_and_no_time_of_a_wrong_clock() {
+        let layout =
+            Layout::of(&SinkSection { topic: Some("${t}".into()), ..<_>::default() }).unwrap();
+        let now = 1_800_000_000_000;
+        let time = |topic: &str, millis: u64| {
+            let row = Row::new(
+                (0, "".into()),
+                1,
+                millis * 1_000_000,
+                Value::object([("t", topic.into())]),
+            );
+            layout.record(&row, now).ok().map(|it| it.time)
+        };
+        assert_eq!(time("a.b", now - 5), Some(Some(1_799_999_999_995)));
+        assert_eq!([time("a", 7), time("a", now + 3_600_000)], [Some(None); 2]);
+        assert_eq!(["", "..", "a b", "verge_progress_x"].map(|it| time(it, now)), [None; 4]);
+    }
+}
