@@ -7,10 +7,11 @@ import json
 import os
 import re
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from helm_kubelet import Kubelet
-from monitoring_harness import DEADLINE_SECONDS, ROOT, Site, http
+from monitoring_harness import DEADLINE_SECONDS, ROOT, Site, http, replaced
 
 CHART = ROOT / "deploy/helm/verge"
 UPGRADE = Path(__file__).resolve().with_name("helm_upgrade.yaml")
@@ -18,6 +19,14 @@ IMAGE = "--set=image.repository=registry.example.com/verge"
 SERVER = "https://127.0.0.1:6443"
 NODES = ["verge-0", "verge-1", "verge-2"]
 CLOUD = "verge-cloud-0"
+CLOUDS = [CLOUD, "verge-cloud-1"]
+# The commit of chart 0.1.0, which has one cloud pod with the lake on its own volume.
+RELEASED = "8e8271c"
+ONE_NODE = (
+    "--set=node.replicas=1,node.minReadySeconds=0,shutdown.delaySeconds=0,"
+    "node.config.uplink.select={clients/#}"
+)
+BUCKET = "--set=cloud.config.lake.dir=s3://vehicles/lake"
 ACL_OF_ALL = '[[rules]]\npermission = "allow"\naction = "all"\ntopics = ["#"]\n'
 ONE_MESSAGE = ("-C", "1", "-W", DEADLINE_SECONDS // 2)
 
@@ -43,12 +52,30 @@ class Chart(Site):
             "clients.listeners.tls.port=9090": "port",
             "admin.apiKeys[0].name=a,admin.apiKeys[0].role=root": "role",
             "node.config.shutdown.deadline=1h": "deadline",
+            "cloud.storage.accessMode=ReadWriteOncePod": "accessMode",
+            "cloud.storage.perPod=true,cloud.storage.existingClaim=a": "existingClaim",
+            "cloud.storage.perPod=true,cloud.replicas=2": "cloud.replicas",
+            "cloud.storage.perPod=true,cloud.replicas=2,cloud.config.lake.dir=/var/lib/verge/a": "cloud.replicas",
             f"fullnameOverride={'v' * 47}": "fullnameOverride",
         }.items():
             with self.subTest(value):
                 done = self.call("helm", "template", CHART, IMAGE, f"--set={value}", check=False)
                 self.assertNotEqual(done.returncode, 0)
                 self.assertIn(named, done.stderr)
+
+    def test_nodes_are_told_whether_the_lake_is_shared(self):
+        for value, is_shared in {
+            "cloud.enabled=true": True,
+            "cloud.config.lake.dir=s3://vehicles/lake": True,
+            "cloud.config.lake.dir=/mnt/lake,cloud.replicas=2": True,
+            "cloud.config.lake.dir=/mnt/lake": False,
+            "cloud.storage.perPod=true": False,
+            "cloud.enabled=false": False,
+            "node.config.uplink.shared_lake=false": False,
+        }.items():
+            with self.subTest(value):
+                objects = self.call("helm", "template", CHART, IMAGE, f"--set={value}").stdout
+                self.assertEqual("shared_lake = true" in objects, is_shared)
 
 
 class Cluster(Site):
@@ -62,6 +89,8 @@ class Cluster(Site):
         self.kubectl("create", "namespace", "verge")
         self.kubectl("label", "namespace", "verge", "pod-security.kubernetes.io/enforce=restricted")
         self.kubelet = Kubelet(self, "verge")
+        (self.dir / "deploy").symlink_to(ROOT / "deploy")
+        self.published = 0
 
     def start_control_plane(self):
         self.token = self.write_secret("token")
@@ -119,7 +148,7 @@ class Cluster(Site):
                 "--leader-elect=false",
                 "--secure-port=0",
             ),
-            "--controllers=statefulset,endpointslice,disruption",
+            "--controllers=statefulset,endpointslice,disruption,garbagecollector,persistentvolume-binder",
         )
 
     def request(self, path, method="GET", body=None):
@@ -148,13 +177,15 @@ class Cluster(Site):
     def secret(self, name, files):
         self.kubectl("create", "secret", "generic", name, *(f"--from-file={it}" for it in files))
 
-    def follow_the_manual(self):
-        """Runs the commands that docs/deploy.md gives for the Secrets and the installation."""
+    def follow_the_manual(self, heading="Install", changes=None):
+        """Runs the commands that docs/deploy.md gives under a heading. They may wait for pods."""
         manual = (ROOT / "docs/deploy.md").read_text()
-        script = re.search(r"### Install\n.*?```sh\n(.*?)```", manual, re.DOTALL)[1]
-        script = script.replace("kubectl create namespace verge\n", "")
-        (self.dir / "deploy").symlink_to(ROOT / "deploy")
-        return self.call("bash", "-euc", script).stdout
+        script = re.search(rf"### {heading}\n.*?```sh\n(.*?)```", manual, re.DOTALL)[1]
+        script = replaced(script.replace("kubectl create namespace verge\n", ""), changes or {})
+        with ThreadPoolExecutor() as pool:
+            running = pool.submit(self.call, "bash", "-euc", script)
+            self.until("the commands end", running.done)
+        return running.result().stdout
 
     def helm_upgrade(self, *arguments):
         return self.call("helm", "upgrade", "verge", CHART, IMAGE, *arguments).stdout
@@ -162,7 +193,7 @@ class Cluster(Site):
     def ctl(self, pod, *arguments, **options):
         return self.kubelet.pods[pod].exec("verge", "ctl", *arguments, **options)
 
-    def until_rolled_out(self, nodes):
+    def until_rolled_out(self, nodes, clouds=CLOUDS):
         """Waits until every pod has the latest template, and each node is linked with all members."""
 
         def is_rolled_out(it):
@@ -178,7 +209,7 @@ class Cluster(Site):
             linked = {
                 it["node_id"]: it["mesh_addr"] for it in members if it["linked"] or it["is_self"]
             }
-            return linked == {it: f"{self.kubelet.pods[it].address}:7883" for it in [*nodes, CLOUD]}
+            return linked == {it: f"{self.kubelet.pods[it].address}:7883" for it in nodes + clouds}
 
         sets = "/apis/apps/v1/namespaces/verge/statefulsets"
         self.until(
@@ -209,7 +240,7 @@ class Cluster(Site):
         return self.call(*resolving, "verge", command, *target, *arguments, **options)
 
     def test_the_chart_installs_and_upgrades(self):
-        self.assertIn("verge-0 verge-1 verge-2 verge-cloud-0", self.follow_the_manual())
+        self.assertIn(" ".join(NODES + CLOUDS), self.follow_the_manual())
         self.until_rolled_out(NODES)
         self.check_objects()
         self.check_defaults_are_closed()
@@ -240,9 +271,11 @@ class Cluster(Site):
         self.helm_upgrade("-f", UPGRADE)
         self.until_rolled_out(NODES)
         self.assertEqual(
-            [it for it in self.kubelet.stopped if it[0] != CLOUD], [(it, 0) for it in NODES[::-1]]
+            [it for it in self.kubelet.stopped if it[0] in NODES], [(it, 0) for it in NODES[::-1]]
         )
-        self.assertIn((CLOUD, 0), self.kubelet.stopped)
+        self.assertEqual(
+            [it for it in self.kubelet.stopped if it[0] in CLOUDS], [(it, 0) for it in CLOUDS[::-1]]
+        )
         self.assertEqual(self.client("sub", "verge-2", *inbox, *ONE_MESSAGE).stdout, "second\n")
         self.check_options()
 
@@ -258,6 +291,191 @@ class Cluster(Site):
         self.call("helm", "uninstall", "verge")
         self.assertEqual(self.get("statefulsets,services")["items"], [])
         self.assertEqual(len(self.get("persistentvolumeclaims")["items"]), 4)
+
+    def test_a_cloud_pod_takes_over_from_a_killed_one(self):
+        self.follow_the_manual(changes={"helm install": f"helm install {ONE_NODE}"})
+        self.until_rolled_out(NODES[:1])
+        self.check_rows_arrive_once()
+        self.check_takeover()
+        self.check_upgrade_is_refused("--set=cloud.storage.existingClaim=a", "verge-lake to a")
+        self.check_reinstall(CLOUDS)
+        self.assertEqual(self.names("pvc"), ["data-verge-0", "verge-lake"])
+
+    def test_a_release_with_one_cloud_pod_keeps_its_lake(self):
+        chart = f"{self.released_chart()} {ONE_NODE}"
+        self.follow_the_manual(changes={" verge-cloud-1": "", "deploy/helm/verge": chart})
+        self.until_rolled_out(NODES[:1], [CLOUD])
+        self.check_rows_arrive_once()
+        self.check_rendered_upgrade()
+
+        for values, limit in (("--reuse-values", "2Gi"), (ONE_NODE, "6Gi")):
+            notes = self.helm_upgrade(values)
+            self.assertIn("has one pod", notes)
+            self.assertEqual("a query can end" in notes, limit == "2Gi")
+            self.until_rolled_out(NODES[:1], [CLOUD])
+            [container] = self.get("pod", CLOUD)["spec"]["containers"]
+            self.assertEqual(container["resources"]["limits"]["memory"], limit)
+            self.check_rows_arrive_once()
+        self.check_upgrade_is_refused("--set=cloud.replicas=2", "Add the second pod")
+        self.check_reinstall([CLOUD])
+
+        # There is no `kubectl exec`, so its command runs on the pod's volume from outside.
+        volume = self.kubelet.dir / f"data-{CLOUD}"
+        outside = {f"kubectl -n verge exec {CLOUD} -- ": "", "/var/lib/verge": volume}
+        self.follow_the_manual("Add the second pod", outside)
+        self.until_rolled_out(NODES[:1])
+        self.check_rows_arrive_once()
+        self.check_takeover()
+        self.check_upgrade_is_refused(ONE_NODE, "from data-verge-cloud-0")
+        self.assertEqual(self.names("pvc"), ["data-verge-0", "data-verge-cloud-0"])
+
+    def test_a_release_with_a_bucket_gets_a_second_pod_only_on_request(self):
+        self.kubelet = None
+        self.call("helm", "install", "verge", self.released_chart(), IMAGE, BUCKET)
+        self.until("the pod exists", lambda: CLOUD in self.names("pods"))
+        self.assertIn("has one pod", self.helm_upgrade(BUCKET))
+        self.helm_upgrade(BUCKET, "--set=cloud.replicas=2")
+        self.until("the second pod exists", lambda: CLOUDS[1] in self.names("pods"))
+        self.assertNotIn("has one pod", self.helm_upgrade(BUCKET))
+
+    def test_the_scheduler_places_cloud_pods_by_their_lake(self):
+        self.kubelet = None
+        room = {"cpu": "64", "memory": "256Gi", "pods": "100"}
+        for host in ("a", "b"):
+            metadata = {"name": host, "labels": {"kubernetes.io/hostname": host}}
+            self.api("/api/v1/nodes", "POST", {"metadata": metadata, "status": {"capacity": room}})
+            self.api(f"/api/v1/nodes/{host}", "PATCH", {"spec": {"taints": None}})
+        for number in range(7):
+            spec = {
+                "capacity": {"storage": "100Gi"},
+                "accessModes": ["ReadWriteOnce", "ReadWriteMany"],
+                "hostPath": {"path": str(self.dir / "unused")},
+            }
+            volume = {"metadata": {"name": f"volume-{number}"}, "spec": spec}
+            self.api("/api/v1/persistentvolumes", "POST", volume)
+        options = ("--kubeconfig=kubeconfig", "--leader-elect=false", "--secure-port=0")
+        self.start("scheduler", "kube-scheduler", *options)
+
+        def hosts(pods):
+            placed = {
+                it["metadata"]["name"]: it["spec"].get("nodeName")
+                for it in self.get("pods")["items"]
+            }
+            return all(map(placed.get, pods)) and set(map(placed.get, pods))
+
+        def evict(pod):
+            eviction = {
+                "apiVersion": "policy/v1",
+                "kind": "Eviction",
+                "metadata": {"name": pod},
+                "deleteOptions": {"gracePeriodSeconds": 0},
+            }
+            return self.api(f"/api/v1/namespaces/verge/pods/{pod}/eviction", "POST", eviction)
+
+        def install(name, *values):
+            self.call("helm", "install", name, CHART, IMAGE, ONE_NODE, *values)
+            pods = [f"{name}-cloud-0", f"{name}-cloud-1"]
+            self.until("the pods are placed", lambda: hosts(pods))
+            ready = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+            for pod in pods:
+                self.api(f"/api/v1/namespaces/verge/pods/{pod}/status", "PATCH", {"status": ready})
+            self.until(
+                "the budget counts both",
+                lambda: self.get("pdb", f"{name}-cloud")["status"]["currentHealthy"] == 2,
+            )
+            return pods
+
+        many = "--set=cloud.storage.accessMode=ReadWriteMany"
+        for pods in (install("verge-many", many), install("verge-bucket", BUCKET)):
+            self.assertEqual(hosts(pods), {"a", "b"})
+            evict(pods[0])
+            with self.assertRaisesRegex(OSError, "429"):
+                evict(pods[1])
+
+        [host] = hosts(install("verge"))
+        self.kubectl("cordon", host)
+        for pod in CLOUDS:
+            self.until("the pod is evicted", lambda pod=pod: evict(pod))
+        self.until("both pods have moved", lambda: hosts(CLOUDS) == {"a", "b"} - {host})
+
+    def names(self, kind):
+        return sorted(it["metadata"]["name"] for it in self.get(kind)["items"])
+
+    def released_chart(self):
+        git = ("git", "-c", f"safe.directory={ROOT}", "-C", ROOT)
+        archive = self.dir / "released.tgz"
+        self.call(*git, "archive", "-o", archive, f"{RELEASED}:deploy/helm", "verge")
+        return archive
+
+    def publish_rows(self):
+        if not self.published:
+            self.ctl("verge-0", "users", "set", "alice", stdin="password of alice\n")
+        alice = ("-u", "alice", "-P", "password of alice")
+        for _ in range(10):
+            self.client("pub", "verge-0", *alice, "-t", "clients/alice/a", "-m", self.published)
+            self.published += 1
+
+    def check_rows_arrive_once(self, pod=CLOUD):
+        """Publishes more rows, and expects all of this test in the lake that `pod` sees."""
+        self.publish_rows()
+        query = ("query", "SELECT json FROM messages", "--lake=/var/lib/verge/lake", "--format=csv")
+
+        def rows():
+            lines = self.kubelet.pods[pod].exec("verge-cloud", *query, check=False).stdout.split()
+            return sorted(map(int, lines[1:]))
+
+        self.until("the last row arrives", lambda: self.published - 1 in rows())
+        self.assertEqual(rows(), list(range(self.published)))
+
+    def metrics(self, pod):
+        return http(f"http://{self.kubelet.pods[pod].address}:9090/metrics")
+
+    def check_takeover(self):
+        def sole_holder(pods):
+            held = 'verge_cloud_lease_held{lease="lake"} 1'
+            holders = [it for it in pods if held in self.metrics(it)]
+            return len(holders) == 1 and holders[0]
+
+        # The kill comes before the last of these rows is due for a commit.
+        self.publish_rows()
+        holder = self.until("one pod holds the lease", lambda: sole_holder(CLOUDS))
+        self.kubelet.crash(holder)
+        [other] = set(CLOUDS) - {holder}
+        self.check_rows_arrive_once(other)
+        self.assertEqual(sole_holder([other]), other)
+        self.until(
+            "no row waits for the killed pod",
+            lambda: "verge_uplink_rows 0" in self.metrics("verge-0").splitlines(),
+        )
+
+        self.kubectl("delete", "pod", holder, "--wait=false")
+        self.until("the pod is replaced", lambda: holder in self.servers)
+        self.until_rolled_out(NODES[:1])
+        self.check_rows_arrive_once(holder)
+        self.until("one pod holds the lease", lambda: sole_holder(CLOUDS))
+
+    def check_upgrade_is_refused(self, values, reason):
+        done = self.call("helm", "upgrade", "verge", CHART, IMAGE, values, check=False)
+        self.assertNotEqual(done.returncode, 0)
+        self.assertIn(reason, done.stderr)
+
+    def check_reinstall(self, clouds):
+        self.call("helm", "uninstall", "verge")
+        self.until("the pods are gone", lambda: not self.kubelet.pods)
+        self.call("helm", "install", "verge", CHART, IMAGE, ONE_NODE)
+        self.until_rolled_out(NODES[:1], clouds)
+        self.check_rows_arrive_once()
+
+    def check_rendered_upgrade(self):
+        """`helm template` cannot see the pod's claim, so the API server must refuse a new lake."""
+        template = ("helm", "template", "verge", CHART, IMAGE, ONE_NODE)
+        default = self.call(*template).stdout
+        per_pod = self.call(*template, "--set=cloud.storage.perPod=true").stdout
+        for mode in ((), ("--server-side", "--force-conflicts")):
+            apply = ("kubectl", "apply", "--dry-run=server", *mode, "-f", "-")
+            refused = self.call(*apply, stdin=default, check=False)
+            self.assertRegex(refused.stderr, '"verge-cloud" is invalid.*updates to statefulset')
+            self.call(*apply, stdin=per_pod)
 
     def check_objects(self):
         mesh = self.get("service", "verge-mesh")["spec"]
@@ -285,7 +503,7 @@ class Cluster(Site):
             self.assertRegex(Path(f"/proc/{pod.process.pid}/status").read_text(), r"Uid:\s+65532")
             files = Path(f"/proc/{pod.process.pid}/root/etc/verge").rglob("*.key")
             keys = {it.name for it in files}
-            self.assertEqual(keys, {"mesh.key"} if name == CLOUD else {"mesh.key", "tls.key"})
+            self.assertEqual(keys, {"mesh.key"} if name in CLOUDS else {"mesh.key", "tls.key"})
             self.assertEqual(http(f"http://{pod.address}:9090/readyz").split(), ["ready"])
             self.assertIn("verge_certificate_expiry", http(f"http://{pod.address}:9090/metrics"))
             with self.assertRaisesRegex(OSError, "refused"):

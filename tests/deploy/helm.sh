@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Tests the Helm chart against a real Kubernetes API server, and runs the programs of its pods.
 # Needs micromamba, and root or sudo: everything runs in namespaces without a route to the outside.
+# The released chart comes from the history, so a shallow clone will not do.
 #
 # Usage: tests/deploy/helm.sh BIN_DIR BUILD_DIR    (Kubernetes and Helm are installed there on first use)
 set -euo pipefail

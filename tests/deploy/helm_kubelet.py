@@ -34,6 +34,7 @@ class Kubelet:
         # A new pod never gets its predecessor's address.
         self.addresses = iter(addresses)
         site.call("ip", "link", "add", "pods", "type", "bridge")
+        site.addCleanup(site.call, "ip", "link", "delete", "pods")
         site.call("ip", "address", "add", f"{gateway}/{NETWORK.prefixlen}", "dev", "pods")
         site.call("ip", "link", "set", "pods", "up")
         site.api("/api/v1/nodes", "POST", {"metadata": {"name": HOST}})
@@ -68,6 +69,12 @@ class Kubelet:
                 del self.pods[name]
                 self.site.api(self.path(f"pods/{name}?gracePeriodSeconds=0"), "DELETE")
         self.publish_names()
+
+    def crash(self, name):
+        """Kills a pod's process. It stays down until the pod is deleted."""
+        self.site.kill(name)
+        # Nothing answers at its address any more, so a probe would only wait.
+        self.pods[name].passes = lambda _probe: False
 
     def publish_names(self):
         """Writes the records of headless services to the pods' /etc/hosts."""
@@ -154,7 +161,7 @@ class Pod:
         return (folder / self.expand(mount.get("subPathExpr", ""))).resolve(strict=True)
 
     def start(self):
-        link = f"pod{self.address.rpartition('.')[2]}"
+        link = f"pod{self.uid[:8]}"
         root = self.dir / "root"
         (root / "etc").mkdir(parents=True)
         (root / "etc/nsswitch.conf").write_text("hosts: files\n")

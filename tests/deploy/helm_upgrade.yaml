@@ -27,6 +27,7 @@ node:
         actions:
           - {type: republish, topic: "clients/${username}/alert", payload: "${.}", qos: 1}
 cloud:
+  minReadySeconds: 3
   config:
     lake: {commit_interval: 200ms}
   envFrom:

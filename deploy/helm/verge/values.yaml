@@ -109,19 +109,35 @@ node:
   affinity: {}
   priorityClassName: ""
 
-# One pod, because a sink must be defined at one verge-cloud only.
+# Its pods write one lake, and take over from each other. docs/deploy.md says which failures that covers.
 cloud:
   enabled: true
-  # Two take over from each other. They need one lake, so set config.lake.dir.
-  replicas: 1
-  # The lake is on the pod's volume, unless lake.dir is s3://bucket/prefix.
+  # Defaults to 2. It is 1 for a release that was installed with one pod on its own volume, with
+  # storage.perPod, and if lake.dir is on one of `volumes`.
+  replicas: null
+  # The lake is on the volume below, unless lake.dir is s3://bucket/prefix.
   config: {}
+  # One claim, NAME-lake, for the lake and each pod's data directory. `helm uninstall` keeps it.
+  # If the lake is elsewhere, each pod gets a claim of this size and class instead.
   storage:
     size: 100Gi
     className: ""
+    # ReadWriteOnce keeps the pods on one host. ReadWriteMany spreads them, and needs a class that has it.
+    accessMode: ReadWriteOnce
+    # A claim with that access mode, in place of NAME-lake. The lake is its directory `lake`.
+    existingClaim: ""
+    # A claim per pod, as in chart 0.1.0. Helm detects such a release, but `helm template` cannot.
+    perPod: false
+  # 2Gi for ingestion, and 2Gi for each of two queries. At the limit, the kernel kills the whole container.
   resources:
     requests: {cpu: 500m, memory: 2Gi}
-    limits: {memory: 2Gi}
+    limits: {memory: 6Gi}
+  disruptionBudget:
+    enabled: true
+    # Pods that must share a host may all be evicted, whatever this says.
+    maxUnavailable: 1
+  # Time for a restarted pod to link with the nodes, before an upgrade stops the other.
+  minReadySeconds: 15
   # For AWS_* variables and the secrets of sinks.
   env: []
   envFrom: []

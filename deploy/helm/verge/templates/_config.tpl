@@ -75,10 +75,7 @@ log:
 node:
   role: regional
   data_dir: /var/lib/verge/data
-{{- if and .Values.cloud.enabled (gt (int .Values.cloud.replicas) 1) }}
-{{- if not (dig "lake" "dir" "" .Values.cloud.config) }}
-{{- fail "cloud.replicas: more than one need a shared lake: set cloud.config.lake.dir" }}
-{{- end }}
+{{- if and .Values.cloud.enabled (include "verge.cloudLayout" . | fromJson).sharedLake }}
 uplink:
   shared_lake: true
 {{- end }}

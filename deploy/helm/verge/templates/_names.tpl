@@ -20,7 +20,11 @@ node{{ if .Values.cloud.enabled }} cloud{{ end }}
 {{- end }}
 
 {{- define "verge.replicas" -}}
-{{ int (default 1 (get .root.Values .tier).replicas) }}
+{{- if eq .tier "cloud" -}}
+{{ int (include "verge.cloudLayout" .root | fromJson).replicas }}
+{{- else -}}
+{{ int .root.Values.node.replicas }}
+{{- end -}}
 {{- end }}
 
 {{/* The pods of a tier, separated by spaces. */}}

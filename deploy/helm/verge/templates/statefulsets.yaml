@@ -3,6 +3,11 @@
 {{- $name := include "verge.workload" $it }}
 {{- $values := get $.Values $tier }}
 {{- $isNode := eq $tier "node" }}
+{{- $layout := dict }}
+{{- if not $isNode }}
+{{- $layout = include "verge.cloudLayout" $ | fromJson }}
+{{- $values = set (deepCopy $values) "affinity" (include "verge.cloudAffinity" $ | fromYaml) }}
+{{- end }}
 {{- $admin := $.Values.admin }}
 {{- $clients := $.Values.clients }}
 {{- $shutdown := $.Values.shutdown }}
@@ -93,6 +98,9 @@ spec:
             - run
             - --config=/etc/verge/config/verge.toml
             - --node-id=$(POD_NAME)
+            {{- if $layout.claim }}
+            - --data-dir={{ dig "node" "data_dir" "/var/lib/verge" $values.config }}/$(POD_NAME)
+            {{- end }}
             - --set=mesh.advertise=$(POD_NAME).{{ default (include "verge.meshName" $) $.Values.external.domain }}:7883
           env:
             - name: POD_NAME
@@ -175,6 +183,10 @@ spec:
             {{- end }}
       # Mode 288 is 0440.
       volumes:
+        {{- with $layout.claim }}
+        - name: data
+          persistentVolumeClaim: {claimName: {{ quote . }}}
+        {{- end }}
         - name: tmp
           emptyDir: {}
         - name: config
@@ -205,6 +217,11 @@ spec:
         {{- with $values.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+  {{- if $layout.claim }}
+  # Not left out: Kubernetes then refuses this over a StatefulSet whose lake is on its pod's own volume.
+  # For such a release, set cloud.storage.perPod.
+  volumeClaimTemplates: []
+  {{- else }}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -216,4 +233,5 @@ spec:
         resources:
           requests:
             storage: {{ $values.storage.size }}
+  {{- end }}
 {{- end }}
