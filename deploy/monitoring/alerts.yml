@@ -206,6 +206,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps failing to reach {{ $labels.destination }}."
 
+      # Also when no attempt fails, as for a sink that no verge-cloud defines.
+      - alert: VergeOutboxStalled
+        expr: verge_outbox_stalled_seconds > 600
+        labels: {severity: warning}
+        annotations:
+          summary: "Rows at {{ $labels.instance }} have waited {{ $value | humanizeDuration }} for {{ $labels.destination }} without progress."
+
       - alert: VergeOutboxDropped
         expr: increase(verge_outbox_dropped_rows_total[10m]) > 0
         labels: {severity: critical}
@@ -226,6 +233,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write to the sink {{ $labels.sink }}."
+
+      - alert: VergeSinkStalled
+        expr: verge_sink_stalled_seconds > 600
+        labels: {severity: warning}
+        annotations:
+          summary: "Rows have waited {{ $value | humanizeDuration }} for the sink {{ $labels.sink }} without progress."
 
       - alert: VergeSinkLagging
         expr: verge_sink_lag_rows > 100000 and deriv(verge_sink_lag_rows[10m]) > 0

@@ -45,7 +45,9 @@ tests:
       - {series: 'verge_outbox_failures_total{instance="a"}', values: 0x25 1x14}
       - {series: 'verge_outbox_dropped_rows_total{instance="a"}', values: 0x40}
       - {series: 'verge_outbox_rejected_rows_total{instance="a"}', values: 0x40}
+      - {series: 'verge_outbox_stalled_seconds{instance="a"}', values: 600x40}
       - {series: 'verge_sink_up{instance="a"}', values: 1x40}
+      - {series: 'verge_sink_stalled_seconds{instance="a"}', values: 600x40}
       - {series: 'verge_sink_lag_rows{instance="a"}', values: 900000-1000x40}
       - {series: 'verge_sink_rejected_rows_total{instance="a"}', values: 0x40}
       - {series: 'verge_source_results_total{instance="a", result="rejected"}', values: 0x40}
@@ -104,7 +106,9 @@ tests:
       - {series: 'verge_outbox_failures_total{instance="a"}', values: 0+1x40}
       - {series: 'verge_outbox_dropped_rows_total{instance="a"}', values: 0+1x40}
       - {series: 'verge_outbox_rejected_rows_total{instance="a"}', values: 0+1x40}
+      - {series: 'verge_outbox_stalled_seconds{instance="a"}', values: 601x40}
       - {series: 'verge_sink_up{instance="a"}', values: 0x40}
+      - {series: 'verge_sink_stalled_seconds{instance="a"}', values: 601x40}
       - {series: 'verge_sink_lag_rows{instance="a"}', values: 200000+1000x40}
       - {series: 'verge_sink_rejected_rows_total{instance="a"}', values: 0+1x40}
       - {series: 'verge_source_results_total{instance="a", result="rejected"}', values: 0+1x40}
@@ -144,7 +148,9 @@ tests:
           - {labels: '{alertname="VergeDestinationFailing"}', value: 1}
           - {labels: '{alertname="VergeOutboxDropped"}', value: 1}
           - {labels: '{alertname="VergeRowsRejected"}', value: 1}
+          - {labels: '{alertname="VergeOutboxStalled"}', value: 1}
           - {labels: '{alertname="VergeSinkDown"}', value: 1}
+          - {labels: '{alertname="VergeSinkStalled"}', value: 1}
           - {labels: '{alertname="VergeSinkLagging"}', value: 1}
           - {labels: '{alertname="VergeSinkRejectedRows"}', value: 1}
           - {labels: '{alertname="VergeSourceFailing"}', value: 1}
