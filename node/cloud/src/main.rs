@@ -26,6 +26,10 @@ use verge_runtime::command::{Failure, environment};
 use verge_service::telemetry;
 use verge_service::version::parse_args;
 
+/// Sinks allocate and free many small values, for which glibc takes a third of their time.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 const COMMIT: &str =
     git_version!(args = ["--always", "--dirty", "--exclude=*"], fallback = "unknown");
 

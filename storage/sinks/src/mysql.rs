@@ -8,7 +8,7 @@ use verge_connect::mysql::{Connector, marker};
 use verge_rules::Value;
 
 use crate::sink::{
-    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, cell, quoted, quoted_table,
+    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, Table, cell, quoted, quoted_table,
 };
 
 /// Most rows and bytes of one INSERT.
@@ -136,14 +136,16 @@ impl Mysql {
 async fn insert(
     transaction: &mut Transaction<'_>,
     table: &str,
-    (names, rows): (Vec<String>, Vec<Vec<Value>>),
+    values: Table<'_>,
 ) -> Result<(), Failure> {
+    let (names, rows) = (&values.names, Vec::from_iter(values.rows()));
     let tuple = format!("({})", vec!["?"; names.len()].join(", "));
     let rows_max = INSERT_MAX.0.min(PARAMETERS_MAX / names.len().max(1));
     let names = names.iter().map(|name| quoted(name, '`')).collect::<Vec<_>>().join(", ");
     let (mut parameters, mut count, mut bytes) = (Vec::new(), 0, 0);
     for (index, row) in rows.iter().enumerate() {
-        for value in row.iter().map(parameter) {
+        for value in *row {
+            let value = parameter(value);
             bytes += value.bin_len() as usize;
             parameters.push(value);
         }

@@ -13,13 +13,12 @@ use futures::{SinkExt as _, StreamExt as _};
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::{Client, Transaction};
 use verge_config::dataflow::SinkSection;
-use verge_connect::postgres::{Connection, Connector, marker, parameter, text_of};
-use verge_rules::Value;
+use verge_connect::postgres::{Connection, Connector, marker, parameter};
 use verge_rules::delivery::Faults;
 
-use self::text::text_for;
+use self::text::{copy_data, text_for};
 use crate::sink::{
-    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, quoted, quoted_table,
+    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, Table, quoted, quoted_table,
 };
 
 /// Statements that are sent before the first is answered.
@@ -177,21 +176,12 @@ impl Postgres {
 async fn copy(
     transaction: &Transaction<'_>,
     table: &str,
-    (names, rows): (Vec<String>, Vec<Vec<Value>>),
+    values: Table<'_>,
 ) -> Result<(), Failure> {
-    let names = names.iter().map(|name| quoted(name, '"')).collect::<Vec<_>>().join(", ");
+    let names = values.names.iter().map(|name| quoted(name, '"')).collect::<Vec<_>>().join(", ");
     let described = transaction.prepare(&format!("SELECT {names} FROM {table} LIMIT 0")).await?;
-    let mut data = Vec::new();
-    for row in &rows {
-        for (index, (value, column)) in row.iter().zip(described.columns()).enumerate() {
-            data.extend((index > 0).then_some(b'\t'));
-            match text_for(value, column.type_()) {
-                Some(text) => escape(&text_of(text, column.type_()), &mut data),
-                None => data.extend(b"\\N"),
-            }
-        }
-        data.push(b'\n');
-    }
+    let types: Vec<_> = described.columns().iter().map(|it| it.type_().clone()).collect();
+    let data = copy_data(&values, &types);
     let mut sink = pin!(transaction.copy_in(&format!("COPY {table} ({names}) FROM STDIN")).await?);
     sink.send(Bytes::from(data)).await?;
     sink.finish()
@@ -213,19 +203,6 @@ fn at(row: Option<usize>, error: tokio_postgres::Error) -> Failure {
         (Some(row), Failure::Rejected(cause)) => Failure::At(Faults::first((row, cause), true)),
         (Some(row), Failure::Refused(cause)) => Failure::At(Faults::first((row, cause), false)),
         (_, failure) => failure,
-    }
-}
-
-/// Appends a value in COPY's text format.
-fn escape(text: &[u8], data: &mut Vec<u8>) {
-    for byte in text {
-        match byte {
-            b'\\' => data.extend(b"\\\\"),
-            b'\t' => data.extend(b"\\t"),
-            b'\n' => data.extend(b"\\n"),
-            b'\r' => data.extend(b"\\r"),
-            _ => data.push(*byte),
-        }
     }
 }
 

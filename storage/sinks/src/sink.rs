@@ -1,5 +1,6 @@
 //! The contract of a sink, and the helpers that turn rows into its columns.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,11 @@ use verge_rules::{Template, Value, codec};
 
 /// The table, or the start of the key or topic, that holds the progress of exactly-once sinks.
 pub(crate) const PROGRESS: &str = "verge_progress";
+
+/// Most columns of one write to a table, as in MySQL, and most values. Every row has a value for each
+/// field of any other, so one with many fields would multiply the memory of all.
+const COLUMNS_MAX: usize = 4_096;
+const CELLS_MAX: usize = 4 << 20;
 
 /// A system that stores rows.
 ///
@@ -189,16 +195,62 @@ impl Columns {
         self.0.iter().map(value).collect::<Result<_, String>>().map_err(Failure::Rejected)
     }
 
-    /// The names of all columns of some rows, and each row's values in their order.
-    pub fn table(&self, rows: &[Row]) -> Result<(Vec<String>, Vec<Vec<Value>>), Failure> {
-        let rows: Vec<_> = rows.iter().map(|row| self.values(row)).collect::<Result<_, _>>()?;
-        let names: BTreeSet<&String> = rows.iter().flat_map(BTreeMap::keys).collect();
-        let names: Vec<String> = names.into_iter().cloned().collect();
-        let cells = |mut row: BTreeMap<String, Value>| {
-            names.iter().map(|it| row.remove(it).unwrap_or_default()).collect()
+    /// The columns that any of some rows has, and the values of all.
+    pub(crate) fn table<'a>(&self, rows: &'a [Row]) -> Result<Table<'a>, Failure> {
+        if !self.0.is_empty() {
+            let mut cells = Vec::with_capacity(rows.len() * self.0.len());
+            each(rows, |row| {
+                self.0.iter().try_for_each(|(_, it)| {
+                    it.value(&row.value).map(|it| cells.push(Cow::Owned(it)))
+                })
+            })?;
+            return Ok(Table {
+                names: self.names().map(str::to_owned).collect(),
+                rows: rows.len(),
+                cells,
+            });
+        }
+        let fields = |row: &'a Row| {
+            let map = if let Value::Map(map) = &row.value { Some(map) } else { None };
+            map.map(|it| it.iter()).unwrap_or_default()
         };
-        let cells = rows.into_iter().map(cells).collect();
-        Ok((names, cells))
+        let mut keys = BTreeSet::new();
+        for (key, _) in rows.iter().flat_map(fields) {
+            if keys.insert(&key[..]) && keys.len() > COLUMNS_MAX {
+                return Err(Failure::Rejected(format!("more than {COLUMNS_MAX} columns")));
+            }
+        }
+        if keys.len() * rows.len() > CELLS_MAX {
+            return Err(Failure::Rejected(format!("more than {CELLS_MAX} values in one write")));
+        }
+        let mut cells = Vec::with_capacity(rows.len() * keys.len());
+        for fields in rows.iter().map(fields) {
+            if fields.len() == keys.len() {
+                cells.extend(fields.map(|(_, value)| Cow::Borrowed(value)));
+            } else {
+                let mut fields = fields.peekable();
+                let found = keys.iter().map(|key| fields.next_if(|(name, _)| name == key));
+                cells.extend(
+                    found.map(|it| it.map_or_else(Cow::default, |(_, value)| Cow::Borrowed(value))),
+                );
+            }
+        }
+        let names = keys.into_iter().map(|key| codec::printable(key).into()).collect();
+        Ok(Table { names, rows: rows.len(), cells })
+    }
+}
+
+/// Rows that all have the same columns.
+pub(crate) struct Table<'a> {
+    pub(crate) names: Vec<String>,
+    rows: usize,
+    cells: Vec<Cow<'a, Value>>,
+}
+
+impl<'a> Table<'a> {
+    pub(crate) fn rows(&self) -> impl ExactSizeIterator<Item = &[Cow<'a, Value>]> {
+        let width = self.names.len();
+        (0..self.rows).map(move |row| &self.cells[row * width..][..width])
     }
 }
 
@@ -255,3 +307,23 @@ impl Statement {
 
 /// The lake's table of rejected rows.
 pub const DEAD_LETTERS: &str = "dead_letters";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(json: &str) -> Row {
+        Row::new((0, "".into()), 1, 0, codec::from_json(json.as_bytes()).unwrap())
+    }
+
+    #[test]
+    fn a_table_has_the_fields_of_all_rows_within_a_limit() {
+        let rows = [r#"{"b":1}"#, r#"{"a":2,"b":3}"#, "{}"].map(row);
+        let table = Columns(Vec::new()).table(&rows).unwrap();
+        let texts: Vec<_> = table.rows().flatten().map(|it| cell(it).unwrap_or_default()).collect();
+        assert_eq!(table.names, ["a", "b"]);
+        assert_eq!(texts, ["", "1", "2", "3", "", ""]);
+        let wide: Vec<_> = (0..=COLUMNS_MAX).map(|it| row(&format!(r#"{{"{it}":1}}"#))).collect();
+        assert!(matches!(Columns(Vec::new()).table(&wide), Err(Failure::Rejected(_))));
+    }
+}

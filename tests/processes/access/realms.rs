@@ -230,7 +230,9 @@ fn security_a_ban_stops_wills_and_delayed_messages() {
 #[test]
 fn security_a_ban_of_an_unverified_name_stops_them_too_after_a_restart() {
     let site = Site::new();
-    let mut node = node_with(&site, "trust_username = true\n").started();
+    let mqtt = ports::free();
+    let toml = format!("[[listeners]]\nurl = 'tcp://{mqtt}'\ntrust_username = true\n");
+    let mut node = site.configured("trusting", mqtt, &toml).started();
     let mut office = Client::v5("office");
     office.connect(node.mqtt);
     assert!(may_subscribe(&mut office, "#"));

@@ -47,7 +47,7 @@ pub(super) fn create_topic(server: &Server, arguments: &str) {
     let created = format!("admin.create_topics([k.admin.NewTopic({arguments})])");
     python(
         server,
-        &format!("admin = k.admin.AdminClient(server)\n{created}.popitem()[1].result()"),
+        &format!("admin = k.admin.AdminClient(server)\nfor it in {created}.values(): it.result()"),
     );
 }
 

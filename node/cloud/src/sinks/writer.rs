@@ -220,8 +220,8 @@ impl Writer {
         seq: u64,
         record: &OutboxRecord,
     ) -> Row {
-        let value =
-            codec::from_msgpack(&record.payload).unwrap_or_else(|_| record.payload.clone().into());
+        let value = codec::from_shared_msgpack(&record.payload)
+            .unwrap_or_else(|_| record.payload.clone().into());
         let nanos = nanos_of(record.published_at, stream.stream.log_id, seq);
         let trace = RowSource::parse(&record.client_id).trace;
         let mut row = Row::new((log, Arc::clone(log_id)), seq, nanos, value);

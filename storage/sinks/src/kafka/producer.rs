@@ -115,8 +115,13 @@ impl Producer {
             false => self.inner.abort_transaction(left(end)),
         });
         let Err(error) = ended else { return Ok(()) };
-        // When the coordinator refuses a partition, records are purged without that cause.
-        let is_purged = error.rdkafka_error_code() == Some(Code::PurgeQueue);
+        // When the coordinator refuses a partition, records are purged, and only the transaction has the cause.
+        let error = match error.rdkafka_error_code() {
+            Some(Code::PurgeQueue | Code::State) => {
+                self.inner.begin_transaction().err().unwrap_or(error)
+            }
+            Some(_) | None => error,
+        };
         let is_rejected = matches!(
             error.rdkafka_error_code(),
             Some(Code::MessageSizeTooLarge | Code::InvalidRecord | Code::MessageBatchTooLarge)
@@ -128,14 +133,14 @@ impl Producer {
                     | Code::InvalidTimestamp
                     | Code::PolicyViolation
                     | Code::InvalidTopic
-                    | Code::State
             )
         );
-        if !is_rejected && !is_refused && !is_purged {
+        if !is_rejected && !is_refused {
             // The next producer ends the transaction.
             return Err(error.into());
         }
-        self.inner.abort_transaction(left(end))?;
+        // A transaction without any partition cannot be aborted, and that ends the producer.
+        self.inner.abort_transaction(left(end)).map_err(|_| Failure::Broken(error.to_string()))?;
         Err(Failure::of_answer(is_rejected, error.to_string()))
     }
 
@@ -144,7 +149,7 @@ impl Producer {
         match metadata.topics().first().and_then(|it| it.error()).map(Code::from) {
             Some(Code::UnknownTopicOrPartition | Code::InvalidTopic) => Ok(false),
             Some(Code::TopicAuthorizationFailed) => {
-                Err(Failure::Refused(format!("the account may not use the topic {topic:?}")))
+                Err(Failure::Refused(format!("topic authorization failed for {topic:?}")))
             }
             Some(_) | None => Ok(true),
         }

@@ -1,21 +1,63 @@
 //! Writes a value as the text that PostgreSQL reads for a type.
 
+use std::io::Write as _;
+
 use bytes::Bytes;
 use tokio_postgres::types::{Kind, Type};
 use verge_connect::postgres::text_of;
 use verge_rules::{Value, codec};
 
-use crate::sink::cell;
+use crate::sink::{Table, cell};
 
 const MILLIS_PER_DAY: i128 = 86_400_000;
 
 /// The Julian day of 1970-01-01.
 const EPOCH_DAY: i128 = 2_440_588;
 
+/// Rows in COPY's text format.
+pub(super) fn copy_data(values: &Table<'_>, types: &[Type]) -> Vec<u8> {
+    let is_plain = |of: &Type| {
+        *of.kind() == Kind::Simple && *of != Type::BYTEA && !is_time(of) && !is_json(of)
+    };
+    let (are_plain, mut data) = (Vec::from_iter(types.iter().map(is_plain)), Vec::new());
+    for row in values.rows() {
+        for (at, (value, of)) in row.iter().zip(types).enumerate() {
+            data.extend((at > 0).then_some(b'\t'));
+            match (&**value, are_plain[at]) {
+                (Value::Str(text), true) => escape(text, &mut data),
+                (Value::Int(number), true) => write!(data, "{number}").expect("a Vec grows"),
+                (value, _) => match text_for(value, of) {
+                    Some(text) => escape(&text_of(text, of), &mut data),
+                    None => data.extend(b"\\N"),
+                },
+            }
+        }
+        data.push(b'\n');
+    }
+    data
+}
+
+fn escape(mut text: &[u8], data: &mut Vec<u8>) {
+    while let Some(at) = text.iter().position(|byte| matches!(byte, b'\\' | b'\t' | b'\n' | b'\r'))
+    {
+        data.extend_from_slice(&text[..at]);
+        data.extend(text[at].escape_ascii());
+        text = &text[at + 1..];
+    }
+    data.extend_from_slice(text);
+}
+
+fn is_time(of: &Type) -> bool {
+    matches!(*of, Type::TIMESTAMPTZ | Type::TIMESTAMP | Type::DATE)
+}
+
+fn is_json(of: &Type) -> bool {
+    matches!(*of, Type::JSON | Type::JSONB)
+}
+
 /// `None` is NULL. A `bytea` is left for [`text_of`], but not within an array.
 pub(super) fn text_for(value: &Value, of: &Type) -> Option<Bytes> {
-    let is_time = [Type::TIMESTAMPTZ, Type::TIMESTAMP, Type::DATE].contains(of);
-    let is_json = [Type::JSON, Type::JSONB].contains(of);
+    let (is_time, is_json) = (is_time(of), is_json(of));
     match (value, of.kind()) {
         (_, Kind::Domain(base)) => text_for(value, base),
         (Value::Array(items), Kind::Array(item)) => Some(array(items, item).into()),
@@ -33,7 +75,7 @@ fn array(items: &[Value], of: &Type) -> Vec<u8> {
     let mut text = vec![b'{'];
     for (place, item) in items.iter().enumerate() {
         text.extend((place > 0).then_some(b','));
-        if let (Value::Array(inner), false) = (item, [Type::JSON, Type::JSONB].contains(of)) {
+        if let (Value::Array(inner), false) = (item, is_json(of)) {
             text.extend(array(inner, of));
         } else if let Some(item) = text_for(item, of) {
             text.push(b'"');
