@@ -4,7 +4,8 @@
 //! permissions apply to it. It commits an offset only after the PUBACK of its message, or
 //! once the record is a dead letter. Processes share a source by its consumer group.
 
-use std::collections::BTreeMap;
+mod offsets;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,7 +25,7 @@ use verge_connect::kafka::{client_config, reach};
 use verge_connect::web::blocking;
 use verge_lake::delta::DeltaSink;
 use verge_model::{NodeId, UnixMillis};
-use verge_rules::delivery::pause_after;
+use verge_rules::delivery::{Reading, pause_after};
 use verge_rules::{Map, Value};
 use verge_runtime::clock::{instant, wall};
 use verge_runtime::files::Secret;
@@ -33,6 +34,7 @@ use verge_runtime::supervise::supervise;
 use verge_service::admin::metrics::family;
 use verge_service::bridge::{Bridge, Exchange, Report};
 
+use self::offsets::{Offsets, Positions, Taken};
 use crate::admin::SourceViews;
 use crate::dead_letters::{self, Letter};
 use crate::replay::{REPLAY_TIME, Replayers, Request};
@@ -76,14 +78,6 @@ struct Source {
     /// Whether the last attempt has failed at the node or the lake, and at Kafka.
     is_failing: [AtomicBool; 2],
     stall: Stall,
-}
-
-/// A record whose offset is not committed.
-struct Taken {
-    place: (String, i32, i64),
-    made_at: UnixMillis,
-    /// Undefined once it is settled.
-    row: Value,
 }
 
 /// The state of the sources, and the tasks that replay their dead letters.
@@ -222,10 +216,16 @@ impl Source {
         consumer.subscribe(&topics).map_err(failed)?;
         let mut records = consumer.stream();
         let mut exchange = Exchange::of_source(Arc::clone(&self.bridge), &self.section.name);
-        let (mut taken, mut last, log_id) = (BTreeMap::<u64, Taken>::new(), 0, rand::random());
+        let (mut taken, mut last, log_id) = (Offsets::default(), 0, rand::random());
         loop {
             let mut reports = Vec::new();
-            let takes = exchange.has_room() && (exchange.is_connected() || taken.is_empty());
+            let reading = exchange.reading();
+            let is_ahead = reading == Reading::Ahead;
+            if !is_ahead {
+                seek(&consumer, taken.rewind()).map_err(failed)?;
+            }
+            let takes =
+                reading != Reading::Paused && (exchange.is_connected() || taken.first().is_none());
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => break,
                 some = exchange.next() => reports = some,
@@ -235,12 +235,14 @@ impl Source {
                         match record {
                             Ok(record) => {
                                 last += 1;
-                                let it = taken.entry(last).or_insert(Taken::of(&record));
-                                if record.payload().is_none() && !self.is_retained {
-                                    self.count(Count::Skipped);
-                                } else if let Err(cause) = exchange.push(last, &it.row, it.made_at) {
-                                    reports.push(Report::Dead(last, cause));
-                                }
+                                taken.read((last, Taken::of(&record)), is_ahead, |it| {
+                                    if record.payload().is_none() && !self.is_retained {
+                                        self.count(Count::Skipped);
+                                        return true;
+                                    }
+                                    let pushed = exchange.push(last, &it.row, it.made_at);
+                                    pushed.map_err(|it| reports.push(Report::Dead(last, it))).unwrap_or(true)
+                                });
                             }
                             Err(error @ KafkaError::MessageConsumptionFatal(_)) => return Err(failed(error)),
                             Err(error) => self.note_failure(Side::Kafka, &failed(error)),
@@ -248,12 +250,11 @@ impl Source {
                     }
                 }
             }
-            self.stall.note(taken.keys().next().copied(), instant());
+            self.stall.note(taken.first(), instant());
             let letters = reports.into_iter().filter_map(|it| self.handle(it, &mut taken, log_id));
             self.set_aside(&Vec::from_iter(letters), &mut lake).await;
-            let open = taken.split_off(&exchange.first().unwrap_or(u64::MAX));
             self.stall.note(exchange.first(), instant());
-            commit(&consumer, std::mem::replace(&mut taken, open)).map_err(failed)?;
+            commit(&consumer, taken.settle(exchange.first())).map_err(failed)?;
         }
         drop(records);
         let closed = tokio::task::spawn_blocking(move || drop(consumer)).await;
@@ -261,12 +262,7 @@ impl Source {
     }
 
     /// Counts a report, and returns the dead letter that it makes.
-    fn handle(
-        &self,
-        report: Report,
-        taken: &mut BTreeMap<u64, Taken>,
-        log_id: u64,
-    ) -> Option<Letter> {
+    fn handle(&self, report: Report, taken: &mut Offsets, log_id: u64) -> Option<Letter> {
         let (id, count) = match &report {
             Report::Delivered(id) => (id, Count::Published),
             Report::Expired(id) => (id, Count::Expired),
@@ -281,7 +277,7 @@ impl Source {
             }
         };
         self.count(count);
-        let (seq, it) = (*id, taken.get_mut(id)?);
+        let (seq, it) = (*id, taken.get_mut(*id)?);
         let (row, made_at) = (std::mem::take(&mut it.row), it.made_at);
         let Report::Dead(_, reason) = report else { return None };
         let (to, origin, rule) = (self.destination(), self.node.clone(), String::new());
@@ -387,18 +383,23 @@ impl Taken {
             ("timestamp", made_at.0.into()),
         ]);
         Self {
-            place: (record.topic().to_owned(), record.partition(), record.offset()),
+            place: ((record.topic().to_owned(), record.partition()), record.offset()),
             made_at,
             row,
         }
     }
 }
 
-/// Commits the offsets behind settled records.
-fn commit(consumer: &StreamConsumer, settled: BTreeMap<u64, Taken>) -> Result<(), KafkaError> {
-    let places = settled.into_values().map(|it| ((it.place.0, it.place.1), it.place.2 + 1));
+fn seek(consumer: &StreamConsumer, to: Positions) -> Result<(), KafkaError> {
+    // librdkafka answers without asking a broker.
+    to.into_iter().try_for_each(|((topic, partition), at)| {
+        consumer.seek(&topic, partition, Offset::Offset(at), CHECK_TIMEOUT)
+    })
+}
+
+fn commit(consumer: &StreamConsumer, settled: Positions) -> Result<(), KafkaError> {
     let mut is_stored = false;
-    for ((topic, partition), next) in places.collect::<BTreeMap<_, _>>() {
+    for ((topic, partition), next) in settled {
         let mut offsets = TopicPartitionList::new();
         offsets.add_partition_offset(&topic, partition, Offset::Offset(next))?;
         // A partition that has gone to another process is read there again.

@@ -294,7 +294,8 @@ impl Publisher {
                 }
                 topic => topic.map_err(|cause| format!("topic: {cause}"))?,
             },
-            payload: bounded(self.payload.value(row)?.text())?,
+            // A copy, because a slice would keep its whole input in a queue.
+            payload: Bytes::copy_from_slice(&bounded(self.payload.value(row)?.text())?),
             qos: match given(&self.qos)?.as_deref() {
                 None | Some("0") => QoS::AtMostOnce,
                 Some("1") => QoS::AtLeastOnce,

@@ -10,6 +10,9 @@ use crate::window::{Aggregate, Window};
 #[derive(Debug, Default)]
 pub(crate) struct Statement {
     pub(crate) fields: Vec<Field>,
+    /// The names under which the row has only parts of the input, as `payload` after `SELECT payload.a`.
+    /// Expressions read those from the input.
+    pub(crate) partial: Vec<Bytes>,
     pub(crate) each: Option<Each>,
     pub(crate) filters: Vec<String>,
     pub(crate) condition: Option<Expr>,
@@ -25,6 +28,8 @@ pub(crate) struct Each {
     pub(crate) item: Bytes,
     /// `DO`; empty without it.
     pub(crate) fields: Vec<Field>,
+    /// As [`Statement::partial`].
+    pub(crate) partial: Vec<Bytes>,
     /// `INCASE`
     pub(crate) condition: Option<Expr>,
 }

@@ -113,7 +113,9 @@ pub fn to_json(value: &Value) -> Vec<u8> {
 /// Writes MessagePack. Undefined becomes nil.
 #[must_use]
 pub fn to_msgpack(value: &Value) -> Vec<u8> {
-    rmp_serde::to_vec(value).expect("every value has a MessagePack form")
+    let mut bytes = Vec::with_capacity(128);
+    rmp_serde::encode::write(&mut bytes, value).expect("every value has a MessagePack form");
+    bytes
 }
 
 pub(crate) fn to_cbor(value: &Value) -> Vec<u8> {

@@ -10,7 +10,7 @@ mod sieve;
 
 use std::time::Duration;
 
-pub use self::lanes::Lanes;
+pub use self::lanes::{Lanes, Reading};
 pub use self::sieve::{Faults, Sieve};
 
 /// How one attempt ended.

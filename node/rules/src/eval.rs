@@ -41,12 +41,16 @@ impl Input for Map {
     }
 }
 
-/// Fields that hide those of an input.
-pub(crate) struct Over<'a>(pub(crate) &'a Map, pub(crate) &'a dyn Input);
+/// Fields that hide those of an input, but for the [partial](crate::ast::Statement::partial) ones.
+pub(crate) struct Over<'a>(pub(crate) &'a Map, pub(crate) &'a dyn Input, pub(crate) &'a [Bytes]);
 
 impl Input for Over<'_> {
     fn get(&self, name: &[u8]) -> Value {
-        self.0.get(name).cloned().unwrap_or_else(|| self.1.get(name))
+        self.0
+            .get(name)
+            .filter(|_| self.2.iter().all(|it| it != name))
+            .cloned()
+            .unwrap_or_else(|| self.1.get(name))
     }
 
     fn all(&self) -> Map {
@@ -77,11 +81,20 @@ pub(crate) struct Evaluation<'a> {
     payload: Option<(Bytes, Value)>,
     /// The results of a window that closes.
     pub(crate) aggregates: Vec<Value>,
+    /// The [partial](crate::ast::Statement::partial) names of the row that is being made.
+    pub(crate) partial: &'a [Bytes],
 }
 
 impl<'a> Evaluation<'a> {
     pub(crate) fn new(now: u64, payload_keys: Option<&'a [Bytes]>) -> Self {
-        Self { now, budget: WORK_MAX, payload_keys, payload: None, aggregates: Vec::new() }
+        Self {
+            now,
+            budget: WORK_MAX,
+            payload_keys,
+            payload: None,
+            aggregates: Vec::new(),
+            partial: &[],
+        }
     }
 
     /// Adds `fields` to `row`, from left to right.
@@ -205,7 +218,9 @@ impl<'a> Evaluation<'a> {
     }
 
     fn path(&mut self, path: &Path, scope: Scope<'_>) -> Result<Value> {
-        if let Some(root) = scope.row.and_then(|row| row.get(&path.root)) {
+        if let Some(root) = scope.row.and_then(|row| row.get(&path.root))
+            && !self.partial.contains(&path.root)
+        {
             let value = self.walk(root.clone(), path, scope)?;
             if value != Value::Undefined {
                 return Ok(value);
@@ -214,7 +229,7 @@ impl<'a> Evaluation<'a> {
         let mut input = scope.input;
         let mut root = input.get(&path.root);
         let mut value = self.walk(root.clone(), path, scope)?;
-        // `SELECT payload.a` makes a map with one field, which must not hide the others.
+        // `SELECT 1 AS payload.a` makes a map with one field, which must not hide the others.
         while let (Value::Undefined, Value::Map(_), Some(next)) = (&value, &root, input.beneath()) {
             (input, root) = (next, next.get(&path.root));
             // A map that was decoded from a binary payload may have taken its name.
@@ -234,7 +249,8 @@ impl<'a> Evaluation<'a> {
                 spend(&mut self.budget, text.len())?;
                 value = value.as_json().unwrap_or_default();
             }
-            value = match (step, value.array().ok()) {
+            let items = if let Value::Array(items) = &value { Some(&items[..]) } else { None };
+            value = match (step, items) {
                 (Step::Key(key), _) => value.field(key),
                 (Step::Index(index), Some(items)) => {
                     let place = place_of(self.eval(index, scope)?.int()?, items.len());

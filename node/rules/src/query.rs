@@ -56,10 +56,12 @@ impl Query {
     /// # Errors
     /// An expression fails, or a limit is reached.
     pub fn run(&self, input: &dyn Input, now: u64) -> Result<Option<Vec<Map>>> {
-        let Statement { fields, each, condition, window, payload_keys, .. } = &self.statement;
+        let Statement { fields, partial, each, condition, window, payload_keys, .. } =
+            &self.statement;
         let (mut run, mut row) = (Evaluation::new(now, payload_keys.as_deref()), Map::new());
+        run.partial = partial;
         let last = run.select(fields, input, &mut row)?;
-        let selected = Over(&row, input);
+        let selected = Over(&row, input, partial);
         if !run.holds(condition.as_ref(), &selected)? {
             return Ok(None);
         }
@@ -75,6 +77,13 @@ impl Query {
     #[must_use]
     pub fn window_step(&self) -> Option<u64> {
         self.statement.window.as_ref().map(|window| window.step)
+    }
+
+    /// When a window closes next after `now`.
+    pub(crate) fn next_closing(&self, now: u64) -> Option<u64> {
+        let window = self.statement.window.as_ref()?;
+        let late = window.lateness % window.step;
+        Some((now + window.step - late) / window.step * window.step + late)
     }
 
     /// Closes the windows that have ended at `now`. Returns a row, or its error, for each key.
@@ -102,17 +111,18 @@ impl Query {
     }
 }
 
-fn for_each(
-    each: &Each,
+fn for_each<'a>(
+    each: &'a Each,
     array: &Value,
     input: &dyn Input,
-    run: &mut Evaluation<'_>,
+    run: &mut Evaluation<'a>,
 ) -> Result<Vec<Map>> {
     let parsed = array.as_json();
-    let mut rows = Vec::new();
+    let (mut rows, mut item) = (Vec::new(), Map::from([(each.item.clone(), Value::Undefined)]));
+    run.partial = &each.partial;
     for element in parsed.as_ref().unwrap_or(array).array().unwrap_or_default() {
-        let item = Map::from([(each.item.clone(), element.clone())]);
-        let (input, mut row) = (Over(&item, input), Map::new());
+        item.values_mut().for_each(|it| it.clone_from(element));
+        let (input, mut row) = (Over(&item, input, &[]), Map::new());
         if run.holds(each.condition.as_ref(), &input)? {
             let fields = if each.fields.is_empty() { &[Field::All][..] } else { &each.fields };
             run.select(fields, &input, &mut row)?;

@@ -30,6 +30,7 @@ impl Room {
         Self { values: VALUES_MAX, bytes: BYTES_MAX }
     }
 
+    #[inline]
     pub(crate) fn take(&mut self, values: usize, bytes: usize) -> Result<()> {
         let left = self.values.checked_sub(values).zip(self.bytes.checked_sub(bytes));
         let too_large = || format!("more than {VALUES_MAX} values or {BYTES_MAX} bytes in memory");

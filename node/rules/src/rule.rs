@@ -1,6 +1,6 @@
 //! Rules: a statement with its actions and its counters, and the set of them at a node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -315,11 +315,9 @@ impl RuleSet {
         self.events.iter().fold(0, |all, bits| all | bits)
     }
 
-    /// When the next window ends after `now`, in milliseconds since 1970.
+    /// When the next window closes after `now`, in milliseconds since 1970.
     #[must_use]
     pub fn next_window_end(&self, now: u64) -> Option<u64> {
-        let steps: BTreeSet<u64> =
-            self.rules.iter().filter_map(|it| it.query.window_step()).collect();
-        steps.into_iter().map(|step| (now / step + 1) * step).min()
+        self.rules.iter().filter_map(|it| it.query.next_closing(now)).min()
     }
 }

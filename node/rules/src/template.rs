@@ -136,7 +136,8 @@ impl Template {
     }
 }
 
-/// For each part, whether it begins within a string; `None` unless the parts form an object or an array.
+/// For each part, whether it begins within a string; `None` unless the parts form objects or arrays,
+/// or begin like an object.
 fn json_strings(parts: &[Part]) -> Option<Vec<bool>> {
     let (mut sample, mut is_within, mut is_escaped) = (String::new(), false, false);
     let mut all = Vec::new();
@@ -153,7 +154,13 @@ fn json_strings(parts: &[Part]) -> Option<Vec<bool>> {
         sample.push_str(text);
     }
     let has_brackets = sample.trim_start().starts_with(['{', '[']);
-    (has_brackets && is_json(sample.as_bytes())).then_some(all)
+    let start = sample.trim_start_matches(|ch: char| ch == '[' || ch.is_whitespace());
+    let has_key = start.strip_prefix('{').is_some_and(|it| it.trim_start().starts_with('"'));
+    let mut documents =
+        serde_json::Deserializer::from_str(&sample).into_iter::<serde_json::Value>();
+    (has_key
+        || has_brackets && documents.all(|it| it.is_ok_and(|it| it.is_object() || it.is_array())))
+    .then_some(all)
 }
 
 /// Outside a string, text that is JSON itself goes in as it is, so that `{"data": ${payload}}` works.

@@ -166,7 +166,7 @@ impl Window {
         let values = [end.saturating_sub(self.length).into(), end.into(), is_incomplete.into()];
         let bounds: Map = CLOSING_FIELDS.map(Into::into).into_iter().zip(values).collect();
         run.select(&self.fields, &bounds, &mut row)?;
-        Ok(run.holds(self.having.as_ref(), &Over(&row, &bounds))?.then_some(row))
+        Ok(run.holds(self.having.as_ref(), &Over(&row, &bounds, &[]))?.then_some(row))
     }
 
     fn merged(&self, earlier: Pane, later: Pane) -> Pane {

@@ -33,8 +33,12 @@ const SESSION_EXPIRY_SECS: u32 = 7 * 86_400;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Reasons that refuse one message. After any other, it is sent again.
-const REJECTIONS: [ReasonCode; 3] =
-    [ReasonCode::NotAuthorized, ReasonCode::TopicNameInvalid, ReasonCode::PayloadFormatInvalid];
+const REJECTIONS: [ReasonCode; 4] = [
+    ReasonCode::NotAuthorized,
+    ReasonCode::TopicNameInvalid,
+    ReasonCode::PayloadFormatInvalid,
+    ReasonCode::PacketTooLarge,
+];
 
 /// One entry of `[[bridges]]`.
 pub struct Bridge {
@@ -125,9 +129,7 @@ impl Bridge {
                 .await
                 .map_err(|_| "no acknowledgement in time")?;
             match reasons.map_err(|error| error.to_string())?.into_iter().find(|it| it.is_error()) {
-                Some(reason)
-                    if REJECTIONS.contains(&reason) || reason == ReasonCode::PacketTooLarge =>
-                {
+                Some(reason) if REJECTIONS.contains(&reason) => {
                     rejections.push(reason.name().to_owned());
                 }
                 Some(reason) => return Err(reason.name().to_owned()),

@@ -11,6 +11,7 @@ use verge_broker_core::rules::{Custody, Ingress};
 use verge_broker_core::shard::api::Mail;
 use verge_mqtt_proto::OwnedPublishProperties;
 use verge_rules::action::Publication;
+use verge_rules::delivery::Reading;
 use verge_service::bridge::{Bridge, Exchange, Receipt, Report};
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, Op};
@@ -55,7 +56,9 @@ impl NodeBridge {
         let (mut rows, mut read_at) = (BTreeMap::<u64, Bytes>::new(), Instant::now());
         let (mut arriving, mut arriving_bytes) = (VecDeque::<Arriving>::new(), 0);
         loop {
-            if exchange.has_room() && read_at <= Instant::now() {
+            let reading = exchange.reading();
+            stream.set_reading(reading);
+            if reading != Reading::Paused && read_at <= Instant::now() {
                 let page = stream.page().await;
                 let page = page.map_err(|cause| stream.note_failure(cause)).unwrap_or_default();
                 if page.is_empty() {
@@ -63,7 +66,11 @@ impl NodeBridge {
                 }
                 for row in page {
                     match exchange.push(row.seq, &row.value, row.made_at) {
-                        Ok(()) => drop(rows.insert(row.seq, row.bytes)),
+                        Ok(true) => {
+                            stream.note_taken(row.seq);
+                            rows.insert(row.seq, row.bytes);
+                        }
+                        Ok(false) => {}
                         Err(reason) => stream.give_up((row.seq, row.bytes), reason),
                     }
                 }
@@ -72,7 +79,7 @@ impl NodeBridge {
                 stream.back_off(cause).await;
             }
             let reads = arriving.len() < ARRIVING_MAX.0 && arriving_bytes < ARRIVING_MAX.1;
-            let (has_arrivals, has_room) = (!arriving.is_empty(), exchange.has_room());
+            let (has_arrivals, has_room) = (!arriving.is_empty(), reading != Reading::Paused);
             let reports = tokio::select! {
                 biased;
                 is_taken = async { (&mut arriving[0].2).await }, if has_arrivals => {

@@ -1,5 +1,6 @@
 //! Reads the outbox stream of a webhook or a bridge, and settles its rows.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use verge_broker_core::rules::RowSource;
 use verge_broker_core::spans::TraceParent;
 use verge_connect::web::blocking;
 use verge_model::UnixMillis;
-use verge_rules::delivery::pause_after;
+use verge_rules::delivery::{Reading, pause_after};
 use verge_rules::{Destination, Value, codec};
 use verge_storage::outbox_runs::Runs;
 use verge_storage::record::{OutboxRecord, Record as _};
@@ -32,6 +33,9 @@ pub(super) struct Reader {
     /// The first row that was not read, and the last that is settled.
     next: u64,
     settled: u64,
+    /// While it reads ahead, the next row for that; and the rows that were taken from there.
+    ahead: Option<u64>,
+    taken_ahead: BTreeSet<u64>,
     /// Dead letters that are not stored yet.
     letters: Vec<(u64, Letter)>,
     /// Failed attempts in a row.
@@ -62,15 +66,28 @@ impl Reader {
             runs,
             next: 0,
             settled: 0,
+            ahead: None,
+            taken_ahead: BTreeSet::new(),
             letters: Vec::new(),
             failures: 0,
         })
     }
 
+    /// Says where [`Self::page`] reads from now on.
+    pub(super) fn set_reading(&mut self, reading: Reading) {
+        self.ahead = (reading == Reading::Ahead).then(|| self.ahead.unwrap_or(self.next));
+    }
+
+    /// A row of a page was kept. If it is from ahead, no later page has it.
+    pub(super) fn note_taken(&mut self, seq: u64) {
+        self.taken_ahead.extend(self.ahead.map(|_| seq));
+    }
+
     /// The next rows, without waiting for any. They are synced first, so that no number is given again
     /// after a power failure. One that cannot be decoded becomes a dead letter.
     pub(super) async fn page(&mut self) -> Result<Vec<Row>, String> {
-        let (store, from, log) = (Arc::clone(&self.outbox.store), self.next, self.log());
+        let (store, from, log) =
+            (Arc::clone(&self.outbox.store), self.ahead.unwrap_or(self.next), self.log());
         let read = move || {
             let rows =
                 store.read_log(log, from.max(store.log_bounds(log)?.first), PAGE.0, PAGE.1)?;
@@ -78,14 +95,18 @@ impl Reader {
         };
         let mut rows = Vec::new();
         for (seq, bytes) in blocking(move || read().map_err(|error| error.to_string())).await? {
+            *self.ahead.as_mut().unwrap_or(&mut self.next) = seq + 1;
+            if self.taken_ahead.contains(&seq) {
+                continue;
+            }
             let record = OutboxRecord::decode(&bytes).map_err(|error| error.to_string());
             let trace = record.as_ref().ok().and_then(|it| RowSource::parse(&it.client_id).trace);
             match record.and_then(|it| Ok((codec::from_msgpack(&it.payload)?, it.published_at))) {
                 Ok((value, made_at)) => rows.push(Row { seq, value, trace, made_at, bytes }),
                 Err(cause) => self.give_up((seq, bytes), cause),
             }
-            self.next = seq + 1;
         }
+        self.taken_ahead = self.taken_ahead.split_off(&self.next);
         Ok(rows)
     }
 
@@ -97,12 +118,13 @@ impl Reader {
 
     /// Makes a row a dead letter. [`Self::settle`] stores it.
     pub(super) fn give_up(&mut self, (seq, row): (u64, Bytes), reason: String) {
+        self.taken_ahead.extend((seq >= self.next).then_some(seq));
         self.letters.push((seq, Letter { reason, row }));
     }
 
     /// Deletes the rows that were read, but for those from `open` on, and stores the dead letters.
     pub(super) async fn settle(&mut self, open: Option<u64>) -> Result<(), String> {
-        let upto = open.unwrap_or(self.next).saturating_sub(1);
+        let upto = open.map_or(self.next, |open| open.min(self.next)).saturating_sub(1);
         if upto <= self.settled && self.letters.is_empty() {
             return Ok(());
         }

@@ -13,7 +13,7 @@ use verge_broker_core::spans::{TRACEPARENT, TraceParent};
 use verge_config::dataflow::{WebhookMethod, WebhookSection};
 use verge_connect::web;
 use verge_model::Millis;
-use verge_rules::delivery::{Lanes, Outcome};
+use verge_rules::delivery::{Lanes, Outcome, Reading};
 use verge_rules::{Destination, Template, Value};
 use verge_runtime::clock::instant;
 use verge_runtime::files::Secret;
@@ -78,8 +78,11 @@ impl Webhook {
         loop {
             let has_room = open.len() < OPEN_MAX.0
                 && bytes < OPEN_MAX.1
-                && lanes.first().is_none_or(|first| last - first < AHEAD_MAX);
-            if has_room && read_at <= now() {
+                && lanes.first().is_none_or(|first| last < first + AHEAD_MAX);
+            let reading = lanes.reading(has_room);
+            let reads = reading != Reading::Paused;
+            stream.set_reading(reading);
+            if reads && read_at <= now() {
                 let rows = stream
                     .page()
                     .await
@@ -87,8 +90,15 @@ impl Webhook {
                     .unwrap_or_default();
                 read_at = if rows.is_empty() { now() + POLL_EVERY } else { Millis(0) };
                 for row in rows {
-                    lanes.push(row.seq, keys.hash_one(self.order_key.render(&row.value).ok()));
-                    (last, bytes) = (row.seq, bytes + row.bytes.len());
+                    let key = keys.hash_one(self.order_key.render(&row.value).ok());
+                    if has_room {
+                        last = row.seq;
+                    } else if !lanes.takes_ahead(key) {
+                        continue;
+                    }
+                    stream.note_taken(row.seq);
+                    lanes.push(row.seq, key);
+                    bytes += row.bytes.len();
                     open.insert(row.seq, (row, false));
                 }
             }
@@ -104,7 +114,7 @@ impl Webhook {
             if let Err(cause) = stream.settle(lanes.first()).await {
                 stream.back_off(cause).await;
             }
-            let due = lanes.poll_timeout().into_iter().chain(has_room.then_some(read_at)).min();
+            let due = lanes.poll_timeout().into_iter().chain(reads.then_some(read_at)).min();
             let first = tokio::select! {
                 Some(ended) = requests.join_next() => Some(ended),
                 () = sleep(due.map_or(POLL_EVERY, |due| due.since(now()))) => None,

@@ -174,7 +174,8 @@ impl Sink for Kafka {
                 Err(failure) if is_fixed => return Err(Failure::Unavailable(failure.to_string())),
                 outcome => outcome?,
             }
-            records.extend(steps.iter().map(|it| progress::record(&topic, &it.log, it.last)));
+            // First, so that their partition joins the transaction in the same request as the others.
+            records.splice(..0, steps.iter().map(|it| progress::record(&topic, &it.log, it.last)));
             session.producer.transact(records, !steps.is_empty(), end)?;
             session.progress.extend(steps.into_iter().map(|it| (it.log.into(), it.last)));
             Ok(())

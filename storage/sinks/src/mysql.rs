@@ -23,7 +23,18 @@ const NO_SUCH_TABLE: u16 = 1146;
 /// Errors of a value whose SQLSTATE does not say so: truncation, a wrong value, a CHECK constraint.
 const VALUE_ERRORS: [u16; 3] = [1265, 1366, 3819];
 
+/// The locks of a process that is frozen or gone would block its standby for eight hours.
+const LIMIT_IDLING: &str = "SET SESSION wait_timeout = 10";
+const ALLOW_IDLING: &str = "SET SESSION wait_timeout = DEFAULT";
+
+/// The engine of a table, named with or without its database, if that has no transactions.
+const UNFIT_ENGINE: &str =
+    "SELECT engine FROM information_schema.tables JOIN information_schema.engines USING (engine)
+    WHERE transactions = 'NO' AND table_schema = COALESCE(?, DATABASE()) AND table_name = ?";
+
 struct Mysql {
+    /// The table that rows go to, without quotes, as far as it is known.
+    target: String,
     connector: Connector,
     table: String,
     columns: Columns,
@@ -35,6 +46,7 @@ struct Mysql {
 pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sink>, String> {
     let connector = Connector::new(section.server(password)).map_err(|it| it.to_string())?;
     Ok(Box::new(Mysql {
+        target: section.sql.as_deref().map(target_of).or(section.table.clone()).unwrap_or_default(),
         connector,
         table: quoted_table(section, '`'),
         columns: Columns::of(section)?,
@@ -43,13 +55,35 @@ pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sin
     }))
 }
 
+/// The table of an INSERT, REPLACE or UPDATE.
+fn target_of(sql: &str) -> String {
+    let words = sql.split(|ch: char| ch.is_whitespace() || ch == '(').filter(|it| !it.is_empty());
+    let mut rest =
+        words.skip_while(|word| !["into", "update"].contains(&&*word.to_ascii_lowercase()));
+    rest.nth(1).unwrap_or_default().replace('`', "")
+}
+
 async fn connected<'a>(
     connection: &'a mut Option<Conn>,
-    connector: &Connector,
+    (connector, target): (&Connector, &str),
 ) -> Result<&'a mut Conn, Failure> {
     let open = match connection.take() {
         Some(open) => open,
-        None => connector.connect().await.map_err(|it| Failure::Unavailable(it.to_string()))?,
+        None => {
+            let failed = |error: mysql_async::Error| Failure::Unavailable(error.to_string());
+            let mut open = connector.connect().await.map_err(failed)?;
+            let names =
+                target.split_once('.').map_or((None, target), |(db, table)| (Some(db), table));
+            if let Some(engine) =
+                open.exec_first::<String, _, _>(UNFIT_ENGINE, names).await.map_err(failed)?
+            {
+                let cause = format!(
+                    "{target} uses {engine}, which has no transactions, so rows would repeat"
+                );
+                return Err(Failure::Unavailable(cause));
+            }
+            open
+        }
     };
     Ok(connection.insert(open))
 }
@@ -62,20 +96,12 @@ impl Sink for Mysql {
         let markers = vec!["?"; names.len()].join(", ");
         let probe = format!("INSERT INTO {} ({}) VALUES ({markers})", self.table, names.join(", "));
         let sql = self.statement.as_ref().map_or(probe, |statement| statement.text.clone());
-        let connection = connected(&mut self.connection, &self.connector).await?;
-        connection.prep(sql).await?;
-        let engine = "SELECT engine FROM information_schema.tables JOIN information_schema.engines USING (engine) \
-            WHERE transactions = 'NO' AND CONCAT('`', table_schema, '`.`', table_name, '`') IN (?, CONCAT('`', DATABASE(), '`.', ?))";
-        match connection.exec_first::<String, _, _>(engine, (&self.table, &self.table)).await? {
-            Some(engine) => Err(Failure::Unavailable(format!(
-                "the table's engine {engine} has no transactions, so rows would repeat"
-            ))),
-            None => Ok(()),
-        }
+        let connection = connected(&mut self.connection, (&self.connector, &self.target)).await?;
+        Ok(connection.prep(sql).await.map(drop)?)
     }
 
     async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {
-        let connection = connected(&mut self.connection, &self.connector).await?;
+        let connection = connected(&mut self.connection, (&self.connector, &self.target)).await?;
         let insert = format!("INSERT IGNORE INTO {PROGRESS} VALUES (?, 0)");
         match connection.exec_drop(&insert, (log,)).await {
             Err(mysql_async::Error::Server(error)) if error.code == NO_SUCH_TABLE => {
@@ -92,7 +118,13 @@ impl Sink for Mysql {
     }
 
     async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
-        Ok(self.store(rows, progress).await?.commit().await?)
+        self.store(rows, progress).await?.commit().await?;
+        if let Some(connection) = &mut self.connection
+            && connection.query_drop(ALLOW_IDLING).await.is_err()
+        {
+            self.disconnect();
+        }
+        Ok(())
     }
 
     async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
@@ -111,7 +143,8 @@ impl Mysql {
         rows: &[Row],
         progress: &[Progress],
     ) -> Result<Transaction<'_>, Failure> {
-        let connection = connected(&mut self.connection, &self.connector).await?;
+        let connection = connected(&mut self.connection, (&self.connector, &self.target)).await?;
+        connection.query_drop(LIMIT_IDLING).await?;
         let mut transaction = connection.start_transaction(TxOpts::default()).await?;
         let advance = format!("UPDATE {PROGRESS} SET seq = ? WHERE log = ? AND seq = ?");
         for Progress { log, after, last } in progress {
@@ -174,5 +207,16 @@ impl From<mysql_async::Error> for Failure {
             return Self::of_answer(is_rejected, error.to_string());
         }
         Self::Broken(error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_of_a_statement_is_found() {
+        let all = ["insert ignore\n into `a`.`t`(n) VALUES (1)", "UPDATE t SET n = 1", "CALL p(1)"];
+        assert_eq!(all.map(target_of), ["a.t", "t", ""]);
     }
 }

@@ -34,7 +34,15 @@ const OBSTACLE: &str = "SELECT CASE
         WHERE NOT has_table_privilege(to_regclass($2), it))
 END";
 
+/// Ends the transaction named `$1` of a process that is frozen or gone. It holds locks that a standby needs,
+/// and no timeout of the server interrupts a COPY that waits for data.
+const END_ABANDONED: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+    WHERE application_name = left($1, 63) AND usename = session_user AND datname = current_database()
+    AND wait_event_type = 'Client' AND xact_start < now() - interval '3 seconds'";
+
 struct Postgres {
+    /// The `application_name` of its transactions.
+    name: String,
     connector: Connector,
     target: Target,
     timeout: Duration,
@@ -55,7 +63,13 @@ pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sin
         Some(sql) => Target::Sql(Statement::of(sql, marker)?),
         None => Target::Table(quoted_table(section, '"'), Columns::of(section)?),
     };
-    Ok(Box::new(Postgres { connector, target, timeout: section.timeout.0.0, connection: None }))
+    Ok(Box::new(Postgres {
+        name: format!("verge sink {}", section.name),
+        connector,
+        target,
+        timeout: section.timeout.0.0,
+        connection: None,
+    }))
 }
 
 impl Postgres {
@@ -87,7 +101,10 @@ impl Sink for Postgres {
     }
 
     async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {
+        let name = self.name.clone();
         let (client, _) = self.connected().await?;
+        // An account that may not do that has to wait for the timeout of idle transactions.
+        let _ = client.execute(END_ABANDONED, &[&name]).await;
         // An account that may not create tables can use one that exists.
         if !client
             .query_one("SELECT to_regclass($1) IS NOT NULL", &[&PROGRESS])
@@ -127,8 +144,12 @@ impl Postgres {
         progress: &[Progress],
     ) -> Result<Transaction<'_>, Failure> {
         // The server does not notice that a client has left while it waits for a lock.
-        let limit =
-            format!("SET LOCAL statement_timeout = {}", self.timeout.as_millis().clamp(1, 1 << 30));
+        let limit = format!(
+            "SET LOCAL statement_timeout = {0}; SET LOCAL idle_in_transaction_session_timeout = {0}; \
+             SET LOCAL application_name = {1}",
+            self.timeout.as_millis().clamp(1, 1 << 30),
+            quoted(&self.name, '\'')
+        );
         let (client, target) = self.connected().await?;
         let transaction = client.transaction().await?;
         transaction.batch_execute(&limit).await?;

@@ -30,6 +30,49 @@ fn webhook_contract() {
 }
 
 #[test]
+fn one_vehicle_with_more_refused_rows_than_a_webhook_holds_stops_no_other() {
+    let (site, server) = (Site::new(), Server::webhook());
+    let toml = format!(
+        "[[webhooks]]\nname = 'w'\nurl = 'http://{}/'\nbody = '${{payload}}'\n{}",
+        server.addr,
+        rule("r", "SELECT * FROM 't'", "{ type = 'webhook', name = 'w' }")
+    );
+    let node = configured(&site, site.node("hooks"), &toml).started();
+    let (mut bad, mut good) = (connected(&node, "bad"), connected(&node, "good"));
+    let large = json!({"n": 0, "text": "refused", "more": "x".repeat(250_000)});
+    (0..90).for_each(|_| send(&mut bad, "t", &large));
+    (1..=3).for_each(|n| send(&mut good, "t", &json!({"n": n, "text": ""})));
+    until("all are settled", || {
+        node.metric("verge_outbox_dead_letters", "") == 90
+            && node.metric("verge_outbox_rows", "") == 0
+            && logged_rows(&server).len() >= 3
+    });
+    assert_eq!(Vec::from_iter(logged_rows(&server).iter().map(|row| &row["n"])), [1, 2, 3]);
+}
+
+#[test]
+fn a_two_way_bridge_keeps_a_retained_change_from_an_outage() {
+    let (site, mut server) = (Site::new(), Server::mosquitto());
+    let mut there = Client::v5("there");
+    there.connect(server.addr);
+    there.publish_with("t/sign", "old", QoS::AtLeastOnce, true);
+    there.settle();
+    server.stop();
+    let toml = format!(
+        "[[bridges]]\nname = 'b'\nurl = 'tcp://{}'\nsubscribe = ['t/#']\n{}",
+        server.addr,
+        rule("out", "SELECT * FROM 't/#'", "{ type = 'bridge', name = 'b' }")
+    );
+    let node = configured(&site, site.node("bridging"), &toml).started();
+    let mut here = subscriber(&node, "here", "t/#");
+    here.publish_with("t/sign", "new", QoS::AtLeastOnce, true);
+    assert_eq!(here.next().text(), "new");
+    until("it waits", || node.metric("verge_outbox_stalled_seconds", "") > 0);
+    server.start_again();
+    assert_eq!(here.next().text(), "new", "the subscription brings Mosquitto's value");
+}
+
+#[test]
 fn bridge_contract() {
     contract(&Site::new(), mosquitto(Kind::Bridge, "payload = '${.}'"));
 }

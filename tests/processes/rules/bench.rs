@@ -147,9 +147,14 @@ fn cpu_of_a_row() {
         );
         node + cloud
     };
-    let ours = cost(&this_build());
-    if let Some(baseline) = std::env::var_os("VERGE_BASELINE_DIR") {
-        println!("rows per CPU second: ratio {:.2}", cost(baseline.as_ref()) / ours);
+    let baseline = std::env::var_os("VERGE_BASELINE_DIR");
+    let rounds =
+        [(); 5].map(|()| (cost(&this_build()), baseline.as_ref().map(|it| cost(it.as_ref()))));
+    let mut ratios: Vec<f64> =
+        rounds.into_iter().filter_map(|(ours, theirs)| Some(theirs? / ours)).collect();
+    ratios.sort_by(f64::total_cmp);
+    if let Some(median) = ratios.get(ratios.len() / 2) {
+        println!("rows per CPU second: median ratio {median:.2}");
     }
 }
 

@@ -92,6 +92,20 @@ pub(crate) fn a_standby_takes_over(site: &Site, cloud: impl Fn(&str, &Node) -> N
 }
 
 #[test]
+fn a_process_that_freezes_within_a_transaction_does_not_block_its_standby() {
+    let site = Site::new();
+    let subject = postgres("timeout = '5m'\nsql = 'INSERT INTO t SELECT ${n} FROM pg_sleep(1)'");
+    let (node, clouds) = started(&site, &subject.config, true);
+    until("the leases are shared out", || holder(&clouds, "lake") != holder(&clouds, "sink-out"));
+    let first = holder(&clouds, "sink-out");
+    send(&mut connected(&node, "car"), "up", &json!({"n": 1}));
+    let sleeping = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    until("it writes", || output_of(&mut subject.server.psql(sleeping)).contains('1'));
+    clouds[first].signal("STOP");
+    subject.has_all_up_to(1);
+}
+
+#[test]
 fn a_standby_acknowledges_what_the_holder_has_stored() {
     let (site, subject) = (Site::new(), postgres("table = 't'"));
     let (node, clouds) = started(&site, &subject.config, false);

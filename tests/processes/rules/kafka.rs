@@ -89,7 +89,10 @@ fn a_source_commits_offsets_only_after_a_node_has_the_commands() {
             ),
         );
     };
-    let mut node = site.mesh_node("region", "regional", &[]).started();
+    let mut node = site
+        .mesh_node("region", "regional", &[])
+        .with(["queue.messages_max=5", "queue.policy=reject"])
+        .started();
     let mut car = subscriber(&node, "car", "cmd/car");
     car.disconnect();
     let toml = format!(
@@ -117,4 +120,16 @@ fn a_source_commits_offsets_only_after_a_node_has_the_commands() {
     car.connect(node.mqtt);
     assert_eq!(car.next().text(), "1");
     while car.next().text() != "2" {}
+
+    // More commands for one full queue than the source holds.
+    subscriber(&node, "parked", "cmd/parked").disconnect();
+    produce(
+        &std::iter::repeat_n(json!(["parked", "x"]), 1_500).chain([json!(["car", "3"])]).collect(),
+    );
+    while car.next().text() != "3" {}
+    produce(&json!([["car", "4"]]));
+    assert_eq!(car.next().text(), "4");
+    until("the refused ones are dead letters", || {
+        cloud.metric("verge_source_results_total", "rejected") > 1_400
+    });
 }

@@ -5,13 +5,16 @@
 //! | it is rejected | a dead letter |
 //! | other rows succeed meanwhile, and none of them after a failure | a dead letter after [`ATTEMPTS`] |
 //! | other rows succeed between its attempts, some after failures | a dead letter after [`ATTEMPTS_MAX`] |
-//! | the last row of its key was a dead letter for the same cause | a dead letter |
+//! | the last row of its key was a dead letter for the same cause, and a later row has succeeded | a dead letter |
 //! | no other row can be tried | the next of its key is; if that succeeds and this fails again, a dead letter |
 //! | other rows fail too | an outage: one request at a time, at growing intervals |
 //!
 //! Over one connection, a row can end that for all that are in flight. So a row that has failed, or
 //! was in flight then, is sent alone. Rows of one key may be pipelined there until one fails; those that
 //! overtook it are sent again behind it.
+//!
+//! A driver holds a bounded number of rows. If all of those fail, it [reads ahead](Reading::Ahead) for rows
+//! of other keys, which would otherwise wait for ever.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
@@ -27,6 +30,22 @@ const OUTAGE_ROWS: usize = 4;
 
 /// Keys whose last dead letter is remembered.
 const CONDEMNED_MAX: usize = 4_096;
+
+/// Rows that are taken from ahead without any success.
+const AHEAD_MAX: usize = 64;
+
+/// Which rows a driver reads next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reading {
+    /// Those after the last that it read in order.
+    InOrder,
+    /// Those behind, of which it keeps only what [`Lanes::takes_ahead`] wants. After any other answer, it
+    /// begins again at the first that it has passed over.
+    Ahead,
+    /// None.
+    Paused,
+}
 
 /// The rows of one destination that are not settled, by their numbers.
 #[derive(Debug, Default)]
@@ -46,7 +65,12 @@ pub struct Lanes {
     /// Successes so far, and those of them that followed a failure of their row.
     successes: u64,
     recoveries: u64,
+    /// Failures since the last success, and the newest row that has succeeded.
+    barren: usize,
+    newest: u64,
     condemned: HashMap<u64, String>,
+    /// While reading ahead: the keys that have an earlier row, and how many more rows are taken.
+    ahead: Option<(HashSet<u64>, usize)>,
     /// A row that keeps failing, and the later one of its key that is tried in its place.
     probe: Option<(u64, u64)>,
 }
@@ -60,6 +84,8 @@ struct Row {
     /// Whether a later row of its key has succeeded in its place.
     is_passed: bool,
     not_before: Millis,
+    /// The part of that which the destination has asked for.
+    asked_until: Millis,
     failures: u32,
     /// Failures since another row last recovered, and the counts of [`Lanes`] at the first of them.
     streak: (u32, u64, u64),
@@ -86,7 +112,31 @@ impl Lanes {
         self.rows.contains_key(&id)
     }
 
-    /// Adds a row. Numbers ascend.
+    /// What to read, if the driver has room for more rows or has none.
+    pub fn reading(&mut self, has_room: bool) -> Reading {
+        if has_room || self.barren < OUTAGE_ROWS {
+            self.ahead = None;
+            return if has_room { Reading::InOrder } else { Reading::Paused };
+        }
+        let keys = || (self.rows.values().map(|row| row.key).collect(), AHEAD_MAX);
+        if self.ahead.get_or_insert_with(keys).1 > 0 { Reading::Ahead } else { Reading::Paused }
+    }
+
+    /// Whether to add the next row from ahead: only one that overtakes no other of its key.
+    pub fn takes_ahead(&mut self, key: u64) -> bool {
+        let Some((keys, left)) = &mut self.ahead else { return false };
+        let takes = *left > 0 && keys.insert(key);
+        *left -= usize::from(takes);
+        takes
+    }
+
+    /// Whether the first row that is not settled has failed.
+    #[must_use]
+    pub fn is_held_up(&self) -> bool {
+        self.rows.values().next().is_some_and(|row| row.failures > 0)
+    }
+
+    /// Adds a row. The numbers of a key ascend.
     pub fn push(&mut self, id: u64, key: u64) {
         self.rows.insert(id, Row { key, ..Row::default() });
     }
@@ -105,9 +155,11 @@ impl Lanes {
             None if self.is_full() || now < self.paused_until => return None,
             None => {
                 let mut due = self.heads().filter(|(_, row)| row.not_before <= now);
-                // In an outage each row gets its turn, in case the first is a bad one.
+                // In an outage each row gets its turn, from both ends, in case the oldest are bad ones.
                 let next = if self.outage > 0 {
-                    due.min_by_key(|(_, row)| row.failures)
+                    due.min_by_key(|(id, row)| {
+                        (row.failures, if self.outage % 2 == 1 { !*id } else { *id })
+                    })
                 } else {
                     due.next()
                 };
@@ -149,7 +201,11 @@ impl Lanes {
         let wait = wait.unwrap_or_default().min(WAIT_MAX);
         match outcome {
             Outcome::Delivered => {
-                self.successes += 1;
+                (self.successes, self.newest) = (self.successes + 1, self.newest.max(id));
+                if std::mem::take(&mut self.barren) >= OUTAGE_ROWS {
+                    // The destination works, so the rows that kept failing are judged now.
+                    self.rows.values_mut().for_each(|it| it.not_before = it.asked_until);
+                }
                 self.recoveries += u64::from(row.failures > 0 && suspect.is_none());
                 (self.outage, self.failing) = (0, BTreeSet::new());
                 let key = row.key;
@@ -163,7 +219,7 @@ impl Lanes {
                 }
                 for (_, passed) in self.rows.range_mut(suspect?..id).filter(|(_, it)| it.key == key)
                 {
-                    (passed.is_passed, passed.not_before) = (true, now);
+                    (passed.is_passed, passed.not_before) = (true, passed.asked_until);
                 }
                 None
             }
@@ -197,7 +253,7 @@ impl Lanes {
             (row.alone.0 + u32::from(!is_first && self.successes > row.alone.1), self.successes);
         let is_bad = row.streak.0 >= ATTEMPTS && self.successes > row.streak.1
             || row.alone.0 >= ATTEMPTS_MAX
-            || self.condemned.get(&row.key) == Some(&cause);
+            || self.condemned.get(&row.key) == Some(&cause) && id < self.newest;
         if is_up && is_bad {
             if self.condemned.len() >= CONDEMNED_MAX {
                 self.condemned.clear();
@@ -205,7 +261,8 @@ impl Lanes {
             self.condemned.insert(row.key, cause.clone());
             return Some((id, cause));
         }
-        row.failures += 1;
+        (row.failures, row.asked_until, self.barren) =
+            (row.failures + 1, now + wait, self.barren + 1);
         row.not_before = now + pause_after(row.failures).max(wait);
         if is_first && !is_probe && self.failing.len() < OUTAGE_ROWS {
             self.failing.insert(id);
@@ -246,107 +303,4 @@ impl Lanes {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// What was delivered and what became a dead letter, in order, and the number of attempts.
-    fn run(
-        keys: &[u64],
-        mut answer: impl FnMut(u64, u64) -> Outcome,
-    ) -> (Vec<u64>, Vec<u64>, usize) {
-        let (mut lanes, mut now) = (Lanes::new(4), Millis(0));
-        (0..).zip(keys).for_each(|(id, key)| lanes.push(id, *key));
-        let (mut delivered, mut dead, mut attempts) = (Vec::new(), Vec::new(), 0);
-        while lanes.first().is_some() && now.0 < 3_600_000 {
-            let sent: Vec<u64> = std::iter::from_fn(|| lanes.poll(now)).collect();
-            assert!(sent.len() <= 4);
-            now = if sent.is_empty() {
-                lanes.poll_timeout().unwrap()
-            } else {
-                now + Duration::from_millis(10)
-            };
-            for id in sent {
-                let outcome = answer(id, now.0);
-                delivered.extend((outcome == Outcome::Delivered).then_some(id));
-                dead.extend(lanes.handle(id, (outcome, None), now).map(|(id, _)| id));
-                attempts += 1;
-            }
-        }
-        (delivered, dead, attempts)
-    }
-
-    fn failing_if(fails: bool) -> Outcome {
-        if fails { Outcome::Failed("500".to_owned()) } else { Outcome::Delivered }
-    }
-
-    #[test]
-    fn a_key_whose_rows_all_fail_holds_up_no_other() {
-        let keys: Vec<u64> = (0..200).map(|id| id % 2).collect();
-        let (delivered, dead, attempts) = run(&keys, |id, _| failing_if(id % 2 == 0));
-        assert!(delivered.into_iter().eq((1..200).step_by(2)));
-        assert!(dead.into_iter().eq((0..200).step_by(2)));
-        assert!(attempts < 210, "{attempts}");
-    }
-
-    #[test]
-    fn a_row_that_overtakes_in_a_pipeline_is_sent_again_behind_the_failed_one() {
-        let (mut lanes, later) = (Lanes::over_one_connection(8, true), Millis(1_000));
-        (0..3).for_each(|id| lanes.push(id, 7));
-        assert!(std::iter::from_fn(|| lanes.poll(Millis(0))).eq(0..3));
-        (0..3).for_each(|id| drop(lanes.handle(id, (failing_if(id == 1), None), Millis(0))));
-        lanes.push(3, 8);
-        assert_eq!([lanes.poll(later), lanes.poll(later)], [Some(1), None], "it goes alone");
-        lanes.handle(1, (Outcome::Delivered, None), later);
-        assert!(std::iter::from_fn(|| lanes.poll(later)).eq(2..4));
-    }
-
-    #[test]
-    fn a_bad_row_of_the_only_key_is_passed() {
-        let (delivered, dead, _) = run(&[7; 5], |id, _| failing_if(id == 1));
-        assert_eq!((delivered, dead), (vec![0, 2, 3, 4], vec![1]));
-        let (delivered, dead, _) = run(&[7; 5], |id, _| failing_if(id < 4));
-        assert_eq!((delivered, dead), (vec![4], vec![0, 1, 2, 3]));
-    }
-
-    #[test]
-    fn an_outage_makes_no_dead_letter_keeps_order_and_costs_few_requests() {
-        for key_count in [1, 2, 50] {
-            for outage in
-                [Outcome::Failed("500".to_owned()), Outcome::Unavailable("refused".to_owned())]
-            {
-                let keys: Vec<u64> = (0..300).map(|id| id % key_count).collect();
-                let answer = |_, now| {
-                    if (100..600_000).contains(&now) { outage.clone() } else { Outcome::Delivered }
-                };
-                let (delivered, dead, attempts) = run(&keys, answer);
-                assert_eq!((delivered.len(), dead), (300, vec![]), "{key_count} keys, {outage:?}");
-                for key in 0..key_count {
-                    assert!(delivered.iter().filter(|id| *id % key_count == key).is_sorted());
-                }
-                assert!(attempts < 500, "{attempts}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_service_that_fails_at_random_makes_no_dead_letter() {
-        let mut state = 1_u64;
-        let keys: Vec<u64> = (0..1_000).map(|id| id % 40).collect();
-        let (delivered, dead, _) = run(&keys, |_, _| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            failing_if(state >> 62 == 0)
-        });
-        assert_eq!((delivered.len(), dead), (1_000, vec![]));
-    }
-
-    #[test]
-    fn a_pause_that_the_destination_asks_for_is_kept() {
-        let mut lanes = Lanes::new(4);
-        lanes.push(1, 1);
-        assert_eq!(lanes.poll(Millis(0)), Some(1));
-        let busy = (Outcome::Unavailable("429".to_owned()), Some(Duration::from_secs(6)));
-        assert_eq!(lanes.handle(1, busy, Millis(0)), None);
-        lanes.push(2, 2);
-        assert_eq!((lanes.poll(Millis(5_999)), lanes.poll_timeout()), (None, Some(Millis(6_000))));
-    }
-}
+mod tests;

@@ -147,7 +147,8 @@ impl Sieve {
                 false => self.suspect(range.start + at, 1, cause),
             }
         }
-        self.ranges.push(range.start + faults.examined.min(range.len())..range.end);
+        let end = self.ranges.pop_if(|next| next.start == range.end).map_or(range.end, |it| it.end);
+        self.ranges.push(range.start + faults.examined.min(range.len())..end);
         self.span = SPAN_AFTER_FAULT;
     }
 

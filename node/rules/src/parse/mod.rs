@@ -24,6 +24,9 @@ use crate::window::CLOSING_FIELDS;
 /// Longest statement.
 const SQL_BYTES_MAX: usize = 32 * 1024;
 
+const MESSAGE_FIELDS: &str = "event id clientid username realm topic qos payload flags pub_props peerhost \
+    peername client_attrs publish_received_at timestamp node metadata";
+
 struct Parser<'a> {
     tokens: Tokens,
     schemas: &'a Schemas,
@@ -35,6 +38,8 @@ struct Parser<'a> {
     closing_names: Vec<Bytes>,
     /// Whether the present field uses one of them, or an aggregate.
     is_closing: bool,
+    /// The names of the present list of fields, and whether each is a part of the input.
+    names: Vec<(Bytes, bool)>,
 }
 
 pub(crate) fn statement(sql: &str, schemas: &Schemas) -> Result<Statement> {
@@ -52,6 +57,7 @@ pub(crate) fn statement(sql: &str, schemas: &Schemas) -> Result<Statement> {
         aggregates: has_window.then(Vec::new),
         closing_names: CLOSING_FIELDS.map(Bytes::from).to_vec(),
         is_closing: false,
+        names: Vec::new(),
     }
     .statement()
 }
@@ -63,6 +69,7 @@ impl Parser<'_> {
             for (field, is_closing) in self.fields()? {
                 if is_closing { &mut closing } else { &mut statement.fields }.push(field);
             }
+            statement.partial = self.take_partial();
         } else if self.tokens.take(&["FOREACH"]) {
             self.aggregates = None;
             self.foreach(&mut statement)?;
@@ -72,7 +79,7 @@ impl Parser<'_> {
         let aggregates = self.aggregates.take();
         self.tokens.expect("FROM")?;
         statement.filters = self.list(Self::filter)?;
-        statement.condition = self.clause("WHERE")?;
+        statement.condition = self.condition(&statement, aggregates.is_some())?;
         if let Some(aggregates) = aggregates {
             statement.window = Some(self.window(aggregates, (&statement.fields, closing))?);
         }
@@ -95,10 +102,12 @@ impl Parser<'_> {
         else {
             return self.tokens.expected("an array as the last field");
         };
+        statement.partial = self.take_partial();
         let fields = if self.tokens.take(&["DO"]) { self.fields()? } else { Vec::new() };
         statement.each = Some(Each {
             item: if has_alias { name } else { "item".into() },
             fields: fields.into_iter().map(|(field, _)| field).collect(),
+            partial: self.take_partial(),
             condition: self.clause("INCASE")?,
         });
         Ok(())
@@ -139,7 +148,41 @@ impl Parser<'_> {
             (None, _) => Path::named(format!("_v_{}_{}", start.line, start.column)),
         };
         path.steps.retain(|step| !matches!(step, Step::Slice(..)));
+        self.names.push((
+            path.root.clone(),
+            !has_alias && matches!(&expr, Expr::Path(it) if !it.steps.is_empty()),
+        ));
         Ok((Field::One(expr, path), has_alias))
+    }
+
+    /// Ends a list of fields. Returns the names that only parts of the input have gone to.
+    fn take_partial(&mut self) -> Vec<Bytes> {
+        let (parts, others): (Vec<_>, Vec<_>) =
+            self.names.drain(..).partition(|(_, is_part)| *is_part);
+        let parts = parts.into_iter().map(|(name, _)| name);
+        parts.filter(|name| others.iter().all(|(other, _)| other != name)).collect()
+    }
+
+    /// WHERE sees each input, so a name that only a closing window has would be undefined there.
+    fn condition(&mut self, statement: &Statement, has_window: bool) -> Result<Option<Expr>> {
+        let (start, all) = (self.tokens.location(), self.closing_names.clone());
+        let is_early = |name: &Bytes| {
+            MESSAGE_FIELDS.split(' ').any(|it| it == name)
+                || statement
+                    .fields
+                    .iter()
+                    .any(|it| matches!(it, Field::One(_, path) if path.root == name))
+        };
+        self.closing_names.retain(|name| !is_early(name));
+        self.is_closing = false;
+        let condition = self.clause("WHERE")?;
+        self.closing_names = all;
+        // Events have further fields.
+        if has_window && self.is_closing && !statement.filters.iter().any(|it| Event::is_topic(it))
+        {
+            return Err(at(start, "WHERE cannot read the result of a window: use HAVING"));
+        }
+        Ok(condition)
     }
 
     fn filter(&mut self) -> Result<String> {

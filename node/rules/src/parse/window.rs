@@ -6,7 +6,7 @@ use super::Parser;
 use super::lexer::Lexeme;
 use super::tokens::at;
 use crate::Result;
-use crate::ast::{Aggregates, Expr, Field, Step};
+use crate::ast::{Aggregates, Expr, Field, Path, Step};
 use crate::window::{Aggregate, STATE_BYTES_DEFAULT, Window};
 
 const DURATIONS: [(&str, u64); 4] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
@@ -25,12 +25,18 @@ impl Parser<'_> {
         let keys = self.list(|this| {
             let is_sliding = this.tokens.take(&["sliding", "("]);
             if !is_sliding && !this.tokens.take(&["tumbling", "("]) {
-                return this.expr().map(Some);
+                let (start, key) = (this.tokens.location(), this.expr()?);
+                if matches!(key, Expr::Literal(_)) {
+                    return Err(at(start, "a constant is no key: name the field"));
+                }
+                return Ok(Some(key));
             }
             let length = this.duration()?;
             let step =
                 if is_sliding { this.tokens.expect(",").and(this.duration())? } else { length };
-            spans = Some((length, step));
+            if spans.replace((length, step)).is_some() {
+                return Err(at(start, "a rule has one window"));
+            }
             this.tokens.expect(")").map(|()| None)
         })?;
         let Some((length, step)) = spans else {
@@ -59,7 +65,12 @@ impl Parser<'_> {
         self.aggregates = Some(aggregates);
         let mut having = self.clause("HAVING")?;
         let aggregates = self.aggregates.take().unwrap_or_default();
-        let mut capture = Capture { known: self.closing_names.clone(), aggregates };
+        let parts = fields.iter().filter_map(|field| match field {
+            Field::One(_, path) => first_key(path).map(|key| (path.root.clone(), key.clone())),
+            Field::All => None,
+        });
+        let mut capture =
+            Capture { known: self.closing_names.clone(), parts: parts.collect(), aggregates };
         capture.known.extend(early.iter().filter_map(|field| match field {
             Field::One(_, path) if path.steps.is_empty() => Some(path.root.clone()),
             Field::One(..) | Field::All => None,
@@ -109,6 +120,8 @@ impl Parser<'_> {
 struct Capture {
     /// The names that a closing window has anyway.
     known: Vec<Bytes>,
+    /// Those of which it has only some keys, as after `avg(x) AS payload.speed`.
+    parts: Vec<(Bytes, Bytes)>,
     aggregates: Aggregates,
 }
 
@@ -116,7 +129,7 @@ impl Capture {
     fn within(&mut self, expr: &mut Expr) {
         match expr {
             Expr::Literal(_) | Expr::Aggregate(_) => {}
-            Expr::Path(path) if self.known.contains(&path.root) => {
+            Expr::Path(path) if self.knows(path) => {
                 for step in &mut path.steps {
                     if let Step::Index(index) = step {
                         self.within(index);
@@ -141,8 +154,19 @@ impl Capture {
         }
     }
 
+    fn knows(&self, path: &Path) -> bool {
+        let mut keys = self.parts.iter().filter(|(root, _)| *root == path.root);
+        let count = self.known.iter().filter(|name| **name == path.root).count();
+        count > keys.clone().count()
+            || count > 0 && first_key(path).is_none_or(|key| keys.any(|(_, it)| it == key))
+    }
+
     fn keep(&mut self, expr: &mut Expr) {
         let read = std::mem::replace(expr, Expr::Aggregate(self.aggregates.len()));
         self.aggregates.push((Aggregate::OfLastInput, read));
     }
+}
+
+fn first_key(path: &Path) -> Option<&Bytes> {
+    if let Some(Step::Key(key)) = path.steps.first() { Some(key) } else { None }
 }

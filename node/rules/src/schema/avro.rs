@@ -1,7 +1,7 @@
 //! Avro's binary encoding of one datum, without a container or a schema id.
 
 use apache_avro::reader::datum::GenericDatumReader;
-use apache_avro::schema::{NamesRef, ResolvedSchema};
+use apache_avro::schema::{ArraySchema, MapSchema, NamesRef, ResolvedSchema};
 use apache_avro::types::Value as Datum;
 use apache_avro::writer::datum::GenericDatumWriter;
 use apache_avro::{Schema, util};
@@ -39,7 +39,8 @@ impl Codec for Schema {
         if !bytes.is_empty() || datum.validate(self).is_err() {
             return Err("the bytes are not exactly one datum".to_owned());
         }
-        value_of(datum, room)
+        let resolved = ResolvedSchema::new(self).map_err(|error| error.to_string())?;
+        value_of(datum, (self, resolved.get_names()), room)
     }
 
     fn encode(&self, value: &Value) -> Result<Vec<u8>> {
@@ -54,14 +55,53 @@ impl Codec for Schema {
     }
 }
 
-fn value_of(datum: Datum, room: &mut Room) -> Result<Value> {
-    fn map_of(fields: impl IntoIterator<Item = (String, Datum)>, room: &mut Room) -> Result<Value> {
+/// A datum's schema, which alone has the scale of a decimal, and the named types.
+type Typing<'a> = (&'a Schema, &'a NamesRef<'a>);
+
+/// The schema of an element, or of the field or branch at a place.
+fn inner<'a>((schema, names): Typing<'a>, at: usize) -> Typing<'a> {
+    let mut inner = &Schema::Null;
+    if let Schema::Array(ArraySchema { items: all, .. })
+    | Schema::Map(MapSchema { types: all, .. }) = schema
+    {
+        inner = all;
+    } else if let Schema::Record(record) = schema {
+        inner = record.fields.get(at).map_or(inner, |field| &field.schema);
+    } else if let Schema::Union(union) = schema {
+        inner = union.variants().get(at).unwrap_or(inner);
+    }
+    let Schema::Ref { name } = inner else { return (inner, names) };
+    (names.get(name).copied().unwrap_or(inner), names)
+}
+
+/// A number, or its digits as text where a float would round them.
+fn decimal(bytes: &[u8], scale: usize) -> Result<Value> {
+    let sign = -i128::from(bytes.first().is_some_and(|it| *it >= 0x80));
+    let number =
+        bytes.iter().try_fold(sign, |all, byte| all.checked_mul(256)?.checked_add((*byte).into()));
+    let number = number.filter(|_| scale <= 38).ok_or("a decimal has more than 38 digits")?;
+    let digits = format!("{:01$}", number.unsigned_abs(), scale + 1);
+    let (whole, fraction) = digits.split_at(digits.len() - scale);
+    let text = format!("{}{whole}.{fraction}", if number < 0 { "-" } else { "" });
+    match digits.trim_matches('0').len() {
+        _ if scale == 0 => Ok(Value::Int(number)),
+        ..=15 => Value::number_of(text.as_bytes()),
+        _ => Ok(text.into()),
+    }
+}
+
+fn value_of(datum: Datum, typing: Typing<'_>, room: &mut Room) -> Result<Value> {
+    fn map_of(
+        fields: impl IntoIterator<Item = (String, Datum)>,
+        typing: Typing<'_>,
+        room: &mut Room,
+    ) -> Result<Value> {
         room.take(0, MAP_BYTES)?;
-        let entry = |(key, field): (String, Datum)| {
+        let entry = |(at, (key, field)): (usize, (String, Datum))| {
             room.take(0, ENTRY_BYTES + key.len())?;
-            Ok((key.into(), value_of(field, room)?))
+            Ok((key.into(), value_of(field, inner(typing, at), room)?))
         };
-        fields.into_iter().map(entry).collect::<Result<Map>>().map(Value::from)
+        fields.into_iter().enumerate().map(entry).collect::<Result<Map>>().map(Value::from)
     }
     room.take(1, VALUE_BYTES)?;
     Ok(match datum {
@@ -73,12 +113,20 @@ fn value_of(datum: Datum, room: &mut Room) -> Result<Value> {
         Datum::Double(it) => Value::finite(it).unwrap_or(Value::Null),
         Datum::Bytes(it) | Datum::Fixed(_, it) => room.take(0, it.len()).map(|()| it.into())?,
         Datum::String(it) | Datum::Enum(_, it) => room.take(0, it.len()).map(|()| it.into())?,
-        Datum::Union(_, it) => value_of(*it, room)?,
-        Datum::Array(items) => {
-            items.into_iter().map(|it| value_of(it, room)).collect::<Result<_>>()?
+        Datum::Union(at, it) => value_of(*it, inner(typing, at as usize), room)?,
+        Datum::Decimal(it) => {
+            let Schema::Decimal(schema) = typing.0 else {
+                return Err("a decimal has no scale".to_owned());
+            };
+            decimal(&Vec::try_from(it).map_err(|error| error.to_string())?, schema.scale)?
         }
-        Datum::Map(fields) => map_of(fields, room)?,
-        Datum::Record(fields) => map_of(fields, room)?,
+        Datum::BigDecimal(_) => return Err("big-decimal is not supported".to_owned()),
+        Datum::Array(items) => items
+            .into_iter()
+            .map(|it| value_of(it, inner(typing, 0), room))
+            .collect::<Result<_>>()?,
+        Datum::Map(fields) => map_of(fields, typing, room)?,
+        Datum::Record(fields) => map_of(fields, typing, room)?,
         logical => {
             let json = Json::try_from(logical).map_err(|error| error.to_string())?;
             codec::read_json(json.to_string().as_bytes(), None, room)?

@@ -95,6 +95,81 @@ fn security_text_stays_text_in_a_json_template() {
     assert_eq!(render(r#"[note] "${t}""#), r#"[note] "","car":"x""#);
 }
 
+#[test]
+fn security_text_stays_text_in_json_lines() {
+    let row = value_of(&json!({"t": "\"", "k": "a"}));
+    for (template, text) in [
+        ("{}\n[\"${t}\"]\n", "{}\n[\"\\\"\"]\n"),
+        (r#"{"t":"${t}",${k}:1}"#, r#"{"t":"\"","a":1}"#),
+        ("[${k}] ${t}", "[a] \""),
+    ] {
+        assert_eq!(Template::parse(template).unwrap().render(&row).unwrap(), text);
+    }
+}
+
+#[test]
+fn a_selected_part_hides_nothing_of_the_message() {
+    let context = json!({"topic": "t", "payload": r#"{"a":5,"b":1,"l":[1,2],"m":[[1,2]]}"#});
+    for sql in [
+        "SELECT payload.l[2], payload.l[1] AS x FROM 't' WHERE payload.l[1] = 1",
+        "SELECT payload.a, map_get('b', payload) AS x FROM 't'",
+        "FOREACH payload.l DO map_get('b', payload) AS x FROM 't'",
+        "FOREACH payload.m DO item[2], item[1] AS x FROM 't'",
+        "SELECT max(payload.a) AS payload.a, payload.b AS x FROM 't' GROUP BY tumbling('1s')",
+        "SELECT payload.b AS x, max(x) AS x FROM 't' WHERE x > 0 GROUP BY tumbling('1s')",
+    ] {
+        assert_eq!(rows(sql, &context).unwrap()[0]["x"], 1, "{sql}");
+    }
+}
+
+#[test]
+fn windows_that_cannot_mean_what_they_say_are_refused() {
+    for (rest, cause) in [
+        ("GROUP BY 1, tumbling('1s')", "a constant"),
+        ("GROUP BY tumbling('1s'), tumbling('2s')", "one window"),
+        ("WHERE v > 0 GROUP BY tumbling('1s')", "HAVING"),
+    ] {
+        let sql = format!("SELECT avg(payload.v) AS v FROM 't' {rest}");
+        assert!(Query::compile(&sql, &Schemas::default()).unwrap_err().contains(cause), "{sql}");
+    }
+}
+
+#[test]
+fn windows_go_on_when_a_jump_of_the_clock_is_corrected() {
+    let query =
+        query("SELECT count(*) AS n, window_incomplete AS p FROM 't' GROUP BY tumbling('1s')");
+    closed(&query, 9_000_000);
+    feed(&query, &json!({}), 9_000_000).unwrap();
+    assert_eq!(closed(&query, 5_000), json!([{"n": 1, "p": true}]));
+    feed(&query, &json!({}), 5_500).unwrap();
+    assert_eq!(closed(&query, 6_000), json!([{"n": 1, "p": false}]));
+}
+
+#[test]
+fn a_window_keeps_no_payload_and_closes_at_its_lateness() {
+    let query = query(
+        "SELECT nth(1, split(payload, ',')) AS k, last(k) AS l FROM 't' \
+         GROUP BY k, tumbling('10s') WITH (time = 5, lateness = '1s')",
+    );
+    let payload = bytes::Bytes::from("a,b".to_owned());
+    query.run(&crate::Map::from([("payload".into(), payload.clone().into())]), 5).unwrap();
+    assert!(payload.is_unique());
+    assert_eq!([10_999, 11_000].map(|now| query.next_closing(now)), [Some(11_000), Some(21_000)]);
+}
+
+#[cfg(feature = "avro")]
+#[test]
+fn an_avro_decimal_is_its_number() {
+    let mut schemas = Schemas::default();
+    let decimal = json!({"type": "bytes", "logicalType": "decimal", "precision": 20, "scale": 2});
+    schemas
+        .add_avro("s", &json!({"type": "array", "items": ["null", decimal]}).to_string())
+        .unwrap();
+    let datum = [6, 2, 4, 4, 210, 2, 2, 0xfb, 2, 16, 1, 0, 0, 0, 0, 0, 0, 1, 0];
+    let decoded = schemas.message_type("s", "").unwrap().decode(&datum).unwrap();
+    assert_eq!(json_of(decoded), json!([12.34, -0.05, "720575940379279.37"]));
+}
+
 fn query(sql: &str) -> Query {
     Query::compile(sql, &Schemas::default()).unwrap()
 }

@@ -15,6 +15,9 @@ const KEY_BYTES: usize = 2 * ENTRY_BYTES;
 /// How far an input's own time may be ahead of the node's clock, beyond the lateness.
 const AHEAD_MAX: u64 = 60_000;
 
+/// If the clock is set back by more than this and a step, all windows close, and begin anew.
+const SET_BACK_MAX: u64 = 60_000;
+
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
     /// Each key's panes, by their ends.
@@ -33,10 +36,10 @@ impl Groups {
         &mut self,
         window: &Window,
         sample: Sample,
-        row: Map,
+        mut row: Map,
         now: u64,
     ) -> Result<()> {
-        let Sample { key, time, summaries } = sample;
+        let Sample { key, time, mut summaries } = sample;
         self.since.get_or_insert(now);
         // After the clock was set back, input goes to the first window that is still open.
         let at = time.unwrap_or(now.max(self.closed));
@@ -45,6 +48,10 @@ impl Groups {
             return Err("time: its windows have closed; raise lateness".to_owned());
         } else if time.is_some() && at > now + window.lateness + AHEAD_MAX {
             return Err("time: it is ahead of the node's clock".to_owned());
+        }
+        // A string can be a slice of its payload, and would keep all of that in memory.
+        for value in summaries.iter_mut().map(|it| &mut it.1).chain(row.values_mut()) {
+            *value = Exact::of(value).into();
         }
         let panes = self.panes.get(&key);
         let place = panes.map_or(Err(0), |all| all.binary_search_by_key(&end, |pane| pane.end));
@@ -76,6 +83,11 @@ impl Groups {
     pub(crate) fn close(&mut self, window: &Window, now: u64) -> Vec<(Pane, bool)> {
         let since = *self.since.get_or_insert(now);
         let upto = now.saturating_sub(window.lateness) / window.step * window.step;
+        if upto + window.step + SET_BACK_MAX < self.closed {
+            let open = self.close(window, u64::MAX / 2);
+            *self = Self { closed: upto, since: Some(now), ..Self::default() };
+            return open.into_iter().map(|(pane, _)| (pane, true)).collect();
+        }
         let mut closed = Vec::new();
         for panes in self.panes.values_mut() {
             let mut end = self.closed;

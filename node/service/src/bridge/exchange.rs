@@ -15,7 +15,7 @@ use verge_model::{Millis, UnixMillis};
 use verge_mqtt_proto::{OwnedPublishProperties, PacketId, ReasonCode};
 use verge_rules::Value;
 use verge_rules::action::Publication;
-use verge_rules::delivery::{Lanes, Outcome, pause_after};
+use verge_rules::delivery::{Lanes, Outcome, Reading, pause_after};
 use verge_runtime::clock::{instant, wall};
 
 use super::mapping::Outgoing;
@@ -70,6 +70,9 @@ pub struct Exchange {
     rows: BTreeMap<u64, Outgoing>,
     bytes: usize,
     last: u64,
+    reading: Reading,
+    /// While the subscription waits: when the connection was accepted.
+    subscribes_after: Option<UnixMillis>,
     topics: RandomState,
     state: State,
     connections: u64,
@@ -128,6 +131,8 @@ impl Exchange {
             rows: BTreeMap::new(),
             bytes: 0,
             last: 0,
+            reading: Reading::InOrder,
+            subscribes_after: None,
             topics: RandomState::new(),
             state: State::Closed(Millis(0)),
             connections: 0,
@@ -144,7 +149,13 @@ impl Exchange {
     pub fn has_room(&self) -> bool {
         self.rows.len() < OPEN_MAX.0
             && self.bytes < OPEN_MAX.1
-            && self.first().is_none_or(|first| self.last - first < AHEAD_MAX)
+            && self.first().is_none_or(|first| self.last < first + AHEAD_MAX)
+    }
+
+    /// Which rows it wants next.
+    pub fn reading(&mut self) -> Reading {
+        self.reading = self.lanes.reading(self.has_room());
+        self.reading
     }
 
     /// The first row that is not settled.
@@ -159,16 +170,22 @@ impl Exchange {
         matches!(&self.state, State::Open(link) if link.protocol.is_accepted())
     }
 
-    /// Adds a row. Numbers ascend.
+    /// Adds a row. Returns false if it is from [ahead](Reading::Ahead), and must come again in its turn.
     ///
     /// # Errors
     /// The templates give no valid message.
-    pub fn push(&mut self, id: u64, row: &Value, made_at: UnixMillis) -> Result<(), String> {
+    pub fn push(&mut self, id: u64, row: &Value, made_at: UnixMillis) -> Result<bool, String> {
         let outgoing = self.bridge.mapping.outward(row, made_at)?;
-        self.lanes.push(id, self.topics.hash_one(&outgoing.0.topic));
-        (self.last, self.bytes) = (id, self.bytes + outgoing.0.payload.len());
+        let key = self.topics.hash_one(&outgoing.0.topic);
+        if self.reading != Reading::Ahead {
+            self.last = id;
+        } else if !self.lanes.takes_ahead(key) {
+            return Ok(false);
+        }
+        self.lanes.push(id, key);
+        self.bytes += outgoing.0.payload.len();
         self.rows.insert(id, outgoing);
-        Ok(())
+        Ok(true)
     }
 
     /// Acknowledges a message, unless its connection has ended. Call it in the order of arrival.
@@ -265,6 +282,7 @@ impl Exchange {
     }
 
     async fn serve(&mut self) -> Result<(), String> {
+        self.subscribe_if_due().map_err(|it| it.to_string())?;
         self.send_rows();
         let (start, rows_due) = (self.start, self.lanes.poll_timeout());
         let State::Open(link) = &mut self.state else { return Ok(()) };
@@ -276,6 +294,19 @@ impl Exchange {
             && let Some(event) = link.protocol.poll().map_err(|it| it.to_string())?
         {
             self.handle(event).map_err(|it| it.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// A SUBSCRIBE brings the broker's retained messages, which would undo the changes that still wait here.
+    /// So it follows the rows from before the connection. A stored session delivers meanwhile.
+    fn subscribe_if_due(&mut self) -> Result<(), Fault> {
+        let first = self.rows.values().next().filter(|_| !self.lanes.is_held_up());
+        if let State::Open(link) = &mut self.state
+            && link.protocol.is_accepted()
+            && self.subscribes_after.take_if(|at| first.is_none_or(|row| row.1 > *at)).is_some()
+        {
+            link.protocol.subscribe(&self.filters, &self.removed)?;
         }
         Ok(())
     }
@@ -304,9 +335,9 @@ impl Exchange {
     fn handle(&mut self, event: Event) -> Result<(), Fault> {
         match event {
             Event::Accepted => {
-                if let State::Open(link) = &mut self.state {
-                    link.protocol.subscribe(&self.filters, &self.removed)?;
-                }
+                let may_retain = !self.has_room() || self.rows.values().any(|row| row.0.retain);
+                self.subscribes_after = Some(if may_retain { wall() } else { UnixMillis(0) });
+                self.subscribe_if_due()?;
                 if !(self.is_flagged || self.options.version.is_v5() || self.filters.is_empty()) {
                     let to = self.bridge.destination();
                     tracing::warn!(%to, "connected without the bridge flag: the broker may echo messages");

@@ -42,7 +42,7 @@ pub(super) struct Mapping {
 }
 
 /// The message of a row, and when the row was made.
-pub(super) struct Outgoing(pub(super) Message, UnixMillis);
+pub(super) struct Outgoing(pub(super) Message, pub(super) UnixMillis);
 
 impl Mapping {
     pub(super) fn new(section: &BridgeSection) -> Result<Self, String> {
