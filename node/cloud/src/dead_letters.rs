@@ -72,7 +72,9 @@ impl Letter {
     fn of(batch: &RecordBatch, at: usize) -> Option<Self> {
         let text = |column| Some(batch.column(column).as_string_view_opt()?.value(at));
         let number = |column| Some(batch.column(column).as_primitive_opt::<Int64Type>()?.value(at));
-        let content = codec::from_json(text(6)?.as_bytes()).unwrap_or_default();
+        // The row is the last field. It is read apart, because it may have all the levels that a value can have.
+        let (head, row) = text(6)?.strip_suffix('}')?.split_once(r#","row":"#)?;
+        let content = codec::from_json(format!("{head}}}").as_bytes()).unwrap_or_default();
         let packed = hex::decode(content.field(b"packed").text()).ok();
         Some(Self {
             to: text(0)?.to_owned(),
@@ -85,7 +87,7 @@ impl Letter {
             reason: String::from_utf8_lossy(&content.field(b"reason").text()).into(),
             row: packed
                 .and_then(|it| codec::from_msgpack(&it).ok())
-                .unwrap_or(content.field(b"row")),
+                .unwrap_or_else(|| codec::from_json(row.as_bytes()).unwrap_or_default()),
             message: None,
         })
     }

@@ -1,5 +1,7 @@
 //! Takes dead letters from the API to the task of their sink or source.
 
+pub(crate) mod journal;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

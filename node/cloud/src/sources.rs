@@ -18,7 +18,7 @@ use rdkafka::message::{BorrowedMessage, Headers as _};
 use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use verge_config::Config;
 use verge_config::dataflow::SourceSection;
 use verge_connect::kafka::{client_config, reach};
@@ -41,6 +41,9 @@ use crate::replay::{REPLAY_TIME, Replayers, Request};
 
 /// Most records that are taken from the consumer at once.
 const BATCH_MAX: usize = 256;
+
+/// How long a dead letter waits for others, since each commit to the lake is costly.
+const LETTERS_LINGER: Duration = Duration::from_millis(250);
 
 /// How long a check waits for Kafka.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -217,6 +220,7 @@ impl Source {
         let mut records = consumer.stream();
         let mut exchange = Exchange::of_source(Arc::clone(&self.bridge), &self.section.name);
         let (mut taken, mut last, log_id) = (Offsets::default(), 0, rand::random());
+        let (mut letters, mut store_at) = (Vec::<Letter>::new(), Instant::now());
         loop {
             let mut reports = Vec::new();
             let reading = exchange.reading();
@@ -228,6 +232,7 @@ impl Source {
                 reading != Reading::Paused && (exchange.is_connected() || taken.first().is_none());
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => break,
+                () = sleep_until(store_at), if !letters.is_empty() => {}
                 some = exchange.next() => reports = some,
                 first = records.next(), if takes => {
                     let ready = std::iter::from_fn(|| records.next().now_or_never().flatten());
@@ -251,10 +256,17 @@ impl Source {
                 }
             }
             self.stall.note(taken.first(), instant());
-            let letters = reports.into_iter().filter_map(|it| self.handle(it, &mut taken, log_id));
-            self.set_aside(&Vec::from_iter(letters), &mut lake).await;
-            self.stall.note(exchange.first(), instant());
-            commit(&consumer, taken.settle(exchange.first())).map_err(failed)?;
+            if letters.is_empty() {
+                store_at = Instant::now() + LETTERS_LINGER;
+            }
+            letters
+                .extend(reports.into_iter().filter_map(|it| self.handle(it, &mut taken, log_id)));
+            if letters.len() >= BATCH_MAX || store_at <= Instant::now() {
+                self.set_aside(&std::mem::take(&mut letters), &mut lake).await;
+            }
+            let open = letters.iter().map(|it| it.seq).chain(exchange.first()).min();
+            self.stall.note(open, instant());
+            commit(&consumer, taken.settle(open)).map_err(failed)?;
         }
         drop(records);
         let closed = tokio::task::spawn_blocking(move || drop(consumer)).await;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use deltalake::arrow::array::{ArrayRef, Date32Array, RecordBatch};
+use deltalake::arrow::compute::{CastOptions, cast_with_options};
 use verge_config::dataflow::SinkSection;
 use verge_mesh_proto::uplink::{DEFAULT_STREAM_NAME, is_stream_name};
 use verge_rules::Value;
@@ -127,6 +128,13 @@ impl Sink for Delta {
             };
             let array =
                 kind.array(&values).map_err(|it| Failure::Rejected(format!("{name}: {it}")))?;
+            // Another tool may have added the column, with a narrower type.
+            let strict = CastOptions { safe: false, ..CastOptions::default() };
+            let array = match field {
+                Some(field) => cast_with_options(&array, field.data_type(), &strict)
+                    .map_err(|it| Failure::Rejected(format!("{name}: {it}")))?,
+                None => array,
+            };
             new.extend(field.is_none().then(|| kind.field(&name)));
             arrays.push((field.map_or(name, |field| field.name().clone()), array));
         }

@@ -82,5 +82,6 @@ impl Sink for Clickhouse {
 fn is_rejected(_: u16, text: &str) -> bool {
     let code =
         text.strip_prefix("Code: ").and_then(|rest| rest.split([',', '.']).next()?.parse().ok());
-    code.is_some_and(|code| VALUE_ERRORS.contains(&code))
+    // The table has the rows before a view fails, so retries would repeat them without end.
+    text.contains("while pushing to view") || code.is_some_and(|code| VALUE_ERRORS.contains(&code))
 }

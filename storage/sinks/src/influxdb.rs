@@ -17,8 +17,16 @@ struct Influxdb {
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
 pub fn open(section: &SinkSection, secret: Option<&str>) -> Result<Box<dyn Sink>, String> {
     let measurement = name(section.table.as_deref().unwrap_or_default(), &[',', ' ']);
+    let http = Http::new(section, secret)?;
+    if http
+        .url
+        .query_pairs()
+        .any(|(name, unit)| name == "precision" && !unit.starts_with('n') && unit != "auto")
+    {
+        return Err("url: precision: times are written in nanoseconds".to_owned());
+    }
     Ok(Box::new(Influxdb {
-        http: Http::new(section, secret)?,
+        http,
         measurement: measurement.map_err(|cause| format!("table: {cause}"))?,
         tags: section.tags.clone(),
         columns: Columns::of(section)?,
@@ -31,8 +39,11 @@ impl Influxdb {
         let (mut series, mut fields) = (self.measurement.clone(), Vec::new());
         for (column, value) in self.columns.values(row)? {
             let Some(text) = cell(&value) else { continue };
+            let is_tag = self.tags.contains(&column);
+            // InfluxDB drops a field of that name without an error.
+            let column = if column == "time" { "time_".to_owned() } else { column };
             let text = codec::printable(&text);
-            if self.tags.contains(&column) {
+            if is_tag {
                 if !text.is_empty() {
                     series += &format!(",{}={}", escaped(&column)?, escaped(&text)?);
                 }

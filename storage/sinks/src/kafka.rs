@@ -176,7 +176,7 @@ impl Sink for Kafka {
             }
             // First, so that their partition joins the transaction in the same request as the others.
             records.splice(..0, steps.iter().map(|it| progress::record(&topic, &it.log, it.last)));
-            session.producer.transact(records, !steps.is_empty(), end)?;
+            session.producer.transact(&records, !steps.is_empty(), end)?;
             session.progress.extend(steps.into_iter().map(|it| (it.log.into(), it.last)));
             Ok(())
         };

@@ -89,6 +89,9 @@ impl Mongodb {
         let mut document = doc! { "_id": row.id() };
         document
             .extend(self.columns.values(row)?.iter().map(|(name, it)| (name.clone(), bson(it))));
+        if document.get("_id") == Some(&Bson::Null) {
+            document.insert("_id", row.id());
+        }
         Ok(document)
     }
 }
@@ -135,7 +138,7 @@ impl Sink for Mongodb {
             return Err(Failure::Unavailable(error.message.clone()));
         }
         let mut errors = outcome.write_errors.iter().flatten();
-        let failed = errors.find(|it| it.code != DUPLICATE_KEY || !it.message.contains(" _id_ "));
+        let failed = errors.find(|it| it.code != DUPLICATE_KEY || !is_about_id(&it.message));
         failed.map_or(Ok(()), |it| {
             Err(Failure::of_answer(REJECTIONS.contains(&it.code), it.message.clone()))
         })
@@ -144,6 +147,11 @@ impl Sink for Mongodb {
     fn disconnect(&mut self) {
         self.database = None;
     }
+}
+
+/// Whether the message of a duplicate key names the index of `_id`. The key's value follows that name.
+fn is_about_id(message: &str) -> bool {
+    message.split("dup key:").next().is_some_and(|it| it.contains(" _id_ "))
 }
 
 /// An account may have rights to the sink's own collection only.

@@ -14,7 +14,8 @@ const FIELDS_MAX: usize = 1_000;
 /// Its keys are the progress and each row's stream. Its arguments are the number of logs, each
 /// log with its old and new progress, and then each row's number of words and those words.
 ///
-/// A script is not rolled back, so it checks everything before its first write. Without logs it only checks.
+/// A script is not rolled back, so it checks everything before its first entry, and first writes the old
+/// progress, to prove the permission. Without logs it only checks.
 const SCRIPT: &str = r"
 local logs = tonumber(ARGV[1])
 for at = 2, logs * 3 + 1, 3 do
@@ -25,6 +26,7 @@ for row = 2, #KEYS do
   if KEYS[row] == KEYS[1] or (kind ~= 'stream' and kind ~= 'none') then return 'no stream' end
 end
 if logs == 0 then return 'done' end
+redis.call('HSET', KEYS[1], ARGV[2], ARGV[3])
 local at = logs * 3 + 2
 for row = 2, #KEYS do
   local words = tonumber(ARGV[at])

@@ -12,6 +12,7 @@ use super::failover::{holder, started, writes};
 use super::kafka::{cluster, create_topic, python, sink_of, with_topic};
 use super::{connected, send};
 use crate::background::beside;
+use crate::servers::Server;
 use crate::site::Site;
 use crate::time::{millis, pause, until};
 
@@ -46,7 +47,7 @@ fn a_progress_topic_of_millions_of_records_is_read_over_several_attempts() {
     );
     let (node, mut clouds) = started(&site, &subject.config, true);
     let last = publish_during(node.mqtt, 0, || {
-        until("rows are written", || !subject.numbers().is_empty());
+        writes(&clouds[holder(&clouds, "sink-out")]);
         clouds.iter_mut().for_each(crate::node::Node::kill);
     });
     python(&subject.server, AGE);
@@ -64,6 +65,23 @@ fn a_progress_topic_of_millions_of_records_is_read_over_several_attempts() {
 const AGE: &str = "p = k.Producer({**server, 'queue.buffering.max.messages': 0, 'delivery.report.only.error': True})
 for n in range(4_000_000): p.produce('verge_progress_out', str(n), f'out/rsu-{n % 200}/0123456789abcdef')
 assert p.flush(60) == 0";
+
+#[test]
+#[ignore = "long: make interop"]
+fn a_record_that_the_broker_rejects_holds_up_no_other() {
+    let (site, subject) = (Site::new(), sink_of(Server::apache_kafka(1).remove(0), &[]));
+    create_topic(&subject.server, "'t', 1, 1, config={'cleanup.policy': 'compact'}");
+    let (node, clouds) = started(&site, &subject.config, true);
+    let mut car = connected(&node, "car");
+    // After an accepted batch, a rejected one leaves a gap in the producer's sequence numbers.
+    send(&mut car, "up", &json!({"n": 1}));
+    subject.has_all_up_to(1);
+    for key in [json!(2), Value::Null, json!(3), json!(4)] {
+        send(&mut car, "up", &json!({ "n": key }));
+    }
+    subject.has_all_up_to(4);
+    assert_eq!(clouds[0].list("dead-letters").len(), 1);
+}
 
 #[test]
 #[ignore = "long: make interop"]

@@ -129,7 +129,8 @@ fn a_source_commits_offsets_only_after_a_node_has_the_commands() {
     while car.next().text() != "3" {}
     produce(&json!([["car", "4"]]));
     assert_eq!(car.next().text(), "4");
+    // Those beyond what it held then may wait for a further success.
     until("the refused ones are dead letters", || {
-        cloud.metric("verge_source_results_total", "rejected") > 1_400
+        cloud.metric("verge_source_results_total", "rejected") > 1_000
     });
 }

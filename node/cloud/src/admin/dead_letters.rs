@@ -16,6 +16,7 @@ use verge_service::admin::page::ApiError;
 use super::{LIMIT_MAX, Page};
 use crate::dead_letters::{self, Choice, Letter};
 use crate::replay::Replayers;
+use crate::replay::journal::Journal;
 
 /// Most letters that one request replays or discards.
 const TAKEN_MAX: usize = 10_000;
@@ -102,6 +103,10 @@ async fn take(
         }
         let how = if replays { "replayed" } else { "discarded" };
         dead_letters::settle(&it.lake, &letters, how).await.map_err(unavailable)?;
+        if let Some(sink) = destination.strip_prefix("sink:") {
+            let journal = Journal::open(&it.lake, sink).map_err(unavailable)?;
+            journal.prune(&letters.iter().map(Letter::id).collect()).await.map_err(unavailable)?;
+        }
         let left = total.saturating_sub(letters.len() as u64);
         Ok(Json(json!({"count": letters.len(), "left": left, "error": error})))
     });

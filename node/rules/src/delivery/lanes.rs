@@ -62,8 +62,11 @@ pub struct Lanes {
     outage: u32,
     /// Rows that have failed since the last success, and had not before.
     failing: BTreeSet<u64>,
-    /// Successes so far, and those of them that followed a failure of their row.
-    successes: u64,
+    /// Requests so far, and the number of the last that has succeeded. A slow answer to a request from
+    /// before a failure does not show that the destination still works.
+    requests: u64,
+    last_success: u64,
+    /// Successes that followed a failure of their row.
     recoveries: u64,
     /// Failures since the last success, and the newest row that has succeeded.
     barren: usize,
@@ -79,6 +82,8 @@ pub struct Lanes {
 struct Row {
     key: u64,
     is_in_flight: bool,
+    /// The number of its last request.
+    request: u64,
     /// Whether an attempt at it has not succeeded.
     is_suspect: bool,
     /// Whether a later row of its key has succeeded in its place.
@@ -87,9 +92,9 @@ struct Row {
     /// The part of that which the destination has asked for.
     asked_until: Millis,
     failures: u32,
-    /// Failures since another row last recovered, and the counts of [`Lanes`] at the first of them.
+    /// Failures since another row last recovered, and the requests and recoveries at the first of them.
     streak: (u32, u64, u64),
-    /// Failures that followed a success of another row, and the count of successes at the last failure.
+    /// Failures that followed a success of another row, and the count of requests at the last failure.
     alone: (u32, u64),
 }
 
@@ -173,7 +178,8 @@ impl Lanes {
                 return None;
             }
         }
-        row.is_in_flight = true;
+        self.requests += 1;
+        (row.is_in_flight, row.request) = (true, self.requests);
         self.in_flight += 1;
         Some(id)
     }
@@ -201,7 +207,8 @@ impl Lanes {
         let wait = wait.unwrap_or_default().min(WAIT_MAX);
         match outcome {
             Outcome::Delivered => {
-                (self.successes, self.newest) = (self.successes + 1, self.newest.max(id));
+                self.last_success = self.last_success.max(row.request);
+                self.newest = self.newest.max(id);
                 if std::mem::take(&mut self.barren) >= OUTAGE_ROWS {
                     // The destination works, so the rows that kept failing are judged now.
                     self.rows.values_mut().for_each(|it| it.not_before = it.asked_until);
@@ -246,12 +253,12 @@ impl Lanes {
     ) -> Option<DeadLetter<u64>> {
         let (is_up, is_first) = (self.outage == 0 && self.failing.is_empty(), row.failures == 0);
         if row.streak.0 == 0 || row.streak.2 != self.recoveries {
-            row.streak = (0, self.successes, self.recoveries);
+            row.streak = (0, self.requests, self.recoveries);
         }
         row.streak.0 += 1;
         row.alone =
-            (row.alone.0 + u32::from(!is_first && self.successes > row.alone.1), self.successes);
-        let is_bad = row.streak.0 >= ATTEMPTS && self.successes > row.streak.1
+            (row.alone.0 + u32::from(!is_first && self.last_success > row.alone.1), self.requests);
+        let is_bad = row.streak.0 >= ATTEMPTS && self.last_success > row.streak.1
             || row.alone.0 >= ATTEMPTS_MAX
             || self.condemned.get(&row.key) == Some(&cause) && id < self.newest;
         if is_up && is_bad {

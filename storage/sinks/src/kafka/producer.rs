@@ -96,35 +96,28 @@ impl Producer {
     /// Without `commits`, the transaction is aborted once the brokers have taken its records.
     pub(super) fn transact(
         &self,
-        records: Vec<Record>,
+        records: &[Record],
         commits: bool,
         end: Instant,
     ) -> Result<(), Failure> {
-        let first_error = || self.inner.context().first_error().take();
-        first_error();
-        self.inner.begin_transaction()?;
-        let sent =
-            records.into_iter().try_for_each(|Record { topic, key, value, headers, time }| {
-                let mut record = BaseRecord::<[u8], [u8]>::to(&topic).payload(&value);
-                (record.key, record.headers, record.timestamp) = (key.as_deref(), headers, time);
-                self.inner.send(record).map_err(|(error, _)| error)
-            });
-        self.flush(end)?;
-        let ended = sent.and(first_error().map_or(Ok(()), Err)).and_then(|()| match commits {
-            true => self.inner.commit_transaction(left(end)),
-            false => self.inner.abort_transaction(left(end)),
-        });
+        let mut ended = self.attempt(records, commits, end);
+        // A batch that a broker has rejected leaves a gap in the sequence numbers. This abort begins a new epoch.
+        if ended
+            .as_ref()
+            .is_err_and(|it| it.rdkafka_error_code() == Some(Code::OutOfOrderSequenceNumber))
+        {
+            self.inner.abort_transaction(left(end))?;
+            ended = self.attempt(records, commits, end);
+        }
         let Err(error) = ended else { return Ok(()) };
-        // When the coordinator refuses a partition, records are purged, and only the transaction has the cause.
-        let error = match error.rdkafka_error_code() {
-            Some(Code::PurgeQueue | Code::State) => {
-                self.inner.begin_transaction().err().unwrap_or(error)
-            }
-            Some(_) | None => error,
-        };
         let is_rejected = matches!(
             error.rdkafka_error_code(),
-            Some(Code::MessageSizeTooLarge | Code::InvalidRecord | Code::MessageBatchTooLarge)
+            Some(
+                Code::MessageSizeTooLarge
+                    | Code::InvalidRecord
+                    | Code::InvalidDifferentRecord
+                    | Code::MessageBatchTooLarge
+            )
         );
         let is_refused = matches!(
             error.rdkafka_error_code(),
@@ -142,6 +135,31 @@ impl Producer {
         // A transaction without any partition cannot be aborted, and that ends the producer.
         self.inner.abort_transaction(left(end)).map_err(|_| Failure::Broken(error.to_string()))?;
         Err(Failure::of_answer(is_rejected, error.to_string()))
+    }
+
+    fn attempt(&self, records: &[Record], commits: bool, end: Instant) -> Result<(), KafkaError> {
+        let first_error = || self.inner.context().first_error().take();
+        first_error();
+        self.inner.begin_transaction()?;
+        let sent = records.iter().try_for_each(|Record { topic, key, value, headers, time }| {
+            let mut record = BaseRecord::<[u8], [u8]>::to(topic).payload(value);
+            (record.key, record.headers, record.timestamp) =
+                (key.as_deref(), headers.clone(), *time);
+            self.inner.send(record).map_err(|(error, _)| error)
+        });
+        self.flush(end)?;
+        let ended = sent.and(first_error().map_or(Ok(()), Err)).and_then(|()| match commits {
+            true => self.inner.commit_transaction(left(end)),
+            false => self.inner.abort_transaction(left(end)),
+        });
+        let Err(error) = ended else { return Ok(()) };
+        // When the coordinator refuses a partition, records are purged, and only the transaction has the cause.
+        Err(match error.rdkafka_error_code() {
+            Some(Code::PurgeQueue | Code::State) => {
+                self.inner.begin_transaction().err().unwrap_or(error)
+            }
+            Some(_) | None => error,
+        })
     }
 
     fn exists(&self, topic: &str, end: Instant) -> Result<bool, Failure> {

@@ -51,7 +51,7 @@ impl Reader {
             )));
         }
         let marker = rand::random();
-        producer.transact(vec![record(topic, MARKER, marker)], true, end)?;
+        producer.transact(&[record(topic, MARKER, marker)], true, end)?;
         let mut partition = TopicPartitionList::new();
         partition.add_partition_offset(
             topic,

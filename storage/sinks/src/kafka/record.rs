@@ -45,7 +45,7 @@ pub(super) struct Layout {
 pub(super) enum RecordError {
     #[error("{0}")]
     Template(String),
-    #[error("the topic's name is not allowed")]
+    #[error("the topic's name is not allowed, or the row lacks a field of it")]
     Topic,
     #[error("the record is larger than message.max.bytes")]
     TooLarge,
@@ -100,7 +100,9 @@ impl Layout {
 
 fn topic_of(template: &Template, row: &Value) -> Result<Arc<str>, RecordError> {
     let topic = template.render(row)?;
-    let is_legal = (1..=TOPIC_BYTES_MAX).contains(&topic.len())
+    let is_missing = |part: &Part| matches!(part, Part::Field(it) if matches!(it.get(row), Value::Undefined | Value::Null));
+    let is_legal = !template.parts().iter().any(is_missing)
+        && (1..=TOPIC_BYTES_MAX).contains(&topic.len())
         && topic.iter().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(byte))
         && !matches!(&topic[..], b"." | b"..")
         && !topic.starts_with(PROGRESS.as_bytes());

@@ -132,3 +132,17 @@ fn a_pause_that_the_destination_asks_for_is_kept() {
     lanes.push(2, 2);
     assert_eq!((lanes.poll(Millis(5_999)), lanes.poll_timeout()), (None, Some(Millis(6_000))));
 }
+
+#[test]
+fn a_slow_answer_from_before_an_outage_makes_no_dead_letter() {
+    let mut lanes = Lanes::new(4);
+    (0..2).for_each(|id| lanes.push(id, id));
+    assert!(std::iter::from_fn(|| lanes.poll(Millis(0))).eq(0..2));
+    lanes.handle(1, (failing_if(true), None), Millis(10));
+    lanes.handle(0, (Outcome::Delivered, None), Millis(20));
+    for _ in 0..2 * ATTEMPTS_MAX {
+        let now = lanes.poll_timeout().unwrap();
+        assert_eq!(lanes.poll(now), Some(1));
+        assert_eq!(lanes.handle(1, (failing_if(true), None), now), None);
+    }
+}

@@ -1,0 +1,108 @@
+//! The writes of replays whose letters are not settled yet, as files `_replays/SINK/HASH` of the lake.
+//!
+//! Each write has a progress of its own in the sink, named by the hash of its letters' ids. After a crash
+//! or a timeout, the next replay finds those names here, however it groups the letters itself.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::TryStreamExt as _;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt as _};
+use verge_lake::delta::DeltaSink;
+use verge_lake::lake::LakeError;
+
+const DIRECTORY: &str = "_replays";
+
+pub(crate) struct Journal {
+    store: Arc<dyn ObjectStore>,
+    sink: String,
+}
+
+/// The ids of the letters of one write, a line each.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Entry(String);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JournalError {
+    #[error("{DIRECTORY}: {0}")]
+    Lake(#[from] LakeError),
+    #[error("{DIRECTORY}: {0}")]
+    Store(#[from] object_store::Error),
+}
+
+impl Entry {
+    pub(crate) fn of(ids: impl Iterator<Item = String>) -> Self {
+        Self(ids.map(|id| id + "\n").collect())
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = &str> {
+        self.0.lines()
+    }
+
+    /// FNV-1a, which is the same in every build.
+    pub(crate) fn hash(&self) -> String {
+        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+        format!("{:016x}", self.ids().flat_map(str::bytes).fold(0xcbf2_9ce4_8422_2325, mix))
+    }
+}
+
+impl Journal {
+    pub(crate) fn open(lake: &DeltaSink, sink: &str) -> Result<Self, JournalError> {
+        Ok(Self { store: lake.tables().lake().files(DIRECTORY)?, sink: sink.to_owned() })
+    }
+
+    pub(crate) async fn entries(&self) -> Result<Vec<Entry>, JournalError> {
+        let files: Vec<_> = self.store.list(Some(&self.sink.as_str().into())).try_collect().await?;
+        let mut entries = Vec::new();
+        for file in files {
+            let bytes = self.store.get(&file.location).await?.bytes().await?;
+            let entry = Entry(String::from_utf8_lossy(&bytes).into());
+            // A kill can leave a temporary file.
+            entries.extend((self.path(&entry) == file.location).then_some(entry));
+        }
+        Ok(entries)
+    }
+
+    pub(crate) async fn add(&self, entry: &Entry) -> Result<(), JournalError> {
+        Ok(self.store.put(&self.path(entry), entry.0.clone().into()).await.map(drop)?)
+    }
+
+    pub(crate) async fn remove(&self, entry: &Entry) -> Result<(), JournalError> {
+        Ok(self.store.delete(&self.path(entry)).await?)
+    }
+
+    /// Removes the entries whose letters are all settled.
+    pub(crate) async fn prune(&self, settled: &BTreeSet<String>) -> Result<(), JournalError> {
+        for entry in self.entries().await? {
+            if entry.ids().all(|id| settled.contains(id)) {
+                self.remove(&entry).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn path(&self, entry: &Entry) -> Path {
+        Path::from_iter([self.sink.as_str(), &entry.hash()])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_lake::lake::Lake;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_entry_stays_until_all_its_letters_are_settled() {
+        let dir = tempfile::tempdir().unwrap();
+        let journal =
+            Journal::open(&DeltaSink::new(Lake::Dir(dir.path().to_owned())), "out").unwrap();
+        assert_eq!(journal.entries().await.unwrap(), []);
+        let [one, two] = ["a", "a b"].map(|ids| Entry::of(ids.split(' ').map(str::to_owned)));
+        journal.add(&one).await.unwrap();
+        journal.add(&two).await.unwrap();
+        journal.prune(&["a".to_owned()].into()).await.unwrap();
+        assert_eq!(journal.entries().await.unwrap(), [two]);
+    }
+}
