@@ -8,6 +8,7 @@ explain.
 """
 
 import ast
+import fcntl
 import json
 import os
 import re
@@ -20,6 +21,7 @@ import threading
 import time
 import tomllib
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
@@ -108,14 +110,20 @@ class Cache:
     """Installed suites. Whoever installs one does it alone."""
 
     def __init__(self, path):
-        self.lock = threading.RLock()
         self.path = Path(path)
         self.path.mkdir(parents=True, exist_ok=True)
+
+    @contextmanager
+    def lock(self, name):
+        """Excludes other threads and processes: tests run several judges at once."""
+        with open(self.path / f"{name}.lock", "w") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            yield
 
     def once(self, name, make):
         """A folder that is made once; an interrupted making leaves none."""
         place = self.path / name
-        with self.lock:
+        with self.lock(name):
             if not place.exists():
                 draft = self.path / f"{name}.draft"
                 shutil.rmtree(draft, ignore_errors=True)
@@ -128,7 +136,7 @@ class Cache:
         """Python of a virtual environment, which is made in place, since it knows its own path."""
         place = self.path / name
         done = place / "installed"
-        with self.lock:
+        with self.lock(name):
             if not done.exists():
                 shutil.rmtree(place, ignore_errors=True)
                 must([sys.executable, "-m", "venv", place])
@@ -165,7 +173,7 @@ class Cache:
 
         package = self.once(f"aedes-{AEDES}-read-on", make) / "package"
         stand_in = (HERE / "aedes_stand_in.mjs").read_bytes()
-        with self.lock:
+        with self.lock("aedes"):
             place = package / "aedes.js"
             if not place.exists() or place.read_bytes() != stand_in:
                 place.write_bytes(stand_in)
