@@ -16,7 +16,7 @@ use verge_config::dataflow::SinkSection;
 use verge_connect::postgres::{Connection, Connector, marker, parameter};
 use verge_rules::delivery::Faults;
 
-use self::text::{copy_data, text_for};
+use self::text::{copy_data, mistyped, text_for};
 use crate::sink::{
     Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, Table, quoted, quoted_table,
 };
@@ -202,6 +202,10 @@ async fn copy(
     let names = values.names.iter().map(|name| quoted(name, '"')).collect::<Vec<_>>().join(", ");
     let described = transaction.prepare(&format!("SELECT {names} FROM {table} LIMIT 0")).await?;
     let types: Vec<_> = described.columns().iter().map(|it| it.type_().clone()).collect();
+    let faults = mistyped(&values, &types);
+    if !faults.is_empty() {
+        return Err(Failure::At(Faults::all(faults)));
+    }
     let data = copy_data(&values, &types);
     let mut sink = pin!(transaction.copy_in(&format!("COPY {table} ({names}) FROM STDIN")).await?);
     sink.send(Bytes::from(data)).await?;

@@ -161,15 +161,19 @@ fn cpu_of_a_row() {
 #[test]
 #[ignore = "benchmark: make bench-sinks"]
 fn one_bad_row_in_a_hundred_beside_none() {
-    let ((server, sink), mut spoilt) = (postgres(), rows());
-    spoilt[37]["n"] = "many".into();
-    let [clean, bad] =
-        [rows(), spoilt].map(|it| Pipeline::start(&this_build(), &sink).carry(&it).0);
-    assert_eq!(count(&server), 2 * (ROWS + ROWS_A_MESSAGE) - ROWS / 100);
-    println!(
-        "PostgreSQL: {bad:.0} rows/s with 1 % bad rows, {clean:.0} without, ratio {:.2}",
-        bad / clean
-    );
+    let (server, sink) = postgres();
+    let rate_of = |rows| Pipeline::start(&this_build(), &sink).carry(&rows).0;
+    let clean = rate_of(rows());
+    for (value, judge) in [("many", "sink"), ("12 or 13", "server")] {
+        let mut spoilt = rows();
+        spoilt[37]["n"] = value.into();
+        let bad = rate_of(spoilt);
+        println!(
+            "PostgreSQL: {bad:.0} rows/s with 1 % that the {judge} rejects, {clean:.0} without, ratio {:.2}",
+            bad / clean
+        );
+    }
+    assert_eq!(count(&server), 3 * (ROWS + ROWS_A_MESSAGE) - 2 * ROWS / 100);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use bytes::Bytes;
 use tokio_postgres::types::{Kind, Type};
 use verge_connect::postgres::text_of;
+use verge_rules::delivery::DeadLetter;
 use verge_rules::{Value, codec};
 
 use crate::sink::{Table, cell};
@@ -13,6 +14,33 @@ const MILLIS_PER_DAY: i128 = 86_400_000;
 
 /// The Julian day of 1970-01-01.
 const EPOCH_DAY: i128 = 2_440_588;
+
+/// The rows with a value that a number column cannot take. The server names only one such row in a transaction.
+pub(super) fn mistyped(values: &Table<'_>, types: &[Type]) -> Vec<DeadLetter<usize>> {
+    let faults = values.rows().enumerate().filter_map(|(at, row)| {
+        let column = row.iter().zip(types).position(|(value, of)| is_mistyped(value, of))?;
+        let (of, name) = (&types[column], &values.names[column]);
+        Some((at, format!("invalid input syntax for type {of} in the column {name}")))
+    });
+    faults.collect()
+}
+
+/// Only what every version of PostgreSQL refuses; the server judges the rest.
+fn is_mistyped(value: &Value, of: &Type) -> bool {
+    let is_integer = matches!(*of, Type::INT2 | Type::INT4 | Type::INT8);
+    if !is_integer && !matches!(*of, Type::FLOAT4 | Type::FLOAT8 | Type::NUMERIC) {
+        return false;
+    }
+    let is_special = |it: &[u8]| it.eq_ignore_ascii_case(b"nan") || it.eq_ignore_ascii_case(b"inf");
+    match value {
+        Value::Undefined | Value::Null | Value::Int(_) => false,
+        Value::Float(number) => is_integer && number.fract() != 0.0,
+        Value::Str(text) => {
+            !text.iter().any(u8::is_ascii_digit) && !text.windows(3).any(is_special)
+        }
+        Value::Bool(_) | Value::Array(_) | Value::Map(_) => true,
+    }
+}
 
 /// Rows in COPY's text format.
 pub(super) fn copy_data(values: &Table<'_>, types: &[Type]) -> Vec<u8> {
@@ -103,6 +131,19 @@ fn moment(millis: i128) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_what_no_server_reads_as_a_number_is_mistyped() {
+        let refuses = |json: &str, of| is_mistyped(&codec::from_json(json.as_bytes()).unwrap(), of);
+        for json in [r#""n/a""#, r#""""#, "true", "[1]", "{}"] {
+            assert!(refuses(json, &Type::INT4) && refuses(json, &Type::NUMERIC), "{json}");
+            assert!(!refuses(json, &Type::TEXT), "{json}");
+        }
+        for json in ["null", "7", "7.0", r#"" 1e3""#, r#""0xFF""#, r#""NaN""#, r#""-Infinity""#] {
+            assert!(!refuses(json, &Type::INT8) && !refuses(json, &Type::FLOAT8), "{json}");
+        }
+        assert!(refuses("0.5", &Type::INT2) && !refuses("0.5", &Type::FLOAT4));
+    }
 
     #[test]
     fn times_arrays_and_json_are_written_for_their_types() {
