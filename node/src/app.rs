@@ -229,6 +229,11 @@ impl Node {
             })
             .collect();
         let now = clock.now();
+        let policy = Arc::new(access.policy());
+        for shard in &mut shards {
+            // Not by its mailbox, so that no client and no stored Will can come before it.
+            shard.handle_mail(Mail::Policy(Arc::clone(&policy)), now);
+        }
         for session in restored.sessions {
             shards[usize::from(session.shard(count).0)].restore(session, now);
         }
@@ -238,10 +243,7 @@ impl Node {
                 tracing::error!(%error, "a delayed message was skipped");
             }
         }
-        let policy = Arc::new(access.policy());
         for shard in &mut shards {
-            // Not by its mailbox, so that no client can come before it.
-            shard.handle_mail(Mail::Policy(Arc::clone(&policy)), now);
             shard.start(now);
         }
 

@@ -157,3 +157,35 @@ fn a_node_that_is_drained_leaves_no_will_of_a_client_that_found_another() {
     });
     assert_eq!(inherited(&mut heir, 0), Vec::<String>::new());
 }
+
+#[test]
+fn security_a_ban_of_an_unverified_name_stops_a_will_that_another_node_publishes_or_that_is_delayed()
+ {
+    let site = Site::new();
+    let settings = ["settings.issuers=region"];
+    let region = site.mesh_node("region", "regional", &[]).with(settings).started();
+    let mut a = site.mesh_node("a", "rsu", &[&region]).with(settings).started();
+    let b = site.mesh_node("b", "regional", &[&region]).with(settings).started();
+    linked(&[&a, &b, &region]);
+    let mut heir = Client::v5("heir");
+    heir.connect(region.mqtt);
+    heir.subscribe("wills/#", QoS::AtLeastOnce);
+    // The banned client's Wills are due first.
+    let _connected = [("car", 0), ("van", 3)].map(|(name, secs)| {
+        let mut here = mortal(&format!("here-{secs}"), 0).with_user(name, "any");
+        here.testament.as_mut().unwrap().topic = format!("$delayed/{}/wills/{name}", 5 + secs);
+        here.connect(region.mqtt);
+        here.vanish();
+        let mut there = mortal(&format!("there-{secs}"), secs).with_user(name, "any");
+        there.connect(a.mqtt);
+        there
+    });
+    crate::time::until("the Wills wait", || {
+        region.metric("verge_mesh_wills_kept", "") == 2 && region.list("delayed").len() == 2
+    });
+    a.kill();
+    region.ctl(["ban", "username", "car"]);
+    let mut topics = [heir.next().topic, heir.next().topic];
+    topics.sort();
+    assert_eq!(topics, ["wills/there-3", "wills/van"]);
+}

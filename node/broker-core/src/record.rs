@@ -133,11 +133,18 @@ pub fn will_to_record(will: &Will) -> WillRecord {
 /// # Errors
 /// A record that is not a Will.
 pub fn will_from_record(record: &WillRecord) -> Result<Will, BadRecord> {
+    will_and_origin_from_record(record).map(|(will, _)| will)
+}
+
+/// The Will of a record, and the bytes that follow its id.
+pub(crate) fn will_and_origin_from_record(record: &WillRecord) -> Result<(Will, &[u8]), BadRecord> {
     const NAME: &str = "will";
-    let (extras, name): (WillExtras, &[u8]) =
+    const NO_ID: &[u8; MessageId::BYTES] = &[0; MessageId::BYTES];
+    let (extras, rest): (WillExtras, &[u8]) =
         postcard::take_from_bytes(&record.properties).map_err(|error| bad(NAME, error))?;
-    Ok(Will {
-        id: name.try_into().ok().map(MessageId::from_bytes),
+    let (id, origin) = rest.split_first_chunk().unwrap_or((NO_ID, &[]));
+    let will = Will {
+        id: (id != NO_ID).then(|| MessageId::from_bytes(*id)),
         topic: TopicName::parse(&record.topic).map_err(|error| bad(NAME, error))?,
         payload: record.payload.clone(),
         qos: qos(NAME, record.qos)?,
@@ -145,7 +152,8 @@ pub fn will_from_record(record: &WillRecord) -> Result<Will, BadRecord> {
         delay_secs: record.delay_secs,
         message_expiry_secs: extras.message_expiry_secs,
         properties: extras.properties,
-    })
+    };
+    Ok((will, origin))
 }
 
 /// Set beside Retain Handling in what is stored and replicated of a subscription that was made on a

@@ -163,16 +163,17 @@ impl Authorizer {
         std::mem::take(&mut self.denied)
     }
 
-    /// What later bans can name of a connection; `None` where there are no bans.
+    /// What later bans can name of a connection; nothing where there can be no bans.
     #[cold]
-    pub(in crate::shard) fn origin(&self, conn: Option<&Conn>) -> Option<Origin> {
-        self.client(conn?).filter(|_| self.has_policy()).as_ref().map(Origin::of)
+    pub(in crate::shard) fn origin(&self, conn: Option<&Conn>) -> Origin {
+        let client = conn.filter(|_| self.has_policy()).and_then(|conn| self.client(conn));
+        client.as_ref().map(Origin::of).unwrap_or_default()
     }
 
     /// Whether the author of a Will or a delayed message is banned by now, which is counted.
     pub(in crate::shard) fn bans(
         &self,
-        (author, origin): (&str, Option<&Origin>),
+        (author, origin): (&str, &Origin),
         topic: &str,
         realms: &Realms,
         now: Now,
@@ -181,7 +182,7 @@ impl Authorizer {
         let topic = if realms.has_older_sessions() { topic } else { "" };
         let is_banned = self.has_policy()
             && (self.policy.directory.bans_author(author, topic, now.wall.0)
-                || origin.is_some_and(|it| it.is_banned(&self.policy, now)));
+                || origin.is_banned(Principal::of_author(author).0, &self.policy, now));
         if is_banned {
             self.count_denial(Action::Publish);
             let client_id = logged(Principal::of_author(author).0);

@@ -1,7 +1,6 @@
-//! What bans can name of the connection that left a Will or a delayed message.
+//! What bans can name of the connection that left a Will or a delayed message, besides its ClientId.
 //!
-//! Such a message records only its ClientId and principal. The rest is a row of its own in `meta`, as
-//! JSON.
+//! A Will carries it in its record. A delayed message has it as a row of its own in `meta`.
 
 use std::net::IpAddr;
 
@@ -11,86 +10,87 @@ use verge_model::{MessageId, Now};
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, Op, Store};
 
-use crate::shard::api::SessionNo;
+/// [`Facts`] in postcard's encoding. It is empty for a message from an earlier release.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(in crate::shard) struct Origin(Box<[u8]>);
 
-/// The facts of one connection.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::shard) struct Origin {
-    client_id: String,
-    username: Option<String>,
-    realm: Option<String>,
+#[derive(Serialize, Deserialize)]
+struct Facts<'a> {
+    username: Option<&'a str>,
+    realm: Option<&'a str>,
     address: IpAddr,
     behind_proxy: bool,
-    common_name: Option<String>,
+    common_name: Option<&'a str>,
     fingerprint: Option<[u8; 32]>,
-}
-
-/// The message that a row belongs to.
-#[derive(Debug, Clone, Copy)]
-pub(in crate::shard) enum OriginKey {
-    /// The session's last Will with a Will Delay Interval.
-    Will(SessionNo),
-    Delayed(MessageId),
 }
 
 impl Origin {
     pub(in crate::shard) fn of(client: &Client<'_>) -> Self {
         let certificate = client.login.certificate.as_ref();
-        Self {
-            client_id: client.client_id.to_owned(),
-            username: client.username.map(str::to_owned),
-            realm: client.login.context().realm.as_deref().map(str::to_owned),
+        let facts = Facts {
+            username: client.username,
+            realm: client.login.context().realm.as_deref(),
             address: client.peer.ip(),
             behind_proxy: client.login.behind_proxy,
-            common_name: certificate.and_then(|it| it.common_name.as_deref()).map(str::to_owned),
+            common_name: certificate.and_then(|it| it.common_name.as_deref()),
             fingerprint: certificate.and_then(|it| it.fingerprint),
-        }
+        };
+        Self(postcard::to_stdvec(&facts).expect("postcard encodes every field").into())
     }
 
-    pub(super) fn is_banned(&self, policy: &Policy, now: Now) -> bool {
+    pub(in crate::shard) fn from_bytes(bytes: &[u8]) -> Self {
+        Self(bytes.into())
+    }
+
+    pub(in crate::shard) fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub(super) fn is_banned(&self, client_id: &str, policy: &Policy, now: Now) -> bool {
+        let Ok(facts) = postcard::from_bytes::<Facts<'_>>(&self.0) else { return false };
         let certificate = Certificate {
-            common_name: self.common_name.as_deref().map(Into::into),
-            fingerprint: self.fingerprint,
+            common_name: facts.common_name.map(Into::into),
+            fingerprint: facts.fingerprint,
             ..Certificate::default()
         };
         let mut login = Login {
             certificate: Some(certificate),
-            behind_proxy: self.behind_proxy,
+            behind_proxy: facts.behind_proxy,
             ..Login::default()
         };
-        login.change_context(|context| context.realm = self.realm.as_deref().map(Into::into));
+        login.change_context(|context| context.realm = facts.realm.map(Into::into));
         let client = Client {
-            client_id: &self.client_id,
-            username: self.username.as_deref(),
-            peer: (self.address, 0).into(),
+            client_id,
+            username: facts.username,
+            peer: (facts.address, 0).into(),
             listener: "",
             login: &login,
         };
         policy.directory.ban_of(&client, now.wall.0).is_some()
     }
+
+    /// Stores it for a delayed message.
+    pub(in crate::shard) fn put(&self, message: MessageId, batch: &mut Batch) {
+        if !self.0.is_empty() {
+            let value = self.0.to_vec().into();
+            batch.push(Op::Put { family: Family::Meta, key: key_of(message), value });
+        }
+    }
+
+    pub(in crate::shard) fn delete(&self, message: MessageId, batch: &mut Batch) {
+        if !self.0.is_empty() {
+            batch.push(Op::Delete { family: Family::Meta, key: key_of(message) });
+        }
+    }
+
+    pub(in crate::shard) fn load(message: MessageId, store: &dyn Store) -> Self {
+        let row = store.get(Family::Meta, &key_of(message)).ok().flatten();
+        row.map(|it| Self::from_bytes(&it)).unwrap_or_default()
+    }
 }
 
-impl OriginKey {
-    pub(in crate::shard) fn put(self, origin: &Origin, batch: &mut Batch) {
-        let value = serde_json::to_vec(origin).expect("it has no map").into();
-        batch.push(Op::Put { family: Family::Meta, key: self.encode(), value });
-    }
-
-    pub(in crate::shard) fn delete(self, batch: &mut Batch) {
-        batch.push(Op::Delete { family: Family::Meta, key: self.encode() });
-    }
-
-    /// `None` for a message that an earlier release stored.
-    pub(in crate::shard) fn load(self, store: &dyn Store) -> Option<Origin> {
-        serde_json::from_slice(&store.get(Family::Meta, &self.encode()).ok()??).ok()
-    }
-
-    fn encode(self) -> KeyBuf {
-        KeyBuf::from_slice(&match self {
-            Self::Will(no) => [&b"origin/will/"[..], &no.0.to_be_bytes()].concat(),
-            Self::Delayed(id) => [&b"origin/delayed/"[..], &id.to_bytes()].concat(),
-        })
-    }
+fn key_of(message: MessageId) -> KeyBuf {
+    KeyBuf::from_slice(&[&b"origin/delayed/"[..], &message.to_bytes()].concat())
 }
 
 #[cfg(test)]
@@ -111,10 +111,10 @@ mod tests {
             login: Login::none(),
         };
         let (origin, mut batch) = (Origin::of(&client), Batch::new());
-        let keys = [1, 2].map(|no| OriginKey::Will(SessionNo(no)));
-        keys.iter().for_each(|key| key.put(&origin, &mut batch));
-        keys[1].delete(&mut batch);
+        let ids = [1, 2].map(|byte| MessageId::from_bytes([byte; MessageId::BYTES]));
+        ids.iter().for_each(|id| origin.put(*id, &mut batch));
+        origin.delete(ids[1], &mut batch);
         store.commit(&[batch], false).unwrap();
-        assert_eq!(keys.map(|key| key.load(&store)), [Some(origin), None]);
+        assert_eq!(ids.map(|id| Origin::load(id, &store)), [origin, Origin::default()]);
     }
 }

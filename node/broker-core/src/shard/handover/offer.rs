@@ -23,10 +23,10 @@ use verge_mesh_proto::handover::{Body, HandoverFrame, Offer, Refusal, SealedHead
 use verge_model::{Claim, ClientKey, Millis, NodeKey, Now, UnixMillis};
 
 use crate::places::Next;
-use crate::record::will_from_record;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::handover::state::{Fragment, Pace};
 use crate::shard::session::connect::PendingConnect;
+use crate::shard::session::will::SessionWill;
 use crate::shard::{Lookup, Shard, Timer};
 
 /// Sessions that are offered at once: half of what a roadside unit takes.
@@ -230,7 +230,7 @@ impl Shard {
             return;
         }
         let Some(will) = &header.will else { return };
-        match will_from_record(will) {
+        match SessionWill::from_record(will) {
             Ok(will) => {
                 let delay = will.delay_secs.min(session.expiry_secs.unwrap_or(u32::MAX));
                 let wait = Duration::from_secs(u64::from(delay)).max(ARRIVAL);

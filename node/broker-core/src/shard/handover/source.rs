@@ -229,7 +229,7 @@ impl Shard {
             was_served && reference.is_none() && self.config.terms.publishes_will_on_takeover();
         if let Some(will) = session.will.take_if(|will| is_due && will.delay_secs == 0) {
             let publisher = session.client.author();
-            self.publish_will((publisher, None), &will, now);
+            self.publish_will(publisher, &will, now);
         }
     }
 
@@ -264,7 +264,8 @@ impl Shard {
         }
         let earlier = sealed.earlier.filter(|it| it.node != claim.node);
         session.moving.change().reminder = Some((now.mono + REMINDER_FIRST, REMINDER_FIRST));
-        let header = Body::Sealed(Box::new(header_of(session)));
+        let header =
+            Body::Sealed(Box::new(header_of(session, self.shared.realms.has_older_nodes())));
         self.turn.put_session(session);
         self.turn.change_owner();
         self.tell_trail(no, &client, from);
@@ -544,7 +545,8 @@ impl Shard {
     }
 }
 
-fn header_of(session: &mut Session) -> SealedHeader {
+/// Older nodes would lose the id of a Will that has its origin.
+fn header_of(session: &mut Session, has_older_nodes: bool) -> SealedHeader {
     session.say_all();
     let end = session.outbound.last_order().map(cursor_of).unwrap_or_default();
     SealedHeader {
@@ -553,7 +555,10 @@ fn header_of(session: &mut Session) -> SealedHeader {
         entries: session.outbound.len() as u64,
         received: if Mutation::ReceivedIdsStay.is_on() { Vec::new() } else { received_of(session) },
         settled: if Mutation::DoneMarksStay.is_on() { Vec::new() } else { session.over() },
-        will: session.will.as_deref().map(will_to_record),
+        will: session
+            .will
+            .as_deref()
+            .map(|it| if has_older_nodes { will_to_record(it) } else { it.to_record() }),
         session_expiry_secs: session.expiry_secs,
         subscriptions: session.encoded_entry(),
         open_fragments: session.moving.listed().map(|(log, _)| *log).collect(),

@@ -28,7 +28,7 @@ use verge_storage::{Key as _, KeyRange, Store, StoreError, StoreRows};
 use crate::debts;
 use crate::ledger::{Opened, Settled};
 use crate::parked::Counted;
-use crate::record::{queue_bytes_of, subscription_from_record, will_from_record};
+use crate::record::{queue_bytes_of, subscription_from_record};
 use crate::shard::Shard;
 use crate::shard::api::{SessionNo, ShardIndex};
 use crate::shard::handover::reorder::is_in_line;
@@ -42,6 +42,7 @@ use crate::shard::queue::cleanup::delete_row;
 use crate::shard::queue::paging::{Unreadable, stored_entry};
 use crate::shard::registry::update::Replica;
 use crate::shard::session::records::Stored;
+use crate::shard::session::will::SessionWill;
 use crate::shard::session::{Ownership, Sealed, Session};
 use crate::shard::turn::deadline::Due;
 
@@ -412,7 +413,7 @@ impl Shard {
             record.protocol_version,
             &self.config,
         );
-        session.will = record.will.as_ref().and_then(|will| match will_from_record(will) {
+        session.will = record.will.as_ref().and_then(|will| match SessionWill::from_record(will) {
             Ok(will) => Some(Box::new(will)),
             Err(error) => {
                 tracing::error!(%error, "a stored Will was skipped");

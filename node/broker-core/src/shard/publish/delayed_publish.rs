@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use verge_model::Now;
 use verge_mqtt_proto::message::Message;
-use verge_mqtt_proto::session::Will;
 use verge_mqtt_proto::{InboundPublish, KeptProperties, QoS, ReasonCode};
 
 use crate::extension::counts::Counted;
@@ -16,11 +15,12 @@ use crate::planner::Plan;
 use crate::realms::Charge;
 use crate::record::BadRecord;
 use crate::shard::Shard;
-use crate::shard::access::origin::OriginKey;
+use crate::shard::access::origin::Origin;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::publish::Source;
 use crate::shard::publish::delayed::{Delayed, DelayedMessage, RestoredDelayed};
+use crate::shard::session::will::SessionWill;
 use crate::shard::turn::Effect;
 
 impl Shard {
@@ -63,8 +63,8 @@ impl Shard {
         let properties = publish.properties.as_deref();
         let expiry = properties.and_then(|properties| properties.message_expiry_interval);
         let promise = rules.promise.or(self.conns.get(&via.conn).map(|conn| conn.listener.promise));
-        let Some(stored) = self.take_later((message, Some(via.conn)), expiry, later.delay, now)
-        else {
+        let from = (self.authz.origin(self.conns.get(&via.conn)), Some(via.conn));
+        let Some(stored) = self.take_later(message, from, expiry, later.delay, now) else {
             return self.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now);
         };
         if let Some(promise) = promise.filter(|_| stored) {
@@ -78,7 +78,7 @@ impl Shard {
     pub(super) fn publish_will_later(
         &mut self,
         publisher: Arc<str>,
-        will: &Will,
+        will: &SessionWill,
         later: DelayedTopic,
         now: Now,
     ) {
@@ -95,8 +95,8 @@ impl Shard {
             payload: will.payload.clone(),
             row: None,
         };
-        if self.take_later((message, None), will.message_expiry_secs, later.delay, now)
-            == Some(true)
+        let from = (will.origin.clone(), None);
+        if self.take_later(message, from, will.message_expiry_secs, later.delay, now) == Some(true)
         {
             self.turn.promise(self.storage_promise());
         }
@@ -105,13 +105,13 @@ impl Shard {
     /// Stores or schedules a message. Returns whether it has a row, or `None` if there is no room.
     fn take_later(
         &mut self,
-        (message, from): (Message, Option<ConnId>),
+        message: Message,
+        (origin, from): (Origin, Option<ConnId>),
         expiry_secs: Option<u32>,
         delay: Duration,
         now: Now,
     ) -> Option<bool> {
         let conn = from.and_then(|id| self.conns.get(&id));
-        let origin = self.authz.origin(conn).map(Box::new);
         let usage = conn.and_then(|conn| conn.usage().cloned());
         let usage = usage.or_else(|| self.shared.realms.usage_of_author(&message.publisher));
         // A PUBLISH that can be refused has passed this check already.
@@ -126,9 +126,7 @@ impl Shard {
         delayed.origin = origin;
         let stored = delayed.stored;
         if stored {
-            if let Some(origin) = &delayed.origin {
-                OriginKey::Delayed(delayed.message.id).put(origin, &mut self.turn.batch);
-            }
+            delayed.origin.put(delayed.message.id, &mut self.turn.batch);
             self.turn.batch.put(&delayed.key(), &delayed.record());
             self.turn.when_durable(Effect::Waits(Box::new(delayed)));
         } else {
@@ -163,7 +161,7 @@ impl Shard {
             row: None,
         });
         let (plan, republished) = match self.authz.bans(
-            (&message.publisher, delayed.origin.as_deref()),
+            (&message.publisher, &delayed.origin),
             message.topic.as_str(),
             &self.shared.realms,
             now,
@@ -173,9 +171,7 @@ impl Shard {
         };
         if delayed.stored {
             self.turn.batch.delete(&delayed.key());
-            if delayed.origin.is_some() {
-                OriginKey::Delayed(message.id).delete(&mut self.turn.batch);
-            }
+            delayed.origin.delete(message.id, &mut self.turn.batch);
         }
         if delayed.stored || plan.stored {
             self.turn.promise(rules.promise.unwrap_or(self.config.promise));

@@ -38,7 +38,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use verge_model::{Extent, Mutation, Now, UnixMillis, client_id_of};
 use verge_mqtt_proto::message::Message;
-use verge_mqtt_proto::session::{Receipt, Will};
+use verge_mqtt_proto::session::Receipt;
 use verge_mqtt_proto::{
     AckKind, InboundPublish, KeptProperties, PacketId, QoS, ReasonCode, TopicName,
 };
@@ -48,10 +48,10 @@ use crate::planner::Plan;
 use crate::rules::Interest;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
-use crate::shard::access::origin::OriginKey;
 use crate::shard::access::resolve_topic::Named;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::streams::api::Via;
+use crate::shard::session::will::SessionWill;
 use crate::shard::turn::Effect;
 use crate::shard::turn::publish_order::Behind;
 use crate::topic_policy::Scope;
@@ -393,18 +393,16 @@ impl Shard {
         self.accept(Plan::default(), Source::Asks(via, kind, packet_id, reason), false, now);
     }
 
-    /// Publishes a Will, or a message of the node itself. `of` is its session, if that is here.
+    /// Publishes a Will, unless its author is banned.
     pub(in crate::shard) fn publish_will(
         &mut self,
-        (publisher, of): (Arc<str>, Option<SessionNo>),
-        will: &Will,
+        publisher: Arc<str>,
+        will: &SessionWill,
         now: Now,
     ) {
-        let waited = of.filter(|_| will.delay_secs > 0 && self.authz.has_policy());
-        let origin = waited.and_then(|no| OriginKey::Will(no).load(self.shared.store()));
         if !self.is_first(will, now)
             || self.authz.bans(
-                (&publisher, origin.as_ref()),
+                (&publisher, &will.origin),
                 will.topic.as_str(),
                 &self.shared.realms,
                 now,

@@ -11,10 +11,10 @@ use verge_mqtt_proto::ReasonCode;
 use verge_mqtt_proto::session::Will;
 
 use crate::ledger::Settled;
-use crate::record::{will_from_record, will_to_record};
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Output, SessionNo};
 use crate::shard::session::Session;
+use crate::shard::session::will::SessionWill;
 use crate::shard::turn::Effect;
 use crate::shard::turn::deadline::Due;
 
@@ -171,8 +171,8 @@ impl Shard {
         if self.is_with_us(client) {
             return self.close_if_published(client, kept.id, now);
         }
-        let will = match will_from_record(&kept.will) {
-            Ok(will) => Will { id: Some(kept.id), ..will },
+        let will = match SessionWill::from_record(&kept.will) {
+            Ok(will) => SessionWill { message: Will { id: Some(kept.id), ..will.message }, ..will },
             Err(error) => return tracing::warn!(%error, "a Will of a dead node was not read"),
         };
         // If this node recovered the Will, its row goes in the batch that publishes it.
@@ -185,7 +185,7 @@ impl Shard {
             return;
         }
         tracing::debug!(client_id = &*client.client_id, "the Will of a client of a dead node");
-        self.publish_will((client.author(), None), &will, now);
+        self.publish_will(client.author(), &will, now);
         self.turn.when_durable(Effect::WillPublished(kept.id));
     }
 
@@ -219,6 +219,6 @@ fn kept_will(session: &Session) -> Option<Box<KeptWill>> {
         id: will.id?,
         claim: session.claim,
         delay_secs: will.delay_secs.min(session.expiry_secs.unwrap_or(u32::MAX)),
-        will: will_to_record(will),
+        will: will.to_record(),
     }))
 }

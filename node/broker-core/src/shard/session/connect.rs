@@ -31,7 +31,6 @@ use verge_storage::StoreError;
 use crate::parked::Counted;
 use crate::shard::access::authenticate::Authentication;
 use crate::shard::access::authorize::logged;
-use crate::shard::access::origin::OriginKey;
 use crate::shard::access::publish_limits::Meter;
 use crate::shard::access::session_key::note_realm;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo, Side};
@@ -41,6 +40,7 @@ use crate::shard::registry::roaming_token;
 use crate::shard::registry::unreachable::WITHOUT_OWNER;
 use crate::shard::registry::update::Replica;
 use crate::shard::session::Session;
+use crate::shard::session::will::SessionWill;
 use crate::shard::turn::Effect;
 use crate::shard::turn::deadline::{Due, Moment};
 use crate::shard::{Lookup, Shard};
@@ -433,21 +433,16 @@ impl Shard {
         let was_durable = session.is_durable();
         session.expiry_secs = pending.expiry_secs;
         session.protocol_version = pending.version;
-        session.will = pending.will;
-        if let Some(will) = session.will.as_mut().filter(|_| self.config.mesh) {
-            will.id = Some(self.shared.next_will_id());
-        }
+        session.will = pending.will.map(|will| {
+            let id = self.config.mesh.then(|| self.shared.next_will_id());
+            let origin = self.authz.origin(self.conns.get(&pending.conn));
+            Box::new(SessionWill { message: Will { id, ..*will }, origin })
+        });
         session.will_due = Due::NEVER;
         session.disconnected_at = Moment::NONE;
         session.expires_due = Due::NEVER;
         session.conn = Some(pending.conn);
         let durable = session.is_durable();
-        if durable
-            && session.will.as_ref().is_some_and(|will| will.delay_secs > 0)
-            && let Some(origin) = self.authz.origin(self.conns.get(&pending.conn))
-        {
-            OriginKey::Will(no).put(&origin, &mut self.turn.batch);
-        }
         if durable && self.config.mesh && session.entry.is_none() {
             let mut entry = RegistryEntry::new(session.claim, false);
             session.note_subscriptions(&mut entry);

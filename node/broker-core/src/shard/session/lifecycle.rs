@@ -9,7 +9,6 @@ use verge_storage::Promise;
 
 use crate::debts;
 use crate::ledger::Settled;
-use crate::shard::access::origin::OriginKey;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::connection::Phase;
 use crate::shard::queue::cleanup::Cleanup;
@@ -110,7 +109,7 @@ impl Shard {
                 }
                 Some(will) => {
                     let publisher = session.client.author();
-                    self.publish_will((publisher, None), &will, now);
+                    self.publish_will(publisher, &will, now);
                 }
                 None => {}
             }
@@ -161,7 +160,7 @@ impl Shard {
         let publisher = session.client.author();
         // The record without the Will and the published message are durable together.
         self.turn.put_session(session);
-        self.publish_will((publisher, Some(no)), &will, now);
+        self.publish_will(publisher, &will, now);
     }
 
     /// Ends a session: nothing of it remains, and every debt is settled.
@@ -182,7 +181,7 @@ impl Shard {
             // "when the Session ends" (3.1.3.2.2): a delayed Will is not lost with its session.
             if session.will_due.at().is_some() {
                 let publisher = session.client.author();
-                self.publish_will((publisher, Some(no)), &will, now);
+                self.publish_will(publisher, &will, now);
             }
         }
         for (class, count) in session.outbound.away() {
@@ -206,9 +205,6 @@ impl Shard {
         session.delete(&mut self.turn.batch);
         self.will_over(no, session.client.clone());
         if session.stored.header {
-            if self.authz.has_policy() {
-                OriginKey::Will(no).delete(&mut self.turn.batch);
-            }
             self.forget_copied(&session.client, session.claim);
             if is_long {
                 self.parking.note_gone(no);

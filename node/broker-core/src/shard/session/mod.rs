@@ -15,6 +15,7 @@
 //! | `index` | finds a session by client |
 //! | `subscriptions` | a session's subscriptions, by filter |
 //! | `outbound` | a session's pending deliveries |
+//! | `will` | a session's Will, and what bans can name of its author |
 //! | `records` | the header, client and timer rows |
 
 mod abandoned;
@@ -25,6 +26,7 @@ pub(super) mod outbound;
 pub(super) mod records;
 mod subscriptions;
 pub(super) mod takeover;
+pub(super) mod will;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -35,14 +37,13 @@ use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::handover::Cursor;
 use verge_model::{Claim, ClientKey, MessageId, Millis, Mutation, Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
-use verge_mqtt_proto::session::{Hold, Inbound, OrderKey, OutboundLimits, StreamTag, Will};
+use verge_mqtt_proto::session::{Hold, Inbound, OrderKey, OutboundLimits, StreamTag};
 use verge_mqtt_proto::topic::share::SHARE_PREFIX;
 use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::Batch;
 use verge_storage::key::LANE_IMPORTED;
 use verge_storage::record::{FragmentRecord, SessionRecord, SessionState};
 
-use crate::record::will_to_record;
 use crate::shard::api::{ConnId, SessionNo, ShardConfig};
 use crate::shard::connection::streams::session::SessionStreams;
 use crate::shard::handover::state::{Fragment, Moving};
@@ -52,6 +53,7 @@ use crate::shard::session::connect::PendingConnect;
 use crate::shard::session::outbound::Owed;
 use crate::shard::session::records::Stored;
 use crate::shard::session::subscriptions::Subscriptions;
+use crate::shard::session::will::SessionWill;
 use crate::shard::turn::deadline::{Due, Moment};
 use crate::shared::NodeShared;
 use crate::spread::Numbered;
@@ -110,7 +112,7 @@ pub(crate) struct Session {
     pub(crate) conn: Option<ConnId>,
     /// A connection that waits for an earlier owner's answer.
     pub(crate) pending: Option<Box<PendingConnect>>,
-    pub(crate) will: Option<Box<Will>>,
+    pub(in crate::shard) will: Option<Box<SessionWill>>,
     /// When the Will is published, unless the client is back before.
     pub(crate) will_due: Due,
     pub(crate) disconnected_at: Moment,
@@ -248,7 +250,7 @@ impl Session {
             claim: self.claim,
             session_expiry_secs: self.expiry_secs,
             protocol_version: self.protocol_version,
-            will: self.will.as_deref().map(will_to_record),
+            will: self.will.as_deref().map(SessionWill::to_record),
             disconnected_at: self.disconnected_at.at(),
             state,
             open_fragments: logs.map(|(claim, log)| fragment(claim, log)).collect(),
