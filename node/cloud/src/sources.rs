@@ -4,18 +4,17 @@
 //! permissions apply to it. It commits an offset only after the PUBACK of its message, or
 //! once the record is a dead letter. Processes share a source by its consumer group.
 
+mod consumer;
 mod offsets;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _};
-use rdkafka::consumer::{CommitMode, Consumer as _, StreamConsumer};
+use rdkafka::consumer::Consumer as _;
 use rdkafka::error::KafkaError;
-use rdkafka::message::{BorrowedMessage, Headers as _};
-use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
+use rdkafka::{ClientConfig, Message as _};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -24,17 +23,17 @@ use verge_config::dataflow::SourceSection;
 use verge_connect::kafka::{client_config, reach};
 use verge_connect::web::blocking;
 use verge_lake::delta::DeltaSink;
-use verge_model::{NodeId, UnixMillis};
+use verge_model::NodeId;
 use verge_rules::delivery::{Reading, pause_after};
-use verge_rules::{Map, Value};
-use verge_runtime::clock::{instant, wall};
+use verge_runtime::clock::instant;
 use verge_runtime::files::Secret;
 use verge_runtime::stall::Stall;
 use verge_runtime::supervise::supervise;
 use verge_service::admin::metrics::family;
 use verge_service::bridge::{Bridge, Exchange, Report};
 
-use self::offsets::{Offsets, Positions, Taken};
+use self::consumer::{Consumer, Revocation, seek, store};
+use self::offsets::{Offsets, Taken};
 use crate::admin::SourceViews;
 use crate::dead_letters::{self, Letter};
 use crate::replay::{REPLAY_TIME, Replayers, Request};
@@ -165,9 +164,10 @@ impl Source {
         if options.get("group.protocol").is_none_or(|it| it == "classic") {
             options.entry("session.timeout.ms".to_owned()).or_insert("10000".to_owned());
         }
-        for name in ["enable.auto.commit", "enable.auto.offset.store"] {
-            options.insert(name.to_owned(), "false".to_owned());
-        }
+        // librdkafka commits the offsets that the source has stored, also before it gives up a partition.
+        options.entry("auto.commit.interval.ms".to_owned()).or_insert("100".to_owned());
+        options.insert("enable.auto.commit".to_owned(), "true".to_owned());
+        options.insert("enable.auto.offset.store".to_owned(), "false".to_owned());
         let client = client_config(&section.brokers, account, section.ca_file.as_deref(), &options);
         let mut bridges = config.bridges.iter().enumerate();
         let (index, bridge) =
@@ -214,22 +214,25 @@ impl Source {
         mut stop: watch::Receiver<bool>,
     ) -> Result<(), String> {
         let failed = |error: KafkaError| error.to_string();
-        let consumer: StreamConsumer = self.client.create().map_err(failed)?;
+        let consumer: Consumer =
+            self.client.create_with_context(Revocation::default()).map_err(failed)?;
         let topics: Vec<&str> = self.section.topics.iter().map(String::as_str).collect();
         consumer.subscribe(&topics).map_err(failed)?;
         let mut records = consumer.stream();
-        let mut exchange = Exchange::of_source(Arc::clone(&self.bridge), &self.section.name);
+        let new_exchange = || Exchange::of_source(Arc::clone(&self.bridge), &self.section.name);
+        let mut exchange = new_exchange();
         let (mut taken, mut last, log_id) = (Offsets::default(), 0, rand::random());
         let (mut letters, mut store_at) = (Vec::<Letter>::new(), Instant::now());
         loop {
             let mut reports = Vec::new();
-            let reading = exchange.reading();
-            let is_ahead = reading == Reading::Ahead;
+            let (reading, mut batch) = (exchange.reading(), Vec::new());
+            let mut is_ahead = reading == Reading::Ahead;
             if !is_ahead {
                 seek(&consumer, taken.rewind()).map_err(failed)?;
             }
             let takes =
                 reading != Reading::Paused && (exchange.is_connected() || taken.first().is_none());
+            let mut is_revoked = false;
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => break,
                 () = sleep_until(store_at), if !letters.is_empty() => {}
@@ -237,23 +240,37 @@ impl Source {
                 first = records.next(), if takes => {
                     let ready = std::iter::from_fn(|| records.next().now_or_never().flatten());
                     for record in first.into_iter().chain(ready).take(BATCH_MAX) {
+                        if consumer.context().take() {
+                            (batch, is_revoked) = (Vec::new(), true);
+                        }
                         match record {
-                            Ok(record) => {
-                                last += 1;
-                                taken.read((last, Taken::of(&record)), is_ahead, |it| {
-                                    if record.payload().is_none() && !self.is_retained {
-                                        self.count(Count::Skipped);
-                                        return true;
-                                    }
-                                    let pushed = exchange.push(last, &it.row, it.made_at);
-                                    pushed.map_err(|it| reports.push(Report::Dead(last, it))).unwrap_or(true)
-                                });
-                            }
+                            Ok(record) => batch.push((Taken::of(&record), record.payload().is_some())),
                             Err(error @ KafkaError::MessageConsumptionFatal(_)) => return Err(failed(error)),
                             Err(error) => self.note_failure(Side::Kafka, &failed(error)),
                         }
                     }
                 }
+            }
+            if consumer.context().take() {
+                (batch, is_revoked) = (Vec::new(), true);
+            }
+            // Published beside their next owner, the open records could follow later ones.
+            if is_revoked {
+                (exchange, is_ahead) = (new_exchange(), false);
+                (taken, letters, reports) = <_>::default();
+            }
+            for (record, has_value) in batch {
+                last += 1;
+                taken.read((last, record), is_ahead, |it| {
+                    if !has_value && !self.is_retained {
+                        self.count(Count::Skipped);
+                        return true;
+                    }
+                    let pushed = exchange.push(last, &it.row, it.made_at);
+                    pushed
+                        .map_err(|it| reports.push(Report::Dead(last, it.to_string())))
+                        .unwrap_or(true)
+                });
             }
             self.stall.note(taken.first(), instant());
             if letters.is_empty() {
@@ -266,7 +283,7 @@ impl Source {
             }
             let open = letters.iter().map(|it| it.seq).chain(exchange.first()).min();
             self.stall.note(open, instant());
-            commit(&consumer, taken.settle(open)).map_err(failed)?;
+            store(&consumer, taken.settle(open)).map_err(failed)?;
         }
         drop(records);
         let closed = tokio::task::spawn_blocking(move || drop(consumer)).await;
@@ -331,7 +348,11 @@ impl Source {
                 while exchange.has_room()
                     && let Some((id, it)) = waiting.next()
                 {
-                    error = exchange.push(id, &it.row, it.made_at).err().or(error);
+                    error = exchange
+                        .push(id, &it.row, it.made_at)
+                        .err()
+                        .map(|it| it.to_string())
+                        .or(error);
                 }
                 if exchange.first().is_none() {
                     break;
@@ -372,50 +393,4 @@ impl Source {
             );
         }
     }
-}
-
-impl Taken {
-    /// Its row has the fields that the bridge's templates can read.
-    fn of(record: &BorrowedMessage<'_>) -> Self {
-        let headers = record.headers().into_iter().flat_map(|all| {
-            // rdkafka panics at a name that is not UTF-8.
-            (0..all.count())
-                .filter_map(move |at| catch_unwind(AssertUnwindSafe(|| all.try_get(at))).ok()?)
-        });
-        let headers: Map = headers.map(|it| (it.key.to_owned().into(), it.value.into())).collect();
-        let made_at = record.timestamp().to_millis().and_then(|it| u64::try_from(it).ok());
-        let made_at = made_at.map_or_else(wall, UnixMillis);
-        let row = Value::object([
-            ("topic", record.topic().into()),
-            ("key", record.key().into()),
-            ("payload", record.payload().unwrap_or_default().into()),
-            ("headers", headers.into()),
-            ("partition", Value::Int(record.partition().into())),
-            ("offset", Value::Int(record.offset().into())),
-            ("timestamp", made_at.0.into()),
-        ]);
-        Self {
-            place: ((record.topic().to_owned(), record.partition()), record.offset()),
-            made_at,
-            row,
-        }
-    }
-}
-
-fn seek(consumer: &StreamConsumer, to: Positions) -> Result<(), KafkaError> {
-    // librdkafka answers without asking a broker.
-    to.into_iter().try_for_each(|((topic, partition), at)| {
-        consumer.seek(&topic, partition, Offset::Offset(at), CHECK_TIMEOUT)
-    })
-}
-
-fn commit(consumer: &StreamConsumer, settled: Positions) -> Result<(), KafkaError> {
-    let mut is_stored = false;
-    for ((topic, partition), next) in settled {
-        let mut offsets = TopicPartitionList::new();
-        offsets.add_partition_offset(&topic, partition, Offset::Offset(next))?;
-        // A partition that has gone to another process is read there again.
-        is_stored |= consumer.store_offsets(&offsets).is_ok();
-    }
-    if is_stored { consumer.commit_consumer_state(CommitMode::Async) } else { Ok(()) }
 }

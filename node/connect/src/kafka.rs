@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::metadata::Metadata;
 use rdkafka::producer::{DeliveryResult, Producer as _, ProducerContext, ThreadedProducer};
@@ -18,6 +19,9 @@ const REACH_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 struct Cause(OnceLock<String>);
 
 impl ClientContext for Cause {
+    /// The caller reports the cause. A source's settings would also be warned of on each check.
+    fn log(&self, _: RDKafkaLogLevel, _: &str, _: &str) {}
+
     fn error(&self, error: KafkaError, reason: &str) {
         if error.rdkafka_error_code() != Some(Code::AllBrokersDown) {
             self.0.get_or_init(|| reason.to_owned());

@@ -25,6 +25,7 @@ use verge_runtime::files::Secret;
 
 pub use self::exchange::{Exchange, Receipt, Report};
 use self::mapping::Mapping;
+pub use self::mapping::MappingError;
 
 /// How long the other broker keeps messages for a bridge that subscribes.
 const SESSION_EXPIRY_SECS: u32 = 7 * 86_400;

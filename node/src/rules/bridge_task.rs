@@ -71,7 +71,7 @@ impl NodeBridge {
                             rows.insert(row.seq, row.bytes);
                         }
                         Ok(false) => {}
-                        Err(reason) => stream.give_up((row.seq, row.bytes), reason),
+                        Err(reason) => stream.give_up((row.seq, row.bytes), reason.to_string()),
                     }
                 }
             }

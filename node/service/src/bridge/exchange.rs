@@ -18,7 +18,7 @@ use verge_rules::action::Publication;
 use verge_rules::delivery::{Lanes, Outcome, Reading, pause_after};
 use verge_runtime::clock::{instant, wall};
 
-use super::mapping::Outgoing;
+use super::mapping::{MappingError, Outgoing};
 use super::protocol::{Event, Fault, Protocol, WINDOW};
 use super::{Bridge, REJECTIONS, TIMEOUT};
 
@@ -174,7 +174,12 @@ impl Exchange {
     ///
     /// # Errors
     /// The templates give no valid message.
-    pub fn push(&mut self, id: u64, row: &Value, made_at: UnixMillis) -> Result<bool, String> {
+    pub fn push(
+        &mut self,
+        id: u64,
+        row: &Value,
+        made_at: UnixMillis,
+    ) -> Result<bool, MappingError> {
         let outgoing = self.bridge.mapping.outward(row, made_at)?;
         let key = self.topics.hash_one(&outgoing.0.topic);
         if self.reading != Reading::Ahead {
@@ -346,7 +351,9 @@ impl Exchange {
             }
             Event::Answered(id, reason) => self.answered(id, reason),
             Event::Received(id, message) => {
-                let local = message.and_then(|it| self.bridge.mapping.inward(it)).map(Box::new);
+                let local = message
+                    .and_then(|it| self.bridge.mapping.inward(it).map_err(|it| it.to_string()))
+                    .map(Box::new);
                 self.reports.push(Report::Received(Receipt(self.connections, id), local));
             }
             Event::Subscribed(refused) => {

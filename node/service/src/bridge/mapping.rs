@@ -32,6 +32,24 @@ const RESERVED: [&str; 12] = [
 /// An earlier time, 2020-01-01, is from a clock that was not set, and gives no age.
 const CLOCK_SET: UnixMillis = UnixMillis(1_577_836_800_000);
 
+/// Why a row or a message does not cross a bridge.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MappingError {
+    /// A template gives no valid value.
+    #[error("{0}")]
+    Template(String),
+    /// The topic would hold `undefined` or `null`.
+    #[error("topic: the row lacks a field that it names")]
+    MissingField,
+    /// The bridge has not subscribed to it.
+    #[error("no filter of the bridge matches its topic")]
+    NoFilter,
+    /// The first level of its local topic means something at a node.
+    #[error("local_topic: {0} is reserved")]
+    Reserved(String),
+}
+
 pub(super) struct Mapping {
     pub(super) outgoing: Publisher,
     topic: Template,
@@ -57,13 +75,17 @@ impl Mapping {
     }
 
     /// The message for a row. Its properties are those of the row's `pub_props`.
-    pub(super) fn outward(&self, row: &Value, made_at: UnixMillis) -> Result<Outgoing, String> {
+    pub(super) fn outward(
+        &self,
+        row: &Value,
+        made_at: UnixMillis,
+    ) -> Result<Outgoing, MappingError> {
         let is_missing = |part: &Part| matches!(part, Part::Field(path) if matches!(path.get(row), Value::Undefined | Value::Null));
         if self.topic.parts().iter().any(is_missing) {
-            return Err("topic: the row lacks a field that it names".to_owned());
+            return Err(MappingError::MissingField);
         }
         let Publication { topic, payload, retain, expiry_secs, .. } =
-            self.outgoing.publication(row)?;
+            self.outgoing.publication(row).map_err(MappingError::Template)?;
         let given = row.field(b"pub_props");
         let number = |name: &str| {
             let Value::Int(number) = given.field(name.as_bytes()) else { return None };
@@ -82,10 +104,10 @@ impl Mapping {
     pub(super) fn inward(
         &self,
         (message, qos): (Message, QoS),
-    ) -> Result<(Publication, OwnedPublishProperties), String> {
+    ) -> Result<(Publication, OwnedPublishProperties), MappingError> {
         let Message { topic, payload, retain, expiry_secs, mut properties } = message;
         if !self.filters.iter().any(|filter| matches(FilterParts::of(filter).filter, &topic)) {
-            return Err("no filter of the bridge matches its topic".to_owned());
+            return Err(MappingError::NoFilter);
         }
         let (remote, local) = match self.remap.iter().find(|it| matches(&it.filter, &topic)) {
             Some(Remap { remote, local, .. }) => (remote.as_str(), local.as_str()),
@@ -97,10 +119,10 @@ impl Mapping {
             ("qos", qos.bits().into()),
             ("retain", retain.into()),
         ]);
-        let publication = self.incoming.publication(&row)?;
+        let publication = self.incoming.publication(&row).map_err(MappingError::Template)?;
         let first = publication.topic.as_str().split('/').next().unwrap_or_default();
         if RESERVED.contains(&first) {
-            return Err(format!("local_topic: {first} is reserved"));
+            return Err(MappingError::Reserved(first.to_owned()));
         }
         let pairs = std::mem::take(&mut properties.user_properties).into_iter();
         let user_properties = pairs.map(|(name, value)| (name.into(), value.into())).collect();
