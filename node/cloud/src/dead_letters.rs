@@ -14,10 +14,8 @@ use verge_lake::query::{QueryError, plan};
 use verge_mesh_proto::uplink::StreamKey;
 use verge_model::{MessageId, NodeId, UnixMillis};
 use verge_rules::{Value, codec};
-use verge_sinks::sink::DEAD_LETTERS;
+use verge_sinks::sink::{DEAD_LETTERS, SETTLED_LETTERS as SETTLED};
 use verge_storage::record::OutboxRecord;
-
-const SETTLED: &str = "dead_letters_settled";
 
 /// What a query of letters may allocate.
 const MEMORY_BYTES_MAX: usize = 256 << 20;

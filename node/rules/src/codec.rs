@@ -88,6 +88,15 @@ pub fn from_shared_msgpack(bytes: &Bytes) -> Result<Value> {
     read_msgpack_as(bytes, Document { source: Some(bytes), ..Document::new(&mut Room::new()) })
 }
 
+/// Passes on each field of a MessagePack map with text keys, without making the map. Returns false if
+/// `bytes` are no such map. Strings are as in [`from_shared_msgpack`].
+pub fn msgpack_fields<'a>(bytes: &'a Bytes, take: &mut dyn FnMut(&'a str, Value)) -> bool {
+    let room = &mut Room::new();
+    let document = &mut Document { source: Some(bytes), ..Document::new(room) };
+    let fields = EachField(Reader { depth: 0, document, wanted: None }, take);
+    rmp_serde::Deserializer::from_read_ref(&bytes[..]).deserialize_any(fields).is_ok()
+}
+
 pub(crate) fn read_msgpack(bytes: &[u8], room: &mut Room) -> Result<Value> {
     read_msgpack_as(bytes, Document::new(room))
 }
@@ -288,6 +297,18 @@ impl<'de> Visitor<'de> for Reader<'_, '_> {
         Ok(Value::Null)
     }
 
+    /// Of MessagePack's extension types, a timestamp is read as seconds since 1970, as CBOR's is.
+    fn visit_newtype_struct<D: Deserializer<'de>>(
+        mut self,
+        extension: D,
+    ) -> std::result::Result<Value, D::Error> {
+        let time = match self.inner().deserialize(extension)?.array() {
+            Ok([Value::Int(-1), Value::Str(data)]) => msgpack_time(data),
+            _ => None,
+        };
+        time.ok_or_else(|| de::Error::custom("an extension type is no timestamp"))
+    }
+
     /// A tagged CBOR value, such as a time, is read without its tag.
     fn visit_enum<A: de::EnumAccess<'de>>(
         mut self,
@@ -323,10 +344,41 @@ impl<'de> Visitor<'de> for Reader<'_, '_> {
                 if matches!(key, Value::Array(_) | Value::Map(_)) {
                     return Err(de::Error::custom("a key is an array or a map"));
                 }
-                self.insert((&mut map, key.text()), &mut fields)?;
+                let key = if let Value::Str(text) = key { text } else { key.text() };
+                self.insert((&mut map, key), &mut fields)?;
             }
         }
         Ok(map.into())
+    }
+}
+
+fn msgpack_time(data: &[u8]) -> Option<Value> {
+    let bits = data.iter().take(12).fold(0_i128, |bits, byte| bits << 8 | i128::from(*byte));
+    let (seconds, nanos) = match data.len() {
+        4 | 8 => (bits & ((1 << 34) - 1), bits >> 34),
+        12 => ((bits as i64).into(), bits >> 64),
+        _ => return None,
+    };
+    Some(match nanos {
+        0 => Value::Int(seconds),
+        _ => Value::Float(seconds as f64 + nanos as f64 / 1e9),
+    })
+}
+
+struct EachField<'a, 'b, 'de>(Reader<'a, 'b>, &'a mut dyn FnMut(&'de str, Value));
+
+impl<'de> Visitor<'de> for EachField<'_, '_, 'de> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> std::result::Result<(), A::Error> {
+        while let Some(key) = fields.next_key()? {
+            self.1(key, fields.next_value_seed(self.0.inner())?);
+        }
+        Ok(())
     }
 }
 

@@ -24,6 +24,12 @@ pub trait Input {
     /// All fields.
     fn all(&self) -> Map;
 
+    /// A field, if the input holds it and need not compute it.
+    #[doc(hidden)]
+    fn held(&self, _name: &[u8]) -> Option<&Value> {
+        None
+    }
+
     /// The input whose fields some of these hide.
     #[doc(hidden)]
     fn beneath(&self) -> Option<&dyn Input> {
@@ -46,11 +52,11 @@ pub(crate) struct Over<'a>(pub(crate) &'a Map, pub(crate) &'a dyn Input, pub(cra
 
 impl Input for Over<'_> {
     fn get(&self, name: &[u8]) -> Value {
-        self.0
-            .get(name)
-            .filter(|_| self.2.iter().all(|it| it != name))
-            .cloned()
-            .unwrap_or_else(|| self.1.get(name))
+        self.held(name).cloned().unwrap_or_else(|| self.1.get(name))
+    }
+
+    fn held(&self, name: &[u8]) -> Option<&Value> {
+        self.0.get(name).filter(|_| self.2.iter().all(|it| it != name))
     }
 
     fn all(&self) -> Map {
@@ -227,6 +233,10 @@ impl<'a> Evaluation<'a> {
             }
         }
         let mut input = scope.input;
+        // Most paths are keys of maps, and need no copy of what lies on their way.
+        if let Some(value) = input.held(&path.root).and_then(|root| at_keys(root, &path.steps)) {
+            return Ok(value.clone());
+        }
         let mut root = input.get(&path.root);
         let mut value = self.walk(root.clone(), path, scope)?;
         // `SELECT 1 AS payload.a` makes a map with one field, which must not hide the others.
@@ -281,6 +291,15 @@ impl<'a> Evaluation<'a> {
         self.payload = Some((bytes.clone(), json.clone()));
         Ok(json)
     }
+}
+
+/// The defined value that `steps` lead to, if all are keys of maps.
+fn at_keys<'a>(root: &'a Value, steps: &[Step]) -> Option<&'a Value> {
+    let found = steps.iter().try_fold(root, |value, step| match (value, step) {
+        (Value::Map(map), Step::Key(key)) => map.get(key),
+        _ => None,
+    });
+    found.filter(|it| !matches!(it, Value::Undefined))
 }
 
 /// The place of an index that counts from 1, or from -1 at the end.

@@ -45,7 +45,7 @@ pub(crate) fn apply(
 }
 
 pub(crate) fn checked(number: Option<i128>) -> Result<Value> {
-    number.map(Value::Int).ok_or("division by zero, or an integer beyond 128 bits".into())
+    number.map(Value::Int).ok_or_else(|| "division by zero, or an integer beyond 128 bits".into())
 }
 
 fn arithmetic(

@@ -125,7 +125,10 @@ fn for_each<'a>(
         let (input, mut row) = (Over(&item, input, &[]), Map::new());
         if run.holds(each.condition.as_ref(), &input)? {
             let fields = if each.fields.is_empty() { &[Field::All][..] } else { &each.fields };
-            run.select(fields, &input, &mut row)?;
+            run.select(fields, &input, &mut row).map_err(|cause| match each.fields.is_empty() {
+                true => format!("{cause}: without DO, each row holds the whole payload"),
+                false => cause,
+            })?;
             rows.push(row);
         }
         if rows.len() > ROWS_MAX {

@@ -136,14 +136,21 @@ impl Value {
     }
 
     pub(crate) fn finite(number: f64) -> Result<Self> {
-        number.is_finite().then_some(Self::Float(number)).ok_or("the result is not a number".into())
+        number
+            .is_finite()
+            .then_some(Self::Float(number))
+            .ok_or_else(|| "the result is not a number".into())
     }
 
     /// A number that is written as text.
     pub(crate) fn number_of(text: &[u8]) -> Result<Self> {
         let text = str::from_utf8(text).unwrap_or_default();
         let float = || text.parse().ok().and_then(|number| Self::finite(number).ok());
-        text.parse().ok().map(Self::Int).or_else(float).ok_or("the string is not a number".into())
+        text.parse()
+            .ok()
+            .map(Self::Int)
+            .or_else(float)
+            .ok_or_else(|| "the string is not a number".into())
     }
 
     /// Subtracts about the value's size in bytes from `budget`. Shared parts count each time, so a

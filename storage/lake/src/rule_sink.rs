@@ -14,7 +14,7 @@ use deltalake::arrow::compute::{CastOptions, cast_with_options};
 use verge_config::dataflow::SinkSection;
 use verge_mesh_proto::uplink::{DEFAULT_STREAM_NAME, is_stream_name};
 use verge_rules::Value;
-use verge_sinks::sink::{Columns, DEAD_LETTERS, Failure, Progress, Row, Sink};
+use verge_sinks::sink::{Columns, DEAD_LETTERS, Failure, Progress, Row, SETTLED_LETTERS, Sink};
 
 use self::column::{Kind, name_of};
 use crate::lake::LakeError;
@@ -37,9 +37,11 @@ struct Delta {
 /// Prepares the sink of an entry of `[[sinks]]`.
 pub fn open(section: &SinkSection, tables: Arc<Tables>) -> Result<Box<dyn Sink>, String> {
     let name = section.table.clone().unwrap_or_default();
-    if !is_stream_name(&name) || [DEFAULT_STREAM_NAME, DEAD_LETTERS].contains(&name.as_str()) {
+    if !is_stream_name(&name)
+        || [DEFAULT_STREAM_NAME, DEAD_LETTERS, SETTLED_LETTERS].contains(&name.as_str())
+    {
         return Err(format!(
-            "table: expected lower case letters, digits and _, other than {DEFAULT_STREAM_NAME} and {DEAD_LETTERS}"
+            "table: expected lower case letters, digits and _, other than {DEFAULT_STREAM_NAME}, {DEAD_LETTERS} and {SETTLED_LETTERS}"
         ));
     }
     let typed = |(name, kind): (&String, &String)| {

@@ -104,13 +104,19 @@ impl Kafka {
 
     async fn create_progress_topic(&self) -> Result<(), Failure> {
         let admin: AdminClient<DefaultClientContext> = self.client.create()?;
-        let topic = NewTopic::new(&self.progress_topic, 1, TopicReplication::Fixed(-1))
-            .set("cleanup.policy", "compact")
-            // Kafka never compacts the active segment, and each new producer reads all of it.
-            .set("segment.bytes", "4194304")
-            .set("segment.ms", "3600000");
-        // It may be the operator's to create. Reading it tells.
-        let _ = admin.create_topics([&topic], &self.admin_options()).await;
+        // A broker's default, -1, is one replica unless it was changed. It serves where three are refused.
+        for replicas in [3, -1] {
+            let topic = NewTopic::new(&self.progress_topic, 1, TopicReplication::Fixed(replicas))
+                .set("cleanup.policy", "compact")
+                // Kafka never compacts the active segment, and each new producer reads all of it.
+                .set("segment.bytes", "4194304")
+                .set("segment.ms", "3600000");
+            // It may be the operator's to create. Reading it tells.
+            let answer = admin.create_topics([&topic], &self.admin_options()).await;
+            if !answer.is_ok_and(|topics| topics.iter().any(Result::is_err)) {
+                break;
+            }
+        }
         blocking(move || drop(admin)).await
     }
 

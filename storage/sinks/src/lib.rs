@@ -24,3 +24,8 @@ pub mod redis;
     expect(dead_code, reason = "only these use all helpers")
 )]
 pub mod sink;
+#[cfg_attr(
+    not(any(feature = "mysql", feature = "postgres")),
+    expect(dead_code, reason = "only these write tables")
+)]
+mod table;

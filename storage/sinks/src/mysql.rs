@@ -8,8 +8,9 @@ use verge_connect::mysql::{Connector, marker};
 use verge_rules::Value;
 
 use crate::sink::{
-    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, Table, cell, quoted, quoted_table,
+    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, cell, quoted, quoted_table,
 };
+use crate::table::Table;
 
 /// Most rows and bytes of one INSERT.
 const INSERT_MAX: (usize, usize) = (256, 1 << 20);
@@ -156,7 +157,7 @@ impl Mysql {
         match &self.statement {
             Some(statement) => {
                 for row in rows {
-                    let parameters: Vec<_> = statement.values(row).iter().map(parameter).collect();
+                    let parameters: Vec<_> = statement.values(row)?.iter().map(parameter).collect();
                     transaction.exec_drop(&statement.text, parameters).await?;
                 }
             }
@@ -169,7 +170,7 @@ impl Mysql {
 async fn insert(
     transaction: &mut Transaction<'_>,
     table: &str,
-    values: Table<'_>,
+    values: Table,
 ) -> Result<(), Failure> {
     let (names, rows) = (&values.names, Vec::from_iter(values.rows()));
     let tuple = format!("({})", vec!["?"; names.len()].join(", "));

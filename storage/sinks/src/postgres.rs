@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::{SinkExt as _, StreamExt as _};
 use tokio_postgres::error::{Severity, SqlState};
+use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Transaction};
 use verge_config::dataflow::SinkSection;
 use verge_connect::postgres::{Connection, Connector, marker, parameter};
@@ -18,8 +19,9 @@ use verge_rules::delivery::Faults;
 
 use self::text::{copy_data, mistyped, text_for};
 use crate::sink::{
-    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, Table, quoted, quoted_table,
+    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, each, quoted, quoted_table,
 };
+use crate::table::Table;
 
 /// Statements that are sent before the first is answered.
 const PIPELINED_MAX: usize = 1_024;
@@ -93,6 +95,8 @@ impl Sink for Postgres {
             }
             Target::Sql(statement) => &statement.text,
         };
+        // Behind a pooler, a prepared statement exists only within one transaction.
+        let client = client.transaction().await?;
         client.prepare(sql).await?;
         let table = if let Target::Table(table, _) = target { Some(table) } else { None };
         let obstacle: Option<String> =
@@ -104,7 +108,8 @@ impl Sink for Postgres {
         let name = self.name.clone();
         let (client, _) = self.connected().await?;
         // An account that may not do that has to wait for the timeout of idle transactions.
-        let _ = client.execute(END_ABANDONED, &[&name]).await;
+        let _ = client.query_typed(END_ABANDONED, &[(&name, Type::TEXT)]).await;
+        let client = client.transaction().await?;
         // An account that may not create tables can use one that exists.
         if !client
             .query_one("SELECT to_regclass($1) IS NOT NULL", &[&PROGRESS])
@@ -115,10 +120,11 @@ impl Sink for Postgres {
                 format!("CREATE TABLE {PROGRESS} (log text PRIMARY KEY, seq bigint NOT NULL)");
             client.batch_execute(&create).await.map_err(unavailable)?;
         }
-        let row = client
-            .query_opt(&format!("SELECT seq FROM {PROGRESS} WHERE log = $1"), &[&log])
-            .await?;
-        Ok(Some(row.map_or(Ok(0), |row| row.try_get::<_, i64>(0))?.unsigned_abs()))
+        let select = format!("SELECT seq FROM {PROGRESS} WHERE log = $1");
+        let row = client.query_opt(&select, &[&log]).await?;
+        let last = row.map_or(Ok(0), |row| row.try_get::<_, i64>(0))?;
+        client.commit().await?;
+        Ok(Some(last.unsigned_abs()))
     }
 
     async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
@@ -175,14 +181,12 @@ impl Postgres {
             }
             Target::Sql(statement) => {
                 let prepared = transaction.prepare(&statement.text).await.map_err(unavailable)?;
-                let values = |row| {
-                    let typed = statement.values(row).into_iter().zip(prepared.params());
-                    typed.map(|(value, of)| parameter(text_for(&value, of))).collect::<Vec<_>>()
-                };
-                let runs: Vec<_> = rows
-                    .iter()
-                    .map(|row| transaction.execute_raw(&prepared, values(row)))
-                    .collect();
+                let runs = each(rows, |row| {
+                    let typed = statement.values(row)?.into_iter().zip(prepared.params());
+                    let values: Vec<_> =
+                        typed.map(|(value, of)| parameter(text_for(&value, of))).collect();
+                    Ok::<_, Failure>(transaction.execute_raw(&prepared, values))
+                })?;
                 // In order, because every statement behind a failed one fails too.
                 let mut results = futures::stream::iter(runs).buffered(PIPELINED_MAX).enumerate();
                 while let Some((row, result)) = results.next().await {
@@ -194,11 +198,7 @@ impl Postgres {
     }
 }
 
-async fn copy(
-    transaction: &Transaction<'_>,
-    table: &str,
-    values: Table<'_>,
-) -> Result<(), Failure> {
+async fn copy(transaction: &Transaction<'_>, table: &str, values: Table) -> Result<(), Failure> {
     let names = values.names.iter().map(|name| quoted(name, '"')).collect::<Vec<_>>().join(", ");
     let described = transaction.prepare(&format!("SELECT {names} FROM {table} LIMIT 0")).await?;
     let types: Vec<_> = described.columns().iter().map(|it| it.type_().clone()).collect();

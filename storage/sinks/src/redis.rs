@@ -98,7 +98,7 @@ impl Sink for Redis {
         let mut command = redis::cmd("EVAL");
         command.arg(SCRIPT).arg(1 + rows.len()).arg(PROGRESS);
         for row in rows {
-            command.arg(&self.stream.render(&row.value).map_err(Failure::Rejected)?[..]);
+            command.arg(&self.stream.render(&row.value()?).map_err(Failure::Rejected)?[..]);
         }
         command.arg(progress.len());
         for Progress { log, after, last } in progress {

@@ -1,7 +1,6 @@
 //! The contract of a sink, and the helpers that turn rows into its columns.
 
-use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,13 +13,10 @@ use verge_rules::delivery::Faults;
 use verge_rules::template::{FieldPath, Part};
 use verge_rules::{Template, Value, codec};
 
+use crate::table::Table;
+
 /// The table, or the start of the key or topic, that holds the progress of exactly-once sinks.
 pub(crate) const PROGRESS: &str = "verge_progress";
-
-/// Most columns of one write to a table, as in MySQL, and most values. Every row has a value for each
-/// field of any other, so one with many fields would multiply the memory of all.
-const COLUMNS_MAX: usize = 4_096;
-const CELLS_MAX: usize = 4 << 20;
 
 /// A system that stores rows.
 ///
@@ -65,8 +61,8 @@ pub struct Row {
     /// When the rule made it, in nanoseconds since 1970. Those below a millisecond come from its
     /// log and number, so that rows of one millisecond differ.
     pub nanos: u64,
-    /// Its fields.
-    pub value: Value,
+    /// Its fields in MessagePack. As a map they take a kilobyte or more, so each use decodes them.
+    packed: Bytes,
     /// The trace of its message.
     pub trace: Option<TraceParent>,
 }
@@ -74,8 +70,41 @@ pub struct Row {
 impl Row {
     /// A row without a trace.
     #[must_use]
-    pub fn new((log, log_id): (usize, Arc<str>), seq: u64, nanos: u64, value: Value) -> Self {
-        Self { log, log_id, seq, nanos, value, trace: None }
+    pub fn new((log, log_id): (usize, Arc<str>), seq: u64, nanos: u64, packed: Bytes) -> Self {
+        Self { log, log_id, seq, nanos, packed, trace: None }
+    }
+
+    /// Its fields, as a map.
+    pub fn value(&self) -> Result<Value, Failure> {
+        let value = codec::from_shared_msgpack(&self.packed).ok();
+        value.filter(|it| matches!(it, Value::Map(_))).ok_or_else(Failure::unreadable)
+    }
+
+    /// An upper bound of the memory of [`Self::value`]: any byte may be a value, and some may begin a map.
+    #[must_use]
+    pub fn decoded_bytes_max(&self) -> usize {
+        /// An array's capacity doubles, and a map has room for eleven entries.
+        const VALUE_BYTES: usize = 2 * size_of::<Value>();
+        let maps = self.packed.iter().filter(|it| matches!(it, 0x81..=0x8f | 0xde | 0xdf)).count();
+        (self.packed.len() + 11 * maps) * VALUE_BYTES
+    }
+
+    /// Adds fields, unless the row cannot be read.
+    pub fn extend(&mut self, more: impl IntoIterator<Item = (String, String)>) {
+        let mut more = more.into_iter().map(|(name, text)| (name.into(), text.into())).peekable();
+        if more.peek().is_some()
+            && let Ok(Value::Map(mut fields)) = self.value()
+        {
+            Arc::make_mut(&mut fields).extend(more);
+            self.packed = codec::to_msgpack(&Value::Map(fields)).into();
+        }
+    }
+
+    pub(crate) fn fields<'a>(
+        &'a self,
+        mut take: impl FnMut(&'a str, Value),
+    ) -> Result<(), Failure> {
+        codec::msgpack_fields(&self.packed, &mut take).then_some(()).ok_or_else(Failure::unreadable)
     }
 
     /// An id that no other row has, and that stays when the row is sent again.
@@ -139,6 +168,10 @@ impl Failure {
         if is_rejected { Self::Rejected(cause) } else { Self::Refused(cause) }
     }
 
+    fn unreadable() -> Self {
+        Self::Rejected("the row cannot be read".to_owned())
+    }
+
     /// The failure for a progress other than [`Progress::after`].
     pub fn overtaken() -> Self {
         Self::Unavailable("another writer has moved this sink's progress".to_owned())
@@ -146,9 +179,9 @@ impl Failure {
 }
 
 /// Converts every row, or names all that cannot be converted.
-pub fn each<T, E: ToString>(
-    rows: &[Row],
-    mut convert: impl FnMut(&Row) -> Result<T, E>,
+pub fn each<'a, T, E: ToString>(
+    rows: &'a [Row],
+    mut convert: impl FnMut(&'a Row) -> Result<T, E>,
 ) -> Result<Vec<T>, Failure> {
     let (mut converted, mut faults) = (Vec::with_capacity(rows.len()), Vec::new());
     for (at, row) in rows.iter().enumerate() {
@@ -184,73 +217,21 @@ impl Columns {
 
     /// The columns of one row.
     pub fn values(&self, row: &Row) -> Result<BTreeMap<String, Value>, Failure> {
-        if let (Value::Map(fields), true) = (&row.value, self.0.is_empty()) {
+        let row = row.value()?;
+        if let (Value::Map(fields), true) = (&row, self.0.is_empty()) {
             return Ok(fields
                 .iter()
                 .map(|(name, it)| (codec::printable(name).into(), it.clone()))
                 .collect());
         }
         let value =
-            |(name, template): &(String, Template)| Ok((name.clone(), template.value(&row.value)?));
+            |(name, template): &(String, Template)| Ok((name.clone(), template.value(&row)?));
         self.0.iter().map(value).collect::<Result<_, String>>().map_err(Failure::Rejected)
     }
 
     /// The columns that any of some rows has, and the values of all.
-    pub(crate) fn table<'a>(&self, rows: &'a [Row]) -> Result<Table<'a>, Failure> {
-        if !self.0.is_empty() {
-            let mut cells = Vec::with_capacity(rows.len() * self.0.len());
-            each(rows, |row| {
-                self.0.iter().try_for_each(|(_, it)| {
-                    it.value(&row.value).map(|it| cells.push(Cow::Owned(it)))
-                })
-            })?;
-            return Ok(Table {
-                names: self.names().map(str::to_owned).collect(),
-                rows: rows.len(),
-                cells,
-            });
-        }
-        let fields = |row: &'a Row| {
-            let map = if let Value::Map(map) = &row.value { Some(map) } else { None };
-            map.map(|it| it.iter()).unwrap_or_default()
-        };
-        let mut keys = BTreeSet::new();
-        for (key, _) in rows.iter().flat_map(fields) {
-            if keys.insert(&key[..]) && keys.len() > COLUMNS_MAX {
-                return Err(Failure::Rejected(format!("more than {COLUMNS_MAX} columns")));
-            }
-        }
-        if keys.len() * rows.len() > CELLS_MAX {
-            return Err(Failure::Rejected(format!("more than {CELLS_MAX} values in one write")));
-        }
-        let mut cells = Vec::with_capacity(rows.len() * keys.len());
-        for fields in rows.iter().map(fields) {
-            if fields.len() == keys.len() {
-                cells.extend(fields.map(|(_, value)| Cow::Borrowed(value)));
-            } else {
-                let mut fields = fields.peekable();
-                let found = keys.iter().map(|key| fields.next_if(|(name, _)| name == key));
-                cells.extend(
-                    found.map(|it| it.map_or_else(Cow::default, |(_, value)| Cow::Borrowed(value))),
-                );
-            }
-        }
-        let names = keys.into_iter().map(|key| codec::printable(key).into()).collect();
-        Ok(Table { names, rows: rows.len(), cells })
-    }
-}
-
-/// Rows that all have the same columns.
-pub(crate) struct Table<'a> {
-    pub(crate) names: Vec<String>,
-    rows: usize,
-    cells: Vec<Cow<'a, Value>>,
-}
-
-impl<'a> Table<'a> {
-    pub(crate) fn rows(&self) -> impl ExactSizeIterator<Item = &[Cow<'a, Value>]> {
-        let width = self.names.len();
-        (0..self.rows).map(move |row| &self.cells[row * width..][..width])
+    pub(crate) fn table(&self, rows: &[Row]) -> Result<Table, Failure> {
+        if self.0.is_empty() { Table::of_fields(rows) } else { Table::of_templates(rows, &self.0) }
     }
 }
 
@@ -300,30 +281,14 @@ impl Statement {
         Ok(Self { text, parameters })
     }
 
-    pub(crate) fn values(&self, row: &Row) -> Vec<Value> {
-        self.parameters.iter().map(|path| path.get(&row.value)).collect()
+    pub(crate) fn values(&self, row: &Row) -> Result<Vec<Value>, Failure> {
+        let row = row.value()?;
+        Ok(self.parameters.iter().map(|path| path.get(&row)).collect())
     }
 }
 
 /// The lake's table of rejected rows.
 pub const DEAD_LETTERS: &str = "dead_letters";
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn row(json: &str) -> Row {
-        Row::new((0, "".into()), 1, 0, codec::from_json(json.as_bytes()).unwrap())
-    }
-
-    #[test]
-    fn a_table_has_the_fields_of_all_rows_within_a_limit() {
-        let rows = [r#"{"b":1}"#, r#"{"a":2,"b":3}"#, "{}"].map(row);
-        let table = Columns(Vec::new()).table(&rows).unwrap();
-        let texts: Vec<_> = table.rows().flatten().map(|it| cell(it).unwrap_or_default()).collect();
-        assert_eq!(table.names, ["a", "b"]);
-        assert_eq!(texts, ["", "1", "2", "3", "", ""]);
-        let wide: Vec<_> = (0..=COLUMNS_MAX).map(|it| row(&format!(r#"{{"{it}":1}}"#))).collect();
-        assert!(matches!(Columns(Vec::new()).table(&wide), Err(Failure::Rejected(_))));
-    }
-}
+/// The lake's table of the dead letters that were replayed or discarded.
+pub const SETTLED_LETTERS: &str = "dead_letters_settled";

@@ -62,8 +62,11 @@ pub const BATCH_ROWS_MAX: usize = 4_096;
 /// Bytes at which a batch is full, before compression: a page of the store.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
 
-/// Most batches a sender has out without an acknowledgement.
+/// Most batches a sender has out without an acknowledgement, unless a full batch waits.
 pub const WINDOW_BATCHES_MAX: usize = 4;
+
+/// The same while one waits: two writes of a sink, so that one travels while the other is stored.
+const BACKLOG_BATCHES_MAX: usize = 8;
 
 /// Most compressed bytes a sender has out without an acknowledgement; one batch may exceed it.
 pub const WINDOW_BYTES_MAX: usize = 2 * 1024 * 1024;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use verge_model::{Millis, NodeId, NodeKey, Now};
 
 use super::{
-    ACK_TIMEOUT, BATCH_BYTES_MAX, BATCH_ROWS_MAX, Batch, Frame, OFFER_RETRY, StreamKey,
-    WINDOW_BATCHES_MAX, WINDOW_BYTES_MAX,
+    ACK_TIMEOUT, BACKLOG_BATCHES_MAX, BATCH_BYTES_MAX, BATCH_ROWS_MAX, Batch, Frame, OFFER_RETRY,
+    StreamKey, WINDOW_BATCHES_MAX, WINDOW_BYTES_MAX,
 };
 
 /// Which log is sent, and under which name.
@@ -266,7 +266,7 @@ impl Sender {
         assert!(self.first <= self.next, "a log ends after it begins");
         assert!(self.acked < self.next, "only rows that exist are acknowledged");
         assert!(self.cursor <= self.next, "only rows that exist are sent");
-        assert!(self.in_flight.len() <= WINDOW_BATCHES_MAX, "the window holds");
+        assert!(self.in_flight.len() <= BACKLOG_BATCHES_MAX, "the window holds");
         assert!(
             self.in_flight.iter().zip(self.in_flight.iter().skip(1)).all(|(a, b)| a.0 < b.0),
             "batches in flight are in order"
@@ -289,7 +289,9 @@ impl Sender {
     /// Asks for rows if there are some and the window has room; one question at a time.
     fn fill(&mut self) {
         let in_flight_bytes: usize = self.in_flight.iter().map(|(_, bytes)| bytes).sum();
-        let room = self.in_flight.len() < WINDOW_BATCHES_MAX && in_flight_bytes < WINDOW_BYTES_MAX;
+        let has_backlog = self.next.saturating_sub(self.cursor) >= BATCH_ROWS_MAX as u64;
+        let batches_max = if has_backlog { BACKLOG_BATCHES_MAX } else { WINDOW_BATCHES_MAX };
+        let room = self.in_flight.len() < batches_max && in_flight_bytes < WINDOW_BYTES_MAX;
         let streaming = match self.state {
             SenderState::Streaming => true,
             SenderState::Disconnected | SenderState::AwaitingResume => false,
@@ -389,6 +391,15 @@ mod tests {
         assert_eq!(said(&mut s), ["offer 1..100", "read 11"]);
         s.handle_rows(11, rows(15, 9), at(4));
         assert_eq!(said(&mut s), ["batch 11..=15", "read 16"], "the range may be another");
+    }
+
+    #[test]
+    fn a_backlog_has_a_window_of_eight_batches() {
+        let mut s = streaming(1, 100_000);
+        (0..12).for_each(|batch| {
+            s.handle_rows(batch * 4_096 + 1, rows((batch + 1) * 4_096, 9), at(0))
+        });
+        assert_eq!(said(&mut s).iter().filter(|it| it.starts_with("batch")).count(), 8);
     }
 
     #[test]

@@ -54,6 +54,8 @@ pub(crate) struct Run<'a> {
     chained_effects: usize,
     /// The trace of the input, which its rows and republished messages keep.
     trace: Option<TraceParent>,
+    /// The [`RowSource`] of the last row. Those of a `FOREACH` share it.
+    row_source: Option<Arc<str>>,
     /// The bridge that the input came over.
     pub(crate) source: Option<Destination>,
     pub(crate) outcome: Outcome,
@@ -105,6 +107,7 @@ impl<'a> Run<'a> {
             callers: Vec::new(),
             chained_effects: 0,
             trace: None,
+            row_source: None,
             source: None,
             outcome,
         }
@@ -290,15 +293,19 @@ impl<'a> Run<'a> {
             Effect::Append(to, payload) => {
                 let (id, topic) = (self.shared.next_message_id(), Arc::clone(to.text()));
                 let published_at = self.now.wall;
+                let known =
+                    self.row_source.take().filter(|it| self.trace.is_none() && **it == *rule);
                 let record = OutboxRecord {
                     id,
                     published_at,
-                    client_id: RowSource { rule, trace: self.trace }.text(),
+                    client_id: known
+                        .unwrap_or_else(|| RowSource { rule, trace: self.trace }.text()),
                     topic,
                     qos: 0,
                     payload,
                 };
                 self.batch.append_outbox(to.stream(), &record);
+                self.row_source = Some(record.client_id);
                 self.outcome.stored = true;
             }
         }

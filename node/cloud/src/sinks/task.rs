@@ -37,6 +37,8 @@ pub(super) struct Task {
     clock: Clock,
     /// The first and the next row of each log that was offered and whose progress is not known.
     offered: BTreeMap<StreamKey, (u64, u64)>,
+    /// The next commit of a backlog.
+    due: Option<Commit>,
 }
 
 impl Task {
@@ -54,7 +56,16 @@ impl Task {
         };
         let settings = (config, format!("{SINK_PREFIX}{}", section.name));
         let receiver = Receiver::of_sink(settings.0, settings.1.clone());
-        Self { receiver, settings, writer, answers, view, clock, offered: BTreeMap::new() }
+        Self {
+            receiver,
+            settings,
+            writer,
+            answers,
+            view,
+            clock,
+            offered: BTreeMap::new(),
+            due: None,
+        }
     }
 
     /// Without the lease it answers no node, since one acknowledgement is enough for a sink's rows.
@@ -62,25 +73,25 @@ impl Task {
         self.writer.probe().await;
         self.begin(gate);
         loop {
-            self.perform().await;
+            self.perform(frames, gate).await;
             let due = self.receiver.poll_timeout();
             let needs_probe = due.is_none() && self.view.borrow().error.is_some();
             let wake = self.clock.instant_of(due.unwrap_or(self.clock.now().mono + PROBE_EVERY));
             tokio::select! {
-                frame = frames.recv() => match frame {
-                    Some(frame) => self.take(frame, gate),
-                    None => return,
-                },
+                biased;
                 () = gate.changed() => self.begin(gate),
                 Some((letters, answer)) = replays.recv() => if gate.is_open() {
                     drop(answer.send(self.writer.replay(&letters).await));
                 },
+                () = std::future::ready(()), if self.due.is_some() => {}
+                frame = frames.recv() => match frame {
+                    Some(frame) => self.take(frame, gate),
+                    None => return,
+                },
                 () = sleep_until(wake.into()), if due.is_some() => {}
                 () = sleep_until(wake.into()), if needs_probe => self.writer.probe().await,
             }
-            for _ in 0..frames.len() {
-                frames.try_recv().into_iter().for_each(|frame| self.take(frame, gate));
-            }
+            self.take_all(frames, gate);
             self.receiver.handle_timeout(self.clock.now());
         }
     }
@@ -89,6 +100,7 @@ impl Task {
     fn begin(&mut self, gate: &mut Gate) {
         self.receiver = Receiver::of_sink(self.settings.0, self.settings.1.clone());
         self.offered.clear();
+        self.due = None;
         self.writer.reset();
         gate.offers().into_iter().for_each(|frame| self.take(frame, gate));
     }
@@ -106,9 +118,19 @@ impl Task {
         self.receiver.handle_frame(from, &bytes, self.clock.now());
     }
 
-    async fn perform(&mut self) {
+    fn take_all(&mut self, frames: &mut mpsc::Receiver<Addressed>, gate: &mut Gate) {
+        for _ in 0..frames.len() {
+            frames.try_recv().into_iter().for_each(|frame| self.take(frame, gate));
+        }
+    }
+
+    /// Returns with the second commit that is due, so that a backlog delays no replay and no change of the lease.
+    async fn perform(&mut self, frames: &mut mpsc::Receiver<Addressed>, gate: &mut Gate) {
+        let mut has_committed = false;
         let mut is_down = false;
-        while let Some(output) = self.receiver.poll_output() {
+        while let Some(output) =
+            self.receiver.poll_output().or_else(|| self.due.take().map(ReceiverOutput::Commit))
+        {
             match output {
                 // The receiver is gone only when the process ends.
                 ReceiverOutput::Send { peer, frame } => {
@@ -129,7 +151,14 @@ impl Task {
                         None => self.receiver.handle_load_failed(stream),
                     }
                 }
-                ReceiverOutput::Commit(commit) => self.commit(commit).await,
+                ReceiverOutput::Commit(commit) if has_committed => {
+                    self.due = Some(commit);
+                    break;
+                }
+                ReceiverOutput::Commit(commit) => {
+                    has_committed = true;
+                    self.commit(commit, frames, gate).await;
+                }
                 ReceiverOutput::Refused { from, reason } => {
                     tracing::warn!(node = %from, reason, "uplink frame refused");
                 }
@@ -147,7 +176,12 @@ impl Task {
         self.view.send_modify(|view| view.lag = lag);
     }
 
-    async fn commit(&mut self, Commit { id, parts }: Commit) {
+    async fn commit(
+        &mut self,
+        Commit { id, parts }: Commit,
+        frames: &mut mpsc::Receiver<Addressed>,
+        gate: &mut Gate,
+    ) {
         let readable = parts.iter().filter_map(|part| {
             let origin = &part.origin_id;
             unpack(part)
@@ -158,7 +192,10 @@ impl Task {
         });
         let group: Vec<_> = readable.collect();
         let marks: Vec<_> = group.iter().map(|stream| (stream.stream, stream.last)).collect();
-        match self.writer.commit(&group).await {
+        let outcome = self.writer.commit(&group).await;
+        // First, so that the next commit has all that came meanwhile.
+        self.take_all(frames, gate);
+        match outcome {
             Ok(()) => self.receiver.handle_committed(id, &marks, self.clock.now()),
             Err(Unstored::Undecided(marks)) => {
                 self.receiver.handle_commit_undecided(id, &marks, self.clock.now())

@@ -16,13 +16,15 @@ use verge_lake::delta::DeltaSink;
 use verge_lake::ingest::StreamRows;
 use verge_mesh_proto::uplink::StreamKey;
 use verge_model::{NodeId, UnixMillis};
-use verge_rules::{Value, codec};
 use verge_runtime::clock::{instant, wall};
 use verge_runtime::stall::Stall;
-use verge_sinks::sink::{Failure, Progress, Row, Sink, each, within};
+use verge_sinks::sink::{Failure, Progress, Row, Sink, within};
 use verge_storage::record::OutboxRecord;
 
 use super::SinkView;
+
+/// Most memory that the rows of one write can take when they are decoded.
+const DECODED_BYTES_MAX: usize = 512 << 20;
 
 /// Why a commit is not stored, or not all of it.
 pub(super) enum Unstored {
@@ -45,7 +47,7 @@ pub(super) struct Writer {
     /// Each log's last stored row, and whether the store must be asked again after a failure.
     stored: BTreeMap<String, (u64, bool)>,
     /// Rows beyond that which are dead letters, or were stored during a search.
-    settled: BTreeSet<(Arc<str>, u64)>,
+    settled: BTreeSet<(u64, Arc<str>)>,
     /// The rows of one write: as configured, and at present. A timeout halves the latter.
     rows_max: usize,
     rows: usize,
@@ -120,7 +122,7 @@ impl Writer {
         }
         let mut rest = &rows[..];
         while !rest.is_empty() {
-            let (size, began) = (self.rows.min(rest.len()), instant());
+            let (size, began) = (fitting(&rest[..self.rows.min(rest.len())]), instant());
             match self.write(&rest[..size], &logs).await {
                 Ok(()) => {
                     rest = &rest[size..];
@@ -157,7 +159,6 @@ impl Writer {
         let progress: Vec<Progress> =
             covered.chunk_by(|a, b| a.log == b.log).filter_map(step).collect();
         let rows = self.unsettled(covered);
-        readable(&rows)?;
         within(self.timeout, self.store.write(&rows, &progress)).await?;
         self.note_stored(&rows);
         self.stored.extend(progress.into_iter().map(|step| (step.log, (step.last, false))));
@@ -220,19 +221,13 @@ impl Writer {
         seq: u64,
         record: &OutboxRecord,
     ) -> Row {
-        let value = codec::from_shared_msgpack(&record.payload)
-            .unwrap_or_else(|_| record.payload.clone().into());
         let nanos = nanos_of(record.published_at, stream.stream.log_id, seq);
         let trace = RowSource::parse(&record.client_id).trace;
-        let mut row = Row::new((log, Arc::clone(log_id)), seq, nanos, value);
+        let mut row = Row::new((log, Arc::clone(log_id)), seq, nanos, record.payload.clone());
         row.trace = trace;
         let id = self.id_field.clone().map(|name| (name, row.id()));
         let trace = trace.and_then(|trace| Some((self.trace_field.clone()?, trace.to_string())));
-        if let Value::Map(fields) = &mut row.value {
-            for (name, text) in id.into_iter().chain(trace) {
-                Arc::make_mut(fields).insert(name.into(), text.into());
-            }
-        }
+        row.extend(id.into_iter().chain(trace));
         row
     }
 
@@ -267,17 +262,38 @@ impl Writer {
     }
 }
 
+/// How many rows from the start fit in one write: at least one.
+fn fitting(rows: &[Row]) -> usize {
+    let mut bytes = 0;
+    let fits = |row: &&Row| {
+        bytes += row.decoded_bytes_max();
+        bytes <= DECODED_BYTES_MAX
+    };
+    rows.iter().take_while(fits).count().max(1)
+}
+
 fn nanos_of(made_at: UnixMillis, log_id: u64, seq: u64) -> u64 {
     made_at.0.saturating_mul(1_000_000).saturating_add(log_id.wrapping_add(seq) % 1_000_000)
 }
 
-fn id_of(row: &Row) -> (Arc<str>, u64) {
-    (Arc::clone(&row.log_id), row.seq)
+fn id_of(row: &Row) -> (u64, Arc<str>) {
+    (row.seq, Arc::clone(&row.log_id))
 }
 
-fn readable(rows: &[Row]) -> Result<(), Failure> {
-    let read = |row: &Row| {
-        matches!(row.value, Value::Map(_)).then_some(()).ok_or("the row cannot be read")
-    };
-    each(rows, read).map(drop)
+#[cfg(test)]
+mod tests {
+    use verge_rules::{Value, codec};
+
+    use super::*;
+
+    #[test]
+    fn rows_of_many_small_maps_make_a_write_smaller() {
+        let fit = |maps| {
+            let items = std::iter::repeat_n(Value::object([("a", Value::Null)]), maps).collect();
+            let packed = codec::to_msgpack(&Value::object([("items", items)]));
+            fitting(&vec![Row::new((0, "".into()), 1, 0, packed.into()); 16_384])
+        };
+        assert_eq!(fit(3), 16_384);
+        assert!((1..=10).contains(&fit(50_000)));
+    }
 }

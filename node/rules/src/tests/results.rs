@@ -221,3 +221,12 @@ fn a_window_says_whether_it_lacks_inputs_and_survives_being_saved() {
     assert_eq!(closed(&second, NOW + 3_000), json!([{"k": 1, "n": 1, "v": 1, "lacks": true}]));
     assert!(second.restore_windows(b"x").is_err());
 }
+
+#[test]
+fn a_timestamp_of_messagepack_is_seconds() {
+    let read = |hex: &str| super::eval(&format!("msgpack_decode(hexstr2bin('{hex}'))"), "");
+    assert_eq!(read("d6ff6955b900"), Ok(json!(1_767_225_600)));
+    assert_eq!(read("d7ff773594006955b900"), Ok(json!(1_767_225_600.5)));
+    assert_eq!(read("c70cff00000000ffffffffffffffff"), Ok(json!(-1)));
+    assert!(read("d6016955b900").unwrap_err().contains("extension"));
+}

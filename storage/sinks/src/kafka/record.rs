@@ -9,7 +9,7 @@ use verge_config::dataflow::SinkSection;
 use verge_rules::template::Part;
 use verge_rules::{Template, Value};
 
-use crate::sink::{PROGRESS, Row, templates};
+use crate::sink::{Failure, PROGRESS, Row, templates};
 
 /// Longest name of a topic.
 const TOPIC_BYTES_MAX: usize = 249;
@@ -45,6 +45,8 @@ pub(super) struct Layout {
 pub(super) enum RecordError {
     #[error("{0}")]
     Template(String),
+    #[error(transparent)]
+    Row(#[from] Failure),
     #[error("the topic's name is not allowed, or the row lacks a field of it")]
     Topic,
     #[error("the record is larger than message.max.bytes")]
@@ -73,11 +75,11 @@ impl Layout {
     }
 
     pub(super) fn record(&self, row: &Row, now_millis: u64) -> Result<Record, RecordError> {
-        let topic =
-            self.fixed_topic.clone().map_or_else(|| topic_of(&self.topic, &row.value), Ok)?;
+        let fields = row.value()?;
+        let topic = self.fixed_topic.clone().map_or_else(|| topic_of(&self.topic, &fields), Ok)?;
         let mut headers = (!self.headers.is_empty()).then(OwnedHeaders::new);
         for (key, template) in &self.headers {
-            let value = template.render(&row.value)?;
+            let value = template.render(&fields)?;
             headers = headers.map(|all| all.insert(Header { key, value: Some(&value[..]) }));
         }
         if let Some(trace) = row.trace.filter(|_| self.headers.iter().all(|it| it.0 != TRACEPARENT))
@@ -85,10 +87,10 @@ impl Layout {
             let header = Header { key: TRACEPARENT, value: Some(&trace.to_string()) };
             headers = Some(headers.unwrap_or_default().insert(header));
         }
-        let key = self.key.as_ref().map(|key| key.value(&row.value)).transpose()?;
+        let key = self.key.as_ref().map(|key| key.value(&fields)).transpose()?;
         let key =
             key.filter(|it| !matches!(it, Value::Undefined | Value::Null)).map(|it| it.text());
-        let value = self.value.value(&row.value)?.text();
+        let value = self.value.value(&fields)?.text();
         if value.len() + key.as_ref().map_or(0, Bytes::len) > self.bytes_max {
             return Err(RecordError::TooLarge);
         }
@@ -123,7 +125,7 @@ mod tests {
                 (0, "".into()),
                 1,
                 millis * 1_000_000,
-                Value::object([("t", topic.into())]),
+                verge_rules::codec::to_msgpack(&Value::object([("t", topic.into())])).into(),
             );
             layout.record(&row, now).ok().map(|it| it.time)
         };

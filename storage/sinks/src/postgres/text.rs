@@ -8,7 +8,8 @@ use verge_connect::postgres::text_of;
 use verge_rules::delivery::DeadLetter;
 use verge_rules::{Value, codec};
 
-use crate::sink::{Table, cell};
+use crate::sink::cell;
+use crate::table::Table;
 
 const MILLIS_PER_DAY: i128 = 86_400_000;
 
@@ -16,25 +17,39 @@ const MILLIS_PER_DAY: i128 = 86_400_000;
 const EPOCH_DAY: i128 = 2_440_588;
 
 /// The rows with a value that a number column cannot take. The server names only one such row in a transaction.
-pub(super) fn mistyped(values: &Table<'_>, types: &[Type]) -> Vec<DeadLetter<usize>> {
+pub(super) fn mistyped(values: &Table, types: &[Type]) -> Vec<DeadLetter<usize>> {
+    let numbers: Vec<_> = types.iter().map(Number::of).collect();
     let faults = values.rows().enumerate().filter_map(|(at, row)| {
-        let column = row.iter().zip(types).position(|(value, of)| is_mistyped(value, of))?;
+        let column = row.iter().zip(&numbers).position(|(value, of)| is_mistyped(value, *of))?;
         let (of, name) = (&types[column], &values.names[column]);
         Some((at, format!("invalid input syntax for type {of} in the column {name}")))
     });
     faults.collect()
 }
 
-/// Only what every version of PostgreSQL refuses; the server judges the rest.
-fn is_mistyped(value: &Value, of: &Type) -> bool {
-    let is_integer = matches!(*of, Type::INT2 | Type::INT4 | Type::INT8);
-    if !is_integer && !matches!(*of, Type::FLOAT4 | Type::FLOAT8 | Type::NUMERIC) {
-        return false;
+#[derive(Clone, Copy, PartialEq)]
+enum Number {
+    Integer,
+    Fraction,
+}
+
+impl Number {
+    fn of(of: &Type) -> Option<Self> {
+        match *of {
+            Type::INT2 | Type::INT4 | Type::INT8 => Some(Self::Integer),
+            Type::FLOAT4 | Type::FLOAT8 | Type::NUMERIC => Some(Self::Fraction),
+            _ => None,
+        }
     }
+}
+
+/// Only what every version of PostgreSQL refuses; the server judges the rest.
+fn is_mistyped(value: &Value, of: Option<Number>) -> bool {
+    let Some(of) = of else { return false };
     let is_special = |it: &[u8]| it.eq_ignore_ascii_case(b"nan") || it.eq_ignore_ascii_case(b"inf");
     match value {
         Value::Undefined | Value::Null | Value::Int(_) => false,
-        Value::Float(number) => is_integer && number.fract() != 0.0,
+        Value::Float(number) => of == Number::Integer && number.fract() != 0.0,
         Value::Str(text) => {
             !text.iter().any(u8::is_ascii_digit) && !text.windows(3).any(is_special)
         }
@@ -43,7 +58,7 @@ fn is_mistyped(value: &Value, of: &Type) -> bool {
 }
 
 /// Rows in COPY's text format.
-pub(super) fn copy_data(values: &Table<'_>, types: &[Type]) -> Vec<u8> {
+pub(super) fn copy_data(values: &Table, types: &[Type]) -> Vec<u8> {
     let is_plain = |of: &Type| {
         *of.kind() == Kind::Simple && *of != Type::BYTEA && !is_time(of) && !is_json(of)
     };
@@ -51,7 +66,7 @@ pub(super) fn copy_data(values: &Table<'_>, types: &[Type]) -> Vec<u8> {
     for row in values.rows() {
         for (at, (value, of)) in row.iter().zip(types).enumerate() {
             data.extend((at > 0).then_some(b'\t'));
-            match (&**value, are_plain[at]) {
+            match (value, are_plain[at]) {
                 (Value::Str(text), true) => escape(text, &mut data),
                 (Value::Int(number), true) => write!(data, "{number}").expect("a Vec grows"),
                 (value, _) => match text_for(value, of) {
@@ -66,8 +81,10 @@ pub(super) fn copy_data(values: &Table<'_>, types: &[Type]) -> Vec<u8> {
 }
 
 fn escape(mut text: &[u8], data: &mut Vec<u8>) {
-    while let Some(at) = text.iter().position(|byte| matches!(byte, b'\\' | b'\t' | b'\n' | b'\r'))
-    {
+    let is_special = |byte: &u8| matches!(byte, b'\\' | b'\t' | b'\n' | b'\r');
+    // Without an early exit, this test compiles to vector instructions.
+    let has_any = text.iter().fold(false, |any, byte| any | (*byte < b' ') | (*byte == b'\\'));
+    while has_any && let Some(at) = text.iter().position(is_special) {
         data.extend_from_slice(&text[..at]);
         data.extend(text[at].escape_ascii());
         text = &text[at + 1..];
@@ -134,7 +151,9 @@ mod tests {
 
     #[test]
     fn only_what_no_server_reads_as_a_number_is_mistyped() {
-        let refuses = |json: &str, of| is_mistyped(&codec::from_json(json.as_bytes()).unwrap(), of);
+        let refuses = |json: &str, of| {
+            is_mistyped(&codec::from_json(json.as_bytes()).unwrap(), Number::of(of))
+        };
         for json in [r#""n/a""#, r#""""#, "true", "[1]", "{}"] {
             assert!(refuses(json, &Type::INT4) && refuses(json, &Type::NUMERIC), "{json}");
             assert!(!refuses(json, &Type::TEXT), "{json}");

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use verge_rules::codec::to_msgpack;
 use verge_runtime::clock::instant;
 use verge_sinks::sink::{Failure, Progress, Row, within};
 
-use super::{Writer, nanos_of, readable};
+use super::{Writer, nanos_of};
 use crate::dead_letters::Letter;
 use crate::replay::journal::{Entry, Journal, JournalError};
 use crate::replay::{REPLAY_TIME, Replayed};
@@ -73,11 +74,15 @@ impl Writer {
     ) -> Result<(), Failure> {
         let row = |it: &Letter| {
             let log = format!("{}/{:016x}", it.origin, it.log_id).into();
-            Row::new((0, log), it.seq, nanos_of(it.made_at, it.log_id, it.seq), it.row.clone())
+            Row::new(
+                (0, log),
+                it.seq,
+                nanos_of(it.made_at, it.log_id, it.seq),
+                to_msgpack(&it.row).into(),
+            )
         };
         let rows: Vec<Row> = letters.iter().map(row).collect();
         let entry = Entry::of(letters.iter().map(Letter::id));
-        readable(&rows)?;
         if self.is_written(&entry).await? {
             return Ok(());
         }

@@ -5,7 +5,7 @@ use verge_lake::ingest::StreamRows;
 use verge_rules::delivery::{DeadLetter, Outcome, Sieve};
 use verge_sinks::sink::{Failure, Row, within};
 
-use super::{Writer, id_of, readable};
+use super::{Writer, id_of};
 use crate::dead_letters::{self, Letter};
 
 impl Writer {
@@ -72,8 +72,7 @@ impl Writer {
             }
             let Some(range) = sieve.poll() else { return sieve.finish() };
             let rows = &rows[range];
-            let tried = async { readable(rows).map(|()| self.store.try_rows(rows))?.await };
-            outcome = within(self.timeout, tried).await;
+            outcome = within(self.timeout, self.store.try_rows(rows)).await;
             if outcome.is_ok() && !can_rehearse {
                 self.note_stored(rows);
                 self.settled.extend(rows.iter().map(id_of));
@@ -110,7 +109,7 @@ impl Writer {
             rule: RowSource::parse(&record.client_id).rule.to_owned(),
             made_at: record.published_at,
             reason: reason.to_owned(),
-            row: row.value.clone(),
+            row: row.value().unwrap_or_else(|_| record.payload.clone().into()),
             message: Some(record.id),
         })
     }
