@@ -32,7 +32,7 @@ use verge_runtime::supervise::supervise;
 use verge_service::admin::metrics::family;
 use verge_service::bridge::{Bridge, Exchange, Report};
 
-use self::consumer::{Consumer, Revocation, seek, store};
+use self::consumer::{Consumer, Revocation, seek, seek_assigned, store};
 use self::offsets::{Offsets, Taken};
 use crate::admin::SourceViews;
 use crate::dead_letters::{self, Letter};
@@ -40,6 +40,9 @@ use crate::replay::{REPLAY_TIME, Replayers, Request};
 
 /// Most records that are taken from the consumer at once.
 const BATCH_MAX: usize = 256;
+
+/// Most records that are read beyond a dead letter that is not stored yet.
+const UNSTORED_MAX: u64 = 4_096;
 
 /// How long a dead letter waits for others, since each commit to the lake is costly.
 const LETTERS_LINGER: Duration = Duration::from_millis(250);
@@ -210,7 +213,7 @@ impl Source {
     /// Ends at `stop`, and leaves its group, or with an error that the consumer does not recover from.
     async fn forward(
         self: Arc<Self>,
-        mut lake: DeltaSink,
+        lake: DeltaSink,
         mut stop: watch::Receiver<bool>,
     ) -> Result<(), String> {
         let failed = |error: KafkaError| error.to_string();
@@ -223,26 +226,26 @@ impl Source {
         let mut exchange = new_exchange();
         let (mut taken, mut last, log_id) = (Offsets::default(), 0, rand::random());
         let (mut letters, mut store_at) = (Vec::<Letter>::new(), Instant::now());
+        // The commit of letters that is under way, and the first of them.
+        let (mut storing, mut unstored) = (JoinSet::new(), None::<u64>);
         loop {
             let mut reports = Vec::new();
             let (reading, mut batch) = (exchange.reading(), Vec::new());
-            let mut is_ahead = reading == Reading::Ahead;
+            let is_ahead = reading == Reading::Ahead;
             if !is_ahead {
                 seek(&consumer, taken.rewind()).map_err(failed)?;
             }
-            let takes =
-                reading != Reading::Paused && (exchange.is_connected() || taken.first().is_none());
-            let mut is_revoked = false;
+            let takes = reading != Reading::Paused
+                && (exchange.is_connected() || taken.first().is_none())
+                && unstored.is_none_or(|first| last < first + UNSTORED_MAX);
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => break,
-                () = sleep_until(store_at), if !letters.is_empty() => {}
+                () = sleep_until(store_at), if !letters.is_empty() && unstored.is_none() => {}
+                Some(stored) = storing.join_next() => unstored = stored.map(|()| None).map_err(|it| it.to_string())?,
                 some = exchange.next() => reports = some,
                 first = records.next(), if takes => {
                     let ready = std::iter::from_fn(|| records.next().now_or_never().flatten());
                     for record in first.into_iter().chain(ready).take(BATCH_MAX) {
-                        if consumer.context().take() {
-                            (batch, is_revoked) = (Vec::new(), true);
-                        }
                         match record {
                             Ok(record) => batch.push((Taken::of(&record), record.payload().is_some())),
                             Err(error @ KafkaError::MessageConsumptionFatal(_)) => return Err(failed(error)),
@@ -251,13 +254,11 @@ impl Source {
                     }
                 }
             }
-            if consumer.context().take() {
-                (batch, is_revoked) = (Vec::new(), true);
-            }
             // Published beside their next owner, the open records could follow later ones.
-            if is_revoked {
-                (exchange, is_ahead) = (new_exchange(), false);
-                (taken, letters, reports) = <_>::default();
+            if consumer.context().take() {
+                seek_assigned(&consumer, taken.restart(batch.drain(..).map(|it| it.0)))
+                    .map_err(failed)?;
+                (exchange, letters, reports) = (new_exchange(), Vec::new(), Vec::new());
             }
             for (record, has_value) in batch {
                 last += 1;
@@ -278,10 +279,16 @@ impl Source {
             }
             letters
                 .extend(reports.into_iter().filter_map(|it| self.handle(it, &mut taken, log_id)));
-            if letters.len() >= BATCH_MAX || store_at <= Instant::now() {
-                self.set_aside(&std::mem::take(&mut letters), &mut lake).await;
+            if unstored.is_none()
+                && !letters.is_empty()
+                && (letters.len() >= BATCH_MAX || store_at <= Instant::now())
+            {
+                unstored = letters.iter().map(|it| it.seq).min();
+                storing
+                    .spawn(Arc::clone(&self).set_aside(std::mem::take(&mut letters), lake.clone()));
             }
-            let open = letters.iter().map(|it| it.seq).chain(exchange.first()).min();
+            let open =
+                letters.iter().map(|it| it.seq).chain(unstored).chain(exchange.first()).min();
             self.stall.note(open, instant());
             store(&consumer, taken.settle(open)).map_err(failed)?;
         }
@@ -325,10 +332,10 @@ impl Source {
     }
 
     /// Returns once the lake has the letters.
-    async fn set_aside(&self, letters: &[Letter], lake: &mut DeltaSink) {
+    async fn set_aside(self: Arc<Self>, letters: Vec<Letter>, mut lake: DeltaSink) {
         let Some(Letter { reason, .. }) = letters.first() else { return };
         let mut failures = 0_u32;
-        while let Err(error) = dead_letters::store(lake, letters).await {
+        while let Err(error) = dead_letters::store(&mut lake, &letters).await {
             self.note_failure(Side::Delivery, &error.to_string());
             failures = failures.saturating_add(1);
             sleep(pause_after(failures)).await;

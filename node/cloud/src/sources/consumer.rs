@@ -3,9 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rdkafka::consumer::{
-    BaseConsumer, Consumer as _, ConsumerContext, Rebalance, RebalanceProtocol, StreamConsumer,
-};
+use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext, Rebalance, StreamConsumer};
 use rdkafka::error::KafkaError;
 use rdkafka::message::{BorrowedMessage, Headers as _};
 use rdkafka::{ClientContext, Message as _, Offset, TopicPartitionList};
@@ -18,7 +16,7 @@ use super::offsets::{Positions, Taken};
 
 pub(super) type Consumer = StreamConsumer<Revocation>;
 
-/// Notes that the group has taken all partitions back. Their next owner starts at the committed offsets.
+/// Notes that the group has taken partitions back. Their next owner starts at the committed offsets.
 #[derive(Default)]
 pub(super) struct Revocation(AtomicBool);
 
@@ -31,10 +29,8 @@ impl Revocation {
 impl ClientContext for Revocation {}
 
 impl ConsumerContext for Revocation {
-    fn pre_rebalance(&self, consumer: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
-        if let (Rebalance::Revoke(_), RebalanceProtocol::Eager) =
-            (rebalance, consumer.rebalance_protocol())
-        {
+    fn pre_rebalance(&self, _: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
+        if let Rebalance::Revoke(_) = rebalance {
             self.0.store(true, Ordering::Relaxed);
         }
     }
@@ -73,6 +69,13 @@ pub(super) fn seek(consumer: &Consumer, to: Positions) -> Result<(), KafkaError>
     to.into_iter().try_for_each(|((topic, partition), at)| {
         consumer.seek(&topic, partition, Offset::Offset(at), CHECK_TIMEOUT)
     })
+}
+
+/// Seeks those of the partitions that the consumer still has.
+pub(super) fn seek_assigned(consumer: &Consumer, mut to: Positions) -> Result<(), KafkaError> {
+    let assigned = consumer.assignment()?;
+    to.retain(|(topic, partition), _| assigned.find_partition(topic, *partition).is_some());
+    seek(consumer, to)
 }
 
 /// Stores offsets for the next commit.

@@ -57,6 +57,16 @@ impl Offsets {
         std::mem::take(&mut self.left_at)
     }
 
+    /// Forgets all records. Returns where to read them again, and `others` too.
+    pub(super) fn restart(&mut self, others: impl Iterator<Item = Taken>) -> Positions {
+        let Self { taken, left_at: mut first, .. } = std::mem::take(self);
+        for Taken { place: (partition, at), .. } in taken.into_values().map(|it| it.0).chain(others)
+        {
+            first.entry(partition).and_modify(|it| *it = at.min(*it)).or_insert(at);
+        }
+        first
+    }
+
     /// What to commit when all records before `open` are settled.
     pub(super) fn settle(&mut self, open: Option<u64>) -> Positions {
         let open = self.taken.split_off(&open.unwrap_or(u64::MAX));
@@ -88,5 +98,7 @@ mod tests {
         offsets.read((4, record(11)), false, |_| true);
         offsets.read((5, record(12)), false, |_| panic!("it was published"));
         assert_eq!((offsets.settle(Some(4)), offsets.settle(None)), ([].into(), [at(13)].into()));
+        offsets.read((6, record(13)), true, |_| false);
+        assert_eq!(offsets.restart([record(14)].into_iter()), [at(13)].into());
     }
 }
