@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use deltalake::arrow::array::{AsArray as _, RecordBatch};
 use deltalake::arrow::datatypes::Int64Type;
@@ -16,6 +17,10 @@ use verge_model::{MessageId, NodeId, UnixMillis};
 use verge_rules::{Value, codec};
 use verge_sinks::sink::{DEAD_LETTERS, SETTLED_LETTERS as SETTLED};
 use verge_storage::record::OutboxRecord;
+
+/// Commits of other processes that one `store` gives way to, and what each adds to its longest pause.
+const CONFLICTS_MAX: u32 = 8;
+const CONFLICT_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a query of letters may allocate.
 const MEMORY_BYTES_MAX: usize = 256 << 20;
@@ -93,11 +98,25 @@ impl Letter {
 
 /// Commits letters of one destination together, but for those that are stored already.
 pub(crate) async fn store(lake: &mut DeltaSink, letters: &[Letter]) -> Result<(), LettersError> {
+    // The other writer may have stored the same letters, so each attempt looks for them anew.
+    for conflicts in 0..CONFLICTS_MAX {
+        match try_store(lake, letters).await {
+            Err(LettersError::Write(SinkError::Contended { .. })) => {
+                tokio::time::sleep((CONFLICT_PAUSE * conflicts).mul_f32(rand::random())).await;
+            }
+            outcome => return outcome,
+        }
+    }
+    try_store(lake, letters).await
+}
+
+async fn try_store(lake: &mut DeltaSink, letters: &[Letter]) -> Result<(), LettersError> {
     let mut logs = by_log(letters, Letter::payload);
     for log in &mut logs {
         let (first, to) = (log.rows[0].0, &letters[0].to);
+        log.after = lake.resume_point(DEAD_LETTERS, &log.origin, log.stream).await?;
         // Below the watermark is what was stored before a crash, but also a row that is found after a later one.
-        if first <= lake.resume_point(DEAD_LETTERS, &log.origin, log.stream).await? {
+        if first <= log.after {
             let sql = format!(
                 "SELECT seq FROM {DEAD_LETTERS} WHERE topic = '{to}' AND origin = '{}' AND log_id = '{:016x}' AND seq >= {first}",
                 log.origin, log.stream.log_id
@@ -107,7 +126,7 @@ pub(crate) async fn store(lake: &mut DeltaSink, letters: &[Letter]) -> Result<()
         }
     }
     logs.retain(|log| !log.rows.is_empty());
-    Ok(lake.append(DEAD_LETTERS, &logs).await?)
+    Ok(lake.try_append(DEAD_LETTERS, &logs).await?)
 }
 
 /// Notes that letters were `replayed` or `discarded`.
@@ -154,7 +173,9 @@ pub(crate) async fn open(
     let batches = ask(lake, &sql).await?;
     let letters =
         batches.iter().flat_map(|it| (0..it.num_rows()).filter_map(|at| Letter::of(it, at)));
-    let letters = letters.collect();
+    let mut letters: Vec<_> = letters.collect();
+    // An earlier release may have stored one twice.
+    letters.dedup_by_key(|it| (it.id(), it.to.clone()));
     Ok((letters, numbers(&ask(lake, &format!("SELECT count(*) {from}")).await?).sum()))
 }
 
@@ -215,7 +236,9 @@ mod tests {
         };
         assert_eq!(open(&lake, &Choice::default(), (0, 10)).await.unwrap().1, 0);
         store(&mut lake, &[letter(2)]).await.unwrap();
-        store(&mut lake, &[letter(1), letter(2), letter(3)]).await.unwrap();
+        let mut standby = DeltaSink::new(Lake::Dir(dir.path().to_owned()));
+        store(&mut standby, &[letter(1), letter(2), letter(3)]).await.unwrap();
+        store(&mut lake, &[letter(3)]).await.unwrap();
         let (letters, total) = open(&lake, &Choice::default(), (1, 1)).await.unwrap();
         let [it] = &letters[..] else { panic!("{letters:?}") };
         assert_eq!((total, it.seq, &it.row, it.made_at), (3, 2, &row, letter(2).made_at));

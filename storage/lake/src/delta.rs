@@ -33,6 +33,16 @@ pub struct DeltaSink {
     has_upkeep: bool,
 }
 
+/// What a commit makes of the watermarks that the table has.
+#[derive(Clone, Copy, PartialEq)]
+enum Watermarks {
+    /// It leaves out the rows that they cover.
+    Skip,
+    Ignore,
+    /// It is a conflict if one is not the `after` of its log.
+    Expect,
+}
+
 impl DeltaSink {
     /// A sink for the tables of a lake. It writes checkpoints, but does not compact or vacuum:
     /// [`App`](verge_cloud::app::App) adds that.
@@ -70,13 +80,22 @@ impl DeltaSink {
     /// # Errors
     /// The store's. The rows may or may not be stored.
     pub async fn append(&self, name: &str, group: &[StreamRows]) -> Result<(), SinkError> {
-        self.commit_rows(name, (group, false)).await.map(drop)
+        self.commit_rows(name, (group, Watermarks::Ignore)).await.map(drop)
+    }
+
+    /// The same, if the watermark of each log is its `after`, and no other process commits first.
+    ///
+    /// # Errors
+    /// Otherwise [`SinkError::Contended`], and the rows are not stored.
+    pub async fn try_append(&self, name: &str, group: &[StreamRows]) -> Result<(), SinkError> {
+        let committed = self.try_commit(name, (group, Watermarks::Expect)).await;
+        committed.map(drop).map_err(|error| sink_error(name, error))
     }
 
     async fn commit_rows(
         &self,
         name: &str,
-        rows: (&[StreamRows], bool),
+        rows: (&[StreamRows], Watermarks),
     ) -> Result<Vec<Mark>, SinkError> {
         for _ in 0..CONFLICTS_MAX {
             match self.try_commit(name, rows).await {
@@ -90,13 +109,13 @@ impl DeltaSink {
         Err(sink_error(name, TableError::Conflict))
     }
 
-    /// With `skips`, it leaves out the rows that a watermark covers.
     async fn try_commit(
         &self,
         name: &str,
-        (group, skips): (&[StreamRows], bool),
+        (group, watermarks): (&[StreamRows], Watermarks),
     ) -> Result<Vec<Mark>, TableError> {
         let mut table = self.tables.lock(name).await?;
+        let skips = watermarks == Watermarks::Skip;
         let rows: usize = group.iter().map(|stream| stream.rows.len()).sum();
         let mut builder = TableBuilder::with_capacity(rows);
         let mut moved: BTreeMap<String, u64> = BTreeMap::new();
@@ -107,7 +126,9 @@ impl DeltaSink {
                 Some(mark) => *mark,
                 None => table.mark(&app_id).await?,
             };
-            if before < stream.after {
+            if watermarks == Watermarks::Expect && before != stream.after {
+                return Err(TableError::Conflict);
+            } else if before < stream.after {
                 tracing::warn!(
                     table = name, origin = %stream.origin, before, after = stream.after,
                     "the table has lost rows that were acknowledged"
@@ -146,7 +167,7 @@ impl TableWriter for DeltaSink {
     }
 
     async fn commit(&mut self, name: &str, group: &[StreamRows]) -> Result<Vec<Mark>, SinkError> {
-        self.commit_rows(name, (group, true)).await
+        self.commit_rows(name, (group, Watermarks::Skip)).await
     }
 }
 

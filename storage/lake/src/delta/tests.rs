@@ -72,7 +72,8 @@ async fn a_stale_second_writer_starts_again_from_the_new_snapshot() {
     assert_eq!(resume(&mut second, "a", 1).await, 0);
     assert_eq!(commit(&mut first, &[rows("a", 1, 0, 1..=3)]).await, [3]);
     // Holds the snapshot from before, and rows the other has partly stored.
-    let attempt = second.try_commit("messages", (&[rows("a", 1, 0, 1..=5)], true)).await;
+    let attempt =
+        second.try_commit("messages", (&[rows("a", 1, 0, 1..=5)], Watermarks::Skip)).await;
     assert!(matches!(attempt, Err(TableError::Conflict)));
     assert_eq!(lake.seqs().await, ["a/1: 1 2 3"]);
     assert_eq!(commit(&mut second, &[rows("a", 1, 0, 1..=5)]).await, [5]);
