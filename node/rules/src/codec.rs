@@ -23,6 +23,12 @@ pub fn from_json(bytes: &[u8]) -> Result<Value> {
     read_json(bytes, None, &mut Room::new())
 }
 
+/// Whether `bytes` are JSON, of any size and depth.
+#[must_use]
+pub fn is_json(bytes: &[u8]) -> bool {
+    str::from_utf8(bytes).is_ok_and(|text| serde_json::from_str::<IgnoredAny>(text).is_ok())
+}
+
 /// Parses JSON. Of an object, only the fields in `wanted` are kept, if it is given.
 pub(crate) fn read_json(bytes: &[u8], wanted: Option<&[Bytes]>, room: &mut Room) -> Result<Value> {
     let parse = |bytes: &[u8], document: &mut Document<'_>| {

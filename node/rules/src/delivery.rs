@@ -3,14 +3,16 @@
 //!
 //! An error's code cannot tell a bad row from a broken destination, so the evidence is that other rows
 //! succeed. [`Lanes`] serves destinations that take one row a request, and [`Sieve`] those that take
-//! batches.
+//! batches, with a [`Rehearsal`] where rows can depend on each other.
 
 mod lanes;
+mod rehearsal;
 mod sieve;
 
 use std::time::Duration;
 
 pub use self::lanes::{Lanes, Reading};
+pub use self::rehearsal::Rehearsal;
 pub use self::sieve::{Faults, Sieve};
 
 /// How one attempt ended.

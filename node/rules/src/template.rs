@@ -172,11 +172,7 @@ fn in_json(value: &Value, is_in_string: bool) -> Bytes {
             quoted.slice(1..quoted.len() - 1)
         }
         Value::Undefined => "null".into(),
-        Value::Str(text) if str::from_utf8(text).is_err() || !is_json(text) => quoted(),
+        Value::Str(text) if !codec::is_json(text) => quoted(),
         _ => value.text(),
     }
-}
-
-fn is_json(text: &[u8]) -> bool {
-    serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok()
 }

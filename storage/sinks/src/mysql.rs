@@ -1,14 +1,15 @@
 //! MySQL and MariaDB, exactly once with InnoDB: rows and progress are one transaction.
 
 use async_trait::async_trait;
+use mysql_async::Conn;
 use mysql_async::prelude::Queryable as _;
-use mysql_async::{Conn, Transaction, TxOpts};
 use verge_config::dataflow::SinkSection;
 use verge_connect::mysql::{Connector, marker};
 use verge_rules::Value;
 
 use crate::sink::{
-    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, cell, quoted, quoted_table,
+    Columns, Failure, PROGRESS, Progress, Row, Savepoints, Sink, Statement, cell, quoted,
+    quoted_table,
 };
 use crate::table::Table;
 
@@ -41,6 +42,7 @@ struct Mysql {
     columns: Columns,
     statement: Option<Statement>,
     connection: Option<Conn>,
+    in_transaction: bool,
 }
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
@@ -53,6 +55,7 @@ pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sin
         columns: Columns::of(section)?,
         statement: section.sql.as_deref().map(|sql| Statement::of(sql, marker)).transpose()?,
         connection: None,
+        in_transaction: false,
     }))
 }
 
@@ -119,34 +122,71 @@ impl Sink for Mysql {
     }
 
     async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
-        self.store(rows, progress).await?.commit().await?;
-        if let Some(connection) = &mut self.connection
-            && connection.query_drop(ALLOW_IDLING).await.is_err()
-        {
-            self.disconnect();
-        }
-        Ok(())
+        let stored = self.store(rows, progress).await;
+        let ended = self.end(if stored.is_ok() { "COMMIT" } else { "ROLLBACK" }).await;
+        stored.and(ended)
     }
 
     async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
-        Ok(self.store(rows, &[]).await?.rollback().await?)
+        self.store(rows, &[]).await.and(self.roll_back().await)
+    }
+
+    fn savepoints(&mut self) -> Option<&mut dyn Savepoints> {
+        Some(self)
     }
 
     fn disconnect(&mut self) {
-        self.connection = None;
+        (self.connection, self.in_transaction) = (None, false);
+    }
+}
+
+#[async_trait]
+impl Savepoints for Mysql {
+    async fn add(&mut self, rows: &[Row]) -> Result<(), Failure> {
+        self.run("SAVEPOINT step").await?;
+        let stored = self.store(rows, &[]).await;
+        if stored.is_err() {
+            self.run("ROLLBACK TO step").await?;
+        }
+        stored
+    }
+
+    async fn roll_back(&mut self) -> Result<(), Failure> {
+        self.end("ROLLBACK").await
     }
 }
 
 impl Mysql {
-    /// The open transaction with the rows and their progress.
-    async fn store(
-        &mut self,
-        rows: &[Row],
-        progress: &[Progress],
-    ) -> Result<Transaction<'_>, Failure> {
+    /// Runs a statement that no row can make fail, in the transaction.
+    async fn run(&mut self, sql: &str) -> Result<(), Failure> {
+        self.begin().await?;
         let connection = connected(&mut self.connection, (&self.connector, &self.target)).await?;
-        connection.query_drop(LIMIT_IDLING).await?;
-        let mut transaction = connection.start_transaction(TxOpts::default()).await?;
+        connection.query_drop(sql).await.map_err(|it| Failure::Broken(it.to_string()))
+    }
+
+    async fn begin(&mut self) -> Result<(), Failure> {
+        let connection = connected(&mut self.connection, (&self.connector, &self.target)).await?;
+        if !self.in_transaction {
+            connection.query_drop(LIMIT_IDLING).await?;
+            connection.query_drop("START TRANSACTION").await?;
+            self.in_transaction = true;
+        }
+        Ok(())
+    }
+
+    async fn end(&mut self, how: &str) -> Result<(), Failure> {
+        let was_open = std::mem::take(&mut self.in_transaction);
+        if let Some(mut connection) = self.connection.take_if(|_| was_open) {
+            connection.query_drop(how).await?;
+            self.connection = connection.query_drop(ALLOW_IDLING).await.ok().map(|()| connection);
+        }
+        Ok(())
+    }
+
+    /// Adds the rows and their progress to the transaction.
+    async fn store(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
+        self.begin().await?;
+        let transaction = connected(&mut self.connection, (&self.connector, &self.target)).await?;
         let advance = format!("UPDATE {PROGRESS} SET seq = ? WHERE log = ? AND seq = ?");
         for Progress { log, after, last } in progress {
             transaction.exec_drop(&advance, (last, log, after)).await?;
@@ -161,34 +201,29 @@ impl Mysql {
                     transaction.exec_drop(&statement.text, parameters).await?;
                 }
             }
-            None => insert(&mut transaction, &self.table, self.columns.table(rows)?).await?,
+            None => insert(transaction, &self.table, self.columns.table(rows)?).await?,
         }
-        Ok(transaction)
+        Ok(())
     }
 }
 
-async fn insert(
-    transaction: &mut Transaction<'_>,
-    table: &str,
-    values: Table,
-) -> Result<(), Failure> {
+async fn insert(transaction: &mut Conn, table: &str, values: Table) -> Result<(), Failure> {
     let (names, rows) = (&values.names, Vec::from_iter(values.rows()));
-    let tuple = format!("({})", vec!["?"; names.len()].join(", "));
     let rows_max = INSERT_MAX.0.min(PARAMETERS_MAX / names.len().max(1));
     let names = names.iter().map(|name| quoted(name, '`')).collect::<Vec<_>>().join(", ");
-    let (mut parameters, mut count, mut bytes) = (Vec::new(), 0, 0);
+    let (mut parameters, mut tuples, mut bytes) = (Vec::new(), Vec::new(), 0);
     for (index, row) in rows.iter().enumerate() {
-        for value in *row {
+        for value in row.iter().filter(|it| **it != Value::Undefined) {
             let value = parameter(value);
             bytes += value.bin_len() as usize;
             parameters.push(value);
         }
-        count += 1;
-        if count >= rows_max || bytes >= INSERT_MAX.1 || index + 1 == rows.len() {
-            let sql =
-                format!("INSERT INTO {table} ({names}) VALUES {}", vec![&*tuple; count].join(", "));
+        let markers = row.iter().map(|it| if *it == Value::Undefined { "DEFAULT" } else { "?" });
+        tuples.push(format!("({})", Vec::from_iter(markers).join(", ")));
+        if tuples.len() >= rows_max || bytes >= INSERT_MAX.1 || index + 1 == rows.len() {
+            let sql = format!("INSERT INTO {table} ({names}) VALUES {}", tuples.join(", "));
             transaction.exec_drop(sql, std::mem::take(&mut parameters)).await?;
-            (count, bytes) = (0, 0);
+            (tuples, bytes) = (Vec::new(), 0);
         }
     }
     Ok(())

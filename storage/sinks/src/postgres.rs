@@ -1,30 +1,26 @@
 //! PostgreSQL and TimescaleDB, exactly once: rows and progress are one transaction.
+//!
+//! For the sake of poolers, statements are prepared and closed within a transaction, and the end of each
+//! transaction is awaited.
 
+mod target;
 mod text;
 
 use std::error::Error;
-use std::pin::pin;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use futures::future::try_join_all;
-use futures::{SinkExt as _, StreamExt as _};
+use tokio_postgres::Client;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::Type;
-use tokio_postgres::{Client, Transaction};
 use verge_config::dataflow::SinkSection;
-use verge_connect::postgres::{Connection, Connector, marker, parameter};
-use verge_rules::delivery::Faults;
+use verge_connect::postgres::{Connection, Connector, marker};
 
-use self::text::{copy_data, mistyped, text_for};
+use self::target::{PreparedCopy, Target};
 use crate::sink::{
-    Columns, Failure, PROGRESS, Progress, Row, Sink, Statement, each, quoted, quoted_table,
+    Columns, Failure, PROGRESS, Progress, Row, Savepoints, Sink, Statement, quoted, quoted_table,
 };
-use crate::table::Table;
-
-/// Statements that are sent before the first is answered.
-const PIPELINED_MAX: usize = 1_024;
 
 /// Why the account cannot write to the table `$1` with its progress in `$2`, or NULL.
 const OBSTACLE: &str = "SELECT CASE
@@ -48,14 +44,14 @@ struct Postgres {
     connector: Connector,
     target: Target,
     timeout: Duration,
-    connection: Option<Connection>,
+    /// One of these at most is set.
+    idle: Option<Connection>,
+    transaction: Option<Transaction>,
 }
 
-enum Target {
-    /// Rows are copied into it.
-    Table(String, Columns),
-    /// It runs for each row.
-    Sql(Statement),
+struct Transaction {
+    connection: Connection,
+    copy: Option<PreparedCopy>,
 }
 
 /// Prepares the sink of an entry of `[[sinks]]`, without connecting.
@@ -70,165 +66,146 @@ pub fn open(section: &SinkSection, password: Option<&str>) -> Result<Box<dyn Sin
         connector,
         target,
         timeout: section.timeout.0.0,
-        connection: None,
+        idle: None,
+        transaction: None,
     }))
-}
-
-impl Postgres {
-    async fn connected(&mut self) -> Result<(&mut Client, &Target), Failure> {
-        let connection = match self.connection.take().filter(|it| !it.client.is_closed()) {
-            Some(connection) => connection,
-            None => self.connector.connect().await.map_err(unavailable)?,
-        };
-        Ok((&mut self.connection.insert(connection).client, &self.target))
-    }
 }
 
 #[async_trait]
 impl Sink for Postgres {
     async fn check(&mut self) -> Result<(), Failure> {
-        let (client, target) = self.connected().await?;
-        let sql = match target {
-            Target::Table(table, columns) => {
-                let names: Vec<_> = columns.names().map(|name| quoted(name, '"')).collect();
-                &format!("SELECT {} FROM {table} LIMIT 0", names.join(", "))
-            }
-            Target::Sql(statement) => &statement.text,
-        };
-        // Behind a pooler, a prepared statement exists only within one transaction.
-        let client = client.transaction().await?;
-        client.prepare(sql).await?;
-        let table = if let Target::Table(table, _) = target { Some(table) } else { None };
-        let obstacle: Option<String> =
-            client.query_one(OBSTACLE, &[&table, &PROGRESS]).await?.try_get(0)?;
-        obstacle.map_or(Ok(()), |cause| Err(Failure::Unavailable(cause)))
+        let (open, target) = self.begin("").await?;
+        check(&open.connection.client, target).await.and(self.roll_back().await)
     }
 
     async fn progress(&mut self, log: &str) -> Result<Option<u64>, Failure> {
-        let name = self.name.clone();
-        let (client, _) = self.connected().await?;
+        let connection = self.connect().await?;
         // An account that may not do that has to wait for the timeout of idle transactions.
-        let _ = client.query_typed(END_ABANDONED, &[(&name, Type::TEXT)]).await;
-        let client = client.transaction().await?;
-        // An account that may not create tables can use one that exists.
-        if !client
-            .query_one("SELECT to_regclass($1) IS NOT NULL", &[&PROGRESS])
-            .await?
-            .try_get::<_, bool>(0)?
-        {
-            let create =
-                format!("CREATE TABLE {PROGRESS} (log text PRIMARY KEY, seq bigint NOT NULL)");
-            client.batch_execute(&create).await.map_err(unavailable)?;
-        }
-        let select = format!("SELECT seq FROM {PROGRESS} WHERE log = $1");
-        let row = client.query_opt(&select, &[&log]).await?;
-        let last = row.map_or(Ok(0), |row| row.try_get::<_, i64>(0))?;
-        client.commit().await?;
-        Ok(Some(last.unsigned_abs()))
+        let _ = connection.client.query_typed(END_ABANDONED, &[(&self.name, Type::TEXT)]).await;
+        self.idle = Some(connection);
+        let last = last_row(&self.begin("").await?.0.connection.client, log).await;
+        self.commit_if(last).await.map(Some)
     }
 
     async fn write(&mut self, rows: &[Row], progress: &[Progress]) -> Result<(), Failure> {
-        Ok(self.store(rows, progress).await?.commit().await?)
+        let (Transaction { connection, copy }, target) = self.begin("").await?;
+        let store = async {
+            advance(&connection.client, progress).await?;
+            target.add(&connection.client, copy, rows).await
+        };
+        let stored = store.await;
+        self.commit_if(stored).await
     }
 
     async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure> {
-        let transaction = self.store(rows, &[]).await?;
-        transaction.batch_execute("SET CONSTRAINTS ALL IMMEDIATE").await?;
-        Ok(transaction.rollback().await?)
+        self.add(rows).await.and(self.roll_back().await)
+    }
+
+    fn savepoints(&mut self) -> Option<&mut dyn Savepoints> {
+        Some(self)
     }
 
     fn disconnect(&mut self) {
-        self.connection = None;
+        (self.idle, self.transaction) = (None, None);
+    }
+}
+
+#[async_trait]
+impl Savepoints for Postgres {
+    async fn add(&mut self, rows: &[Row]) -> Result<(), Failure> {
+        let (open, target) = self.begin("SET CONSTRAINTS ALL IMMEDIATE; SAVEPOINT step").await?;
+        let added = target.add(&open.connection.client, &mut open.copy, rows).await;
+        let next = if added.is_ok() { "RELEASE step; SAVEPOINT step" } else { "ROLLBACK TO step" };
+        let stepped = open.connection.client.batch_execute(next).await;
+        match added {
+            Err(Failure::Broken(_) | Failure::Unavailable(_)) => added,
+            Ok(()) | Err(_) => stepped.map_err(unavailable).and(added),
+        }
+    }
+
+    async fn roll_back(&mut self) -> Result<(), Failure> {
+        self.end("ROLLBACK").await
     }
 }
 
 impl Postgres {
-    /// The open transaction with the rows and their progress.
-    async fn store(
-        &mut self,
-        rows: &[Row],
-        progress: &[Progress],
-    ) -> Result<Transaction<'_>, Failure> {
-        // The server does not notice that a client has left while it waits for a lock.
-        let limit = format!(
-            "SET LOCAL statement_timeout = {0}; SET LOCAL idle_in_transaction_session_timeout = {0}; \
-             SET LOCAL application_name = {1}",
-            self.timeout.as_millis().clamp(1, 1 << 30),
-            quoted(&self.name, '\'')
-        );
-        let (client, target) = self.connected().await?;
-        let transaction = client.transaction().await?;
-        transaction.batch_execute(&limit).await?;
-        let advance = format!(
-            "INSERT INTO {PROGRESS} AS p VALUES ($1, $2) ON CONFLICT (log) DO UPDATE SET seq = $2 WHERE p.seq = $3"
-        );
-        if !progress.is_empty() {
-            let advance = transaction.prepare(&advance).await.map_err(unavailable)?;
-            let (transaction, advance) = (&transaction, &advance);
-            let steps = progress.iter().map(|Progress { log, after, last }| async move {
-                transaction
-                    .execute(advance, &[log, &last.cast_signed(), &after.cast_signed()])
-                    .await
-            });
-            if try_join_all(steps).await.map_err(unavailable)?.contains(&0) {
-                return Err(Failure::overtaken());
-            }
+    async fn connect(&mut self) -> Result<Connection, Failure> {
+        match self.idle.take().filter(|it| !it.client.is_closed()) {
+            Some(connection) => Ok(connection),
+            None => self.connector.connect().await.map_err(unavailable),
         }
-        match target {
-            _ if rows.is_empty() => {}
-            Target::Table(table, columns) => {
-                copy(&transaction, table, columns.table(rows)?).await?
+    }
+
+    /// The open transaction, or a new one that begins with the statements of `first`.
+    async fn begin(&mut self, first: &str) -> Result<(&mut Transaction, &Target), Failure> {
+        let open = match self.transaction.take() {
+            Some(open) => open,
+            None => {
+                // The server does not notice that a client has left while it waits for a lock.
+                let begin = format!(
+                    "BEGIN; SET LOCAL statement_timeout = {0}; SET LOCAL idle_in_transaction_session_timeout = {0}; \
+                     SET LOCAL application_name = {1}; {first}",
+                    self.timeout.as_millis().clamp(1, 1 << 30),
+                    quoted(&self.name, '\'')
+                );
+                let connection = self.connect().await?;
+                connection.client.batch_execute(&begin).await.map_err(unavailable)?;
+                Transaction { connection, copy: None }
             }
-            Target::Sql(statement) => {
-                let prepared = transaction.prepare(&statement.text).await.map_err(unavailable)?;
-                let runs = each(rows, |row| {
-                    let typed = statement.values(row)?.into_iter().zip(prepared.params());
-                    let values: Vec<_> =
-                        typed.map(|(value, of)| parameter(text_for(&value, of))).collect();
-                    Ok::<_, Failure>(transaction.execute_raw(&prepared, values))
-                })?;
-                // In order, because every statement behind a failed one fails too.
-                let mut results = futures::stream::iter(runs).buffered(PIPELINED_MAX).enumerate();
-                while let Some((row, result)) = results.next().await {
-                    result.map_err(|error| at(Some(row), error))?;
-                }
-            }
+        };
+        Ok((self.transaction.insert(open), &self.target))
+    }
+
+    async fn commit_if<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
+        let ended = self.end(if outcome.is_ok() { "COMMIT" } else { "ROLLBACK" }).await;
+        outcome.and_then(|it| ended.map(|()| it))
+    }
+
+    async fn end(&mut self, how: &str) -> Result<(), Failure> {
+        if let Some(Transaction { connection, copy }) = self.transaction.take() {
+            drop(copy);
+            connection.client.batch_execute(how).await?;
+            self.idle = Some(connection);
         }
-        Ok(transaction)
+        Ok(())
     }
 }
 
-async fn copy(transaction: &Transaction<'_>, table: &str, values: Table) -> Result<(), Failure> {
-    let names = values.names.iter().map(|name| quoted(name, '"')).collect::<Vec<_>>().join(", ");
-    let described = transaction.prepare(&format!("SELECT {names} FROM {table} LIMIT 0")).await?;
-    let types: Vec<_> = described.columns().iter().map(|it| it.type_().clone()).collect();
-    let faults = mistyped(&values, &types);
-    if !faults.is_empty() {
-        return Err(Failure::At(Faults::all(faults)));
-    }
-    let data = copy_data(&values, &types);
-    let mut sink = pin!(transaction.copy_in(&format!("COPY {table} ({names}) FROM STDIN")).await?);
-    sink.send(Bytes::from(data)).await?;
-    sink.finish()
-        .await
-        .map(drop)
-        .map_err(|error| at(error.as_db_error().and_then(|it| copied_row(it.where_()?)), error))
+async fn check(client: &Client, target: &Target) -> Result<(), Failure> {
+    let (sql, table) = match target {
+        Target::Table(table, columns) => {
+            let names: Vec<_> = columns.names().map(|name| quoted(name, '"')).collect();
+            (&format!("SELECT {} FROM {table} LIMIT 0", names.join(", ")), Some(table))
+        }
+        Target::Sql(statement) => (&statement.text, None),
+    };
+    client.prepare(sql).await?;
+    let obstacle: Option<String> =
+        client.query_one(OBSTACLE, &[&table, &PROGRESS]).await?.try_get(0)?;
+    obstacle.map_or(Ok(()), |cause| Err(Failure::Unavailable(cause)))
 }
 
-/// The place of the row that an error's context names. A context of several lines may quote a client's text.
-fn copied_row(context: &str) -> Option<usize> {
-    let mut lines = context.lines().filter(|line| line.starts_with("COPY "));
-    let (_, rest) = lines.next().filter(|_| lines.next().is_none())?.split_once(", line ")?;
-    rest.split([',', ':']).next()?.parse::<usize>().ok()?.checked_sub(1)
+async fn last_row(client: &Client, log: &str) -> Result<u64, Failure> {
+    // An account that may not create tables can use one that exists.
+    if client.query_one("SELECT to_regclass($1) IS NULL", &[&PROGRESS]).await?.try_get(0)? {
+        let create = format!("CREATE TABLE {PROGRESS} (log text PRIMARY KEY, seq bigint NOT NULL)");
+        client.batch_execute(&create).await.map_err(unavailable)?;
+    }
+    let row =
+        client.query_opt(&format!("SELECT seq FROM {PROGRESS} WHERE log = $1"), &[&log]).await?;
+    Ok(row.map_or(Ok(0), |row| row.try_get::<_, i64>(0))?.unsigned_abs())
 }
 
-/// The failure for an error at a row, if that is known.
-fn at(row: Option<usize>, error: tokio_postgres::Error) -> Failure {
-    match (row, error.into()) {
-        (Some(row), Failure::Rejected(cause)) => Failure::At(Faults::first((row, cause), true)),
-        (Some(row), Failure::Refused(cause)) => Failure::At(Faults::first((row, cause), false)),
-        (_, failure) => failure,
-    }
+async fn advance(client: &Client, progress: &[Progress]) -> Result<(), Failure> {
+    let sql = format!(
+        "INSERT INTO {PROGRESS} AS p VALUES ($1, $2) ON CONFLICT (log) DO UPDATE SET seq = $2 WHERE p.seq = $3"
+    );
+    let prepared = &client.prepare(&sql).await.map_err(unavailable)?;
+    let steps = progress.iter().map(|Progress { log, after, last }| async move {
+        client.execute(prepared, &[log, &last.cast_signed(), &after.cast_signed()]).await
+    });
+    let counts = try_join_all(steps).await.map_err(unavailable)?;
+    if counts.contains(&0) { Err(Failure::overtaken()) } else { Ok(()) }
 }
 
 /// An error that no row has caused.
@@ -252,23 +229,6 @@ impl From<tokio_postgres::Error> for Failure {
             // Small writes still succeed on a full disk, and would be evidence against other rows.
             _ if *answer.code() == SqlState::DISK_FULL => Self::Unavailable(cause),
             _ => Self::Refused(cause),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_context_of_an_error_names_its_row() {
-        for (context, row) in [
-            (r#"COPY t, line 3, column n: "x, line 9""#, Some(2)),
-            ("PL/pgSQL function f() line 7 at RAISE\nCOPY t, line 1: \"5\"", Some(0)),
-            ("COPY t, line 3, column n: \"x\nCOPY t, line 1\"", None),
-            ("COPY t, Zeile 3", None),
-        ] {
-            assert_eq!(copied_row(context), row, "{context}");
         }
     }
 }

@@ -44,8 +44,23 @@ pub trait Sink: Send {
     /// write would double, unless the sink cannot [rehearse](Self::can_rehearse): then the rows are stored.
     async fn try_rows(&mut self, rows: &[Row]) -> Result<(), Failure>;
 
+    /// Its savepoints, if one row can make another succeed or fail.
+    fn savepoints(&mut self) -> Option<&mut dyn Savepoints> {
+        None
+    }
+
     /// Drops the connection after a failure. The next call makes a new one.
     fn disconnect(&mut self) {}
+}
+
+/// A transaction that takes rows in steps, and is never committed.
+#[async_trait]
+pub trait Savepoints: Send {
+    /// Adds rows, and begins the transaction if need be. A refusal undoes only this step.
+    async fn add(&mut self, rows: &[Row]) -> Result<(), Failure>;
+
+    /// Ends the transaction, if there is one.
+    async fn roll_back(&mut self) -> Result<(), Failure>;
 }
 
 /// One output of a rule.

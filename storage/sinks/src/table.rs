@@ -11,7 +11,7 @@ use crate::sink::{Failure, Row, each};
 const COLUMNS_MAX: usize = 4_096;
 const CELLS_MAX: usize = 4 << 20;
 
-/// Rows that all have the same columns.
+/// Rows that all have the same columns. An undefined cell stands for its column's default.
 pub(crate) struct Table {
     pub(crate) names: Vec<String>,
     rows: usize,
@@ -27,7 +27,11 @@ impl Table {
         each(rows, |row| {
             let row = row.value()?;
             let mut values = columns.iter().map(|(_, it)| it.value(&row));
-            values.try_for_each(|it| it.map(|it| cells.push(it))).map_err(Failure::Rejected)
+            values
+                .try_for_each(|it| {
+                    it.map(|it| cells.push(if it == Value::Undefined { Value::Null } else { it }))
+                })
+                .map_err(Failure::Rejected)
         })?;
         Ok(Self { names: columns.iter().map(|it| it.0.clone()).collect(), rows: rows.len(), cells })
     }

@@ -4,6 +4,7 @@ mod actions;
 mod apache_kafka;
 mod bench;
 mod bridges;
+mod constraints;
 mod contract;
 mod delta;
 pub(crate) mod failover;

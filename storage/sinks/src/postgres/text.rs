@@ -109,7 +109,7 @@ pub(super) fn text_for(value: &Value, of: &Type) -> Option<Bytes> {
         (Value::Int(millis), _) if is_time => Some(moment(*millis).into()),
         (Value::Float(millis), _) if is_time => Some(moment(*millis as i128).into()),
         // Text that is JSON itself, such as a whole payload, stays that document.
-        (Value::Str(text), _) if is_json && codec::from_json(text).is_err() => {
+        (Value::Str(text), _) if is_json && !codec::is_json(text) => {
             Some(codec::to_json(value).into())
         }
         _ => cell(value),

@@ -2,7 +2,7 @@
 
 use verge_broker_core::rules::RowSource;
 use verge_lake::ingest::StreamRows;
-use verge_rules::delivery::{DeadLetter, Outcome, Sieve};
+use verge_rules::delivery::{DeadLetter, Outcome, Rehearsal, Sieve};
 use verge_sinks::sink::{Failure, Row, within};
 
 use super::{Writer, id_of};
@@ -25,7 +25,7 @@ impl Writer {
         }
         let (open, before) = (self.unsettled(rows), self.settled.len());
         let failed = self.unsettled(&rows[..size]).len();
-        let (dead, waits) = self.search(&open, failed, failure.clone()).await;
+        let (dead, waits) = self.judge(&open, failed, failure.clone()).await;
         self.set_aside(dead.into_iter().map(|(at, reason)| (&open[at], reason)).collect(), group)
             .await?;
         match waits {
@@ -45,6 +45,57 @@ impl Writer {
                 Ok(())
             }
         }
+    }
+
+    /// The dead letters among the first `failed` rows, and the cause if the others must wait.
+    async fn judge(
+        &mut self,
+        rows: &[Row],
+        failed: usize,
+        failure: Failure,
+    ) -> (Vec<DeadLetter<usize>>, Option<String>) {
+        let (is_rejected, needs_context) = match &failure {
+            // A sink names all faults only if it has found them without its server.
+            Failure::At(faults) => (faults.are_rejected, faults.examined != usize::MAX),
+            Failure::Rejected(_) => (true, true),
+            Failure::Refused(_) => (false, true),
+            Failure::Unavailable(_) | Failure::Broken(_) | Failure::Late(_) | _ => (false, false),
+        };
+        if !needs_context || failed == 1 || self.store.savepoints().is_none() {
+            return self.search(rows, failed, failure).await;
+        }
+        if is_rejected {
+            return (self.rehearse(&rows[..failed], Vec::new()).await, None);
+        }
+        let (convicted, waits) = self.search(rows, failed, failure).await;
+        let end = convicted.last().map_or(0, |(at, _)| at + 1);
+        (self.rehearse(&rows[..end], convicted).await, waits)
+    }
+
+    /// Adds rows to one transaction as a [`Rehearsal`] directs, and returns its result.
+    async fn rehearse(
+        &mut self,
+        rows: &[Row],
+        convicted: Vec<DeadLetter<usize>>,
+    ) -> Vec<DeadLetter<usize>> {
+        let Some(transaction) = self.store.savepoints() else { return convicted };
+        let (mut pass, mut is_lost) = (Rehearsal::new(rows.len(), convicted), false);
+        while let Some(range) = pass.poll() {
+            match within(self.timeout, transaction.add(&rows[range])).await {
+                Ok(()) => pass.handle_success(),
+                Err(Failure::At(faults)) => pass.handle_faults(faults),
+                Err(Failure::Rejected(cause)) => pass.handle_failure(cause, true),
+                Err(Failure::Refused(cause)) => pass.handle_failure(cause, false),
+                Err(_) => {
+                    pass.handle_loss();
+                    is_lost = true;
+                }
+            }
+        }
+        if is_lost || within(self.timeout, transaction.roll_back()).await.is_err() {
+            self.store.disconnect();
+        }
+        pass.finish()
     }
 
     /// Tries rows as a [`Sieve`] directs, and returns its result.

@@ -1,0 +1,157 @@
+//! Adds rows to an open transaction: by COPY, by INSERT, or by the operator's statement.
+
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures::{SinkExt as _, StreamExt as _};
+use tokio_postgres::Client;
+use tokio_postgres::types::Type;
+use verge_connect::postgres::{marker, parameter};
+use verge_rules::Value;
+use verge_rules::delivery::Faults;
+
+use super::text::{copy_data, mistyped, text_for};
+use super::unavailable;
+use crate::sink::{Columns, Failure, Row, Statement, each, quoted};
+use crate::table::Table;
+
+/// Statements that are sent before the first is answered.
+const PIPELINED_MAX: usize = 1_024;
+
+/// Most values of one INSERT.
+const INSERT_CELLS_MAX: usize = 8_192;
+
+pub(super) enum Target {
+    /// Rows are copied into it.
+    Table(String, Columns),
+    /// It runs for each row.
+    Sql(Statement),
+}
+
+/// The last COPY of a transaction: its columns, their types, and its statement.
+pub(super) struct PreparedCopy(String, Vec<Type>, tokio_postgres::Statement);
+
+impl Target {
+    pub(super) async fn add(
+        &self,
+        client: &Client,
+        last: &mut Option<PreparedCopy>,
+        rows: &[Row],
+    ) -> Result<(), Failure> {
+        match self {
+            _ if rows.is_empty() => Ok(()),
+            Self::Table(table, columns) => copy(client, last, table, &columns.table(rows)?).await,
+            Self::Sql(statement) => execute(client, statement, rows).await,
+        }
+    }
+}
+
+async fn execute(client: &Client, statement: &Statement, rows: &[Row]) -> Result<(), Failure> {
+    let prepared = client.prepare(&statement.text).await.map_err(unavailable)?;
+    let runs = each(rows, |row| {
+        let typed = statement.values(row)?.into_iter().zip(prepared.params());
+        let values: Vec<_> = typed.map(|(value, of)| parameter(text_for(&value, of))).collect();
+        Ok::<_, Failure>(client.execute_raw(&prepared, values))
+    })?;
+    // In order, because every statement behind a failed one fails too.
+    let mut results = futures::stream::iter(runs).buffered(PIPELINED_MAX).enumerate();
+    while let Some((row, result)) = results.next().await {
+        result.map_err(|error| at(Some(row), error))?;
+    }
+    Ok(())
+}
+
+async fn copy(
+    client: &Client,
+    last: &mut Option<PreparedCopy>,
+    table: &str,
+    values: &Table,
+) -> Result<(), Failure> {
+    let names = values.names.iter().map(|name| quoted(name, '"')).collect::<Vec<_>>().join(", ");
+    let prepared = match last.take().filter(|it| it.0 == names) {
+        Some(same) => same,
+        None => {
+            let described = client.prepare(&format!("SELECT {names} FROM {table} LIMIT 0")).await?;
+            let statement = client.prepare(&format!("COPY {table} ({names}) FROM STDIN")).await?;
+            PreparedCopy(
+                names,
+                described.columns().iter().map(|it| it.type_().clone()).collect(),
+                statement,
+            )
+        }
+    };
+    let PreparedCopy(names, types, statement) = last.insert(prepared);
+    let faults = mistyped(values, types);
+    if !faults.is_empty() {
+        return Err(Failure::At(Faults::all(faults)));
+    } else if values.rows().flatten().any(|it| matches!(it, Value::Undefined)) {
+        return insert(client, &format!("{table} ({names})"), values, types).await;
+    }
+    let data = copy_data(values, types);
+    let mut sink = pin!(client.copy_in(statement).await?);
+    sink.send(Bytes::from(data)).await?;
+    sink.finish()
+        .await
+        .map(drop)
+        .map_err(|error| at(error.as_db_error().and_then(|it| copied_row(it.where_()?)), error))
+}
+
+/// For rows that lack fields of others. Before PostgreSQL 16, COPY cannot ask for a default.
+async fn insert(
+    client: &Client,
+    into: &str,
+    values: &Table,
+    types: &[Type],
+) -> Result<(), Failure> {
+    for rows in Vec::from_iter(values.rows()).chunks(INSERT_CELLS_MAX.div_ceil(types.len())) {
+        let (mut tuples, mut parameters) = (Vec::new(), Vec::new());
+        for row in rows {
+            let cells = row.iter().zip(types).map(|(value, of)| {
+                if *value == Value::Undefined {
+                    return "DEFAULT".to_owned();
+                }
+                parameters.push(parameter(text_for(value, of)));
+                marker(parameters.len())
+            });
+            tuples.push(format!("({})", Vec::from_iter(cells).join(", ")));
+        }
+        // COPY takes the values of identity columns too.
+        let sql =
+            format!("INSERT INTO {into} OVERRIDING SYSTEM VALUE VALUES {}", tuples.join(", "));
+        client.execute_raw(&sql, parameters).await?;
+    }
+    Ok(())
+}
+
+/// The place of the row that an error's context names. A context of several lines may quote a client's text.
+fn copied_row(context: &str) -> Option<usize> {
+    let mut lines = context.lines().filter(|line| line.starts_with("COPY "));
+    let (_, rest) = lines.next().filter(|_| lines.next().is_none())?.split_once(", line ")?;
+    rest.split([',', ':']).next()?.parse::<usize>().ok()?.checked_sub(1)
+}
+
+/// The failure for an error at a row, if that is known.
+fn at(row: Option<usize>, error: tokio_postgres::Error) -> Failure {
+    match (row, error.into()) {
+        (Some(row), Failure::Rejected(cause)) => Failure::At(Faults::first((row, cause), true)),
+        (Some(row), Failure::Refused(cause)) => Failure::At(Faults::first((row, cause), false)),
+        (_, failure) => failure,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_context_of_an_error_names_its_row() {
+        for (context, row) in [
+            (r#"COPY t, line 3, column n: "x, line 9""#, Some(2)),
+            ("PL/pgSQL function f() line 7 at RAISE\nCOPY t, line 1: \"5\"", Some(0)),
+            ("COPY t, line 3, column n: \"x\nCOPY t, line 1\"", None),
+            ("COPY t, Zeile 3", None),
+        ] {
+            assert_eq!(copied_row(context), row, "{context}");
+        }
+    }
+}
