@@ -6,8 +6,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
 
-use crate::Result;
-use crate::summary::{self, Kind, Summary, Termination, Warning};
+use crate::error::{DecodeError, Result};
+use crate::json::{first, number};
+use crate::summary::{self, Decoded, Kind, LEAP_MS, Summary, Warning};
+use crate::uper;
 
 /// The container with the station type and the position.
 const MANAGEMENT: &[&str] = &["/basic_container", "/management", "/management_container"];
@@ -33,57 +35,80 @@ const HEADING: &[&str] = &[
 
 const EVENT_TYPE: &[&str] = &["/situation/event_type", "/situation_container/event_type"];
 
-/// The validity of a DENM that states none, and the longest one, in seconds.
-const VALIDITY_DEFAULT: u32 = 600;
-const VALIDITY_MAX: u32 = 86_400;
+/// The newest major version of the schemas.
+const SCHEMA_MAX: u64 = 2;
 
-pub(crate) struct Envelope {
+/// How far the time of a new message may be from that of its envelope.
+const WRAPPED_WITHIN_MS: u64 = 500;
+
+pub(crate) struct Envelope<'a> {
     kind: Kind,
-    json: Value,
+    json: &'a Value,
 }
 
-impl Envelope {
-    /// `None` if the payload is not a JSON object. No binary form begins like one.
-    pub(crate) fn parse(payload: &[u8]) -> Result<Option<Self>> {
-        let text = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload);
-        if !text.trim_ascii_start().starts_with(b"{") {
+impl<'a> Envelope<'a> {
+    /// `None` for other JSON.
+    pub(crate) fn of(json: &'a Value) -> Result<Option<Self>> {
+        if !json["message"].is_object() {
             return Ok(None);
         }
-        let json: Value = serde_json::from_slice(text).map_err(|it| format!("not JSON: {it}"))?;
-        let name = first(&json, &["/message_type", "/type"]).and_then(Value::as_str);
+        let name = first(json, &["/message_type", "/type"]).and_then(Value::as_str);
         // Version 1 says "map" and "spat".
         let is_named = |kind: &Kind| {
             name == Some(kind.name())
                 || name.is_some_and(|it| kind.name().strip_suffix("em") == Some(it))
         };
-        match Kind::ALL.into_iter().find(is_named) {
-            Some(kind) if json["message"].is_object() => Ok(Some(Self { kind, json })),
-            Some(_) | None => Err("the JSON has no message of a known message_type".to_owned()),
+        let kind =
+            Kind::ALL.into_iter().find(is_named).ok_or(DecodeError::Field("message_type"))?;
+        match json["version"].as_str().and_then(|it| it.split('.').next()?.parse().ok()) {
+            Some(major) if major > SCHEMA_MAX => Err(DecodeError::Version(major)),
+            Some(_) | None => Ok(Some(Self { kind, json })),
         }
     }
 
-    pub(crate) fn message(&self) -> &Value {
+    /// The Java, Rust and Swift SDKs count no leap seconds. That shows in a message whose time is
+    /// just so much before its envelope's.
+    pub(crate) fn decode(&self, now: u64) -> Result<Decoded> {
+        let mut decoded = match self.uper()? {
+            Some(bytes) => uper::decode(&bytes, self.timestamp().unwrap_or(now))?,
+            None => self.summary()?.into(),
+        };
+        let Summary { time, warning, .. } = &mut decoded.summary;
+        if let (Some(time), Some(sent)) = (time, self.timestamp())
+            && (*time + LEAP_MS).abs_diff(sent) <= WRAPPED_WITHIN_MS
+        {
+            *time += LEAP_MS;
+            warning.iter_mut().for_each(|it| it.detection_time += LEAP_MS);
+        }
+        Ok(decoded)
+    }
+
+    pub(crate) fn to_json(&self) -> Result<String> {
+        self.uper()?.map_or_else(|| Ok(self.message().to_string()), |bytes| uper::to_json(&bytes))
+    }
+
+    fn message(&self) -> &Value {
         &self.json["message"]
     }
 
-    pub(crate) fn timestamp(&self) -> Option<u64> {
-        self.json["timestamp"].as_u64()
+    fn timestamp(&self) -> Option<u64> {
+        number(self.json, &["/timestamp"])
     }
 
     /// The bytes of a message in the format `asn1/uper`.
-    pub(crate) fn uper(&self) -> Result<Option<Vec<u8>>> {
+    fn uper(&self) -> Result<Option<Vec<u8>>> {
         let text = self.message()["payload"].as_str();
-        text.map(|it| BASE64.decode(it).map_err(|it| format!("message.payload: {it}"))).transpose()
+        text.map(|it| BASE64.decode(it).map_err(|_| DecodeError::Field("payload"))).transpose()
     }
 
-    pub(crate) fn summary(&self) -> Result<Summary> {
+    fn summary(&self) -> Result<Summary> {
         let message = self.message();
         let management = first(message, MANAGEMENT).unwrap_or(message);
         let position = first(management, POSITION).and_then(|it| {
             summary::position(number(it, &["/latitude"])?, number(it, &["/longitude"])?)
         });
         let warning = (self.kind == Kind::Denm).then(|| {
-            warning(message, management).ok_or("the DENM has no action_id or detection_time")
+            warning(message, management).ok_or(DecodeError::Field("action_id or detection_time"))
         });
         let reference_time = number(management, &["/reference_time"]).map(summary::unix_time);
         Ok(Summary {
@@ -105,37 +130,11 @@ fn warning(message: &Value, management: &Value) -> Option<Warning> {
         originating_station_id: number(management, &["/action_id/originating_station_id"])?,
         sequence_number: number(management, &["/action_id/sequence_number"])?,
         detection_time: summary::unix_time(number(management, &["/detection_time"])?),
-        validity_secs: validity.unwrap_or(VALIDITY_DEFAULT).min(VALIDITY_MAX),
+        validity_secs: summary::validity(validity),
         relevance_m: number(management, &["/awareness_distance", "/relevance_distance"])
             .and_then(summary::relevance),
         cause: code("/cause"),
         sub_cause: code("/subcause"),
-        termination: number(management, &["/termination"]).map(|code: u8| match code {
-            0 => Termination::Cancellation,
-            _ => Termination::Negation,
-        }),
+        termination: number(management, &["/termination"]).map(summary::termination),
     })
-}
-
-fn first<'a>(json: &'a Value, pointers: &[&str]) -> Option<&'a Value> {
-    // `Value::pointer` allocates for every level.
-    let follow = |path: &&str| {
-        path.split('/').skip(1).try_fold(json, |json, key| match json {
-            Value::Array(items) => items.get(key.parse::<usize>().ok()?),
-            Value::Null
-            | Value::Bool(_)
-            | Value::Number(_)
-            | Value::String(_)
-            | Value::Object(_) => json.get(key),
-        })
-    };
-    pointers.iter().find_map(follow)
-}
-
-/// A whole number, bare or as the `value` of an object that also has its confidence.
-fn number<T: TryFrom<i64>>(json: &Value, pointers: &[&str]) -> Option<T> {
-    let found = first(json, pointers)?;
-    let found = found.get("value").unwrap_or(found);
-    let whole = found.as_i64().or_else(|| found.as_f64().map(|it| it.round() as i64));
-    T::try_from(whole?).ok()
 }

@@ -1,23 +1,28 @@
-//! Reads ETSI C-ITS messages: CAM, DENM, CPM, SPATEM, MAPEM and IVIM. The crate does no I/O.
+//! Reads ETSI's CAM, DENM, CPM, SPATEM, MAPEM and IVIM, and the BSM of SAE J2735. The crate does no I/O.
 //!
 //! | what | module |
 //! |---|---|
 //! | the common fields, and ETSI's units | `summary` |
-//! | the JSON envelope of Orange's its-client | `envelope` |
-//! | UPER, with or without GeoNetworking (feature `etsi`) | `uper` |
+//! | the JSON of Orange's its-client, and of Vanetza-NAP | `envelope`, `vanetza`, `json` |
+//! | UPER, bare or in a frame (feature `etsi`) | `uper` |
 //! | a CAM encoder for simulated vehicles (feature `etsi`) | `cam` |
 
 #[cfg(feature = "etsi")]
 mod cam;
 mod envelope;
+mod error;
+mod json;
 mod summary;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "etsi")]
 mod uper;
+mod vanetza;
 
 use self::envelope::Envelope;
-pub use self::summary::{Kind, Summary, Termination, Warning};
+pub use self::error::DecodeError;
+pub use self::summary::{Decoded, Kind, Summary, Termination, Warning};
+use self::vanetza::Vanetza;
 
 /// The result of reading a message. An error is one line for the operator.
 pub type Result<T> = std::result::Result<T, String>;
@@ -33,28 +38,35 @@ pub const READS_UPER: bool = cfg!(feature = "etsi");
 ///
 /// # Errors
 /// The payload is not a message that this build reads.
-pub fn summarize(payload: &[u8], now: u64) -> Result<Summary> {
-    match Envelope::parse(bounded(payload)?)? {
-        None => uper::summarize(payload, now),
-        Some(envelope) => match envelope.uper()? {
-            Some(bytes) => uper::summarize(&bytes, envelope.timestamp().unwrap_or(now)),
-            None => envelope.summary(),
-        },
+pub fn decode(payload: &[u8], now: u64) -> std::result::Result<Decoded, DecodeError> {
+    let Some(json) = json::parse(bounded(payload)?)? else { return uper::decode(payload, now) };
+    match Envelope::of(&json)? {
+        Some(envelope) => envelope.decode(now),
+        None => Vanetza::of(&json)?.summary(now).map(Decoded::from),
     }
 }
 
-/// The whole message as JSON text: UPER by the JSON Encoding Rules, an envelope as its `message`.
+/// The summary that [`decode`] gives.
+///
+/// # Errors
+/// The payload is not a message that this build reads.
+pub fn summarize(payload: &[u8], now: u64) -> Result<Summary> {
+    decode(payload, now).map(|it| it.summary).map_err(|error| error.to_string())
+}
+
+/// The whole message as JSON text: UPER by the JSON Encoding Rules, and JSON without its envelope.
 ///
 /// # Errors
 /// The payload is not a message that this build reads.
 pub fn to_json(payload: &[u8]) -> Result<String> {
-    match Envelope::parse(bounded(payload)?)? {
-        None => uper::to_json(payload),
-        Some(envelope) => match envelope.uper()? {
-            Some(bytes) => uper::to_json(&bytes),
-            None => Ok(envelope.message().to_string()),
-        },
-    }
+    let convert = || {
+        let Some(json) = json::parse(bounded(payload)?)? else { return uper::to_json(payload) };
+        match Envelope::of(&json)? {
+            Some(envelope) => envelope.to_json(),
+            None => Ok(Vanetza::of(&json)?.message.to_string()),
+        }
+    };
+    convert().map_err(|error| error.to_string())
 }
 
 /// The smallest CAM in UPER that has the fields of `summary`. All others are "unavailable".
@@ -68,10 +80,10 @@ pub fn encode_cam(summary: &Summary) -> Result<Vec<u8>> {
     Err(format!("cannot encode a {}: {}", summary.kind.name(), uper::MISSING))
 }
 
-fn bounded(payload: &[u8]) -> Result<&[u8]> {
+fn bounded(payload: &[u8]) -> error::Result<&[u8]> {
     match payload.len() {
         ..=PAYLOAD_BYTES_MAX => Ok(payload),
-        _ => Err(format!("a V2X message has at most {PAYLOAD_BYTES_MAX} bytes")),
+        _ => Err(DecodeError::TooLarge),
     }
 }
 
@@ -79,13 +91,15 @@ fn bounded(payload: &[u8]) -> Result<&[u8]> {
 mod uper {
     use verge_model::feature::MissingFeature;
 
+    use crate::error::{DecodeError, Result};
+
     pub(crate) const MISSING: MissingFeature = MissingFeature::new("etsi");
 
-    pub(crate) fn summarize(_payload: &[u8], _now: u64) -> crate::Result<crate::Summary> {
-        Err(format!("not JSON, and UPER cannot be read: {MISSING}"))
+    pub(crate) fn decode(_payload: &[u8], _now: u64) -> Result<crate::Decoded> {
+        Err(DecodeError::NotBuilt(MISSING))
     }
 
-    pub(crate) fn to_json(_payload: &[u8]) -> crate::Result<String> {
-        Err(format!("not JSON, and UPER cannot be read: {MISSING}"))
+    pub(crate) fn to_json(_payload: &[u8]) -> Result<String> {
+        Err(DecodeError::NotBuilt(MISSING))
     }
 }

@@ -4,9 +4,18 @@
 
 use verge_model::LatLon;
 
-/// The start of ETSI's time, 2004-01-01, in milliseconds since 1970, less the five leap seconds
-/// that it has counted since.
-pub(crate) const ITS_EPOCH_MS: u64 = 1_072_915_200_000 - 5_000;
+/// The leap seconds that ETSI's time has counted since its start.
+pub(crate) const LEAP_MS: u64 = 5_000;
+
+/// That start, 2004-01-01, in milliseconds since 1970, less the leap seconds.
+pub(crate) const ITS_EPOCH_MS: u64 = 1_072_915_200_000 - LEAP_MS;
+
+/// The validity of a DENM that states none, and the longest one, in seconds.
+const VALIDITY_DEFAULT: u32 = 600;
+const VALIDITY_MAX: u32 = 86_400;
+
+/// The message id of a BSM in SAE J2735.
+pub(crate) const BSM_ID: u8 = 20;
 
 /// The upper bounds of the relevance distances in metres. The last is "over 10 km".
 const RELEVANCE_M: [u32; 8] = [50, 100, 200, 500, 1_000, 5_000, 10_000, 50_000];
@@ -65,6 +74,38 @@ pub struct Summary {
     pub heading: Option<f64>,
     /// The fields of a DENM.
     pub warning: Option<Warning>,
+}
+
+/// A message that was read.
+#[derive(Debug, Clone, Copy, PartialEq)]
+#[non_exhaustive]
+pub struct Decoded {
+    /// Its common fields. A BSM has the kind of a CAM, whose purpose it shares.
+    pub summary: Summary,
+    /// Its time without a correction for leap seconds. This orders the versions of a warning, since
+    /// only some of them may be corrected.
+    pub stated_time: Option<u64>,
+    pub(crate) is_bsm: bool,
+}
+
+impl Decoded {
+    /// The name of its type, in lower case.
+    #[must_use]
+    pub const fn type_name(&self) -> &'static str {
+        if self.is_bsm { "bsm" } else { self.summary.kind.name() }
+    }
+
+    /// The number of its type in its standard.
+    #[must_use]
+    pub const fn message_id(&self) -> u8 {
+        if self.is_bsm { BSM_ID } else { self.summary.kind as u8 }
+    }
+}
+
+impl From<Summary> for Decoded {
+    fn from(summary: Summary) -> Self {
+        Self { summary, stated_time: summary.time, is_bsm: false }
+    }
 }
 
 /// The management fields and the cause of a DENM.
@@ -152,4 +193,18 @@ pub(crate) fn relevance(code: u8) -> Option<u32> {
 /// From ETSI's timestamp.
 pub(crate) fn unix_time(its_ms: u64) -> u64 {
     its_ms.saturating_add(ITS_EPOCH_MS)
+}
+
+/// The time nearest to `now` whose ETSI timestamp ends in these 16 bits.
+pub(crate) fn generation_time(delta: u16, now: u64) -> u64 {
+    let ahead = delta.wrapping_sub(now.wrapping_sub(ITS_EPOCH_MS) as u16).cast_signed();
+    now.saturating_add_signed(ahead.into())
+}
+
+pub(crate) fn validity(secs: Option<u32>) -> u32 {
+    secs.unwrap_or(VALIDITY_DEFAULT).min(VALIDITY_MAX)
+}
+
+pub(crate) fn termination(code: u8) -> Termination {
+    if code == 0 { Termination::Cancellation } else { Termination::Negation }
 }

@@ -1,31 +1,41 @@
-//! Decodes UPER with the codecs of `c-its-parser`, bare or behind the headers of ITS-G5.
+//! Decodes UPER with the codecs of `c-its-parser`, by the message's id and protocol version.
+
+mod bsm;
+mod fields;
+mod framing;
+mod version1;
 
 use std::cell::Cell;
 use std::panic::{UnwindSafe, catch_unwind, set_hook, take_hook};
 use std::sync::Once;
 
-use c_its_parser::de::decode_gn_btp_headers;
-use c_its_parser::pcap::{remove_pcap_headers, remove_wlan_headers};
-use c_its_parser::standards::cam_1_4_1::cam_pdu_descriptions::{CAM, HighFrequencyContainer};
-use c_its_parser::standards::cdd_2_2_1::etsi_its_cdd::ReferencePosition;
-use c_its_parser::standards::cpm_1::cpm_pdu_descriptions::{CPM, StationDataContainer};
+use c_its_parser::standards::cam_1_4_1::cam_pdu_descriptions::CAM;
+use c_its_parser::standards::cdd_2_2_1::etsi_its_cdd::{Ext1, Ext2, VarLengthNumber};
+use c_its_parser::standards::cpm_1::cpm_pdu_descriptions::CPM;
 use c_its_parser::standards::cpm_2_1_1::cpm_pdu_descriptions::CollectivePerceptionMessage;
-use c_its_parser::standards::denm_2_2_1::denm_pdu_description::{self as denm, DENM};
-use c_its_parser::standards::ivim_2_2_1::ivi::IviContainer;
+use c_its_parser::standards::denm_1_3_1::denm_pdu_descriptions as release1;
+use c_its_parser::standards::denm_2_2_1::denm_pdu_description::DENM;
+use c_its_parser::standards::ivim_2_2_1::ivi::{
+    ISO14823Attribute, ISO14823Attributes, IviContainer, RSCodeCode,
+};
 use c_its_parser::standards::ivim_2_2_1::ivim_pdu_descriptions::IVIM;
 use c_its_parser::standards::mapem_2_2_1::mapem_pdu_descriptions::MAPEM;
 use c_its_parser::standards::spatem_2_2_1::spatem_pdu_descriptions::SPATEM;
-use verge_model::LatLon;
 
-use crate::Result;
-use crate::summary::{self, ITS_EPOCH_MS, Kind, Summary, Termination, Warning};
+use self::bsm::Bsm;
+use crate::error::{DecodeError, Result};
+use crate::summary::{BSM_ID, Decoded, Kind};
 
 /// Most characters of a codec's error that are kept.
 const ERROR_CHARS_MAX: usize = 160;
 
-/// The two standards of the CPM are told apart by the protocol version.
 enum Message {
+    Bsm(Bsm),
+    CamV1(Box<version1::Cam>),
     Cam(Box<CAM>),
+    DenmV1(Box<version1::Denm>),
+    /// Release 1 has version 2 as well, and allows cause codes that release 2 does not.
+    DenmRelease1(Box<release1::DENM>),
     Denm(Box<DENM>),
     CpmV1(Box<CPM>),
     CpmV2(Box<CollectivePerceptionMessage>),
@@ -34,28 +44,20 @@ enum Message {
     Ivim(Box<IVIM>),
 }
 
-pub(crate) fn summarize(payload: &[u8], now: u64) -> Result<Summary> {
-    guarded(|| {
-        Ok(match decode(payload)? {
-            Message::Cam(message) => of_cam(&message, now),
-            Message::Denm(message) => of_denm(&message),
-            Message::CpmV1(message) => of_cpm_v1(&message, now),
-            Message::CpmV2(message) => of_cpm_v2(&message),
-            Message::Spatem(message) => {
-                Summary::new(Kind::Spatem, Some(message.header.station_id.0))
-            }
-            Message::Mapem(message) => of_mapem(&message),
-            Message::Ivim(message) => of_ivim(&message),
-        })
-    })
+pub(crate) fn decode(payload: &[u8], now: u64) -> Result<Decoded> {
+    guarded(|| Ok(fields::of(&parse(payload)?, now)))
 }
 
 pub(crate) fn to_json(payload: &[u8]) -> Result<String> {
     fn jer(message: &impl rasn::Encode) -> Result<String> {
-        rasn::jer::encode(message).map_err(|error| error.kind.to_string())
+        rasn::jer::encode(message).map_err(|error| malformed(error.kind))
     }
-    guarded(|| match decode(payload)? {
+    guarded(|| match parse(payload)? {
+        Message::Bsm(message) => Ok(message.to_json().to_string()),
+        Message::CamV1(message) => jer(&*message),
         Message::Cam(message) => jer(&*message),
+        Message::DenmV1(message) => jer(&*message),
+        Message::DenmRelease1(message) => jer(&*message),
         Message::Denm(message) => jer(&*message),
         Message::CpmV1(message) => jer(&*message),
         Message::CpmV2(message) => jer(&*message),
@@ -78,148 +80,77 @@ fn guarded<T>(work: impl FnOnce() -> Result<T> + UnwindSafe) -> Result<T> {
             }
         }));
     });
-    IS_DECODING.set(true);
-    let outcome = catch_unwind(work).unwrap_or_else(|_| Err("the decoder failed".to_owned()));
-    IS_DECODING.set(false);
-    outcome.map_err(|cause| {
-        let line = cause.lines().next().unwrap_or_default();
-        format!("not an ETSI message: {}", line.chars().take(ERROR_CHARS_MAX).collect::<String>())
-    })
+    let was_decoding = IS_DECODING.replace(true);
+    let outcome = catch_unwind(work).unwrap_or_else(|_| Err(malformed("the decoder failed")));
+    IS_DECODING.set(was_decoding);
+    outcome
 }
 
-fn decode(payload: &[u8]) -> Result<Message> {
+fn malformed(cause: impl ToString) -> DecodeError {
+    let cause = cause.to_string();
+    DecodeError::Malformed(
+        cause.lines().take(1).flat_map(str::chars).take(ERROR_CHARS_MAX).collect(),
+    )
+}
+
+fn parse(payload: &[u8]) -> Result<Message> {
     fn uper<T: rasn::Decode>(bytes: &[u8]) -> Result<Box<T>> {
-        rasn::uper::decode(bytes).map(Box::new).map_err(|error| error.kind.to_string())
+        rasn::uper::decode(bytes).map(Box::new).map_err(|error| malformed(error.kind))
     }
-    let bytes = without_headers(payload)?;
-    let [version, id, ..] = *bytes else { return Err("it is too short".to_owned()) };
-    match Kind::ALL.into_iter().find(|kind| *kind as u8 == id) {
-        Some(Kind::Cam) => uper(bytes).map(Message::Cam),
-        Some(Kind::Denm) => uper(bytes).map(Message::Denm),
-        Some(Kind::Cpm) if version == 1 => uper(bytes).map(Message::CpmV1),
-        Some(Kind::Cpm) => uper(bytes).map(Message::CpmV2),
-        Some(Kind::Spatem) => uper(bytes).map(Message::Spatem),
-        Some(Kind::Mapem) => uper(bytes).map(Message::Mapem),
-        Some(Kind::Ivim) => uper(bytes).map(Message::Ivim),
-        None => Err(format!("message id {id} is not supported")),
+    let bytes = &*framing::message(payload)?;
+    let [version, id, ..] = *bytes else { return Err(malformed("it is too short")) };
+    match (Kind::ALL.into_iter().find(|kind| *kind as u8 == id), version) {
+        (None, 0) if id == BSM_ID => {
+            Bsm::parse(bytes).map(Message::Bsm).ok_or(DecodeError::Field("coreData"))
+        }
+        (None, _) => Err(DecodeError::MessageId(id)),
+        (Some(Kind::Cam), 1) => uper(bytes).map(Message::CamV1),
+        (Some(Kind::Cam), 2) => uper(bytes).map(Message::Cam),
+        (Some(Kind::Denm), 1) => uper(bytes).map(Message::DenmV1),
+        (Some(Kind::Denm), 2) => {
+            uper(bytes).map(Message::Denm).or_else(|_| uper(bytes).map(Message::DenmRelease1))
+        }
+        (Some(Kind::Cpm), 1) => uper(bytes).map(Message::CpmV1),
+        (Some(Kind::Cpm), 2) => uper(bytes).map(Message::CpmV2),
+        (Some(Kind::Mapem), 1 | 2) => uper(bytes).map(Message::Mapem),
+        (Some(Kind::Spatem), 1 | 2) => match uper::<SPATEM>(bytes)? {
+            it if version == 1 && has_speed_confidence(&it) => {
+                Err(DecodeError::Version1("an advisory speed's confidence"))
+            }
+            it => Ok(Message::Spatem(it)),
+        },
+        (Some(Kind::Ivim), 1 | 2) => match uper::<IVIM>(bytes)? {
+            it if version == 1 && has_changed_part(&it) => {
+                Err(DecodeError::Version1("a road sign's destination or long its-Rrid"))
+            }
+            it => Ok(Message::Ivim(it)),
+        },
+        (Some(_), _) => Err(DecodeError::Version(version.into())),
     }
 }
 
-/// The first two bytes tell which headers precede the message.
-fn without_headers(payload: &[u8]) -> Result<&[u8]> {
-    let packet = match *payload {
-        // Version 0 of GeoNetworking has a reserved byte where a message has its id.
-        [1..=3, 1..=255, ..] => return Ok(payload),
-        [0x01 | 0x02 | 0x11 | 0x12, ..] => payload,
-        [0, 0, ..] => remove_pcap_headers(payload)?,
-        // An IEEE 802.11 QoS data frame.
-        [0x88, ..] => remove_wlan_headers(payload)?,
-        _ => return Err("it begins with no known header".to_owned()),
+fn has_speed_confidence(message: &SPATEM) -> bool {
+    let states = message.spat.intersections.0.iter().flat_map(|it| &it.states.0);
+    let lists = states.flat_map(|it| &it.state_time_speed.0).flat_map(|it| &it.speeds);
+    lists.flat_map(|it| &it.0).any(|it| it.confidence.is_some())
+}
+
+fn has_changed_part(message: &IVIM) -> bool {
+    let is_among = |all: &Option<ISO14823Attributes>| {
+        all.iter().flat_map(|it| &it.0).any(|it| matches!(it, ISO14823Attribute::ddd(_)))
     };
-    decode_gn_btp_headers(packet).map(|(message, ..)| message)
-}
-
-/// The time nearest to `now` whose ETSI timestamp ends in these 16 bits.
-fn generation_time(delta: u16, now: u64) -> u64 {
-    let ahead = delta.wrapping_sub(now.wrapping_sub(ITS_EPOCH_MS) as u16).cast_signed();
-    now.saturating_add_signed(ahead.into())
-}
-
-fn position_of(position: &ReferencePosition) -> Option<LatLon> {
-    summary::position(position.latitude.0, position.longitude.0)
-}
-
-fn of_cam(CAM { header, cam }: &CAM, now: u64) -> Summary {
-    let basic = &cam.cam_parameters.basic_container;
-    let position = &basic.reference_position;
-    let mut this = Summary {
-        station_type: summary::known(basic.station_type.0),
-        time: Some(generation_time(cam.generation_delta_time.0, now)),
-        position: summary::position(position.latitude.0, position.longitude.0),
-        ..Summary::new(Kind::Cam, Some(header.station_id.0))
+    let has_any = |code: &RSCodeCode| {
+        matches!(code, RSCodeCode::iso14823(it) if is_among(&it.attributes))
+            || matches!(code, RSCodeCode::anyCatalogue(it) if is_among(&it.attributes))
     };
-    if let HighFrequencyContainer::basicVehicleContainerHighFrequency(vehicle) =
-        &cam.cam_parameters.high_frequency_container
-    {
-        this.speed = summary::speed(vehicle.speed.speed_value.0);
-        this.heading = summary::heading(vehicle.heading.heading_value.0);
-    }
-    this
-}
-
-fn of_denm(DENM { header, denm }: &DENM) -> Summary {
-    let (management, location) = (&denm.management, denm.location.as_ref());
-    let codes = denm.situation.as_ref().map(|it| it.event_type.cc_and_scc.to_u8_tuple());
-    let warning = Warning {
-        originating_station_id: management.action_id.originating_station_id.0,
-        sequence_number: management.action_id.sequence_number.0,
-        detection_time: summary::unix_time(management.detection_time.0),
-        validity_secs: management.validity_duration.0,
-        relevance_m: management.awareness_distance.and_then(|it| summary::relevance(it as u8)),
-        cause: codes.and_then(|(cause, _)| summary::known(cause)),
-        sub_cause: codes.and_then(|(_, sub_cause)| summary::known(sub_cause)),
-        termination: management.termination.map(|it| match it {
-            denm::Termination::isCancellation => Termination::Cancellation,
-            denm::Termination::isNegation => Termination::Negation,
-        }),
-    };
-    Summary {
-        station_type: summary::known(management.station_type.0),
-        time: Some(summary::unix_time(management.reference_time.0)),
-        position: position_of(&management.event_position),
-        speed: location.and_then(|it| summary::speed(it.event_speed.as_ref()?.speed_value.0)),
-        heading: location
-            .and_then(|it| summary::heading(it.event_position_heading.as_ref()?.value.0)),
-        warning: Some(warning),
-        ..Summary::new(Kind::Denm, Some(header.station_id.0))
-    }
-}
-
-fn of_cpm_v1(CPM { header, cpm }: &CPM, now: u64) -> Summary {
-    let management = &cpm.cpm_parameters.management_container;
-    let position = &management.reference_position;
-    let mut this = Summary {
-        station_type: summary::known(management.station_type.0),
-        time: Some(generation_time(cpm.generation_delta_time.0, now)),
-        position: summary::position(position.latitude.0, position.longitude.0),
-        ..Summary::new(Kind::Cpm, Some(header.station_id.0))
-    };
-    if let Some(StationDataContainer::originatingVehicleContainer(vehicle)) =
-        &cpm.cpm_parameters.station_data_container
-    {
-        this.speed = summary::speed(vehicle.speed.speed_value.0);
-        this.heading = summary::heading(vehicle.heading.heading_value.0);
-    }
-    this
-}
-
-fn of_cpm_v2(message: &CollectivePerceptionMessage) -> Summary {
-    let management = &message.payload.management_container;
-    Summary {
-        time: Some(summary::unix_time(management.reference_time.0)),
-        position: position_of(&management.reference_position),
-        ..Summary::new(Kind::Cpm, Some(message.header.station_id.0))
-    }
-}
-
-/// Its position is that of its first intersection.
-fn of_mapem(MAPEM { header, map }: &MAPEM) -> Summary {
-    let first = map.intersections.as_ref().and_then(|all| all.0.first());
-    Summary {
-        position: first.and_then(|it| summary::position(it.ref_point.lat.0, it.ref_point.long.0)),
-        ..Summary::new(Kind::Mapem, Some(header.station_id.0))
-    }
-}
-
-/// Its position is that of its first location container.
-fn of_ivim(IVIM { header, ivi }: &IVIM) -> Summary {
-    let position = ivi.optional.iter().flat_map(|all| &all.0).find_map(|container| {
-        let IviContainer::glc(location) = container else { return None };
-        position_of(&location.reference_position)
-    });
-    Summary {
-        time: ivi.mandatory.time_stamp.as_ref().map(|it| summary::unix_time(it.0)),
-        position,
-        ..Summary::new(Kind::Ivim, Some(header.station_id.0))
-    }
+    message.ivi.optional.iter().flat_map(|all| &all.0).any(|container| {
+        let IviContainer::giv(parts) = container else { return false };
+        parts.0.iter().any(|part| {
+            part.road_sign_codes.0.iter().any(|it| has_any(&it.code))
+                || matches!(
+                    part.its_rrid,
+                    Some(VarLengthNumber::extension(Ext1::extension(Ext2::extension(_))))
+                )
+        })
+    })
 }

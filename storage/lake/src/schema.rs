@@ -214,8 +214,10 @@ impl TableBuilder {
 /// The well-known numbers of an ETSI message.
 fn of_v2x(payload: &[u8]) -> Option<json::Numbers> {
     // Other JSON is not worth parsing twice.
-    if payload.trim_ascii_start().starts_with(b"{")
-        && !str::from_utf8(payload).ok()?.contains("\"message\"")
+    let is_marked = |text: &str| {
+        ["\"message\"", "\"stationID\"", "\"stationType\""].iter().any(|it| text.contains(it))
+    };
+    if payload.trim_ascii_start().starts_with(b"{") && !str::from_utf8(payload).is_ok_and(is_marked)
     {
         return None;
     }

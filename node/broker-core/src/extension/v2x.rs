@@ -107,10 +107,11 @@ impl V2x {
         shared: &NodeShared,
         now: Now,
     ) -> Option<Box<Reading>> {
-        let summary = verge_v2x::summarize(payload, now.wall.0);
+        let summary = verge_v2x::decode(payload, now.wall.0)
+            .map(|it| Summary { time: it.stated_time, ..it.summary });
         self.add(if summary.is_ok() { Counted::Decoded } else { Counted::Undecodable });
         let summary =
-            summary.inspect_err(|cause| tracing::debug!(topic, cause, "no V2X message")).ok()?;
+            summary.inspect_err(|cause| tracing::debug!(topic, %cause, "no V2X message")).ok()?;
         match summary.warning {
             Some(warning) => self.of_warning(topic, &summary, &warning, shared, now.wall),
             None => {

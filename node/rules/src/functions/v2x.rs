@@ -1,6 +1,6 @@
-//! ETSI messages, in UPER or in the JSON envelope of its-client.
+//! V2X messages, in UPER or JSON.
 
-use verge_v2x::{Summary, Termination};
+use verge_v2x::{Decoded, Termination};
 
 use super::{Call, Function, function as f};
 use crate::value::Value;
@@ -11,7 +11,9 @@ const COST_OF_BYTE: usize = 64;
 
 pub(super) const TABLE: &[Function] = &[
     f("etsi_decode", 1..=1, |a| codec::from_json(verge_v2x::to_json(&payload(a)?)?.as_bytes())),
-    f("v2x", 1..=1, |a| verge_v2x::summarize(&payload(a)?, a.now).map(|it| fields(&it))),
+    f("v2x", 1..=1, |a| {
+        verge_v2x::decode(&payload(a)?, a.now).map(|it| fields(&it)).map_err(|it| it.to_string())
+    }),
 ];
 
 /// The argument as bytes. An envelope may have been parsed already.
@@ -20,10 +22,11 @@ fn payload(call: &Call<'_>) -> Result<bytes::Bytes> {
     call.spend(bytes.len().min(verge_v2x::PAYLOAD_BYTES_MAX) * COST_OF_BYTE).map(|()| bytes)
 }
 
-fn fields(summary: &Summary) -> Value {
+fn fields(message: &Decoded) -> Value {
+    let summary = &message.summary;
     let float = |number: Option<f64>| number.map_or(Value::Undefined, Value::Float);
     let mut all = vec![
-        ("type", summary.kind.name().into()),
+        ("type", message.type_name().into()),
         ("station_id", summary.station_id.into()),
         ("station_type", summary.station_type.into()),
         ("time", summary.time.into()),

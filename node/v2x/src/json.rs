@@ -1,0 +1,35 @@
+//! Finds fields in a message's JSON, each under any of several pointers.
+
+use serde_json::Value;
+
+use crate::error::Result;
+
+/// `None` if the payload is not a JSON object. No binary form begins like one.
+pub(crate) fn parse(payload: &[u8]) -> Result<Option<Value>> {
+    let text = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload);
+    let is_object = text.trim_ascii_start().starts_with(b"{");
+    Ok(is_object.then(|| serde_json::from_slice(text)).transpose()?)
+}
+
+pub(crate) fn first<'a>(json: &'a Value, pointers: &[&str]) -> Option<&'a Value> {
+    // `Value::pointer` allocates for every level.
+    let follow = |path: &&str| {
+        path.split('/').skip(1).try_fold(json, |json, key| match json {
+            Value::Array(items) => items.get(key.parse::<usize>().ok()?),
+            Value::Null
+            | Value::Bool(_)
+            | Value::Number(_)
+            | Value::String(_)
+            | Value::Object(_) => json.get(key),
+        })
+    };
+    pointers.iter().find_map(follow)
+}
+
+/// A whole number, bare or as the `value` of an object that also has its confidence.
+pub(crate) fn number<T: TryFrom<i64>>(json: &Value, pointers: &[&str]) -> Option<T> {
+    let found = first(json, pointers)?;
+    let found = found.get("value").unwrap_or(found);
+    let whole = found.as_i64().or_else(|| found.as_f64().map(|it| it.round() as i64));
+    T::try_from(whole?).ok()
+}

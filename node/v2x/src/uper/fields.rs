@@ -1,0 +1,187 @@
+//! The common fields of each type of message.
+
+use c_its_parser::standards::cam_1_4_1::cam_pdu_descriptions::{
+    BasicContainer, CAM, HighFrequencyContainer,
+};
+use c_its_parser::standards::cdd_1_3_1_1::its_container::{Heading, ItsPduHeader, Speed};
+use c_its_parser::standards::cdd_2_2_1::etsi_its_cdd::ReferencePosition;
+use c_its_parser::standards::cpm_1::cpm_pdu_descriptions::{CPM, StationDataContainer};
+use c_its_parser::standards::cpm_2_1_1::cpm_pdu_descriptions::CollectivePerceptionMessage;
+use c_its_parser::standards::denm_1_3_1::denm_pdu_descriptions as release1;
+use c_its_parser::standards::denm_2_2_1::denm_pdu_description::DENM;
+use c_its_parser::standards::ivim_2_2_1::ivi::IviContainer;
+use c_its_parser::standards::ivim_2_2_1::ivim_pdu_descriptions::IVIM;
+use c_its_parser::standards::mapem_2_2_1::mapem_pdu_descriptions::MAPEM;
+use verge_model::LatLon;
+
+use super::{Message, version1};
+use crate::summary::{self, Decoded, Kind, Summary, Warning, generation_time};
+
+pub(super) fn of(message: &Message, now: u64) -> Decoded {
+    Decoded::from(match message {
+        Message::Bsm(it) => return it.decoded(now),
+        Message::CamV1(it) => of_cam_v1(it, now),
+        Message::Cam(it) => of_cam(it, now),
+        Message::DenmV1(it) => {
+            let event = it.denm.situation.as_ref().map(|it| &it.eventType);
+            let codes = event.map(|it| (it.causeCode, it.subCauseCode));
+            of_release_1(&it.header, &it.denm.management, codes, it.denm.location.as_ref())
+        }
+        Message::DenmRelease1(it) => {
+            let event = it.denm.situation.as_ref().map(|it| &it.event_type);
+            let codes = event.map(|it| (it.cause_code.0, it.sub_cause_code.0));
+            of_release_1(&it.header, &it.denm.management, codes, it.denm.location.as_ref())
+        }
+        Message::Denm(it) => of_denm(it),
+        Message::CpmV1(it) => of_cpm_v1(it, now),
+        Message::CpmV2(it) => of_cpm_v2(it),
+        Message::Spatem(it) => Summary::new(Kind::Spatem, Some(it.header.station_id.0)),
+        Message::Mapem(it) => of_mapem(it),
+        Message::Ivim(it) => of_ivim(it),
+    })
+}
+
+fn position_of(position: &ReferencePosition) -> Option<LatLon> {
+    summary::position(position.latitude.0, position.longitude.0)
+}
+
+fn of_cam_v1(version1::Cam { header, cam }: &version1::Cam, now: u64) -> Summary {
+    let motion = match &cam.camParameters.highFrequencyContainer {
+        version1::HighFrequency::basicVehicleContainerHighFrequency(it) => {
+            Some((&it.speed, &it.heading))
+        }
+        version1::HighFrequency::rsuContainerHighFrequency(_) => None,
+    };
+    let time = generation_time(cam.generationDeltaTime, now);
+    of_station(header, time, &cam.camParameters.basicContainer, motion)
+}
+
+fn of_cam(CAM { header, cam }: &CAM, now: u64) -> Summary {
+    let motion = match &cam.cam_parameters.high_frequency_container {
+        HighFrequencyContainer::basicVehicleContainerHighFrequency(it) => {
+            Some((&it.speed, &it.heading))
+        }
+        HighFrequencyContainer::rsuContainerHighFrequency(_) | _ => None,
+    };
+    let time = generation_time(cam.generation_delta_time.0, now);
+    of_station(header, time, &cam.cam_parameters.basic_container, motion)
+}
+
+fn of_station(
+    header: &ItsPduHeader,
+    time: u64,
+    basic: &BasicContainer,
+    motion: Option<(&Speed, &Heading)>,
+) -> Summary {
+    let position = &basic.reference_position;
+    Summary {
+        station_type: summary::known(basic.station_type.0),
+        time: Some(time),
+        position: summary::position(position.latitude.0, position.longitude.0),
+        speed: motion.and_then(|(it, _)| summary::speed(it.speed_value.0)),
+        heading: motion.and_then(|(_, it)| summary::heading(it.heading_value.0)),
+        ..Summary::new(Kind::Cam, Some(header.station_id.0))
+    }
+}
+
+fn of_release_1(
+    header: &ItsPduHeader,
+    management: &release1::ManagementContainer,
+    codes: Option<(u8, u8)>,
+    location: Option<&release1::LocationContainer>,
+) -> Summary {
+    let release1::ManagementContainer { action_id, event_position: at, .. } = management;
+    let heading = location.and_then(|it| it.event_position_heading.as_ref());
+    Summary {
+        station_type: summary::known(management.station_type.0),
+        time: Some(summary::unix_time(management.reference_time.0)),
+        position: summary::position(at.latitude.0, at.longitude.0),
+        speed: location.and_then(|it| summary::speed(it.event_speed.as_ref()?.speed_value.0)),
+        heading: heading.and_then(|it| summary::heading(it.heading_value.0)),
+        warning: Some(Warning {
+            originating_station_id: action_id.originating_station_id.0,
+            sequence_number: action_id.sequence_number.0,
+            detection_time: summary::unix_time(management.detection_time.0),
+            validity_secs: management.validity_duration.0,
+            relevance_m: management.relevance_distance.and_then(|it| summary::relevance(it as u8)),
+            cause: codes.and_then(|(cause, _)| summary::known(cause)),
+            sub_cause: codes.and_then(|(_, sub_cause)| summary::known(sub_cause)),
+            termination: management.termination.map(|it| summary::termination(it as u8)),
+        }),
+        ..Summary::new(Kind::Denm, Some(header.station_id.0))
+    }
+}
+
+fn of_denm(DENM { header, denm }: &DENM) -> Summary {
+    let (management, location) = (&denm.management, denm.location.as_ref());
+    let codes = denm.situation.as_ref().map(|it| it.event_type.cc_and_scc.to_u8_tuple());
+    let warning = Warning {
+        originating_station_id: management.action_id.originating_station_id.0,
+        sequence_number: management.action_id.sequence_number.0,
+        detection_time: summary::unix_time(management.detection_time.0),
+        validity_secs: management.validity_duration.0,
+        relevance_m: management.awareness_distance.and_then(|it| summary::relevance(it as u8)),
+        cause: codes.and_then(|(cause, _)| summary::known(cause)),
+        sub_cause: codes.and_then(|(_, sub_cause)| summary::known(sub_cause)),
+        termination: management.termination.map(|it| summary::termination(it as u8)),
+    };
+    Summary {
+        station_type: summary::known(management.station_type.0),
+        time: Some(summary::unix_time(management.reference_time.0)),
+        position: position_of(&management.event_position),
+        speed: location.and_then(|it| summary::speed(it.event_speed.as_ref()?.speed_value.0)),
+        heading: location
+            .and_then(|it| summary::heading(it.event_position_heading.as_ref()?.value.0)),
+        warning: Some(warning),
+        ..Summary::new(Kind::Denm, Some(header.station_id.0))
+    }
+}
+
+fn of_cpm_v1(CPM { header, cpm }: &CPM, now: u64) -> Summary {
+    let management = &cpm.cpm_parameters.management_container;
+    let position = &management.reference_position;
+    let mut this = Summary {
+        station_type: summary::known(management.station_type.0),
+        time: Some(generation_time(cpm.generation_delta_time.0, now)),
+        position: summary::position(position.latitude.0, position.longitude.0),
+        ..Summary::new(Kind::Cpm, Some(header.station_id.0))
+    };
+    if let Some(StationDataContainer::originatingVehicleContainer(vehicle)) =
+        &cpm.cpm_parameters.station_data_container
+    {
+        this.speed = summary::speed(vehicle.speed.speed_value.0);
+        this.heading = summary::heading(vehicle.heading.heading_value.0);
+    }
+    this
+}
+
+fn of_cpm_v2(message: &CollectivePerceptionMessage) -> Summary {
+    let management = &message.payload.management_container;
+    Summary {
+        time: Some(summary::unix_time(management.reference_time.0)),
+        position: position_of(&management.reference_position),
+        ..Summary::new(Kind::Cpm, Some(message.header.station_id.0))
+    }
+}
+
+/// Its position is that of its first intersection.
+fn of_mapem(MAPEM { header, map }: &MAPEM) -> Summary {
+    let first = map.intersections.as_ref().and_then(|all| all.0.first());
+    Summary {
+        position: first.and_then(|it| summary::position(it.ref_point.lat.0, it.ref_point.long.0)),
+        ..Summary::new(Kind::Mapem, Some(header.station_id.0))
+    }
+}
+
+/// Its position is that of its first location container.
+fn of_ivim(IVIM { header, ivi }: &IVIM) -> Summary {
+    let position = ivi.optional.iter().flat_map(|all| &all.0).find_map(|container| {
+        let IviContainer::glc(location) = container else { return None };
+        position_of(&location.reference_position)
+    });
+    Summary {
+        time: ivi.mandatory.time_stamp.as_ref().map(|it| summary::unix_time(it.0)),
+        position,
+        ..Summary::new(Kind::Ivim, Some(header.station_id.0))
+    }
+}
