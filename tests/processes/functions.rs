@@ -1,6 +1,7 @@
 //! WebAssembly functions at real nodes, managed with `verge fn`.
 
 mod bench;
+mod durable;
 
 use std::process::Command;
 

@@ -100,6 +100,7 @@ class Cam:
     heading: float | None = None
     station: int = field(default_factory=STATION_IDS.__next__)
     time: int = field(default_factory=now_ms)
+    station_type: int = PASSENGER_CAR
 
     def numbers(self):
         """Generation delta time, speed and heading in the standard's units."""
@@ -125,7 +126,7 @@ class Cam:
         }
         parameters = {
             "basicContainer": {
-                "stationType": PASSENGER_CAR,
+                "stationType": self.station_type,
                 "referencePosition": reference_position(self.place, ellipse),
             },
             "highFrequencyContainer": ("basicVehicleContainerHighFrequency", motion),
@@ -156,7 +157,7 @@ class Cam:
             "station_id": self.station,
             "generation_delta_time": self.numbers()[0],
             "basic_container": {
-                "station_type": PASSENGER_CAR,
+                "station_type": self.station_type,
                 "reference_position": coordinates(self.place),
             },
             "high_frequency_container": motion,

@@ -69,6 +69,11 @@ class StoppedVehicle(Example):
     def test_an_unavailable_speed_is_no_stop(self):
         self.assertEqual(self.outputs([self.at(n, speed=None) for n in (0, 1)], "--config=1"), {})
 
+    def test_pedestrians_and_roadside_units_are_no_vehicles(self):
+        for station_type, warnings in [(1, 0), (15, 0), (8, 1)]:
+            cams = [self.at(n, station_type=station_type) for n in (0, 1)]
+            self.assertEqual(len(self.outputs(cams, "--config=1")), warnings)
+
     def test_a_bad_config_fails_the_call(self):
         (call,) = self.run_test([self.car], "--config", "2m", check=False)
         self.assertTrue(call["error"])

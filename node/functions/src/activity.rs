@@ -22,7 +22,7 @@ pub enum Count {
     Calls,
     /// Of those, the ones that failed.
     Failed,
-    /// Calls that did not run: the queue was full, the chain too long or the function suspended.
+    /// Calls that did not run: the queue was full, the chain too long or their sender suspended.
     Dropped,
     /// Outputs that its permissions, a validation or a full disk refused.
     Denied,
@@ -57,7 +57,7 @@ pub struct LogLine {
 pub struct Status {
     /// Whether the function has an instance.
     pub is_instantiated: bool,
-    /// Whether it is switched off after failures.
+    /// Whether it is suspended for a sender, and has served no other since.
     pub is_suspended: bool,
     /// The size of its key-value state.
     pub state_bytes: usize,

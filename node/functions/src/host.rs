@@ -1,7 +1,7 @@
-//! Version 1 of the guest interface: everything that a function can import.
+//! Version 1 of the guest interface.
 //!
-//! `docs/functions.md` describes it for authors. A released import never changes; a new version
-//! gets a new module name.
+//! `docs/functions.md` describes it for authors. A released import never changes, but others
+//! can be added.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ const OUTPUT_BYTES_MAX: usize = 256 << 10;
 
 /// Most log lines of one call, and most bytes of a line. The rest is left out.
 const LINES_MAX: usize = 16;
-const LINE_BYTES_MAX: usize = 1 << 10;
+pub(crate) const LINE_BYTES_MAX: usize = 1 << 10;
 
 /// The fuel of an import, besides one unit for each byte that it copies.
 const IMPORT_FUEL: usize = 100;
@@ -40,7 +40,7 @@ const FULL: i32 = -4;
 
 /// A part of the guest's memory: its address and length.
 type Span = (u32, u32);
-type Caller<'a> = wasmi::Caller<'a, Host>;
+pub(crate) type Caller<'a> = wasmi::Caller<'a, Host>;
 
 /// What one call can read and change.
 pub(crate) struct Host {
@@ -52,14 +52,41 @@ pub(crate) struct Host {
     pub(crate) now: u64,
     pub(crate) report: Report,
     pub(crate) output_bytes: usize,
+    /// Standard output since its last line break.
+    pub(crate) line: Vec<u8>,
+    pub(crate) is_initializing: bool,
 }
 
 impl Host {
+    pub(crate) fn log(&mut self, line: &[u8]) {
+        if self.report.logs.len() < LINES_MAX {
+            self.report.logs.push(one_line(line));
+        }
+    }
+
+    /// Logs each line that `text` completes, unless it is empty.
+    pub(crate) fn print(&mut self, text: &[u8]) {
+        for (at, part) in text.split(|byte| *byte == b'\n').enumerate() {
+            if self.report.logs.len() == LINES_MAX {
+                return self.line.clear();
+            } else if at > 0 && !self.line.is_empty() {
+                let line = std::mem::take(&mut self.line);
+                self.log(&line);
+            }
+            self.line.extend(part.iter().take(LINE_BYTES_MAX - self.line.len()));
+        }
+    }
+
+    /// An initialiser runs for every new instance, and must not reset what calls have stored.
+    fn may_change(&self, key: &[u8]) -> bool {
+        !(self.is_initializing && self.state.had(key))
+    }
+
     /// Records an output, or why it is denied. Both count against the limits of the call.
     fn output(&mut self, effect: Result<Effect, String>, bytes: usize) -> Result<i32, Error> {
         self.output_bytes += bytes;
         let report = &mut self.report;
-        if report.effects.len() + report.denials.len() == OUTPUTS_MAX
+        if report.effects.len() + report.denials.len() >= OUTPUTS_MAX
             || self.output_bytes > OUTPUT_BYTES_MAX
         {
             let limit =
@@ -84,7 +111,10 @@ pub(crate) fn link(linker: &mut Linker<Host>) -> Result<(), Error> {
         .func_wrap(MODULE, "now", |mut caller: Caller<'_>| {
             charge(&mut caller, 0).map(|()| caller.data().now)
         })?
-        .func_wrap(MODULE, "v2x", v2x)?
+        .func_wrap(MODULE, "v2x", |caller: Caller<'_>, to: u32| {
+            v2x_fields(caller, to, 8 * 8).map(|length| length.min(OK))
+        })?
+        .func_wrap(MODULE, "v2x_fields", v2x_fields)?
         .func_wrap(
             MODULE,
             "publish",
@@ -99,16 +129,15 @@ pub(crate) fn link(linker: &mut Linker<Host>) -> Result<(), Error> {
         .func_wrap(MODULE, "kv_get", |caller: Caller<'_>, a: u32, b: u32, c: u32, d: u32| {
             kv_get(caller, (a, b), (c, d))
         })?
-        .func_wrap(
-            MODULE,
-            "kv_set",
-            |caller: Caller<'_>, a: u32, b: u32, c: u32, d: u32, ttl: u32| {
-                kv_set(caller, (a, b), (c, d), ttl)
-            },
-        )?
         .func_wrap(MODULE, "kv_delete", |caller: Caller<'_>, a: u32, b: u32| {
             kv_delete(caller, (a, b))
         })?;
+    for (name, is_durable) in [("kv_set", false), ("kv_set_durable", true)] {
+        let set = move |caller: Caller<'_>, a: u32, b: u32, c: u32, d: u32, ttl: u32| {
+            kv_set(caller, (a, b), (c, d), (ttl, is_durable))
+        };
+        linker.func_wrap(MODULE, name, set)?;
+    }
     Ok(())
 }
 
@@ -129,22 +158,28 @@ fn get(mut caller: Caller<'_>, field: u32, to: Span) -> Result<i32, Error> {
     write(&mut caller, to, &value)
 }
 
-fn v2x(mut caller: Caller<'_>, to: u32) -> Result<i32, Error> {
+fn v2x_fields(mut caller: Caller<'_>, to: u32, room: u32) -> Result<i32, Error> {
     let (payload, now) = (caller.data().call.payload.clone(), caller.data().now);
     charge(&mut caller, payload.len().min(verge_v2x::PAYLOAD_BYTES_MAX) * DECODE_FUEL)?;
-    let Ok(summary) = verge_v2x::summarize(&payload, now) else { return Ok(ABSENT) };
+    let Ok(message) = verge_v2x::decode(&payload, now) else { return Ok(ABSENT) };
+    let (summary, warning) = (message.summary, message.summary.warning);
     let fields = [
-        Some(f64::from(summary.kind as u8)),
+        Some(f64::from(message.message_id())),
         summary.station_id.map(f64::from),
         summary.time.map(|it| it as f64),
         summary.position.map(|it| it.lat),
         summary.position.map(|it| it.lon),
         summary.speed,
         summary.heading,
-        summary.warning.and_then(|it| it.cause).map(f64::from),
+        warning.and_then(|it| it.cause).map(f64::from),
+        summary.station_type.map(f64::from),
+        warning.map(|it| it.originating_station_id.into()),
+        warning.map(|it| it.sequence_number.into()),
+        warning.and_then(|it| it.termination).map(|it| (it as u8).into()),
+        warning.and_then(|it| it.sub_cause).map(f64::from),
     ];
     let bytes = fields.map(|field| field.unwrap_or(f64::NAN).to_le_bytes());
-    write(&mut caller, (to, u32::MAX), bytes.as_flattened()).map(|_| OK)
+    write(&mut caller, (to, room), bytes.as_flattened())
 }
 
 fn publish(mut caller: Caller<'_>, topic: Span, payload: Span, flags: u32) -> Result<i32, Error> {
@@ -152,6 +187,10 @@ fn publish(mut caller: Caller<'_>, topic: Span, payload: Span, flags: u32) -> Re
     let text = str::from_utf8(&topic).ok().filter(|it| !it.starts_with('$'));
     let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce].get((flags & !4) as usize);
     let (Some(topic), Some(&qos)) = (text.and_then(|it| TopicName::parse(it).ok()), qos) else {
+        let denials = &mut caller.data_mut().report.denials;
+        if denials.is_empty() {
+            denials.push(format!("the topic {:?} or the flags are invalid", one_line(&topic)));
+        }
         return Ok(INVALID);
     };
     let (host, bytes) = (caller.data_mut(), topic.as_str().len() + payload.len());
@@ -191,10 +230,7 @@ fn sink(mut caller: Caller<'_>, name: Span, json: Span) -> Result<i32, Error> {
 
 fn log(mut caller: Caller<'_>, text: Span) -> Result<(), Error> {
     let text = read(&mut caller, text)?;
-    let lines = &mut caller.data_mut().report.logs;
-    if lines.len() < LINES_MAX {
-        lines.push(one_line(&text));
-    }
+    caller.data_mut().log(&text);
     Ok(())
 }
 
@@ -203,21 +239,27 @@ fn kv_get(mut caller: Caller<'_>, key: Span, to: Span) -> Result<i32, Error> {
     caller.data().state.get(&key).map_or(Ok(ABSENT), |value| write(&mut caller, to, &value))
 }
 
-fn kv_set(mut caller: Caller<'_>, key: Span, value: Span, ttl_secs: u32) -> Result<i32, Error> {
+fn kv_set(
+    mut caller: Caller<'_>,
+    key: Span,
+    value: Span,
+    (ttl_secs, is_durable): (u32, bool),
+) -> Result<i32, Error> {
     let (key, value) = (read(&mut caller, key)?, read(&mut caller, value)?);
     if key.len() > KEY_BYTES_MAX || value.len() > VALUE_BYTES_MAX {
         return Ok(INVALID);
     }
     let host = caller.data_mut();
     let expires_at = (ttl_secs > 0).then(|| host.now + u64::from(ttl_secs) * 1_000);
-    Ok(if host.state.set(key, value, expires_at) { OK } else { FULL })
+    let fits = !host.may_change(&key) || host.state.set(key, value, expires_at, is_durable);
+    Ok(if fits { OK } else { FULL })
 }
 
 fn kv_delete(mut caller: Caller<'_>, key: Span) -> Result<(), Error> {
     let key = read(&mut caller, key)?;
-    let state = &mut caller.data_mut().state;
-    if state.get(&key).is_some() {
-        state.delete(key);
+    let host = caller.data_mut();
+    if host.state.get(&key).is_some() && host.may_change(&key) {
+        host.state.delete(key);
     }
     Ok(())
 }
@@ -228,7 +270,7 @@ pub(crate) fn one_line(text: &[u8]) -> String {
     text.trim_end().replace(char::is_control, " ")
 }
 
-fn charge(caller: &mut Caller<'_>, fuel: usize) -> Result<(), Error> {
+pub(crate) fn charge(caller: &mut Caller<'_>, fuel: usize) -> Result<(), Error> {
     let left = caller.get_fuel()?.checked_sub((IMPORT_FUEL + fuel) as u64);
     caller.set_fuel(left.unwrap_or(0))?;
     left.map(drop).ok_or_else(|| TrapCode::OutOfFuel.into())
@@ -239,7 +281,7 @@ fn memory(caller: &Caller<'_>) -> Result<Memory, Error> {
     memory.ok_or_else(|| Error::new("the module exports no memory"))
 }
 
-fn read(caller: &mut Caller<'_>, (at, length): Span) -> Result<Bytes, Error> {
+pub(crate) fn read(caller: &mut Caller<'_>, (at, length): Span) -> Result<Bytes, Error> {
     charge(caller, length as usize)?;
     let all = memory(caller)?.data(&*caller);
     let part = all.get(at as usize..).and_then(|rest| rest.get(..length as usize));
@@ -247,7 +289,7 @@ fn read(caller: &mut Caller<'_>, (at, length): Span) -> Result<Bytes, Error> {
 }
 
 /// Copies as much as fits, and returns the full length.
-fn write(caller: &mut Caller<'_>, (at, room): Span, value: &[u8]) -> Result<i32, Error> {
+pub(crate) fn write(caller: &mut Caller<'_>, (at, room): Span, value: &[u8]) -> Result<i32, Error> {
     let part = &value[..value.len().min(room as usize)];
     charge(caller, part.len())?;
     let written = memory(caller)?.write(&mut *caller, at as usize, part);

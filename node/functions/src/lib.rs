@@ -7,20 +7,27 @@
 //! |---|---|
 //! | triggers and permissions | `function` |
 //! | the queue, counts and log | `activity` |
-//! | timers, idle instances, suspension | `runner` |
+//! | timers and idle instances | `runner` |
+//! | senders whose calls keep trapping | `suspensions` |
 //! | one instance and its limits | `sandbox` |
-//! | the guest interface | `host`, `state` |
+//! | the guest interface | `host`, `state`, `durable` |
+//! | the imports that compilers add | `wasi`, `assemblyscript` |
 
 mod activity;
+mod assemblyscript;
+mod durable;
 mod function;
 mod host;
 mod runner;
 mod sandbox;
 mod state;
+mod suspensions;
 #[cfg(test)]
 mod tests;
+mod wasi;
 
 pub use self::activity::{Activity, Count, LogLine, Status};
+pub use self::durable::StateChanges;
 pub use self::function::{Call, Function, FunctionSpec, Trigger};
 pub use self::runner::{Report, Runner};
 pub use self::sandbox::MODULE_BYTES_MAX;

@@ -1,5 +1,5 @@
-//! Runs the calls of one function: instantiates it on first use, drops it when idle, and suspends
-//! it when it keeps failing. Times are milliseconds since 1970.
+//! Runs the calls of one function: instantiates it on first use, and drops the instance when it is
+//! idle. Times are milliseconds since 1970.
 
 use std::sync::Arc;
 
@@ -8,16 +8,15 @@ use verge_rules::Effect;
 
 use crate::Result;
 use crate::activity::{Count, LogLine};
+use crate::durable::StateChanges;
 use crate::function::{Call, Function, Trigger};
-use crate::sandbox::Sandbox;
+use crate::host::one_line;
+use crate::sandbox::{Sandbox, compile};
 use crate::state::State;
+use crate::suspensions::{SUSPENSION_MS, Suspensions, TRAPS_MAX};
 
 /// An instance without a call for this long is dropped.
 pub(crate) const IDLE_MS: u64 = 60_000;
-
-/// So many failures in a row suspend a function, for this long.
-pub(crate) const FAILURES_MAX: u32 = 10;
-pub(crate) const SUSPENSION_MS: u64 = 600_000;
 
 /// What one call did.
 #[derive(Debug, Default)]
@@ -41,14 +40,15 @@ pub struct Runner {
     function: Arc<Function>,
     module: Bytes,
     node: Arc<str>,
+    /// It outlasts an instance that traps.
+    compiled: Option<wasmi::Module>,
     sandbox: Option<Sandbox>,
     state: State,
     last_call: u64,
     last_tick: u64,
     /// Whether the last call was the timer's.
     was_tick: bool,
-    failures: u32,
-    suspended_at: Option<u64>,
+    suspensions: Suspensions,
 }
 
 impl Runner {
@@ -64,8 +64,8 @@ impl Runner {
             last_call: now,
             last_tick: now,
             was_tick: false,
-            failures: 0,
-            suspended_at: None,
+            compiled: None,
+            suspensions: Suspensions::default(),
         };
         this.function.activity().status.lock().last_error = None;
         this.publish_status();
@@ -75,6 +75,26 @@ impl Runner {
     /// Takes over the key-value state of the version that this one replaces.
     pub fn inherit(&mut self, earlier: Self) {
         self.state = earlier.state;
+        self.publish_status();
+    }
+
+    /// Takes the stored rows of its durable state, by their keys after [`StateChanges::prefix`].
+    pub fn restore(&mut self, rows: &[(Bytes, Bytes)]) {
+        rows.iter().for_each(|(key, row)| self.state.restore(key, row));
+        self.publish_status();
+    }
+
+    /// What must be stored with the outputs of the last call, before the next one runs.
+    #[must_use]
+    pub fn changes(&self) -> Option<StateChanges> {
+        self.state.changes()
+    }
+
+    /// Those changes were not stored, so the call has failed.
+    pub fn undo(&mut self, now: u64) {
+        self.state.roll_back();
+        self.sandbox = None;
+        self.function.activity().note_error(Count::Failed, "its state could not be stored", now);
         self.publish_status();
     }
 
@@ -90,7 +110,10 @@ impl Runner {
     /// Why the module is refused.
     pub fn instantiate(&mut self, now: u64) -> Result<()> {
         if self.sandbox.is_none() {
-            self.sandbox = Some(Sandbox::new(&self.function, &self.module, &self.node, now)?);
+            let module = self.compiled.take().map_or_else(|| compile(&self.module), Ok)?;
+            let module = self.compiled.insert(module);
+            self.sandbox =
+                Some(Sandbox::new(module, (&self.function, &self.node), &mut self.state, now)?);
         }
         Ok(())
     }
@@ -99,28 +122,30 @@ impl Runner {
     pub fn poll(&mut self, now: u64) -> Option<Report> {
         // A clock that was set back ends each wait early, and never prolongs it.
         let is_over = |since: u64, span: u64| !(since..since + span).contains(&now);
-        if let Some(since) = self.suspended_at {
-            if !is_over(since, SUSPENSION_MS) {
-                let activity = self.function.activity();
-                activity.add(Count::Dropped, std::iter::from_fn(|| activity.take()).count());
-                return None;
-            }
-            (self.suspended_at, self.failures) = (None, 0);
+        if self.suspensions.handle_timeout(now) {
             self.publish_status();
         }
         // A timer that is always due takes turns with the queue.
         let has_turn = !self.was_tick || self.function.activity().queued() == 0;
         let period = self.function.spec().every_ms.filter(|_| has_turn);
-        if let Some(period) = period.filter(|period| is_over(self.last_tick, *period)) {
+        let tick = period.filter(|period| is_over(self.last_tick, *period)).map(|period| {
             // Ticks keep their phase, and those that were missed are skipped.
             self.last_tick = now - now.saturating_sub(self.last_tick) % period;
-            return Some(self.call(Call::default(), now));
-        }
-        if let Some(call) = self.function.activity().take() {
+            Call::default()
+        });
+        let activity = self.function.activity();
+        let runs = |call: &Call| {
+            let is_dropped = self.suspensions.drops(call, now);
+            activity.add(Count::Dropped, is_dropped.into());
+            !is_dropped
+        };
+        if let Some(call) =
+            tick.into_iter().chain(std::iter::from_fn(|| activity.take())).find(runs)
+        {
             return Some(self.call(call, now));
         }
-        if self.sandbox.is_some() && is_over(self.last_call, IDLE_MS) {
-            self.sandbox = None;
+        if self.compiled.is_some() && is_over(self.last_call, IDLE_MS) {
+            (self.sandbox, self.compiled) = (None, None);
             self.publish_status();
         }
         None
@@ -129,30 +154,34 @@ impl Runner {
     /// When [`Self::poll`] has something to do without a new call.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<u64> {
-        if let Some(since) = self.suspended_at {
-            return Some(since + SUSPENSION_MS);
-        }
         let tick = self.function.spec().every_ms.map(|period| self.last_tick + period);
-        tick.into_iter().chain(self.sandbox.as_ref().map(|_| self.last_call + IDLE_MS)).min()
+        let idle = self.compiled.as_ref().map(|_| self.last_call + IDLE_MS);
+        [tick, idle, self.suspensions.shown_until()].into_iter().flatten().min()
     }
 
     /// Runs one call, and counts and logs it. A call that fails has no effects and changes no state.
-    pub fn call(&mut self, call: Call, now: u64) -> Report {
+    pub fn call(&mut self, mut call: Call, now: u64) -> Report {
         (self.last_call, self.was_tick) = (now, call.trigger == Trigger::Timer);
+        self.state.commit();
         self.state.expire(now);
+        let (sender, is_new) = (self.suspensions.sender(&call), self.sandbox.is_none());
         let mut report = Report { error: self.instantiate(now).err(), ..Report::default() };
-        if let Some(mut sandbox) = self.sandbox.take() {
-            let is_sound;
-            (report, is_sound) = sandbox.call(call, &mut self.state, now);
-            self.sandbox = is_sound.then_some(sandbox);
+        let mut has_returned = false;
+        if let Some(sandbox) = &mut self.sandbox {
+            (report, has_returned) = sandbox.call(&mut call, &mut self.state, now);
         }
         if report.error.is_some() {
             report.effects.clear();
             self.state.roll_back();
-            self.failures += 1;
-        } else {
-            self.state.commit();
-            self.failures = 0;
+            // That has also undone what the initialiser of a new instance has stored.
+            self.sandbox.take_if(|it| !has_returned || is_new && it.has_initial_state);
+        }
+        if has_returned {
+            self.suspensions.note_return(sender);
+        } else if self.suspensions.note_trap(sender, now) {
+            let (who, secs) = (one_line(call.client_id.as_bytes()), SUSPENSION_MS / 1_000);
+            let kind = call.trigger.name();
+            report.logs.push(format!("{kind} calls of {who:?} are suspended for {secs} s after {TRAPS_MAX} traps in a row"));
         }
         self.record(&report, now);
         report
@@ -167,11 +196,6 @@ impl Runner {
         if let Some(cause) = &report.error {
             activity.note_error(Count::Failed, cause, now);
         }
-        if self.failures == FAILURES_MAX {
-            (self.suspended_at, self.sandbox) = (Some(now), None);
-            let text = format!("suspended after {FAILURES_MAX} failures in a row");
-            activity.append(LogLine { at: now, is_error: true, text });
-        }
         self.publish_status();
         activity.add(Count::Outputs, report.effects.len());
         activity.add(Count::Calls, 1);
@@ -180,7 +204,7 @@ impl Runner {
     fn publish_status(&self) {
         let mut status = self.function.activity().status.lock();
         status.is_instantiated = self.sandbox.is_some();
-        status.is_suspended = self.suspended_at.is_some();
+        status.is_suspended = self.suspensions.shown_until().is_some();
         status.state_bytes = self.state.bytes();
     }
 }

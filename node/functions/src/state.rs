@@ -1,8 +1,10 @@
-//! The key-value state of one function at one node. It is bounded, and only in memory.
+//! The key-value state of one function at one node. It is bounded, and all of it is in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+
+use crate::durable::{StateChanges, entry_of, row_of};
 
 pub(crate) const KEY_BYTES_MAX: usize = 256;
 pub(crate) const VALUE_BYTES_MAX: usize = 64 << 10;
@@ -11,11 +13,12 @@ const BYTES_MAX: usize = 1 << 20;
 /// What an entry counts beyond its key and value.
 const ENTRY_BYTES: usize = 64;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 struct Entry {
     value: Bytes,
     /// Milliseconds since 1970.
     expires_at: Option<u64>,
+    is_durable: bool,
 }
 
 #[derive(Debug, Default)]
@@ -25,6 +28,8 @@ pub(crate) struct State {
     bytes: usize,
     /// What the keys that the present call has changed held before it.
     undo: BTreeMap<Bytes, Option<Entry>>,
+    /// Durable entries that have expired. Their rows go with the next change of any.
+    expired: BTreeSet<Bytes>,
 }
 
 impl State {
@@ -37,9 +42,15 @@ impl State {
     }
 
     /// Returns false, and changes nothing, if the state would be too large.
-    pub(crate) fn set(&mut self, key: Bytes, value: Bytes, expires_at: Option<u64>) -> bool {
+    pub(crate) fn set(
+        &mut self,
+        key: Bytes,
+        value: Bytes,
+        expires_at: Option<u64>,
+        is_durable: bool,
+    ) -> bool {
         let freed = self.entries.get(&key).map_or(0, |old| size(&key, old));
-        let entry = Entry { value, expires_at };
+        let entry = Entry { value, expires_at, is_durable };
         let fits = self.bytes - freed + size(&key, &entry) <= BYTES_MAX;
         if fits {
             self.change(key, Some(entry));
@@ -54,12 +65,37 @@ impl State {
     /// Removes the entries whose time is over.
     pub(crate) fn expire(&mut self, now: u64) {
         while let Some((_, key)) = self.by_expiry.first().filter(|(at, _)| *at <= now).cloned() {
-            self.replace(&key, None);
+            if self.replace(&key, None).is_some_and(|old| old.is_durable) {
+                self.expired.insert(key);
+            }
         }
+    }
+
+    /// Whether the key had a value before the present call.
+    pub(crate) fn had(&self, key: &[u8]) -> bool {
+        self.undo.get(key).map_or_else(|| self.entries.contains_key(key), Option::is_some)
+    }
+
+    pub(crate) fn restore(&mut self, key: &Bytes, row: &[u8]) {
+        self.replace(
+            key,
+            entry_of(row).map(|(value, expires_at)| Entry { value, expires_at, is_durable: true }),
+        );
+    }
+
+    /// What the present call has changed of the durable entries, if anything.
+    pub(crate) fn changes(&self) -> Option<StateChanges> {
+        self.changed().next()?;
+        let row = |key| self.durable(key).map(|it| row_of(&it.value, it.expires_at));
+        let keys = self.changed().chain(&self.expired);
+        Some(StateChanges { rows: keys.map(|key| (key.clone(), row(key))).collect() })
     }
 
     /// Keeps the changes of a call.
     pub(crate) fn commit(&mut self) {
+        if self.changed().next().is_some() {
+            self.expired.clear();
+        }
         self.undo.clear();
     }
 
@@ -68,6 +104,16 @@ impl State {
         for (key, entry) in std::mem::take(&mut self.undo) {
             self.replace(&key, entry);
         }
+    }
+
+    fn durable(&self, key: &Bytes) -> Option<&Entry> {
+        self.entries.get(key).filter(|it| it.is_durable)
+    }
+
+    fn changed(&self) -> impl Iterator<Item = &Bytes> {
+        self.undo.iter().filter_map(|(key, old)| {
+            (old.as_ref().filter(|it| it.is_durable) != self.durable(key)).then_some(key)
+        })
     }
 
     fn change(&mut self, key: Bytes, entry: Option<Entry>) {

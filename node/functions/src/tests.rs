@@ -2,7 +2,8 @@ use std::sync::Arc;
 
 use verge_rules::Effect;
 
-use crate::runner::{FAILURES_MAX, IDLE_MS, SUSPENSION_MS};
+use crate::runner::IDLE_MS;
+use crate::suspensions::{SUSPENSION_MS, TRAPS_MAX};
 use crate::*;
 
 const NOW: u64 = 1_800_000_000_000;
@@ -120,10 +121,10 @@ fn security_state_and_queue_are_bounded() {
 }
 
 #[test]
-fn failures_in_a_row_suspend_a_function_for_a_while() {
+fn traps_in_a_row_suspend_their_sender_for_a_while() {
     let mut runner = runner(TRAP_ON_PAYLOAD);
     let activity = Arc::clone(runner.function().activity());
-    (0..FAILURES_MAX + 3).for_each(|_| assert!(activity.offer(message("trap"))));
+    (0..TRAPS_MAX + 3).for_each(|_| assert!(activity.offer(message("trap"))));
     assert_eq!(std::iter::from_fn(|| runner.poll(NOW)).count(), 10);
     assert!(activity.status().is_suspended && activity.count(Count::Dropped) == 3);
     assert_eq!(runner.poll_timeout(), Some(NOW + SUSPENSION_MS));
@@ -142,4 +143,75 @@ fn a_timer_keeps_its_phase_and_an_idle_instance_is_dropped() {
     assert!(runner.poll(NOW + period + 7).is_some() && is_instantiated(&runner));
     assert!(runner.poll(runner.poll_timeout().unwrap()).is_none() && !is_instantiated(&runner));
     assert_eq!(runner.poll_timeout(), Some(NOW + 2 * period));
+}
+
+#[test]
+fn no_sender_suspends_another_and_a_refusal_suspends_nobody() {
+    let refuse = TRAP_ON_PAYLOAD.replace("unreachable", "(return (i32.const 1))");
+    for (body, trigger, runs) in [
+        (TRAP_ON_PAYLOAD, Trigger::Message, 11),
+        (TRAP_ON_PAYLOAD, Trigger::Rule, 31),
+        (&refuse, Trigger::Message, 31),
+    ] {
+        let mut runner = runner(body);
+        let activity = Arc::clone(runner.function().activity());
+        (0..30).for_each(|_| assert!(activity.offer(Call { trigger, ..message("bad") })));
+        activity.offer(Call { client_id: "other".into(), trigger, ..message("") });
+        let reports: Vec<_> = std::iter::from_fn(|| runner.poll(NOW)).collect();
+        assert_eq!((reports.len(), &reports[runs - 1].error), (runs, &None));
+        assert!(!activity.status().is_suspended);
+    }
+}
+
+#[test]
+fn durable_state_is_restored_undone_and_expired() {
+    let wat = module(&format!("{INCREMENT} {PUBLISH} {TRAP_ON_PAYLOAD}"))
+        .replace(r#""kv_set""#, r#""kv_set_durable""#);
+    let new = || runner_of(&wat, FunctionSpec { publish: vec!["#".into()], ..<_>::default() });
+    let (mut first, mut second) = (new(), new());
+    first.call(message(""), NOW);
+    let changes = StateChanges::of_effect(&first.changes().unwrap().to_effect()).unwrap();
+    assert!(first.call(message("trap"), NOW).error.is_some() && first.changes().is_none());
+    let [(key, Some(row))] = &changes.rows[..] else { panic!("{changes:?}") };
+    second.restore(&[(key.clone(), row.clone()), ("other".into(), row.clone())]);
+    assert_eq!(published(&second.call(message(""), NOW)), [2]);
+    second.undo(NOW);
+    assert_eq!(published(&second.call(message(""), NOW)), [2]);
+    assert_eq!(published(&second.call(message(""), NOW + 5_000)), [1]);
+    assert!(second.changes().unwrap().rows.contains(&("other".into(), None)));
+}
+
+#[test]
+fn an_initialiser_adds_entries_and_resets_none() {
+    let initialiser = r#"(func (export "_start")
+        (drop (call $kv_set (i32.const 0) (i32.const 1) (i32.const 4) (i32.const 1) (i32.const 0)))) (func $main"#;
+    let wat = module(&format!("{INCREMENT} {PUBLISH} {TRAP_ON_PAYLOAD}"))
+        .replace("(func $main", initialiser);
+    let mut runner = runner_of(&wat, FunctionSpec { publish: vec!["#".into()], ..<_>::default() });
+    let all = ["trap", "", "trap", ""].map(|it| published(&runner.call(message(it), NOW)));
+    assert_eq!(all.concat(), b"bc");
+}
+
+#[test]
+fn a_module_of_an_earlier_release_may_have_any_start() {
+    for start in ["unreachable", "(result i32) (i32.const 0)"] {
+        let wat = module("")
+            .replace("(func $main", &format!(r#"(func (export "_start") {start}) (func $main"#));
+        assert_eq!(runner_of(&wat, <_>::default()).call(message(""), NOW).error, None);
+    }
+}
+
+#[test]
+fn security_wasi_has_a_log_and_no_files() {
+    let wat = r#"(module
+        (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+        (import "wasi_snapshot_preview1" "fd_prestat_get" (func $find (param i32 i32) (result i32)))
+        (memory (export "memory") 1) (data (i32.const 0) "\08\00\00\00\03\00\00\00a\nb")
+        (func $to (param i32) (drop (call $write (local.get 0) (i32.const 0) (i32.const 1) (i32.const 99))))
+        (func (export "verge_call") (result i32)
+            (call $to (i32.const 1)) (call $to (i32.const 3)) (call $to (i32.const 2))
+            (call $find (i32.const 3) (i32.const 99))))"#;
+    let report = runner_of(wat, <_>::default()).call(message(""), NOW);
+    assert_eq!(report.logs, ["a", "ba", "b"]);
+    assert_eq!(report.error.unwrap(), "it returned 8");
 }

@@ -1,5 +1,7 @@
 //! `verge fn`: manages WebAssembly functions through the admin API, and tests one without a node.
 
+mod new;
+
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -48,6 +50,8 @@ pub struct FnArgs {
 
 #[derive(Debug, Subcommand)]
 enum FnCommand {
+    /// Write a project for a new function
+    New(new::NewArgs),
     /// Deploy a function, or a new version of it, to the whole mesh
     Deploy(DeployArgs),
     /// List the functions with their state and counts at each node
@@ -133,6 +137,7 @@ pub fn run(args: &FnArgs) -> Result<(), Failure> {
     };
     let (answer, text);
     match &args.command {
+        FnCommand::New(options) => return new::run(options),
         FnCommand::Test(options) => return test(options),
         FnCommand::Deploy(options) => {
             let (name, body) = options.request()?;

@@ -4,9 +4,11 @@
 //! |---|---|
 //! | [`deployment`] | versions and modules as replicated settings |
 //! | `worker` | the thread that runs the calls |
+//! | `running` | its functions, and the commits of their durable state |
 //! | [`trial`] | runs a function without a node |
 
 pub mod deployment;
+mod running;
 pub mod trial;
 mod worker;
 
@@ -23,6 +25,7 @@ use verge_mesh_proto::settings::Setting;
 use verge_service::admin::metrics::family;
 
 use self::deployment::{Deployment, FUNCTION_PREFIX, MODULE_PREFIX, Version};
+use self::running::Running;
 use self::worker::{Inbox, Program};
 use crate::mailbox::shard::ShardMailbox;
 use crate::rules::Rules;
@@ -102,12 +105,13 @@ impl Functions {
     pub fn start(&self, shard: ShardMailbox) -> std::io::Result<()> {
         let (inbox, node) = (Arc::clone(&self.inbox), Arc::clone(&self.node.0));
         let thread = std::thread::Builder::new().name("functions".to_owned());
-        thread.spawn(move || worker::run(&inbox, &shard, &node)).map(drop)
+        let running = Running::new(Arc::clone(&inbox), shard, Arc::downgrade(&self.shared), node);
+        thread.spawn(move || worker::run(&inbox, running)).map(drop)
     }
 
     /// Takes the functions and modules among changed settings.
     pub fn apply(&self, settings: &[Setting]) {
-        let (mut known, mut has_changed) = (self.known.lock(), false);
+        let (mut known, mut has_changed, mut removed) = (self.known.lock(), false, Vec::new());
         for Setting { key, value, .. } in settings {
             match (key.strip_prefix(FUNCTION_PREFIX), value) {
                 (Some(name), Some(json)) => {
@@ -115,7 +119,10 @@ impl Functions {
                         known.entries.entry(name.to_owned()).or_insert_with(|| self.new_entry());
                     entry.deployment = serde_json::from_slice(json).unwrap_or_default();
                 }
-                (Some(name), None) => drop(known.entries.remove(name)),
+                (Some(name), None) => {
+                    known.entries.remove(name);
+                    removed.push(name.to_owned());
+                }
                 (None, _) if !key.starts_with(MODULE_PREFIX) => continue,
                 (None, Some(part)) => drop(known.parts.insert(key.clone(), part.clone())),
                 (None, None) => drop(known.parts.remove(key)),
@@ -123,7 +130,7 @@ impl Functions {
             has_changed = true;
         }
         if has_changed {
-            self.put_in_force(&mut known);
+            self.put_in_force(&mut known, removed);
         }
     }
 
@@ -148,7 +155,7 @@ impl Functions {
         family("function_results_total", "Calls and outputs of each function, by result", counts)
             + &family(
                 "function_suspended",
-                "1 while a function is suspended after failures",
+                "1 while a function is suspended for a sender, and has served no other since",
                 suspended,
             )
     }
@@ -165,7 +172,7 @@ impl Functions {
         }
     }
 
-    fn put_in_force(&self, Known { entries, parts }: &mut Known) {
+    fn put_in_force(&self, Known { entries, parts }: &mut Known, removed: Vec<String>) {
         for (place, (name, entry)) in entries.iter_mut().enumerate() {
             let prepared = match place {
                 ..FUNCTIONS_MAX => self.prepare(name, entry, parts),
@@ -183,7 +190,7 @@ impl Functions {
         let programs: Vec<Program> = running.map(|(_, program)| program.clone()).collect();
         let functions: Vec<_> = programs.iter().map(|(function, _)| Arc::clone(function)).collect();
         self.rules.reserve(functions.iter().flat_map(|it| it.sinks()).cloned().collect());
-        self.inbox.replace(programs);
+        self.inbox.replace(programs, removed);
         Engine::replace_functions(&self.shared, functions);
     }
 

@@ -5,14 +5,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use verge_functions::{Call, Count, Function, Trigger};
+use verge_functions::{Call, Count, Function, StateChanges, Trigger};
 use verge_model::{Now, client_id_of};
 use verge_mqtt_proto::OwnedPublishProperties;
 use verge_mqtt_proto::message::Message;
 use verge_rules::action::Publication;
 use verge_rules::{Destination, Effect, Event, Input, Map, Rule, Value};
+use verge_storage::key::KeyBuf;
 use verge_storage::record::OutboxRecord;
-use verge_storage::{Batch, Promise};
+use verge_storage::{Batch, Family, Op, Promise};
 
 use super::input::{Events, MessageInput, RULE_PRINCIPAL, Sender, extend};
 use super::{Active, RowSource, Validation};
@@ -52,6 +53,8 @@ pub(crate) struct Run<'a> {
     /// The functions that led to the input. None of them is called for it.
     callers: Vec<Arc<str>>,
     chained_effects: usize,
+    /// Read once, so that it holds for all outputs of a call or for none.
+    is_disk_full: bool,
     /// The trace of the input, which its rows and republished messages keep.
     trace: Option<TraceParent>,
     /// The [`RowSource`] of the last row. Those of a `FOREACH` share it.
@@ -106,6 +109,7 @@ impl<'a> Run<'a> {
             chain: Vec::new(),
             callers: Vec::new(),
             chained_effects: 0,
+            is_disk_full: shared.storage.is_refusing(),
             trace: None,
             row_source: None,
             source: None,
@@ -159,18 +163,20 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Plans the messages and rows of one call of a function.
+    /// Plans the messages, rows and durable state of one call of a function. Returns false if the disk is full.
     pub(crate) fn outputs(
         &mut self,
         function: &Function,
-        effects: Vec<Effect>,
+        mut effects: Vec<Effect>,
         callers: Vec<Arc<str>>,
-    ) {
+    ) -> bool {
+        let changes = effects.last().and_then(StateChanges::of_effect);
+        effects.pop_if(|_| changes.is_some());
         self.callers = callers;
         self.callers.push(Arc::clone(function.name()));
         for effect in effects {
             let outcome = match &effect {
-                _ if self.shared.storage.is_refusing() => Err("the disk is full".to_owned()),
+                _ if self.is_disk_full => Err("the disk is full".to_owned()),
                 Effect::Publish(it) if !self.active.admits(it) => {
                     Err("a validation refused its message".to_owned())
                 }
@@ -182,6 +188,24 @@ impl<'a> Run<'a> {
                 function.activity().note_error(Count::Denied, &cause, self.now.wall.0);
             }
         }
+        if let Some(changes) = changes.filter(|_| !self.is_disk_full) {
+            self.store_state(function, changes);
+        }
+        !self.is_disk_full
+    }
+
+    fn store_state(&mut self, function: &Function, changes: StateChanges) {
+        let (prefix, family) = (StateChanges::prefix(function.name()), Family::Meta);
+        for (key, row) in changes.rows {
+            let key = KeyBuf::from_slice(&[&prefix[..], &key].concat());
+            self.batch.push(match row {
+                Some(value) => Op::Put { family, key, value },
+                None => Op::Delete { family, key },
+            });
+        }
+        self.outcome.stored = true;
+        // No subscriber here sees an output whose state a crash could still undo.
+        self.outcome.plans.iter_mut().for_each(|plan| plan.stored = true);
     }
 
     /// Queues a call. Returns false if it is dropped or would close a loop.
@@ -287,7 +311,7 @@ impl<'a> Run<'a> {
                 }
             }
             Effect::Append(to, _) if self.source.as_ref() == Some(&to) => {}
-            Effect::Append(..) if self.shared.storage.is_refusing() => {
+            Effect::Append(..) if self.is_disk_full => {
                 return Err("the disk is full".to_owned());
             }
             Effect::Append(to, payload) => {

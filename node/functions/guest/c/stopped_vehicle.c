@@ -36,6 +36,7 @@ struct bits {
     uint32_t count;
 };
 
+static bool is_vehicle(double station_type);
 static bool read_config(uint32_t *stood_secs);
 static bool publish_denm(uint32_t station, struct stop *stop, enum denm_kind kind);
 static struct bits encode_denm(uint32_t station, const struct stop *stop, enum denm_kind kind);
@@ -46,8 +47,11 @@ int32_t verge_call(void) {
         VERGE_LOG("the config must be a whole number of seconds");
         return 1;
     }
-    struct verge_v2x cam;
-    if (!verge_cam(&cam) || __builtin_isnan(cam.speed + cam.time)) return 0;
+    struct verge_v2x_fields fields;
+    if (verge_v2x_fields(&fields, sizeof fields) < 0 || !is_vehicle(fields.station_type)) return 0;
+    struct verge_v2x cam = fields.common;
+    if (cam.message_id != VERGE_CAM) return 0;
+    if (__builtin_isnan(cam.station_id + cam.lat + cam.lon + cam.speed + cam.time)) return 0;
     uint32_t station = (uint32_t)cam.station_id;
     uint16_t cam_time = (uint16_t)(int64_t)cam.time;
     struct verge_position position = {cam.lat, cam.lon};
@@ -78,10 +82,16 @@ int32_t verge_call(void) {
 
     uint32_t ttl_secs = stop.reference_time ? VALIDITY_SECS : SILENCE_SECS_MAX;
     if (verge_kv_set(&station, sizeof station, &stop, sizeof stop, ttl_secs) != 0) {
-        // Failing would suspend the function, and with it the cancellations.
+        // Failing would discard a cancellation of this call.
         VERGE_LOG("too many stopped vehicles: one is not tracked");
     }
     return 0;
+}
+
+// From mopeds (3) to trams (11), and agricultural vehicles (14). An unknown station may be one.
+static bool is_vehicle(double station_type) {
+    return __builtin_isnan(station_type) || (station_type >= 3 && station_type <= 11) ||
+           station_type == 14;
 }
 
 static bool read_config(uint32_t *stood_secs) {

@@ -1,6 +1,6 @@
 // The interface of a Verge function, version 1. docs/functions.md describes it and its limits.
 //
-// A function is a wasm32 module without WASI or a C library. It defines verge_call(), which the
+// A function is a wasm32 module, and needs no C library. It defines verge_call(), which the
 // node calls once for each trigger. A pointer outside the module's memory traps.
 
 #ifndef VERGE_H
@@ -39,6 +39,7 @@ enum verge_message_id {
     VERGE_MAPEM = 5,
     VERGE_IVIM = 6,
     VERGE_CPM = 14,
+    VERGE_BSM = 20,
 };
 
 // The common fields of a V2X message. An unavailable field is NaN.
@@ -52,6 +53,15 @@ struct verge_v2x {
     double cause;    // of a DENM
 };
 
+// All fields of a V2X message.
+struct verge_v2x_fields {
+    struct verge_v2x common;
+    double station_type;
+    double originating_station_id, sequence_number; // a DENM's action id
+    double termination;                             // 0 for a cancellation, 1 for a negation
+    double sub_cause;
+};
+
 // Copies at most `capacity` bytes of a field, without a terminating NUL. Returns its full length.
 VERGE_IMPORT("get") int32_t verge_get(enum verge_field field, void *buffer, uint32_t capacity);
 
@@ -60,6 +70,10 @@ VERGE_IMPORT("now") int64_t verge_now(void);
 
 // Decodes the payload. Returns 0 or VERGE_ABSENT.
 VERGE_IMPORT("v2x") int32_t verge_v2x(struct verge_v2x *message);
+
+// The same for at most `capacity` bytes of all fields. Returns their full length, or VERGE_ABSENT.
+VERGE_IMPORT("v2x_fields")
+int32_t verge_v2x_fields(struct verge_v2x_fields *message, uint32_t capacity);
 
 // Publishes once the call has succeeded. Returns 0, VERGE_DENIED or VERGE_INVALID.
 VERGE_IMPORT("publish")
@@ -82,6 +96,11 @@ int32_t verge_kv_get(const void *key, uint32_t key_len, void *buffer, uint32_t c
 VERGE_IMPORT("kv_set")
 int32_t verge_kv_set(const void *key, uint32_t key_len, const void *value, uint32_t value_len,
                      uint32_t ttl_secs);
+
+// The same for an entry that is stored with the call's outputs, and survives a restart.
+VERGE_IMPORT("kv_set_durable")
+int32_t verge_kv_set_durable(const void *key, uint32_t key_len, const void *value,
+                             uint32_t value_len, uint32_t ttl_secs);
 
 VERGE_IMPORT("kv_delete") void verge_kv_delete(const void *key, uint32_t key_len);
 

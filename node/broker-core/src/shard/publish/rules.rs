@@ -123,8 +123,9 @@ impl Shard {
         if self.shutting_down {
             return custody.0(false);
         }
-        let stored = self.with_run(now, |run| run.outputs(&function, effects, callers));
-        if stored { self.turn.when_durable(Effect::Custody(custody)) } else { custody.0(true) }
+        let mut is_taken = false;
+        let stored = self.with_run(now, |run| is_taken = run.outputs(&function, effects, callers));
+        if stored { self.turn.when_durable(Effect::Custody(custody)) } else { custody.0(is_taken) }
     }
 
     /// Runs rules outside a PUBLISH. Returns whether they added rows to the batch.

@@ -1,8 +1,8 @@
 //! Write a Verge function in Rust: a safe form of the interface `verge_v1`.
 //!
 //! Name the entry point with [`function!`] in a crate of type `cdylib`, and build it with
-//! `cargo build --release --target wasm32-unknown-unknown`. The standard library works, except for
-//! files, sockets, threads and clocks. `examples/count_messages.rs` is a complete function, and
+//! `cargo build --release --target wasm32-wasip1`. The standard library works, except for
+//! files, sockets and threads. `examples/count_messages.rs` is a complete function, and
 //! `docs/functions.md` describes triggers, permissions and limits.
 
 use std::fmt;
@@ -87,7 +87,7 @@ pub fn now_ms() -> i64 {
 /// The common fields of a V2X message. An unavailable field is `None`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct V2x {
-    /// 1 DENM, 2 CAM, 4 SPATEM, 5 MAPEM, 6 IVIM or 14 CPM.
+    /// 1 DENM, 2 CAM, 4 SPATEM, 5 MAPEM, 6 IVIM, 14 CPM or 20 BSM.
     pub message_id: u8,
     /// The sender.
     pub station_id: Option<u32>,
@@ -125,6 +125,37 @@ pub fn v2x() -> Option<V2x> {
     })
 }
 
+/// Further fields of a V2X message. An unavailable field is `None`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct V2xDetails {
+    /// Such as 1 for a pedestrian, or 5 for a passenger car.
+    pub station_type: Option<u8>,
+    /// A DENM's originating station and sequence number.
+    pub action_id: Option<(u32, u16)>,
+    /// 0 if a DENM is a cancellation, and 1 if it is a negation.
+    pub termination: Option<u8>,
+    /// A DENM's sub-cause code.
+    pub sub_cause: Option<u8>,
+}
+
+/// Decodes the fields that [`v2x`] leaves out.
+pub fn v2x_details() -> Option<V2xDetails> {
+    let mut fields = [f64::NAN; 13];
+    // SAFETY: the host writes the array within its size.
+    if unsafe { host::v2x_fields(fields.as_mut_ptr(), size_of_val(&fields)) } < 0 {
+        return None;
+    }
+    let [.., station_type, station, sequence, termination, sub_cause] =
+        fields.map(|field| (!field.is_nan()).then_some(field));
+    Some(V2xDetails {
+        station_type: station_type.map(|code| code as u8),
+        action_id: station.zip(sequence).map(|(id, number)| (id as u32, number as u16)),
+        termination: termination.map(|code| code as u8),
+        sub_cause: sub_cause.map(|code| code as u8),
+    })
+}
+
 /// An MQTT quality of service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Qos {
@@ -159,7 +190,7 @@ pub fn log(line: &str) {
     unsafe { host::log(line.as_ptr(), line.len()) }
 }
 
-/// The function's state at this node. It is in memory: a restart of the node clears it.
+/// The function's state at this node. A restart of the node keeps only its durable entries.
 pub mod kv {
     use super::{Error, check, host, read};
 
@@ -176,6 +207,14 @@ pub mod kv {
         // SAFETY: the host reads each slice within its length.
         check(unsafe {
             host::kv_set(key.as_ptr(), key.len(), value.as_ptr(), value.len(), ttl_secs)
+        })
+    }
+
+    /// As [`set`], for an entry that is stored with the call's outputs.
+    pub fn set_durable(key: &[u8], value: &[u8], ttl_secs: u32) -> Result<(), Error> {
+        // SAFETY: the host reads each slice within its length.
+        check(unsafe {
+            host::kv_set_durable(key.as_ptr(), key.len(), value.as_ptr(), value.len(), ttl_secs)
         })
     }
 
@@ -248,6 +287,7 @@ mod host {
         pub fn get(field: u32, buffer: *mut u8, capacity: usize) -> i32;
         pub safe fn now() -> i64;
         pub safe fn v2x(fields: &mut [f64; 8]) -> i32;
+        pub fn v2x_fields(fields: *mut f64, capacity: usize) -> i32;
         pub fn publish(
             topic: *const u8,
             topic_len: usize,
@@ -259,6 +299,13 @@ mod host {
         pub fn log(line: *const u8, len: usize);
         pub fn kv_get(key: *const u8, key_len: usize, buffer: *mut u8, capacity: usize) -> i32;
         pub fn kv_set(
+            key: *const u8,
+            key_len: usize,
+            value: *const u8,
+            value_len: usize,
+            ttl_secs: u32,
+        ) -> i32;
+        pub fn kv_set_durable(
             key: *const u8,
             key_len: usize,
             value: *const u8,
