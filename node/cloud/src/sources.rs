@@ -237,6 +237,7 @@ impl Source {
             }
             let takes = reading != Reading::Paused
                 && (exchange.is_connected() || taken.first().is_none())
+                && letters.len() < BATCH_MAX
                 && unstored.is_none_or(|first| last < first + UNSTORED_MAX);
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => break,

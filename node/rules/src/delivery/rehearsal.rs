@@ -3,7 +3,7 @@
 //! A [`Sieve`](super::Sieve) tries parts of a batch alone. There a duplicate passes, and a row fails
 //! that refers to an earlier one. Here every attempt that succeeds stays in one open transaction.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::{DeadLetter, Faults};
@@ -20,7 +20,7 @@ pub struct Rehearsal {
     /// An attempt up to here has failed, and its fault is not found yet.
     failed_before: Option<usize>,
     /// Rows that have kept failing alone while others succeeded.
-    convicted: BTreeMap<usize, String>,
+    convicted: BTreeSet<usize>,
     dead: BTreeMap<usize, String>,
 }
 
@@ -29,7 +29,8 @@ impl Rehearsal {
     /// failure ends the pass, since it may be an outage.
     #[must_use]
     pub fn new(rows: usize, convicted: Vec<DeadLetter<usize>>) -> Self {
-        let (convicted, dead) = (convicted.into_iter().collect(), BTreeMap::new());
+        let (convicted, dead) =
+            (convicted.into_iter().map(|(at, _)| at).collect(), BTreeMap::new());
         Self { open: 0..rows, span: rows, failed_before: None, convicted, dead }
     }
 
@@ -66,13 +67,6 @@ impl Rehearsal {
         }
     }
 
-    /// The transaction is lost. The first convicted row of the attempt may have ended it.
-    pub fn handle_loss(&mut self) {
-        let first = self.convicted.range(self.attempt()).next();
-        self.dead.extend(first.map(|(at, cause)| (*at, cause.clone())));
-        self.open.end = 0;
-    }
-
     /// The dead letters, in order.
     #[must_use]
     pub fn finish(self) -> Vec<DeadLetter<usize>> {
@@ -87,7 +81,7 @@ impl Rehearsal {
     }
 
     fn judge(&mut self, (at, cause): DeadLetter<usize>, is_rejected: bool) {
-        if is_rejected || self.convicted.contains_key(&at) {
+        if is_rejected || self.convicted.contains(&at) {
             let follows_one = at > 0 && self.dead.contains_key(&(at - 1));
             (self.span, self.failed_before) =
                 (if follows_one { 1 } else { SPAN_AFTER_FAULT }, None);
@@ -100,8 +94,6 @@ impl Rehearsal {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     /// The dead letters and the attempts, at a table with a primary key.

@@ -80,16 +80,13 @@ impl Writer {
     ) -> Vec<DeadLetter<usize>> {
         let Some(transaction) = self.store.savepoints() else { return convicted };
         let (mut pass, mut is_lost) = (Rehearsal::new(rows.len(), convicted), false);
-        while let Some(range) = pass.poll() {
+        while !is_lost && let Some(range) = pass.poll() {
             match within(self.timeout, transaction.add(&rows[range])).await {
                 Ok(()) => pass.handle_success(),
                 Err(Failure::At(faults)) => pass.handle_faults(faults),
                 Err(Failure::Rejected(cause)) => pass.handle_failure(cause, true),
                 Err(Failure::Refused(cause)) => pass.handle_failure(cause, false),
-                Err(_) => {
-                    pass.handle_loss();
-                    is_lost = true;
-                }
+                Err(_) => is_lost = true,
             }
         }
         if is_lost || within(self.timeout, transaction.roll_back()).await.is_err() {
