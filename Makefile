@@ -227,8 +227,10 @@ bench-lake: build ## A table aged by 30 simulated days of commits, beside a new 
 bench-sinks: build test-deps ## Measure SQL rules and their sinks against real servers, one at a time.
 	$(TEST) --test processes rules::bench -- --ignored --nocapture --test-threads 1
 
-bench-edge: build ## CPU time for routing a CAM beside its decoder, and for an empty function beside a rule.
+bench-edge: build ## CPU time for routing a CAM, also among many warnings, for a signature, and for an empty function.
 	$(TEST) --test processes functions::bench -- --ignored --nocapture
+	$(TEST) --lib bench_a_known_signer -- --ignored --nocapture
+	tests/v2x/run.sh $(DIRS) --pattern bench.py
 
 bench-micro: ## Criterion's measurements of codec, session, router, shard and rules; BENCH=name for some of them.
 	$(CARGO) bench -p verge-mqtt-proto -p verge-broker-core -p verge-rules --benches -- $(BENCH)

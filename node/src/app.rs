@@ -171,6 +171,9 @@ impl Node {
         let links = config.mesh.is_on().then(|| links_config(&config.mesh, id, config.node.role));
         let links = links.transpose()?;
 
+        #[cfg(feature = "signatures")]
+        let trust = crate::signatures::load(&config.signatures)
+            .map_err(|it| StartError::Access(it.to_string()))?;
         let access_runtime = AccessRuntime::start()?;
         let access = Access::new(&config, &access_runtime, clock).map_err(StartError::Access)?;
         let users = access.users();
@@ -259,6 +262,8 @@ impl Node {
             shards: (0..count).map(|_| ShardMailbox::new(settings::shard_mail(&config))).collect(),
             hub: HubMailbox::default(),
         };
+        #[cfg(feature = "signatures")]
+        crate::signatures::serve(&config.signatures, trust, &shared, &mailboxes, &alarm)?;
         access.serve(Arc::clone(&mailboxes.shards));
         let view = Arc::new(ArcSwap::from_pointee(MeshView::default()));
 

@@ -41,6 +41,8 @@ mod payload;
 mod reload;
 pub mod rules;
 pub mod shard;
+#[cfg(feature = "signatures")]
+mod signatures;
 pub mod sys;
 mod tls;
 pub mod tools;

@@ -10,7 +10,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 DEMO = ["-p=verge", "-p=verge-cloud", "-p=verge-shared-features", "--no-default-features", "--features=delta,etsi"]
-OPTIONAL = {"apache-avro", "jaq-core", "jsonschema", "ldap3", "mongodb", "mysql_async", "rdkafka", "redis", "tokio-postgres"}
+OPTIONAL = {"apache-avro", "ecdsa", "jaq-core", "jsonschema", "ldap3", "mongodb", "mysql_async", "rdkafka", "redis", "tokio-postgres"}
 
 
 def cargo(*arguments):

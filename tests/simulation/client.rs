@@ -4,6 +4,7 @@
 //! the [`Oracle`], which is outside of everything that is simulated.
 
 mod fickle;
+mod station;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -69,6 +70,8 @@ pub(crate) struct Client {
     /// What it asks for until a node has accepted it, and what it asked for last.
     pub(crate) next_terms: Terms,
     pub(crate) terms: Terms,
+    /// Set if it sends CAMs and DENMs.
+    pub(crate) station: Option<station::Station>,
     /// A filter whose UNSUBACK it waits for.
     unwanted: Option<String>,
     token: Option<String>,
@@ -121,6 +124,7 @@ impl Client {
             keeps_token_of: 0,
             next_terms: Terms::LASTING,
             terms: Terms::LASTING,
+            station: name.starts_with(crate::warnings::STATION).then(<_>::default),
             unwanted: None,
             token: None,
             unread: Vec::new(),
@@ -222,7 +226,9 @@ impl Client {
 
     /// Whether everything it was given is acknowledged to the end.
     pub(crate) fn is_done(&self) -> bool {
-        self.to_send.is_empty() && self.under_way.is_empty()
+        self.to_send.is_empty()
+            && self.under_way.is_empty()
+            && self.station.iter().all(|it| it.unacknowledged.is_empty())
     }
 
     /// Packet ids of QoS 2 messages it has received and that are not released.
@@ -272,6 +278,7 @@ impl Client {
                 oracle.accepted(&self.name, self.node, now);
                 self.note_session(ack.session_present, now, oracle);
                 self.accepted(ack.session_present, now, oracle, out);
+                out.extend(self.broadcast());
             }
             Packet::Suback(ack) => {
                 assert!(ack.reasons.iter().all(|reason| !reason.is_error()));
@@ -364,6 +371,13 @@ impl Client {
         oracle: &mut Oracle,
         out: &mut BytesMut,
     ) {
+        if let Some(station) = &mut self.station {
+            station.heard.take(crate::warnings::Denm::of(publish.payload));
+            return publish
+                .packet_id
+                .into_iter()
+                .for_each(|id| self.put_ack(AckKind::Puback, id.get(), out));
+        }
         match publish.packet_id.map(PacketId::get) {
             None => oracle.delivered(&self.name, publish, now),
             Some(id) if publish.qos == QoS::AtLeastOnce => {
@@ -383,6 +397,9 @@ impl Client {
         let id = ack.packet_id.get();
         match ack.kind {
             AckKind::Puback => {
+                if let Some(station) = self.station.as_mut().filter(|_| !ack.reason.is_error()) {
+                    station.unacknowledged.remove(&id);
+                }
                 if let Some(under_way) = self.under_way.remove(&id) {
                     let good = !ack.reason.is_error();
                     oracle.acknowledged(under_way.message, self.node, now, good);

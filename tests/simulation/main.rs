@@ -24,4 +24,5 @@ mod settings;
 mod shrink;
 mod troubles;
 mod two_ways;
+mod warnings;
 mod world;

@@ -44,20 +44,27 @@ pub(crate) struct Plan {
 pub(crate) struct Site {
     pub(crate) role: Role,
     pub(crate) region: &'static str,
+    pub(crate) reads_v2x: bool,
 }
 
 impl Site {
     /// A region of a regional node and roadside units.
     fn one_region(nodes: usize) -> Vec<Self> {
         let role = |node| if node == 0 { Role::Regional } else { Role::Rsu };
-        (0..nodes).map(|node| Self { role: role(node), region: "north" }).collect()
+        (0..nodes)
+            .map(|node| Self { role: role(node), region: "north", reads_v2x: false })
+            .collect()
     }
 
     /// All regions, each with two regional nodes.
     fn country(nodes: usize) -> Vec<Self> {
         let role = |node| if node < 2 * REGIONS.len() { Role::Regional } else { Role::Rsu };
         (0..nodes)
-            .map(|node| Self { role: role(node), region: REGIONS[node % REGIONS.len()] })
+            .map(|node| Self {
+                role: role(node),
+                region: REGIONS[node % REGIONS.len()],
+                reads_v2x: false,
+            })
             .collect()
     }
 
@@ -67,7 +74,7 @@ impl Site {
         for region in REGIONS.into_iter().take(count) {
             let regional = rng.random_range(1..=2);
             let roles = std::iter::repeat_n(Role::Regional, regional).chain([Role::Rsu]);
-            sites.extend(roles.map(|role| Self { role, region }));
+            sites.extend(roles.map(|role| Self { role, region, reads_v2x: false }));
         }
         sites
     }

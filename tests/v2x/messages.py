@@ -52,6 +52,10 @@ def road(metres):
     return Place(lat, round(lon + metres / (111_195 * math.cos(math.radians(lat))), 7))
 
 
+def offset(metres):
+    return {"deltaLatitude": 0, "deltaLongitude": round((road(metres).lon - road(0).lon) * 1e7)}
+
+
 def now_ms():
     return time.time_ns() // 1_000_000
 
@@ -186,6 +190,8 @@ class Denm:
     sequence: int = 7
     detected: int = field(default_factory=lambda: now_ms() - 10_000)
     time: int = field(default_factory=lambda: now_ms() - 9_000)
+    # The points of its event zone, in metres east of the one before.
+    zone: tuple = ()
 
     def next(self, **changes):
         """A later version of the same warning."""
@@ -209,6 +215,10 @@ class Denm:
         else:
             cause = {"ccAndScc": ("stationaryVehicle94", BREAKDOWN)}
             denm["situation"] = {"informationQuality": 4, "eventType": cause}
+            if self.zone:
+                points = [offset(metres) | {"deltaAltitude": 0} for metres in self.zone]
+                zone = [{"eventPosition": it, "informationQuality": 4} for it in points]
+                denm["situation"]["eventZone"] = zone
             denm["location"] = {"detectionZonesToEventPosition": [[]]}
         header = {"protocolVersion": 2, "messageId": 1, "stationId": self.station}
         return DENM_CODER.encode({"header": header, "denm": denm})

@@ -64,6 +64,14 @@ class Node:
         items = self.api(f"/api/v1/retained?filter={quote(topic_filter)}")["items"]
         return [item["topic"] for item in items]
 
+    def ctl(self, *words):
+        command = "verge", "ctl", "--admin", self.admin, "--json", *words
+        return json.loads(self.site.run_program(*command).stdout)
+
+    def warnings(self, prefix):
+        items = self.api("/api/v1/warnings?limit=1000")["items"]
+        return [item for item in items if item["topic"].startswith(f"{prefix}/")]
+
     def position_of(self, client):
         (item,) = self.api(f"/api/v1/clients?search={client.name}")["items"]
         return (it := item.get("position")) and (it["lat"], it["lon"])

@@ -13,13 +13,6 @@ from pycrate_asn1dir.ITS_IEEE1609_2 import Ieee1609Dot2
 CORES = asn1tools.compile_files(str(Path(__file__).with_name("cores.asn")), "uper")
 HERE = road(0)
 
-# What version 1 encodes in another way, and a node refuses.
-NOT_IN_VERSION_1 = (
-    ".speeds.confidence",
-    ".ddd",
-    ".its-Rrid.extension.extension.extension",
-)
-
 
 def zeros(bits):
     return bytes(-(-bits // 8)), bits
@@ -72,10 +65,7 @@ class Formats(Site):
         ]
         for kind, version, seed in cases:
             with self.subTest(kind=kind, version=version, seed=seed):
-                without = NOT_IN_VERSION_1 if version == 1 else ()
-                value, uper = generated.message(
-                    kind, version, random.Random(seed), without
-                )
+                value, uper = generated.message(kind, version, random.Random(seed))
                 self.assertEqual(
                     generated.numbers(self.read(uper, "etsi_decode")),
                     generated.numbers(value),

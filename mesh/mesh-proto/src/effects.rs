@@ -200,10 +200,10 @@ impl Effects {
         up
     }
 
-    /// Sends a reading of this node's clocks on a lane, if its link is established.
-    pub(crate) fn send_time(&mut self, peer: NodeKey, lane: Lane, reading: Bytes) {
+    /// Sends the bytes of a frame on a lane, if its link is established.
+    pub(crate) fn send_encoded(&mut self, peer: NodeKey, lane: Lane, frame: Bytes) {
         if self.established(peer, lane.link()) {
-            self.post(peer, lane, reading);
+            self.post(peer, lane, frame);
         }
     }
 

@@ -137,6 +137,15 @@ impl Policy {
         self.sources.iter().any(|source| matches!(source, Source::Remote(_)))
     }
 
+    /// Whether a client has one of these roles, from its login, its built-in user or an ACL file.
+    #[must_use]
+    pub fn has_any_role(&self, client: &Client<'_>, wanted: &[String]) -> bool {
+        let user = self.directory.user_of(client);
+        let mut given = client.login.roles.iter().chain(user.iter().flat_map(|user| &user.roles));
+        given.any(|role| wanted.contains(role))
+            || self.roles_in_files(client).any(|role| wanted.contains(&role))
+    }
+
     /// Decides a request.
     ///
     /// A subscription at one QoS also receives messages at lower ones, so a delivery is allowed

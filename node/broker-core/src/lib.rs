@@ -51,6 +51,7 @@ mod spread;
 pub mod sys_topic;
 pub mod topic_policy;
 mod topics;
+pub mod warnings;
 pub mod wills;
 
 pub use verge_access::password as authn;

@@ -10,6 +10,7 @@
 //! shard serves the session. They become durable together or not at all, so one acknowledgement
 //! covers them all.
 
+mod announce;
 mod late;
 mod retained;
 mod v2x;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use verge_model::{Circle, Class, ClientId, Extent, NodeKey, Now, Point, Reach};
+use verge_model::{Circle, Class, ClientId, Extent, NodeKey, Now, Reach};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Stored;
 use verge_mqtt_proto::{QoS, TopicFilter};
@@ -28,7 +29,6 @@ use verge_storage::record::{MessageRecord, OutboxRecord};
 
 use self::retained::SentEarly;
 use crate::debts::{put_delivery, put_message};
-use crate::extension::v2x::Reading;
 use crate::late::recent::Recent;
 use crate::places::Places;
 use crate::record::{ForwardRecord, message_to_record};
@@ -105,6 +105,8 @@ pub struct Planner {
     /// Whom a forwarded message is for.
     matches: Matches,
     sent_early: SentEarly,
+    /// Set while a V2X message with a new version is planned.
+    attachment: Option<Box<v2x::Attachment>>,
     /// What it lately accepted, if that is kept.
     pub(crate) recent: Option<Box<Recent>>,
 }
@@ -118,6 +120,7 @@ impl Planner {
             topics: Topics::new(),
             matches: Matches::default(),
             sent_early: SentEarly::default(),
+            attachment: None,
             recent: None,
         }
     }
@@ -131,29 +134,15 @@ impl Planner {
         batch: &mut Batch,
     ) -> Plan {
         if origin == Origin::Here {
-            return self.plan_at(message, None, now, batch);
+            let shared = Arc::clone(&self.shared);
+            let client = || shared.places.area_of_message(message, None);
+            let topic = self.topic(message.topic.as_str(), &message.publisher, client);
+            let extent = Extent { reach: topic.rules.scope.into(), position: None };
+            let plan = self.plan_accepted(&topic, message, extent, None, now, batch);
+            self.keep(topic);
+            return plan;
         }
         self.plan_from(message, origin, Extent::default(), now, batch)
-    }
-
-    /// Plans a message of this node. `v2x` is what its payload says, and where it counts as published.
-    fn plan_at(
-        &mut self,
-        message: &Arc<Message>,
-        v2x: Option<(&Reading, Option<Point>)>,
-        now: Now,
-        batch: &mut Batch,
-    ) -> Plan {
-        let (shared, position) = (Arc::clone(&self.shared), v2x.and_then(|(_, position)| position));
-        let client = || shared.places.area_of_message(message, position);
-        let topic = self.topic(message.topic.as_str(), &message.publisher, client);
-        let extent = Extent { reach: topic.rules.scope.into(), position };
-        let mut plan = self.plan_accepted(&topic, message, extent, None, now, batch);
-        if let Some((reading, _)) = v2x {
-            self.store_warning((reading, &topic), message, now, batch, &mut plan);
-        }
-        self.keep(topic);
-        plan
     }
 
     /// As [`plan`](Self::plan), for a message that came from another node, which says how far it
@@ -198,9 +187,6 @@ impl Planner {
                     self.pass_on(message, targets, now, batch, &mut plan);
                 }
                 self.forward(&self.matches, message, extent, batch, &mut plan);
-                if stored && !targets.plain {
-                    self.announce_warning(message, now, batch, &mut plan);
-                }
             }
         }
         plan
@@ -526,10 +512,14 @@ impl Planner {
         plan: &mut Plan,
     ) {
         self.shared.counters.forwarded(1);
-        if message.qos == QoS::AtMostOnce && !message.retain {
-            plan.transients.push((node, message.class, record.encode()));
+        let (bytes, is_owed) = match &self.attachment {
+            Some(attachment) => attachment.encode(node, record),
+            None => (record.encode(), false),
+        };
+        if message.qos == QoS::AtMostOnce && !message.retain && !is_owed {
+            plan.transients.push((node, message.class, bytes));
         } else {
-            batch.append_forward(node, message.class, record.encode());
+            batch.append_forward(node, message.class, bytes);
             plan.stored = true;
         }
     }

@@ -299,6 +299,9 @@ const CROSSES: u8 = 2;
 /// Names how far the receiver's routes were known.
 const ROUTES: u8 = 3;
 
+/// Names the [record](crate::warnings) of a V2X message.
+const WARNING: u8 = 4;
+
 /// A [`RouteHead`] takes no more: two numbers of variable length.
 const ROUTES_BYTES_MAX: usize = 16;
 
@@ -356,6 +359,24 @@ impl ForwardRecord {
 
     /// The publisher of a record's message, and whether it crosses regions, without copying any of it.
     pub(crate) fn peek(bytes: &[u8]) -> Option<(&[u8], bool)> {
+        Self::peek_at(bytes, CROSSES).map(|(publisher, section)| (publisher, section.is_some()))
+    }
+
+    /// The record's bytes with the record of a V2X message. Repair brings one that is too large.
+    pub(crate) fn encode_with_warning(&self, warning: &[u8]) -> Bytes {
+        let mut out = Vec::from(self.encode());
+        if warning.len() <= u16::MAX.into() {
+            put_section(WARNING, warning, &mut out);
+        }
+        out.into()
+    }
+
+    /// What [`Self::encode_with_warning`] has added.
+    pub(crate) fn warning_in(bytes: &[u8]) -> Option<&[u8]> {
+        Self::peek_at(bytes, WARNING)?.1
+    }
+
+    fn peek_at(bytes: &[u8], wanted: u8) -> Option<(&[u8], Option<&[u8]>)> {
         // The fields of `ForwardTargets`, and those of `MessageRecord` before and after the publisher.
         type Before<'a> = (bool, Vec<&'a [u8]>, MessageId);
         type After<'a> = (Hlc, Option<UnixMillis>, &'a [u8], u8, bool, Class, &'a [u8], &'a [u8]);
@@ -366,7 +387,7 @@ impl ForwardRecord {
             postcard::take_from_bytes::<(Before<'_>, &[u8], After<'_>)>(body).ok()?;
         let mut sections =
             std::iter::successors(take_section(rest), |(.., after)| take_section(after));
-        Some((publisher, sections.any(|(tag, ..)| tag == CROSSES)))
+        Some((publisher, sections.find(|(tag, ..)| *tag == wanted).map(|(_, it, _)| it)))
     }
 
     fn decode_body(body: &[u8]) -> Result<Self, BadRecord> {

@@ -245,6 +245,10 @@ impl NodeShared {
         Self { memory, ..self }
     }
 
+    pub(crate) fn warnings(&self) -> &crate::warnings::Warnings {
+        &self.extensions.v2x.warnings
+    }
+
     /// Books the end of a debt of a client.
     pub(crate) fn settle(&self, settled: Settled, client: &ClientKey, message: &Message) {
         self.ledger.settle(settled, message.class, 1);

@@ -100,8 +100,9 @@ impl Topics {
             let area = || client().or_else(here);
             let whence = Whence::of_area(&|| true, &area, &shared.places);
             shared.router.matches_from(name, origin, publisher, &whence, &mut topic.matches);
+            let v2x = &shared.extensions.v2x;
             topic.interest = match shared.sql.interest_in(name) {
-                Interest::None if shared.extensions.v2x.reads(name) => Interest::Reads,
+                Interest::None if v2x.reads(name) || v2x.signed.verifies(name) => Interest::Reads,
                 interest @ (Interest::None | Interest::Reads | Interest::Stores) => interest,
             };
             topic.generation = generation;

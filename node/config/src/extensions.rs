@@ -42,7 +42,7 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
     auto_subscriptions(config)?;
     events(config)?;
     counted_topics(config)?;
-    config.v2x.compile()?;
+    super::v2x::compile(config)?;
     Ok(())
 }
 

@@ -208,6 +208,8 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
         log: LogSection { format: LogFormat::Text, level: "info".to_owned() },
         traces: <_>::default(),
         v2x: <_>::default(),
+        warnings: <_>::default(),
+        signatures: <_>::default(),
         shutdown: ShutdownSection { deadline: secs(10), server_reference: None },
     }
 }

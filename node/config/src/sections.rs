@@ -122,6 +122,12 @@ pub struct Config {
     /// ETSI messages.
     #[serde(default)]
     pub v2x: super::v2x::V2xSection,
+    /// Who raises warnings.
+    #[serde(default)]
+    pub warnings: super::v2x::WarningsSection,
+    /// Signatures of ETSI messages.
+    #[serde(default)]
+    pub signatures: super::v2x::SignaturesSection,
     /// How the node goes down.
     pub shutdown: ShutdownSection,
 }

@@ -1,12 +1,20 @@
-//! `[v2x]`: the topics whose payloads are ETSI messages.
+//! `[v2x]`, `[warnings]` and `[signatures]`: what a node does with ETSI messages.
+
+use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use verge_access::Template;
+use verge_access::template::Part;
 use verge_broker_core::extension::V2x;
+use verge_broker_core::extension::v2x::SignedTopics;
 use verge_broker_core::places::NODE_RANGE_M;
+use verge_broker_core::warnings::Settings;
 use verge_model::scope::RADIUS_M_MAX;
 use verge_mqtt_proto::TopicFilter;
 
-use super::ConfigError;
+use super::text::{Span, Text};
+use super::{Config, ConfigError};
 
 const TOPICS_MAX: usize = 64;
 
@@ -32,9 +40,6 @@ impl V2xSection {
     /// The broker's settings.
     pub fn compile(&self) -> Result<V2x, ConfigError> {
         let wrong = |text: String| ConfigError::Conflict(format!("v2x.{text}"));
-        if self.topics.len() > TOPICS_MAX {
-            return Err(wrong(format!("topics: {}, at most {TOPICS_MAX}", self.topics.len())));
-        }
         let distances = [
             ("relevance_default_m", self.relevance_default_m),
             ("node_range_m", self.node_range_m),
@@ -42,15 +47,150 @@ impl V2xSection {
         if let Some((key, metres)) = distances.into_iter().find(|(_, it)| *it > RADIUS_M_MAX) {
             return Err(wrong(format!("{key} = {metres}: at most {RADIUS_M_MAX}")));
         }
-        let filter = |text: &String| match TopicFilter::parse(text) {
-            Ok(_) if text.starts_with('$') => {
-                Err(wrong(format!("topics = {text:?}: it begins with $")))
-            }
-            parsed => parsed.map_err(|cause| wrong(format!("topics = {text:?}: {cause}"))),
-        };
-        Ok(V2x::new(
-            self.topics.iter().map(filter).collect::<Result<_, _>>()?,
-            self.relevance_default_m,
-        ))
+        Ok(V2x::new(filters("v2x.topics", &self.topics)?, self.relevance_default_m))
     }
+}
+
+/// `[warnings]`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct WarningsSection {
+    /// The filters on which a DENM raises a warning.
+    pub topics: Vec<String>,
+    /// Those on which MAPEMs, SPATEMs and IVIMs are stored.
+    pub infrastructure_topics: Vec<String>,
+    /// How many levels of a topic are its namespace.
+    pub namespace_levels: Option<usize>,
+    /// Most messages that this node stores.
+    pub stored_max: usize,
+    /// Most messages of one principal in force.
+    pub per_principal_max: usize,
+    /// The roles that may change any warning.
+    pub roles: Vec<String>,
+}
+
+impl Default for WarningsSection {
+    fn default() -> Self {
+        let Settings { namespace_levels, stored_max, per_principal_max, roles, .. } =
+            Settings::default();
+        Self {
+            topics: Vec::new(),
+            infrastructure_topics: Vec::new(),
+            namespace_levels,
+            stored_max,
+            per_principal_max,
+            roles,
+        }
+    }
+}
+
+/// `[signatures]`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct SignaturesSection {
+    /// The filters whose messages are verified, and published whatever their verdict.
+    pub verify: Vec<String>,
+    /// Those whose messages must be valid.
+    pub require: Vec<String>,
+    /// The certificates of root authorities.
+    pub roots: Vec<PathBuf>,
+    /// Those of authorisation authorities.
+    pub authorities: Vec<PathBuf>,
+    /// How far a message's generation time may be from the present.
+    pub age_max: Text<Span>,
+    /// How old a DENM, MAPEM or IVIM may be.
+    pub repeated_age_max: Text<Span>,
+    /// Most certificates of stations in the cache.
+    pub cache_max: usize,
+    /// Most messages that wait.
+    pub queue_max: usize,
+    /// The threads that verify.
+    pub threads: usize,
+}
+
+impl Default for SignaturesSection {
+    fn default() -> Self {
+        let (verify, require, roots, authorities) = <_>::default();
+        let [age_max, repeated_age_max] = [10, 600].map(|it| Text(Span(Duration::from_secs(it))));
+        Self {
+            verify,
+            require,
+            roots,
+            authorities,
+            age_max,
+            repeated_age_max,
+            cache_max: 10_000,
+            queue_max: 4_096,
+            threads: 1,
+        }
+    }
+}
+
+impl SignaturesSection {
+    /// Whether any topic is verified.
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        !self.verify.is_empty() || !self.require.is_empty()
+    }
+}
+
+/// The broker's settings of all three sections.
+pub fn compile(config: &Config) -> Result<V2x, ConfigError> {
+    let Config { warnings, signatures, .. } = config;
+    let counts = [
+        ("warnings.stored_max", warnings.stored_max, 1_000_000),
+        ("warnings.per_principal_max", warnings.per_principal_max, 1_000_000),
+        ("signatures.cache_max", signatures.cache_max, 1_000_000),
+        ("signatures.queue_max", signatures.queue_max, 1_000_000),
+        ("signatures.threads", signatures.threads, 64),
+    ];
+    if let Some((key, count, max)) =
+        counts.into_iter().find(|(_, it, max)| !(1..=*max).contains(it))
+    {
+        return Err(ConfigError::Conflict(format!("{key} = {count}: expected 1 to {max}")));
+    }
+    if signatures.is_on() == signatures.roots.is_empty() {
+        let text = "signatures.roots: set it together with signatures.verify or signatures.require";
+        return Err(ConfigError::Conflict(text.to_owned()));
+    }
+    let mut settings = Settings::default();
+    settings.topics = filters("warnings.topics", &warnings.topics)?;
+    settings.infrastructure_topics =
+        filters("warnings.infrastructure_topics", &warnings.infrastructure_topics)?;
+    settings.namespace_levels = warnings.namespace_levels;
+    settings.mountpoints =
+        config.listeners.iter().filter_map(|it| shape(it.mountpoint.as_ref()?)).collect();
+    (settings.stored_max, settings.per_principal_max) =
+        (warnings.stored_max, warnings.per_principal_max);
+    settings.roles.clone_from(&warnings.roles);
+    let mut v2x = config.v2x.compile()?.with_warnings(settings);
+    v2x.signed = SignedTopics::new(
+        filters("signatures.verify", &signatures.verify)?,
+        filters("signatures.require", &signatures.require)?,
+    );
+    Ok(v2x)
+}
+
+/// The fixed start of a mountpoint, and the number of its levels.
+fn shape(mountpoint: &str) -> Option<(String, usize)> {
+    let template = Template::parse(mountpoint, &[]).ok()?;
+    let start = if let Some(Part::Text(start)) = template.parts().first() {
+        start.to_string()
+    } else {
+        String::new()
+    };
+    Some((start, template.render(|_| Some("x".into()))?.split_terminator('/').count()))
+}
+
+fn filters(key: &str, texts: &[String]) -> Result<Vec<TopicFilter>, ConfigError> {
+    if texts.len() > TOPICS_MAX {
+        return Err(ConfigError::Conflict(format!("{key}: {}, at most {TOPICS_MAX}", texts.len())));
+    }
+    let filter = |text: &String| match TopicFilter::parse(text) {
+        Ok(_) if text.starts_with('$') => Err(format!("{key} = {text:?}: it begins with $")),
+        parsed => parsed.map_err(|cause| format!("{key} = {text:?}: {cause}")),
+    };
+    texts.iter().map(filter).collect::<Result<_, _>>().map_err(ConfigError::Conflict)
 }

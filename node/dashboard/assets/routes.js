@@ -21,6 +21,7 @@ import { sinksPage } from './pages/sinks.js';
 import { sqlPage } from './pages/sql.js';
 import { subscriptionsPage } from './pages/subscriptions.js';
 import { usersPage } from './pages/users.js';
+import { warningsPage } from './pages/warnings.js';
 
 /** @import { Page } from './types.js' */
 /** @import { IconName } from './ui/icons.js' */
@@ -48,6 +49,7 @@ export const ROUTES = {
     { path: 'sessions', title: 'Sessions', icon: 'layers', show: sessionsPage },
     { path: 'subscriptions', title: 'Subscriptions', icon: 'feed', show: subscriptionsPage },
     { path: 'retained', title: 'Retained', icon: 'bookmark', show: retainedPage },
+    { path: 'warnings', title: 'Warnings', icon: 'warning', show: warningsPage },
     { path: 'ledger', title: 'Ledger', icon: 'book', show: ledgerPage },
   ],
   Access: [

@@ -50,11 +50,21 @@
  * @property {number} vehicles_total
  */
 
+/**
+ * A V2X warning.
+ * @typedef {LatLon & {
+ *   id: string, topic: string, cause: number | null, radius_m: number, valid_until: string,
+ *   reference_time: string, station_id: number, sequence_number: number, node: string,
+ *   client_id: string, signer: string | null,
+ * }} Warning
+ */
+
 /** @typedef {{ received: number, sent: number, dropped: number }} Traffic */
 
 /**
  * @typedef {Counts & Traffic & {
  *   at_ms: number, links: Link[], vehicles: Vehicle[], handovers: Arrival[], warnings: string[],
+ *   hazards?: Warning[],
  * }} Status
  */
 

@@ -40,6 +40,9 @@ impl Admin {
             .into_iter()
             .chain(unread)
             .chain(full)
+            .chain(self.shared.extensions.v2x.warnings.is_full().then(|| {
+                "v2x: warnings.stored_max is reached: new warnings are refused".to_owned()
+            }))
             .chain(security)
             .chain(self.rules.warnings())
             .collect()

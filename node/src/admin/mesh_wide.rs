@@ -56,13 +56,13 @@ enum Scope {
 /// A page of a list of one node or of all.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(super) struct MeshPage<T> {
-    items: Vec<T>,
-    page: usize,
-    limit: usize,
-    total: usize,
+    pub(super) items: Vec<T>,
+    pub(super) page: usize,
+    pub(super) limit: usize,
+    pub(super) total: usize,
     /// With `scope=mesh`: the nodes whose entries are missing.
     #[serde(skip_serializing_if = "Option::is_none")]
-    unanswered: Option<Vec<Unanswered>>,
+    pub(super) unanswered: Option<Vec<Unanswered>>,
 }
 
 impl ScopeQuery {

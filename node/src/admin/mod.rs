@@ -27,6 +27,7 @@ pub mod storage;
 mod topics;
 mod v2x;
 pub mod views;
+mod warnings;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -165,6 +166,7 @@ fn api() -> Api {
         .merge(functions::routes())
         .merge(rules::routes())
         .merge(dead_letters::routes())
+        .merge(warnings::routes())
         .merge(access::routes())
 }
 

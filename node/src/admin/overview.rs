@@ -23,6 +23,9 @@ use crate::mesh::view::{MemberView, Position};
 /// Vehicles of one answer, shared among the nodes.
 const VEHICLES_MAX: usize = 2_000;
 
+/// An answer has one V2X warning for so many of those.
+const VEHICLES_A_HAZARD: usize = 4;
+
 /// Links of one node: all of them would grow with the square of the mesh.
 const LINKS_MAX: usize = 12;
 
@@ -96,6 +99,9 @@ struct NodeStatus {
     /// The latest sessions that came from other nodes.
     handovers: Vec<Arrival>,
     warnings: Vec<String>,
+    /// A sample of its V2X warnings.
+    #[serde(default)]
+    hazards: Vec<super::warnings::Warning>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -240,6 +246,7 @@ async fn status(admin: &Admin, vehicles_max: usize) -> Result<NodeStatus, ApiErr
         vehicles: positioned.into_iter().filter_map(vehicle).take(vehicles_max).collect(),
         handovers: arrivals.into_iter().take(ARRIVALS.0).map(arrival).collect(),
         warnings: admin.warnings(),
+        hazards: super::warnings::sample(admin, vehicles_max.div_ceil(VEHICLES_A_HAZARD)),
     })
 }
 

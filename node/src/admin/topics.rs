@@ -72,8 +72,9 @@ pub(super) async fn retained(
     // '#' leaves out topics that begin with '$' [MQTT-4.7.2-1].
     let filter = TopicFilter::parse(query.filter.as_deref().unwrap_or("#"));
     let filter = filter.map_err(|error| ApiError::invalid(format!("filter: {error}")))?;
-    let messages =
-        admin.shared.retained.matches(filter.as_str(), verge_runtime::clock::wall(), RETAINED_MAX);
+    let now = verge_runtime::clock::wall();
+    let mut messages = admin.shared.retained.matches(filter.as_str(), now, RETAINED_MAX);
+    messages.extend(admin.shared.extensions.v2x.warnings.as_retained(filter.as_str(), now));
     let mesh = admin.mesh.load();
     let shows_payload = caller.role >= AdminRole::Operator && caller.standing == Standing::Trusted;
     let answer = |message: Arc<Message>| {

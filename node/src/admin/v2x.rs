@@ -117,15 +117,20 @@ fn server(url: &str, asked: &InfoProtocol) -> Option<V2xMsgDistributionServer> {
 }
 
 pub(super) fn metrics(admin: &Admin) -> String {
-    let sample =
-        |(result, counted)| (vec![("result", result)], admin.shared.extensions.v2x.count(counted));
+    let v2x = &admin.shared.extensions.v2x;
+    let by = |label| move |(name, count)| (vec![(label, name)], count);
     let messages = [("decoded", Counted::Decoded), ("undecodable", Counted::Undecodable)];
-    let warnings = [
-        ("stored", Counted::Stored),
-        ("cancelled", Counted::Cancelled),
-        ("expired", Counted::Expired),
-        ("replayed", Counted::Replayed),
-    ];
-    family("v2x_messages_total", "Messages to v2x.topics, by result", messages.map(sample))
-        + &family("v2x_warnings_total", "DENMs, by result", warnings.map(sample))
+    let messages = messages.map(|(name, counted)| (name, v2x.count(counted)));
+    family("v2x_messages_total", "Messages to v2x.topics, by result", messages.map(by("result")))
+        + &family("v2x_warnings_total", "DENMs, by result", v2x.warnings.counts().map(by("result")))
+        + &family(
+            "v2x_stored",
+            "What counts against warnings.stored_max",
+            [(Vec::new(), v2x.warnings.units() as u64)],
+        )
+        + &family(
+            "v2x_signatures_total",
+            "Verified messages, by verdict",
+            v2x.signed.counts().map(by("verdict")),
+        )
 }

@@ -37,6 +37,12 @@ pub(super) fn extensions(config: &Config, shards: u16) -> Result<Extensions, Con
     if !config.v2x.topics.is_empty() && !verge_v2x::READS_UPER {
         tracing::warn!("v2x.topics: only JSON is read: {}", MissingFeature::new("etsi"));
     }
+    if config.signatures.is_on() && !cfg!(feature = "signatures") {
+        return Err(ConfigError::Conflict(format!(
+            "signatures.roots: {}",
+            MissingFeature::new("signatures")
+        )));
+    }
     Ok(Extensions {
         rewrites: rewrites(config)?,
         auto_subscribe: auto_subscriptions(config)?,
@@ -50,7 +56,7 @@ pub(super) fn extensions(config: &Config, shards: u16) -> Result<Extensions, Con
             shard_rate_max: config.events.rate_max.div_ceil(u32::from(shards)),
         },
         topic_metrics,
-        v2x: config.v2x.compile()?,
+        v2x: verge_config::v2x::compile(config)?,
         ..Extensions::default()
     })
 }

@@ -125,6 +125,8 @@ pub enum CtlCommand {
         #[command(subcommand)]
         change: Option<super::dead_letters::DeadLetterChange>,
     },
+    /// List, raise or withdraw V2X warnings
+    Warnings(super::warnings::WarningsArgs),
 }
 
 /// Columns of each list: title, and the field of an entry.
@@ -192,6 +194,7 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
         CtlCommand::DeadLetters { change } => {
             super::dead_letters::ctl(&args.api, change.as_ref(), &page)?
         }
+        CtlCommand::Warnings(options) => super::warnings::ctl(&args.api, options, &page)?,
         CtlCommand::Outbox => {
             let path = format!("/api/v1/outbox{page}");
             (args.api.call(ureq::http::Method::GET, &path, None)?, rules::OUTBOX)

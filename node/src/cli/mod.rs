@@ -18,6 +18,7 @@ pub mod rules;
 pub mod run;
 pub mod storage;
 mod table;
+mod warnings;
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -43,6 +44,7 @@ pub const FEATURES: &[(&str, bool)] = &[
     ("postgres", cfg!(feature = "postgres")),
     ("protobuf", cfg!(feature = "protobuf")),
     ("redis", cfg!(feature = "redis")),
+    ("signatures", cfg!(feature = "signatures")),
 ];
 
 /// An MQTT broker for connected vehicles that runs alone or as a mesh with session handover.
@@ -109,6 +111,9 @@ pub fn check(file: &std::path::Path) -> Result<(), Failure> {
     if let Some((key, missing)) = missing_feature(&loaded.config, FEATURES) {
         return Err(Failure::setup(format!("{}: {key}: {missing}", file.display())));
     }
+    #[cfg(feature = "signatures")]
+    crate::signatures::load(&loaded.config.signatures)
+        .map_err(|error| Failure::setup(format!("{}: {error}", file.display())))?;
     print_ignoring_closed_pipe(&verge_config::explain(&loaded));
     Ok(())
 }
@@ -123,7 +128,12 @@ fn missing_feature(config: &Config, features: &[(&str, bool)]) -> Option<(String
             .map(move |(index, it)| (format!("{list}[{index}].type"), it.kind.as_str()))
     });
     let traces = config.traces.otlp_url.iter().map(|_| ("traces.otlp_url".to_owned(), "otlp"));
-    let (key, name) = backends.chain(traces).find(|(_, name)| features.contains(&(name, false)))?;
+    let signatures =
+        config.signatures.is_on().then(|| ("signatures.roots".to_owned(), "signatures"));
+    let (key, name) = backends
+        .chain(traces)
+        .chain(signatures)
+        .find(|(_, name)| features.contains(&(name, false)))?;
     Some((key, MissingFeature::new(name)))
 }
 

@@ -15,13 +15,7 @@ pub(crate) fn encode(summary: &Summary) -> Result<Vec<u8>> {
     let units = |degrees: f64| (degrees * 1e7).round() as i32;
     let (lat, lon) =
         summary.position.map_or((900_000_001, 1_800_000_001), |it| (units(it.lat), units(it.lon)));
-    let unknown_axis = || cdd::SemiAxisLength(4_095);
-    let position = cdd::ReferencePosition::new(
-        cdd::Latitude(lat),
-        cdd::Longitude(lon),
-        cdd::PosConfidenceEllipse::new(unknown_axis(), unknown_axis(), cdd::HeadingValue(3_601)),
-        cdd::Altitude::new(cdd::AltitudeValue(800_001), cdd::AltitudeConfidence::unavailable),
-    );
+    let position = reference_position(lat, lon);
     let parameters = CamParameters::new(
         BasicContainer::new(cdd::StationType(summary.station_type.unwrap_or(0)), position),
         HighFrequencyContainer::basicVehicleContainerHighFrequency(motion(summary)),
@@ -33,6 +27,16 @@ pub(crate) fn encode(summary: &Summary) -> Result<Vec<u8>> {
     let header = cdd::ItsPduHeader::new(PROTOCOL_VERSION, Kind::Cam as u8, station);
     rasn::uper::encode(&CAM::new(header, CoopAwareness::new(time, parameters)))
         .map_err(|error| error.kind.to_string())
+}
+
+pub(crate) fn reference_position(lat: i32, lon: i32) -> cdd::ReferencePosition {
+    let unknown_axis = || cdd::SemiAxisLength(4_095);
+    cdd::ReferencePosition::new(
+        cdd::Latitude(lat),
+        cdd::Longitude(lon),
+        cdd::PosConfidenceEllipse::new(unknown_axis(), unknown_axis(), cdd::HeadingValue(3_601)),
+        cdd::Altitude::new(cdd::AltitudeValue(800_001), cdd::AltitudeConfidence::unavailable),
+    )
 }
 
 fn motion(summary: &Summary) -> BasicVehicleContainerHighFrequency {

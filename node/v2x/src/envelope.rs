@@ -5,9 +5,11 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
+use verge_model::LatLon;
 
 use crate::error::{DecodeError, Result};
-use crate::json::{first, number};
+use crate::json::{self, first, items, number};
+use crate::site::{self, Site};
 use crate::summary::{self, Decoded, Kind, LEAP_MS, Summary, Warning};
 use crate::uper;
 
@@ -34,6 +36,12 @@ const HEADING: &[&str] = &[
 ];
 
 const EVENT_TYPE: &[&str] = &["/situation/event_type", "/situation_container/event_type"];
+
+const EVENT_ZONE: &[&str] = &[
+    "/situation/event_zone",
+    "/situation_container/event_zone",
+    "/situation_container/event_history",
+];
 
 /// The newest major version of the schemas.
 const SCHEMA_MAX: u64 = 2;
@@ -71,7 +79,10 @@ impl<'a> Envelope<'a> {
     pub(crate) fn decode(&self, now: u64) -> Result<Decoded> {
         let mut decoded = match self.uper()? {
             Some(bytes) => uper::decode(&bytes, self.timestamp().unwrap_or(now))?,
-            None => self.summary()?.into(),
+            None => {
+                let summary = self.summary()?;
+                Decoded { site: self.site(), zone: self.zone(summary.position), ..summary.into() }
+            }
         };
         let Summary { time, warning, .. } = &mut decoded.summary;
         if let (Some(time), Some(sent)) = (time, self.timestamp())
@@ -85,6 +96,39 @@ impl<'a> Envelope<'a> {
 
     pub(crate) fn to_json(&self) -> Result<String> {
         self.uper()?.map_or_else(|| Ok(self.message().to_string()), |bytes| uper::to_json(&bytes))
+    }
+
+    /// The negation of a DENM. It has the same times, so the envelope keeps its own too.
+    pub(crate) fn negation(&self) -> Result<Value> {
+        let mut json = self.json.clone();
+        let message = &mut json["message"];
+        match self.uper()? {
+            Some(bytes) => message["payload"] = BASE64.encode(uper::negation(&bytes)?).into(),
+            None => json::change(message, &["management", "management_container"], |it| {
+                it["termination"] = 1.into()
+            }),
+        }
+        Ok(json)
+    }
+
+    fn zone(&self, start: Option<LatLon>) -> Vec<LatLon> {
+        let offsets = items(self.message(), EVENT_ZONE).filter_map(|it| {
+            let it = &it["event_position"];
+            Some(site::offset(
+                number(it, &["/delta_latitude"])?,
+                number(it, &["/delta_longitude"])?,
+            ))
+        });
+        site::line(start, offsets)
+    }
+
+    /// its-client has no schema for the IVIM.
+    fn site(&self) -> Option<Site> {
+        let message = self.message();
+        match self.kind {
+            Kind::Mapem | Kind::Spatem => json::intersections(message, position),
+            Kind::Denm | Kind::Cam | Kind::Cpm | Kind::Ivim => None,
+        }
     }
 
     fn message(&self) -> &Value {
@@ -104,9 +148,7 @@ impl<'a> Envelope<'a> {
     fn summary(&self) -> Result<Summary> {
         let message = self.message();
         let management = first(message, MANAGEMENT).unwrap_or(message);
-        let position = first(management, POSITION).and_then(|it| {
-            summary::position(number(it, &["/latitude"])?, number(it, &["/longitude"])?)
-        });
+        let position = first(management, POSITION).and_then(position);
         let warning = (self.kind == Kind::Denm).then(|| {
             warning(message, management).ok_or(DecodeError::Field("action_id or detection_time"))
         });
@@ -121,6 +163,10 @@ impl<'a> Envelope<'a> {
             ..Summary::new(self.kind, number(message, &["/station_id"]))
         })
     }
+}
+
+fn position(json: &Value) -> Option<LatLon> {
+    summary::position(number(json, &["/latitude"])?, number(json, &["/longitude"])?)
 }
 
 fn warning(message: &Value, management: &Value) -> Option<Warning> {

@@ -28,9 +28,6 @@ pub enum DecodeError {
     /// It is of another type.
     #[error("message id {0} is not supported")]
     MessageId(u8),
-    /// It has a part that version 1 encodes in another way.
-    #[error("{0} of protocol version 1 is not supported")]
-    Version1(&'static str),
     /// Its headers or its encoding are invalid.
     #[error("not an ETSI message: {0}")]
     Malformed(String),

@@ -5,30 +5,44 @@
 //! | the common fields, and ETSI's units | `summary` |
 //! | the JSON of Orange's its-client, and of Vanetza-NAP | `envelope`, `vanetza`, `json` |
 //! | UPER, bare or in a frame (feature `etsi`) | `uper` |
+//! | intersections, road signs and zones | `site` |
+//! | the DENMs of an operator | `denm` |
+//! | the result of `verge-signatures` | `verdict` |
 //! | a CAM encoder for simulated vehicles (feature `etsi`) | `cam` |
 
 #[cfg(feature = "etsi")]
 mod cam;
+mod denm;
 mod envelope;
 mod error;
 mod json;
+mod site;
 mod summary;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "etsi")]
 mod uper;
 mod vanetza;
+mod verdict;
 
+pub use self::denm::{denm_json, denm_uper, negation};
 use self::envelope::Envelope;
 pub use self::error::DecodeError;
+pub use self::site::Site;
 pub use self::summary::{Decoded, Kind, Summary, Termination, Warning};
+#[cfg(feature = "etsi")]
+pub use self::uper::Frame;
 use self::vanetza::Vanetza;
+pub use self::verdict::{Signer, Unverified, Verdict};
 
 /// The result of reading a message. An error is one line for the operator.
 pub type Result<T> = std::result::Result<T, String>;
 
 /// Largest payload that is read.
 pub const PAYLOAD_BYTES_MAX: usize = 64 << 10;
+
+/// The start of ETSI's time, in milliseconds since 1970, less the leap seconds since.
+pub const ITS_EPOCH_MS: u64 = summary::ITS_EPOCH_MS;
 
 /// Whether this build reads UPER.
 pub const READS_UPER: bool = cfg!(feature = "etsi");
@@ -42,7 +56,7 @@ pub fn decode(payload: &[u8], now: u64) -> std::result::Result<Decoded, DecodeEr
     let Some(json) = json::parse(bounded(payload)?)? else { return uper::decode(payload, now) };
     match Envelope::of(&json)? {
         Some(envelope) => envelope.decode(now),
-        None => Vanetza::of(&json)?.summary(now).map(Decoded::from),
+        None => Vanetza::of(&json)?.decode(now),
     }
 }
 
@@ -96,6 +110,17 @@ mod uper {
     pub(crate) const MISSING: MissingFeature = MissingFeature::new("etsi");
 
     pub(crate) fn decode(_payload: &[u8], _now: u64) -> Result<crate::Decoded> {
+        Err(DecodeError::NotBuilt(MISSING))
+    }
+
+    pub(crate) fn denm(
+        _warning: &crate::Warning,
+        _numbers: crate::denm::Numbers,
+    ) -> Result<Vec<u8>> {
+        Err(DecodeError::NotBuilt(MISSING))
+    }
+
+    pub(crate) fn negation(_payload: &[u8]) -> Result<Vec<u8>> {
         Err(DecodeError::NotBuilt(MISSING))
     }
 

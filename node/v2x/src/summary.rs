@@ -2,7 +2,9 @@
 //!
 //! The conversions follow ETSI TS 102 894-2. Each gives `None` for "unavailable".
 
-use verge_model::LatLon;
+use verge_model::{Circle, LatLon};
+
+use crate::site::{self, Site};
 
 /// The leap seconds that ETSI's time has counted since its start.
 pub(crate) const LEAP_MS: u64 = 5_000;
@@ -12,13 +14,13 @@ pub(crate) const ITS_EPOCH_MS: u64 = 1_072_915_200_000 - LEAP_MS;
 
 /// The validity of a DENM that states none, and the longest one, in seconds.
 const VALIDITY_DEFAULT: u32 = 600;
-const VALIDITY_MAX: u32 = 86_400;
+pub(crate) const VALIDITY_MAX: u32 = 86_400;
 
 /// The message id of a BSM in SAE J2735.
 pub(crate) const BSM_ID: u8 = 20;
 
 /// The upper bounds of the relevance distances in metres. The last is "over 10 km".
-const RELEVANCE_M: [u32; 8] = [50, 100, 200, 500, 1_000, 5_000, 10_000, 50_000];
+pub(crate) const RELEVANCE_M: [u32; 8] = [50, 100, 200, 500, 1_000, 5_000, 10_000, 50_000];
 
 /// The type of a message. Its number is ETSI's message id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,7 +79,7 @@ pub struct Summary {
 }
 
 /// A message that was read.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Decoded {
     /// Its common fields. A BSM has the kind of a CAM, whose purpose it shares.
@@ -85,10 +87,24 @@ pub struct Decoded {
     /// Its time without a correction for leap seconds. This orders the versions of a warning, since
     /// only some of them may be corrected.
     pub stated_time: Option<u64>,
+    /// What a MAPEM, SPATEM or IVIM describes.
+    pub site: Option<Site>,
+    /// The points of a DENM's event zone, or of an IVIM's zones.
+    pub(crate) zone: Vec<LatLon>,
     pub(crate) is_bsm: bool,
 }
 
 impl Decoded {
+    /// A circle that holds its position, its zones and its intersections.
+    #[must_use]
+    pub fn extent(&self) -> Option<Circle> {
+        let intersections = self.site.iter().flat_map(|it| &it.intersections);
+        let intersections = intersections.filter_map(|(_, at)| Some(at.as_ref()?.degrees()));
+        site::enclosing(
+            self.summary.position.iter().chain(&self.zone).copied().chain(intersections),
+        )
+    }
+
     /// The name of its type, in lower case.
     #[must_use]
     pub const fn type_name(&self) -> &'static str {
@@ -104,7 +120,7 @@ impl Decoded {
 
 impl From<Summary> for Decoded {
     fn from(summary: Summary) -> Self {
-        Self { summary, stated_time: summary.time, is_bsm: false }
+        Self { summary, stated_time: summary.time, site: None, zone: Vec::new(), is_bsm: false }
     }
 }
 

@@ -1,8 +1,12 @@
 //! Decodes UPER with the codecs of `c-its-parser`, by the message's id and protocol version.
 
 mod bsm;
+mod denm;
 mod fields;
 mod framing;
+mod ivim1;
+mod sites;
+mod spatem1;
 mod version1;
 
 use std::cell::Cell;
@@ -10,19 +14,17 @@ use std::panic::{UnwindSafe, catch_unwind, set_hook, take_hook};
 use std::sync::Once;
 
 use c_its_parser::standards::cam_1_4_1::cam_pdu_descriptions::CAM;
-use c_its_parser::standards::cdd_2_2_1::etsi_its_cdd::{Ext1, Ext2, VarLengthNumber};
 use c_its_parser::standards::cpm_1::cpm_pdu_descriptions::CPM;
 use c_its_parser::standards::cpm_2_1_1::cpm_pdu_descriptions::CollectivePerceptionMessage;
 use c_its_parser::standards::denm_1_3_1::denm_pdu_descriptions as release1;
 use c_its_parser::standards::denm_2_2_1::denm_pdu_description::DENM;
-use c_its_parser::standards::ivim_2_2_1::ivi::{
-    ISO14823Attribute, ISO14823Attributes, IviContainer, RSCodeCode,
-};
 use c_its_parser::standards::ivim_2_2_1::ivim_pdu_descriptions::IVIM;
 use c_its_parser::standards::mapem_2_2_1::mapem_pdu_descriptions::MAPEM;
 use c_its_parser::standards::spatem_2_2_1::spatem_pdu_descriptions::SPATEM;
 
 use self::bsm::Bsm;
+pub(crate) use self::denm::{denm, negation};
+pub use self::framing::Frame;
 use crate::error::{DecodeError, Result};
 use crate::summary::{BSM_ID, Decoded, Kind};
 
@@ -39,20 +41,24 @@ enum Message {
     Denm(Box<DENM>),
     CpmV1(Box<CPM>),
     CpmV2(Box<CollectivePerceptionMessage>),
+    SpatemV1(Box<spatem1::Spatem>),
     Spatem(Box<SPATEM>),
     Mapem(Box<MAPEM>),
+    IvimV1(Box<ivim1::Ivim>),
     Ivim(Box<IVIM>),
 }
 
 pub(crate) fn decode(payload: &[u8], now: u64) -> Result<Decoded> {
-    guarded(|| Ok(fields::of(&parse(payload)?, now)))
+    let bytes = Frame::of(payload)?.message;
+    let decoded = guarded(|| Ok(fields::of(&parse(bytes)?, now)))?;
+    Ok(Decoded { site: decoded.site.map(|it| it.with_content(bytes)), ..decoded })
 }
 
 pub(crate) fn to_json(payload: &[u8]) -> Result<String> {
     fn jer(message: &impl rasn::Encode) -> Result<String> {
         rasn::jer::encode(message).map_err(|error| malformed(error.kind))
     }
-    guarded(|| match parse(payload)? {
+    guarded(|| match parse(Frame::of(payload)?.message)? {
         Message::Bsm(message) => Ok(message.to_json().to_string()),
         Message::CamV1(message) => jer(&*message),
         Message::Cam(message) => jer(&*message),
@@ -61,13 +67,15 @@ pub(crate) fn to_json(payload: &[u8]) -> Result<String> {
         Message::Denm(message) => jer(&*message),
         Message::CpmV1(message) => jer(&*message),
         Message::CpmV2(message) => jer(&*message),
+        Message::SpatemV1(message) => jer(&*message),
         Message::Spatem(message) => jer(&*message),
         Message::Mapem(message) => jer(&*message),
+        Message::IvimV1(message) => jer(&*message),
         Message::Ivim(message) => jer(&*message),
     })
 }
 
-/// Turns a panic of the codecs into an error. Truncated frames cause some, and any client can send
+/// Turns a panic of the codecs into an error. Invalid messages cause some, and any client can send
 /// those, so they are not printed either.
 fn guarded<T>(work: impl FnOnce() -> Result<T> + UnwindSafe) -> Result<T> {
     thread_local!(static IS_DECODING: Cell<bool> = const { Cell::new(false) });
@@ -93,11 +101,10 @@ fn malformed(cause: impl ToString) -> DecodeError {
     )
 }
 
-fn parse(payload: &[u8]) -> Result<Message> {
+fn parse(bytes: &[u8]) -> Result<Message> {
     fn uper<T: rasn::Decode>(bytes: &[u8]) -> Result<Box<T>> {
         rasn::uper::decode(bytes).map(Box::new).map_err(|error| malformed(error.kind))
     }
-    let bytes = &*framing::message(payload)?;
     let [version, id, ..] = *bytes else { return Err(malformed("it is too short")) };
     match (Kind::ALL.into_iter().find(|kind| *kind as u8 == id), version) {
         (None, 0) if id == BSM_ID => {
@@ -113,44 +120,10 @@ fn parse(payload: &[u8]) -> Result<Message> {
         (Some(Kind::Cpm), 1) => uper(bytes).map(Message::CpmV1),
         (Some(Kind::Cpm), 2) => uper(bytes).map(Message::CpmV2),
         (Some(Kind::Mapem), 1 | 2) => uper(bytes).map(Message::Mapem),
-        (Some(Kind::Spatem), 1 | 2) => match uper::<SPATEM>(bytes)? {
-            it if version == 1 && has_speed_confidence(&it) => {
-                Err(DecodeError::Version1("an advisory speed's confidence"))
-            }
-            it => Ok(Message::Spatem(it)),
-        },
-        (Some(Kind::Ivim), 1 | 2) => match uper::<IVIM>(bytes)? {
-            it if version == 1 && has_changed_part(&it) => {
-                Err(DecodeError::Version1("a road sign's destination or long its-Rrid"))
-            }
-            it => Ok(Message::Ivim(it)),
-        },
+        (Some(Kind::Spatem), 1) => uper(bytes).map(Message::SpatemV1),
+        (Some(Kind::Spatem), 2) => uper(bytes).map(Message::Spatem),
+        (Some(Kind::Ivim), 1) => uper(bytes).map(Message::IvimV1),
+        (Some(Kind::Ivim), 2) => uper(bytes).map(Message::Ivim),
         (Some(_), _) => Err(DecodeError::Version(version.into())),
     }
-}
-
-fn has_speed_confidence(message: &SPATEM) -> bool {
-    let states = message.spat.intersections.0.iter().flat_map(|it| &it.states.0);
-    let lists = states.flat_map(|it| &it.state_time_speed.0).flat_map(|it| &it.speeds);
-    lists.flat_map(|it| &it.0).any(|it| it.confidence.is_some())
-}
-
-fn has_changed_part(message: &IVIM) -> bool {
-    let is_among = |all: &Option<ISO14823Attributes>| {
-        all.iter().flat_map(|it| &it.0).any(|it| matches!(it, ISO14823Attribute::ddd(_)))
-    };
-    let has_any = |code: &RSCodeCode| {
-        matches!(code, RSCodeCode::iso14823(it) if is_among(&it.attributes))
-            || matches!(code, RSCodeCode::anyCatalogue(it) if is_among(&it.attributes))
-    };
-    message.ivi.optional.iter().flat_map(|all| &all.0).any(|container| {
-        let IviContainer::giv(parts) = container else { return false };
-        parts.0.iter().any(|part| {
-            part.road_sign_codes.0.iter().any(|it| has_any(&it.code))
-                || matches!(
-                    part.its_rrid,
-                    Some(VarLengthNumber::extension(Ext1::extension(Ext2::extension(_))))
-                )
-        })
-    })
 }

@@ -7,8 +7,9 @@ use serde_json::Value;
 use verge_model::LatLon;
 
 use crate::error::{DecodeError, Result};
-use crate::json::{first, number};
-use crate::summary::{self, ITS_EPOCH_MS, Kind, Summary, Warning};
+use crate::json::{self, first, items, number};
+use crate::site::{self, Site};
+use crate::summary::{self, Decoded, ITS_EPOCH_MS, Kind, Summary, Warning};
 
 const BODY: &[&str] = &["/cam", "/denm", "/cpm", "/payload", "/spat", "/map", "/ivi"];
 
@@ -71,7 +72,40 @@ impl<'a> Vanetza<'a> {
         }
     }
 
-    pub(crate) fn summary(&self, now: u64) -> Result<Summary> {
+    pub(crate) fn decode(&self, now: u64) -> Result<Decoded> {
+        let (summary, body) = (self.summary(now)?, self.body);
+        let (site, zone) = match self.kind {
+            Kind::Denm => {
+                let points = items(body, &["/situation/eventZone", "/situation/eventHistory"]);
+                (
+                    None,
+                    site::line(
+                        summary.position,
+                        points.filter_map(|it| offset(&it["eventPosition"])),
+                    ),
+                )
+            }
+            Kind::Mapem | Kind::Spatem => (json::intersections(body, degrees), Vec::new()),
+            Kind::Ivim => {
+                (sign(&body["mandatory"], now).map(|it| it.with_content(body)), zones(body))
+            }
+            Kind::Cam | Kind::Cpm => (None, Vec::new()),
+        };
+        Ok(Decoded { site, zone, ..summary.into() })
+    }
+
+    /// The negation of a DENM.
+    pub(crate) fn negation(&self) -> Value {
+        let mut json = self.json.clone();
+        let end = |body: &mut Value| {
+            json::change(body, &["management"], |it| it["termination"] = 1.into())
+        };
+        json::change(&mut json, &["fields"], |it| json::change(it, &["denm"], end));
+        end(&mut json);
+        json
+    }
+
+    fn summary(&self, now: u64) -> Result<Summary> {
         let Self { kind, json, message, body } = *self;
         let [management, motion] = [MANAGEMENT, MOTION].map(|it| first(body, it).unwrap_or(body));
         let received = scaled::<i64>(json, &["/timestamp"], 1e3).map(i64::unsigned_abs);
@@ -111,6 +145,44 @@ impl<'a> Vanetza<'a> {
             both => Ok(both.and_then(|(lat, lon)| LatLon::new(lat, lon).ok())),
         }
     }
+}
+
+fn degrees(json: &Value) -> Option<LatLon> {
+    let [lat, lon] =
+        [["/latitude", "/lat"], ["/longitude", "/long"]].map(|it| first(json, &it)?.as_f64());
+    LatLon::new(lat?, lon?).ok()
+}
+
+/// Earlier versions leave offsets in ETSI's units. No offset has a whole degree.
+fn offset(json: &Value) -> Option<(f64, f64)> {
+    let degrees =
+        |name| json.get(name)?.as_f64().map(|it| if it.abs() < 1.0 { it } else { it / 1e7 });
+    degrees("deltaLatitude").zip(degrees("deltaLongitude"))
+}
+
+fn sign(management: &Value, now: u64) -> Option<Site> {
+    let provider = number(management, &["/serviceProviderId/providerIdentifier"]).unwrap_or(0);
+    let (id, status) =
+        (number(management, &["/iviIdentificationNumber"])?, number(management, &["/iviStatus"])?);
+    let [stamp, valid_to] = ["/timeStamp", "/validTo"].map(|it| time(management, &[it], now));
+    Some(Site { stamp, valid_to, ..Site::of_sign(0, provider, id, status) })
+}
+
+fn zones(body: &Value) -> Vec<LatLon> {
+    let mut points = Vec::new();
+    for location in items(body, &["/optional"]).map(|it| &it["glc"]) {
+        let start = degrees(&location["referencePosition"]);
+        points.extend(start);
+        let zones =
+            items(location, &["/parts"]).filter_map(|it| it["zone"].as_object()?.values().next());
+        for list in zones
+            .filter_map(|it| it.get("line").unwrap_or(it).as_object()?.values().next()?.as_array())
+        {
+            points.extend(site::line(start, list.iter().filter_map(offset)));
+            points.extend(list.iter().filter_map(degrees));
+        }
+    }
+    points
 }
 
 fn warning(body: &Value, now: u64) -> Option<Warning> {

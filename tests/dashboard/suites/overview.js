@@ -16,7 +16,7 @@ import {
   visit,
 } from '../support/browser.js';
 import { eventually } from '../support/common.js';
-import { connect, mesh, startNode } from '../support/mesh.js';
+import { api, connect, mesh, startNode } from '../support/mesh.js';
 
 export function overviewSuite() {
   it('guides the operator of one node without clients, drains it, and notices its end', async (t) => {
@@ -80,6 +80,25 @@ export function overviewSuite() {
     await link(page, 'All handovers').click();
     await shows(rowWith(card(page, 'Handovers'), 'car-map').first(), 'rsu-west rsu-east');
     await screenshot(page, 'handovers');
+  });
+
+  it('draws a warning on the map, and withdraws it', async (t) => {
+    const topic = 'road/denm/<b>';
+    await api(mesh.west, 'POST', 'warnings', { topic, lat: 48.15, lon: 11.52, cause: 3 });
+    const page = await visit(t, '');
+    await eventually(async () => {
+      const { count, x, y } = await pixelsOf(page, '--bad-mark');
+      assert.ok(count > 0);
+      await page.locator('canvas').click({ position: { x, y } });
+      assert.match(await page.locator('.map-details').textContent(), /Roadworks.*rsu-west/);
+    });
+    await screenshot(page, 'overview-warning');
+    await link(page, 'Roadworks').click();
+    await shows(rowWith(page, topic), '48.15000, 11.52000');
+    await screenshot(page, 'warnings');
+    await button(rowWith(page, topic), 'Withdraw').click();
+    await confirm(page, 'Withdraw');
+    await eventually(async () => assert.equal((await api(mesh.west, 'GET', 'warnings')).total, 0));
   });
 
   it('lists the nodes, and shows the peers of another node', async (t) => {

@@ -40,6 +40,8 @@ const BROKER = `
 url = "tcp://127.0.0.1:0"
 [uplink]
 select = ["v2x/#"]
+[v2x]
+topics = ["road/#"]
 [auth]
 allow_anonymous = "loopback"
 users_file = "users"

@@ -55,6 +55,10 @@ pub(crate) enum Act {
     Forget { node: usize, to: usize },
     /// A vehicle says that it is near a node.
     Drive { client: usize, near: usize },
+    /// A station publishes a DENM.
+    Warn { client: usize, denm: crate::warnings::Denm },
+    /// A station moves to so far north of its node.
+    Move { client: usize, metres: i32 },
     /// A node issues a replicated setting.
     Set { node: usize, key: u8, stamp: u64, removes: bool },
 }
@@ -71,6 +75,8 @@ impl Act {
             | Self::Subscribe { client, .. }
             | Self::Toggle { client, .. }
             | Self::Resolve { client, .. }
+            | Self::Warn { client, .. }
+            | Self::Move { client, .. }
             | Self::Drive { client, .. } => Some(client),
             Self::Crash { .. }
             | Self::Die { .. }
@@ -170,6 +176,14 @@ impl World {
             Act::Drive { client, near } => {
                 self.oracle.roams(&self.clients[client].name);
                 self.drive(client, near);
+            }
+            Act::Warn { client, denm } => {
+                self.clients[client].warn(denm);
+                self.send_up(client, self.clients[client].broadcast().freeze());
+            }
+            Act::Move { client, metres } => {
+                self.clients[client].station.iter_mut().for_each(|it| it.metres = metres);
+                self.send_up(client, self.clients[client].broadcast().freeze());
             }
             Act::Set { node, key, stamp, removes } => {
                 let setting = crate::settings::change(&self.nodes[node].id, key, stamp, removes);

@@ -212,6 +212,7 @@ impl World {
                     id: name.parse::<NodeId>().expect("names are labels"),
                     role: site.role,
                     region: site.region,
+                    reads_v2x: site.reads_v2x,
                     relays,
                     join: if index == 0 { vec![] } else { vec![addr(0)] },
                     shards: rng.random_range(1..=2),

@@ -68,6 +68,8 @@ pub(crate) struct Node {
     pub(crate) role: Role,
     /// Its region.
     pub(crate) region: &'static str,
+    /// Whether it has V2X topics.
+    pub(crate) reads_v2x: bool,
     /// Whether it speaks to nodes without a link by way of others.
     pub(crate) relays: bool,
     /// Whom it asks to join.
@@ -212,7 +214,10 @@ impl Node {
         let store = Arc::new(store);
         let identity = store.identity().clone();
         let rules = self.power.rules();
-        let shared = NodeShared::new(self.id.key(), identity.incarnation, rules);
+        let mut shared = NodeShared::new(self.id.key(), identity.incarnation, rules);
+        let filters =
+            verge_mqtt_proto::TopicFilter::parse("v2x/#").into_iter().filter(|_| self.reads_v2x);
+        shared.extensions.v2x = verge_broker_core::extension::V2x::new(filters.collect(), 0);
         let shared = shared.with_store(Arc::clone(&store) as Arc<dyn Store>);
         let shared = Arc::new(shared.with_copies(self.copying));
         let restored = restore::load(&*store, &shared, self.shards).expect("memory can be read");

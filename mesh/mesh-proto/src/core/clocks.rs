@@ -14,7 +14,7 @@ impl MeshCore {
         if self.wall_clocks.has_stepped(now) {
             for peer in self.greeted.keys() {
                 for lane in Lane::ALL {
-                    self.fx.send_time(*peer, lane, self.wall_clocks.reading(now));
+                    self.fx.send_encoded(*peer, lane, self.wall_clocks.reading(now));
                 }
             }
         }
@@ -39,7 +39,7 @@ impl MeshCore {
         }
         self.clock_due = now.mono + CLOCK_PERIOD;
         for (peer, info) in &self.greeted {
-            self.fx.send_time(*peer, Lane::Control, self.wall_clocks.reading(now));
+            self.fx.send_encoded(*peer, Lane::Control, self.wall_clocks.reading(now));
             if self.shares_sessions_with(info) {
                 self.fx.send(*peer, Lane::Control, &Frame::Clock(now.mono.0));
             }

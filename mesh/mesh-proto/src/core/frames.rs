@@ -24,6 +24,9 @@ impl MeshCore {
             let life = self.greeted.get(&peer).map(|info| (info.incarnation, info.log_id));
             return self.wall_clocks.take(peer, life.unwrap_or_default(), &frame, now.mono);
         }
+        if frame.first() == Some(&super::warnings::KIND) {
+            return self.warnings = Some((peer, frame.slice(1..)));
+        }
         let taken = match Frame::decode(frame) {
             Ok(Some(frame)) => self.take(peer, frame, now),
             Ok(None) => {

@@ -160,7 +160,7 @@ impl MeshCore {
             self.fx.push(Output::Relayed { peer, kind, up: true });
         }
         for lane in Lane::ALL.into_iter().filter(|lane| lane.link() == kind) {
-            self.fx.send_time(peer, lane, self.wall_clocks.reading(now));
+            self.fx.send_encoded(peer, lane, self.wall_clocks.reading(now));
         }
         let (shares, life) = (self.shares_sessions_with(&info), info.incarnation);
         let before = self.membership.info(peer).map(|before| before.log_id);

@@ -26,6 +26,7 @@ mod links;
 mod relay;
 mod settings;
 mod sweep;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -102,6 +103,7 @@ pub struct MeshCore {
     /// What this node tells of itself, and what each member told on its last link.
     features: Features,
     peer_features: BTreeMap<NodeKey, Features>,
+    warnings: Option<(NodeKey, bytes::Bytes)>,
     /// The highest version this node speaks.
     version_max: u16,
     /// How this node serves, as it told the others.
@@ -194,7 +196,8 @@ impl MeshCore {
             relays: true,
             next_way: seed,
             prover: None,
-            features: Features::PRINCIPALS,
+            features: Features::PRINCIPALS.with(Features::WARNINGS),
+            warnings: None,
             peer_features: BTreeMap::new(),
             version_max: WIRE_VERSION,
             service: Service::default(),

@@ -60,6 +60,8 @@ impl Features {
     pub(crate) const PRINCIPALS: Self = Self(1);
     /// Its mesh may hold sessions from before realms.
     pub(crate) const OLDER_SESSIONS: Self = Self(2);
+    /// It repairs V2X warnings.
+    pub(crate) const WARNINGS: Self = Self(4);
 
     pub(crate) fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0

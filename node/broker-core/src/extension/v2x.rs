@@ -1,30 +1,37 @@
 //! Reads ETSI messages on the configured topics, so that they are routed by their own positions.
 //!
 //! A message counts as published at its position, and a CAM also locates its publisher. A DENM
-//! becomes a *warning*: it gets its area as user properties, which every node routes by, and a copy
-//! of it is stored for vehicles that come later.
+//! becomes a [warning](crate::warnings), and gets its area as user properties, which every node routes by.
 
-pub(crate) mod stored;
+mod signed;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use verge_model::wire::POSITION;
-use verge_model::{Circle, Extent, Now, Point, UnixMillis};
+use verge_model::{Circle, Point, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{OwnedPublishProperties, TopicFilter};
-use verge_v2x::{Kind, Summary, Warning};
+use verge_v2x::{Decoded, Kind};
 
-use self::stored::Version;
+pub use self::signed::{SignedTopics, Verification};
 use crate::places::RELEVANCE;
-use crate::shared::NodeShared;
+use crate::shard::api::logged;
+use crate::topic_policy::overlap;
+use crate::warnings::accept::Draft;
+use crate::warnings::record::{Key, Namespace, Subject};
+use crate::warnings::{Event, Settings, Warnings, legacy};
 
-/// The V2X settings and counts of a node.
+/// The V2X settings, state and counts of a node.
 #[derive(Debug, Default)]
 pub struct V2x {
     filters: Vec<TopicFilter>,
     relevance_default_m: u32,
-    counts: [AtomicU64; 6],
+    decoded: AtomicU64,
+    undecodable: AtomicU64,
+    /// Warnings, intersections and road signs.
+    pub warnings: Warnings,
+    /// The topics whose signatures are verified.
+    pub signed: SignedTopics,
 }
 
 /// What a node counts of V2X messages.
@@ -48,27 +55,49 @@ pub enum Counted {
 #[derive(Debug)]
 pub(crate) struct Reading {
     /// Whom it concerns. For a message that is no warning, only its position.
-    pub(crate) area: Circle,
+    pub(crate) area: Option<Circle>,
     kind: Kind,
-    /// For a warning: what is stored of it, and whether that is news.
-    version: Option<(Version, bool)>,
+    /// What is stored of it.
+    pub(crate) draft: Option<Box<Draft>>,
 }
 
 impl V2x {
     /// Reads the topics of `filters`. A DENM without a relevance distance gets the default.
     #[must_use]
     pub fn new(filters: Vec<TopicFilter>, relevance_default_m: u32) -> Self {
-        Self { filters, relevance_default_m, counts: <_>::default() }
+        Self { filters, relevance_default_m, ..Self::default() }
+    }
+
+    /// The same with `[warnings]`, whose topics are read too.
+    #[must_use]
+    pub fn with_warnings(mut self, settings: Settings) -> Self {
+        self.filters.extend(settings.topics.iter().chain(&settings.infrastructure_topics).cloned());
+        Self { warnings: Warnings::new(settings), ..self }
     }
 
     /// One of the counts.
     #[must_use]
     pub fn count(&self, counted: Counted) -> u64 {
-        self.counts[counted as usize].load(Ordering::Relaxed)
+        match counted {
+            Counted::Decoded => self.decoded.load(Ordering::Relaxed),
+            Counted::Undecodable => self.undecodable.load(Ordering::Relaxed),
+            Counted::Stored => self.warnings.count_of(Event::Stored),
+            Counted::Cancelled => self.warnings.count_of(Event::Cancelled),
+            Counted::Expired => self.warnings.count_of(Event::Expired),
+            Counted::Replayed => self.warnings.count_of(Event::Replayed),
+        }
     }
 
-    pub(crate) fn add(&self, counted: Counted) {
-        self.counts[counted as usize].fetch_add(1, Ordering::Relaxed);
+    /// The id that an author's warning gets; `None` if the topic raises none.
+    #[must_use]
+    pub fn warning_id(
+        &self,
+        topic: &str,
+        author: &str,
+        (station, sequence): (u32, u16),
+    ) -> Option<u64> {
+        self.stores(topic, Subject::Warning)
+            .then(|| Key::of_action(self.namespace(topic, author), station, sequence).id())
     }
 
     #[inline]
@@ -81,133 +110,119 @@ impl V2x {
         self.filters.iter().any(|filter| filter.matches(topic))
     }
 
-    /// Whether a topic or filter names stored warnings, which clients may neither read nor write:
-    /// permissions apply to their original topics.
-    pub(crate) fn reserves(&self, topic: &str) -> bool {
-        self.is_on() && topic.starts_with(stored::PREFIX)
+    /// Whether a filter matches any topic that is read.
+    pub(crate) fn may_read(&self, filter: &str) -> bool {
+        self.filters.iter().any(|it| overlap(it.as_str(), filter))
     }
 
-    /// `None` if the message is routed like any other.
-    #[inline]
+    pub(crate) fn stores(&self, topic: &str, subject: Subject) -> bool {
+        self.reads(topic) && self.warnings.settings.names(topic, subject)
+    }
+
+    /// Whether a topic or filter is one under which earlier releases forward warnings.
+    pub(crate) fn reserves(&self, topic: &str) -> bool {
+        self.is_on() && topic.starts_with(legacy::PREFIX)
+    }
+
+    pub(crate) fn namespace(&self, topic: &str, author: &str) -> Namespace {
+        let filter = self.filters.iter().find(|it| it.matches(topic));
+        self.warnings.settings.namespace(topic, filter.map_or(topic, TopicFilter::as_str), author)
+    }
+
+    /// Reads a publication on one of the topics. `None` if it is routed like any other.
+    #[inline(never)]
     pub(crate) fn read(
         &self,
         topic: &str,
         payload: &[u8],
-        shared: &NodeShared,
-        now: Now,
-    ) -> Option<Box<Reading>> {
-        if self.reads(topic) { self.decode(topic, payload, shared, now) } else { None }
-    }
-
-    #[inline(never)]
-    fn decode(
-        &self,
-        topic: &str,
-        payload: &[u8],
-        shared: &NodeShared,
-        now: Now,
-    ) -> Option<Box<Reading>> {
-        let summary = verge_v2x::decode(payload, now.wall.0)
-            .map(|it| Summary { time: it.stated_time, ..it.summary });
-        self.add(if summary.is_ok() { Counted::Decoded } else { Counted::Undecodable });
-        let summary =
-            summary.inspect_err(|cause| tracing::debug!(topic, %cause, "no V2X message")).ok()?;
-        match summary.warning {
-            Some(warning) => self.of_warning(topic, &summary, &warning, shared, now.wall),
-            None => {
-                let area = Circle::around(summary.position?.into(), 0);
-                Some(Reading { area, kind: summary.kind, version: None })
-            }
-        }
-        .map(Box::new)
-    }
-
-    fn of_warning(
-        &self,
-        topic: &str,
-        summary: &Summary,
-        warning: &Warning,
-        shared: &NodeShared,
+        author: &str,
         now: UnixMillis,
-    ) -> Option<Reading> {
-        let key = stored::key(topic, warning)?;
-        let earlier = Version::load(&shared.retained, &key, now);
-        let centre =
-            summary.position.map(Point::from).or(earlier.as_ref().map(|it| it.area.centre()))?;
-        let validity_ms = u64::from(warning.validity_secs) * 1_000;
-        let mut version = Version {
-            key,
-            area: Circle::around(centre, warning.relevance_m.unwrap_or(self.relevance_default_m)),
-            reference_time: summary.time.unwrap_or(warning.detection_time),
-            valid_until: UnixMillis(warning.detection_time.min(now.0) + validity_ms),
-            is_ended: warning.termination.is_some(),
-        };
-        let is_news = earlier.as_ref().is_none_or(|it| it.order() < version.order());
-        let mut area = version.area;
-        if let Some(earlier) = earlier.filter(|_| is_news) {
-            // Whoever had the earlier version must learn of this one.
-            let moved = centre.degrees().distance_m(earlier.area.centre().degrees()).ceil() as u32;
-            area = Circle::around(
-                centre,
-                area.metres().max(earlier.area.metres().saturating_add(moved)),
-            );
-            // An ended version stays for as long as the earlier one could be repeated.
-            version.is_ended |= version.valid_until <= now;
-            if version.is_ended {
-                version.valid_until = version.valid_until.max(earlier.valid_until);
+    ) -> Option<Box<Reading>> {
+        let decoded = verge_v2x::decode(payload, now.0);
+        if decoded.is_ok() { &self.decoded } else { &self.undecodable }
+            .fetch_add(1, Ordering::Relaxed);
+        let decoded =
+            decoded.inspect_err(|cause| tracing::debug!(topic, %cause, "no V2X message")).ok()?;
+        let (kind, draft) =
+            (decoded.summary.kind, self.draft(topic, author, &decoded, now).map(Box::new));
+        if kind == Kind::Denm && draft.is_none() {
+            self.warnings.note(Event::OtherTopic);
+            if self.warnings.count_of(Event::OtherTopic).is_power_of_two() {
+                tracing::warn!(
+                    topic = logged(topic),
+                    "a DENM raises no warning on this topic; see warnings.topics"
+                );
             }
         }
-        Some(Reading { area, kind: Kind::Denm, version: Some((version, is_news)) })
+        let area = match &draft {
+            Some(draft) if kind == Kind::Denm => draft.concerned,
+            _ => {
+                let mapped = || Some(draft.as_ref()?.area?.centre());
+                decoded
+                    .summary
+                    .position
+                    .map(Point::from)
+                    .or_else(mapped)
+                    .map(|at| Circle::around(at, 0))
+            }
+        };
+        (area.is_some() || draft.is_some()).then(|| Box::new(Reading { area, kind, draft }))
+    }
+
+    /// What a message says that was accepted earlier or elsewhere.
+    pub(crate) fn draft_of(&self, message: &Message, now: UnixMillis) -> Option<Draft> {
+        let decoded = verge_v2x::decode(&message.payload, now.0).ok()?;
+        self.draft(message.topic.as_str(), &message.publisher, &decoded, now)
+    }
+
+    fn draft(
+        &self,
+        topic: &str,
+        author: &str,
+        decoded: &Decoded,
+        now: UnixMillis,
+    ) -> Option<Draft> {
+        Subject::of(decoded.summary.kind).filter(|it| self.stores(topic, *it))?;
+        self.warnings.draft(self.namespace(topic, author), decoded, self.relevance_default_m, now)
     }
 }
 
 impl Reading {
     /// The position of the publisher, if the message is a CAM.
     pub(crate) fn own_position(&self) -> Option<Point> {
-        (self.kind == Kind::Cam).then(|| self.area.centre())
+        self.area.filter(|_| self.kind == Kind::Cam).map(|it| it.centre())
     }
 
     pub(crate) fn is_warning(&self) -> bool {
-        self.version.is_some()
+        self.kind == Kind::Denm && self.draft.is_some()
+    }
+
+    /// Its publisher says where it is published. A warning keeps its own area.
+    pub(crate) fn publish_at(&mut self, at: Point) {
+        if !self.is_warning() {
+            self.area = Some(Circle::around(at, 0));
+            self.draft.iter_mut().for_each(|it| it.area = it.area.or(self.area));
+        }
     }
 
     /// Gives a warning its area and its expiry. Returns the position of any other message.
     pub(crate) fn apply_to(&self, message: &mut Message) -> Option<Point> {
-        let Some((version, _)) = &self.version else { return Some(self.area.centre()) };
+        let Some(draft) = self.draft.as_ref().filter(|_| self.is_warning()) else {
+            return self.area.map(|it| it.centre());
+        };
         message.retain = false;
-        if !version.is_ended && version.valid_until > message.stamp.wall() {
-            message.expires_at = message.expires_at.into_iter().chain([version.valid_until]).min();
-        }
-        message.properties = with_area(&message.properties, self.area).into();
+        message.expires_at =
+            message.expires_at.into_iter().chain(draft.expiry(message.stamp.wall())).min();
+        message.properties = with_area(&message.properties, self.area?).into();
         None
-    }
-
-    /// The retained message that stands for a warning, if the warning is news and still valid.
-    pub(crate) fn stored_copy(
-        &self,
-        message: &Message,
-        shared: &NodeShared,
-        now: Now,
-    ) -> Option<(Arc<Message>, Extent)> {
-        let (version, _) = self.version.as_ref().filter(|(_, is_news)| *is_news)?;
-        if version.valid_until <= now.wall {
-            shared.extensions.v2x.add(Counted::Expired);
-            return None;
-        }
-        if shared.storage.is_refusing() {
-            return None;
-        }
-        shared.extensions.v2x.add(if version.is_ended {
-            Counted::Cancelled
-        } else {
-            Counted::Stored
-        });
-        Some(version.copy_of(message, shared, now.wall))
     }
 }
 
 /// The properties of a message with another area.
-fn with_area(properties: &OwnedPublishProperties, area: Circle) -> OwnedPublishProperties {
+pub(crate) fn with_area(
+    properties: &OwnedPublishProperties,
+    area: Circle,
+) -> OwnedPublishProperties {
     let mut properties = properties.clone();
     let at = area.centre().degrees();
     properties.user_properties.retain(|(name, _)| ![POSITION, RELEVANCE].contains(&&**name));

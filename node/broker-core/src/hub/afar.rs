@@ -54,7 +54,11 @@ impl Hub {
         for (to, class, record) in plan.transients {
             self.send_transient(to, class, record);
         }
-        self.mail_deliveries(plan.deliveries);
+        // It may have caused the announcement of a warning at a higher QoS.
+        match plan.stored {
+            true => self.deliver_from_afar(plan.deliveries, false),
+            false => self.mail_deliveries(plan.deliveries),
+        }
     }
 
     /// Plans what another node sent. What makes no sense causes nothing: it will be no better for
@@ -87,6 +91,15 @@ impl Hub {
             self.shared.counters.duplicate_suppressed(1);
             return Plan::default();
         }
+        let (v2x, topic) = (&self.shared.extensions.v2x, message.topic.as_str());
+        if v2x.reserves(topic) {
+            return self.merge_legacy(&message, extent, now);
+        }
+        let change = if v2x.reads(topic) {
+            self.merge_forwarded((from, record), &message, now)
+        } else {
+            None
+        };
         let mut plan =
             self.planner.plan_forwarded(&message, origin, extent, again, now, &mut self.batch);
         if message.retain {
@@ -94,6 +107,10 @@ impl Hub {
         }
         if !Mutation::LateCopiesTaken.is_on() {
             self.leave_to_older_logs(&mut plan, routes, now);
+        }
+        if let Some(change) = change {
+            self.planner.reconcile(&change, &message, now, &mut self.batch, &mut plan);
+            plan.stored |= change.is_news();
         }
         if plan.stored {
             self.promise = self.shared.rules.custody_promise(message.topic.as_str(), self.promise);

@@ -23,6 +23,7 @@ mod take_back;
 #[cfg(test)]
 mod tests;
 mod trail;
+mod warnings;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -79,6 +80,7 @@ pub struct Hub {
     /// Who asked the core, by the number the core was given.
     asked: BTreeMap<u64, Asker>,
     repair: Repair,
+    warnings: crate::warnings::repair::Repair,
     deferred: Deferred,
     overtaken: Overtaken,
     taken_back: TakenBack,
@@ -148,6 +150,7 @@ impl Hub {
             next_number: 1,
             asked: BTreeMap::new(),
             repair: Repair::default(),
+            warnings: <_>::default(),
             deferred: Deferred::default(),
             overtaken: Overtaken::default(),
             taken_back: TakenBack::default(),
@@ -197,11 +200,13 @@ impl Hub {
         self.mail_all(|| Mail::PeerUp(peer));
         self.refresh_peers();
         self.begin_repair(peer, now);
+        self.warnings_linked(peer, now);
     }
 
     /// No frame reaches the peer.
     fn unlinked(&mut self, peer: NodeKey, now: Now) {
         self.shared.silences.begin(peer, now.mono);
+        self.warnings.link_down(peer);
         self.set_reachable(peer, false);
         self.refresh_peers();
         self.mail_all(|| Mail::PeerDown(peer));
@@ -261,6 +266,10 @@ impl Hub {
         }
         self.core.handle_frame(peer, lane, frame, now);
         self.drain(now);
+        if let Some((peer, frame)) = self.core.poll_warnings() {
+            self.handle_warnings(peer, &frame, now);
+            self.drain(now);
+        }
     }
 
     /// A datagram from a peer.
@@ -360,6 +369,7 @@ impl Hub {
                 if durable.begun.is_some() || durable.filled.is_some() {
                     self.begin_copies_again();
                 }
+                self.shared.warnings().holders.lock().doubt();
                 durable.wills.iter().for_each(|name| self.shared.wills.forget(*name));
                 for (origin, log_id, class, seq) in &durable.custody {
                     self.core.not_stored(*origin, *log_id, *class, *seq);
@@ -459,6 +469,7 @@ impl Hub {
     pub fn handle_timeout(&mut self, now: Now) {
         self.core.handle_timeout(now);
         self.repair_timeout(now);
+        self.warnings_timeout(now);
         self.take_deferred(now);
         self.take_back_timeout(now);
         self.watch_buddy(now);
@@ -474,6 +485,7 @@ impl Hub {
             .places_due()
             .into_iter()
             .chain(self.deferred.poll_timeout())
+            .chain(self.shared.extensions.v2x.is_on().then_some(self.warnings.due))
             .fold(own, Millis::min);
         self.core.poll_timeout().min(own)
     }

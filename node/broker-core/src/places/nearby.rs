@@ -52,6 +52,11 @@ impl Places {
             || self.2.regional.read().contains(&node)
     }
 
+    /// Whether a node's clients can be anywhere.
+    pub(crate) fn serves_all(&self, node: NodeKey) -> bool {
+        self.position_of(node).is_none() || self.2.regional.read().contains(&node)
+    }
+
     /// The centre of a session's `$near` circles.
     pub(crate) fn of_follower(&self, session: SessionNo) -> Option<Point> {
         self.2.followers.read().get(&session).map(|(_, at)| *at)

@@ -1,18 +1,37 @@
-//! Plans [V2X messages](crate::extension::v2x), and the stored copies of warnings.
+//! Plans [V2X messages](crate::extension::v2x), and forwards the [records](crate::warnings) that they change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use verge_model::{Circle, Extent, Now};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use verge_model::{Circle, Extent, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
 
-use super::retained::PLAIN;
 use super::{Plan, Planner};
-use crate::extension::v2x::{Reading, stored};
 use crate::places::warning_area;
 use crate::record::{ForwardRecord, message_to_record};
-use crate::router::{Audience, ForwardTargets, Origin};
+use crate::router::ForwardTargets;
 use crate::topics::Topic;
+use crate::warnings::accept::{Draft, Publisher, Refusal};
+use crate::warnings::record::{Record, encode};
+
+/// The new version that each forwarded copy of a message carries.
+#[derive(Debug)]
+pub(super) struct Attachment {
+    record: Vec<u8>,
+    /// The nodes that must store it, and have been sent no copy yet.
+    owed: Mutex<BTreeSet<NodeKey>>,
+}
+
+impl Attachment {
+    /// The copy for a node, and whether it must arrive.
+    #[cold]
+    pub(super) fn encode(&self, node: NodeKey, copy: &ForwardRecord) -> (Bytes, bool) {
+        (copy.encode_with_warning(&self.record), self.owed.lock().remove(&node))
+    }
+}
 
 impl Planner {
     /// The area of a warning, beyond which it is not forwarded. On other topics than V2X's, the
@@ -22,68 +41,93 @@ impl Planner {
         warning_area(message).filter(|_| self.shared.extensions.v2x.reads(message.topic.as_str()))
     }
 
-    /// Plans a message that a rule, bridge or function publishes.
+    /// Plans a message without a PUBLISH: that of a rule, bridge or function, a Will or a delayed one.
     pub(crate) fn plan_republished(
         &mut self,
-        mut message: Message,
+        mut message: Arc<Message>,
+        publisher: Option<&Publisher>,
         now: Now,
         batch: &mut Batch,
-    ) -> (Arc<Message>, Plan) {
+    ) -> Result<(Arc<Message>, Plan), Refusal> {
         let shared = Arc::clone(&self.shared);
-        let reading =
-            shared.extensions.v2x.read(message.topic.as_str(), &message.payload, &shared, now);
-        let v2x = reading.as_deref().map(|reading| (reading, reading.apply_to(&mut message)));
-        let message = Arc::new(message);
-        let plan = self.plan_at(&message, v2x, now, batch);
-        (message, plan)
-    }
-
-    /// Sends a stored warning that has just arrived to the subscriptions here. Its origin did not
-    /// know of them and sent no DENM, and they were made too early to find it stored.
-    #[cold]
-    pub(super) fn announce_warning(
-        &mut self,
-        copy: &Message,
-        now: Now,
-        batch: &mut Batch,
-        plan: &mut Plan,
-    ) {
-        let is_warning =
-            self.shared.extensions.v2x.reserves(copy.topic.as_str()) && !copy.is_expired(now.wall);
-        let Some(warning) = is_warning.then(|| stored::valid_denm(copy)).flatten() else { return };
-        let origin = Origin::Forwarded(&PLAIN);
-        self.find(&warning, copy.id.node, origin, Extent::default(), Audience::WithRetained);
-        self.deliver(self.matches.locals.iter(), &warning, now, batch, plan);
-    }
-
-    /// Retains a copy of a new warning here, and at the nodes in its scope that serve its area.
-    pub(crate) fn store_warning(
-        &self,
-        (reading, topic): (&Reading, &Topic),
-        message: &Message,
-        now: Now,
-        batch: &mut Batch,
-        plan: &mut Plan,
-    ) {
-        let shared = &self.shared;
-        let Some((copy, extent)) = reading.stored_copy(message, shared, now) else { return };
-        plan.stored |= self.retain(&copy, extent, now, batch);
-        let reach = topic.rules.scope.into();
-        let within = self.within(message, Extent { reach, position: None });
-        let mut record = ForwardRecord {
-            targets: ForwardTargets::default(),
-            message: message_to_record(&copy),
-            extent,
-            crosses: false,
-            routes: None,
-        };
-        for &node in shared.peers().iter() {
-            if within.holds(node, false) && shared.places.serves(node, reading.area) {
-                // It says whether the node is sent the DENM itself too.
-                record.targets.plain =
-                    topic.matches.remotes.iter().any(|it| it.node == node && it.targets.plain);
-                self.send(node, &copy, &record, batch, plan);
-            }
+        let (v2x, name) = (&shared.extensions.v2x, message.topic.as_str());
+        if v2x.signed.requires(name, &message.payload, message.retain)
+            && publisher.is_none_or(|it| it.signer.is_none())
+        {
+            return Err(Refusal::Unsigned);
         }
+        let reading = v2x
+            .reads(name)
+            .then(|| v2x.read(name, &message.payload, &message.publisher, now.wall))
+            .flatten();
+        let position = reading.as_ref().and_then(|it| it.apply_to(Arc::make_mut(&mut message)));
+        let client = || shared.places.area_of_message(&message, position);
+        let topic = self.topic(message.topic.as_str(), &message.publisher, client);
+        let extent = Extent { reach: topic.rules.scope.into(), position };
+        let plan = match reading.and_then(|it| it.draft) {
+            Some(draft) => {
+                let publisher = publisher.cloned().unwrap_or_else(|| Publisher::of(&message));
+                self.plan_version((&draft, &publisher), &topic, &message, extent, now, batch)
+            }
+            None => Ok(self.plan_accepted(&topic, &message, extent, None, now, batch)),
+        };
+        self.keep(topic);
+        Ok((message, plan?))
+    }
+
+    /// Plans a message that this node accepts, and that is a version of a record.
+    #[inline(never)]
+    pub(crate) fn plan_version(
+        &mut self,
+        (draft, publisher): (&Draft, &Publisher),
+        topic: &Topic,
+        message: &Arc<Message>,
+        extent: Extent,
+        now: Now,
+        batch: &mut Batch,
+    ) -> Result<Plan, Refusal> {
+        let (shared, mut rows) = (Arc::clone(&self.shared), Batch::new());
+        let accepted = shared.warnings().accept(
+            (draft, message, extent.reach),
+            publisher,
+            &shared,
+            now.wall,
+            &mut rows,
+        );
+        let Some(mut change) = accepted? else {
+            return Ok(self.plan_accepted(topic, message, extent, None, now, batch));
+        };
+        // On a full disk the record stays in memory, and repair spreads it.
+        let is_stored = !rows.is_empty() && !shared.storage.is_refusing();
+        if is_stored {
+            batch.extend(rows);
+        }
+        self.attachment = change.delta.take().map(|delta| self.attachment_of(delta, is_stored));
+        let mut plan = self.plan_accepted(topic, message, extent, None, now, batch);
+        let owed = self.attachment.as_ref().map(|it| it.owed.lock().clone());
+        for node in owed.into_iter().flatten() {
+            let (targets, record) = (ForwardTargets::default(), message_to_record(message));
+            let copy =
+                ForwardRecord { targets, message: record, extent, crosses: false, routes: None };
+            self.send(node, message, &copy, batch, &mut plan);
+        }
+        self.attachment = None;
+        plan.stored |= is_stored;
+        self.reconcile(&change, message, now, batch, &mut plan);
+        Ok(plan)
+    }
+
+    fn attachment_of(&self, mut delta: Record, is_stored: bool) -> Box<Attachment> {
+        let (shared, peers) = (&*self.shared, self.shared.peers());
+        let is_owed = |node: &NodeKey| {
+            is_stored
+                && (delta.current.rank.is_end || delta.concerns(*node, shared))
+                && delta.may_reach(*node, shared)
+        };
+        let owed = BTreeSet::from_iter(peers.iter().copied().filter(is_owed)).into();
+        // The receiver takes them from the message.
+        let message = &mut delta.current.message;
+        (message.payload, message.properties) = <_>::default();
+        Box::new(Attachment { record: encode(&delta), owed })
     }
 }

@@ -6,6 +6,7 @@ use verge_model::{ClientKey, Principal, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{OwnedPublishProperties, QoS};
 use verge_rules::{Event, Input, Map, Value};
+use verge_v2x::Verdict;
 
 use crate::shared::NodeShared;
 
@@ -45,6 +46,8 @@ pub(crate) struct Sender<'a> {
 pub(crate) struct MessageInput<'a> {
     pub(crate) message: &'a Message,
     pub(crate) sender: Option<Sender<'a>>,
+    /// On a topic whose signatures are verified.
+    pub(crate) verdict: Option<Verdict>,
     pub(crate) node: &'a str,
     pub(crate) now: UnixMillis,
 }
@@ -75,12 +78,14 @@ impl Input for MessageInput<'_> {
             b"peerhost" => client.map(|client| client.peer.ip().to_string()).into(),
             b"peername" => client.map(|client| client.peer.to_string()).into(),
             b"client_attrs" => client.as_ref().map_or(Map::new().into(), attributes),
+            b"signature" => self.verdict.map_or(Value::Undefined, signature),
             _ => Value::Undefined,
         }
     }
 
     fn all(&self) -> Map {
-        MESSAGE_FIELDS.into_iter().map(|name| (name.into(), self.get(name.as_bytes()))).collect()
+        let names = MESSAGE_FIELDS.into_iter().chain(self.verdict.map(|_| "signature"));
+        names.map(|name| (name.into(), self.get(name.as_bytes()))).collect()
     }
 }
 
@@ -123,8 +128,14 @@ impl Events {
         if message.publisher.ends_with(RULE_PRINCIPAL) {
             return;
         }
-        let mut fields =
-            MessageInput { message, sender: None, node: "", now: message.stamp.wall() }.all();
+        let mut fields = MessageInput {
+            message,
+            sender: None,
+            verdict: None,
+            node: "",
+            now: message.stamp.wall(),
+        }
+        .all();
         let (from_client, from_user) = names_of(message);
         extend(
             &mut fields,
@@ -164,6 +175,17 @@ pub(crate) fn client_fields(client: &Client<'_>) -> Map {
         ],
     );
     fields
+}
+
+/// The field `signature`.
+pub(crate) fn signature(verdict: Verdict) -> Value {
+    match verdict {
+        Ok(signer) => Value::object([
+            ("verdict", "valid".into()),
+            ("signer", format!("{:016x}", u64::from_be_bytes(signer)).into()),
+        ]),
+        Err(cause) => Value::object([("verdict", cause.name().into())]),
+    }
 }
 
 /// The ClientId and the principal of a message's publisher.

@@ -14,12 +14,14 @@ use verge_rules::{Destination, Effect, Event, Input, Map, Rule, Value};
 use verge_storage::key::KeyBuf;
 use verge_storage::record::OutboxRecord;
 use verge_storage::{Batch, Family, Op, Promise};
+use verge_v2x::Verdict;
 
 use super::input::{Events, MessageInput, RULE_PRINCIPAL, Sender, extend};
 use super::{Active, RowSource, Validation};
 use crate::planner::{Plan, Planner};
 use crate::shared::NodeShared;
 use crate::spans::{TRACEPARENT, TraceParent};
+use crate::warnings::accept::{Publisher, Refusal};
 
 /// Most rules that one message passes through, each publishing for the next.
 const CHAIN_MAX: usize = 8;
@@ -61,6 +63,10 @@ pub(crate) struct Run<'a> {
     row_source: Option<Arc<str>>,
     /// The bridge that the input came over.
     pub(crate) source: Option<Destination>,
+    /// Whose quota and privilege apply to the warnings that rules make of the input.
+    pub(crate) publisher: Option<Publisher>,
+    /// The input's payload with its verdict, which holds wherever it is published unchanged.
+    pub(crate) verified: Option<(Bytes, Verdict)>,
     pub(crate) outcome: Outcome,
 }
 
@@ -113,13 +119,17 @@ impl<'a> Run<'a> {
             trace: None,
             row_source: None,
             source: None,
+            publisher: None,
+            verified: None,
             outcome,
         }
     }
 
     /// Runs the rules that select a message.
     pub(crate) fn message(&mut self, message: &Message, sender: Option<Sender<'_>>) {
-        let input = MessageInput { message, sender, node: &self.active.node, now: self.now.wall };
+        let verdict = self.verdict_of(message);
+        let input =
+            MessageInput { message, sender, verdict, node: &self.active.node, now: self.now.wall };
         let outer = std::mem::replace(&mut self.trace, TraceParent::of(message));
         let source = self.source.clone().filter(|_| self.chain.is_empty());
         let bridge = source.as_ref().and_then(|it| it.text().split_once(':')).map(|(_, name)| name);
@@ -243,7 +253,7 @@ impl<'a> Run<'a> {
         sender: &str,
         publication: Publication,
         others: OwnedPublishProperties,
-    ) {
+    ) -> Result<(), Refusal> {
         let Publication { topic, payload, qos, retain, expiry_secs, user_properties, skips_rules } =
             publication;
         let (shared, wall) = (self.shared, self.now.wall);
@@ -269,13 +279,27 @@ impl<'a> Run<'a> {
             payload,
             row: None,
         };
-        let (message, plan) = self.planner.plan_republished(message, self.now, self.batch);
+        let mut publisher = self.publisher.clone();
+        if let Some(Ok(signer)) = self.verdict_of(&message) {
+            publisher.get_or_insert_with(|| Publisher::of(&message)).signer = Some(signer);
+        }
+        let (message, plan) = self.planner.plan_republished(
+            message.into(),
+            publisher.as_ref(),
+            self.now,
+            self.batch,
+        )?;
         self.outcome.stored |= plan.stored;
         self.outcome.promise = self.outcome.promise.max(rules.promise.filter(|_| plan.stored));
         self.outcome.plans.push(plan);
         if !skips_rules {
             self.message(&message, None);
         }
+        Ok(())
+    }
+
+    fn verdict_of(&self, message: &Message) -> Option<Verdict> {
+        self.verified.as_ref().filter(|(payload, _)| *payload == message.payload).map(|(_, it)| *it)
     }
 
     fn apply(&mut self, rule: &'a Rule, effects: Vec<Effect>) {
@@ -298,7 +322,9 @@ impl<'a> Run<'a> {
 
     fn carry_out(&mut self, rule: &str, effect: Effect) -> Result<(), String> {
         match effect {
-            Effect::Publish(publication) => self.publish(rule, publication, <_>::default()),
+            Effect::Publish(publication) => {
+                self.publish(rule, publication, <_>::default()).map_err(|it| it.to_string())?
+            }
             Effect::Log(row) => tracing::info!(rule, row, "rule output"),
             Effect::Call(name, row) => {
                 let function = self.active.functions.iter().find(|it| *it.name() == name);

@@ -122,7 +122,7 @@ impl Shard {
                 }
             }
             Mail::Outputs(outputs) => self.take_outputs(*outputs, now),
-            Mail::Ingress(ingress) => self.take_ingress(*ingress, now),
+            Mail::Ingress(ingress) => self.handle_ingress(ingress, now),
             Mail::Event(event, fields) => self.tally.events.push(event, fields),
             Mail::CloseWindows => self.close_windows(now),
             Mail::Query(query, reply) => {
@@ -283,6 +283,7 @@ impl Shard {
             self.note_unstored();
             self.rewrite.restart(now.mono, &mut self.timers);
             self.forget_recent();
+            self.shared.warnings().holders.lock().doubt();
         }
         let (effects, elsewhere) = self.turn.committed(ticket);
         match &result {
@@ -469,6 +470,7 @@ impl Shard {
                 self.import(&client, header.fragment, claim, now, |import| {
                     import.handle_sealed(header)
                 });
+                self.import_marks(&client, bytes, now);
             }
             Body::Refused(refusal)
                 if self.log_refused(&client, (fragment, claim), refusal, now) => {}

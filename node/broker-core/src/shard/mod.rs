@@ -201,6 +201,8 @@ pub struct Shard {
     events: EventBudget,
     /// Backfill for routes that arrived late.
     making_up: Backfill,
+    /// Publications that wait for their signatures, if any topic is verified.
+    verifications: Option<Box<publish::signatures::Verifications>>,
 
     // Owned by `subscribe`.
     /// New subscriptions with retained messages still to send.
@@ -303,6 +305,7 @@ impl Shard {
             holds: Holds::of(&config, &shared),
             pull_window: PullWindow::new(config.count.into()),
             expiry: Expiry::new(shared.extensions.queues.age_max),
+            verifications: shared.extensions.v2x.signed.is_on().then(Box::default),
             config,
             shared,
             conns: Numbers::default(),
@@ -404,6 +407,9 @@ impl Shard {
             self.shared.liveness.note(now.mono);
         }
         self.end_rests();
+        if self.verifications.is_some() {
+            self.take_verdicts(now);
+        }
         self.steer(now);
         while let Some(frame) = self.turn.loopback.pop_front() {
             self.handle_handover(self.config.node, &frame, now);

@@ -192,7 +192,7 @@ impl TopicRules {
 }
 
 /// Whether there may be a topic that two filters both match.
-fn overlap(one: &str, other: &str) -> bool {
+pub(crate) fn overlap(one: &str, other: &str) -> bool {
     let (mut one, mut other) = (one.split('/'), other.split('/'));
     loop {
         match (one.next(), other.next()) {

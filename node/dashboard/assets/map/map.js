@@ -1,9 +1,10 @@
 // The live map of the mesh.
 
 import { tileUrl } from '../api.js';
+import { causeOf } from '../causes.js';
 import { h, patch } from '../dom.js';
-import { count, nodeRole, plural, position, rate } from '../format.js';
-import { clientLink, nodeLink } from '../links.js';
+import { count, dateTime, nodeRole, plural, position, rate } from '../format.js';
+import { clientLink, href, nodeLink } from '../links.js';
 import { healthOf } from '../mesh.js';
 import { theme } from '../theme.js';
 import { iconButton } from '../ui/forms.js';
@@ -25,6 +26,7 @@ const LEGEND = [
   ['regional', 'Regional'],
   ['cloud', 'Cloud'],
   ['vehicle', 'Vehicle'],
+  ['warning', 'Warning'],
   ['up', 'Link'],
   ['relayed', 'Relayed'],
   ['down', 'Down'],
@@ -180,7 +182,20 @@ export function meshMap(signal) {
  * @param {Scene} scene
  * @param {Target} target
  */
-function describe({ mesh, vehicles }, { kind, id }) {
+function describe({ mesh, vehicles, warnings }, { kind, id }) {
+  if (kind === 'warning') {
+    const found = warnings.get(id);
+    return (
+      found && [
+        h('header', {}, h('a', { href: href('warnings') }, causeOf(found))),
+        facts({
+          Radius: `${count(found.radius_m)} m`,
+          Until: dateTime(found.valid_until),
+          Node: nodeLink(found.node),
+        }),
+      ]
+    );
+  }
   if (kind === 'vehicle') {
     const found = vehicles.get(id);
     return (
@@ -210,12 +225,13 @@ function describe({ mesh, vehicles }, { kind, id }) {
  * @param {Scene} scene
  * @param {string | null} tiles
  */
-function captionOf({ mesh, vehicles, mainLinks, isGeographic }, tiles) {
+function captionOf({ mesh, vehicles, warnings, mainLinks, isGeographic }, tiles) {
   const total = mesh.history.at(-1)?.vehicles_total ?? 0;
   return [
     !isGeographic && 'A diagram: no node has a position',
     total > vehicles.size && `${count(vehicles.size)} of ${plural(total, 'vehicle')}`,
     total > 0 && total <= vehicles.size && plural(total, 'vehicle'),
+    warnings.size > 0 && `${plural(warnings.size, 'warning')} shown`,
     mainLinks.size < mesh.links.length && 'pick a node for more links',
     isGeographic && tiles && `tiles: ${new URL(tiles, location.href).host}`,
   ]

@@ -83,6 +83,7 @@ export class Painter {
       height: 2 * radius,
     }));
     this.#background(scene.isGeographic ? tiles : null);
+    this.#areas(frame);
     const times = this.#links(scene, frame, focusedNode);
     if (frame.shelf) this.#shelf(frame.shelf);
     const names = named
@@ -98,6 +99,7 @@ export class Painter {
     for (const { text, at } of times) {
       this.#write(this.#place(text, [at], '10px'), this.palette.muted);
     }
+    for (const warning of frame.warnings) this.#warning(warning);
     for (const handover of frame.handovers) this.#handover(handover);
     for (const mark of inSight.toReversed()) this.#node(mark, mark.node.node_id === focusedNode);
     for (const name of names) this.#write(name, this.palette.text);
@@ -223,6 +225,38 @@ export class Painter {
     pen.stroke();
     const node = frame.nodes.get(scene.vehicles.get(picked.id)?.node ?? '');
     if (node) this.#arc(picked, node, 0, 1);
+  }
+
+  /**
+   * The areas of all warnings are one shape, so that many do not hide the map.
+   * @param {Frame} frame
+   */
+  #areas({ warnings }) {
+    const { pen, palette } = this;
+    pen.beginPath();
+    for (const { x, y, radius } of warnings) {
+      pen.moveTo(x + radius, y);
+      pen.arc(x, y, radius, 0, 2 * Math.PI);
+    }
+    pen.fillStyle = palette['bad-mark'];
+    pen.globalAlpha = 0.1;
+    pen.fill();
+    pen.globalAlpha = 1;
+  }
+
+  /** @param {Point} at */
+  #warning({ x, y }) {
+    const { pen, palette } = this;
+    pen.beginPath();
+    pen.moveTo(x, y - 9);
+    pen.lineTo(x + 8, y + 5);
+    pen.lineTo(x - 8, y + 5);
+    pen.closePath();
+    pen.fillStyle = palette.surface;
+    pen.strokeStyle = palette['bad-mark'];
+    pen.lineWidth = 2.5;
+    pen.fill();
+    pen.stroke();
   }
 
   /** @param {Frame['handovers'][number]} handover */

@@ -5,11 +5,11 @@ import { diagram, shelf } from './layout.js';
 import { between, boundsOf, distance, project } from './viewport.js';
 
 /** @import { Mesh, MeshLink } from '../mesh.js' */
-/** @import { MeshNode, Vehicle } from '../types.js' */
+/** @import { MeshNode, Vehicle, Warning } from '../types.js' */
 /** @import { Box } from './layout.js' */
 /** @import { Point, Viewport } from './viewport.js' */
 
-/** @typedef {{ kind: 'node' | 'vehicle', id: string }} Target */
+/** @typedef {{ kind: 'node' | 'vehicle' | 'warning', id: string }} Target */
 /** @typedef {Point & { node: MeshNode, radius: number, hasLabel: boolean }} NodeMark */
 
 /**
@@ -17,6 +17,7 @@ import { between, boundsOf, distance, project } from './viewport.js';
  * @typedef {object} Frame
  * @property {Map<string, NodeMark>} nodes
  * @property {(Point & { id: string })[]} vehicles
+ * @property {(Point & { id: string, radius: number })[]} warnings
  * @property {{ from: Point, to: Point, progress: number }[]} handovers
  * @property {Box | null} shelf
  */
@@ -43,6 +44,8 @@ export class Scene {
   mainLinks = new Set();
   /** @type {Map<string, { vehicle: Vehicle, node: string, from: Point, to: Point }>} */
   vehicles = new Map();
+  /** @type {Map<string, Warning>} */
+  warnings = new Map();
   /** @type {Map<string, Point>} */
   #places = new Map();
   /** @type {{ from: string, to: string, start: number }[]} */
@@ -60,7 +63,11 @@ export class Scene {
   update(mesh, now) {
     this.mesh = mesh;
     this.#moveVehicles(now);
-    this.isGeographic ||= this.vehicles.size > 0 || mesh.nodes.some((node) => node.position);
+    const warnings = mesh.nodes.flatMap((node) => node.status?.hazards ?? []);
+    warnings.sort((a, b) => a.reference_time.localeCompare(b.reference_time));
+    this.warnings = new Map(warnings.map((it) => [it.id, it]));
+    this.isGeographic ||=
+      this.vehicles.size + warnings.length > 0 || mesh.nodes.some((node) => node.position);
     this.#places = this.isGeographic
       ? new Map(
           mesh.nodes.flatMap((it) => (it.position ? [[it.node_id, project(it.position)]] : [])),
@@ -141,7 +148,12 @@ export class Scene {
       if (!from || !to || progress < 0 || progress >= 1) return [];
       return [{ from, to, progress: reducedMotion.matches ? 0.7 : progress }];
     });
-    return { nodes, vehicles, handovers, shelf: box };
+    const warnings = [...this.warnings].map(([id, it]) => ({
+      id,
+      radius: it.radius_m / view.metresPerPixel,
+      ...view.toScreen(project(it)),
+    }));
+    return { nodes, vehicles, warnings, handovers, shelf: box };
   }
 
   /** @param {Viewport} view */
@@ -176,6 +188,7 @@ export class Scene {
 
   #growTraffic() {
     let points = [...this.vehicles.values()].map((it) => it.to);
+    points.push(...[...this.warnings.values()].map(project));
     if (this.#places.size > 1) {
       // One vehicle with a wrong position must not shrink the mesh to a dot.
       const [low, high] = boundsOf([...this.#places.values()]);
@@ -223,7 +236,7 @@ function spacingOf(points) {
 }
 
 /**
- * The node at a point, or else the vehicle.
+ * The node at a point, or else the warning or the vehicle.
  * @param {Frame} frame
  * @param {Point} at
  * @returns {Target | null}
@@ -241,6 +254,8 @@ export function targetAt(frame, at) {
       .at(0);
   const node = nearest([...frame.nodes.values()], (mark) => mark.radius + 6);
   if (node) return { kind: 'node', id: node.node.node_id };
+  const warning = nearest(frame.warnings, () => PICK_PX);
+  if (warning) return { kind: 'warning', id: warning.id };
   const vehicle = nearest(frame.vehicles, () => PICK_PX);
   return vehicle ? { kind: 'vehicle', id: vehicle.id } : null;
 }

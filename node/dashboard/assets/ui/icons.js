@@ -31,6 +31,7 @@ const PATHS = {
   terminal: 'M3 5h18v14H3zM7 10l3 2-3 2M13 15h4',
   up: 'M6 15l6-6 6 6',
   user: 'M12 4a4 4 0 100 8 4 4 0 000-8zM4 21c0-8 16-8 16 0',
+  warning: 'M12 4l9 16H3zM12 10v4M12 17h.1',
 };
 
 /** @typedef {keyof typeof PATHS} IconName */

@@ -56,8 +56,13 @@ const OPEN_PATHS: [&str; 22] = [
 ];
 
 /// The paths under which an operator may change things. Other changes need an administrator.
-const OPERATOR_PATHS: [&str; 4] =
-    ["/api/v1/bans", "/api/v1/clients", "/api/v1/drain", "/api/v1/topic-metrics"];
+const OPERATOR_PATHS: [&str; 5] = [
+    "/api/v1/bans",
+    "/api/v1/clients",
+    "/api/v1/drain",
+    "/api/v1/topic-metrics",
+    "/api/v1/warnings",
+];
 
 /// The paths that send or show payloads. They need an operator, with any method.
 const MESSAGE_PATHS: [&str; 6] = [

@@ -38,7 +38,7 @@ const SERVING_MAX: usize = 16;
 const QUERY_PATH: &str = "/api/v1/query";
 
 /// The lists that other nodes may read, below `/api/v1/`.
-const READS: [&str; 15] = [
+const READS: [&str; 16] = [
     "clients",
     "dead-letters",
     "function-logs",
@@ -54,6 +54,7 @@ const READS: [&str; 15] = [
     "sinks",
     "subscriptions",
     "traces",
+    "warnings",
 ];
 
 /// Hands a frame to the link to a node.

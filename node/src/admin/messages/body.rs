@@ -56,6 +56,20 @@ pub(super) struct Properties {
 }
 
 impl Message {
+    pub(super) fn at_least_once(topic: &str, payload: &[u8]) -> Self {
+        let (topic, payload, (properties, unknown)) =
+            (topic.to_owned(), BASE64.encode(payload), <_>::default());
+        Self {
+            topic,
+            payload,
+            payload_encoding: Encoding::Base64,
+            qos: 1,
+            retain: false,
+            properties,
+            unknown,
+        }
+    }
+
     /// Its PUBLISH.
     ///
     /// # Errors

@@ -85,11 +85,10 @@ struct SubscribeQuery {
 }
 
 /// The MQTT client of a call.
-struct Sender {
+pub(super) struct Sender {
     client: ClientKey,
     peer: SocketAddr,
-    /// Whether `peer` is a proxy.
-    is_forwarded: bool,
+    login: Login,
     /// The request's `traceparent` header.
     trace: Option<TraceParent>,
 }
@@ -233,11 +232,24 @@ async fn subscribe(
 
 impl Sender {
     async fn connect(&self, admin: &Admin) -> Result<Link, ApiError> {
-        Link::open(&admin.inner, &self.client, (self.peer, self.login())).await
+        Link::open(&admin.inner, &self.client, (self.peer, self.login.clone())).await
     }
 
-    fn login(&self) -> Login {
-        Login { behind_proxy: self.is_forwarded, ..Login::default() }
+    /// Publishes a DENM as a superuser, whom the broker lets change any warning of the realm.
+    pub(super) async fn publish_as_operator(
+        mut self,
+        admin: &Admin,
+        realm: Option<&str>,
+        topic: &str,
+        payload: &[u8],
+    ) -> Result<(), ApiError> {
+        self.login.superuser = true;
+        self.login.change_context(|it| {
+            (it.realm, it.is_realm_named) = (realm.map(Into::into), realm.is_some())
+        });
+        let reason =
+            self.publish_alone(admin, vec![Message::at_least_once(topic, payload)]).await?[0];
+        if reason.is_error() { Err(reason.into()) } else { Ok(()) }
     }
 
     async fn publish_alone(
@@ -291,7 +303,7 @@ impl Sender {
     /// Repeats the shard's decision about a message at QoS 0, which MQTT does not report.
     async fn may_publish(&self, admin: &Admin, message: Message) -> bool {
         let (access, key, peer) = (admin.access.clone(), self.client.clone(), self.peer);
-        let login = self.login();
+        let login = self.login.clone();
         let deciding = async move {
             let client = Client {
                 client_id: &key.client_id,
@@ -323,7 +335,7 @@ impl<S: Sync> FromRequestParts<S> for Sender {
         Ok(Self {
             client: ClientKey { principal: principal.into(), client_id: client_id.into() },
             peer,
-            is_forwarded: is_forwarded(&parts.headers),
+            login: Login { behind_proxy: is_forwarded(&parts.headers), ..Login::default() },
             trace,
         })
     }

@@ -182,12 +182,12 @@ impl Cluster {
             programs,
             _ports,
         };
-        this.write_rules(None).map(|()| this)
+        this.write_rules(None, false).map(|()| this)
     }
 
-    /// Configures the windowed rule, and its sink if there is a Kafka server.
-    pub(super) fn write_rules(&self, kafka: Option<&str>) -> Result<(), String> {
-        let (rules, sinks) = windows::configurations(kafka);
+    /// Configures the windowed rule, and its sinks: a Kafka server, and a table of the lake.
+    pub(super) fn write_rules(&self, kafka: Option<&str>, has_table: bool) -> Result<(), String> {
+        let (rules, sinks) = windows::configurations(kafka, has_table);
         [(RULES_FILE, rules), (SINKS_FILE, sinks)].into_iter().try_for_each(|(name, text)| {
             let path = self.lake.with_file_name(name);
             std::fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))

@@ -33,12 +33,16 @@ const PASSENGER_CAR: u8 = 5;
 pub(super) const IS_BUILT: bool = verge_v2x::READS_UPER && !MODULE.is_empty();
 
 /// Deploys the detector at one node, and waits until `nodes` have it in force.
-pub(super) async fn deploy(admin: SocketAddr, nodes: usize) -> Result<(), String> {
+pub(super) async fn deploy(
+    admin: SocketAddr,
+    nodes: usize,
+    stands_secs: f64,
+) -> Result<(), String> {
     let body = json!({
-        "module": BASE64.encode(MODULE), "config": STANDS_SECS.to_string(),
+        "module": BASE64.encode(MODULE), "config": stands_secs.to_string(),
         "on": [format!("{ROOT}/cam/#")], "publish": [format!("{ROOT}/denm/#")],
     });
-    http::put(admin, "/api/v1/functions/stopped-vehicle", body, DEPLOYED_WITHIN).await?;
+    http::send(admin, "/api/v1/functions/stopped-vehicle", body, DEPLOYED_WITHIN).await?;
     let deadline = Instant::now() + DEPLOYED_WITHIN;
     while Instant::now() < deadline {
         let list: Value =

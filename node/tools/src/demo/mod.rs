@@ -130,9 +130,11 @@ async fn demo(args: &DemoArgs) -> Result<bool, Failure> {
     let mut cluster = Cluster::prepare(dir.path(), &scenario.sites, programs, &args.log)
         .await
         .map_err(Failure::Setup)?;
-    cluster.write_rules(args.kafka.as_deref()).map_err(Failure::Setup)?;
+    cluster.write_rules(args.kafka.as_deref(), args.watch).map_err(Failure::Setup)?;
     if args.watch {
-        return watch::run(scenario, &mut cluster).await.map_err(Failure::BrokeOff);
+        return watch::run(scenario, &mut cluster, detector::IS_BUILT && !args.no_hazards)
+            .await
+            .map_err(Failure::BrokeOff);
     }
     let outcome = play(args, (scenario, incidents), &mut cluster, &mut run).await;
     let failed = !matches!(&outcome, Ok(report) if report.passed);
@@ -187,7 +189,7 @@ async fn play(
     traffic::greet(&world, &mut progress).await?;
     if has_detector {
         progress.tell("deploying the stopped-vehicle detector at the regional node");
-        detector::deploy(world.edge.admin, world.sites.len() + 1).await?;
+        detector::deploy(world.edge.admin, world.sites.len() + 1, detector::STANDS_SECS).await?;
     }
     run.greeting_secs = began.elapsed().as_secs_f64();
 

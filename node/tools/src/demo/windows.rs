@@ -28,9 +28,16 @@ pub(super) struct Summary {
     mean_speed: f64,
 }
 
-/// The configurations of the nodes and of the cloud tier. `kafka` also gets the rows.
-pub(super) fn configurations(kafka: Option<&str>) -> (String, String) {
+/// The configurations of the nodes and of the cloud tier. `kafka` and a Delta table may also get the rows.
+pub(super) fn configurations(kafka: Option<&str>, has_table: bool) -> (String, String) {
     let sink = kafka.map_or("", |_| r#", { type = "sink", name = "kafka" }"#);
+    let (to_table, table) = match has_table {
+        true => (
+            r#", { type = "sink", name = "speeds" }"#,
+            "[[sinks]]\nname = 'speeds'\ntype = 'delta'\ntable = 'speeds'\nlinger = '5s'\n",
+        ),
+        false => ("", ""),
+    };
     let rules = format!(
         r#"[[rules]]
 id = "mean-speed"
@@ -40,13 +47,13 @@ SELECT payload.track AS track, clientid, node, count(*) AS reports, avg(payload.
 FROM "{TOPIC_ROOT}/cam/#"
 GROUP BY track, tumbling('2s')
 '''
-actions = [{{ type = "republish", topic = "{TOPIC}", payload = "${{.}}", qos = 1 }}{sink}]
+actions = [{{ type = "republish", topic = "{TOPIC}", payload = "${{.}}", qos = 1 }}{sink}{to_table}]
 "#
     );
     let sinks = kafka.map(|broker| {
         format!("[[sinks]]\nname = 'kafka'\ntype = 'kafka'\nbrokers = [{broker:?}]\ntopic = 'verge-demo'\nkey = '${{clientid}}'\n")
     });
-    (rules, sinks.unwrap_or_default())
+    (rules, sinks.unwrap_or_default() + table)
 }
 
 impl Summary {

@@ -3,45 +3,69 @@
 use c_its_parser::standards::cam_1_4_1::cam_pdu_descriptions::{
     BasicContainer, CAM, HighFrequencyContainer,
 };
-use c_its_parser::standards::cdd_1_3_1_1::its_container::{Heading, ItsPduHeader, Speed};
+use c_its_parser::standards::cdd_1_3_1_1::its_container::{
+    EventHistory, Heading, ItsPduHeader, Speed,
+};
 use c_its_parser::standards::cdd_2_2_1::etsi_its_cdd::ReferencePosition;
 use c_its_parser::standards::cpm_1::cpm_pdu_descriptions::{CPM, StationDataContainer};
 use c_its_parser::standards::cpm_2_1_1::cpm_pdu_descriptions::CollectivePerceptionMessage;
 use c_its_parser::standards::denm_1_3_1::denm_pdu_descriptions as release1;
 use c_its_parser::standards::denm_2_2_1::denm_pdu_description::DENM;
-use c_its_parser::standards::ivim_2_2_1::ivi::IviContainer;
-use c_its_parser::standards::ivim_2_2_1::ivim_pdu_descriptions::IVIM;
-use c_its_parser::standards::mapem_2_2_1::mapem_pdu_descriptions::MAPEM;
 use verge_model::LatLon;
 
-use super::{Message, version1};
+use super::{Message, sites, version1};
+use crate::site;
 use crate::summary::{self, Decoded, Kind, Summary, Warning, generation_time};
 
 pub(super) fn of(message: &Message, now: u64) -> Decoded {
-    Decoded::from(match message {
-        Message::Bsm(it) => return it.decoded(now),
-        Message::CamV1(it) => of_cam_v1(it, now),
-        Message::Cam(it) => of_cam(it, now),
+    match message {
+        Message::Bsm(it) => it.decoded(now),
+        Message::CamV1(it) => of_cam_v1(it, now).into(),
+        Message::Cam(it) => of_cam(it, now).into(),
         Message::DenmV1(it) => {
-            let event = it.denm.situation.as_ref().map(|it| &it.eventType);
-            let codes = event.map(|it| (it.causeCode, it.subCauseCode));
-            of_release_1(&it.header, &it.denm.management, codes, it.denm.location.as_ref())
+            let situation = it.denm.situation.as_ref();
+            let codes = situation.map(|it| (it.eventType.causeCode, it.eventType.subCauseCode));
+            let summary =
+                of_release_1(&it.header, &it.denm.management, codes, it.denm.location.as_ref());
+            with_history(summary, situation.and_then(|it| it.eventHistory.as_ref()))
         }
         Message::DenmRelease1(it) => {
-            let event = it.denm.situation.as_ref().map(|it| &it.event_type);
-            let codes = event.map(|it| (it.cause_code.0, it.sub_cause_code.0));
-            of_release_1(&it.header, &it.denm.management, codes, it.denm.location.as_ref())
+            let situation = it.denm.situation.as_ref();
+            let codes =
+                situation.map(|it| (it.event_type.cause_code.0, it.event_type.sub_cause_code.0));
+            let summary =
+                of_release_1(&it.header, &it.denm.management, codes, it.denm.location.as_ref());
+            with_history(summary, situation.and_then(|it| it.event_history.as_ref()))
         }
-        Message::Denm(it) => of_denm(it),
-        Message::CpmV1(it) => of_cpm_v1(it, now),
-        Message::CpmV2(it) => of_cpm_v2(it),
-        Message::Spatem(it) => Summary::new(Kind::Spatem, Some(it.header.station_id.0)),
-        Message::Mapem(it) => of_mapem(it),
-        Message::Ivim(it) => of_ivim(it),
-    })
+        Message::Denm(it) => {
+            let points =
+                it.denm.situation.iter().flat_map(|it| &it.event_zone).flat_map(|it| &it.0.0);
+            let offsets = points.map(|it| sites::offset(&it.event_position));
+            let summary = of_denm(it);
+            Decoded { zone: site::line(summary.position, offsets), ..summary.into() }
+        }
+        Message::CpmV1(it) => of_cpm_v1(it, now).into(),
+        Message::CpmV2(it) => of_cpm_v2(it).into(),
+        Message::SpatemV1(it) => {
+            sites::of_spatem(&it.header, it.spat.intersections.iter().map(|it| &it.id))
+        }
+        Message::Spatem(it) => {
+            sites::of_spatem(&it.header, it.spat.intersections.0.iter().map(|it| &it.id))
+        }
+        Message::Mapem(it) => sites::of_mapem(it),
+        Message::IvimV1(it) => sites::of_ivim_v1(it),
+        Message::Ivim(it) => sites::of_ivim(it),
+    }
 }
 
-fn position_of(position: &ReferencePosition) -> Option<LatLon> {
+/// Release 1 calls the event zone its history.
+fn with_history(summary: Summary, history: Option<&EventHistory>) -> Decoded {
+    let offsets = history.iter().flat_map(|it| &it.0).map(|it| &it.event_position);
+    let offsets = offsets.map(|it| site::offset(it.delta_latitude.0, it.delta_longitude.0));
+    Decoded { zone: site::line(summary.position, offsets), ..summary.into() }
+}
+
+pub(super) fn position_of(position: &ReferencePosition) -> Option<LatLon> {
     summary::position(position.latitude.0, position.longitude.0)
 }
 
@@ -161,27 +185,5 @@ fn of_cpm_v2(message: &CollectivePerceptionMessage) -> Summary {
         time: Some(summary::unix_time(management.reference_time.0)),
         position: position_of(&management.reference_position),
         ..Summary::new(Kind::Cpm, Some(message.header.station_id.0))
-    }
-}
-
-/// Its position is that of its first intersection.
-fn of_mapem(MAPEM { header, map }: &MAPEM) -> Summary {
-    let first = map.intersections.as_ref().and_then(|all| all.0.first());
-    Summary {
-        position: first.and_then(|it| summary::position(it.ref_point.lat.0, it.ref_point.long.0)),
-        ..Summary::new(Kind::Mapem, Some(header.station_id.0))
-    }
-}
-
-/// Its position is that of its first location container.
-fn of_ivim(IVIM { header, ivi }: &IVIM) -> Summary {
-    let position = ivi.optional.iter().flat_map(|all| &all.0).find_map(|container| {
-        let IviContainer::glc(location) = container else { return None };
-        position_of(&location.reference_position)
-    });
-    Summary {
-        time: ivi.mandatory.time_stamp.as_ref().map(|it| summary::unix_time(it.0)),
-        position,
-        ..Summary::new(Kind::Ivim, Some(header.station_id.0))
     }
 }

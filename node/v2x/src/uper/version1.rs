@@ -175,7 +175,7 @@ pub(super) struct Situation {
     informationQuality: cdd::InformationQuality,
     pub(super) eventType: CauseCode,
     linkedCause: Option<CauseCode>,
-    eventHistory: Option<cdd::EventHistory>,
+    pub(super) eventHistory: Option<cdd::EventHistory>,
 }
 
 #[derive(AsnType, Decode, Encode)]

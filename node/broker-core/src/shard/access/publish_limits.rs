@@ -137,7 +137,13 @@ impl Shard {
     }
 
     /// Refuses a PUBLISH with 0x97; one of 3.1.1 by closing its connection.
-    fn refuse_in_order(&mut self, via: Via, qos: QoS, packet_id: PacketId, now: Now) {
+    pub(in crate::shard) fn refuse_in_order(
+        &mut self,
+        via: Via,
+        qos: QoS,
+        packet_id: PacketId,
+        now: Now,
+    ) {
         let kind = match qos {
             QoS::ExactlyOnce => AckKind::Pubrec,
             QoS::AtMostOnce | QoS::AtLeastOnce => AckKind::Puback,

@@ -362,6 +362,7 @@ impl Shard {
         self.turn.order.ended(id);
         self.abandoned.remove(&id);
         self.positions.forget(id, &self.shared.places);
+        self.verifications.iter_mut().for_each(|it| it.forget(id));
         self.steering.forget(id);
         self.timers.cancel(conn.armed, Timer::Connection(id));
         let last = conn.take_output();

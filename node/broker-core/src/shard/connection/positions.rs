@@ -1,6 +1,6 @@
 //! The last position that each client reported.
 
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use verge_model::wire::POSITION;
 use verge_model::{Circle, Point};
 use verge_mqtt_proto::{InboundPublish, UserProperties};
@@ -15,6 +15,8 @@ pub(in crate::shard) struct Positions {
     last: FxHashMap<ConnId, Point>,
     /// The connections whose sessions have a `$near` subscription.
     pub(in crate::shard) followed: FxHashMap<ConnId, SessionNo>,
+    /// On a node that reads V2X messages, the connections that have resumed subscriptions.
+    pub(in crate::shard) resumed: FxHashSet<ConnId>,
 }
 
 impl Positions {
@@ -67,6 +69,9 @@ impl Positions {
     /// A connection ended.
     pub(super) fn forget(&mut self, id: ConnId, places: &Places) {
         self.last.remove(&id);
+        if !self.resumed.is_empty() {
+            self.resumed.remove(&id);
+        }
         if !self.followed.is_empty()
             && let Some(session) = self.followed.remove(&id)
         {

@@ -276,6 +276,7 @@ impl Shard {
             self.send_handover(from, frame.encode());
         }
         let frame = HandoverFrame { client, fragment, claim, body: header }.encode();
+        let frame = self.shared.warnings().holders.lock().attach(no, frame);
         if Mutation::SealedBeforeCommit.is_on() {
             self.send_handover(from, frame);
         } else {

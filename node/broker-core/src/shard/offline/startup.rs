@@ -214,6 +214,8 @@ fn load_retained<S: Store + ?Sized>(
     shared: &NodeShared,
     restored: &mut Restored,
 ) -> Result<(), StoreError> {
+    let (mut warnings, bad) = crate::warnings::restore::Restore::begin(store, shared)?;
+    (0..bad).for_each(|_| damaged(&"an invalid warning", &mut restored.damaged));
     for row in store.retained_all() {
         let Some((key, record)) = readable(row, &mut restored.damaged)? else { continue };
         let message = match record.message.map(message_from_record).transpose() {
@@ -229,8 +231,11 @@ fn load_retained<S: Store + ?Sized>(
         };
         let (stamp, node, extent) = (record.stamp, record.node, record.extent);
         let value = RetainedValue { stamp, node, message, extent };
-        shared.retained.restore(&topic, value);
+        if !warnings.takes(topic.as_str(), &value) {
+            shared.retained.restore(&topic, value);
+        }
     }
+    warnings.finish(store);
     Ok(())
 }
 

@@ -1,12 +1,17 @@
-//! Finds the position of a message and of its publisher, in user properties or a V2X payload.
+//! Finds the position of a message and of its publisher, in user properties or a V2X payload, and
+//! what that publisher may do to warnings.
 
 use verge_model::Now;
-use verge_mqtt_proto::InboundPublish;
+use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::{InboundPublish, ReasonCode};
+use verge_v2x::Verdict;
 
 use crate::extension::v2x::Reading;
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::{ConnId, SessionNo, logged};
+use crate::shard::connection::streams::api::Via;
 use crate::topics::Topic;
+use crate::warnings::accept::{Privilege, Publisher, Refusal};
 
 impl Shard {
     /// Notes where the client of a PUBLISH is. If a V2X payload decides the message's routing,
@@ -24,14 +29,61 @@ impl Shard {
         if says {
             self.moved(id, now);
         }
-        let reading = self.shared.extensions.v2x.read(topic, publish.payload, &self.shared, now);
-        let reading = reading.filter(|reading| reading.is_warning() || !says)?;
-        if let Some(at) = reading.own_position() {
+        let v2x = Some(&self.shared.extensions.v2x).filter(|it| it.reads(topic))?;
+        let author = self.authors.of(self.sessions.get(&no)?);
+        let mut reading = v2x.read(topic, publish.payload, author, now.wall)?;
+        if says {
+            reading.publish_at(self.positions.of(id)?);
+        } else if let Some(at) = reading.own_position() {
             self.positions.set(id, at);
             self.moved(id, now);
         }
         let author = self.authors.of(self.sessions.get(&no)?);
-        let topic = self.planner.topic(topic, author, || Some(reading.area));
+        let area = || reading.area.or_else(|| self.positions.of_publish(id, publish));
+        let topic = self.planner.topic(topic, author, area);
         Some((reading, topic))
+    }
+
+    pub(super) fn publisher(
+        &self,
+        id: ConnId,
+        message: &Message,
+        verdict: Option<Verdict>,
+    ) -> Publisher {
+        let roles = &self.shared.warnings().settings.roles;
+        let privilege = match self.conns.get(&id).and_then(|conn| self.authz.client(conn)) {
+            _ if self.is_of_operator(id) => Privilege::Api,
+            Some(client)
+                if !roles.is_empty() && self.authz.policy().has_any_role(&client, roles) =>
+            {
+                Privilege::Role
+            }
+            Some(_) | None => Privilege::None,
+        };
+        Publisher { signer: verdict.and_then(Result::ok), privilege, ..Publisher::of(message) }
+    }
+
+    /// Of the admin API's routes, only those for warnings log in as a superuser.
+    pub(super) fn is_of_operator(&self, id: ConnId) -> bool {
+        let conn = self.conns.get(&id).filter(|it| it.is_of_api());
+        conn.and_then(|it| self.authz.client(it)).is_some_and(|it| it.login.superuser)
+    }
+
+    #[cold]
+    pub(super) fn refuse_warning(
+        &mut self,
+        (via, no): (Via, SessionNo),
+        publish: &InboundPublish<'_>,
+        cause: Refusal,
+        now: Now,
+    ) {
+        let client_id = self.sessions.get(&no).map(|it| logged(&it.client.client_id));
+        tracing::warn!(client_id, topic = logged(publish.topic.as_str()), %cause, "a DENM was refused");
+        match (cause, publish.packet_id) {
+            (Refusal::Quota, Some(packet_id)) => {
+                self.refuse_in_order(via, publish.qos, packet_id, now)
+            }
+            _ => self.refuse_publish(via, no, publish, ReasonCode::NotAuthorized, now),
+        }
     }
 }

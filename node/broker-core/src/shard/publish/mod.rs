@@ -1,7 +1,8 @@
 //! Inbound messages: accepts a client's PUBLISH and acknowledges it (MQTT 5.0, 3.3 and 4.3).
 //!
-//! Owns the `Shard` fields `planner`, `frames`, `authors`, `wide`, `delayed`, `events` and
-//! `making_up`. Called by `dispatch` with packets, commits and timers, by `turn` with bursts, and
+//! Owns the `Shard` fields `planner`, `frames`, `authors`, `wide`, `delayed`, `events`,
+//! `making_up` and `verifications`.
+//! Called by `dispatch` with packets, commits and timers, by `turn` with bursts, and
 //! by `handover` when a publish barrier lifts. `session` and `replication` call it to publish
 //! Wills; `session`, `connection` and `subscribe` to publish client events; `access` and
 //! `subscribe` to hand out deliveries.
@@ -18,6 +19,7 @@
 //! | `locate` | finds the position of a message and of its publisher |
 //! | `publisher_id` | identifies a message's publisher for No Local |
 //! | `rules` | gives messages and events to SQL rules |
+//! | `signatures` | lets a publication wait for the verification of its signature |
 //! | `system_events` | the node's own status and event messages |
 
 pub(super) mod delayed;
@@ -30,6 +32,7 @@ pub(super) mod late_routes;
 mod locate;
 pub(super) mod publisher_id;
 mod rules;
+pub(super) mod signatures;
 mod system_events;
 
 use std::sync::Arc;
@@ -84,6 +87,21 @@ impl Shard {
         if self.authz.has_remote() && self.publish_awaits(via.conn, publish) {
             return false;
         }
+        match self.verifications.is_some() {
+            true => self.handle_signed(via, no, publish, now),
+            false => self.handle_checked(via, no, publish, now),
+        }
+    }
+
+    /// The same, once no back end and no signature is waited for.
+    #[inline(always)]
+    fn handle_checked(
+        &mut self,
+        via: Via,
+        no: SessionNo,
+        publish: &InboundPublish<'_>,
+        now: Now,
+    ) -> bool {
         if (publish.qos == QoS::ExactlyOnce || publish.retain)
             && self.config.mesh
             && let Some(is_read) = self.holds_publish(via, no, publish, now)
@@ -134,6 +152,15 @@ impl Shard {
                 {
                     return self.refuse_unstored(via, publish, now);
                 }
+                Named::Later(later)
+                    if self.shared.extensions.v2x.signed.requires(
+                        later.topic.as_str(),
+                        publish.payload,
+                        publish.retain,
+                    ) =>
+                {
+                    return self.refuse_publish(via, no, publish, ReasonCode::NotAuthorized, now);
+                }
                 Named::Later(later) => return self.publish_later(via, no, publish, later, now),
                 Named::Refused(reason) => {
                     return self.refuse_publish(via, no, publish, reason, now);
@@ -153,7 +180,11 @@ impl Shard {
             metrics.received(topic, publish.qos, publish.payload.len());
         }
         let name = named.as_ref().map_or(publish.topic.as_str(), TopicName::as_str);
-        let mut reading = None;
+        let (mut reading, mut verdict) = (None, None);
+        if self.verifications.is_some() {
+            let Ok(taken) = self.take_verdict((via, no), name, publish, now) else { return };
+            verdict = taken;
+        }
         if publish.properties.is_some() || self.shared.extensions.v2x.is_on() {
             (reading, known) = match self.locate((via.conn, no), name, publish, now) {
                 Some((reading, topic)) => (Some(reading), Some(topic)),
@@ -171,7 +202,8 @@ impl Shard {
         let searched = self.turn.found(&mut topic.matches);
         if publish.qos != QoS::AtMostOnce
             && self.shared.storage.is_refusing()
-            && self.is_stored(no, &topic, publish)
+            && (self.is_stored(no, &topic, publish)
+                || reading.as_ref().is_some_and(|it| it.is_warning()))
         {
             self.planner.keep(topic);
             return self.refuse_unstored(via, publish, now);
@@ -225,13 +257,33 @@ impl Shard {
         if message.retain && !self.admits_retained(via, publish.packet_id, &message, extent, now) {
             return;
         }
-        let batch = &mut self.turn.batch;
-        let rows = batch.len();
-        let mut plan = self.planner.plan_accepted(&topic, &message, extent, served, now, batch);
-        if let Some(reading) = &reading {
-            self.planner.store_warning((reading, &topic), &message, now, batch, &mut plan);
-        }
-        let republished = has_rules.then(|| self.run_rules(&message, from, &mut plan, now));
+        let rows = self.turn.batch.len();
+        let mut plan = match reading.as_ref().and_then(|it| it.draft.as_deref()) {
+            None => self.planner.plan_accepted(
+                &topic,
+                &message,
+                extent,
+                served,
+                now,
+                &mut self.turn.batch,
+            ),
+            Some(draft) => {
+                let version = (draft, &self.publisher(via.conn, &message, verdict));
+                match self.planner.plan_version(
+                    version,
+                    &topic,
+                    &message,
+                    extent,
+                    now,
+                    &mut self.turn.batch,
+                ) {
+                    Ok(plan) => plan,
+                    Err(cause) => return self.refuse_warning((via, no), publish, cause, now),
+                }
+            }
+        };
+        let republished =
+            has_rules.then(|| self.run_rules(&message, from, verdict, &mut plan, now));
         self.turn.intake.count_rows(self.turn.batch.len() - rows);
         // Without rows there is nothing to promise.
         let mut promise = None;

@@ -7,14 +7,14 @@ use verge_model::Now;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{CloseCause, QoS, ReasonCode, TopicFilter};
 use verge_rules::{Event, Input, Value};
+use verge_v2x::Verdict;
 
 use crate::planner::Plan;
-use crate::router::Origin;
 use crate::rules::input::{MessageInput, Sender, client_fields, extend};
 use crate::rules::run::{Outcome, Run};
 use crate::rules::{Ingress, Outputs};
 use crate::shard::Shard;
-use crate::shard::api::ConnId;
+use crate::shard::api::{ConnId, logged};
 use crate::shard::publish::Source;
 use crate::shard::turn::Effect;
 
@@ -30,7 +30,8 @@ impl Shard {
         let sender = from.and_then(|(id, dup)| {
             Some(Sender { client: self.authz.client(self.conns.get(&id)?)?, dup })
         });
-        let input = MessageInput { message, sender, node: &active.node, now: now.wall };
+        let input =
+            MessageInput { message, sender, verdict: None, node: &active.node, now: now.wall };
         active.validates(&input, &mut self.tally.events)
     }
 
@@ -40,6 +41,7 @@ impl Shard {
         &mut self,
         message: &Message,
         from: Option<(ConnId, bool)>,
+        verdict: Option<Verdict>,
         plan: &mut Plan,
         now: Now,
     ) -> Vec<Plan> {
@@ -49,12 +51,16 @@ impl Shard {
         });
         if plan.recipients == 0 && self.shared.sql.wants(Event::Dropped) {
             let mut fields =
-                MessageInput { message, sender, node: &active.node, now: now.wall }.all();
+                MessageInput { message, sender, verdict, node: &active.node, now: now.wall }.all();
             extend(&mut fields, [("reason", "no_subscribers".into())]);
             self.tally.events.push(Event::Dropped, fields);
         }
+        let is_v2x = verdict.is_some() || self.shared.extensions.v2x.is_on();
+        let publisher = from.filter(|_| is_v2x).map(|(id, _)| self.publisher(id, message, None));
         let mut run =
             Run::new((&self.shared, &active), &mut self.planner, &mut self.turn.batch, now);
+        (run.publisher, run.verified) =
+            (publisher, verdict.map(|it| (message.payload.clone(), it)));
         run.message(message, sender);
         let Outcome { plans, stored, promise } = run.outcome;
         plan.stored |= stored;
@@ -72,9 +78,15 @@ impl Shard {
         if has_rules && !self.is_valid(message, None, now) {
             return Default::default();
         }
-        let mut plan = self.planner.plan(message, Origin::Here, now, &mut self.turn.batch);
-        let republished =
-            if has_rules { self.run_rules(message, None, &mut plan, now) } else { Vec::new() };
+        let planned =
+            self.planner.plan_republished(Arc::clone(message), None, now, &mut self.turn.batch);
+        let refused = |cause: &_| tracing::warn!(topic = logged(message.topic.as_str()), %cause, "a Will or delayed message was dropped");
+        let Ok((_, mut plan)) = planned.inspect_err(refused) else { return Default::default() };
+        let republished = if has_rules {
+            self.run_rules(message, None, None, &mut plan, now)
+        } else {
+            Vec::new()
+        };
         (plan, republished)
     }
 
@@ -102,7 +114,7 @@ impl Shard {
     }
 
     /// Publishes a message from a bridge. One that fails a validation is counted and dropped.
-    pub(in crate::shard) fn take_ingress(&mut self, ingress: Ingress, now: Now) {
+    pub(super) fn take_ingress(&mut self, ingress: Ingress, verdict: Option<Verdict>, now: Now) {
         let Ingress { source, publication, properties, custody } = ingress;
         if self.shutting_down || self.shared.storage.is_refusing() {
             return custody.0(false);
@@ -112,7 +124,10 @@ impl Shard {
         }
         let stored = self.with_run(now, |run| {
             run.source = Some(source.clone());
-            run.publish(source.text(), publication, properties);
+            run.verified = verdict.map(|it| (publication.payload.clone(), it));
+            if let Err(cause) = run.publish(source.text(), publication, properties) {
+                tracing::warn!(source = &**source.text(), %cause, "a bridged message was dropped");
+            }
         });
         if stored { self.turn.when_durable(Effect::Custody(custody)) } else { custody.0(true) }
     }

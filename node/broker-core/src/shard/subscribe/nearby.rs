@@ -1,19 +1,19 @@
 //! Moves `$near` subscriptions with their clients, and sends
-//! [stored warnings](crate::extension::v2x) to clients that subscribe, connect or enter an area.
+//! [warnings and sites](crate::warnings) to clients that subscribe, resume or enter an area.
 
-use verge_model::{Circle, Now, Point};
+use std::cmp::Reverse;
+
+use verge_model::{Circle, ClientKey, Now, Point};
 use verge_mqtt_proto::session::{StreamTag, Subscription};
-use verge_mqtt_proto::topic::matching::matches;
 use verge_mqtt_proto::{RetainHandling, TopicFilter};
 
-use crate::extension::v2x::Counted;
-use crate::extension::v2x::stored::{self, Stored};
 use crate::retained::RetainedValue;
 use crate::router::narrow::{Narrow, Whence};
-use crate::router::parts::{FilterParts, NEAR_PREFIX};
+use crate::router::parts::NEAR_PREFIX;
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shared::NodeShared;
+use crate::warnings::replay::{Occasion, Search};
 
 /// Whether a scope admits a retained value of some area, for a subscriber at a position.
 pub(super) fn admits(
@@ -49,7 +49,22 @@ impl Shard {
         if session.wanted().any(|filter| filter.as_str().starts_with(NEAR_PREFIX)) {
             self.begin_following(no);
         }
-        self.warn(id, no, "", None, now);
+        if self.shared.extensions.v2x.is_on() {
+            self.positions.resumed.insert(id);
+            self.warn(id, no, Occasion::Resumed, now);
+        }
+    }
+
+    /// Takes what a session was sent at its earlier node from the frame of a header.
+    pub(in crate::shard) fn import_marks(&mut self, client: &ClientKey, frame: &[u8], now: Now) {
+        let Some(no) = self.open_of(client).filter(|_| self.shared.extensions.v2x.is_on()) else {
+            return;
+        };
+        let is_news = self.shared.warnings().holders.lock().import(no, frame);
+        let conn = self.sessions.get(&no).and_then(|it| it.conn);
+        if let Some(id) = conn.filter(|id| is_news && self.session_of(*id).is_some()) {
+            self.warn(id, no, Occasion::Imported, now);
+        }
     }
 
     /// A client has reported its position.
@@ -60,68 +75,34 @@ impl Shard {
         else {
             return;
         };
-        let before = self.shared.places.of_follower(no);
-        if self.shared.places.follow(no, id, at) {
-            self.warn(id, no, NEAR_PREFIX, before, now);
+        let from = self.shared.places.of_follower(no);
+        if self.shared.places.follow(no, id, at) && self.shared.extensions.v2x.is_on() {
+            let has_resumed = self.positions.resumed.contains(&id);
+            self.warn(id, no, Occasion::Moved { from, has_resumed }, now);
         }
     }
 
-    /// Sends warnings for those subscriptions of the control stream that begin with `prefix`.
-    fn warn(&mut self, id: ConnId, no: SessionNo, prefix: &str, before: Option<Point>, now: Now) {
-        let Some(session) = self.sessions.get(&no).filter(|_| self.shared.extensions.v2x.is_on())
-        else {
-            return;
+    /// Sends a session's subscriptions what they are due, each record once.
+    fn warn(&mut self, id: ConnId, no: SessionNo, occasion: Occasion, now: Now) {
+        let Some(session) = self.sessions.get(&no) else { return };
+        let prefix = if matches!(occasion, Occasion::Moved { .. }) { NEAR_PREFIX } else { "" };
+        let streams = session.streams.iter().flat_map(|it| &it.live);
+        let on_streams = streams.flat_map(|(tag, all)| all.iter().map(|it| (*tag, it)));
+        let all = session.subscriptions.iter().map(|it| (StreamTag::CONTROL, it)).chain(on_streams);
+        let wants = |(_, (filter, _)): &(StreamTag, (&TopicFilter, &Subscription))| {
+            filter.as_str().starts_with(prefix) && filter.share().is_none()
         };
-        let wanted = session.subscriptions.iter().filter(|(filter, options)| {
-            filter.as_str().starts_with(prefix)
-                && filter.share().is_none()
-                && options.retain_handling != RetainHandling::DoNotSend
+        let mut all = Vec::from_iter(all.filter(wants));
+        all.sort_by_key(|(_, (_, options))| Reverse(options.qos));
+        let mut search = Search::new(&self.shared, no, occasion, now.wall);
+        let due = all.into_iter().filter_map(|(tag, (filter, options))| {
+            let records = search.due(filter, options.retain_handling != RetainHandling::DoNotSend);
+            (!records.is_empty()).then(|| ((filter.clone(), tag), *options, records))
         });
-        let wanted: Vec<_> = wanted.map(|(filter, options)| (filter.clone(), *options)).collect();
-        let count = self.send_warnings(no, StreamTag::CONTROL, &wanted, before, now);
-        self.replayed(id, count, now);
-    }
-
-    /// Sends each valid warning once that some of these subscriptions want, unless they wanted it
-    /// already at the position `before`. Returns how many.
-    pub(super) fn send_warnings(
-        &mut self,
-        no: SessionNo,
-        tag: StreamTag,
-        subscriptions: &[(TopicFilter, Subscription)],
-        before: Option<Point>,
-        now: Now,
-    ) -> usize {
-        let shared = &*self.shared;
-        if subscriptions.is_empty() {
-            return 0;
+        let due = Vec::from_iter(due);
+        if !due.is_empty() {
+            let count = self.replay_records(no, due, now);
+            self.replayed(id, count, now);
         }
-        let parsed = subscriptions
-            .iter()
-            .map(|(filter, options)| (FilterParts::of(filter.as_str()), *options));
-        let (parsed, at): (Vec<_>, _) = (parsed.collect(), shared.places.of_follower(no));
-        let wanting = |warning: &Stored<'_>, at: Option<Point>| {
-            let Stored { topic, area, value } = *warning;
-            let is_served = || value.node == shared.node || shared.places.serves(shared.node, area);
-            let wants = |(parts, _): &&(FilterParts<'_>, Subscription)| {
-                admits(parts.narrow, value, &|| Some(area), || at, shared)
-                    && matches(parts.filter, topic)
-                    && (parts.narrow.is_circle() || is_served())
-            };
-            parsed
-                .iter()
-                .filter(wants)
-                .map(|(_, options)| *options)
-                .max_by_key(|options| options.qos)
-        };
-        let found = stored::search(&shared.retained, now.wall, |warning| {
-            wanting(warning, at).filter(|_| before.is_none() || wanting(warning, before).is_none())
-        });
-        let count = found.len();
-        for (message, subscription) in found {
-            self.shared.extensions.v2x.add(Counted::Replayed);
-            self.send_retained(no, tag, &subscription, vec![message], now);
-        }
-        count
     }
 }

@@ -30,6 +30,8 @@ use crate::router::parts::FilterParts;
 use crate::shard::api::{ConnId, Delivery, Output, SessionNo};
 use crate::shard::turn::Effect;
 use crate::shard::{Shard, Timer};
+use crate::warnings::record::Id;
+use crate::warnings::replay::{Occasion, Search};
 
 /// Retained messages sent at once for a SUBSCRIBE, whatever its filters. A client that was owed so many
 /// is not read from for a moment.
@@ -91,6 +93,9 @@ struct Asked {
     subscription: Subscription,
     /// Behind which path it goes on.
     after: Option<String>,
+    wants_retained: bool,
+    /// Warnings and sites, which come first, from the end of the list.
+    records: Vec<Id>,
 }
 
 /// What is done at once.
@@ -156,9 +161,46 @@ impl Shard {
         subscriptions: Vec<(TopicFilter, Subscription)>,
         now: Now,
     ) -> usize {
-        let has_warnings = self.shared.extensions.v2x.is_on();
-        let warnings =
-            if has_warnings { self.send_warnings(no, tag, &subscriptions, None, now) } else { 0 };
+        let mut records =
+            vec![
+                Vec::new();
+                if self.shared.extensions.v2x.is_on() { subscriptions.len() } else { 0 }
+            ];
+        if !records.is_empty() {
+            let mut search = Search::new(&self.shared, no, Occasion::Subscribed, now.wall);
+            let mut by_qos = Vec::from_iter(subscriptions.iter().zip(&mut records));
+            by_qos.sort_by_key(|((_, it), _)| std::cmp::Reverse(it.qos));
+            by_qos
+                .into_iter()
+                .for_each(|((filter, _), records)| *records = search.due(filter, true));
+        }
+        let mut records = records.into_iter();
+        let asked = subscriptions.into_iter().map(|(filter, subscription)| {
+            let records = records.next().unwrap_or_default();
+            ((filter, tag), Asked { subscription, after: None, wants_retained: true, records })
+        });
+        self.begin_replays(no, asked, now)
+    }
+
+    /// Owes existing subscriptions warnings and sites, in the same way.
+    pub(super) fn replay_records(
+        &mut self,
+        no: SessionNo,
+        due: Vec<((TopicFilter, StreamTag), Subscription, Vec<Id>)>,
+        now: Now,
+    ) -> usize {
+        let asked = due.into_iter().map(|(of, subscription, records)| {
+            (of, Asked { subscription, after: None, wants_retained: false, records })
+        });
+        self.begin_replays(no, asked, now)
+    }
+
+    fn begin_replays(
+        &mut self,
+        no: SessionNo,
+        all: impl Iterator<Item = ((TopicFilter, StreamTag), Asked)>,
+        now: Now,
+    ) -> usize {
         let (replays, is_live) = (&self.replays, self.turn.is_live);
         let mut share = Share::of(match is_live {
             // It gets no more by asking again.
@@ -166,18 +208,22 @@ impl Shard {
             false if replays.sessions.is_empty() => REPLAYED_AT_ONCE_MAX,
             true | false => REPLAYED_BESIDE_OTHERS,
         });
-        for (filter, subscription) in subscriptions {
-            let of = (filter, tag);
-            // Asked for again it begins anew.
-            if let Some(asking) = self.replays.sessions.get_mut(&no) {
-                asking.filters.remove(&of);
+        for (of, mut asked) in all {
+            if let Some(earlier) =
+                self.replays.sessions.get_mut(&no).and_then(|it| it.filters.remove(&of))
+            {
+                // Retained messages that are asked for again begin anew.
+                if !asked.wants_retained {
+                    (asked.after, asked.wants_retained) = (earlier.after, earlier.wants_retained);
+                }
+                asked.records = self.shared.warnings().joined(earlier.records, &asked.records);
             }
-            self.replay_filter(no, of, Asked { subscription, after: None }, &mut share, now);
+            self.replay_filter(no, of, asked, &mut share, now);
         }
         self.turn.replayed(share.owed);
         self.forget_unsubscribed(no);
         self.replay_later(no, now);
-        share.owed + warnings
+        share.owed
     }
 
     /// Sends to those that have room, once a turn.
@@ -249,19 +295,31 @@ impl Shard {
         &mut self,
         no: SessionNo,
         of: (TopicFilter, StreamTag),
-        asked: Asked,
+        mut asked: Asked,
         share: &mut Share,
         now: Now,
     ) -> bool {
-        let Asked { subscription, after } = asked;
+        let subscription = asked.subscription;
         let room = self.replay_room(no, subscription.qos).saturating_sub(share.waits);
         let limit = room.min(share.left);
         if limit == 0 {
-            self.ask_later(no, of, Asked { subscription, after });
+            self.ask_later(no, of, asked);
             return false;
         }
-        let page = self.retained_page((no, &of.0), after.as_deref(), limit, now);
-        let Page { messages, more, steps } = page;
+        let records = asked.records.split_off(asked.records.len().saturating_sub(limit));
+        let mut page = Page::default();
+        if asked.wants_retained && records.len() < limit {
+            page =
+                self.retained_page((no, &of.0), asked.after.as_deref(), limit - records.len(), now);
+            (asked.wants_retained, asked.after) = (page.more.is_some(), page.more.take());
+        }
+        let Page { mut messages, steps, .. } = page;
+        if !records.is_empty() {
+            let is_durable = self.sessions.get(&no).is_some_and(|it| it.is_durable());
+            let to = (no, is_durable && subscription.qos != QoS::AtMostOnce);
+            let message = |id| self.shared.warnings().replay(id, &of.0, to, now.wall);
+            messages.splice(..0, records.into_iter().rev().filter_map(message));
+        }
         let owed = messages.len();
         // To find little, or nothing, may have taken longer than to send much.
         share.left = share.left.saturating_sub(owed.max(steps / STEPS));
@@ -272,8 +330,8 @@ impl Shard {
         if self.turn.is_waiting() {
             share.waits += owed;
         }
-        if more.is_some() {
-            self.ask_later(no, of, Asked { subscription, after: more });
+        if asked.wants_retained || !asked.records.is_empty() {
+            self.ask_later(no, of, asked);
         }
         true
     }
@@ -353,7 +411,7 @@ impl Shard {
     }
 
     /// Owes a session retained messages.
-    pub(super) fn send_retained(
+    fn send_retained(
         &mut self,
         no: SessionNo,
         tag: StreamTag,
@@ -417,7 +475,9 @@ impl Shard {
     /// subscription, so it is sent as a publication, and may have been sent already.
     pub(in crate::shard) fn send_replayed(&mut self, delivery: Delivery, now: Now) {
         let kept = self.shared.retained.get(delivery.message.topic.as_str());
-        let newer = kept.filter(|kept| kept.stamp > delivery.message.stamp);
+        // A warning or a site is no retained message.
+        let newer =
+            kept.filter(|kept| delivery.message.retain && kept.stamp > delivery.message.stamp);
         // This client's own publications wait behind its SUBACK, and so keep their order.
         let is_own = |newer: &RetainedValue| {
             let session = self.sessions.get(&delivery.session)?;
@@ -461,7 +521,9 @@ impl Shard {
             }
             let Some(delivery) = waiting.pop_front() else { break };
             let kept = self.shared.retained.get(delivery.message.topic.as_str());
-            if let Some(message) = kept.and_then(|value| value.message) {
+            if !delivery.message.retain {
+                self.send_now(&delivery, now);
+            } else if let Some(message) = kept.and_then(|value| value.message) {
                 self.send_now(&Delivery { message, ..delivery }, now);
             }
         }

@@ -22,18 +22,22 @@ pub async fn get(address: SocketAddr, path: &str, within: Duration) -> Result<Ve
     .await
 }
 
-/// Sends JSON with PUT.
-pub(crate) async fn put(
+/// Sends JSON: with POST to a list, and else with PUT.
+pub(crate) async fn send(
     address: SocketAddr,
     path: &str,
     body: serde_json::Value,
     within: Duration,
 ) -> Result<(), String> {
     let (agent, url) = (web::agent(&[], within, 0), format!("http://{address}{path}"));
+    let is_list = path.matches('/').count() == "/api/v1/".matches('/').count();
     web::blocking(move || {
-        web::body(agent.put(&url).send_json(body), ANSWER_BYTES_MAX)
-            .map(drop)
-            .map_err(|it| format!("{url}: {it}"))
+        web::body(
+            if is_list { agent.post(&url) } else { agent.put(&url) }.send_json(body),
+            ANSWER_BYTES_MAX,
+        )
+        .map(drop)
+        .map_err(|it| format!("{url}: {it}"))
     })
     .await
 }

@@ -1,0 +1,174 @@
+//! Keeps the subscribers of this node at the current version of a [record](crate::warnings).
+//!
+//! | a message that is | goes to |
+//! |---|---|
+//! | current | its subscribers, except those to whom this node has announced it already |
+//! | outdated | subscribers without `$near`, who then get the current version again |
+//! | not its owner's | nobody |
+//!
+//! A version that is new here is *announced* to the subscribers in its area that no message has
+//! brought it to, and to those that were sent an earlier version.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use verge_model::scope::RADIUS_M_MAX;
+use verge_model::{Circle, LatLon, Now};
+use verge_mqtt_proto::message::Message;
+use verge_storage::Batch;
+
+use super::retained::PLAIN;
+use super::{Plan, Planner};
+use crate::debts::delete_delivery;
+use crate::router::narrow::Whence;
+use crate::router::{Audience, Origin};
+use crate::shard::api::{Delivery, SessionNo};
+use crate::warnings::holders::{Mark, name_of};
+use crate::warnings::record::{Subject, cover};
+use crate::warnings::{Change, Standing};
+
+/// Who is sent the current version, unless its mark has it.
+#[derive(Clone, Copy)]
+enum Due<'a> {
+    Within(Circle),
+    Holders,
+    These(&'a BTreeSet<SessionNo>),
+}
+
+impl Planner {
+    /// Corrects the plan of a message by its record.
+    pub(crate) fn reconcile(
+        &mut self,
+        change: &Change,
+        message: &Message,
+        now: Now,
+        batch: &mut Batch,
+        plan: &mut Plan,
+    ) {
+        let (shared, Change { id, after, standing, .. }) = (&*self.shared, change);
+        let is_warning = after.key.subject == Subject::Warning;
+        let follows = |it: &Delivery| shared.places.of_follower(it.session).is_some();
+        let mut holders = shared.warnings().holders.lock();
+        plan.deliveries.retain(|(_, it)| {
+            let stays = match standing {
+                Standing::Foreign => false,
+                _ if it.share.is_some() => true,
+                Standing::Unproven => false,
+                Standing::Outdated => !follows(it),
+                Standing::Current | Standing::Ahead(_) => holders
+                    .get(it.session, *id)
+                    .is_none_or(|mark| mark.announced != Some(name_of(message.id))),
+            };
+            if !stays {
+                delete_delivery(it, batch);
+            }
+            stays
+        });
+        let tag = match standing {
+            Standing::Current => Some(after.current.tag()),
+            Standing::Ahead(rank) => Some(rank.tag()),
+            Standing::Outdated | Standing::Foreign | Standing::Unproven => None,
+        };
+        let mut behind = BTreeSet::new();
+        for (_, it) in plan
+            .deliveries
+            .iter()
+            .filter(|(_, it)| it.share.is_none() && (is_warning || follows(it)))
+        {
+            holders.note(
+                it.session,
+                Mark { id: *id, tag, is_queued: it.stored.is_stored(), announced: None },
+            );
+            behind.extend(tag.is_none().then_some(it.session));
+        }
+        drop(holders);
+        if !behind.is_empty() {
+            self.send_current(change, Due::These(&behind), now, batch, plan);
+        }
+        self.announce(change, now, batch, plan);
+    }
+
+    /// Announces the current version, if it is new.
+    pub(crate) fn announce(
+        &mut self,
+        change: &Change,
+        now: Now,
+        batch: &mut Batch,
+        plan: &mut Plan,
+    ) {
+        let Change { before, after, .. } = change;
+        if !change.is_news() || after.until <= now.wall {
+            return;
+        }
+        let is_in_force = after.is_in_force(now.wall);
+        let earlier =
+            before.as_ref().filter(|it| it.is_in_force(now.wall)).and_then(|it| it.current.area);
+        let area = if is_in_force { cover(after.current.area, earlier) } else { after.covered };
+        if let Some(area) = area.filter(|it| self.shared.places.serves(self.shared.node, *it)) {
+            self.send_current(change, Due::Within(area), now, batch, plan);
+        }
+        if !is_in_force || after.key.subject == Subject::Warning {
+            self.send_current(change, Due::Holders, now, batch, plan);
+        }
+    }
+
+    fn send_current(
+        &mut self,
+        change: &Change,
+        due: Due<'_>,
+        now: Now,
+        batch: &mut Batch,
+        plan: &mut Plan,
+    ) {
+        let (shared, id, record) = (Arc::clone(&self.shared), change.id, &change.after);
+        let (places, tag, first) =
+            (&shared.places, Some(record.current.tag()), &record.current.message);
+        let everywhere = Circle::around(LatLon { lat: 0.0, lon: 0.0 }.into(), RADIUS_M_MAX);
+        let (area, audience, in_region) = match due {
+            Due::Within(area) => (area, Audience::WithRetained, places.in_region(first.id.node)),
+            Due::Holders | Due::These(_) => (everywhere, Audience::All, true),
+        };
+        let (in_region, area) = (|| in_region, || Some(area));
+        let whence = Whence::of_area(&in_region, &area, places);
+        for topic in record.topics() {
+            self.matches.audience = audience;
+            shared.router.matches_from(
+                topic,
+                Origin::Forwarded(&PLAIN),
+                &first.publisher,
+                &whence,
+                &mut self.matches,
+            );
+            self.matches.audience = Audience::All;
+            let mut holders = shared.warnings().holders.lock();
+            self.matches.locals.retain(|it| {
+                let mark = holders.get(it.session, id);
+                mark.is_none_or(|it| it.tag != tag)
+                    && match due {
+                        Due::Within(_) => {
+                            record.key.subject == Subject::Warning
+                                || places.of_follower(it.session).is_some()
+                        }
+                        Due::Holders => mark.is_some(),
+                        Due::These(sessions) => sessions.contains(&it.session),
+                    }
+            });
+            let Some(message) =
+                self.matches.locals.first().and_then(|_| record.message(topic, now.wall))
+            else {
+                continue;
+            };
+            // A session that moves takes each id once.
+            let (message, planned) =
+                (Arc::new(Message { id: shared.next_will_id(), ..message }), plan.deliveries.len());
+            self.deliver(self.matches.locals.iter(), &message, now, batch, plan);
+            for (_, it) in &plan.deliveries[planned..] {
+                let announced = Some(name_of(first.id));
+                holders.note(
+                    it.session,
+                    Mark { id, tag, is_queued: it.stored.is_stored(), announced },
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! Makes a version of a publication, and merges it if its publisher may.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use verge_model::{Circle, ClientId, Point, Reach, UnixMillis};
+use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::message::Message;
+use verge_storage::Batch;
+use verge_v2x::{Decoded, Kind, Signer};
+
+use super::record::{
+    Account, Authority, Claim, Id, Key, Namespace, Rank, Record, Subject, TOPICS_MAX, Version,
+    cover,
+};
+use super::table::DAY;
+use super::{Change, Event, Standing, Warnings};
+use crate::record::message_to_record;
+use crate::shared::NodeShared;
+
+/// An end is active for at least this long, so that it counts against its publisher's quota.
+const END_MIN: Duration = Duration::from_secs(60);
+
+/// The shortest time for which a withdrawn warning cannot be raised again: a DENM's default validity.
+const WITHDRAWN_MIN: Duration = Duration::from_secs(600);
+
+/// The longest validity of a site.
+pub(super) const YEAR: Duration = Duration::from_secs(366 * 86_400);
+
+/// What a publisher may do beyond others.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Privilege {
+    #[default]
+    None,
+    /// It has one of `warnings.roles`.
+    Role,
+    /// It is the admin API, whose ends are withdrawals.
+    Api,
+}
+
+/// Who answers for a message. For that of a rule, it is the publisher of the rule's input.
+#[derive(Debug, Clone)]
+pub(crate) struct Publisher {
+    pub(crate) author: ClientId,
+    pub(crate) signer: Option<Signer>,
+    pub(crate) privilege: Privilege,
+}
+
+impl Publisher {
+    pub(crate) fn of(message: &Message) -> Self {
+        Self { author: Arc::clone(&message.publisher), signer: None, privilege: Privilege::None }
+    }
+
+    fn authority(&self, known: Option<&Record>, is_end: bool, now: UnixMillis) -> Authority {
+        let own = self.signer.map_or(Authority::Anyone, Authority::Signer);
+        // A gateway with the role leaves a station its own warning.
+        let relays =
+            self.signer.is_some() && !is_end && !known.is_some_and(|it| it.excludes(own, now));
+        if self.privilege == Privilege::None || relays { own } else { Authority::Operator }
+    }
+}
+
+/// Why a V2X message is not published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("warnings.per_principal_max or warnings.stored_max is reached")]
+    Quota,
+    #[error("the warning belongs to another signer or to the operator")]
+    NotOwner,
+    #[error("the topic requires a signature")]
+    Unsigned,
+}
+
+/// What a payload says of a record.
+#[derive(Debug)]
+pub(crate) struct Draft {
+    pub(super) id: Id,
+    pub(crate) key: Key,
+    pub(super) rank: Rank,
+    content: u64,
+    pub(crate) area: Option<Circle>,
+    /// That area, with those of the versions that it replaces.
+    pub(crate) concerned: Option<Circle>,
+    pub(super) valid_until: Option<UnixMillis>,
+    intersections: Vec<(u64, Point)>,
+}
+
+impl Subject {
+    pub(crate) fn of(kind: Kind) -> Option<Self> {
+        match kind {
+            Kind::Denm => Some(Self::Warning),
+            Kind::Ivim => Some(Self::Sign),
+            Kind::Mapem => Some(Self::Map),
+            Kind::Spatem => Some(Self::Signal),
+            Kind::Cam | Kind::Cpm => None,
+        }
+    }
+
+    /// How long a site is valid if its message does not say.
+    pub(super) fn lifetime(self) -> Duration {
+        if self == Self::Signal { Duration::from_secs(10) } else { DAY }
+    }
+}
+
+impl Draft {
+    /// When a DENM is no longer worth delivering. One that ends a warning always is.
+    pub(crate) fn expiry(&self, now: UnixMillis) -> Option<UnixMillis> {
+        self.valid_until.filter(|until| !self.rank.is_end && now < *until)
+    }
+
+    pub(super) fn version(
+        &self,
+        message: &Message,
+        author: &str,
+        reach: Reach,
+        now: UnixMillis,
+    ) -> Version {
+        let usual = now + self.key.subject.lifetime();
+        Version {
+            authority: Authority::Anyone,
+            claim: None,
+            rank: self.rank,
+            content: self.content,
+            area: self.area,
+            reach,
+            valid_until: self.valid_until.or(message.expires_at).unwrap_or(usual).min(now + YEAR),
+            account: Account::of(author),
+            intersections: self.intersections.clone(),
+            message: message_to_record(message),
+        }
+    }
+}
+
+impl Warnings {
+    /// `None` for a message that names nothing to be stored.
+    pub(crate) fn draft(
+        &self,
+        namespace: Namespace,
+        decoded: &Decoded,
+        relevance_default_m: u32,
+        now: UnixMillis,
+    ) -> Option<Draft> {
+        let (table, mut area) = (self.table.read(), decoded.extent());
+        let (key, rank, valid_until) = if let Some(it) = decoded.summary.warning {
+            area = area.map(|area| area.widened(it.relevance_m.unwrap_or(relevance_default_m)));
+            let time = decoded.stated_time.unwrap_or(it.detection_time);
+            (
+                Key::of_action(namespace, it.originating_station_id, it.sequence_number),
+                Rank { time, is_end: it.termination.is_some(), renewed: 0 },
+                Some(it.detection_time.min(now.0) + u64::from(it.validity_secs) * 1_000),
+            )
+        } else {
+            let (site, subject) = (decoded.site.as_ref()?, Subject::of(decoded.summary.kind)?);
+            if subject == Subject::Signal {
+                let mapped =
+                    site.intersections.iter().map(|(it, _)| table.intersection(&namespace, *it));
+                area = mapped.map(|at| Some(Circle::around(at?, 0))).fold(None, cover);
+            }
+            let rank = Rank { time: site.stamp.unwrap_or(0), is_end: site.is_end, renewed: now.0 };
+            (Key { namespace, subject, number: site.id }, rank, site.valid_to)
+        };
+        let (id, site) = (key.id(), decoded.site.as_ref());
+        let known = table.record(id).filter(|it| now < it.until);
+        let area = area.or(known.as_ref().and_then(|it| it.current.area));
+        let replaced = known.filter(|it| it.current.rank < rank);
+        let earlier =
+            replaced.and_then(|it| if rank.is_end { it.covered } else { it.current.area });
+        let mapped =
+            site.iter().flat_map(|it| &it.intersections).filter_map(|(it, at)| Some((*it, (*at)?)));
+        Some(Draft {
+            id,
+            key,
+            rank,
+            content: site.map_or(0, |it| it.content),
+            area,
+            concerned: cover(area, earlier),
+            valid_until: valid_until.map(UnixMillis),
+            intersections: mapped.collect(),
+        })
+    }
+
+    /// Merges a publication at this node. `None` if it is only delivered.
+    pub(crate) fn accept(
+        &self,
+        (draft, message, reach): (&Draft, &Message, Reach),
+        publisher: &Publisher,
+        shared: &NodeShared,
+        now: UnixMillis,
+        batch: &mut Batch,
+    ) -> Result<Option<Change>, Refusal> {
+        let (id, is_warning, is_end) =
+            (draft.id, draft.key.subject == Subject::Warning, draft.rank.is_end);
+        let mut table = self.table.write();
+        let before = table.record(id);
+        let (known, mut version) =
+            (before.as_deref(), draft.version(message, &publisher.author, reach, now));
+        if is_warning {
+            version.authority = publisher.authority(known, is_end, now);
+            if known.is_some_and(|it| it.excludes(version.authority, now)) {
+                self.note(Event::NotOwner);
+                return Err(Refusal::NotOwner);
+            }
+            version.claim = claim(&version, publisher.privilege, known, now);
+        } else if let Some(known) = known {
+            version.rank = rank_of_site(&version, &known.current, now);
+        }
+        if version.area.is_none() && !is_end {
+            return Ok(None);
+        }
+
+        let is_same = |it: &&Version| (it.authority, it.rank) == (version.authority, version.rank);
+        let repeated = known.and_then(|it| it.versions().find(is_same));
+        let in_force = known.filter(|it| it.is_in_force(now)).map(|it| &it.current);
+        let limits = match publisher.privilege {
+            Privilege::None => (self.settings.per_principal_max, self.settings.stored_max),
+            Privilege::Role | Privilege::Api => (usize::MAX, self.replicated_max()),
+        };
+        if repeated.is_none() && !table.usage.admits(&version, in_force, limits) {
+            self.note(Event::OverQuota);
+            return if is_warning { Err(Refusal::Quota) } else { Ok(None) };
+        }
+        // A rule may copy a message to another topic, whose subscribers want it stored too.
+        let is_copy = |(known, first): (&Record, &Version)| {
+            let is_new = known.topics().all(|it| *it != version.message.topic);
+            let has_room = known.topics().count() < TOPICS_MAX && known.current.rank == first.rank;
+            is_new && has_room && first.message.payload == message.payload
+        };
+        let is_merged = known.zip(repeated).is_none_or(is_copy);
+        let (rank, valid_until) = (version.rank, version.valid_until);
+        let mut delta = Record::new(draft.key.clone(), version);
+        delta.covered = draft.concerned.or(delta.covered);
+        if is_end {
+            delta.until = delta.until.max(now + END_MIN).max(known.map_or(now, |it| it.until));
+        }
+        let after = match before.clone().filter(|_| !is_merged) {
+            Some(known) => known,
+            None => table.merge(id, delta.clone(), batch),
+        };
+        let is_changed = before.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &after));
+        if !is_changed && is_warning && message.qos != QoS::AtMostOnce {
+            // The first one may have been refused after all, for its batch.
+            table.write(id, batch);
+        }
+        let was_served = known
+            .and_then(|it| it.current.area)
+            .is_some_and(|it| shared.places.serves(shared.node, it));
+        if is_changed && is_warning && !is_end && !was_served {
+            table.hint(id);
+        }
+        let standing = Standing::of(rank, Some(valid_until), &after, now);
+        let change = Change { id, before, after, standing, delta: is_changed.then_some(delta) };
+        if is_warning {
+            self.count(&change, now);
+        }
+        Ok(Some(change))
+    }
+
+    fn count(&self, change: &Change, now: UnixMillis) {
+        if change.standing == Standing::Outdated {
+            self.note(Event::Outdated);
+        } else if change.after.current.rank.is_end {
+            change.is_news().then(|| self.note(Event::Cancelled));
+        } else if !change.after.is_in_force(now) {
+            self.note(Event::Expired);
+        } else if change.is_news() {
+            self.note(Event::Stored);
+        }
+    }
+}
+
+/// A signer or an operator owns what it raises. A withdrawal precedes every other claim.
+fn claim(
+    version: &Version,
+    privilege: Privilege,
+    known: Option<&Record>,
+    now: UnixMillis,
+) -> Option<Claim> {
+    if version.rank.is_end {
+        let until = known.map_or(now, |it| it.until).max(now + WITHDRAWN_MIN);
+        return (privilege == Privilege::Api).then_some(Claim { since: UnixMillis(0), until });
+    }
+    (version.authority != Authority::Anyone)
+        .then_some(Claim { since: now, until: version.valid_until })
+}
+
+/// A repetition has the rank of the stored version, until half of that one's time has passed.
+fn rank_of_site(version: &Version, stored: &Version, now: UnixMillis) -> Rank {
+    let is_fresh = version.valid_until.since(now) <= stored.valid_until.since(now) * 2;
+    if version.content == stored.content
+        && version.message.retain == stored.message.retain
+        && is_fresh
+    {
+        return stored.rank;
+    }
+    let time = match version.rank.time {
+        0 => stored.rank.time + u64::from(stored.rank.is_end),
+        stated => stated,
+    };
+    Rank { time, renewed: version.rank.renewed.max(stored.rank.renewed + 1), ..version.rank }
+}

@@ -1,0 +1,279 @@
+//! Warnings, and the sites that MAPEMs, SPATEMs and IVIMs describe: a replicated map of [records](record).
+//!
+//! The accepting node attaches each new version to its message, and forwards that to the nodes of
+//! its area, or for an end to all. [`repair`] brings a node whatever it has missed. Whenever the
+//! current version changes, the planner sends it to the subscribers that lack it.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `record` | the CRDT |
+//! | `table`, `index`, `quota` | records by place, expiry, change and principal, and their rows |
+//! | `settings`, `accept` | which publications change a record |
+//! | `repair` | the exchange between two nodes |
+//! | `replay`, `holders` | what a session is due, and what it has had |
+//! | `restore`, `legacy` | stored rows, and the retained messages of commit `8e8271c` |
+//! | `view` | warnings for the admin API |
+
+pub(crate) mod accept;
+pub(crate) mod holders;
+mod index;
+pub(crate) mod legacy;
+mod quota;
+pub(crate) mod record;
+pub(crate) mod repair;
+pub(crate) mod replay;
+pub(crate) mod restore;
+mod settings;
+mod table;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+use verge_model::{NodeKey, Now, Reach, UnixMillis};
+use verge_storage::Batch;
+
+use self::accept::{Draft, YEAR};
+use self::holders::Holders;
+use self::record::{Authority, Id, Rank, Record, Subject};
+pub use self::settings::Settings;
+use self::table::Table;
+pub use self::view::WarningView;
+use crate::shared::NodeShared;
+
+/// Most records that expire in one turn of the hub.
+const EXPIRED_AT_ONCE: usize = 2_048;
+
+/// The records of a node, shared by its threads.
+#[derive(Debug, Default)]
+pub struct Warnings {
+    pub(crate) settings: Settings,
+    table: RwLock<Table>,
+    pub(crate) holders: Mutex<Holders>,
+    counts: [AtomicU64; Event::NAMES.len()],
+}
+
+/// What is counted.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Event {
+    Stored,
+    Cancelled,
+    Expired,
+    Replayed,
+    Outdated,
+    OverQuota,
+    NotOwner,
+    OtherTopic,
+    Repaired,
+    NoRoom,
+}
+
+impl Event {
+    const NAMES: [&str; 10] = [
+        "stored",
+        "cancelled",
+        "expired",
+        "replayed",
+        "outdated",
+        "over_quota",
+        "not_owner",
+        "other_topic",
+        "repaired",
+        "no_room",
+    ];
+}
+
+/// How a message relates to the record of its warning.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// It is the current version, or a repetition of it.
+    Current,
+    /// A later version is known.
+    Outdated,
+    /// Its publisher may not change the warning.
+    Foreign,
+    /// It is later than an owned warning, and does not say whose it is. If it counts, its record follows.
+    Unproven,
+    /// It is later than a warning that anybody may change.
+    Ahead(Rank),
+}
+
+impl Standing {
+    fn of(rank: Rank, valid_until: Option<UnixMillis>, record: &Record, now: UnixMillis) -> Self {
+        match rank.cmp(&record.current.rank) {
+            // A recording that is played again can mislead nobody.
+            _ if valid_until.max(Some(record.until)) <= Some(now) => Self::Current,
+            std::cmp::Ordering::Less => Self::Outdated,
+            std::cmp::Ordering::Equal => Self::Current,
+            std::cmp::Ordering::Greater => Self::Foreign,
+        }
+    }
+}
+
+/// A record before and after a message, or a record of another node.
+#[derive(Debug)]
+pub(crate) struct Change {
+    pub(crate) id: Id,
+    pub(crate) before: Option<Arc<Record>>,
+    pub(crate) after: Arc<Record>,
+    pub(crate) standing: Standing,
+    /// What other nodes need, if this node has accepted the message.
+    pub(crate) delta: Option<Record>,
+}
+
+impl Change {
+    /// Whether subscribers have another version to learn.
+    pub(crate) fn is_news(&self) -> bool {
+        self.before.as_ref().is_none_or(|it| it.current.tag() != self.after.current.tag())
+    }
+}
+
+impl Warnings {
+    pub(crate) fn new(settings: Settings) -> Self {
+        Self { settings, ..Self::default() }
+    }
+
+    /// The counts by their names in metrics.
+    pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        Event::NAMES.into_iter().zip(self.counts.iter().map(|it| it.load(Ordering::Relaxed)))
+    }
+
+    /// What counts against `warnings.stored_max`.
+    #[must_use]
+    pub fn units(&self) -> usize {
+        self.table.read().usage.total
+    }
+
+    /// Whether that limit is reached.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.units() >= self.settings.stored_max
+    }
+
+    pub(crate) fn count_of(&self, event: Event) -> u64 {
+        self.counts[event as usize].load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note(&self, event: Event) {
+        self.counts[event as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Other nodes have acknowledged their records, so those get more room.
+    fn replicated_max(&self) -> usize {
+        self.settings.stored_max.saturating_mul(2)
+    }
+
+    /// Merges the record of another node. `None` if there is no room.
+    pub(crate) fn learn(
+        &self,
+        record: Record,
+        now: UnixMillis,
+        batch: &mut Batch,
+    ) -> Option<Change> {
+        let (id, rank, valid_until) =
+            (record.key.id(), record.current.rank, record.current.valid_until);
+        let mut table = self.table.write();
+        let (before, rows) = (table.record(id), batch.len());
+        if before.is_none() && table.usage.total >= self.replicated_max() {
+            tracing::warn!(
+                "twice warnings.stored_max is reached; a warning of another node is not stored"
+            );
+            self.note(Event::NoRoom);
+            return None;
+        }
+        let after = table.merge(id, record, batch);
+        if batch.len() == rows {
+            // It may come again because its batch has failed.
+            table.write(id, batch);
+        }
+        let standing = Standing::of(rank, Some(valid_until), &after, now);
+        Some(Change { id, before, after, standing, delta: None })
+    }
+
+    /// Compares a DENM that another node has forwarded without a record.
+    pub(crate) fn compare(
+        &self,
+        draft: &Draft,
+        shared: &NodeShared,
+        now: UnixMillis,
+    ) -> Option<Change> {
+        let record = self.table.read().record(draft.id)?;
+        let standing = match Standing::of(draft.rank, draft.valid_until, &record, now) {
+            Standing::Foreign
+                if record.excludes(Authority::Anyone, now)
+                    && record.concerns(shared.node, shared) =>
+            {
+                Standing::Unproven
+            }
+            Standing::Foreign => Standing::Ahead(draft.rank),
+            other @ (Standing::Current
+            | Standing::Outdated
+            | Standing::Unproven
+            | Standing::Ahead(_)) => other,
+        };
+        Some(Change {
+            id: draft.id,
+            before: Some(Arc::clone(&record)),
+            after: record,
+            standing,
+            delta: None,
+        })
+    }
+
+    /// Retires what has expired. A step of the clock expires nothing, and a site lasts while it is retained.
+    pub(crate) fn expire(&self, shared: &NodeShared, now: Now, batch: &mut Batch) {
+        shared.own_clock.observe(now);
+        let renewed = |record: &Record| {
+            if now.wall < shared.own_clock.adjust(record.until) {
+                return Some(record.clone().retimed(|it| shared.own_clock.adjust(it)));
+            }
+            let message = &record.current.message;
+            (message.expires_at.is_none()
+                && record.key.subject != Subject::Sign
+                && record.is_retained(shared) == Some(true))
+            .then(|| record.clone().retimed(|_| now.wall + record.key.subject.lifetime()))
+        };
+        self.table.write().expire(now.wall, EXPIRED_AT_ONCE, renewed, batch);
+    }
+}
+
+impl Record {
+    /// Whether a node's vehicles can have been in its area.
+    pub(crate) fn concerns(&self, node: NodeKey, shared: &NodeShared) -> bool {
+        self.covered.is_some_and(|area| shared.places.serves(node, area))
+    }
+
+    /// Whether the scope of its topic includes another node.
+    pub(crate) fn may_reach(&self, node: NodeKey, shared: &NodeShared) -> bool {
+        match self.current.reach {
+            Reach::Mesh => true,
+            Reach::Region => shared.places.in_region(node),
+            Reach::Node => false,
+            Reach::Radius(metres) => (self.current.area.zip(shared.places.position_of(node)))
+                .is_some_and(|(area, at)| {
+                    verge_model::Circle::around(area.centre(), metres).holds(at)
+                }),
+        }
+    }
+
+    /// With the times of a peer by this node's clock.
+    pub(crate) fn translated(self, peer: NodeKey, shared: &NodeShared, now: Now) -> Self {
+        self.retimed(|time| {
+            let mut here = Some(time);
+            shared.peer_clocks.translate(&mut here, peer, now);
+            // A peer that has started in 1970 has stored times from when its clock was right.
+            here.filter(|it| *it < now.wall + 2 * YEAR).unwrap_or(time)
+        })
+    }
+
+    /// For a site that was published with RETAIN: true while it is the topic's retained message, and
+    /// false once that is removed.
+    fn is_retained(&self, shared: &NodeShared) -> Option<bool> {
+        let message = Some(&self.current.message).filter(|it| it.retain)?;
+        let kept = shared.retained.get(&message.topic).filter(|it| it.stamp >= message.stamp)?;
+        kept.message.map_or(Some(false), |it| (it.payload == message.payload).then_some(true))
+    }
+}

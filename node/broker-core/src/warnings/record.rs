@@ -1,0 +1,270 @@
+//! The replicated value of one warning, intersection or road sign.
+//!
+//! A record has one last-writer-wins register for each [`Authority`], ordered by [`Rank`]. Which of
+//! them is current follows from their contents alone, so nodes agree in whatever order they merge.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use verge_model::{Circle, Point, Reach, UnixMillis};
+use verge_storage::record::MessageRecord;
+use verge_v2x::Signer;
+
+/// Most authorities of one record.
+const VERSIONS_MAX: usize = 8;
+
+/// Most topics that a record remembers.
+pub(super) const TOPICS_MAX: usize = 4;
+
+/// The hash of a [`Key`].
+pub(crate) type Id = u64;
+
+/// Tells apart the versions of a record that differ for a vehicle.
+pub(crate) type Tag = u32;
+
+/// What a record is about, in the order in which a vehicle is sent them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Subject {
+    /// A DENM.
+    Warning,
+    /// An IVIM.
+    Sign,
+    /// A MAPEM.
+    Map,
+    /// A SPATEM. It changes too often to be written or repaired.
+    Signal,
+}
+
+/// Within which an action id is unique.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Namespace {
+    /// The realm that the publisher's authentication names. A mountpoint is part of `prefix`.
+    pub(crate) realm: Option<Box<str>>,
+    /// The first levels of the topic.
+    pub(crate) prefix: Box<str>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Key {
+    pub(crate) namespace: Namespace,
+    pub(crate) subject: Subject,
+    /// An action id, or the id of a site.
+    pub(crate) number: u64,
+}
+
+impl Key {
+    pub(crate) fn of_action(namespace: Namespace, station: u32, sequence: u16) -> Self {
+        Self {
+            namespace,
+            subject: Subject::Warning,
+            number: u64::from(station) << 16 | u64::from(sequence),
+        }
+    }
+
+    pub(crate) fn action(&self) -> (u32, u16) {
+        ((self.number >> 16) as u32, self.number as u16)
+    }
+
+    pub(crate) fn id(&self) -> Id {
+        hash(self)
+    }
+}
+
+/// On whose word a version rests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Authority {
+    /// The admin API, or a client with one of `warnings.roles`.
+    Operator,
+    Signer(Signer),
+    Anyone,
+}
+
+/// Orders versions. At equal times the end wins.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Rank {
+    /// The reference time of a DENM, or the time stamp of an IVIM.
+    pub(crate) time: u64,
+    pub(crate) is_end: bool,
+    /// For a site: when a node accepted it.
+    pub(crate) renewed: u64,
+}
+
+impl Rank {
+    /// That of a DENM of this rank.
+    pub(crate) fn tag(self) -> Tag {
+        (self.time << 1) as Tag | Tag::from(self.is_end)
+    }
+}
+
+/// An authority's ownership of a warning. The earliest claim holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    pub(crate) since: UnixMillis,
+    pub(crate) until: UnixMillis,
+}
+
+/// Whose quota a version counts against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Account {
+    pub(crate) hash: u64,
+    pub(crate) is_anonymous: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Version {
+    pub(crate) authority: Authority,
+    pub(crate) claim: Option<Claim>,
+    pub(crate) rank: Rank,
+    /// The hash of a site's message.
+    pub(crate) content: u64,
+    /// An end need not have one.
+    pub(crate) area: Option<Circle>,
+    pub(crate) reach: Reach,
+    /// By this node's clock.
+    pub(crate) valid_until: UnixMillis,
+    pub(crate) account: Account,
+    /// Those of a MAPEM, which give a SPATEM its position.
+    pub(crate) intersections: Vec<(u64, Point)>,
+    pub(crate) message: MessageRecord,
+}
+
+impl Version {
+    pub(crate) fn tag(&self) -> Tag {
+        self.rank.tag().wrapping_add(self.content as Tag)
+    }
+
+    /// Of two versions of one rank, the first that was accepted stays.
+    fn precedence(&self) -> impl Ord + use<> {
+        (self.rank, Reverse((self.message.stamp, self.message.id)))
+    }
+
+    fn merge(&mut self, other: Self) {
+        let both = self.claim.into_iter().chain(other.claim);
+        let claim =
+            both.reduce(|a, b| Claim { since: a.since.min(b.since), until: a.until.max(b.until) });
+        if self.precedence() < other.precedence() {
+            *self = other;
+        }
+        self.claim = claim;
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) key: Key,
+    pub(crate) current: Version,
+    /// The latest versions of other authorities.
+    others: Vec<Version>,
+    /// Where a vehicle may have got any version.
+    pub(crate) covered: Option<Circle>,
+    /// Until when it may still hold one, by this node's clock.
+    pub(crate) until: UnixMillis,
+    /// Under which topics, each with the version that was last published there.
+    pub(super) topics: Vec<(Arc<str>, Tag)>,
+}
+
+impl Record {
+    pub(crate) fn new(key: Key, version: Version) -> Self {
+        let topics = vec![(Arc::clone(&version.message.topic), version.tag())];
+        let (covered, until) = (version.area, version.valid_until);
+        Self { key, current: version, others: Vec::new(), covered, until, topics }
+    }
+
+    pub(crate) fn versions(&self) -> impl Iterator<Item = &Version> + Clone {
+        [&self.current].into_iter().chain(&self.others)
+    }
+
+    pub(crate) fn merged(&self, other: Self) -> Self {
+        let mut all = Vec::from_iter(self.versions().cloned());
+        for version in other.others.into_iter().chain([other.current]) {
+            match all.iter_mut().find(|it| it.authority == version.authority) {
+                Some(known) => known.merge(version),
+                None => all.push(version),
+            }
+        }
+        let mut others = all.clone();
+        others.sort_by_key(|it| (Reverse((counts(it, all.iter()), it.precedence())), it.authority));
+        others.truncate(VERSIONS_MAX);
+        let current = others.remove(0);
+        let mut topics = self.topics.clone();
+        for (topic, tag) in other.topics {
+            match topics.iter_mut().find(|(it, _)| *it == topic) {
+                Some((_, known)) if tag == current.tag() => *known = tag,
+                Some(_) => {}
+                None => topics.push((topic, tag)),
+            }
+        }
+        topics.drain(..topics.len().saturating_sub(TOPICS_MAX));
+        let (covered, until) = (cover(self.covered, other.covered), self.until.max(other.until));
+        Self { key: other.key, current, others, covered, until, topics }
+    }
+
+    /// Whether the warning belongs to others than `authority` at present.
+    pub(crate) fn excludes(&self, authority: Authority, now: UnixMillis) -> bool {
+        let holds = |it: &&Version| {
+            it.claim.is_some_and(|claim| now < claim.until) && counts(it, self.versions())
+        };
+        let mut owners = self.versions().filter(holds).peekable();
+        authority != Authority::Operator
+            && owners.peek().is_some()
+            && owners.all(|it| it.authority != authority)
+    }
+
+    pub(crate) fn is_in_force(&self, now: UnixMillis) -> bool {
+        !self.current.rank.is_end && now < self.current.valid_until
+    }
+
+    /// The topics of the current version. An end also has those of what it ends.
+    pub(crate) fn topics(&self) -> impl Iterator<Item = &Arc<str>> {
+        let Version { message, rank, .. } = &self.current;
+        let has = |(topic, tag): &&(Arc<str>, Tag)| {
+            *topic != message.topic && (rank.is_end || *tag == self.current.tag())
+        };
+        [&message.topic].into_iter().chain(self.topics.iter().filter(has).map(|(topic, _)| topic))
+    }
+
+    /// Equal for two records that need no repair. It leaves out times by a node's own clock.
+    pub(crate) fn digest(&self) -> u64 {
+        hash(&Vec::from_iter(self.versions().map(|it| (it.authority, it.claim, it.message.id))))
+    }
+
+    /// Changes those times.
+    pub(crate) fn retimed(mut self, change: impl Fn(UnixMillis) -> UnixMillis) -> Self {
+        let versions = self.others.iter_mut().chain([&mut self.current]);
+        versions
+            .map(|it| &mut it.valid_until)
+            .chain([&mut self.until])
+            .for_each(|it| *it = change(*it));
+        self
+    }
+}
+
+/// Whether a version was accepted outside the earlier claims of others. An operator's always counts.
+fn counts<'a>(version: &Version, mut all: impl Iterator<Item = &'a Version>) -> bool {
+    let seniority = |it: &Version| (it.claim.map_or(u64::MAX, |claim| claim.since.0), it.authority);
+    let excludes = |other: &Version| {
+        other.claim.is_some_and(|claim| version.message.stamp.wall() < claim.until)
+            && seniority(other) < seniority(version)
+    };
+    version.authority == Authority::Operator || !all.any(excludes)
+}
+
+/// The first circle, widened until it holds the second.
+pub(crate) fn cover(first: Option<Circle>, second: Option<Circle>) -> Option<Circle> {
+    first.into_iter().chain(second).reduce(|first, second| {
+        let apart = first.centre().degrees().distance_m(second.centre().degrees()).ceil() as u32;
+        Circle::around(first.centre(), first.metres().max(second.metres().saturating_add(apart)))
+    })
+}
+
+/// The same at every node. A publisher cannot choose it.
+pub(super) fn hash(value: &impl Serialize) -> u64 {
+    let hash = digest(&SHA256, &encode(value));
+    hash.as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes)
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_stdvec(value).expect("records hold nothing that postcard cannot encode")
+}

@@ -1,0 +1,216 @@
+//! Which records a session is due when it subscribes, resumes or moves.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use verge_model::{Circle, Point, UnixMillis};
+use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::topic::matching::matches;
+use verge_mqtt_proto::{QoS, TopicFilter};
+use verge_storage::record::MessageRecord;
+
+use super::holders::Mark;
+use super::record::{Id, Record, Subject};
+use super::table::Entry;
+use super::{Event, Warnings};
+use crate::extension::v2x::with_area;
+use crate::record::message_from_record;
+use crate::router::narrow::Narrow;
+use crate::router::parts::FilterParts;
+use crate::shard::api::SessionNo;
+use crate::shared::NodeShared;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    Subscribed,
+    Resumed,
+    /// The session's marks have come from its earlier node.
+    Imported,
+    /// The client was at `from`. If it has resumed its session, it may hold any warning.
+    Moved {
+        from: Option<Point>,
+        has_resumed: bool,
+    },
+}
+
+/// Searches for the subscriptions of one session.
+pub(crate) struct Search<'a> {
+    shared: &'a NodeShared,
+    session: SessionNo,
+    occasion: Occasion,
+    now: UnixMillis,
+    /// What earlier subscriptions got.
+    found: BTreeSet<Id>,
+}
+
+impl<'a> Search<'a> {
+    pub(crate) fn new(
+        shared: &'a NodeShared,
+        session: SessionNo,
+        occasion: Occasion,
+        now: UnixMillis,
+    ) -> Self {
+        Self { shared, session, occasion, now, found: BTreeSet::new() }
+    }
+
+    /// The records for one more subscription, the first to be sent last. Without `wants_stored` it
+    /// gets only changes of what it was sent.
+    pub(crate) fn due(&mut self, filter: &TopicFilter, wants_stored: bool) -> Vec<Id> {
+        let (shared, parts) = (self.shared, FilterParts::of(filter.as_str()));
+        if !shared.extensions.v2x.may_read(parts.filter) {
+            return Vec::new();
+        }
+        let (table, at) = (shared.warnings().table.read(), shared.places.of_follower(self.session));
+        let mut due = BTreeMap::new();
+        let mut take = |id: Id, entry: &Entry| {
+            if entry.record.topics().any(|it| matches(parts.filter, it))
+                && !self.found.contains(&id)
+            {
+                due.insert(Reverse((entry.record.key.subject, entry.seq)), id);
+            }
+        };
+        let visit = |(id, entry): (Id, &Entry)| {
+            if self.is_due(id, &entry.record, parts.narrow, at) {
+                take(id, entry);
+            }
+        };
+        match (parts.narrow, at) {
+            _ if !wants_stored || self.occasion == Occasion::Imported => {}
+            (Narrow::Near(_), None) => {}
+            (Narrow::Near(metres), Some(at)) => {
+                table.around(Circle::around(at, metres)).for_each(visit)
+            }
+            (Narrow::Circle(circle), _) => table.around(circle).for_each(visit),
+            (Narrow::Anywhere | Narrow::Node | Narrow::Region, _) => table.active().for_each(visit),
+        }
+        // Until its first position, no announcement reaches a `$near` subscription.
+        if matches!(
+            self.occasion,
+            Occasion::Resumed | Occasion::Imported | Occasion::Moved { from: None, .. }
+        ) {
+            let marks = Vec::from_iter(shared.warnings().holders.lock().of(self.session));
+            for (mark, entry) in marks.into_iter().filter_map(|it| Some((it, table.get(it.id)?))) {
+                let record = &entry.record;
+                let is_other = mark.tag != Some(record.current.tag());
+                let has_changed = match record.is_in_force(self.now) {
+                    true => {
+                        is_other
+                            && record.key.subject == Subject::Warning
+                            && record.concerns(shared.node, shared)
+                    }
+                    false => {
+                        self.now < record.until
+                            && (is_other || !mark.is_queued && self.occasion == Occasion::Resumed)
+                    }
+                };
+                if has_changed {
+                    take(mark.id, entry);
+                }
+            }
+        }
+        self.found.extend(due.values());
+        due.into_values().collect()
+    }
+
+    fn is_due(&self, id: Id, record: &Record, narrow: Narrow, at: Option<Point>) -> bool {
+        let (from, has_resumed) = match self.occasion {
+            Occasion::Subscribed => (None, false),
+            Occasion::Resumed | Occasion::Imported => (None, true),
+            Occasion::Moved { from, has_resumed } => (from, has_resumed),
+        };
+        let is_in_force = record.is_in_force(self.now);
+        let enters = |area: Option<Circle>| {
+            area.is_some_and(|it| self.enters(record, it, narrow, (from, at)))
+        };
+        let may_hold_another = || match self.shared.warnings().holders.lock().get(self.session, id)
+        {
+            Some(mark) => mark.tag != Some(record.current.tag()) || has_resumed && !mark.is_queued,
+            None => has_resumed,
+        };
+        let has_changed =
+            self.now < record.until && (!is_in_force || record.covered != record.current.area);
+        is_in_force && enters(record.current.area)
+            || has_changed && enters(record.covered) && may_hold_another()
+    }
+
+    /// Whether a subscription wants a record of this area, and did not at its client's last position.
+    fn enters(
+        &self,
+        record: &Record,
+        area: Circle,
+        narrow: Narrow,
+        (from, at): (Option<Point>, Option<Point>),
+    ) -> bool {
+        let (shared, origin) = (self.shared, record.current.message.id.node);
+        let is_served = || origin == shared.node || shared.places.serves(shared.node, area);
+        match narrow {
+            Narrow::Near(metres) => {
+                let holds = |at: Option<Point>| at.is_some_and(|at| area.widened(metres).holds(at));
+                // A SUBSCRIBE gets a retained message as such.
+                holds(at)
+                    && !holds(from)
+                    && record
+                        .is_retained(shared)
+                        .is_none_or(|it| it && self.occasion != Occasion::Subscribed)
+            }
+            _ if record.key.subject != Subject::Warning => false,
+            Narrow::Circle(circle) => circle.touches(&area),
+            Narrow::Anywhere => is_served(),
+            Narrow::Region => {
+                is_served() && (origin == shared.node || shared.places.in_region(origin))
+            }
+            Narrow::Node => origin == shared.node,
+        }
+    }
+}
+
+impl Warnings {
+    /// Two lists of due records as one, which is no longer than the table.
+    pub(crate) fn joined(&self, mut earlier: Vec<Id>, later: &[Id]) -> Vec<Id> {
+        let (table, again) = (self.table.read(), BTreeSet::from_iter(later));
+        earlier.retain(|id| !again.contains(id) && table.get(*id).is_some());
+        earlier.extend(later);
+        earlier
+    }
+
+    /// The current version of a record that was due. `is_stored`: the subscription has a stored queue.
+    pub(crate) fn replay(
+        &self,
+        id: Id,
+        filter: &TopicFilter,
+        (session, is_stored): (SessionNo, bool),
+        now: UnixMillis,
+    ) -> Option<Arc<Message>> {
+        let record = self.table.read().record(id).filter(|it| now < it.until)?;
+        let filter = FilterParts::of(filter.as_str()).filter;
+        let message = record.message(record.topics().find(|it| matches(filter, it))?, now)?;
+        let is_queued = is_stored && message.qos != QoS::AtMostOnce;
+        self.holders.lock().note(
+            session,
+            Mark { id, tag: Some(record.current.tag()), is_queued, announced: None },
+        );
+        if record.key.subject == Subject::Warning {
+            self.note(Event::Replayed);
+        }
+        Some(Arc::new(message))
+    }
+}
+
+impl Record {
+    /// The current version under one of its topics. It is no retained message of that topic.
+    pub(crate) fn message(&self, topic: &Arc<str>, now: UnixMillis) -> Option<Message> {
+        let expires_at = self.is_in_force(now).then_some(self.current.valid_until);
+        let record = MessageRecord {
+            topic: Arc::clone(topic),
+            expires_at,
+            retain: false,
+            ..self.current.message.clone()
+        };
+        let mut message = message_from_record(record).ok()?;
+        if let Some(area) = self.current.area.filter(|_| self.key.subject == Subject::Warning) {
+            message.properties = with_area(&message.properties, area).into();
+        }
+        Some(message)
+    }
+}

@@ -1,0 +1,123 @@
+//! Verifies V2X messages that are signed by ETSI TS 103 097 V1.3.1 or later. The crate does no I/O.
+//!
+//! The chain of a station's certificate is verified once. A cache then holds its key, for later
+//! messages with the certificate or only its digest.
+
+mod certificate;
+mod curve;
+mod oer;
+mod permissions;
+mod region;
+mod signed;
+#[cfg(test)]
+mod tests;
+mod trust;
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lru::LruCache;
+use parking_lot::Mutex;
+use verge_model::LatLon;
+use verge_v2x::{Frame, PAYLOAD_BYTES_MAX, Signer, Unverified, Verdict};
+
+use self::certificate::{Trusted, id_of};
+use self::permissions::{DENM, IVIM, MAPEM, application_of};
+use self::signed::{Signatory, Signed};
+pub use self::trust::{Trust, TrustError};
+
+/// Verifies messages, on any number of threads.
+#[derive(Debug)]
+pub struct Verifier {
+    trust: Trust,
+    age_max: Duration,
+    repeated_age_max: Duration,
+    stations: Mutex<LruCache<Signer, Arc<Trusted>>>,
+}
+
+impl Verifier {
+    /// A message may be `age_max` old or ahead. A DENM, MAPEM or IVIM, which stations repeat and
+    /// forward, may be `repeated_age_max` old.
+    #[must_use]
+    pub fn new(
+        trust: Trust,
+        age_max: Duration,
+        repeated_age_max: Duration,
+        cache_max: NonZeroUsize,
+    ) -> Self {
+        Self { trust, age_max, repeated_age_max, stations: LruCache::new(cache_max).into() }
+    }
+
+    /// Verifies a payload at `now`, in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// The first check that fails.
+    pub fn verify(&self, payload: &[u8], now: u64) -> Verdict {
+        let frame = Frame::of(payload).unwrap_or_default();
+        let bytes = frame.secured.strip_prefix(&[3, 0x81]).ok_or(Unverified::Unsigned)?;
+        let signed =
+            Some(bytes).filter(|_| payload.len() <= PAYLOAD_BYTES_MAX).and_then(Signed::read);
+        let signed = signed.ok_or(Unverified::Malformed)?;
+        let is_fresh = self.is_fresh(&signed, now);
+        let station = self.station(signed.signatory)?;
+        if !station.has_signed(signed.data, &signed.signature) {
+            return Err(Unverified::BadSignature);
+        }
+        if !station.validity.contains(&signed.generated) || station.validity.end <= now {
+            return Err(Unverified::Expired);
+        }
+        if !permits(&station, (signed.application, signed.location), frame.message, now) {
+            return Err(Unverified::NotPermitted);
+        }
+        if is_fresh { Ok(id_of(&station.hash)) } else { Err(Unverified::Stale) }
+    }
+
+    fn station(&self, signatory: Signatory<'_>) -> Result<Arc<Trusted>, Unverified> {
+        let known = |id: &Signer| self.stations.lock().get(id).cloned();
+        let certificate = match signatory {
+            Signatory::Digest(id) => return known(&id).ok_or(Unverified::UnknownSigner),
+            Signatory::Certificate(certificate) => *certificate,
+        };
+        let id = id_of(&certificate.hash);
+        if let Some(station) = known(&id).filter(|it| it.hash.as_ref() == certificate.hash.as_ref())
+        {
+            return Ok(station);
+        }
+        let station = Arc::new(self.trust.admit(certificate).ok_or(Unverified::Untrusted)?);
+        self.stations.lock().put(id, Arc::clone(&station));
+        Ok(station)
+    }
+
+    fn is_fresh(&self, signed: &Signed<'_>, now: u64) -> bool {
+        let is_repeated =
+            signed.generated < now && [DENM, MAPEM, IVIM].contains(&signed.application);
+        let limit = if is_repeated { self.repeated_age_max } else { self.age_max };
+        Duration::from_millis(now.abs_diff(signed.generated)) <= limit
+            && signed.expires.is_none_or(|at| now < at)
+    }
+}
+
+/// The message is decoded only if the certificate limits its cause or its position.
+fn permits(
+    station: &Trusted,
+    (application, location): (u64, Option<LatLon>),
+    message: &[u8],
+    now: u64,
+) -> bool {
+    let permission = station.permissions.iter().find(|it| it.application == application);
+    let Some(permission) = permission.filter(|_| application_of(message) == Some(application))
+    else {
+        return false;
+    };
+    if !permission.limits_causes() && station.regions.is_empty() {
+        return true;
+    }
+    let summary = verge_v2x::decode(message, now).ok().map(|it| it.summary);
+    let position = summary.and_then(|it| it.position).or(location);
+    let allows_cause = match summary.and_then(|it| it.warning) {
+        Some(warning) => warning.cause.is_none_or(|it| permission.allows_cause(it)),
+        None => application != DENM,
+    };
+    allows_cause && position.is_none_or(|at| station.regions.iter().all(|it| it.holds(at)))
+}

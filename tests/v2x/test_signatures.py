@@ -1,0 +1,222 @@
+"""Signatures, at a roadside unit and at another 30 km away."""
+
+import base64
+import json
+from dataclasses import replace
+from pathlib import Path
+
+from messages import Cam, Denm, coordinates, road
+from nodes import MeshTest, Node
+from pki import CAM, CURVES, DENM, HOUR_MS, Holder, issues
+
+NOT_AUTHORIZED = 0x87
+ACL = """
+[roles]
+police = ["patrol"]
+
+[[rules]]
+permission = "allow"
+action = "all"
+topic = "#"
+"""
+CONFIG = """
+[signatures]
+verify = ["+/v2x/#"]
+require = ["+/v2x/+/signed"]
+roots = ["root.oer"]
+authorities = ["NistP256", "NistP384", "BrainpoolP256r1", "BrainpoolP384r1", "narrow", "old"]
+cache_max = 4
+
+[warnings]
+roles = ["police"]
+
+[authz]
+acl_file = "acl.toml"
+
+[[rules]]
+id = "verdicts"
+sql = 'SELECT signature FROM "+/v2x/+/judged"'
+actions = [{ type = "republish", topic = "verdicts", payload = "${signature}", qos = 1 }]
+
+[[rules]]
+id = "copy"
+sql = '''SELECT replace(topic, 'copied', 'signed') AS copy, payload FROM "+/v2x/+/copied"'''
+actions = [{ type = "republish", topic = "${copy}", payload = "${payload}", qos = 1 }]
+"""
+
+
+class Signatures(MeshTest):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        root = Holder(None, "BrainpoolP384r1", **issues())
+        cls.issuers = {curve: Holder(root, curve, **issues()) for curve in CURVES}
+        no_roles = "bitmapSspRange", {"sspValue": b"\1\0\0", "sspBitmask": b"\xff" * 3}
+        cls.issuers["narrow"] = Holder(
+            root, **issues({"psid": CAM, "sspRange": no_roles})
+        )
+        cls.issuers["old"] = Holder(root, age_ms=3 * HOUR_MS, **issues())
+        forms = (
+            bytes,
+            base64.encodebytes,
+            lambda it: f"{it.hex(' ')}\r\n".encode("utf-16"),
+        )
+        for place, (name, holder) in enumerate(
+            {"root.oer": root, **cls.issuers}.items()
+        ):
+            (cls.site.dir / name).write_bytes(forms[place % 3](holder.encoded))
+        (cls.site.dir / "acl.toml").write_text(ACL)
+        (cls.site.dir / "node.toml").write_text(
+            Path(__file__).with_name("node.toml").read_text() + CONFIG
+        )
+        at = ["--config", "node.toml", "--position"]
+        cls.near = Node(cls.site, "near", [*at, str(road(0))])
+        cls.far = Node(cls.site, "far", [*at, str(road(30_000))], cls.near)
+        cls.wait_for_links([cls.near, cls.far])
+
+    def setUp(self):
+        super().setUp()
+        self.sender, self.denms = self.connect(self.near), f"{self.prefix}/v2x/denm"
+        self.sender.subscribe("verdicts")
+        self.cam, self.denm = Cam(road(0)), Denm(road(0))
+
+    def station(self, issuer="NistP256", *more, **fields):
+        return Holder(self.issuers[issuer], *more, **fields)
+
+    def judge(self, payload):
+        self.sender.publish(f"{self.prefix}/v2x/cam/judged", payload)
+        return json.loads(self.sender.take(1)[0].payload)
+
+    def test_every_curve_is_valid_by_certificate_and_then_by_digest(self):
+        others = reversed(CURVES)
+        stations = [self.station(*pair) for pair in zip(CURVES, others, strict=True)]
+        for station in [*stations, self.station().uncompressed()]:
+            valid = {"verdict": "valid", "signer": station.id.hex()}
+            verdicts = [
+                self.judge(station.sign(self.cam, CAM, it))
+                for it in (True, False, True)
+            ]
+            self.assertEqual(verdicts, [{"verdict": "unknown_signer"}, valid, valid])
+        self.assertEqual(
+            self.judge(stations[0].sign(self.cam, CAM, True)),
+            {"verdict": "unknown_signer"},
+        )
+
+    def test_security_each_fault_has_its_verdict_and_is_refused_where_required(self):
+        def limited(issuer, application, bits):
+            return self.station(
+                issuer,
+                appPermissions=[{"psid": application, "ssp": ("bitmapSsp", bits)}],
+            )
+
+        station, cam, denm = self.station(), self.cam, self.denm
+        forged = self.station(age_ms=3 * HOUR_MS)
+        forged.certificate["toBeSigned"]["validityPeriod"]["duration"] = "hours", 9
+        local = self.station(
+            region=("circularRegion", {"center": coordinates(road(0)), "radius": 900})
+        )
+        moved = Cam(road(9), station=cam.station).uper()
+        cases = [
+            ("valid", lambda: station.sign(denm, DENM, age_ms=60_000)),
+            ("valid", lambda: station.sign(cam, CAM)[4:]),
+            ("valid", lambda: local.sign(cam, CAM)),
+            ("valid", lambda: limited("narrow", CAM, b"\1\0\0").sign(cam, CAM)),
+            (
+                "valid",
+                lambda: limited("NistP256", DENM, b"\1\0\0\x20").sign(denm, DENM),
+            ),
+            ("unsigned", cam.geonetworking),
+            ("unsigned", cam.json_2),
+            ("malformed", lambda: station.sign(cam, CAM)[:-1]),
+            (
+                "bad_signature",
+                lambda: station.sign(cam, CAM).replace(cam.uper(), moved),
+            ),
+            ("untrusted", lambda: Holder(Holder(**issues())).sign(cam, CAM)),
+            ("untrusted", lambda: Holder(station).sign(cam, CAM)),
+            ("untrusted", lambda: Holder().sign(cam, CAM)),
+            ("untrusted", lambda: forged.sign(cam, CAM)),
+            ("expired", lambda: self.station(age_ms=3 * HOUR_MS).sign(cam, CAM)),
+            ("expired", lambda: self.station(age_ms=-HOUR_MS).sign(cam, CAM)),
+            ("expired", lambda: self.station("old").sign(cam, CAM)),
+            ("not_permitted", lambda: station.sign(denm, CAM)),
+            ("not_permitted", lambda: local.sign(Cam(road(1000)), CAM)),
+            ("not_permitted", lambda: self.station("narrow").sign(denm, DENM)),
+            ("not_permitted", lambda: limited("narrow", CAM, b"\1\2\0").sign(cam, CAM)),
+            (
+                "not_permitted",
+                lambda: limited("NistP256", DENM, b"\1\xff\xff\xdf").sign(denm, DENM),
+            ),
+            ("stale", lambda: station.sign(cam, CAM, age_ms=60_000)),
+            ("stale", lambda: station.sign(denm, DENM, age_ms=-60_000)),
+            ("stale", lambda: station.sign(denm, DENM, age_ms=700_000)),
+        ]
+        topic, accepted = f"{self.prefix}/v2x/cam/signed", []
+        listener = self.subscriber(self.near, topic, self.sender)
+        for place, (verdict, make) in enumerate(cases):
+            with self.subTest(place):
+                self.assertEqual(self.judge(payload := make())["verdict"], verdict)
+                self.assertEqual(
+                    self.sender.publish(topic, payload),
+                    0 if verdict == "valid" else NOT_AUTHORIZED,
+                )
+                self.sender.publish(f"{self.prefix}/v2x/cam/copied", payload)
+                accepted += [payload, payload] if verdict == "valid" else []
+        self.assertEqual(
+            self.sender.publish(f"$delayed/1/{topic}", cam.uper()), NOT_AUTHORIZED
+        )
+        self.assert_gets(listener, accepted, self.sender)
+
+    def test_a_burst_keeps_its_order_among_unverified_messages(self):
+        listener, payload = (
+            self.subscriber(self.near, f"{self.prefix}/#", self.sender),
+            self.station().sign(self.cam, CAM),
+        )
+        topics = [
+            f"{self.prefix}/{('v2x/cam', 'other')[it % 2]}/{it}" for it in range(200)
+        ]
+        for topic in topics:
+            self.sender.paho.publish(topic, payload, 1)
+        self.assertEqual([it.topic for it in listener.take(len(topics))], topics)
+
+    def test_security_only_its_signer_or_a_role_changes_a_signed_warning(self):
+        owner, stranger, remote = self.station(), self.station(), self.connect(self.far)
+        car = self.subscriber(self.near, self.denms, remote)
+        update = self.denm.next(relevance=200)
+        end = update.next(termination="negation")
+        own = [owner.sign(it, DENM) for it in (self.denm, update)]
+        self.assertEqual([self.sender.publish(self.denms, it) for it in own], [0, 0])
+        for forged in (
+            end.uper(),
+            stranger.sign(end, DENM),
+            stranger.sign(end.next(termination=None), DENM),
+        ):
+            self.assertEqual(self.sender.publish(self.denms, forged), NOT_AUTHORIZED)
+            remote.publish(self.denms, forged)
+        self.assert_gets(car, own, remote)
+        (listed,) = self.near.warnings(self.prefix)
+        self.assertEqual((listed["signer"], listed["radius_m"]), (owner.id.hex(), 200))
+
+        patrol = self.connect(self.far, "patrol")
+        patrol.publish(self.denms, end.uper())
+        self.assert_gets(car, [end.uper()], patrol)
+        self.assertEqual(self.near.warnings(self.prefix), [])
+
+    def test_the_operator_withdraws_a_warning_that_needed_a_signature(self):
+        topic, owner = f"{self.denms}/signed", self.station()
+        self.sender.publish(topic, owner.sign(self.denm, DENM))
+        car = self.subscriber(self.near, topic, self.sender)
+        self.near.ctl("warnings", "withdraw", self.near.warnings(self.prefix)[0]["id"])
+        negation = replace(self.denm, termination="negation")
+        self.assertEqual(car.take(2)[1].payload, negation.geonetworking())
+        self.assertEqual(
+            self.sender.publish(topic, owner.sign(self.denm.next(), DENM)),
+            NOT_AUTHORIZED,
+        )
+
+    def test_check_names_a_certificate_without_its_root(self):
+        (self.site.dir / "bad.toml").write_text(
+            "[signatures]\nverify = ['#']\nroots = ['old']\nauthorities = ['narrow']\n"
+        )
+        said = self.site.run_program("verge", "check", "bad.toml", check=False).stderr
+        self.assertIn('signatures.authorities = "narrow": its issuer', said)
