@@ -29,7 +29,8 @@ def value_of(asn, rng, path, without):
         return value_of(asn._cont[name], rng, f"{path}.{name}", without)
 
     def names():
-        return [name for name in asn._root if not f"{path}.{name}".endswith(without)]
+        alone = [it for it in asn._ext or [] if asn._cont[it]._group is None]
+        return [it for it in asn._root + alone if not f"{path}.{it}".endswith(without)]
 
     def size():
         low, high = (asn._const_sz.lb, asn._const_sz.ub) if asn._const_sz else (1, 3)

@@ -1,5 +1,6 @@
 """Every type, version and framing, from independent encoders through `verge rules test`."""
 
+import itertools
 import json
 import random
 from pathlib import Path
@@ -10,7 +11,10 @@ from harness import Site
 from messages import ITS_EPOCH_MS, Cam, Denm, coordinates, now_ms, road
 from pycrate_asn1dir.ITS_IEEE1609_2 import Ieee1609Dot2
 
-CORES = asn1tools.compile_files(str(Path(__file__).with_name("cores.asn")), "uper")
+DEFINITIONS = Path(__file__).with_name("cores.asn").read_text()
+CORES = asn1tools.compile_string(DEFINITIONS, "uper")
+# As asn1c reads the definition of a CPM's container list.
+ASN1C = asn1tools.compile_string(DEFINITIONS.replace("1..8, ...", "1..8"), "uper")
 HERE = road(0)
 
 
@@ -113,6 +117,29 @@ class Formats(Site):
                 body | {"header": {"version": version, "id": 14, "station": 9}},
             )
             self.has(uper, type="cpm", station_id=9, **HERE._asdict())
+
+    def test_the_containers_of_a_cpm_with_and_without_the_extension_bit(self):
+        position = coordinates(HERE) | {"confidenceAndAltitude": zeros(60)}
+        header = {"version": 2, "id": 14, "station": 9}
+        for coder, ids in itertools.product([CORES, ASN1C], [[1], [2, 5], [1, 3, 5]]):
+            payload = {
+                "management": {"referenceTime": 5, "position": position},
+                "containers": [{"id": it, "data": bytes(3)} for it in ids],
+            }
+            uper = coder.encode("Cpm2", {"header": header, "payload": payload})
+            found = self.read(uper, "etsi_decode")["payload"]["cpmContainers"]
+            self.assertEqual([it["containerId"] for it in found], ids)
+
+    def test_an_unknown_extension_is_skipped(self):
+        position = coordinates(HERE) | {"confidenceAndAltitude": zeros(60)}
+        management = {"flagsToTimes": zeros(137), "position": position}
+        denm = {
+            "management": management | {"stationType": 15, "later": 1},
+            "situation": {"flagsAndQuality": zeros(7), "cause": 3, "sub": 4},
+        }
+        header = {"version": 2, "id": 1, "station": 9}
+        uper = CORES.encode("LaterDenm", {"header": header, "denm": denm})
+        self.has(uper, cause=3, sub_cause=4)
 
     def test_the_core_of_a_bsm(self):
         time = now_ms()

@@ -23,6 +23,7 @@ const SPEED: &[&str] = &[
     "/high_frequency_container/basic_vehicle_container_high_frequency/speed",
     "/high_frequency_container/speed",
     "/location/event_speed",
+    "/location_container/event_speed/speed_value",
     "/location_container/event_speed",
     "/station_data_container/originating_vehicle_container/speed",
 ];

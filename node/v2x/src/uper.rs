@@ -1,9 +1,11 @@
 //! Decodes UPER with the codecs of `c-its-parser`, by the message's id and protocol version.
 
 mod bsm;
+mod cpm;
 mod denm;
 mod fields;
 mod framing;
+mod ivim;
 mod ivim1;
 mod sites;
 mod spatem1;
@@ -18,9 +20,9 @@ use c_its_parser::standards::cpm_1::cpm_pdu_descriptions::CPM;
 use c_its_parser::standards::cpm_2_1_1::cpm_pdu_descriptions::CollectivePerceptionMessage;
 use c_its_parser::standards::denm_1_3_1::denm_pdu_descriptions as release1;
 use c_its_parser::standards::denm_2_2_1::denm_pdu_description::DENM;
-use c_its_parser::standards::ivim_2_2_1::ivim_pdu_descriptions::IVIM;
 use c_its_parser::standards::mapem_2_2_1::mapem_pdu_descriptions::MAPEM;
 use c_its_parser::standards::spatem_2_2_1::spatem_pdu_descriptions::SPATEM;
+use serde_json::Value;
 
 use self::bsm::Bsm;
 pub(crate) use self::denm::{denm, negation};
@@ -45,7 +47,7 @@ enum Message {
     Spatem(Box<SPATEM>),
     Mapem(Box<MAPEM>),
     IvimV1(Box<ivim1::Ivim>),
-    Ivim(Box<IVIM>),
+    Ivim(Box<ivim::Ivim>),
 }
 
 pub(crate) fn decode(payload: &[u8], now: u64) -> Result<Decoded> {
@@ -56,7 +58,7 @@ pub(crate) fn decode(payload: &[u8], now: u64) -> Result<Decoded> {
 
 pub(crate) fn to_json(payload: &[u8]) -> Result<String> {
     fn jer(message: &impl rasn::Encode) -> Result<String> {
-        rasn::jer::encode(message).map_err(|error| malformed(error.kind))
+        ungrouped(rasn::jer::encode(message).map_err(|error| malformed(error.kind))?)
     }
     guarded(|| match parse(Frame::of(payload)?.message)? {
         Message::Bsm(message) => Ok(message.to_json().to_string()),
@@ -73,6 +75,26 @@ pub(crate) fn to_json(payload: &[u8]) -> Result<String> {
         Message::IvimV1(message) => jer(&*message),
         Message::Ivim(message) => jer(&*message),
     })
+}
+
+/// `rasn` writes an extension group as an object. In JER, its fields stand beside the others.
+fn ungrouped(text: String) -> Result<String> {
+    const GROUP: &str = "SEQUENCE";
+    fn ungroup(json: &mut Value) {
+        if let Value::Object(fields) = json {
+            if let Some(Value::Object(group)) = fields.remove(GROUP) {
+                fields.extend(group);
+            }
+            fields.values_mut().for_each(ungroup);
+        }
+        json.as_array_mut().into_iter().flatten().for_each(ungroup);
+    }
+    if !text.contains(GROUP) {
+        return Ok(text);
+    }
+    let mut json = serde_json::from_str(&text)?;
+    ungroup(&mut json);
+    Ok(json.to_string())
 }
 
 /// Turns a panic of the codecs into an error. Invalid messages cause some, and any client can send
@@ -101,9 +123,14 @@ fn malformed(cause: impl ToString) -> DecodeError {
     )
 }
 
+/// The value at the start of `bytes`, and the bytes after it, which can be a frame's padding.
+fn leading<T: rasn::Decode>(bytes: &[u8]) -> Result<(T, &[u8])> {
+    rasn::uper::decode_with_remainder(bytes).map_err(|error| malformed(error.kind))
+}
+
 fn parse(bytes: &[u8]) -> Result<Message> {
     fn uper<T: rasn::Decode>(bytes: &[u8]) -> Result<Box<T>> {
-        rasn::uper::decode(bytes).map(Box::new).map_err(|error| malformed(error.kind))
+        leading(bytes).map(|(message, _)| Box::new(message))
     }
     let [version, id, ..] = *bytes else { return Err(malformed("it is too short")) };
     match (Kind::ALL.into_iter().find(|kind| *kind as u8 == id), version) {
@@ -118,7 +145,7 @@ fn parse(bytes: &[u8]) -> Result<Message> {
             uper(bytes).map(Message::Denm).or_else(|_| uper(bytes).map(Message::DenmRelease1))
         }
         (Some(Kind::Cpm), 1) => uper(bytes).map(Message::CpmV1),
-        (Some(Kind::Cpm), 2) => uper(bytes).map(Message::CpmV2),
+        (Some(Kind::Cpm), 2) => cpm::parse(bytes).map(|it| Message::CpmV2(it.into())),
         (Some(Kind::Mapem), 1 | 2) => uper(bytes).map(Message::Mapem),
         (Some(Kind::Spatem), 1) => uper(bytes).map(Message::SpatemV1),
         (Some(Kind::Spatem), 2) => uper(bytes).map(Message::Spatem),

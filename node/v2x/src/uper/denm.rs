@@ -7,7 +7,7 @@ use c_its_parser::standards::denm_1_3_1::denm_pdu_descriptions::{
 };
 use rasn::prelude::*;
 
-use super::{Frame, guarded, malformed};
+use super::{Frame, guarded, leading, malformed};
 use crate::cam::reference_position;
 use crate::denm::{Numbers, ROADSIDE_UNIT};
 use crate::error::Result;
@@ -53,8 +53,7 @@ pub(crate) fn denm(warning: &Warning, (time, distance, (lat, lon)): Numbers) -> 
 pub(crate) fn negation(payload: &[u8]) -> Result<Vec<u8>> {
     guarded(|| {
         let frame = Frame::of(payload)?;
-        let Head { header, mut management, .. } =
-            rasn::uper::decode(frame.message).map_err(|error| malformed(error.kind))?;
+        let Head { header, mut management, .. } = leading(frame.message)?.0;
         management.termination = Some(Termination::isNegation);
         Ok(frame.around(&encode(header, Notification::new(management, None, None, None))?))
     })

@@ -16,7 +16,7 @@ pub(super) struct Ivim {
 #[derive(AsnType, Decode, Encode)]
 #[rasn(automatic_tags)]
 pub(super) struct Structure {
-    pub(super) mandatory: ivi::IviManagementContainer,
+    pub(super) mandatory: super::ivim::Management,
     #[rasn(size("1..=8", extensible))]
     pub(super) optional: Option<Vec<Container>>,
 }

@@ -3,13 +3,13 @@
 use c_its_parser::standards::cdd_2_2_1::etsi_its_cdd::{DeltaReferencePosition, ItsPduHeader};
 use c_its_parser::standards::dsrc_2_2_1::etsi_its_dsrc::{IntersectionReferenceID, Position3D};
 use c_its_parser::standards::ivim_2_2_1::ivi::{
-    GeographicLocationContainer, IviContainer, IviManagementContainer, PolygonalLine, Zone,
+    GeographicLocationContainer, IviContainer, PolygonalLine, Zone,
 };
-use c_its_parser::standards::ivim_2_2_1::ivim_pdu_descriptions::IVIM;
 use c_its_parser::standards::mapem_2_2_1::mapem_pdu_descriptions::MAPEM;
 use verge_model::LatLon;
 
 use super::fields::position_of;
+use super::ivim::{Ivim, Management};
 use super::ivim1;
 use crate::site::{self, ROAD_SEGMENT, Site, intersection_id};
 use crate::summary::{self, Decoded, Kind, Summary};
@@ -39,7 +39,7 @@ pub(super) fn of_mapem(MAPEM { header, map }: &MAPEM) -> Decoded {
     }
 }
 
-pub(super) fn of_ivim(IVIM { header, ivi }: &IVIM) -> Decoded {
+pub(super) fn of_ivim(Ivim { header, ivi }: &Ivim) -> Decoded {
     let all = ivi.optional.iter().flat_map(|all| &all.0);
     let locations =
         all.filter_map(|it| if let IviContainer::glc(it) = it { Some(it) } else { None });
@@ -64,7 +64,7 @@ fn id_of(it: &IntersectionReferenceID) -> u64 {
 /// Its position is that of its first location container.
 fn of_sign<'a>(
     header: &ItsPduHeader,
-    management: &IviManagementContainer,
+    management: &Management,
     locations: impl Iterator<Item = &'a GeographicLocationContainer>,
 ) -> Decoded {
     let mut zone = Vec::new();
