@@ -7,6 +7,7 @@ from pathlib import Path
 
 from harness import Site
 from messages import DENM_CODER, ITS_EPOCH_MS, Cam, Denm, now_ms, road
+from nodes import Client, Node
 
 SOURCES = Path(__file__).resolve().parents[2] / "node/functions/guest/c"
 
@@ -73,6 +74,21 @@ class StoppedVehicle(Example):
         for station_type, warnings in [(1, 0), (15, 0), (8, 1)]:
             cams = [self.at(n, station_type=station_type) for n in (0, 1)]
             self.assertEqual(len(self.outputs(cams, "--config=1")), warnings)
+
+    def test_security_no_other_client_or_namespace_moves_a_stopped_vehicle(self):
+        node = Node(self, "node", ["--set", "settings.issuers=node"])
+        node.wait_until_ready()
+        options = "--on=+/cam/#", "--publish=+/denm/#", "--config=5", f"--admin={node.admin}"
+        self.run_program("verge", "fn", "deploy", self.module, *options)
+        car, other = Client(node, "car"), Client(node, "other")
+        self.addCleanup(car.close)
+        self.addCleanup(other.close)
+        car.subscribe("+/denm/#")
+        car.publish("a/cam/car", self.at(0).uper())
+        car.publish("b/cam/car", self.at(1, speed=9).uper())
+        other.publish("a/cam/other", self.at(2, speed=9).uper())
+        car.publish("a/cam/car", self.at(5).uper())
+        self.assertEqual(car.take(1)[0].topic, "a/denm/car")
 
     def test_a_bad_config_fails_the_call(self):
         (call,) = self.run_test([self.car], "--config", "2m", check=False)

@@ -7,10 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::function::Call;
-
-/// Most calls that wait, and most bytes of them. More are dropped.
-const QUEUE_CALLS_MAX: usize = 1_024;
-const QUEUE_BYTES_MAX: usize = 4 << 20;
+use crate::queue::Queue;
 
 /// Lines of the log that are kept.
 const LOG_LINES_MAX: usize = 200;
@@ -74,12 +71,6 @@ pub struct Activity {
     pub(crate) status: Mutex<Status>,
 }
 
-#[derive(Default)]
-struct Queue {
-    calls: VecDeque<Call>,
-    bytes: usize,
-}
-
 impl Activity {
     /// `wake` is called when the queue stops being empty.
     #[must_use]
@@ -93,35 +84,36 @@ impl Activity {
         }
     }
 
-    /// Queues a call. It never waits: if the queue is full, the call is dropped and counted.
+    /// Queues a call. It never waits: a full queue drops and counts this call or another.
     pub fn offer(&self, call: Call) -> bool {
+        self.offer_for(&call.client_id.clone(), call)
+    }
+
+    /// The same within the share of `sender`, whose message or event has led to the call.
+    pub fn offer_for(&self, sender: &str, call: Call) -> bool {
         let mut queue = self.queue.lock();
-        let bytes = queue.bytes + size_of_call(&call);
-        if queue.calls.len() == QUEUE_CALLS_MAX || bytes > QUEUE_BYTES_MAX {
-            self.add(Count::Dropped, 1);
-            return false;
-        }
-        let was_empty = queue.calls.is_empty();
-        queue.calls.push_back(call);
-        queue.bytes = bytes;
+        let (was_empty, (waits, dropped)) = (queue.len() == 0, queue.push(sender, call));
         drop(queue);
+        self.add(Count::Dropped, dropped);
         if was_empty {
             (self.wake)();
         }
-        true
+        waits
     }
 
     pub(crate) fn take(&self) -> Option<Call> {
-        let mut queue = self.queue.lock();
-        let call = queue.calls.pop_front()?;
-        queue.bytes -= size_of_call(&call);
-        Some(call)
+        self.queue.lock().pop()
+    }
+
+    /// Notes the cost of the last call taken.
+    pub(crate) fn charge(&self, fuel: u64) {
+        self.queue.lock().charge(fuel);
     }
 
     /// Calls that wait.
     #[must_use]
     pub fn queued(&self) -> usize {
-        self.queue.lock().calls.len()
+        self.queue.lock().len()
     }
 
     /// Adds to a count.
@@ -173,8 +165,4 @@ impl fmt::Debug for Activity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Activity").field("counts", &self.counts).finish_non_exhaustive()
     }
-}
-
-fn size_of_call(call: &Call) -> usize {
-    call.topic.len() + call.client_id.len() + call.payload.len()
 }

@@ -20,6 +20,10 @@ pub(crate) fn link(linker: &mut Linker<Host>, name: &str) -> Result<bool, Error>
         "console.log" | "console.debug" | "console.info" | "console.warn" | "console.error" => {
             linker.func_wrap(MODULE, name, |caller: Caller<'_>, text: u32| log(caller, text, &[]))
         }
+        // The clock stands still during a call.
+        "console.time" | "console.timeLog" | "console.timeEnd" => {
+            linker.func_wrap(MODULE, name, |mut caller: Caller<'_>, _: u32| charge(&mut caller, 0))
+        }
         "console.assert" => {
             linker.func_wrap(MODULE, name, |mut caller: Caller<'_>, holds: u32, text: u32| {
                 if holds == 0 { log(caller, text, &[]) } else { charge(&mut caller, 0) }

@@ -19,6 +19,9 @@ pub struct StateChanges {
 }
 
 impl StateChanges {
+    /// The key of the row with the function's time of creation. No entry has so long a key.
+    pub const CREATED_AT: &[u8] = &[0; crate::state::KEY_BYTES_MAX + 1];
+
     /// The start of the keys of a function's rows.
     #[must_use]
     pub fn prefix(function: &str) -> Vec<u8> {

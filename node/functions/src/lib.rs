@@ -6,7 +6,7 @@
 //! | what | module |
 //! |---|---|
 //! | triggers and permissions | `function` |
-//! | the queue, counts and log | `activity` |
+//! | the queue, counts and log | `activity`, `queue` |
 //! | timers and idle instances | `runner` |
 //! | senders whose calls keep trapping | `suspensions` |
 //! | one instance and its limits | `sandbox` |
@@ -18,6 +18,7 @@ mod assemblyscript;
 mod durable;
 mod function;
 mod host;
+mod queue;
 mod runner;
 mod sandbox;
 mod state;

@@ -18,6 +18,10 @@ use crate::suspensions::{SUSPENSION_MS, Suspensions, TRAPS_MAX};
 /// An instance without a call for this long is dropped.
 pub(crate) const IDLE_MS: u64 = 60_000;
 
+/// What a call costs its sender beyond its fuel: the new instance after a trap, or else the host's work.
+const TRAP_FUEL: u64 = 10_000_000;
+const CALL_FUEL: u64 = 10_000;
+
 /// What one call did.
 #[derive(Debug, Default)]
 pub struct Report {
@@ -118,7 +122,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Runs the timer's call if it is due, or else the oldest queued call. `None` if nothing ran.
+    /// Runs the timer's call if it is due, or else the next queued call. `None` if nothing ran.
     pub fn poll(&mut self, now: u64) -> Option<Report> {
         // A clock that was set back ends each wait early, and never prolongs it.
         let is_over = |since: u64, span: u64| !(since..since + span).contains(&now);
@@ -183,6 +187,9 @@ impl Runner {
             let kind = call.trigger.name();
             report.logs.push(format!("{kind} calls of {who:?} are suspended for {secs} s after {TRAPS_MAX} traps in a row"));
         }
+        self.function
+            .activity()
+            .charge(report.fuel + if has_returned { CALL_FUEL } else { TRAP_FUEL });
         self.record(&report, now);
         report
     }

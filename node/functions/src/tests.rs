@@ -158,7 +158,10 @@ fn no_sender_suspends_another_and_a_refusal_suspends_nobody() {
         (0..30).for_each(|_| assert!(activity.offer(Call { trigger, ..message("bad") })));
         activity.offer(Call { client_id: "other".into(), trigger, ..message("") });
         let reports: Vec<_> = std::iter::from_fn(|| runner.poll(NOW)).collect();
-        assert_eq!((reports.len(), &reports[runs - 1].error), (runs, &None));
+        assert_eq!(reports.len(), runs);
+        assert_eq!(reports.iter().filter(|it| it.error.is_none()).count(), 1);
+        activity.offer(Call { client_id: "other".into(), trigger, ..message("") });
+        assert_eq!(runner.poll(NOW).unwrap().error, None);
         assert!(!activity.status().is_suspended);
     }
 }

@@ -21,7 +21,7 @@ use super::settings::{Changed, Outcome, blocking, changed, invalid, removed};
 use super::{Api, Body};
 use crate::admin::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
 use crate::admin::{Admin, Shared};
-use crate::functions::deployment::{Deployment, FUNCTION_PREFIX};
+use crate::functions::deployment::{Deployment, FUNCTION_PREFIX, with_created_at};
 use crate::functions::trial::{Trial, TrialReport};
 use crate::functions::{Entry, Readiness};
 
@@ -192,11 +192,16 @@ pub(super) async fn deploy(
     let has_trigger = !spec.on.is_empty() || spec.every_ms.is_some();
     let _alone = admin.functions.changing.lock().await;
     let mut others = admin.functions.entries();
-    let current = others.remove(&name).map_or_else(Deployment::default, |entry| entry.deployment);
+    let (current, created_at) = match others.remove(&name) {
+        Some(entry) => (entry.deployment, entry.created_at),
+        None => (Deployment::default(), Some(wall().0)),
+    };
     if others.len() >= FUNCTIONS_MAX {
         return Err(invalid(format!("there would be more than {FUNCTIONS_MAX} functions")));
     }
-    admin.issue(current.deploy(&name, &module, spec, wall().0)).await?;
+    admin
+        .issue(with_created_at(current.deploy(&name, &module, spec, wall().0), created_at))
+        .await?;
     set(&name, (!has_trigger).then_some("it has no topic and no timer, so only rules call it"))
 }
 
@@ -206,7 +211,8 @@ pub(super) async fn deploy(
     responses((status = OK, body = Outcome)))]
 pub(super) async fn rollback(State(admin): Shared, Path(name): Path<String>) -> Changed {
     let _alone = admin.functions.changing.lock().await;
-    let changes = entry(&admin, &name)?.deployment.roll_back(&name);
+    let entry = entry(&admin, &name)?;
+    let changes = entry.deployment.roll_back(&name).map(|it| with_created_at(it, entry.created_at));
     let none = || ApiError::new(StatusCode::CONFLICT, format!("{name} has no earlier version"));
     admin.issue(changes.ok_or_else(none)?).await?;
     set(&name, None)

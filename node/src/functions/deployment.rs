@@ -2,7 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `function/<name>` | a [`Deployment`] in JSON |
+//! | `function/<name>` | a [`Deployment`] in JSON, and `created_at` |
 //! | `module/<name>/<SHA-256>/<part>` | a part of a module, since a setting has at most 256 KiB |
 
 use std::collections::BTreeMap;
@@ -103,6 +103,22 @@ impl Deployment {
             (!versions.is_empty()).then(|| serde_json::json!(Self { versions }).to_string().into());
         std::iter::once((format!("{FUNCTION_PREFIX}{name}"), value)).chain(removed).collect()
     }
+}
+
+/// The time of a function's first deploy. It tells the function from a removed one of the same name.
+pub(super) fn created_at(json: &[u8]) -> Option<u64> {
+    serde_json::from_slice::<serde_json::Value>(json).ok()?["created_at"].as_u64()
+}
+
+/// Adds that time to the deployment among `changes`.
+pub(crate) fn with_created_at(mut changes: Vec<Change>, at: Option<u64>) -> Vec<Change> {
+    let deployments = changes.iter_mut().filter(|(key, _)| key.starts_with(FUNCTION_PREFIX));
+    for value in deployments.filter_map(|(_, value)| value.as_mut()) {
+        let mut json: serde_json::Value = serde_json::from_slice(value).unwrap_or_default();
+        json["created_at"] = at.into();
+        *value = json.to_string().into();
+    }
+    changes
 }
 
 fn hash_of(module: &[u8]) -> String {

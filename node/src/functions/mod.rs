@@ -59,6 +59,8 @@ pub struct Entry {
     pub readiness: Readiness,
     /// Its queue, counts and log here.
     pub activity: Arc<Activity>,
+    /// `None` if an earlier release has deployed it.
+    pub(crate) created_at: Option<u64>,
     /// What runs. It is the previous version until the module of a new one has arrived.
     running: Option<(Version, Program)>,
 }
@@ -117,6 +119,10 @@ impl Functions {
                 (Some(name), Some(json)) => {
                     let entry =
                         known.entries.entry(name.to_owned()).or_insert_with(|| self.new_entry());
+                    let created_at = deployment::created_at(json).or(entry.created_at);
+                    if created_at != entry.created_at {
+                        *entry = Entry { created_at, ..self.new_entry() };
+                    }
                     entry.deployment = serde_json::from_slice(json).unwrap_or_default();
                 }
                 (Some(name), None) => {
@@ -168,6 +174,7 @@ impl Functions {
             deployment: Deployment::default(),
             readiness: Readiness::Waiting,
             activity,
+            created_at: None,
             running: None,
         }
     }
@@ -188,7 +195,8 @@ impl Functions {
         }
         let running = entries.values().filter_map(|entry| entry.running.as_ref());
         let programs: Vec<Program> = running.map(|(_, program)| program.clone()).collect();
-        let functions: Vec<_> = programs.iter().map(|(function, _)| Arc::clone(function)).collect();
+        let functions: Vec<_> =
+            programs.iter().map(|(function, ..)| Arc::clone(function)).collect();
         self.rules.reserve(functions.iter().flat_map(|it| it.sinks()).cloned().collect());
         self.inbox.replace(programs, removed);
         Engine::replace_functions(&self.shared, functions);
@@ -208,7 +216,7 @@ impl Functions {
         if entry.running.as_ref().is_none_or(|(running, _)| running != version) {
             let Some(module) = version.module(name, parts)? else { return Ok(Readiness::Waiting) };
             let function = Function::new(name, version.spec.clone(), Arc::clone(&entry.activity))?;
-            entry.running = Some((version.clone(), (Arc::new(function), module)));
+            entry.running = Some((version.clone(), (Arc::new(function), module, entry.created_at)));
         }
         Ok(Readiness::Ready)
     }

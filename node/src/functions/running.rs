@@ -25,11 +25,26 @@ const PAGE_ROWS: usize = 1_024;
 type Commit = Receiver<bool>;
 
 pub(super) struct Running {
-    runners: Vec<(Runner, Option<Commit>)>,
+    runners: Vec<Slot>,
     outlet: Outlet,
     /// Weak, so that this thread does not keep the store open.
     shared: Weak<NodeShared>,
     node: Arc<str>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum StateError {
+    #[error("its state cannot be read: {0}")]
+    Unreadable(#[from] StoreError),
+    #[error("the state of a removed function of its name cannot be deleted")]
+    Undeleted,
+}
+
+struct Slot {
+    runner: Runner,
+    commit: Option<Commit>,
+    /// The row [`StateChanges::CREATED_AT`], until a commit has stored it.
+    created_at: Option<Bytes>,
 }
 
 struct Outlet {
@@ -50,18 +65,23 @@ impl Running {
     /// Runs one call of each function that has one. Returns whether any did.
     pub(super) fn take_turns(&mut self) -> bool {
         let mut has_run = false;
-        for (runner, commit) in &mut self.runners {
+        for Slot { runner, commit, created_at } in &mut self.runners {
             let now = wall().0;
             match commit.as_ref().map(Commit::try_recv) {
                 Some(Err(TryRecvError::Empty)) => continue,
                 Some(Ok(false) | Err(TryRecvError::Disconnected)) => runner.undo(now),
-                Some(Ok(true)) | None => {}
+                Some(Ok(true)) => *created_at = None,
+                None => {}
             }
             *commit = None;
             match catch_unwind(AssertUnwindSafe(|| runner.poll(now))) {
                 Ok(None) => continue,
                 Ok(Some(report)) => {
-                    *commit = self.outlet.send(runner.function(), report, runner.changes())
+                    let mut changes = runner.changes();
+                    if let Some(changes) = changes.as_mut().filter(|_| created_at.is_some()) {
+                        changes.rows.push((StateChanges::CREATED_AT.into(), created_at.clone()));
+                    }
+                    *commit = self.outlet.send(runner.function(), report, changes)
                 }
                 Err(_) => runner.function().activity().note_error(
                     Count::Failed,
@@ -75,14 +95,14 @@ impl Running {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<u64> {
-        let ready = self.runners.iter().filter(|(_, commit)| commit.is_none());
-        ready.filter_map(|(runner, _)| runner.poll_timeout()).min()
+        let ready = self.runners.iter().filter(|it| it.commit.is_none());
+        ready.filter_map(|it| it.runner.poll_timeout()).min()
     }
 
     /// Keeps the runners of unchanged functions, and the state of those with a new version.
     pub(super) fn replace(&mut self, programs: Vec<Program>, removed: &[String]) {
         let mut earlier = Vec::new();
-        for (mut runner, commit) in self.runners.drain(..) {
+        for Slot { mut runner, commit, .. } in self.runners.drain(..) {
             if commit.is_some_and(|it| it.recv() != Ok(true)) {
                 runner.undo(wall().0);
             }
@@ -91,33 +111,44 @@ impl Running {
         for function in removed.iter().filter(|name| self.delete_state(name).is_none()) {
             tracing::error!(function, "the state of a removed function is not deleted yet");
         }
-        for (function, module) in programs {
+        for (function, module, created_at) in programs {
+            let created_at = created_at.map(|it| Bytes::copy_from_slice(&it.to_be_bytes()));
             let is_same = |it: &Runner| Arc::ptr_eq(it.function().activity(), function.activity());
             let earlier = earlier.iter().position(is_same).map(|at| earlier.swap_remove(at));
+            let new =
+                || Runner::new(Arc::clone(&function), module, Arc::clone(&self.node), wall().0);
             let runner = match earlier {
                 Some(same) if Arc::ptr_eq(same.function(), &function) => Ok(same),
-                earlier => self.start((Arc::clone(&function), module), earlier),
+                Some(earlier) => {
+                    let mut runner = new();
+                    runner.inherit(earlier);
+                    Ok(runner)
+                }
+                None => self.restore(new(), created_at.as_ref()),
             };
             match runner {
-                Ok(runner) => self.runners.push((runner, None)),
+                Ok(runner) => self.runners.push(Slot { runner, commit: None, created_at }),
                 Err(error) => {
-                    let cause =
-                        format!("it does not run, because its state cannot be read: {error}");
+                    let cause = format!("it does not run, because {error}");
                     function.activity().note_error(Count::Failed, &cause, wall().0);
                 }
             }
         }
     }
 
-    fn start(
+    /// The stored state can be of a function of this name that was removed while this node was away.
+    fn restore(
         &self,
-        (function, module): Program,
-        earlier: Option<Runner>,
-    ) -> Result<Runner, StoreError> {
-        let mut runner = Runner::new(function, module, Arc::clone(&self.node), wall().0);
-        match earlier {
-            Some(earlier) => runner.inherit(earlier),
-            None => runner.restore(&self.rows_of(runner.function().name())?),
+        mut runner: Runner,
+        created_at: Option<&Bytes>,
+    ) -> Result<Runner, StateError> {
+        let name = runner.function().name();
+        let mut rows = self.rows_of(name)?;
+        let stored = rows.extract_if(.., |(key, _)| key == StateChanges::CREATED_AT).next();
+        if created_at.is_none() || created_at == stored.as_ref().map(|(_, at)| at) {
+            runner.restore(&rows);
+        } else {
+            self.delete_state(name).ok_or(StateError::Undeleted)?;
         }
         Ok(runner)
     }

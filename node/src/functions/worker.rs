@@ -22,8 +22,8 @@ const UNSTORED_MAX: usize = 64;
 /// The longest wait, which bounds the effect of a step of the clock.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A function and its module.
-pub(super) type Program = (Arc<Function>, Bytes);
+/// A function with its module and time of creation.
+pub(super) type Program = (Arc<Function>, Bytes, Option<u64>);
 
 /// What other threads tell the worker.
 #[derive(Default)]

@@ -2,11 +2,12 @@
 
 use verge_mqtt_proto::QoS;
 
-use super::{command, deploy};
+use super::{command, deploy, state};
 use crate::client::Client;
 use crate::programs::output_of;
-use crate::rules::connected;
+use crate::rules::{connected, subscriber};
 use crate::site::Site;
+use crate::time::until;
 
 /// Keeps a text that grows by one byte with each call, and publishes it to `out` at QoS 2.
 const COUNTER: &str = r#"(module
@@ -49,4 +50,28 @@ fn state_and_outputs_are_committed_together_until_the_function_is_removed() {
     deploy(&site, &node, "count", &module, &options);
     watcher.publish("in", "", QoS::AtLeastOnce);
     assert_eq!(watcher.next().text().len(), 1);
+}
+
+#[test]
+fn a_node_that_missed_a_removal_starts_anew_and_one_that_missed_a_deploy_goes_on() {
+    let (site, module) = (Site::new(), wat::parse_str(COUNTER).unwrap());
+    let head = site.mesh_node("head", "regional", &[]).with(["settings.issuers=head"]).started();
+    let mut rsu = site.mesh_node("rsu", "rsu", &[&head]).with(["settings.issuers=head"]).started();
+    for (topic, is_removed, count) in
+        [("a", false, 1), ("b", false, 2), ("c", true, 1), ("d", false, 2)]
+    {
+        rsu.kill();
+        if is_removed {
+            output_of(&mut command(&site, &head, &["remove", "count"]));
+        }
+        deploy(&site, &head, "count", &module, &["--on", topic, "--publish", "out"]);
+        rsu.start();
+        until("the version is in force", || {
+            state(&rsu, "count")
+                .is_some_and(|it| it["spec"]["on"][0] == topic && it["state"] == "idle")
+        });
+        let mut car = subscriber(&rsu, topic, "out");
+        car.publish(topic, "", QoS::AtLeastOnce);
+        assert_eq!(car.next().text().len(), count, "{topic}");
+    }
 }

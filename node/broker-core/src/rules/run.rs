@@ -54,6 +54,8 @@ pub(crate) struct Run<'a> {
     chain: Vec<&'a Rule>,
     /// The functions that led to the input. None of them is called for it.
     callers: Vec<Arc<str>>,
+    /// The client of the input, whose share of a function's queue all its calls use.
+    client_id: String,
     chained_effects: usize,
     /// Read once, so that it holds for all outputs of a call or for none.
     is_disk_full: bool,
@@ -114,6 +116,7 @@ impl<'a> Run<'a> {
             now,
             chain: Vec::new(),
             callers: Vec::new(),
+            client_id: String::new(),
             chained_effects: 0,
             is_disk_full: shared.storage.is_refusing(),
             trace: None,
@@ -127,6 +130,9 @@ impl<'a> Run<'a> {
 
     /// Runs the rules that select a message.
     pub(crate) fn message(&mut self, message: &Message, sender: Option<Sender<'_>>) {
+        if self.chain.is_empty() && !self.active.functions.is_empty() {
+            self.client_id.replace_range(.., &client_id_of(&message.publisher));
+        }
         let verdict = self.verdict_of(message);
         let input =
             MessageInput { message, sender, verdict, node: &self.active.node, now: self.now.wall };
@@ -157,19 +163,17 @@ impl<'a> Run<'a> {
             [("event", event.name().into()), ("timestamp", now.into()), ("node", node.into())],
         );
         self.chained_effects = 0;
+        self.client_id.clear();
+        if let Some(Value::Str(id)) = fields.get(&b"clientid"[..]) {
+            self.client_id += &String::from_utf8_lossy(id);
+        }
         for rule in self.active.rules.for_event(event) {
             self.apply(rule, rule.run(&fields, now));
         }
         let fields = Value::from(fields);
         for function in self.active.functions.iter().filter(|it| it.event_bits() & event.bit() != 0)
         {
-            let client_id =
-                if let Value::Str(id) = fields.field(b"clientid") { id } else { Bytes::new() };
-            self.call(
-                function,
-                (Trigger::Event, event.name(), &String::from_utf8_lossy(&client_id)),
-                fields.text(),
-            );
+            self.call(function, (Trigger::Event, event.name(), &self.client_id), fields.text());
         }
     }
 
@@ -234,7 +238,9 @@ impl<'a> Run<'a> {
         }
         let (topic, client_id, callers) =
             (topic.to_owned(), client_id.to_owned(), self.callers.clone());
-        function.activity().offer(Call { trigger, topic, client_id, payload, callers })
+        function
+            .activity()
+            .offer_for(&self.client_id, Call { trigger, topic, client_id, payload, callers })
     }
 
     /// Runs the actions of the windows that have ended.

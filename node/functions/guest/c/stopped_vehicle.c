@@ -20,8 +20,14 @@
 // TimestampIts counts from 2004 and includes the five leap seconds since then.
 #define ITS_EPOCH_MS (1072915200000 - 5000)
 
-// The state of a stopped vehicle, kept under its station id. Moving vehicles have none.
+// A station id is unique only among the topics that are the same up to their level `cam`.
+struct key {
+    uint64_t namespace_hash, station;
+};
+
+// The state of a stopped vehicle. Moving vehicles have none.
 struct stop {
+    uint64_t client_hash, topic_hash; // of the last CAM
     struct verge_position position;
     uint64_t stood_ms;
     uint64_t reference_time; // of the last DENM, or 0 before the first
@@ -38,6 +44,7 @@ struct bits {
 
 static bool is_vehicle(double station_type);
 static bool read_config(uint32_t *stood_secs);
+static uint64_t hash_of(int32_t field, bool up_to_cam);
 static bool publish_denm(uint32_t station, struct stop *stop, enum denm_kind kind);
 static struct bits encode_denm(uint32_t station, const struct stop *stop, enum denm_kind kind);
 
@@ -57,9 +64,13 @@ int32_t verge_call(void) {
     struct verge_position position = {cam.lat, cam.lon};
     bool stopped = cam.speed < STOPPED_SPEED_MAX;
 
+    struct key key = {hash_of(VERGE_TOPIC, true), station};
+    uint64_t client_hash = hash_of(VERGE_CLIENT_ID, false), topic_hash = hash_of(VERGE_TOPIC, false);
     struct stop stop;
-    bool known = verge_kv_get(&station, sizeof station, &stop, sizeof stop) == sizeof stop;
+    bool known = verge_kv_get(&key, sizeof key, &stop, sizeof stop) == sizeof stop;
     if (known) {
+        // Another client cannot speak for the vehicle, unless it may publish on the vehicle's topic.
+        if (client_hash != stop.client_hash && topic_hash != stop.topic_hash) return 0;
         // The vehicle's clock measures the stop, so delayed or replayed CAMs give the same result.
         uint16_t elapsed_ms = (uint16_t)(cam_time - stop.cam_time);
         bool repeated_or_reordered = elapsed_ms == 0 || elapsed_ms > INT16_MAX;
@@ -69,11 +80,13 @@ int32_t verge_call(void) {
     }
     if (known && (!stopped || verge_distance_m(stop.position, position) > STOPPED_DISTANCE_M_MAX)) {
         if (stop.reference_time && !publish_denm(station, &stop, CANCELLATION)) return 1;
-        verge_kv_delete(&station, sizeof station);
+        verge_kv_delete(&key, sizeof key);
         known = false;
     }
     if (!stopped) return 0;
     if (!known) stop = (struct stop){.position = position, .cam_time = cam_time};
+    stop.client_hash = client_hash;
+    stop.topic_hash = topic_hash;
 
     int64_t age_ms = verge_now() - ITS_EPOCH_MS - (int64_t)stop.reference_time;
     bool due = stop.reference_time ? age_ms >= VALIDITY_SECS * 1000 / 2
@@ -81,7 +94,7 @@ int32_t verge_call(void) {
     if (due && !publish_denm(station, &stop, WARNING)) return 1;
 
     uint32_t ttl_secs = stop.reference_time ? VALIDITY_SECS : SILENCE_SECS_MAX;
-    if (verge_kv_set(&station, sizeof station, &stop, sizeof stop, ttl_secs) != 0) {
+    if (verge_kv_set(&key, sizeof key, &stop, sizeof stop, ttl_secs) != 0) {
         // Failing would discard a cancellation of this call.
         VERGE_LOG("too many stopped vehicles: one is not tracked");
     }
@@ -104,20 +117,35 @@ static bool read_config(uint32_t *stood_secs) {
            at == config + len;
 }
 
+// Where the first level `cam` begins, or `len`.
+static uint32_t find_cam(const char *topic, uint32_t len) {
+    for (uint32_t at = 0; at + 3 <= len; at++) {
+        const char *level = topic + at;
+        bool whole = (at == 0 || level[-1] == '/') && (at + 3 == len || level[3] == '/');
+        if (whole && level[0] == 'c' && level[1] == 'a' && level[2] == 'm') return at;
+    }
+    return len;
+}
+
+// FNV-1a
+static uint64_t hash_of(int32_t field, bool up_to_cam) {
+    char text[TOPIC_BYTES_MAX];
+    uint32_t len = (uint32_t)verge_get(field, text, sizeof text);
+    if (len > sizeof text) len = sizeof text;
+    if (up_to_cam) len = find_cam(text, len);
+    uint64_t hash = 0xcbf29ce484222325;
+    for (uint32_t at = 0; at < len; at++) hash = (hash ^ (uint8_t)text[at]) * 0x100000001b3;
+    return hash;
+}
+
 // Writes the DENM's topic. Returns its length, or 0 if there is none.
 static uint32_t denm_topic(char topic[static TOPIC_BYTES_MAX + 1]) {
     uint32_t len = (uint32_t)verge_get(VERGE_TOPIC, topic, TOPIC_BYTES_MAX);
-    if (len > TOPIC_BYTES_MAX) return 0;
-    for (uint32_t at = 0; at + 3 <= len; at++) {
-        char *level = topic + at;
-        bool whole = (at == 0 || level[-1] == '/') && (at + 3 == len || level[3] == '/');
-        if (whole && level[0] == 'c' && level[1] == 'a' && level[2] == 'm') {
-            __builtin_memmove(level + 4, level + 3, len - at - 3);
-            __builtin_memcpy(level, "denm", 4);
-            return len + 1;
-        }
-    }
-    return 0;
+    uint32_t at = len > TOPIC_BYTES_MAX ? len : find_cam(topic, len);
+    if (at == len) return 0;
+    __builtin_memmove(topic + at + 4, topic + at + 3, len - at - 3);
+    __builtin_memcpy(topic + at, "denm", 4);
+    return len + 1;
 }
 
 static bool publish_denm(uint32_t station, struct stop *stop, enum denm_kind kind) {

@@ -1,0 +1,158 @@
+//! The waiting calls of a function, with start-time fair queuing by sender and fuel.
+//!
+//! Calls run in their order of arrival until a sender is a turn ahead of the others. A full queue
+//! drops calls of the sender with the most waiting.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{BuildHasher as _, RandomState};
+
+use crate::function::Call;
+
+/// Most calls that wait, and most bytes of them.
+const CALLS_MAX: usize = 1_024;
+const BYTES_MAX: usize = 4 << 20;
+
+/// The fuel of one turn.
+const TURN_FUEL: u64 = 1_000_000;
+
+#[derive(Default)]
+pub(crate) struct Queue {
+    hasher: RandomState,
+    /// By the hash of the sender. None is empty.
+    lanes: BTreeMap<u64, Lane>,
+    /// The senders by their [`Lane::place`].
+    order: BTreeMap<(u64, u64), u64>,
+    /// The turn and the sender of the last call taken.
+    turn: u64,
+    last: Option<u64>,
+    arrivals: u64,
+    calls: usize,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Lane {
+    /// With their numbers of arrival.
+    calls: VecDeque<(u64, Call)>,
+    bytes: usize,
+    /// Counted from the start of the first turn.
+    fuel: u64,
+}
+
+impl Lane {
+    fn place(&self) -> Option<(u64, u64)> {
+        self.calls.front().map(|(arrival, _)| (self.fuel / TURN_FUEL, *arrival))
+    }
+
+    fn share(&self) -> usize {
+        share(self.calls.len(), self.bytes)
+    }
+}
+
+impl Queue {
+    pub(crate) fn len(&self) -> usize {
+        self.calls
+    }
+
+    /// Returns whether the call waits now, and how many calls were dropped.
+    pub(crate) fn push(&mut self, sender: &str, call: Call) -> (bool, usize) {
+        let (sender, size, mut dropped) = (self.hasher.hash_one(sender), size_of_call(&call), 0);
+        while self.calls == CALLS_MAX || self.bytes + size > BYTES_MAX {
+            let own = self.lanes.get(&sender).map_or(0, Lane::share) + share(1, size);
+            // A sender below the average share makes room at the cost of the largest.
+            let largest = (own < share(self.calls, self.bytes) / self.lanes.len().max(1))
+                .then(|| self.lanes.iter().max_by_key(|(_, lane)| lane.share()));
+            dropped += 1;
+            let Some((&other, _)) = largest.flatten() else { return (false, dropped) };
+            self.remove(other, VecDeque::pop_back);
+        }
+        let arrival = self.arrivals;
+        (self.arrivals, self.calls, self.bytes) = (arrival + 1, self.calls + 1, self.bytes + size);
+        self.change(sender, |lane| {
+            lane.calls.push_back((arrival, call));
+            lane.bytes += size;
+        });
+        (true, dropped)
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<Call> {
+        let (&(turn, _), &sender) = self.order.first_key_value()?;
+        (self.turn, self.last) = (turn, Some(sender));
+        self.remove(sender, VecDeque::pop_front)
+    }
+
+    /// Charges the sender of the last call taken. One without waiting calls keeps no debt.
+    pub(crate) fn charge(&mut self, fuel: u64) {
+        if let Some(sender) = self.last.take() {
+            self.change(sender, |lane| lane.fuel = lane.fuel.saturating_add(fuel));
+        }
+    }
+
+    fn remove(
+        &mut self,
+        sender: u64,
+        end: impl FnOnce(&mut VecDeque<(u64, Call)>) -> Option<(u64, Call)>,
+    ) -> Option<Call> {
+        let (_, call) = self.change(sender, |lane| {
+            end(&mut lane.calls).inspect(|(_, call)| lane.bytes -= size_of_call(call))
+        })?;
+        (self.calls, self.bytes) = (self.calls - 1, self.bytes - size_of_call(&call));
+        Some(call)
+    }
+
+    /// Changes a lane, and keeps `order` in step.
+    fn change<T>(&mut self, sender: u64, change: impl FnOnce(&mut Lane) -> T) -> T {
+        let new = || Lane { fuel: self.turn * TURN_FUEL, ..Lane::default() };
+        let lane = self.lanes.entry(sender).or_insert_with(new);
+        lane.place().and_then(|place| self.order.remove(&place));
+        let outcome = change(lane);
+        lane.calls.shrink_to(4 * lane.calls.len().next_power_of_two());
+        match lane.place() {
+            Some(place) => drop(self.order.insert(place, sender)),
+            None => drop(self.lanes.remove(&sender)),
+        }
+        outcome
+    }
+}
+
+/// The use of both limits, as bytes.
+fn share(calls: usize, bytes: usize) -> usize {
+    calls * (BYTES_MAX / CALLS_MAX) + bytes
+}
+
+fn size_of_call(call: &Call) -> usize {
+    call.topic.len() + call.client_id.len() + call.payload.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn push(queue: &mut Queue, sender: char, bytes: usize) -> (bool, usize) {
+        let call = Call { topic: sender.into(), payload: vec![0; bytes].into(), ..<_>::default() };
+        queue.push(&sender.to_string(), call)
+    }
+
+    #[test]
+    fn cheap_calls_keep_their_order_and_overtake_a_costly_sender() {
+        let (mut queue, mut order) = (Queue::default(), String::new());
+        "XXaaXbab".chars().for_each(|sender| assert_eq!(push(&mut queue, sender, 0), (true, 0)));
+        while let Some(call) = queue.pop() {
+            queue.charge(if call.topic == "X" { TURN_FUEL } else { 1_000 });
+            order += &call.topic;
+        }
+        assert_eq!(order, "XaababXX");
+        assert_eq!((queue.calls, queue.bytes, queue.lanes.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_full_queue_drops_calls_of_the_largest_sender() {
+        for bytes in [0, (1 << 20) - 1] {
+            let mut queue = Queue::default();
+            assert_eq!(push(&mut queue, 'X', BYTES_MAX), (false, 1));
+            while push(&mut queue, 'X', bytes).0 {}
+            assert_eq!(push(&mut queue, 'a', 0), (true, 1));
+            assert_eq!(push(&mut queue, 'X', bytes), (false, 1));
+        }
+    }
+}
