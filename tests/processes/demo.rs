@@ -102,7 +102,7 @@ fn what_a_run_has_started_ends_with_it() {
 fn watched_vehicles_drive_on_and_appear_on_the_map() {
     let site = Site::new();
     let mut command =
-        demo(&site, &["--watch", "--vehicles", "50", "--seconds", "60", "--speed", "40"]);
+        demo(&site, &["--watch", "--vehicles", "150", "--seconds", "60", "--speed", "20"]);
     let mut demo = Running::spawn(&mut command);
     let mut line = String::new();
     BufReader::new(demo.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
@@ -111,7 +111,7 @@ fn watched_vehicles_drive_on_and_appear_on_the_map() {
         let mut answer = agent().get(format!("{url}api/v1/overview?scope=mesh")).call().unwrap();
         let overview: Value = answer.body_mut().read_json().unwrap();
         let statuses = || overview["nodes"].as_array().unwrap().iter().map(|node| &node["status"]);
-        statuses().filter_map(|it| it["received"].as_u64()).sum::<u64>() > 4 * 50 * 60
+        statuses().filter_map(|it| it["received"].as_u64()).sum::<u64>() > 4 * 150 * 60
             && statuses().any(|it| it["vehicles"][0]["lat"].is_f64())
             && statuses().any(|it| it["handovers"][0]["from"].is_string())
     });

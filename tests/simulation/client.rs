@@ -141,6 +141,7 @@ impl Client {
         self.connecting_since = now;
         self.up = false;
         self.unread.clear();
+        self.station.iter_mut().for_each(|it| it.sent = 0);
         self.terms = self.next_terms;
         let token = self.token.as_deref().map(|token| (TOKEN, token));
         let asks: Vec<_> =

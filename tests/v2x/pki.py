@@ -11,7 +11,7 @@ from flexstack.security.security_asn1 import SECURITY_ASN1_DESCRIPTIONS
 from messages import ITS_EPOCH_MS, now_ms
 
 ASN = asn1tools.compile_string(SECURITY_ASN1_DESCRIPTIONS, "oer")
-CAM, DENM = 36, 37
+CAM, DENM, IVIM = 36, 37, 139
 CURVES = {
     "NistP256": ecdsa.NIST256p,
     "NistP384": ecdsa.NIST384p,
@@ -45,7 +45,7 @@ class Holder:
             "cracaId": bytes(3),
             "crlSeries": 0,
             "validityPeriod": {"start": start, "duration": ("hours", 2)},
-            "appPermissions": [{"psid": CAM}, {"psid": DENM}],
+            "appPermissions": [{"psid": CAM}, {"psid": DENM}, {"psid": IVIM}],
             "verifyKeyIndicator": ("verificationKey", key),
         } | fields
         self.encoded = b""
@@ -88,9 +88,10 @@ class Holder:
 
     def sign(self, message, application, by_digest=False, age_ms=0):
         """A secured packet of GeoNetworking."""
+        inner = message if isinstance(message, bytes) else message.geonetworking()[4:]
         data = {
             "protocolVersion": 3,
-            "content": ("unsecuredData", message.geonetworking()[4:]),
+            "content": ("unsecuredData", inner),
         }
         header = {
             "psid": application,

@@ -4,16 +4,20 @@ from messages import ITS_EPOCH_MS, coordinates, now_ms, offset, reference_positi
 from pycrate_asn1dir import ITS_IS
 
 
-def uper(pdu, message_id, **body):
+def uper(pdu, message_id, station=1, **body):
     return pdu.to_uper(
         {
-            "header": {"protocolVersion": 2, "messageID": message_id, "stationID": 1},
+            "header": {
+                "protocolVersion": 2,
+                "messageID": message_id,
+                "stationID": station,
+            },
             **body,
         }
     )
 
 
-def mapem(number, place, revision=1):
+def mapem(number, place, revision=1, station=1):
     attributes = {
         "directionalUse": (2, 2),
         "sharedWith": (0, 10),
@@ -33,29 +37,31 @@ def mapem(number, place, revision=1):
     return uper(
         ITS_IS.MAPEM_PDU_Descriptions.MAPEM,
         5,
+        station,
         map={"msgIssueRevision": 0, "intersections": [intersection]},
     )
 
 
-def spatem(number, phase="stop-And-Remain"):
+def spatem(*numbers, phase="stop-And-Remain", station=1):
     states = [{"signalGroup": 1, "state-time-speed": [{"eventState": phase}]}]
-    intersection = {
-        "id": {"id": number},
-        "revision": 1,
-        "status": (0, 16),
-        "states": states,
-    }
+    intersections = [
+        {"id": {"id": it}, "revision": 1, "status": (0, 16), "states": states}
+        for it in numbers
+    ]
     return uper(
-        ITS_IS.SPATEM_PDU_Descriptions.SPATEM, 4, spat={"intersections": [intersection]}
+        ITS_IS.SPATEM_PDU_Descriptions.SPATEM,
+        4,
+        station,
+        spat={"intersections": intersections},
     )
 
 
-def ivim(place=None, zone=()):
+def ivim(place=None, zone=(), ahead_ms=0):
     """Without a place it is a cancellation."""
     mandatory = {
         "serviceProviderId": {"countryCode": (1, 10), "providerIdentifier": 1},
         "iviIdentificationNumber": 1,
-        "timeStamp": now_ms() - ITS_EPOCH_MS,
+        "timeStamp": now_ms() + ahead_ms - ITS_EPOCH_MS,
         "iviStatus": 0 if place else 2,
     }
     ivi = {"mandatory": mandatory}

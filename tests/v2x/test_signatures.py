@@ -7,7 +7,8 @@ from pathlib import Path
 
 from messages import Cam, Denm, coordinates, road
 from nodes import MeshTest, Node
-from pki import CAM, CURVES, DENM, HOUR_MS, Holder, issues
+from pki import CAM, CURVES, DENM, HOUR_MS, IVIM, Holder, issues
+from sites import ivim
 
 NOT_AUTHORIZED = 0x87
 ACL = """
@@ -147,6 +148,10 @@ class Signatures(MeshTest):
                 "not_permitted",
                 lambda: limited("NistP256", DENM, b"\1\xff\xff\xdf").sign(denm, DENM),
             ),
+            (
+                "not_permitted",
+                lambda: limited("NistP256", DENM, b"\1\xff").sign(denm, DENM),
+            ),
             ("stale", lambda: station.sign(cam, CAM, age_ms=60_000)),
             ("stale", lambda: station.sign(denm, DENM, age_ms=-60_000)),
             ("stale", lambda: station.sign(denm, DENM, age_ms=700_000)),
@@ -220,3 +225,42 @@ class Signatures(MeshTest):
         )
         said = self.site.run_program("verge", "check", "bad.toml", check=False).stderr
         self.assertIn('signatures.authorities = "narrow": its issuer', said)
+
+    def test_security_no_forged_end_reaches_a_vehicle_at_a_node_without_its_warning(
+        self,
+    ):
+        car = self.subscriber(
+            self.near, f"{self.denms}/#", self.sender, persistent=True
+        )
+        self.sender.publish(self.denms, signed := self.station().sign(self.denm, DENM))
+        end = self.denm.next(termination="negation").uper()
+        long = f"{self.denms}/{'x' * 1024}"
+        self.assertEqual(self.sender.publish(long, end), NOT_AUTHORIZED)
+        self.assertEqual(self.sender.publish(long, Denm(road(0)).uper()), 0x90)
+        self.assert_gets(car, [signed], self.sender)
+        car.close()
+        car, forger = (
+            self.connect(self.far, car.name, persistent=True),
+            self.connect(self.far),
+        )
+        forger.publish(self.denms, end)
+        car.sync(forger)
+        self.assertNotIn(end, [it.payload for it in car.take(0)])
+
+    def test_security_an_unsigned_end_does_not_come_under_a_required_topic(self):
+        topic, over = f"{self.denms}/signed", replace(self.denm, validity=1)
+        car = self.subscriber(self.near, topic, self.sender)
+        self.sender.publish(topic, signed := self.station().sign(over, DENM))
+        self.sender.publish(self.denms, over.next(termination="negation").uper())
+        self.assert_gets(car, [signed], self.sender)
+
+    def test_security_a_signed_road_sign_is_ended_by_signers_only(self):
+        topic = f"{self.prefix}/v2x/ivim"
+        self.sender.publish(topic, self.station().sign(ivim(road(0), [9]), IVIM))
+        self.assertEqual(
+            self.sender.publish(topic, ivim(), retain=True), NOT_AUTHORIZED
+        )
+        self.assertEqual(self.near.retained(topic), [])
+        self.assertEqual(
+            self.sender.publish(topic, self.station().sign(ivim(), IVIM)), 0x10
+        )

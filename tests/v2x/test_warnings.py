@@ -189,8 +189,8 @@ class Warnings(MeshTest):
         self.gets(car)
         self.drive(car, 800)
         self.assertEqual(self.gets(car, lanes, spatem(1))[0].payload, lanes)
-        self.send(spatem(1, "dark"), spatem(2, "dark"), kind="spatem")
-        self.gets(car, spatem(1, "dark"))
+        self.send(spatem(1, phase="dark"), spatem(2, phase="dark"), kind="spatem")
+        self.gets(car, spatem(1, phase="dark"))
 
     def test_a_retained_map_comes_on_approach_until_it_is_removed(self):
         self.send(lanes := mapem(1, road(1000)), kind="mapem", retain=True)
@@ -202,9 +202,21 @@ class Warnings(MeshTest):
         self.gets(self.vehicle(self.east, 900, radius=300))
 
     def test_a_road_sign_holds_along_its_zone_until_it_is_cancelled(self):
-        self.send(sign := ivim(road(0), [900, 900]), kind="ivim")
+        self.send(sign := ivim(road(0), [900, 900], ahead_ms=3_600_000), kind="ivim")
         car = self.vehicle(self.east, 1700)
         self.gets(car, sign)
         self.send(end := ivim(), kind="ivim")
         self.gets(car, end)
         self.gets(self.vehicle(self.east, 1700))
+
+    def test_signals_reach_each_of_their_own_intersections(self):
+        maps = (
+            mapem(1, road(0)),
+            mapem(2, road(20_000)),
+            mapem(1, road(20_000), station=2),
+        )
+        self.send(*maps, kind="mapem")
+        here, there = self.vehicle(self.west, 0, 50), self.vehicle(self.far, 20_000, 50)
+        self.send(spatem(1), spatem(1, station=2), spatem(1, 2), kind="spatem")
+        self.gets(here, maps[0], spatem(1), spatem(1, 2))
+        self.gets(there, *maps[1:], spatem(1, station=2), spatem(1, 2))

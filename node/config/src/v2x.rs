@@ -59,9 +59,9 @@ pub struct WarningsSection {
     /// The filters on which a DENM raises a warning.
     pub topics: Vec<String>,
     /// Those on which MAPEMs, SPATEMs and IVIMs are stored.
-    pub infrastructure_topics: Vec<String>,
-    /// How many levels of a topic are its namespace.
-    pub namespace_levels: Option<usize>,
+    pub site_topics: Vec<String>,
+    /// How many levels of a topic are its namespace. With 0, that follows from `v2x.topics`.
+    pub namespace_levels: usize,
     /// Most messages that this node stores.
     pub stored_max: usize,
     /// Most messages of one principal in force.
@@ -72,12 +72,11 @@ pub struct WarningsSection {
 
 impl Default for WarningsSection {
     fn default() -> Self {
-        let Settings { namespace_levels, stored_max, per_principal_max, roles, .. } =
-            Settings::default();
+        let Settings { stored_max, per_principal_max, roles, .. } = Settings::default();
         Self {
             topics: Vec::new(),
-            infrastructure_topics: Vec::new(),
-            namespace_levels,
+            site_topics: Vec::new(),
+            namespace_levels: 0,
             stored_max,
             per_principal_max,
             roles,
@@ -157,9 +156,8 @@ pub fn compile(config: &Config) -> Result<V2x, ConfigError> {
     }
     let mut settings = Settings::default();
     settings.topics = filters("warnings.topics", &warnings.topics)?;
-    settings.infrastructure_topics =
-        filters("warnings.infrastructure_topics", &warnings.infrastructure_topics)?;
-    settings.namespace_levels = warnings.namespace_levels;
+    settings.site_topics = filters("warnings.site_topics", &warnings.site_topics)?;
+    settings.namespace_levels = Some(warnings.namespace_levels).filter(|it| *it > 0);
     settings.mountpoints =
         config.listeners.iter().filter_map(|it| shape(it.mountpoint.as_ref()?)).collect();
     (settings.stored_max, settings.per_principal_max) =

@@ -47,13 +47,17 @@ impl Permission {
         Some(Self { application, specific: specific.unwrap_or_default().into() })
     }
 
+    /// Version 0 is for tests, and has no bits.
     pub(crate) fn limits_causes(&self) -> bool {
-        self.application == DENM && self.specific.iter().skip(1).take(3).any(|bits| *bits != 0xff)
+        self.application == DENM
+            && !matches!(self.specific[..], [] | [0, ..] | [_, 0xff, 0xff, 0xff, ..])
     }
 
     pub(crate) fn allows_cause(&self, cause: u8) -> bool {
-        let bit = |place: usize| Some(self.specific.get(1 + place / 8)? << (place % 8) >= 0x80);
-        CAUSES.iter().position(|it| *it == cause).and_then(bit).unwrap_or(true)
+        let is_set = |place: usize| {
+            self.specific.get(1 + place / 8).is_some_and(|bits| bits << (place % 8) >= 0x80)
+        };
+        !self.limits_causes() || CAUSES.iter().position(|it| *it == cause).is_none_or(is_set)
     }
 }
 

@@ -64,10 +64,10 @@ struct Raise {
     #[arg(long, value_name = "DURATION")]
     validity: Option<Span>,
     /// With --sequence, the action id of a warning to update [default: random]
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "ID", requires = "sequence")]
     station: Option<u32>,
     /// The sequence number [default: random]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", requires = "station")]
     sequence: Option<u16>,
     /// The realm that an authentication link names
     #[arg(long, value_name = "NAME")]

@@ -22,7 +22,9 @@ pub(crate) struct Station {
     pub(crate) heard: Road,
     /// It sends these again at each node until one acknowledges them.
     pub(super) unacknowledged: BTreeMap<u16, Denm>,
-    sent: u16,
+    made: u16,
+    /// How many of them the present connection has carried.
+    pub(super) sent: u16,
 }
 
 impl Client {
@@ -36,12 +38,12 @@ impl Client {
 
     pub(crate) fn warn(&mut self, denm: Denm) {
         let station = self.station.as_mut().expect("only stations warn");
-        station.unacknowledged.insert(FIRST_ID + station.sent, denm);
-        station.sent += 1;
+        station.unacknowledged.insert(FIRST_ID + station.made, denm);
+        station.made += 1;
     }
 
     /// A CAM, and the DENMs that are not acknowledged.
-    pub(crate) fn broadcast(&self) -> BytesMut {
+    pub(crate) fn broadcast(&mut self) -> BytesMut {
         let Some(station) = self.station.as_ref().filter(|_| self.up) else {
             return BytesMut::new();
         };
@@ -63,9 +65,10 @@ impl Client {
         let cam =
             json!({"type": "cam", "message": {"basic_container": {"reference_position": place}}});
         let mut out = publish("v2x/cam", None, cam.to_string().as_bytes());
-        for (id, denm) in &station.unacknowledged {
+        for (id, denm) in station.unacknowledged.range(FIRST_ID + station.sent..) {
             out.extend(publish(&format!("{DENMS}{}", self.name), Some(*id), &denm.payload()));
         }
+        self.station.iter_mut().for_each(|it| it.sent = it.made);
         out
     }
 }

@@ -179,11 +179,13 @@ impl World {
             }
             Act::Warn { client, denm } => {
                 self.clients[client].warn(denm);
-                self.send_up(client, self.clients[client].broadcast().freeze());
+                let out = self.clients[client].broadcast();
+                self.send_up(client, out.freeze());
             }
             Act::Move { client, metres } => {
                 self.clients[client].station.iter_mut().for_each(|it| it.metres = metres);
-                self.send_up(client, self.clients[client].broadcast().freeze());
+                let out = self.clients[client].broadcast();
+                self.send_up(client, out.freeze());
             }
             Act::Set { node, key, stamp, removes } => {
                 let setting = crate::settings::change(&self.nodes[node].id, key, stamp, removes);

@@ -54,8 +54,9 @@ pub enum Counted {
 /// What the payload of a message means for its routing.
 #[derive(Debug)]
 pub(crate) struct Reading {
-    /// Whom it concerns. For a message that is no warning, only its position.
+    /// Whom it concerns. For a message that is not stored, only its position.
     pub(crate) area: Option<Circle>,
+    position: Option<Point>,
     kind: Kind,
     /// What is stored of it.
     pub(crate) draft: Option<Box<Draft>>,
@@ -71,7 +72,7 @@ impl V2x {
     /// The same with `[warnings]`, whose topics are read too.
     #[must_use]
     pub fn with_warnings(mut self, settings: Settings) -> Self {
-        self.filters.extend(settings.topics.iter().chain(&settings.infrastructure_topics).cloned());
+        self.filters.extend(settings.topics.iter().chain(&settings.site_topics).cloned());
         Self { warnings: Warnings::new(settings), ..self }
     }
 
@@ -154,19 +155,12 @@ impl V2x {
                 );
             }
         }
-        let area = match &draft {
-            Some(draft) if kind == Kind::Denm => draft.concerned,
-            _ => {
-                let mapped = || Some(draft.as_ref()?.area?.centre());
-                decoded
-                    .summary
-                    .position
-                    .map(Point::from)
-                    .or_else(mapped)
-                    .map(|at| Circle::around(at, 0))
-            }
-        };
-        (area.is_some() || draft.is_some()).then(|| Box::new(Reading { area, kind, draft }))
+        let concerned = draft.as_ref().and_then(|it| it.concerned);
+        let position =
+            decoded.summary.position.map(Point::from).or(concerned.map(|it| it.centre()));
+        let area = concerned.or(position.map(|at| Circle::around(at, 0)));
+        (area.is_some() || draft.is_some())
+            .then(|| Box::new(Reading { area, position, kind, draft }))
     }
 
     /// What a message says that was accepted earlier or elsewhere.
@@ -190,7 +184,7 @@ impl V2x {
 impl Reading {
     /// The position of the publisher, if the message is a CAM.
     pub(crate) fn own_position(&self) -> Option<Point> {
-        self.area.filter(|_| self.kind == Kind::Cam).map(|it| it.centre())
+        self.position.filter(|_| self.kind == Kind::Cam)
     }
 
     pub(crate) fn is_warning(&self) -> bool {
@@ -200,7 +194,7 @@ impl Reading {
     /// Its publisher says where it is published. A warning keeps its own area.
     pub(crate) fn publish_at(&mut self, at: Point) {
         if !self.is_warning() {
-            self.area = Some(Circle::around(at, 0));
+            (self.area, self.position) = (Some(Circle::around(at, 0)), Some(at));
             self.draft.iter_mut().for_each(|it| it.area = it.area.or(self.area));
         }
     }
@@ -208,7 +202,7 @@ impl Reading {
     /// Gives a warning its area and its expiry. Returns the position of any other message.
     pub(crate) fn apply_to(&self, message: &mut Message) -> Option<Point> {
         let Some(draft) = self.draft.as_ref().filter(|_| self.is_warning()) else {
-            return self.area.map(|it| it.centre());
+            return self.position;
         };
         message.retain = false;
         message.expires_at =

@@ -50,14 +50,16 @@ impl Planner {
         let follows = |it: &Delivery| shared.places.of_follower(it.session).is_some();
         let mut holders = shared.warnings().holders.lock();
         plan.deliveries.retain(|(_, it)| {
+            let mark = holders.get(it.session, *id);
             let stays = match standing {
                 Standing::Foreign => false,
                 _ if it.share.is_some() => true,
+                _ if mark.is_some_and(|it| it.rejects(after, now.wall)) => false,
                 Standing::Unproven => false,
                 Standing::Outdated => !follows(it),
-                Standing::Current | Standing::Ahead(_) => holders
-                    .get(it.session, *id)
-                    .is_none_or(|mark| mark.announced != Some(name_of(message.id))),
+                Standing::Current | Standing::Ahead(_) => {
+                    mark.is_none_or(|mark| mark.announced != Some(name_of(message.id)))
+                }
             };
             if !stays {
                 delete_delivery(it, batch);
@@ -75,10 +77,7 @@ impl Planner {
             .iter()
             .filter(|(_, it)| it.share.is_none() && (is_warning || follows(it)))
         {
-            holders.note(
-                it.session,
-                Mark { id: *id, tag, is_queued: it.stored.is_stored(), announced: None },
-            );
+            holders.note(it.session, Mark { tag, ..Mark::of(*id, after, it.stored.is_stored()) });
             behind.extend(tag.is_none().then_some(it.session));
         }
         drop(holders);
@@ -143,7 +142,7 @@ impl Planner {
             let mut holders = shared.warnings().holders.lock();
             self.matches.locals.retain(|it| {
                 let mark = holders.get(it.session, id);
-                mark.is_none_or(|it| it.tag != tag)
+                mark.is_none_or(|it| it.tag != tag && !it.rejects(record, now.wall))
                     && match due {
                         Due::Within(_) => {
                             record.key.subject == Subject::Warning
@@ -166,7 +165,7 @@ impl Planner {
                 let announced = Some(name_of(first.id));
                 holders.note(
                     it.session,
-                    Mark { id, tag, is_queued: it.stored.is_stored(), announced },
+                    Mark { announced, ..Mark::of(id, record, it.stored.is_stored()) },
                 );
             }
         }

@@ -61,7 +61,13 @@ impl Planner {
             .then(|| v2x.read(name, &message.payload, &message.publisher, now.wall))
             .flatten();
         let position = reading.as_ref().and_then(|it| it.apply_to(Arc::make_mut(&mut message)));
-        let client = || shared.places.area_of_message(&message, position);
+        let client = || {
+            reading
+                .as_ref()
+                .filter(|it| it.draft.is_some())
+                .and_then(|it| it.area)
+                .or_else(|| shared.places.area_of_message(&message, position))
+        };
         let topic = self.topic(message.topic.as_str(), &message.publisher, client);
         let extent = Extent { reach: topic.rules.scope.into(), position };
         let plan = match reading.and_then(|it| it.draft) {

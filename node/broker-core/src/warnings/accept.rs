@@ -11,7 +11,7 @@ use verge_v2x::{Decoded, Kind, Signer};
 
 use super::record::{
     Account, Authority, Claim, Id, Key, Namespace, Rank, Record, Subject, TOPICS_MAX, Version,
-    cover,
+    cover, hash,
 };
 use super::table::DAY;
 use super::{Change, Event, Standing, Warnings};
@@ -23,6 +23,15 @@ const END_MIN: Duration = Duration::from_secs(60);
 
 /// The shortest time for which a withdrawn warning cannot be raised again: a DENM's default validity.
 const WITHDRAWN_MIN: Duration = Duration::from_secs(600);
+
+/// Towns number their intersections alike, so an id is unique only within a cell of this size.
+const CELL_DEGREES: f64 = 0.047;
+
+/// Longest topic of a message that is stored.
+const TOPIC_BYTES_MAX: usize = 1_024;
+
+/// All who may sign a site share it, because a roadside unit changes its certificate every few days.
+const ANY_SIGNER: Authority = Authority::Signer([0; 8]);
 
 /// The longest validity of a site.
 pub(super) const YEAR: Duration = Duration::from_secs(366 * 86_400);
@@ -51,7 +60,25 @@ impl Publisher {
         Self { author: Arc::clone(&message.publisher), signer: None, privilege: Privilege::None }
     }
 
-    fn authority(&self, known: Option<&Record>, is_end: bool, now: UnixMillis) -> Authority {
+    fn authority(
+        &self,
+        draft: &Draft,
+        known: Option<&Record>,
+        now: UnixMillis,
+    ) -> Result<Authority, Refusal> {
+        let authority = match (self.signer, self.privilege) {
+            (None, Privilege::None) => Authority::Anyone,
+            _ if draft.key.subject != Subject::Warning => ANY_SIGNER,
+            _ => self.over_warning(known, draft.rank.is_end, now),
+        };
+        if known.is_some_and(|it| it.excludes(authority, now)) {
+            Err(Refusal::NotOwner)
+        } else {
+            Ok(authority)
+        }
+    }
+
+    fn over_warning(&self, known: Option<&Record>, is_end: bool, now: UnixMillis) -> Authority {
         let own = self.signer.map_or(Authority::Anyone, Authority::Signer);
         // A gateway with the role leaves a station its own warning.
         let relays =
@@ -65,10 +92,12 @@ impl Publisher {
 pub(crate) enum Refusal {
     #[error("warnings.per_principal_max or warnings.stored_max is reached")]
     Quota,
-    #[error("the warning belongs to another signer or to the operator")]
+    #[error("what it changes belongs to another signer or to the operator")]
     NotOwner,
     #[error("the topic requires a signature")]
     Unsigned,
+    #[error("the topic of a warning has at most {TOPIC_BYTES_MAX} bytes")]
+    LongTopic,
 }
 
 /// What a payload says of a record.
@@ -120,6 +149,7 @@ impl Draft {
             authority: Authority::Anyone,
             claim: None,
             rank: self.rank,
+            accepted: now,
             content: self.content,
             area: self.area,
             reach,
@@ -141,6 +171,9 @@ impl Warnings {
         now: UnixMillis,
     ) -> Option<Draft> {
         let (table, mut area) = (self.table.read(), decoded.extent());
+        // A SPATEM belongs to the MAPEM of its own station, or else to the only one with its id.
+        let names =
+            |intersection: u64| [hash(&(intersection, decoded.summary.station_id)), intersection];
         let (key, rank, valid_until) = if let Some(it) = decoded.summary.warning {
             area = area.map(|area| area.widened(it.relevance_m.unwrap_or(relevance_default_m)));
             let time = decoded.stated_time.unwrap_or(it.detection_time);
@@ -151,13 +184,23 @@ impl Warnings {
             )
         } else {
             let (site, subject) = (decoded.site.as_ref()?, Subject::of(decoded.summary.kind)?);
+            let mut first =
+                decoded.summary.position.map(Point::from).filter(|_| subject == Subject::Map);
             if subject == Subject::Signal {
-                let mapped =
-                    site.intersections.iter().map(|(it, _)| table.intersection(&namespace, *it));
-                area = mapped.map(|at| Some(Circle::around(at?, 0))).fold(None, cover);
+                let place = |(it, _): &(u64, _)| {
+                    names(*it).into_iter().find_map(|it| table.intersection(&namespace, it))
+                };
+                let mapped = site.intersections.iter().filter_map(place);
+                first = mapped.clone().next();
+                area = mapped.map(|at| Some(Circle::around(at, 0))).fold(None, cover);
             }
-            let rank = Rank { time: site.stamp.unwrap_or(0), is_end: site.is_end, renewed: now.0 };
-            (Key { namespace, subject, number: site.id }, rank, site.valid_to)
+            // A stamp from a wrong clock would outrank every later one.
+            let time = site.stamp.unwrap_or(0).min(now.0);
+            let cell = first
+                .map(Point::degrees)
+                .map(|at| [at.lat, at.lon].map(|it| (it / CELL_DEGREES) as i32));
+            let key = Key { namespace, subject, number: hash(&(site.id, cell)) };
+            (key, Rank { time, is_end: site.is_end, renewed: now.0 }, site.valid_to)
         };
         let (id, site) = (key.id(), decoded.site.as_ref());
         let known = table.record(id).filter(|it| now < it.until);
@@ -175,8 +218,22 @@ impl Warnings {
             area,
             concerned: cover(area, earlier),
             valid_until: valid_until.map(UnixMillis),
-            intersections: mapped.collect(),
+            intersections: mapped.flat_map(|(it, at)| names(it).map(|name| (name, at))).collect(),
         })
+    }
+
+    /// What [`Self::accept`] will say of a site, for a caller that has to retain it first.
+    pub(crate) fn permits(
+        &self,
+        draft: &Draft,
+        publisher: &Publisher,
+        now: UnixMillis,
+    ) -> Result<(), Refusal> {
+        let known = self.table.read().record(draft.id);
+        publisher
+            .authority(draft, known.as_deref(), now)
+            .map(drop)
+            .inspect_err(|_| self.note(Event::NotOwner))
     }
 
     /// Merges a publication at this node. `None` if it is only delivered.
@@ -194,22 +251,22 @@ impl Warnings {
         let before = table.record(id);
         let (known, mut version) =
             (before.as_deref(), draft.version(message, &publisher.author, reach, now));
-        if is_warning {
-            version.authority = publisher.authority(known, is_end, now);
-            if known.is_some_and(|it| it.excludes(version.authority, now)) {
-                self.note(Event::NotOwner);
-                return Err(Refusal::NotOwner);
-            }
-            version.claim = claim(&version, publisher.privilege, known, now);
-        } else if let Some(known) = known {
+        version.authority =
+            publisher.authority(draft, known, now).inspect_err(|_| self.note(Event::NotOwner))?;
+        version.claim = claim(&version, publisher.privilege, known, now);
+        if let Some(known) = known.filter(|_| !is_warning) {
             version.rank = rank_of_site(&version, &known.current, now);
+        }
+        if message.topic.as_str().len() > TOPIC_BYTES_MAX {
+            return if is_warning { Err(Refusal::LongTopic) } else { Ok(None) };
         }
         if version.area.is_none() && !is_end {
             return Ok(None);
         }
 
         let is_same = |it: &&Version| (it.authority, it.rank) == (version.authority, version.rank);
-        let repeated = known.and_then(|it| it.versions().find(is_same));
+        let repeated =
+            known.and_then(|it| it.versions().find(is_same).filter(|first| it.counts(first)));
         let in_force = known.filter(|it| it.is_in_force(now)).map(|it| &it.current);
         let limits = match publisher.privilege {
             Privilege::None => (self.settings.per_principal_max, self.settings.stored_max),
@@ -236,6 +293,10 @@ impl Warnings {
             Some(known) => known,
             None => table.merge(id, delta.clone(), batch),
         };
+        // A node that has missed a version must not take the claim for a new one.
+        let authority = delta.current.authority;
+        delta.current.claim =
+            after.versions().find(|it| it.authority == authority).and_then(|it| it.claim);
         let is_changed = before.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &after));
         if !is_changed && is_warning && message.qos != QoS::AtMostOnce {
             // The first one may have been refused after all, for its batch.
@@ -277,9 +338,9 @@ fn claim(
 ) -> Option<Claim> {
     if version.rank.is_end {
         let until = known.map_or(now, |it| it.until).max(now + WITHDRAWN_MIN);
-        return (privilege == Privilege::Api).then_some(Claim { since: UnixMillis(0), until });
+        return (privilege == Privilege::Api).then_some(Claim { since: Claim::WITHDRAWAL, until });
     }
-    (version.authority != Authority::Anyone)
+    (version.authority != Authority::Anyone && now < version.valid_until)
         .then_some(Claim { since: now, until: version.valid_until })
 }
 

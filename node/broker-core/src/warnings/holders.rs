@@ -9,16 +9,16 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use verge_mesh_proto::handover::HandoverFrame;
-use verge_model::MessageId;
+use verge_model::{MessageId, UnixMillis};
 
-use super::record::{Id, Tag, encode};
+use super::record::{Authority, Id, Record, Tag, encode};
 use crate::shard::api::SessionNo;
 
 /// Most records of one session. The oldest is forgotten first.
 const MARKS_MAX: usize = 256;
 
 /// After so many marks, the sessions that got none of them are forgotten.
-const GENERATION: usize = 250_000;
+const GENERATION: usize = 125_000;
 
 /// What a session's entry takes, in marks.
 const SESSION_COST: usize = 8;
@@ -31,9 +31,29 @@ pub(crate) struct Mark {
     pub(crate) tag: Option<Tag>,
     /// Whether it went into a stored queue, and so arrives.
     pub(crate) is_queued: bool,
+    /// Whose the version is, and until when.
+    pub(crate) owner: (Authority, UnixMillis),
     /// The [name](name_of) of the publication, if this node announced it ahead of its forwarded copy.
     #[serde(skip)]
     pub(crate) announced: Option<u32>,
+}
+
+impl Mark {
+    /// For the current version of a record.
+    pub(crate) fn of(id: Id, record: &Record, is_queued: bool) -> Self {
+        let current = &record.current;
+        let owner = (current.authority, current.claim.map_or(UnixMillis(0), |it| it.until));
+        Self { id, tag: Some(current.tag()), is_queued, owner, announced: None }
+    }
+
+    /// Whether the session holds a protected version of which this node knows nothing, so that the
+    /// record here may be forged.
+    pub(crate) fn rejects(&self, record: &Record, now: UnixMillis) -> bool {
+        let (owner, until) = self.owner;
+        now < until
+            && record.current.authority != Authority::Operator
+            && record.versions().all(|it| it.authority != owner)
+    }
 }
 
 pub(crate) fn name_of(id: MessageId) -> u32 {
@@ -105,7 +125,13 @@ mod tests {
     #[test]
     fn the_oldest_marks_and_idle_sessions_are_forgotten() {
         let (mut holders, [idle, busy]) = (Holders::default(), [0, 1].map(SessionNo));
-        let mark = |id| Mark { id, tag: None, is_queued: false, announced: None };
+        let mark = |id| Mark {
+            id,
+            tag: None,
+            is_queued: false,
+            owner: (Authority::Anyone, UnixMillis(0)),
+            announced: None,
+        };
         holders.note(idle, mark(7));
         (0..=MARKS_MAX as u64).for_each(|id| holders.note(busy, mark(id)));
         assert_eq!([0, 1].map(|id| holders.get(busy, id)), [None, Some(mark(1))]);

@@ -42,6 +42,7 @@ pub(crate) fn import(copy: &Message, extent: Extent, shared: &NodeShared) -> Opt
         authority: Authority::Anyone,
         claim: None,
         rank: Rank { time, is_end, renewed: 0 },
+        accepted: copy.stamp.wall(),
         content: 0,
         area: Some(zone.unwrap_or(Circle::around(extent.position?, 0)).widened(metres)),
         reach: shared.rules.for_topic(topic).scope.into(),

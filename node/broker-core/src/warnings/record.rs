@@ -105,6 +105,21 @@ pub(crate) struct Claim {
     pub(crate) until: UnixMillis,
 }
 
+impl Claim {
+    /// When a withdrawal begins: before every other claim.
+    pub(super) const WITHDRAWAL: UnixMillis = UnixMillis(0);
+
+    /// A claim that has lapsed gives the next one no seniority.
+    fn joined(self, other: Self) -> Self {
+        let (first, second) = if self.since <= other.since { (self, other) } else { (other, self) };
+        if first.until <= second.since {
+            second
+        } else {
+            Self { since: first.since, until: first.until.max(second.until) }
+        }
+    }
+}
+
 /// Whose quota a version counts against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Account {
@@ -117,6 +132,8 @@ pub(crate) struct Version {
     pub(crate) authority: Authority,
     pub(crate) claim: Option<Claim>,
     pub(crate) rank: Rank,
+    /// When it was accepted, or repeated after a claim had excluded it.
+    pub(crate) accepted: UnixMillis,
     /// The hash of a site's message.
     pub(crate) content: u64,
     /// An end need not have one.
@@ -141,13 +158,25 @@ impl Version {
     }
 
     fn merge(&mut self, other: Self) {
-        let both = self.claim.into_iter().chain(other.claim);
-        let claim =
-            both.reduce(|a, b| Claim { since: a.since.min(b.since), until: a.until.max(b.until) });
+        let claim = self.claim.into_iter().chain(other.claim).reduce(Claim::joined);
+        let (_, accepted) = (self.rank, self.accepted).max((other.rank, other.accepted));
         if self.precedence() < other.precedence() {
             *self = other;
         }
-        self.claim = claim;
+        (self.claim, self.accepted) = (claim, accepted);
+    }
+
+    /// Makes a withdrawal the negation of an update that its node had missed. Vehicles that have the
+    /// update would ignore an earlier time.
+    fn cover(&mut self, update: &Self) {
+        let is_withdrawal =
+            self.rank.is_end && self.claim.is_some_and(|it| it.since == Claim::WITHDRAWAL);
+        if is_withdrawal
+            && self.rank.time < update.rank.time
+            && let Ok(payload) = verge_v2x::negation(&update.message.payload)
+        {
+            (self.rank.time, self.message.payload) = (update.rank.time, payload.into());
+        }
     }
 }
 
@@ -161,13 +190,13 @@ pub(crate) struct Record {
     pub(crate) covered: Option<Circle>,
     /// Until when it may still hold one, by this node's clock.
     pub(crate) until: UnixMillis,
-    /// Under which topics, each with the version that was last published there.
-    pub(super) topics: Vec<(Arc<str>, Tag)>,
+    /// Under which topics, each with the version that was last published there, and its authority.
+    topics: Vec<(Arc<str>, Tag, Authority)>,
 }
 
 impl Record {
     pub(crate) fn new(key: Key, version: Version) -> Self {
-        let topics = vec![(Arc::clone(&version.message.topic), version.tag())];
+        let topics = vec![(Arc::clone(&version.message.topic), version.tag(), version.authority)];
         let (covered, until) = (version.area, version.valid_until);
         Self { key, current: version, others: Vec::new(), covered, until, topics }
     }
@@ -187,13 +216,14 @@ impl Record {
         let mut others = all.clone();
         others.sort_by_key(|it| (Reverse((counts(it, all.iter()), it.precedence())), it.authority));
         others.truncate(VERSIONS_MAX);
-        let current = others.remove(0);
+        let mut current = others.remove(0);
+        others.iter().for_each(|it| current.cover(it));
         let mut topics = self.topics.clone();
-        for (topic, tag) in other.topics {
-            match topics.iter_mut().find(|(it, _)| *it == topic) {
-                Some((_, known)) if tag == current.tag() => *known = tag,
+        for theirs in other.topics {
+            match topics.iter_mut().find(|it| it.0 == theirs.0) {
+                Some(known) if theirs.1 == current.tag() => *known = theirs,
                 Some(_) => {}
-                None => topics.push((topic, tag)),
+                None => topics.push(theirs),
             }
         }
         topics.drain(..topics.len().saturating_sub(TOPICS_MAX));
@@ -216,18 +246,27 @@ impl Record {
         !self.current.rank.is_end && now < self.current.valid_until
     }
 
-    /// The topics of the current version. An end also has those of what it ends.
+    pub(super) fn counts(&self, version: &Version) -> bool {
+        counts(version, self.versions())
+    }
+
+    /// The topics of the current version. An end also has those of what it ends, but an unsigned one
+    /// none that may require a signature.
     pub(crate) fn topics(&self) -> impl Iterator<Item = &Arc<str>> {
-        let Version { message, rank, .. } = &self.current;
-        let has = |(topic, tag): &&(Arc<str>, Tag)| {
-            *topic != message.topic && (rank.is_end || *tag == self.current.tag())
+        let Version { message, rank, authority, .. } = &self.current;
+        let has = |(topic, tag, by): &&(Arc<str>, Tag, Authority)| {
+            *topic != message.topic
+                && (rank.is_end || *tag == self.current.tag())
+                && (*authority != Authority::Anyone || *by == Authority::Anyone)
         };
-        [&message.topic].into_iter().chain(self.topics.iter().filter(has).map(|(topic, _)| topic))
+        [&message.topic].into_iter().chain(self.topics.iter().filter(has).map(|(topic, ..)| topic))
     }
 
     /// Equal for two records that need no repair. It leaves out times by a node's own clock.
     pub(crate) fn digest(&self) -> u64 {
-        hash(&Vec::from_iter(self.versions().map(|it| (it.authority, it.claim, it.message.id))))
+        hash(&Vec::from_iter(
+            self.versions().map(|it| (it.authority, it.claim, it.rank, it.accepted, it.message.id)),
+        ))
     }
 
     /// Changes those times.
@@ -241,12 +280,16 @@ impl Record {
     }
 }
 
-/// Whether a version was accepted outside the earlier claims of others. An operator's always counts.
+/// Whether a version was accepted after every claim that precedes its own or has replaced it. An operator's always counts.
 fn counts<'a>(version: &Version, mut all: impl Iterator<Item = &'a Version>) -> bool {
-    let seniority = |it: &Version| (it.claim.map_or(u64::MAX, |claim| claim.since.0), it.authority);
     let excludes = |other: &Version| {
-        other.claim.is_some_and(|claim| version.message.stamp.wall() < claim.until)
-            && seniority(other) < seniority(version)
+        other.claim.is_some_and(|theirs| {
+            let precedes = |own: Claim| {
+                (own.since, version.authority) <= (theirs.since, other.authority)
+                    && theirs.since < own.until
+            };
+            version.accepted < theirs.until && !version.claim.is_some_and(precedes)
+        })
     };
     version.authority == Authority::Operator || !all.any(excludes)
 }

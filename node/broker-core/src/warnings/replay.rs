@@ -186,10 +186,11 @@ impl Warnings {
         let filter = FilterParts::of(filter.as_str()).filter;
         let message = record.message(record.topics().find(|it| matches(filter, it))?, now)?;
         let is_queued = is_stored && message.qos != QoS::AtMostOnce;
-        self.holders.lock().note(
-            session,
-            Mark { id, tag: Some(record.current.tag()), is_queued, announced: None },
-        );
+        let mut holders = self.holders.lock();
+        if holders.get(session, id).is_some_and(|it| it.rejects(&record, now)) {
+            return None;
+        }
+        holders.note(session, Mark::of(id, &record, is_queued));
         if record.key.subject == Subject::Warning {
             self.note(Event::Replayed);
         }

@@ -5,9 +5,6 @@ use verge_mqtt_proto::TopicFilter;
 
 use super::record::{Namespace, Subject};
 
-/// Longest topic of a message that is stored.
-const TOPIC_BYTES_MAX: usize = 1_024;
-
 /// The topic levels that name a type of message.
 const TYPES: [(&str, Option<Subject>); 13] = [
     ("denm", Some(Subject::Warning)),
@@ -32,7 +29,7 @@ pub struct Settings {
     /// Where a DENM raises a warning. Without any: on V2X topics whose first type level is `denm`.
     pub topics: Vec<TopicFilter>,
     /// The same for MAPEMs, SPATEMs and IVIMs.
-    pub infrastructure_topics: Vec<TopicFilter>,
+    pub site_topics: Vec<TopicFilter>,
     /// How many levels of a topic are its namespace.
     pub namespace_levels: Option<usize>,
     /// For the mountpoint of each listener: the text before its first placeholder, and its levels.
@@ -47,10 +44,10 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        let (topics, infrastructure_topics, mountpoints, roles) = <_>::default();
+        let (topics, site_topics, mountpoints, roles) = <_>::default();
         Self {
             topics,
-            infrastructure_topics,
+            site_topics,
             namespace_levels: None,
             mountpoints,
             stored_max: 50_000,
@@ -64,13 +61,11 @@ impl Settings {
     /// Whether such a message is stored if it comes on a V2X topic. Only the first level that names
     /// a type counts, because a vehicle chooses those below its own `cam`.
     pub(crate) fn names(&self, topic: &str, subject: Subject) -> bool {
-        let filters =
-            if subject == Subject::Warning { &self.topics } else { &self.infrastructure_topics };
-        let is_named = match filters.is_empty() {
+        let filters = if subject == Subject::Warning { &self.topics } else { &self.site_topics };
+        match filters.is_empty() {
             true => topic.split('/').find_map(type_of) == Some(Some(subject)),
             false => filters.iter().any(|it| it.matches(topic)),
-        };
-        is_named && topic.len() <= TOPIC_BYTES_MAX
+        }
     }
 
     /// The prefix ends with the last fixed level that the topic's V2X filter has before the type.

@@ -28,6 +28,9 @@ pub(super) const ROW_VERSION: u8 = 1;
 /// The longest validity of a DENM.
 pub(super) const DAY: Duration = Duration::from_secs(86_400);
 
+/// How far the reference points of one intersection may differ between its MAPEMs.
+const SAME_PLACE_M: u32 = 200;
+
 /// Most units of retired records. Ends are kept the longest.
 const RETIRED_MAX: usize = 5_000;
 
@@ -79,9 +82,13 @@ impl Table {
         self.changes.range(seq + 1..).filter_map(|(seq, id)| Some((*seq, *id, self.get(*id)?)))
     }
 
+    /// `None` also if MAPEMs of several places have this intersection.
     pub(super) fn intersection(&self, namespace: &Namespace, number: u64) -> Option<Point> {
         let name = hash(&(namespace, number));
-        self.intersections.range((name, 0)..=(name, Id::MAX)).next().map(|(_, at)| *at)
+        let mut places = self.intersections.range((name, 0)..=(name, Id::MAX)).map(|(_, at)| *at);
+        places
+            .next()
+            .filter(|first| places.all(|it| Circle::around(*first, SAME_PLACE_M).holds(it)))
     }
 
     /// Merges a record into the one that is known, and stores the result if it differs.

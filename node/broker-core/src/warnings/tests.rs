@@ -118,8 +118,10 @@ impl Node {
         self.commit(|batch| self.accept(denm, batch))
     }
 
-    fn learn(&self, record: Record) {
-        self.commit(|batch| self.shared.warnings().learn(record, self.now.wall, batch)).unwrap();
+    fn learn(&self, record: Record) -> Arc<Record> {
+        self.commit(|batch| self.shared.warnings().learn(record, self.now.wall, batch))
+            .unwrap()
+            .after
     }
 
     fn wait(&mut self, secs: u64) {
@@ -184,13 +186,36 @@ fn security_a_signed_warning_outlasts_what_an_unknowing_node_accepts() {
 }
 
 #[test]
+fn security_a_lapsed_claim_gives_no_seniority() {
+    let (mut node, mut far, stranger) =
+        (Node::new(1), Node::new(2), Denm { signer: Some(0), ..DENM });
+    node.publish(Denm { validity_secs: 1, ..stranger }).unwrap();
+    node.wait(5);
+    node.publish(Denm { time: 5, signer: Some(1), ..DENM }).unwrap();
+    far.wait(6);
+    node.learn(far.publish(Denm { time: 6, ..stranger }).unwrap());
+    assert_eq!(node.in_force(), [5]);
+}
+
+#[test]
+fn an_excluded_version_counts_when_it_is_repeated_after_the_claim() {
+    let (mut node, unsigned) = (Node::new(1), Denm { time: 1, ..DENM });
+    node.publish(unsigned).unwrap();
+    node.publish(Denm { validity_secs: 2, signer: Some(1), ..DENM }).unwrap();
+    node.wait(3);
+    node.publish(unsigned).unwrap();
+    assert_eq!(node.in_force(), [1]);
+}
+
+#[test]
 fn a_withdrawal_holds_against_updates_at_any_node() {
     let (node, update) = (Node::new(1), Denm { time: 5, signer: Some(1), ..DENM });
     node.publish(Denm { time: 0, ..update }).unwrap();
     node.publish(Denm { privilege: Privilege::Api, ..END }).unwrap();
     assert_eq!(node.publish(update), Err(Refusal::NotOwner));
-    node.learn(Node::new(2).publish(update).unwrap());
+    let end = node.learn(Node::new(2).publish(update).unwrap());
     assert!(node.in_force().is_empty());
+    assert_eq!(end.current.message.payload, node.message(Denm { ends: true, ..update }).payload);
 }
 
 #[test]

@@ -78,10 +78,13 @@ impl Shard {
         now: Now,
     ) {
         let client_id = self.sessions.get(&no).map(|it| logged(&it.client.client_id));
-        tracing::warn!(client_id, topic = logged(publish.topic.as_str()), %cause, "a DENM was refused");
+        tracing::warn!(client_id, topic = logged(publish.topic.as_str()), %cause, "a V2X message was refused");
         match (cause, publish.packet_id) {
             (Refusal::Quota, Some(packet_id)) => {
                 self.refuse_in_order(via, publish.qos, packet_id, now)
+            }
+            (Refusal::LongTopic, _) => {
+                self.refuse_publish(via, no, publish, ReasonCode::TopicNameInvalid, now)
             }
             _ => self.refuse_publish(via, no, publish, ReasonCode::NotAuthorized, now),
         }

@@ -248,6 +248,15 @@ impl Shard {
         let mut extent = self.extent_of(via.conn, publish, &topic);
         extent.position = position.or(extent.position);
         if message.retain {
+            if let Some(draft) = reading.as_ref().and_then(|it| it.draft.as_deref())
+                && let Err(cause) = self.shared.warnings().permits(
+                    draft,
+                    &self.publisher(via.conn, &message, verdict),
+                    now.wall,
+                )
+            {
+                return self.refuse_warning((via, no), publish, cause, now);
+            }
             self.turn.retained(&topic.matches, searched);
             if let Some(conn) = self.conns.get_mut(&via.conn) {
                 conn.replay.is_long = topic.matches.is_empty();
