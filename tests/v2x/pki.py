@@ -11,7 +11,7 @@ from flexstack.security.security_asn1 import SECURITY_ASN1_DESCRIPTIONS
 from messages import ITS_EPOCH_MS, now_ms
 
 ASN = asn1tools.compile_string(SECURITY_ASN1_DESCRIPTIONS, "oer")
-CAM, DENM, IVIM = 36, 37, 139
+CAM, DENM, MAPEM, IVIM = 36, 37, 138, 139
 CURVES = {
     "NistP256": ecdsa.NIST256p,
     "NistP384": ecdsa.NIST384p,
@@ -45,7 +45,7 @@ class Holder:
             "cracaId": bytes(3),
             "crlSeries": 0,
             "validityPeriod": {"start": start, "duration": ("hours", 2)},
-            "appPermissions": [{"psid": CAM}, {"psid": DENM}, {"psid": IVIM}],
+            "appPermissions": [{"psid": it} for it in (CAM, DENM, MAPEM, IVIM)],
             "verifyKeyIndicator": ("verificationKey", key),
         } | fields
         self.encoded = b""

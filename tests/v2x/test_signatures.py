@@ -7,8 +7,8 @@ from pathlib import Path
 
 from messages import Cam, Denm, coordinates, road
 from nodes import MeshTest, Node
-from pki import CAM, CURVES, DENM, HOUR_MS, IVIM, Holder, issues
-from sites import ivim
+from pki import CAM, CURVES, DENM, HOUR_MS, IVIM, MAPEM, Holder, issues
+from sites import ivim, mapem, spatem
 
 NOT_AUTHORIZED = 0x87
 ACL = """
@@ -264,3 +264,41 @@ class Signatures(MeshTest):
         self.assertEqual(
             self.sender.publish(topic, self.station().sign(ivim(), IVIM)), 0x10
         )
+
+    def test_security_a_forgery_with_the_same_time_is_dropped_and_a_repetition_is_not(
+        self,
+    ):
+        owner, remote = self.station(), self.connect(self.far)
+        car = self.subscriber(self.near, self.denms, remote)
+        self.sender.publish(self.denms, signed := owner.sign(self.denm, DENM))
+        for _ in range(2):
+            remote.publish(self.denms, replace(self.denm, validity=9000).uper())
+        self.assert_gets(car, [signed], remote)
+        for _ in range(2):
+            remote.publish(self.denms, again := owner.sign(self.denm, DENM))
+            self.assert_gets(car, [again], remote)
+
+    def test_a_withdrawal_passes_a_rule_and_holds_against_a_gateway_with_a_role(self):
+        topic, owner = f"{self.denms}/copied", self.station()
+        gateway = self.connect(self.near, "patrol")
+        gateway.publish(topic, owner.sign(self.denm, DENM))
+        car = self.subscriber(self.near, f"{self.denms}/signed", gateway)
+        self.near.ctl("warnings", "withdraw", self.near.warnings(self.prefix)[0]["id"])
+        self.assertEqual(
+            gateway.publish(topic, owner.sign(self.denm.next(), DENM)), NOT_AUTHORIZED
+        )
+        car.take(2)
+        self.near.ctl("warnings", "raise", topic, f"--position={road(0)}", "--cause=9")
+        self.site.until(
+            "the copy arrives",
+            lambda: any(it.payload.startswith(b"{") for it in car.take(0)),
+        )
+
+    def test_security_an_unsigned_map_elsewhere_does_not_take_the_signals(self):
+        owner, root = self.station(), f"{self.prefix}/v2x"
+        self.sender.publish(f"{root}/mapem", owner.sign(mapem(5, road(900)), MAPEM))
+        self.sender.publish(f"{root}/mapem", mapem(5, road(90_000)))
+        car = self.subscriber(self.near, f"$near/50/{root}/spatem", self.sender)
+        car.publish(f"{root}/cam", Cam(road(900)).uper())
+        self.sender.publish(f"{root}/spatem", spatem(5))
+        self.assert_gets(car, [spatem(5)], self.sender)

@@ -209,6 +209,21 @@ class Warnings(MeshTest):
         self.gets(car, end)
         self.gets(self.vehicle(self.east, 1700))
 
+    def test_a_late_retained_repetition_does_not_bring_back_a_road_sign(self):
+        sign = ivim(road(0), [9], ahead_ms=3_000)
+        self.send(sign, ivim(ahead_ms=3_000), sign, kind="ivim", retain=True)
+        car = self.vehicle(self.west, 0)
+        car.subscribe(f"$near/300/{self.prefix}/v2x/+/a")
+        self.gets(car)
+
+    def test_an_intersection_that_moves_replaces_its_map_and_keeps_its_signals(self):
+        # The places are on both sides of the border of a cell.
+        old, new = (road(0)._replace(lat=it) for it in (48.127, 48.129))
+        self.send(mapem(1, old), moved := mapem(1, new, revision=2), kind="mapem")
+        car = self.vehicle(self.west, 0, 90_000)
+        self.send(spatem(1), kind="spatem")
+        self.gets(car, moved, spatem(1))
+
     def test_signals_reach_each_of_their_own_intersections(self):
         maps = (
             mapem(1, road(0)),

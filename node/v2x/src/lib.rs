@@ -83,6 +83,16 @@ pub fn to_json(payload: &[u8]) -> Result<String> {
     convert().map_err(|error| error.to_string())
 }
 
+/// A payload without the headers and signature, which change with each repetition of its message.
+#[must_use]
+pub fn unframed(payload: &[u8]) -> &[u8] {
+    #[cfg(feature = "etsi")]
+    if let Ok(frame) = Frame::of(payload) {
+        return frame.message;
+    }
+    payload
+}
+
 /// The smallest CAM in UPER that has the fields of `summary`. All others are "unavailable".
 ///
 /// # Errors

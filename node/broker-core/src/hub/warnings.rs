@@ -61,7 +61,7 @@ impl Hub {
             None if v2x.stores(message.topic.as_str(), Subject::Warning) => {
                 let draft =
                     v2x.draft_of(message, now.wall).filter(|it| it.key.subject == Subject::Warning);
-                v2x.warnings.compare(&draft?, shared, now.wall)
+                v2x.warnings.compare((&draft?, message), shared, now.wall)
             }
             None => None,
         };

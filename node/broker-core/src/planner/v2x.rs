@@ -14,7 +14,7 @@ use crate::places::warning_area;
 use crate::record::{ForwardRecord, message_to_record};
 use crate::router::ForwardTargets;
 use crate::topics::Topic;
-use crate::warnings::accept::{Draft, Publisher, Refusal};
+use crate::warnings::accept::{Draft, Privilege, Publisher, Refusal};
 use crate::warnings::record::{Record, encode};
 
 /// The new version that each forwarded copy of a message carries.
@@ -52,7 +52,7 @@ impl Planner {
         let shared = Arc::clone(&self.shared);
         let (v2x, name) = (&shared.extensions.v2x, message.topic.as_str());
         if v2x.signed.requires(name, &message.payload, message.retain)
-            && publisher.is_none_or(|it| it.signer.is_none())
+            && publisher.is_none_or(|it| it.signer.is_none() && it.privilege != Privilege::Api)
         {
             return Err(Refusal::Unsigned);
         }

@@ -9,12 +9,12 @@ use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
 use verge_v2x::{Decoded, Kind, Signer};
 
+use super::claims::{Claim, Claims};
 use super::record::{
-    Account, Authority, Claim, Id, Key, Namespace, Rank, Record, Subject, TOPICS_MAX, Version,
-    cover, hash,
+    Account, Authority, Id, Key, Namespace, Rank, Record, Subject, TOPICS_MAX, Version, cover,
 };
 use super::table::DAY;
-use super::{Change, Event, Standing, Warnings};
+use super::{Change, Event, Standing, Warnings, sites};
 use crate::record::message_to_record;
 use crate::shared::NodeShared;
 
@@ -23,9 +23,6 @@ const END_MIN: Duration = Duration::from_secs(60);
 
 /// The shortest time for which a withdrawn warning cannot be raised again: a DENM's default validity.
 const WITHDRAWN_MIN: Duration = Duration::from_secs(600);
-
-/// Towns number their intersections alike, so an id is unique only within a cell of this size.
-const CELL_DEGREES: f64 = 0.047;
 
 /// Longest topic of a message that is stored.
 const TOPIC_BYTES_MAX: usize = 1_024;
@@ -83,7 +80,11 @@ impl Publisher {
         // A gateway with the role leaves a station its own warning.
         let relays =
             self.signer.is_some() && !is_end && !known.is_some_and(|it| it.excludes(own, now));
-        if self.privilege == Privilege::None || relays { own } else { Authority::Operator }
+        match self.privilege {
+            Privilege::Api => Authority::Operator,
+            Privilege::Role if !relays => Authority::Role,
+            Privilege::Role | Privilege::None => own,
+        }
     }
 }
 
@@ -106,7 +107,7 @@ pub(crate) struct Draft {
     pub(super) id: Id,
     pub(crate) key: Key,
     pub(super) rank: Rank,
-    content: u64,
+    pub(super) content: u64,
     pub(crate) area: Option<Circle>,
     /// That area, with those of the versions that it replaces.
     pub(crate) concerned: Option<Circle>,
@@ -147,7 +148,6 @@ impl Draft {
         let usual = now + self.key.subject.lifetime();
         Version {
             authority: Authority::Anyone,
-            claim: None,
             rank: self.rank,
             accepted: now,
             content: self.content,
@@ -171,9 +171,6 @@ impl Warnings {
         now: UnixMillis,
     ) -> Option<Draft> {
         let (table, mut area) = (self.table.read(), decoded.extent());
-        // A SPATEM belongs to the MAPEM of its own station, or else to the only one with its id.
-        let names =
-            |intersection: u64| [hash(&(intersection, decoded.summary.station_id)), intersection];
         let (key, rank, valid_until) = if let Some(it) = decoded.summary.warning {
             area = area.map(|area| area.widened(it.relevance_m.unwrap_or(relevance_default_m)));
             let time = decoded.stated_time.unwrap_or(it.detection_time);
@@ -184,22 +181,9 @@ impl Warnings {
             )
         } else {
             let (site, subject) = (decoded.site.as_ref()?, Subject::of(decoded.summary.kind)?);
-            let mut first =
-                decoded.summary.position.map(Point::from).filter(|_| subject == Subject::Map);
-            if subject == Subject::Signal {
-                let place = |(it, _): &(u64, _)| {
-                    names(*it).into_iter().find_map(|it| table.intersection(&namespace, it))
-                };
-                let mapped = site.intersections.iter().filter_map(place);
-                first = mapped.clone().next();
-                area = mapped.map(|at| Some(Circle::around(at, 0))).fold(None, cover);
-            }
-            // A stamp from a wrong clock would outrank every later one.
-            let time = site.stamp.unwrap_or(0).min(now.0);
-            let cell = first
-                .map(Point::degrees)
-                .map(|at| [at.lat, at.lon].map(|it| (it / CELL_DEGREES) as i32));
-            let key = Key { namespace, subject, number: hash(&(site.id, cell)) };
+            let key;
+            (key, area) = sites::locate(&table, (namespace, subject), site, decoded);
+            let time = site.stamp.unwrap_or(0);
             (key, Rank { time, is_end: site.is_end, renewed: now.0 }, site.valid_to)
         };
         let (id, site) = (key.id(), decoded.site.as_ref());
@@ -218,7 +202,9 @@ impl Warnings {
             area,
             concerned: cover(area, earlier),
             valid_until: valid_until.map(UnixMillis),
-            intersections: mapped.flat_map(|(it, at)| names(it).map(|name| (name, at))).collect(),
+            intersections: mapped
+                .flat_map(|(it, at)| sites::names(it, decoded).map(|name| (name, at)))
+                .collect(),
         })
     }
 
@@ -253,9 +239,9 @@ impl Warnings {
             (before.as_deref(), draft.version(message, &publisher.author, reach, now));
         version.authority =
             publisher.authority(draft, known, now).inspect_err(|_| self.note(Event::NotOwner))?;
-        version.claim = claim(&version, publisher.privilege, known, now);
+        let claims = Claims::of(claim(&version, known, now));
         if let Some(known) = known.filter(|_| !is_warning) {
-            version.rank = rank_of_site(&version, &known.current, now);
+            version.rank = sites::rank(&version, &known.current, now);
         }
         if message.topic.as_str().len() > TOPIC_BYTES_MAX {
             return if is_warning { Err(Refusal::LongTopic) } else { Ok(None) };
@@ -285,6 +271,7 @@ impl Warnings {
         let is_merged = known.zip(repeated).is_none_or(is_copy);
         let (rank, valid_until) = (version.rank, version.valid_until);
         let mut delta = Record::new(draft.key.clone(), version);
+        delta.claims = claims;
         delta.covered = draft.concerned.or(delta.covered);
         if is_end {
             delta.until = delta.until.max(now + END_MIN).max(known.map_or(now, |it| it.until));
@@ -293,10 +280,6 @@ impl Warnings {
             Some(known) => known,
             None => table.merge(id, delta.clone(), batch),
         };
-        // A node that has missed a version must not take the claim for a new one.
-        let authority = delta.current.authority;
-        delta.current.claim =
-            after.versions().find(|it| it.authority == authority).and_then(|it| it.claim);
         let is_changed = before.as_ref().is_none_or(|it| !Arc::ptr_eq(it, &after));
         if !is_changed && is_warning && message.qos != QoS::AtMostOnce {
             // The first one may have been refused after all, for its batch.
@@ -329,33 +312,14 @@ impl Warnings {
     }
 }
 
-/// A signer or an operator owns what it raises. A withdrawal precedes every other claim.
-fn claim(
-    version: &Version,
-    privilege: Privilege,
-    known: Option<&Record>,
-    now: UnixMillis,
-) -> Option<Claim> {
+/// A signer, a role or the operator owns what it raises.
+fn claim(version: &Version, known: Option<&Record>, now: UnixMillis) -> Option<Claim> {
+    let (by, until) = (version.authority, version.valid_until);
     if version.rank.is_end {
         let until = known.map_or(now, |it| it.until).max(now + WITHDRAWN_MIN);
-        return (privilege == Privilege::Api).then_some(Claim { since: Claim::WITHDRAWAL, until });
+        return (by == Authority::Operator).then_some(Claim::withdrawal(until));
     }
-    (version.authority != Authority::Anyone && now < version.valid_until)
-        .then_some(Claim { since: now, until: version.valid_until })
-}
-
-/// A repetition has the rank of the stored version, until half of that one's time has passed.
-fn rank_of_site(version: &Version, stored: &Version, now: UnixMillis) -> Rank {
-    let is_fresh = version.valid_until.since(now) <= stored.valid_until.since(now) * 2;
-    if version.content == stored.content
-        && version.message.retain == stored.message.retain
-        && is_fresh
-    {
-        return stored.rank;
-    }
-    let time = match version.rank.time {
-        0 => stored.rank.time + u64::from(stored.rank.is_end),
-        stated => stated,
-    };
-    Rank { time, renewed: version.rank.renewed.max(stored.rank.renewed + 1), ..version.rank }
+    let first = Claim { since: now, by, until };
+    (by != Authority::Anyone && now < until)
+        .then(|| known.map_or(first, |it| it.claims.next(by, now, until)))
 }

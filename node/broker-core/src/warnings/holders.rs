@@ -42,7 +42,10 @@ impl Mark {
     /// For the current version of a record.
     pub(crate) fn of(id: Id, record: &Record, is_queued: bool) -> Self {
         let current = &record.current;
-        let owner = (current.authority, current.claim.map_or(UnixMillis(0), |it| it.until));
+        let owner = (
+            current.authority,
+            record.claims.held_by(current.authority).map_or(UnixMillis(0), |it| it.until),
+        );
         Self { id, tag: Some(current.tag()), is_queued, owner, announced: None }
     }
 
@@ -51,7 +54,7 @@ impl Mark {
     pub(crate) fn rejects(&self, record: &Record, now: UnixMillis) -> bool {
         let (owner, until) = self.owner;
         now < until
-            && record.current.authority != Authority::Operator
+            && !matches!(record.current.authority, Authority::Operator | Authority::Role)
             && record.versions().all(|it| it.authority != owner)
     }
 }

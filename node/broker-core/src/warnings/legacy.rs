@@ -40,7 +40,6 @@ pub(crate) fn import(copy: &Message, extent: Extent, shared: &NodeShared) -> Opt
     let zone = verge_v2x::decode(&copy.payload, time).ok().and_then(|it| it.extent());
     let version = Version {
         authority: Authority::Anyone,
-        claim: None,
         rank: Rank { time, is_end, renewed: 0 },
         accepted: copy.stamp.wall(),
         content: 0,

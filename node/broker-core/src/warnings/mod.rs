@@ -6,15 +6,16 @@
 //!
 //! | file | responsibility |
 //! |---|---|
-//! | `record` | the CRDT |
+//! | `record`, `claims` | the CRDT |
 //! | `table`, `index`, `quota` | records by place, expiry, change and principal, and their rows |
-//! | `settings`, `accept` | which publications change a record |
+//! | `settings`, `accept`, `sites` | which publications change a record |
 //! | `repair` | the exchange between two nodes |
 //! | `replay`, `holders` | what a session is due, and what it has had |
 //! | `restore`, `legacy` | stored rows, and the retained messages of commit `8e8271c` |
 //! | `view` | warnings for the admin API |
 
 pub(crate) mod accept;
+mod claims;
 pub(crate) mod holders;
 mod index;
 pub(crate) mod legacy;
@@ -24,6 +25,7 @@ pub(crate) mod repair;
 pub(crate) mod replay;
 pub(crate) mod restore;
 mod settings;
+pub(crate) mod sites;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -34,11 +36,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use verge_model::{NodeKey, Now, Reach, UnixMillis};
+use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
 
 use self::accept::{Draft, YEAR};
 use self::holders::Holders;
-use self::record::{Authority, Id, Rank, Record, Subject};
+use self::record::{Authority, Id, Rank, Record, Subject, Version};
 pub use self::settings::Settings;
 use self::table::Table;
 pub use self::view::WarningView;
@@ -173,8 +176,8 @@ impl Warnings {
         now: UnixMillis,
         batch: &mut Batch,
     ) -> Option<Change> {
-        let (id, rank, valid_until) =
-            (record.key.id(), record.current.rank, record.current.valid_until);
+        let (id, &Version { rank, valid_until, authority, accepted, .. }) =
+            (record.key.id(), &record.current);
         let mut table = self.table.write();
         let (before, rows) = (table.record(id), batch.len());
         if before.is_none() && table.usage.total >= self.replicated_max() {
@@ -189,25 +192,34 @@ impl Warnings {
             // It may come again because its batch has failed.
             table.write(id, batch);
         }
-        let standing = Standing::of(rank, Some(valid_until), &after, now);
+        let standing = match after.excludes(authority, accepted) {
+            true => Standing::Foreign,
+            false => Standing::of(rank, Some(valid_until), &after, now),
+        };
         Some(Change { id, before, after, standing, delta: None })
     }
 
     /// Compares a DENM that another node has forwarded without a record.
     pub(crate) fn compare(
         &self,
-        draft: &Draft,
+        (draft, message): (&Draft, &Message),
         shared: &NodeShared,
         now: UnixMillis,
     ) -> Option<Change> {
         let record = self.table.read().record(draft.id)?;
+        let is_owned =
+            record.excludes(Authority::Anyone, now) && record.concerns(shared.node, shared);
+        let is_known = |it: &Version| {
+            it.message.publisher == message.publisher
+                || verge_v2x::unframed(&it.message.payload) == verge_v2x::unframed(&message.payload)
+        };
+        let is_of_owner = || {
+            record.versions().any(|it| record.counts(it) && it.rank >= draft.rank && is_known(it))
+        };
+        let is_latest = || record.versions().all(|it| it.rank < draft.rank);
         let standing = match Standing::of(draft.rank, draft.valid_until, &record, now) {
-            Standing::Foreign
-                if record.excludes(Authority::Anyone, now)
-                    && record.concerns(shared.node, shared) =>
-            {
-                Standing::Unproven
-            }
+            _ if is_owned && is_latest() => Standing::Unproven,
+            _ if is_owned && !is_of_owner() => Standing::Foreign,
             Standing::Foreign => Standing::Ahead(draft.rank),
             other @ (Standing::Current
             | Standing::Outdated

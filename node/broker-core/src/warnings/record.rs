@@ -1,22 +1,27 @@
 //! The replicated value of one warning, intersection or road sign.
 //!
 //! A record has one last-writer-wins register for each [`Authority`], ordered by [`Rank`]. Which of
-//! them is current follows from their contents alone, so nodes agree in whatever order they merge.
+//! them is current follows from their contents and the [`Claims`] alone, so nodes agree in whatever
+//! order they merge.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use verge_model::{Circle, Point, Reach, UnixMillis};
 use verge_storage::record::MessageRecord;
-use verge_v2x::Signer;
+
+pub(crate) use super::claims::Authority;
+use super::claims::Claims;
 
 /// Most authorities of one record.
 const VERSIONS_MAX: usize = 8;
 
-/// Most topics that a record remembers.
-pub(super) const TOPICS_MAX: usize = 4;
+/// Most topics that a record remembers, and most bytes of them.
+pub(super) const TOPICS_MAX: usize = 64;
+const TOPICS_BYTES_MAX: usize = 4 << 10;
 
 /// The hash of a [`Key`].
 pub(crate) type Id = u64;
@@ -72,15 +77,6 @@ impl Key {
     }
 }
 
-/// On whose word a version rests.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Authority {
-    /// The admin API, or a client with one of `warnings.roles`.
-    Operator,
-    Signer(Signer),
-    Anyone,
-}
-
 /// Orders versions. At equal times the end wins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Rank {
@@ -98,28 +94,6 @@ impl Rank {
     }
 }
 
-/// An authority's ownership of a warning. The earliest claim holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Claim {
-    pub(crate) since: UnixMillis,
-    pub(crate) until: UnixMillis,
-}
-
-impl Claim {
-    /// When a withdrawal begins: before every other claim.
-    pub(super) const WITHDRAWAL: UnixMillis = UnixMillis(0);
-
-    /// A claim that has lapsed gives the next one no seniority.
-    fn joined(self, other: Self) -> Self {
-        let (first, second) = if self.since <= other.since { (self, other) } else { (other, self) };
-        if first.until <= second.since {
-            second
-        } else {
-            Self { since: first.since, until: first.until.max(second.until) }
-        }
-    }
-}
-
 /// Whose quota a version counts against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Account {
@@ -130,7 +104,6 @@ pub(crate) struct Account {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Version {
     pub(crate) authority: Authority,
-    pub(crate) claim: Option<Claim>,
     pub(crate) rank: Rank,
     /// When it was accepted, or repeated after a claim had excluded it.
     pub(crate) accepted: UnixMillis,
@@ -158,25 +131,11 @@ impl Version {
     }
 
     fn merge(&mut self, other: Self) {
-        let claim = self.claim.into_iter().chain(other.claim).reduce(Claim::joined);
         let (_, accepted) = (self.rank, self.accepted).max((other.rank, other.accepted));
         if self.precedence() < other.precedence() {
             *self = other;
         }
-        (self.claim, self.accepted) = (claim, accepted);
-    }
-
-    /// Makes a withdrawal the negation of an update that its node had missed. Vehicles that have the
-    /// update would ignore an earlier time.
-    fn cover(&mut self, update: &Self) {
-        let is_withdrawal =
-            self.rank.is_end && self.claim.is_some_and(|it| it.since == Claim::WITHDRAWAL);
-        if is_withdrawal
-            && self.rank.time < update.rank.time
-            && let Ok(payload) = verge_v2x::negation(&update.message.payload)
-        {
-            (self.rank.time, self.message.payload) = (update.rank.time, payload.into());
-        }
+        self.accepted = accepted;
     }
 }
 
@@ -186,6 +145,9 @@ pub(crate) struct Record {
     pub(crate) current: Version,
     /// The latest versions of other authorities.
     others: Vec<Version>,
+    pub(crate) claims: Claims,
+    /// The time and payload that `current` had before [`Self::withdraw_updates`].
+    as_published: Option<(u64, Bytes)>,
     /// Where a vehicle may have got any version.
     pub(crate) covered: Option<Circle>,
     /// Until when it may still hold one, by this node's clock.
@@ -198,48 +160,81 @@ impl Record {
     pub(crate) fn new(key: Key, version: Version) -> Self {
         let topics = vec![(Arc::clone(&version.message.topic), version.tag(), version.authority)];
         let (covered, until) = (version.area, version.valid_until);
-        Self { key, current: version, others: Vec::new(), covered, until, topics }
+        let (others, claims, as_published) = <_>::default();
+        Self { key, current: version, others, claims, as_published, covered, until, topics }
     }
 
     pub(crate) fn versions(&self) -> impl Iterator<Item = &Version> + Clone {
         [&self.current].into_iter().chain(&self.others)
     }
 
-    pub(crate) fn merged(&self, other: Self) -> Self {
+    fn registers(&self) -> Vec<Version> {
         let mut all = Vec::from_iter(self.versions().cloned());
-        for version in other.others.into_iter().chain([other.current]) {
+        if let Some(published) = self.as_published.clone() {
+            (all[0].rank.time, all[0].message.payload) = published;
+        }
+        all
+    }
+
+    pub(crate) fn merged(&self, other: Self) -> Self {
+        let mut all = self.registers();
+        for version in other.registers() {
             match all.iter_mut().find(|it| it.authority == version.authority) {
                 Some(known) => known.merge(version),
                 None => all.push(version),
             }
         }
-        let mut others = all.clone();
-        others.sort_by_key(|it| (Reverse((counts(it, all.iter()), it.precedence())), it.authority));
-        others.truncate(VERSIONS_MAX);
-        let mut current = others.remove(0);
-        others.iter().for_each(|it| current.cover(it));
-        let mut topics = self.topics.clone();
+        let claims = self.claims.merged(other.claims);
+        all.sort_by_cached_key(|it| {
+            (claims.exclude(it.authority, it.accepted), Reverse(it.precedence()), it.authority)
+        });
+        all.truncate(VERSIONS_MAX);
+        let mut merged = Self {
+            key: other.key,
+            current: all.remove(0),
+            others: all,
+            claims,
+            as_published: None,
+            covered: cover(self.covered, other.covered),
+            until: self.until.max(other.until),
+            topics: self.topics.clone(),
+        };
+        merged.withdraw_updates();
+        let topics = &mut merged.topics;
         for theirs in other.topics {
             match topics.iter_mut().find(|it| it.0 == theirs.0) {
-                Some(known) if theirs.1 == current.tag() => *known = theirs,
+                Some(known) if theirs.1 == merged.current.tag() => *known = theirs,
                 Some(_) => {}
                 None => topics.push(theirs),
             }
         }
-        topics.drain(..topics.len().saturating_sub(TOPICS_MAX));
-        let (covered, until) = (cover(self.covered, other.covered), self.until.max(other.until));
-        Self { key: other.key, current, others, covered, until, topics }
+        while topics.len() > TOPICS_MAX
+            || topics.iter().map(|it| it.0.len()).sum::<usize>() > TOPICS_BYTES_MAX
+        {
+            topics.remove(0);
+        }
+        merged
+    }
+
+    /// Makes a withdrawal the negation of an update that its node had missed. Vehicles that have the
+    /// update would ignore an earlier time.
+    fn withdraw_updates(&mut self) {
+        let Version { authority, rank, message, .. } = &mut self.current;
+        if *authority == Authority::Operator
+            && rank.is_end
+            && let Some(update) = self.others.iter().max_by_key(|it| it.rank)
+            && rank.time < update.rank.time
+            && let Ok(payload) = verge_v2x::negation(&update.message.payload)
+        {
+            self.as_published =
+                Some((rank.time, std::mem::replace(&mut message.payload, payload.into())));
+            rank.time = update.rank.time;
+        }
     }
 
     /// Whether the warning belongs to others than `authority` at present.
     pub(crate) fn excludes(&self, authority: Authority, now: UnixMillis) -> bool {
-        let holds = |it: &&Version| {
-            it.claim.is_some_and(|claim| now < claim.until) && counts(it, self.versions())
-        };
-        let mut owners = self.versions().filter(holds).peekable();
-        authority != Authority::Operator
-            && owners.peek().is_some()
-            && owners.all(|it| it.authority != authority)
+        self.claims.exclude(authority, now)
     }
 
     pub(crate) fn is_in_force(&self, now: UnixMillis) -> bool {
@@ -247,7 +242,7 @@ impl Record {
     }
 
     pub(super) fn counts(&self, version: &Version) -> bool {
-        counts(version, self.versions())
+        !self.excludes(version.authority, version.accepted)
     }
 
     /// The topics of the current version. An end also has those of what it ends, but an unsigned one
@@ -264,9 +259,9 @@ impl Record {
 
     /// Equal for two records that need no repair. It leaves out times by a node's own clock.
     pub(crate) fn digest(&self) -> u64 {
-        hash(&Vec::from_iter(
-            self.versions().map(|it| (it.authority, it.claim, it.rank, it.accepted, it.message.id)),
-        ))
+        let versions =
+            self.versions().map(|it| (it.authority, it.rank, it.accepted, it.message.id));
+        hash(&(Vec::from_iter(versions), &self.claims))
     }
 
     /// Changes those times.
@@ -278,20 +273,6 @@ impl Record {
             .for_each(|it| *it = change(*it));
         self
     }
-}
-
-/// Whether a version was accepted after every claim that precedes its own or has replaced it. An operator's always counts.
-fn counts<'a>(version: &Version, mut all: impl Iterator<Item = &'a Version>) -> bool {
-    let excludes = |other: &Version| {
-        other.claim.is_some_and(|theirs| {
-            let precedes = |own: Claim| {
-                (own.since, version.authority) <= (theirs.since, other.authority)
-                    && theirs.since < own.until
-            };
-            version.accepted < theirs.until && !version.claim.is_some_and(precedes)
-        })
-    };
-    version.authority == Authority::Operator || !all.any(excludes)
 }
 
 /// The first circle, widened until it holds the second.

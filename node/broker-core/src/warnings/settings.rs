@@ -85,11 +85,13 @@ impl Settings {
             .iter()
             .filter(|(start, _)| topic.starts_with(start))
             .map(|(_, levels)| *levels);
+        let mount = || topic.split('/').take(mounted.clone().max().unwrap_or(0));
+        let realm = Principal::of_author(author).1.realm;
+        let realm = realm.filter(|it| Some(*it) != own && !mount().any(|level| level == *it));
         let levels = mounted
             .chain(own.map(|it| it.split('/').count()))
             .chain(self.namespace_levels.or(fixed))
             .max();
-        let realm = Principal::of_author(author).1.realm.filter(|it| Some(*it) != own);
         let prefix = Vec::from_iter(topic.split('/').take(levels.unwrap_or(0))).join("/");
         Namespace { realm: realm.map(Box::from), prefix: prefix.into() }
     }

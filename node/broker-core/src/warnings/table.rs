@@ -28,9 +28,6 @@ pub(super) const ROW_VERSION: u8 = 1;
 /// The longest validity of a DENM.
 pub(super) const DAY: Duration = Duration::from_secs(86_400);
 
-/// How far the reference points of one intersection may differ between its MAPEMs.
-const SAME_PLACE_M: u32 = 200;
-
 /// Most units of retired records. Ends are kept the longest.
 const RETIRED_MAX: usize = 5_000;
 
@@ -82,13 +79,15 @@ impl Table {
         self.changes.range(seq + 1..).filter_map(|(seq, id)| Some((*seq, *id, self.get(*id)?)))
     }
 
-    /// `None` also if MAPEMs of several places have this intersection.
-    pub(super) fn intersection(&self, namespace: &Namespace, number: u64) -> Option<Point> {
+    /// The MAPEMs that have an intersection, each with the place that it gives it.
+    pub(super) fn maps_with<'a>(
+        &'a self,
+        namespace: &Namespace,
+        number: u64,
+    ) -> impl Iterator<Item = (Point, &'a Version)> + Clone + use<'a> {
         let name = hash(&(namespace, number));
-        let mut places = self.intersections.range((name, 0)..=(name, Id::MAX)).map(|(_, at)| *at);
-        places
-            .next()
-            .filter(|first| places.all(|it| Circle::around(*first, SAME_PLACE_M).holds(it)))
+        let all = self.intersections.range((name, 0)..=(name, Id::MAX));
+        all.filter_map(|((_, id), at)| Some((*at, &self.get(*id)?.record.current)))
     }
 
     /// Merges a record into the one that is known, and stores the result if it differs.

@@ -156,7 +156,7 @@ proptest! {
             let privilege = [Privilege::Role, Privilege::Api].get(who).copied().unwrap_or_default();
             let mut node = Node::new(key);
             node.wait(key % 3);
-            node.publish(Denm { time, ends, signer, privilege, ..DENM }).unwrap()
+            node.publish(Denm { time, ends, signer, privilege, validity_secs: 1 + who as u32, ..DENM }).unwrap()
         }));
         let merged = |all: Vec<Record>| all.into_iter().reduce(|a, b| a.merged(b)).unwrap();
         let grouped = records.windows(2).rev().map(|pair| merged(pair.to_vec())).collect();

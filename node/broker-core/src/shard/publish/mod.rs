@@ -21,6 +21,7 @@
 //! | `rules` | gives messages and events to SQL rules |
 //! | `signatures` | lets a publication wait for the verification of its signature |
 //! | `system_events` | the node's own status and event messages |
+//! | `will` | publishes a Will that is due |
 
 pub(super) mod delayed;
 mod delayed_publish;
@@ -34,12 +35,13 @@ pub(super) mod publisher_id;
 mod rules;
 pub(super) mod signatures;
 mod system_events;
+mod will;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use verge_model::{Extent, Mutation, Now, UnixMillis, client_id_of};
+use verge_model::{Extent, Mutation, Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Receipt;
 use verge_mqtt_proto::{
@@ -54,7 +56,6 @@ use crate::shard::access::authorize::Check;
 use crate::shard::access::resolve_topic::Named;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::streams::api::Via;
-use crate::shard::session::will::SessionWill;
 use crate::shard::turn::Effect;
 use crate::shard::turn::publish_order::Behind;
 use crate::topic_policy::Scope;
@@ -452,63 +453,6 @@ impl Shard {
             session.forget_received(via.stream, packet_id);
         }
         self.accept(Plan::default(), Source::Asks(via, kind, packet_id, reason), false, now);
-    }
-
-    /// Publishes a Will, unless its author is banned.
-    pub(in crate::shard) fn publish_will(
-        &mut self,
-        publisher: Arc<str>,
-        will: &SessionWill,
-        now: Now,
-    ) {
-        if !self.is_first(will, now)
-            || self.authz.bans(
-                (&publisher, &will.origin),
-                will.topic.as_str(),
-                &self.shared.realms,
-                now,
-            )
-        {
-            return;
-        }
-        if will.topic.as_str().starts_with('$') {
-            match self.allowed(will.topic.clone(), now) {
-                Named::Topic(_) => {}
-                Named::Denied(_) => return,
-                Named::Later(later) => {
-                    return self.publish_will_later(publisher, will, later, now);
-                }
-                Named::Refused(reason) => {
-                    return tracing::debug!(
-                        client_id = &*client_id_of(&publisher),
-                        reason = reason.name(),
-                        "a Will was not published"
-                    );
-                }
-            }
-        }
-        let rules = self.shared.rules.for_topic(will.topic.as_str());
-        let expiry = will.message_expiry_secs;
-        let message = Arc::new(Message {
-            id: will.id.unwrap_or_else(|| self.shared.next_message_id()),
-            publisher,
-            stamp: self.shared.stamp_for(&will.topic, will.retain, now),
-            expires_at: expiry.map(|secs| now.wall + Duration::from_secs(u64::from(secs))),
-            topic: will.topic.clone(),
-            qos: will.qos,
-            retain: will.retain,
-            class: rules.class,
-            properties: will.properties.clone().into(),
-            payload: will.payload.clone(),
-            row: None,
-        });
-        let (plan, republished) = self.plan_with_rules(&message, now);
-        if plan.stored {
-            self.turn.promise(rules.promise.unwrap_or_default());
-        }
-        self.send_transients(&plan);
-        self.accept(plan, Source::Node, false, now);
-        self.hand_out_republished(republished, Source::Node, now);
     }
 
     /// Acknowledges the PUBLISH and hands out its plan's deliveries: at once if nothing about it is

@@ -21,9 +21,6 @@ use crate::shard::connection::streams::api::Via;
 /// Most bytes of a connection's verified payloads that are kept: what a handover sets aside.
 const ASIDE_BYTES_MAX: usize = 512 << 10;
 
-/// Most messages of bridges that wait.
-const BRIDGED_MAX: usize = 1_024;
-
 /// The verifications of one shard.
 #[derive(Default)]
 pub(in crate::shard) struct Verifications {
@@ -176,7 +173,7 @@ impl Shard {
     pub(in crate::shard) fn handle_ingress(&mut self, ingress: Box<Ingress>, now: Now) {
         match &mut self.verifications {
             None => self.take_ingress(*ingress, None, now),
-            Some(all) if all.bridged.len() >= BRIDGED_MAX => ingress.custody.0(false),
+            // Each bridge limits the messages that wait for custody.
             Some(all) => {
                 all.bridged.push_back(ingress);
                 self.take_verdicts(now);

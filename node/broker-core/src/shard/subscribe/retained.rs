@@ -407,7 +407,12 @@ impl Shard {
             let area = || places.area_of_message(message, value.extent.position);
             nearby::admits(parts.narrow, value, &area, || places.of_follower(no), &self.shared)
         };
-        self.shared.retained.page(parts.filter, after, now.wall, limit, wanted)
+        let mut page = self.shared.retained.page(parts.filter, after, now.wall, limit, wanted);
+        if matches!(parts.narrow, Narrow::Near(_)) {
+            let v2x = &self.shared.extensions.v2x;
+            page.messages.retain(|it| !crate::warnings::sites::is_outdated(v2x, it, now.wall));
+        }
+        page
     }
 
     /// Owes a session retained messages.
