@@ -56,7 +56,7 @@ def spatem(*numbers, phase="stop-And-Remain", station=1):
     )
 
 
-def ivim(place=None, zone=(), ahead_ms=0):
+def ivim(place=None, zone=(), ahead_ms=0, stamped=True):
     """Without a place it is a cancellation."""
     mandatory = {
         "serviceProviderId": {"countryCode": (1, 10), "providerIdentifier": 1},
@@ -64,6 +64,8 @@ def ivim(place=None, zone=(), ahead_ms=0):
         "timeStamp": now_ms() + ahead_ms - ITS_EPOCH_MS,
         "iviStatus": 0 if place else 2,
     }
+    if not stamped:
+        del mandatory["timeStamp"]
     ivi = {"mandatory": mandatory}
     if place:
         ellipse = "semiMajorConfidence", "semiMinorConfidence", "semiMajorOrientation"

@@ -117,7 +117,11 @@ class Signatures(MeshTest):
             region=("circularRegion", {"center": coordinates(road(0)), "radius": 900})
         )
         moved = Cam(road(9), station=cam.station).uper()
+        # A DENM far away that also reads as the headers before a permitted one.
+        outer = bytearray(Denm(road(50_000)).uper().ljust(58, b"\0"))
+        outer[12:23] = bytes.fromhex("8947110000002050000001")
         cases = [
+            ("not_permitted", lambda: local.sign(bytes(outer) + denm.uper(), DENM)),
             ("valid", lambda: station.sign(denm, DENM, age_ms=60_000)),
             ("valid", lambda: station.sign(cam, CAM)[4:]),
             ("valid", lambda: local.sign(cam, CAM)),

@@ -224,6 +224,26 @@ class Warnings(MeshTest):
         self.send(spatem(1), kind="spatem")
         self.gets(car, moved, spatem(1))
 
+    def test_a_retained_sign_holds_in_its_zone_until_a_far_end_without_a_stamp(self):
+        self.send(sign := ivim(road(0), [900, 900]), kind="ivim", retain=True)
+        car = self.vehicle(self.east, 1700)
+        self.gets(car, sign)
+        car.subscribe(f"$near/0/{self.prefix}/v2x/+/a")
+        self.gets(car, sign)
+        end = ivim(stamped=False)
+        self.connect(self.far).publish(f"{self.prefix}/v2x/ivim/a", end)
+        self.gets(car, end)
+
+    def test_signals_without_a_map_stay_in_their_town_and_beside_others(self):
+        here = [spatem(1, 2), spatem(1)]
+        for signals, metres in [(here, 0), ([spatem(1, phase="dark")], 50_000)]:
+            self.send(
+                *signals,
+                kind="spatem",
+                UserProperty=[("verge-position", str(road(metres)))],
+            )
+        self.gets(self.vehicle(self.west, 0, 50), *here)
+
     def test_signals_reach_each_of_their_own_intersections(self):
         maps = (
             mapem(1, road(0)),
@@ -235,3 +255,27 @@ class Warnings(MeshTest):
         self.send(spatem(1), spatem(1, station=2), spatem(1, 2), kind="spatem")
         self.gets(here, maps[0], spatem(1), spatem(1, 2))
         self.gets(there, *maps[1:], spatem(1, station=2), spatem(1, 2))
+
+
+class DroppedEnds(MeshTest):
+    def test_an_end_that_a_queue_has_dropped_comes_when_the_session_resumes(self):
+        node = Node(
+            self.site,
+            "small",
+            ["--set=v2x.topics=+/v2x/#", "--set=queue.messages_max=4"],
+        )
+        node.wait_until_ready()
+        for repetitions, options in [(4, {}), (0, {"MessageExpiryInterval": 0})]:
+            topic, denm = f"r{repetitions}/v2x/denm", Denm(road(0))
+            sender, car = self.connect(node), self.connect(node, persistent=True)
+            car.subscribe(topic)
+            sender.publish(topic, denm.uper())
+            car.take(1)
+            car.subscribe("after-its-puback")
+            car.close()
+            for _ in range(repetitions):
+                sender.publish(topic, denm.uper())
+            end = denm.next(termination="cancellation").uper()
+            sender.publish(topic, end, **options)
+            car = self.connect(node, car.name, persistent=True)
+            self.assertEqual(car.take(repetitions + 1)[-1].payload, end)

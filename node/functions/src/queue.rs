@@ -59,11 +59,8 @@ impl Queue {
         let (sender, size, mut dropped) = (self.hasher.hash_one(sender), size_of_call(&call), 0);
         while self.calls == CALLS_MAX || self.bytes + size > BYTES_MAX {
             let own = self.lanes.get(&sender).map_or(0, Lane::share) + share(1, size);
-            // A sender below the average share makes room at the cost of the largest.
-            let largest = (own < share(self.calls, self.bytes) / self.lanes.len().max(1))
-                .then(|| self.lanes.iter().max_by_key(|(_, lane)| lane.share()));
             dropped += 1;
-            let Some((&other, _)) = largest.flatten() else { return (false, dropped) };
+            let Some(other) = self.largest_above(own) else { return (false, dropped) };
             self.remove(other, VecDeque::pop_back);
         }
         let arrival = self.arrivals;
@@ -73,6 +70,17 @@ impl Queue {
             lane.bytes += size;
         });
         (true, dropped)
+    }
+
+    /// The sender with the largest share, if that exceeds `own` by a call or more.
+    fn largest_above(&self, own: usize) -> Option<u64> {
+        let least = own + share(1, 0);
+        // Spares the search in a flood: every other lane has a call.
+        if share(self.calls + 1 - self.lanes.len(), self.bytes) < least {
+            return None;
+        }
+        let (sender, lane) = self.lanes.iter().max_by_key(|(_, lane)| lane.share())?;
+        (lane.share() >= least).then_some(*sender)
     }
 
     pub(crate) fn pop(&mut self) -> Option<Call> {
@@ -143,6 +151,14 @@ mod tests {
         }
         assert_eq!(order, "XaababXX");
         assert_eq!((queue.calls, queue.bytes, queue.lanes.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn many_small_senders_do_not_shield_the_largest() {
+        let mut queue = Queue::default();
+        assert!(('a'..='z').all(|sender| push(&mut queue, sender, 0).0));
+        while push(&mut queue, 'X', 0).0 {}
+        assert!((0..400).all(|_| push(&mut queue, 'Y', 0) == (true, 1)));
     }
 
     #[test]

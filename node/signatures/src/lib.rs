@@ -67,7 +67,8 @@ impl Verifier {
         if !station.validity.contains(&signed.generated) || station.validity.end <= now {
             return Err(Unverified::Expired);
         }
-        if !permits(&station, (signed.application, signed.location), frame.message, now) {
+        if !permits(&station, (signed.application, signed.location), (payload, frame.message), now)
+        {
             return Err(Unverified::NotPermitted);
         }
         if is_fresh { Ok(id_of(&station.hash)) } else { Err(Unverified::Stale) }
@@ -102,7 +103,7 @@ impl Verifier {
 fn permits(
     station: &Trusted,
     (application, location): (u64, Option<LatLon>),
-    message: &[u8],
+    (payload, message): (&[u8], &[u8]),
     now: u64,
 ) -> bool {
     let permission = station.permissions.iter().find(|it| it.application == application);
@@ -113,7 +114,8 @@ fn permits(
     if !permission.limits_causes() && station.regions.is_empty() {
         return true;
     }
-    let summary = verge_v2x::decode(message, now).ok().map(|it| it.summary);
+    // As the broker reads it. The message alone could pass for the headers of another.
+    let summary = verge_v2x::decode(payload, now).ok().map(|it| it.summary);
     let position = summary.and_then(|it| it.position).or(location);
     let allows_cause = match summary.and_then(|it| it.warning) {
         Some(warning) => warning.cause.is_none_or(|it| permission.allows_cause(it)),

@@ -1,5 +1,6 @@
 //! What a MAPEM, SPATEM or IVIM describes, and the zones of messages.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use verge_model::{Circle, LatLon, Point};
@@ -39,7 +40,10 @@ impl Site {
     ) -> Option<Self> {
         let all = all.take(INTERSECTIONS_MAX).map(|(id, at)| (id, at.map(Point::from)));
         let intersections = Vec::from_iter(all);
-        let id = intersections.first()?.0 | u64::from(layer.unwrap_or(0)) << 40;
+        // A message replaces only one with the same intersections, in any order.
+        let ids = BTreeSet::from_iter(intersections.iter().map(|it| it.0));
+        let id = ids.into_iter().reduce(|all, it| all.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ it)?;
+        let id = id ^ u64::from(layer.unwrap_or(0)) << 40;
         Some(Self { id, intersections, ..Self::default() })
     }
 

@@ -165,7 +165,8 @@ fn sign(management: &Value, now: u64) -> Option<Site> {
     let (id, status) =
         (number(management, &["/iviIdentificationNumber"])?, number(management, &["/iviStatus"])?);
     let [stamp, valid_to] = ["/timeStamp", "/validTo"].map(|it| time(management, &[it], now));
-    Some(Site { stamp, valid_to, ..Site::of_sign(0, provider, id, status) })
+    let country = number(management, &["/serviceProviderId/countryCode"]).unwrap_or(0);
+    Some(Site { stamp, valid_to, ..Site::of_sign(country, provider, id, status) })
 }
 
 fn zones(body: &Value) -> Vec<LatLon> {

@@ -15,7 +15,7 @@ use verge_v2x::{Decoded, Kind};
 
 pub use self::signed::{SignedTopics, Verification};
 use crate::places::RELEVANCE;
-use crate::shard::api::logged;
+use crate::shard::api::{SessionNo, logged};
 use crate::topic_policy::overlap;
 use crate::warnings::accept::Draft;
 use crate::warnings::record::{Key, Namespace, Subject};
@@ -120,6 +120,17 @@ impl V2x {
         self.reads(topic) && self.warnings.settings.names(topic, subject)
     }
 
+    /// A full queue has dropped a message. If that was an end, the session gets it when it resumes.
+    #[inline(never)]
+    pub(crate) fn note_dropped(&self, no: SessionNo, message: &Message) {
+        if [Subject::Warning, Subject::Sign]
+            .iter()
+            .any(|it| self.stores(message.topic.as_str(), *it))
+        {
+            self.warnings.holders.lock().doubt_session(no);
+        }
+    }
+
     /// Whether a topic or filter is one under which earlier releases forward warnings.
     pub(crate) fn reserves(&self, topic: &str) -> bool {
         self.is_on() && topic.starts_with(legacy::PREFIX)
@@ -195,7 +206,7 @@ impl Reading {
     pub(crate) fn publish_at(&mut self, at: Point) {
         if !self.is_warning() {
             (self.area, self.position) = (Some(Circle::around(at, 0)), Some(at));
-            self.draft.iter_mut().for_each(|it| it.area = it.area.or(self.area));
+            self.draft.iter_mut().for_each(|it| it.publish_at(at));
         }
     }
 

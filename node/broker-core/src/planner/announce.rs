@@ -77,7 +77,7 @@ impl Planner {
             .iter()
             .filter(|(_, it)| it.share.is_none() && (is_warning || follows(it)))
         {
-            holders.note(it.session, Mark { tag, ..Mark::of(*id, after, it.stored.is_stored()) });
+            holders.note(it.session, Mark { tag, ..Mark::of(*id, after, self.arrives(it)) });
             behind.extend(tag.is_none().then_some(it.session));
         }
         drop(holders);
@@ -109,6 +109,13 @@ impl Planner {
         if !is_in_force || after.key.subject == Subject::Warning {
             self.send_current(change, Due::Holders, now, batch, plan);
         }
+    }
+
+    /// Whether a delivery waits for its client however long that is away.
+    fn arrives(&self, delivery: &Delivery) -> bool {
+        delivery.stored.is_stored()
+            && delivery.message.expires_at.is_none()
+            && self.shared.extensions.queues.age_max.is_none()
     }
 
     fn send_current(
@@ -163,10 +170,8 @@ impl Planner {
             self.deliver(self.matches.locals.iter(), &message, now, batch, plan);
             for (_, it) in &plan.deliveries[planned..] {
                 let announced = Some(name_of(first.id));
-                holders.note(
-                    it.session,
-                    Mark { announced, ..Mark::of(id, record, it.stored.is_stored()) },
-                );
+                holders
+                    .note(it.session, Mark { announced, ..Mark::of(id, record, self.arrives(it)) });
             }
         }
     }

@@ -189,7 +189,7 @@ impl Warnings {
         let (id, site) = (key.id(), decoded.site.as_ref());
         let known = table.record(id).filter(|it| now < it.until);
         let area = area.or(known.as_ref().and_then(|it| it.current.area));
-        let replaced = known.filter(|it| it.current.rank < rank);
+        let replaced = known.filter(|it| it.current.rank < rank || rank.time == 0);
         let earlier =
             replaced.and_then(|it| if rank.is_end { it.covered } else { it.current.area });
         let mapped =
@@ -240,8 +240,9 @@ impl Warnings {
         version.authority =
             publisher.authority(draft, known, now).inspect_err(|_| self.note(Event::NotOwner))?;
         let claims = Claims::of(claim(&version, known, now));
-        if let Some(known) = known.filter(|_| !is_warning) {
-            version.rank = sites::rank(&version, &known.current, now);
+        if !is_warning {
+            version.rank =
+                sites::rank((&version, draft.key.subject), known.map(|it| &it.current), now);
         }
         if message.topic.as_str().len() > TOPIC_BYTES_MAX {
             return if is_warning { Err(Refusal::LongTopic) } else { Ok(None) };

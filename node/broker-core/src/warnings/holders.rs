@@ -29,7 +29,7 @@ pub(crate) struct Mark {
     pub(crate) id: Id,
     /// `None` for an outdated version.
     pub(crate) tag: Option<Tag>,
-    /// Whether it went into a stored queue, and so arrives.
+    /// Whether it went into a stored queue in which it cannot expire, and so arrives.
     pub(crate) is_queued: bool,
     /// Whose the version is, and until when.
     pub(crate) owner: (Authority, UnixMillis),
@@ -103,6 +103,12 @@ impl Holders {
     pub(crate) fn doubt(&mut self) {
         let all = self.recent.values_mut().chain(self.older.values_mut()).flatten();
         all.for_each(|it| (it.is_queued, it.announced) = (false, None));
+    }
+
+    /// A session's queue has dropped a message.
+    pub(crate) fn doubt_session(&mut self, no: SessionNo) {
+        let all = self.recent.get_mut(&no).or(self.older.get_mut(&no));
+        all.into_iter().flatten().for_each(|it| it.is_queued = false);
     }
 
     /// Appends a session's marks to the frame of its header, where earlier releases do not read.

@@ -147,12 +147,18 @@ impl<'a> Search<'a> {
         match narrow {
             Narrow::Near(metres) => {
                 let holds = |at: Option<Point>| at.is_some_and(|at| area.widened(metres).holds(at));
-                // A SUBSCRIBE gets a retained message as such.
+                // A SUBSCRIBE gets a retained message as such, if it is near that one's position.
+                let comes_as_retained = || {
+                    let kept = shared.retained.get(&record.current.message.topic);
+                    let point = kept.and_then(|it| {
+                        shared.places.area_of_message(it.message.as_deref()?, it.extent.position)
+                    });
+                    self.occasion == Occasion::Subscribed
+                        && point.zip(at).is_some_and(|(it, at)| it.widened(metres).holds(at))
+                };
                 holds(at)
                     && !holds(from)
-                    && record
-                        .is_retained(shared)
-                        .is_none_or(|it| it && self.occasion != Occasion::Subscribed)
+                    && record.is_retained(shared).is_none_or(|it| it && !comes_as_retained())
             }
             _ if record.key.subject != Subject::Warning => false,
             Narrow::Circle(circle) => circle.touches(&area),

@@ -4,6 +4,7 @@ use verge_model::{Circle, Point, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_v2x::{Decoded, Site};
 
+use super::accept::Draft;
 use super::record::{Authority, Key, Namespace, Rank, Subject, Version, cover, hash};
 use super::table::{DAY, Table};
 use crate::extension::V2x;
@@ -14,6 +15,9 @@ const CELL_DEGREES: f64 = 0.047;
 /// How far the reference points of one intersection may differ between its MAPEMs.
 const SAME_PLACE_M: u32 = 1_000;
 
+/// How far the sender of a SPATEM may be from its intersections.
+const SENDER_WITHIN_M: u32 = 3_000;
+
 /// How far ahead a time stamp is at most from a right clock, and at least from a wrong one.
 const RIGHT_MS: u64 = 1_000;
 const WRONG_MS: u64 = 60_000;
@@ -21,6 +25,22 @@ const WRONG_MS: u64 = 60_000;
 /// A SPATEM belongs to the MAPEM of its own station, or else to the only one with its id.
 pub(super) fn names(intersection: u64, decoded: &Decoded) -> [u64; 2] {
     [hash(&(intersection, decoded.summary.station_id)), intersection]
+}
+
+fn cell_of(at: Point) -> [i32; 2] {
+    [at.degrees().lat, at.degrees().lon].map(|it| (it / CELL_DEGREES) as i32)
+}
+
+impl Draft {
+    /// Its publisher says where it is. A SPATEM far from its MAPEM is of another town's intersection.
+    pub(crate) fn publish_at(&mut self, at: Point) {
+        let is_near = self.area.is_some_and(|it| it.widened(SENDER_WITHIN_M).holds(at));
+        if self.key.subject == Subject::Signal && !is_near {
+            self.key.number = hash(&(self.key.number, cell_of(at)));
+            (self.id, self.area, self.concerned) = (self.key.id(), None, None);
+        }
+        self.area.get_or_insert(Circle::around(at, 0));
+    }
 }
 
 /// The key and the area of a site.
@@ -35,8 +55,6 @@ pub(super) fn locate(
         subject,
         number: hash(&(site.id, cell)),
     };
-    let cell_of =
-        |at: Point| [at.degrees().lat, at.degrees().lon].map(|it| (it / CELL_DEGREES) as i32);
     if subject == Subject::Signal {
         let places = Vec::from_iter(site.intersections.iter().filter_map(|(it, _)| {
             let [own, any] = names(*it, decoded).map(|name| table.maps_with(&namespace, name));
@@ -76,7 +94,17 @@ fn place<'a>(
 }
 
 /// A repetition has the rank of the stored version, until half of that one's time has passed.
-pub(super) fn rank(version: &Version, stored: &Version, now: UnixMillis) -> Rank {
+/// An IVIM without a time stamp counts from now.
+pub(super) fn rank(
+    (version, subject): (&Version, Subject),
+    stored: Option<&Version>,
+    now: UnixMillis,
+) -> Rank {
+    let unstamped = if subject == Subject::Sign { now.0 } else { 0 };
+    let Some(stored) = stored else {
+        let time = if version.rank.time == 0 { unstamped } else { version.rank.time };
+        return Rank { time, ..version.rank };
+    };
     let is_fresh = version.valid_until.since(now) <= stored.valid_until.since(now) * 2;
     let is_same = version.content == stored.content;
     if is_same && version.message.retain == stored.message.retain && is_fresh {
@@ -88,7 +116,7 @@ pub(super) fn rank(version: &Version, stored: &Version, now: UnixMillis) -> Rank
     };
     let time = match version.rank.time {
         _ if is_same => stored.rank.time,
-        0 => stored.rank.time + u64::from(stored.rank.is_end),
+        0 => unstamped.max(stored.rank.time + u64::from(stored.rank.is_end)),
         stated if is_corrected(stated) => stored.rank.time + 1,
         stated => stated,
     };

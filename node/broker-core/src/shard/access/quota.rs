@@ -157,6 +157,7 @@ impl Shard {
         }
         let session = self.sessions.get(&no)?;
         if self.tenants.seems_full(no) && is_droppable(session, &entry, &self.shared) {
+            self.shared.extensions.v2x.note_dropped(no, &entry.message);
             let settled = Settled::Dropped(DropReason::QueueFull);
             self.tally.settled(settled, &session.client, &entry.message, &self.shared);
             debts::delete(no, &entry, &mut self.turn.batch);

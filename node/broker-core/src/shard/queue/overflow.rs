@@ -94,6 +94,7 @@ impl Shard {
             QueuePolicy::Reject => self.enqueue_if_planned_before(no, entry, now),
         };
         let (Some(entry), Some(session)) = (entry, self.sessions.get(&no)) else { return };
+        self.shared.extensions.v2x.note_dropped(no, &entry.message);
         let settled = Settled::Dropped(DropReason::QueueFull);
         self.tally.settled(settled, &session.client, &entry.message, &self.shared);
         debts::delete(no, &entry, &mut self.turn.batch);
@@ -172,6 +173,7 @@ impl Shard {
                         true => Settled::Expired,
                         false => Settled::Dropped(DropReason::Displaced),
                     };
+                    self.shared.extensions.v2x.note_dropped(no, &oldest.message);
                     self.settle(no, &oldest, settled, now);
                 }
                 Oldest::Away(wanted) => match self.fetch(no, &wanted, now) {
