@@ -125,7 +125,8 @@ fn a_websocket_close_without_fin_evicts_nobody() {
     web.send(&frame(0x82, &packet));
     pause(millis(200));
     web.send(&frame(0x88, &1_000_u16.to_be_bytes()));
-    pause(millis(200));
+    // A Takeover may have left just before the Close, and counts as fresh for 250 ms.
+    pause(millis(800));
     live.signal("CONT");
     pause(millis(1_500));
 
