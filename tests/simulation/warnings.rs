@@ -140,7 +140,7 @@ fn add_to(plan: &mut Plan, rng: &mut StdRng) -> Road {
     model
 }
 
-fn compare(world: &World, model: &Road, family: Family, run: &str) {
+fn compare(world: &World, model: &Road, run: &str) {
     assert!(world.oracle.failures.is_empty(), "{run}: {:?}", world.oracle.failures);
     for (index, node) in world.nodes.iter().enumerate() {
         let (process, mut stored) =
@@ -160,8 +160,7 @@ fn compare(world: &World, model: &Road, family: Family, run: &str) {
             "{run}, {name} at node {}",
             client.node
         );
-        // Outside its area an end needs the session's marks, which a fault may take.
-        for denm in station.heard.0.values().filter(|_| family.is_fault_free()) {
+        for denm in station.heard.0.values() {
             assert_eq!(denm.ends, model.0[&denm.sequence].ends, "{run}, {name}: {denm:?}");
         }
     }
@@ -174,7 +173,7 @@ fn check(family: Family, seed: u64) {
     // Each station then visits every node.
     for round in 0..=plan.nodes {
         world.run_until(world.now + 10 * SECOND);
-        compare(&world, &model, family, &format!("{family:?}, seed {seed}, round {round}"));
+        compare(&world, &model, &format!("{family:?}, seed {seed}, round {round}"));
         for client in plan.clients.len() - STATIONS..plan.clients.len() {
             world.plan(
                 world.now,

@@ -37,6 +37,10 @@ class Node:
     def stop(self):
         self.site.assertEqual(self.site.stop(self.name), 0)
 
+    def kill(self):
+        self.site.servers[self.name].kill()
+        self.site.stop(self.name)
+
     def wait_until_ready(self):
         log = self.site.dir / f"{self.name}.log"
         self.site.until(

@@ -11,6 +11,13 @@ AT = ["--config", Path(__file__).with_name("node.toml"), "--position"]
 NOT_AUTHORIZED, QUOTA_EXCEEDED = 0x87, 0x97
 
 
+def hears(client, *payloads):
+    """Waits for these payloads, among any others."""
+    missing = set(payloads)
+    while missing:
+        missing -= {it.payload for it in client.take(1)}
+
+
 class Warnings(MeshTest):
     @classmethod
     def setUpClass(cls):
@@ -66,14 +73,27 @@ class Warnings(MeshTest):
         car = self.connect(self.far, car.name, persistent=True)
         self.drive(car, 20_000)
         self.send(ends[2])
-        heard = set()
-        self.site.until(
-            "both ends arrive",
-            lambda: (
-                heard.update(it.payload for it in car.take(0)) or heard >= set(ends[1:])
-            ),
-        )
+        hears(car, *ends[1:])
         self.gets(other)
+
+    def test_a_shorter_validity_follows_a_vehicle_to_a_distant_node(self):
+        denm, car = Denm(road(0)), self.vehicle(self.west, 0, persistent=True)
+        self.send(denm.uper())
+        self.gets(car, denm.uper())
+        car.close()
+        car = self.connect(self.far, car.name, persistent=True)
+        self.drive(car, 20_000)
+        shorter = denm.next(validity=120).uper()
+        self.send(shorter)
+        hears(car, shorter)
+
+    def test_a_group_gets_the_end_again_after_a_late_repetition(self):
+        denm = Denm(road(0))
+        end = denm.next(termination="cancellation").uper()
+        self.send(denm.uper(), end)
+        worker = self.subscriber(self.east, f"$share/g/{self.denms}", self.sender)
+        self.send(denm.uper())
+        self.assertEqual(self.gets(worker, denm.uper(), end)[1].payload, end)
 
     def test_a_late_repetition_reaches_no_vehicle_and_others_before_the_end(self):
         denm = Denm(road(1500))
@@ -279,3 +299,50 @@ class DroppedEnds(MeshTest):
             sender.publish(topic, end, **options)
             car = self.connect(node, car.name, persistent=True)
             self.assertEqual(car.take(repetitions + 1)[-1].payload, end)
+
+    def test_a_connected_client_gets_a_dropped_end_when_it_has_room(self):
+        options = [
+            "v2x.topics=+/v2x/#",
+            "queue.messages_max=4",
+            "session.inflight_max=1",
+        ]
+        node = Node(self.site, "slow", [f"--set={it}" for it in options])
+        node.wait_until_ready()
+        sender, car = self.connect(node), self.connect(node, persistent=True)
+        car.subscribe("r/#")
+        denm = Denm(road(0))
+        end = denm.next(termination="cancellation").uper()
+        with car.changed:  # Stops its network thread.
+            sender.publish("r/v2x/denm", denm.uper())
+            for _ in range(8):
+                sender.publish("r/other", b"")
+            sender.publish("r/v2x/denm", end)
+        hears(car, end)
+
+    def test_ends_reach_a_vehicle_that_has_left_their_area_and_lost_its_node(self):
+        hub = Node(self.site, "hub", [*AT, str(road(20_000)), "--role=regional"])
+        unit = Node(self.site, "unit", [*AT, str(road(0))], hub)
+        self.wait_for_links([hub, unit])
+        sender, topic = self.connect(hub), "r/v2x/denm/a"
+        cars = [
+            self.subscriber(unit, f"$near/0/{topic}", sender, persistent=True)
+            for _ in range(2)
+        ]
+        denms = [Denm(road(0)) for _ in range(3)]
+        ends = [it.next(termination="cancellation").uper() for it in denms]
+        for denm in denms:
+            sender.publish(topic, denm.uper())
+        for car in cars:
+            car.publish("r/v2x/cam", Cam(road(0)).uper())
+            hears(car, *map(Denm.uper, denms))
+        unit.kill()
+        sender.publish(topic, ends[0])
+        for car, node, count in [(cars[0], hub, 2), (cars[1], unit, 3)]:
+            if node is unit:
+                unit.start()
+                self.wait_for_links([hub, unit])
+            resumed = self.connect(node, car.name, persistent=True)
+            self.assertTrue(resumed.session_present)
+            resumed.publish("r/v2x/cam", Cam(road(20_000)).uper())
+            sender.publish(topic, ends[count - 1])
+            hears(resumed, *ends[:count])

@@ -8,7 +8,7 @@ mod signed;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use verge_model::wire::POSITION;
-use verge_model::{Circle, Point, UnixMillis};
+use verge_model::{Circle, Now, Point, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{OwnedPublishProperties, TopicFilter};
 use verge_v2x::{Decoded, Kind};
@@ -120,15 +120,10 @@ impl V2x {
         self.reads(topic) && self.warnings.settings.names(topic, subject)
     }
 
-    /// A full queue has dropped a message. If that was an end, the session gets it when it resumes.
-    #[inline(never)]
-    pub(crate) fn note_dropped(&self, no: SessionNo, message: &Message) {
-        if [Subject::Warning, Subject::Sign]
-            .iter()
-            .any(|it| self.stores(message.topic.as_str(), *it))
-        {
-            self.warnings.holders.lock().doubt_session(no);
-        }
+    /// A session will not get a message. Returns whether it may be due a record for that.
+    pub(crate) fn note_dropped(&self, no: SessionNo, message: &Message, now: Now) -> bool {
+        [Subject::Warning, Subject::Sign].iter().any(|it| self.stores(message.topic.as_str(), *it))
+            && self.warnings.holders.lock().note_dropped(no, &message.payload, now)
     }
 
     /// Whether a topic or filter is one under which earlier releases forward warnings.

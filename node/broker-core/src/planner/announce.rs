@@ -15,16 +15,20 @@ use std::sync::Arc;
 use verge_model::scope::RADIUS_M_MAX;
 use verge_model::{Circle, LatLon, Now};
 use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::session::Stored;
+use verge_mqtt_proto::topic::matching::matches;
 use verge_storage::Batch;
+use verge_storage::key::LANE_OWN;
 
 use super::retained::PLAIN;
 use super::{Plan, Planner};
-use crate::debts::delete_delivery;
+use crate::debts::{delete_delivery, put_delivery};
 use crate::router::narrow::Whence;
+use crate::router::parts::FilterParts;
 use crate::router::{Audience, Origin};
-use crate::shard::api::{Delivery, SessionNo};
+use crate::shard::api::{Delivery, SessionNo, ShardIndex};
 use crate::warnings::holders::{Mark, name_of};
-use crate::warnings::record::{Subject, cover};
+use crate::warnings::record::{Record, Subject, cover};
 use crate::warnings::{Change, Standing};
 
 /// Who is sent the current version, unless its mark has it.
@@ -77,14 +81,39 @@ impl Planner {
             .iter()
             .filter(|(_, it)| it.share.is_none() && (is_warning || follows(it)))
         {
-            holders.note(it.session, Mark { tag, ..Mark::of(*id, after, self.arrives(it)) });
+            let mark = Mark::of(*id, after, self.arrives(it)).sent_as(tag, &message.payload);
+            holders.note(it.session, mark, now);
             behind.extend(tag.is_none().then_some(it.session));
         }
         drop(holders);
+        if *standing == Standing::Outdated {
+            self.correct_members(after, now, batch, plan);
+        }
         if !behind.is_empty() {
             self.send_current(change, Due::These(&behind), now, batch, plan);
         }
         self.announce(change, now, batch, plan);
+    }
+
+    /// Sends the current version after an outdated one to the same member of each group.
+    fn correct_members(&self, record: &Record, now: Now, batch: &mut Batch, plan: &mut Plan) {
+        let correction = |(shard, it): &(ShardIndex, Delivery)| {
+            let filter = FilterParts::of(it.share.as_ref()?.as_str()).filter;
+            let message =
+                record.message(record.topics().find(|it| matches(filter, it))?, now.wall)?;
+            let (id, qos) = (self.shared.next_will_id(), it.message.qos);
+            let delivery = Delivery {
+                seq: self.shared.next_queue_seq(),
+                message: Arc::new(Message { id, qos, ..message }),
+                retain: false,
+                stored: if it.stored.is_stored() { Stored::Whole } else { Stored::Nowhere },
+                ..it.clone()
+            };
+            put_delivery(&delivery, LANE_OWN, now, batch);
+            Some((*shard, delivery))
+        };
+        let corrections = Vec::from_iter(plan.deliveries.iter().filter_map(correction));
+        plan.deliveries.extend(corrections);
     }
 
     /// Announces the current version, if it is new.
@@ -96,17 +125,19 @@ impl Planner {
         plan: &mut Plan,
     ) {
         let Change { before, after, .. } = change;
-        if !change.is_news() || after.until <= now.wall {
+        if !(change.is_news() || change.reaches_further()) || after.until <= now.wall {
             return;
         }
         let is_in_force = after.is_in_force(now.wall);
         let earlier =
             before.as_ref().filter(|it| it.is_in_force(now.wall)).and_then(|it| it.current.area);
         let area = if is_in_force { cover(after.current.area, earlier) } else { after.covered };
-        if let Some(area) = area.filter(|it| self.shared.places.serves(self.shared.node, *it)) {
+        if let Some(area) =
+            area.filter(|it| change.is_news() && self.shared.places.serves(self.shared.node, *it))
+        {
             self.send_current(change, Due::Within(area), now, batch, plan);
         }
-        if !is_in_force || after.key.subject == Subject::Warning {
+        if !is_in_force || after.is_cut_short() || after.key.subject == Subject::Warning {
             self.send_current(change, Due::Holders, now, batch, plan);
         }
     }
@@ -155,7 +186,10 @@ impl Planner {
                             record.key.subject == Subject::Warning
                                 || places.of_follower(it.session).is_some()
                         }
-                        Due::Holders => mark.is_some(),
+                        Due::Holders => {
+                            mark.is_some()
+                                || holders.gap(it.session).is_some_and(|it| it.hides(record, now))
+                        }
                         Due::These(sessions) => sessions.contains(&it.session),
                     }
             });
@@ -169,9 +203,8 @@ impl Planner {
                 (Arc::new(Message { id: shared.next_will_id(), ..message }), plan.deliveries.len());
             self.deliver(self.matches.locals.iter(), &message, now, batch, plan);
             for (_, it) in &plan.deliveries[planned..] {
-                let announced = Some(name_of(first.id));
-                holders
-                    .note(it.session, Mark { announced, ..Mark::of(id, record, self.arrives(it)) });
+                let mark = Mark::of(id, record, self.arrives(it)).announcing(first.id);
+                holders.note(it.session, mark, now);
             }
         }
     }

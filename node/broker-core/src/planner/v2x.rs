@@ -127,7 +127,7 @@ impl Planner {
         let (shared, peers) = (&*self.shared, self.shared.peers());
         let is_owed = |node: &NodeKey| {
             is_stored
-                && (delta.current.rank.is_end || delta.concerns(*node, shared))
+                && (delta.is_cut_short() || delta.concerns(*node, shared))
                 && delta.may_reach(*node, shared)
         };
         let owed = BTreeSet::from_iter(peers.iter().copied().filter(is_owed)).into();

@@ -11,7 +11,7 @@
 //!
 //! Each is one exhaustive `match`. Start here to find the code that handles an input.
 
-use verge_mesh_proto::handover::{Body, HandoverFrame};
+use verge_mesh_proto::handover::{Body, HandoverFrame, Refusal};
 use verge_model::{Claim, Millis, NodeKey, Now};
 use verge_mqtt_proto::packet::ping::PINGRESP;
 use verge_mqtt_proto::session::Stored;
@@ -27,6 +27,7 @@ use crate::shard::publish::fanout::Asker;
 use crate::shard::replication::sender::{CopyMail, CopySaid};
 use crate::shard::replication::wills::WillMail;
 use crate::shard::session::takeover::Taker;
+use crate::shard::subscribe::nearby;
 use crate::shard::turn::Effect;
 use crate::shard::turn::timers::Timer;
 
@@ -198,6 +199,7 @@ impl Shard {
                 Timer::Replay(conn) => self.replay_timeout(conn),
                 Timer::Repeated(no) => self.repeated_timeout(no, now),
                 Timer::Retained(no) => self.replay_ready(no),
+                Timer::Warnings(no) => self.correct_warnings(no, now),
                 Timer::Slow(no) => self.slow_timeout(no, now),
                 Timer::Hoard(no) => self.hoard_timeout(no, now),
                 Timer::Leave => self.leave_timeout(now),
@@ -479,7 +481,12 @@ impl Shard {
                 self.offer_refused(from, &client, now);
             }
             Body::Offer(offer) => self.handle_offer(from, client, fragment, offer, now),
-            Body::Refused(refusal) => self.handle_refused(&client, (fragment, claim), refusal, now),
+            Body::Refused(refusal) => {
+                if let Some(no) = self.open_of(&client).filter(|_| refusal == Refusal::Lost) {
+                    nearby::note_gap(no, &self.shared, &mut self.timers, now);
+                }
+                self.handle_refused(&client, (fragment, claim), refusal, now);
+            }
             Body::Entries { after, entries, more, closed, closing } => {
                 let closed = self.may_close_import(&client, fragment, closing) && closed;
                 self.import(&client, fragment, claim, now, |import| {

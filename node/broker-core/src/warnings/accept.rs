@@ -274,8 +274,14 @@ impl Warnings {
         let mut delta = Record::new(draft.key.clone(), version);
         delta.claims = claims;
         delta.covered = draft.concerned.or(delta.covered);
+        if let Some(known) = known {
+            delta.raised = known.raised.into_iter().chain(delta.raised).min();
+        }
+        if let Some(known) = known.filter(|it| is_end || it.current.rank < rank) {
+            delta.until = delta.until.max(known.until);
+        }
         if is_end {
-            delta.until = delta.until.max(now + END_MIN).max(known.map_or(now, |it| it.until));
+            delta.until = delta.until.max(now + END_MIN);
         }
         let after = match before.clone().filter(|_| !is_merged) {
             Some(known) => known,

@@ -1,20 +1,23 @@
 //! Which records each session was sent, so that it learns of their ends wherever it is by then.
 //!
-//! The list is in memory, and follows its session in the header of a handover. If it is lost, the
-//! session still gets the ends of the places that it comes to.
+//! The list is in memory, and follows its session in the header of a handover. Where a part of it is
+//! lost, the session has a *gap*: it may hold any record from before that moment, and is sent the
+//! ends of all of them.
 
 use std::collections::VecDeque;
+use std::hash::BuildHasher as _;
+use std::time::Duration;
 
 use bytes::Bytes;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxBuildHasher, FxHashMap};
 use serde::{Deserialize, Serialize};
 use verge_mesh_proto::handover::HandoverFrame;
-use verge_model::{MessageId, UnixMillis};
+use verge_model::{MessageId, Now, UnixMillis};
 
 use super::record::{Authority, Id, Record, Tag, encode};
 use crate::shard::api::SessionNo;
 
-/// Most records of one session. The oldest is forgotten first.
+/// Most records of one session.
 const MARKS_MAX: usize = 256;
 
 /// After so many marks, the sessions that got none of them are forgotten.
@@ -23,16 +26,24 @@ const GENERATION: usize = 125_000;
 /// What a session's entry takes, in marks.
 const SESSION_COST: usize = 8;
 
+/// By how much the clock that dates a record may be ahead of this node's.
+const CLOCK_SLACK: Duration = Duration::from_secs(60);
+
 /// The last version of a record that a session was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mark {
     pub(crate) id: Id,
-    /// `None` for an outdated version.
+    /// `None` for a version that is outdated or was dropped.
     pub(crate) tag: Option<Tag>,
     /// Whether it went into a stored queue in which it cannot expire, and so arrives.
     pub(crate) is_queued: bool,
     /// Whose the version is, and until when.
     pub(crate) owner: (Authority, UnixMillis),
+    /// Until when an end matters to the session.
+    until: UnixMillis,
+    is_end: bool,
+    /// The hash of the message's payload.
+    payload: u32,
     /// The [name](name_of) of the publication, if this node announced it ahead of its forwarded copy.
     #[serde(skip)]
     pub(crate) announced: Option<u32>,
@@ -46,7 +57,25 @@ impl Mark {
             current.authority,
             record.claims.held_by(current.authority).map_or(UnixMillis(0), |it| it.until),
         );
-        Self { id, tag: Some(current.tag()), is_queued, owner, announced: None }
+        Self {
+            id,
+            tag: Some(current.tag()),
+            is_queued,
+            owner,
+            until: if record.key.subject.has_ends() { record.until } else { UnixMillis(0) },
+            is_end: current.rank.is_end,
+            payload: hash_of(&current.message.payload),
+            announced: None,
+        }
+    }
+
+    /// For a publication of any version.
+    pub(crate) fn sent_as(self, tag: Option<Tag>, payload: &[u8]) -> Self {
+        Self { tag, is_end: self.is_end && tag == self.tag, payload: hash_of(payload), ..self }
+    }
+
+    pub(crate) fn announcing(self, publication: MessageId) -> Self {
+        Self { announced: Some(name_of(publication)), ..self }
     }
 
     /// Whether the session holds a protected version of which this node knows nothing, so that the
@@ -63,91 +92,236 @@ pub(crate) fn name_of(id: MessageId) -> u32 {
     (id.node.0 ^ id.seq) as u32
 }
 
+fn hash_of(payload: &[u8]) -> u32 {
+    FxBuildHasher.hash_one(payload) as u32
+}
+
+/// When marks were last lost, by the monotonic clock. It is negative if that was at another node,
+/// before this process began.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Gap(i64);
+
+impl Gap {
+    fn of_age(millis: u64, now: Now) -> Self {
+        Self(now.mono.0.cast_signed().saturating_sub_unsigned(millis))
+    }
+
+    fn age(self, now: Now) -> u64 {
+        now.mono.0.saturating_sub_signed(self.0)
+    }
+
+    /// Whether a session without a mark may hold a version that outlasts the record's current one.
+    pub(crate) fn hides(self, record: &Record, now: Now) -> bool {
+        record.is_cut_short() && record.raised.is_none_or(|it| self.may_follow(it, now))
+    }
+
+    /// A time in the future shows a wrong clock, and so proves nothing.
+    fn may_follow(self, time: UnixMillis, now: Now) -> bool {
+        let latest = now.wall + CLOCK_SLACK;
+        latest < time || time.0.saturating_add(self.age(now)) <= latest.0
+    }
+}
+
+#[derive(Debug, Default)]
+struct Held {
+    marks: VecDeque<Mark>,
+    gap: Option<Gap>,
+}
+
+impl Held {
+    /// Forgets the mark that matters least.
+    fn make_room(&mut self, now: Now) {
+        let expired = self.marks.iter().position(|it| it.until <= now.wall);
+        let old_end = || self.marks.iter().take(MARKS_MAX / 2).position(|it| it.is_end);
+        let place = expired.or_else(old_end);
+        if place.is_none() {
+            self.gap = Some(Gap::of_age(0, now));
+        }
+        self.marks.remove(place.unwrap_or(0));
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Holders {
-    recent: FxHashMap<SessionNo, VecDeque<Mark>>,
-    older: FxHashMap<SessionNo, VecDeque<Mark>>,
+    recent: FxHashMap<SessionNo, Held>,
+    older: FxHashMap<SessionNo, Held>,
     recent_cost: usize,
+    /// Sessions below this number have this gap, unless they are listed.
+    forgotten: (u64, Gap),
 }
 
 impl Holders {
+    /// For a process that numbers its new sessions from `first_session`.
+    pub(super) fn new(first_session: u64) -> Self {
+        Self { forgotten: (first_session, Gap(0)), ..Self::default() }
+    }
+
+    fn held(&self, no: SessionNo) -> Option<&Held> {
+        self.recent.get(&no).or_else(|| self.older.get(&no))
+    }
+
+    fn held_mut(&mut self, no: SessionNo, now: Now) -> &mut Held {
+        if self.recent_cost >= GENERATION {
+            if let Some(last) = self.older.keys().max() {
+                self.forgotten = (self.forgotten.0.max(last.0 + 1), Gap::of_age(0, now));
+            }
+            (self.older, self.recent_cost) = (std::mem::take(&mut self.recent), 0);
+        }
+        let gap = self.gap(no);
+        self.recent.entry(no).or_insert_with(|| {
+            let held = self.older.remove(&no).unwrap_or(Held { gap, ..Held::default() });
+            self.recent_cost += SESSION_COST + held.marks.len();
+            held
+        })
+    }
+
     pub(crate) fn of(&self, no: SessionNo) -> impl DoubleEndedIterator<Item = Mark> {
-        self.recent.get(&no).or_else(|| self.older.get(&no)).into_iter().flatten().copied()
+        self.held(no).into_iter().flat_map(|it| &it.marks).copied()
     }
 
     pub(crate) fn get(&self, no: SessionNo, id: Id) -> Option<Mark> {
         self.of(no).rfind(|it| it.id == id)
     }
 
-    pub(crate) fn note(&mut self, no: SessionNo, mark: Mark) {
-        if self.recent_cost >= GENERATION {
-            (self.older, self.recent_cost) = (std::mem::take(&mut self.recent), 0);
+    pub(crate) fn gap(&self, no: SessionNo) -> Option<Gap> {
+        let (below, gap) = self.forgotten;
+        self.held(no).map_or((no.0 < below).then_some(gap), |it| it.gap)
+    }
+
+    pub(crate) fn note(&mut self, no: SessionNo, mark: Mark, now: Now) {
+        let held = self.held_mut(no, now);
+        let before = held.marks.len();
+        match held.marks.iter().rposition(|it| it.id == mark.id) {
+            Some(place) => drop(held.marks.remove(place)),
+            None if before == MARKS_MAX => held.make_room(now),
+            None => {}
         }
-        let marks = self.recent.entry(no).or_insert_with(|| {
-            let marks = self.older.remove(&no).unwrap_or_default();
-            self.recent_cost += SESSION_COST + marks.len();
-            marks
-        });
-        match marks
-            .iter()
-            .rposition(|it| it.id == mark.id)
-            .or((marks.len() == MARKS_MAX).then_some(0))
-        {
-            Some(place) => drop(marks.remove(place)),
-            None => self.recent_cost += 1,
-        }
-        marks.push_back(mark);
+        held.marks.push_back(mark);
+        self.recent_cost += held.marks.len() - before;
+    }
+
+    /// A node that has served the session does not tell what it sent.
+    pub(crate) fn note_gap(&mut self, no: SessionNo, now: Now) {
+        self.held_mut(no, now).gap = Some(Gap::of_age(0, now));
     }
 
     /// A batch has failed, so no delivery is certain.
     pub(crate) fn doubt(&mut self) {
-        let all = self.recent.values_mut().chain(self.older.values_mut()).flatten();
-        all.for_each(|it| (it.is_queued, it.announced) = (false, None));
+        let all = self.recent.values_mut().chain(self.older.values_mut());
+        all.flat_map(|it| &mut it.marks)
+            .for_each(|it| (it.is_queued, it.announced) = (false, None));
     }
 
-    /// A session's queue has dropped a message.
-    pub(crate) fn doubt_session(&mut self, no: SessionNo) {
-        let all = self.recent.get_mut(&no).or(self.older.get_mut(&no));
-        all.into_iter().flatten().for_each(|it| it.is_queued = false);
+    /// A message has not reached its session. Returns whether a record may be due again.
+    pub(crate) fn note_dropped(&mut self, no: SessionNo, payload: &[u8], now: Now) -> bool {
+        let (held, payload) = (self.held_mut(no, now), hash_of(payload));
+        if let Some(it) = held.marks.iter_mut().rfind(|it| it.payload == payload) {
+            *it = Mark { tag: None, is_queued: false, is_end: false, announced: None, ..*it };
+            return true;
+        }
+        if held.marks.len() == MARKS_MAX {
+            held.gap = Some(Gap::of_age(0, now));
+        }
+        held.gap.is_some()
     }
 
     /// Appends a session's marks to the frame of its header, where earlier releases do not read.
-    pub(crate) fn attach(&self, no: SessionNo, frame: Bytes) -> Bytes {
-        let marks = Vec::from_iter(self.of(no));
-        if marks.is_empty() { frame } else { [&frame[..], &encode(&marks)].concat().into() }
+    pub(crate) fn attach(&self, no: SessionNo, frame: &[u8], now: Now) -> Bytes {
+        let held = (Vec::from_iter(self.of(no)), self.gap(no).map(|it| it.age(now)));
+        [frame, &encode(&held)].concat().into()
     }
 
-    /// Adds the marks of such a frame. Returns whether any is new.
-    pub(crate) fn import(&mut self, no: SessionNo, frame: &[u8]) -> bool {
-        let parts = postcard::from_bytes::<(u8, HandoverFrame, Vec<Mark>)>(frame);
-        let mut marks = parts.map(|(.., marks)| marks).unwrap_or_default();
+    /// Adds the marks and the gap of such a frame. Returns whether anything is new.
+    pub(crate) fn import(&mut self, no: SessionNo, frame: &[u8], now: Now) -> bool {
+        let parts = postcard::from_bytes::<(u8, HandoverFrame, (Vec<Mark>, Option<u64>))>(frame);
+        let (mut marks, age) = parts.map_or((Vec::new(), Some(0)), |(.., held)| held);
+        let gap = age.map(|it| Gap::of_age(it, now)).filter(|it| self.gap(no) < Some(*it));
+        if gap.is_some() {
+            self.held_mut(no, now).gap = gap;
+        }
         marks.retain(|it| self.get(no, it.id).is_none());
-        marks.iter().for_each(|it| self.note(no, *it));
-        !marks.is_empty()
+        marks.iter().for_each(|it| self.note(no, *it, now));
+        gap.is_some() || !marks.is_empty()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use verge_mesh_proto::handover::Body;
+    use verge_model::{Claim, ClientKey, Millis};
+
     use super::*;
 
-    #[test]
-    fn the_oldest_marks_and_idle_sessions_are_forgotten() {
-        let (mut holders, [idle, busy]) = (Holders::default(), [0, 1].map(SessionNo));
-        let mark = |id| Mark {
+    const NOW: Now = Now { mono: Millis(600_000), wall: UnixMillis(9_000_000) };
+    const CAR: SessionNo = SessionNo(1);
+
+    fn mark(id: Id) -> Mark {
+        Mark {
             id,
-            tag: None,
-            is_queued: false,
+            tag: Some(1),
+            is_queued: true,
             owner: (Authority::Anyone, UnixMillis(0)),
+            until: UnixMillis(u64::MAX),
+            is_end: false,
+            payload: hash_of(&id.to_be_bytes()),
             announced: None,
-        };
-        holders.note(idle, mark(7));
-        (0..=MARKS_MAX as u64).for_each(|id| holders.note(busy, mark(id)));
-        assert_eq!([0, 1].map(|id| holders.get(busy, id)), [None, Some(mark(1))]);
-        for no in 2..(2 * GENERATION / SESSION_COST) as u64 {
-            holders.note(SessionNo(no), mark(7));
-            holders.note(busy, mark(7));
         }
-        assert_eq!([idle, busy].map(|no| holders.of(no).count()), [0, MARKS_MAX]);
+    }
+
+    #[test]
+    fn only_forgetting_a_warning_in_force_leaves_a_gap() {
+        let mut holders = Holders::default();
+        let first =
+            [mark(0), Mark { is_end: true, ..mark(1) }, Mark { until: NOW.wall, ..mark(2) }];
+        let all = first.into_iter().chain((3..MARKS_MAX as u64 + 2).map(mark));
+        all.for_each(|it| holders.note(CAR, it, NOW));
+        assert_eq!([0, 1, 2].map(|id| holders.get(CAR, id)), [Some(mark(0)), None, None]);
+        assert_eq!(holders.gap(CAR), None);
+        holders.note(CAR, mark(999), NOW);
+        assert_eq!((holders.get(CAR, 0), holders.gap(CAR)), (None, Some(Gap(600_000))));
+    }
+
+    #[test]
+    fn an_idle_session_is_forgotten_and_has_a_gap() {
+        let (mut holders, idle) = (Holders::default(), SessionNo(0));
+        holders.note(idle, mark(7), NOW);
+        for no in 2..(2 * GENERATION / SESSION_COST) as u64 {
+            holders.note(SessionNo(no), mark(7), NOW);
+            holders.note(CAR, mark(7), NOW);
+        }
+        let state = |no| (holders.of(no).count(), holders.gap(no).is_some());
+        assert_eq!([idle, CAR, SessionNo(1 << 20)].map(state), [(0, true), (1, false), (0, false)]);
+    }
+
+    #[test]
+    fn the_gap_of_a_restart_keeps_its_age_in_a_handover() {
+        let (client, claim) = (ClientKey::anonymous("v"), Claim::default());
+        let frame = HandoverFrame { client, fragment: claim, claim, body: Body::Nudge }.encode();
+        let there = Now { mono: Millis(5), ..NOW };
+        let age = |frame: &[u8]| {
+            let mut target = Holders::default();
+            target.import(CAR, frame, there);
+            target.gap(CAR).map(|it| it.age(there))
+        };
+        assert_eq!(age(&Holders::new(2).attach(CAR, &frame, NOW)), Some(600_000));
+        assert_eq!(age(&Holders::new(1).attach(CAR, &frame, NOW)), None);
+        assert_eq!(age(&frame), Some(0), "an earlier release sends no marks");
+    }
+
+    #[test]
+    fn a_gap_hides_nothing_that_was_raised_after_it() {
+        let times = [8_000_000, 8_460_000, 8_460_001, 9_060_001].map(UnixMillis);
+        assert_eq!(times.map(|it| Gap(0).may_follow(it, NOW)), [true, true, false, true]);
+    }
+
+    #[test]
+    fn a_dropped_message_outdates_its_own_mark() {
+        let mut holders = Holders::default();
+        [1, 2].into_iter().for_each(|id| holders.note(CAR, mark(id), NOW));
+        assert_eq!(
+            [2_u64, 3].map(|id| holders.note_dropped(CAR, &id.to_be_bytes(), NOW)),
+            [true, false]
+        );
+        assert_eq!(Vec::from_iter(holders.of(CAR).map(|it| it.tag)), [Some(1), None]);
     }
 }

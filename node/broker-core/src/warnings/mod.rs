@@ -132,6 +132,13 @@ impl Change {
     pub(crate) fn is_news(&self) -> bool {
         self.before.as_ref().is_none_or(|it| it.current.tag() != self.after.current.tag())
     }
+
+    /// Whether a known end turns out to concern more sessions, or for longer.
+    pub(crate) fn reaches_further(&self) -> bool {
+        let after = &self.after;
+        let is_less = |it: &Arc<Record>| after.raised < it.raised || it.until < after.until;
+        after.is_cut_short() && self.before.as_ref().is_some_and(is_less)
+    }
 }
 
 impl Warnings {

@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ring::digest::{SHA256, digest};
@@ -22,6 +23,9 @@ const VERSIONS_MAX: usize = 8;
 /// Most topics that a record remembers, and most bytes of them.
 pub(super) const TOPICS_MAX: usize = 64;
 const TOPICS_BYTES_MAX: usize = 4 << 10;
+
+/// Validities are whole seconds, so an update that keeps the end of one may move it by this much.
+const VALIDITY_STEP: Duration = Duration::from_secs(1);
 
 /// The hash of a [`Key`].
 pub(crate) type Id = u64;
@@ -40,6 +44,13 @@ pub(crate) enum Subject {
     Map,
     /// A SPATEM. It changes too often to be written or repaired.
     Signal,
+}
+
+impl Subject {
+    /// Whether a later message can end it.
+    pub(crate) fn has_ends(self) -> bool {
+        matches!(self, Self::Warning | Self::Sign)
+    }
 }
 
 /// Within which an action id is unique.
@@ -150,6 +161,8 @@ pub(crate) struct Record {
     as_published: Option<(u64, Bytes)>,
     /// Where a vehicle may have got any version.
     pub(crate) covered: Option<Circle>,
+    /// Since when, if any version but an end is known.
+    pub(crate) raised: Option<UnixMillis>,
     /// Until when it may still hold one, by this node's clock.
     pub(crate) until: UnixMillis,
     /// Under which topics, each with the version that was last published there, and its authority.
@@ -161,7 +174,10 @@ impl Record {
         let topics = vec![(Arc::clone(&version.message.topic), version.tag(), version.authority)];
         let (covered, until) = (version.area, version.valid_until);
         let (others, claims, as_published) = <_>::default();
-        Self { key, current: version, others, claims, as_published, covered, until, topics }
+        let stated = (version.rank.time > 0).then_some(UnixMillis(version.rank.time));
+        let raised = stated.into_iter().chain([version.accepted]).min();
+        let raised = raised.filter(|_| !version.rank.is_end);
+        Self { key, current: version, others, claims, as_published, covered, raised, until, topics }
     }
 
     pub(crate) fn versions(&self) -> impl Iterator<Item = &Version> + Clone {
@@ -196,6 +212,7 @@ impl Record {
             claims,
             as_published: None,
             covered: cover(self.covered, other.covered),
+            raised: self.raised.into_iter().chain(other.raised).min(),
             until: self.until.max(other.until),
             topics: self.topics.clone(),
         };
@@ -241,6 +258,12 @@ impl Record {
         !self.current.rank.is_end && now < self.current.valid_until
     }
 
+    /// Whether the current version ends or shortens an earlier one, and so goes to every node.
+    pub(crate) fn is_cut_short(&self) -> bool {
+        self.current.rank.is_end
+            || self.key.subject.has_ends() && self.current.valid_until + VALIDITY_STEP < self.until
+    }
+
     pub(super) fn counts(&self, version: &Version) -> bool {
         !self.excludes(version.authority, version.accepted)
     }
@@ -261,7 +284,7 @@ impl Record {
     pub(crate) fn digest(&self) -> u64 {
         let versions =
             self.versions().map(|it| (it.authority, it.rank, it.accepted, it.message.id));
-        hash(&(Vec::from_iter(versions), &self.claims))
+        hash(&(Vec::from_iter(versions), &self.claims, self.raised))
     }
 
     /// Changes those times.

@@ -160,6 +160,8 @@ impl Repair {
                     peer.wanted.extend((change.after.digest() != theirs).then_some(change.id));
                     if change.is_news() {
                         warnings.note(Event::Repaired);
+                    }
+                    if change.is_news() || change.reaches_further() {
                         self.outputs.push_back(Output::Learnt(Box::new(change)));
                     }
                 }
@@ -203,7 +205,7 @@ impl Repair {
             let (record, is_hint) = (&entry.record, seq != entry.seq);
             // An end goes everywhere, but only the nodes of its area offer it to all.
             let is_concerned = record.concerns(to, shared)
-                || record.current.rank.is_end && record.concerns(shared.node, shared);
+                || record.is_cut_short() && record.concerns(shared.node, shared);
             // A node that stores everything is offered every earlier version, and needs no hints.
             let is_offered = if is_hint {
                 !is_concerned && !shared.places.serves_all(shared.node)

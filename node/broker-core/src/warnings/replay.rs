@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use verge_model::{Circle, Point, UnixMillis};
+use verge_model::{Circle, Now, Point, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::topic::matching::matches;
 use verge_mqtt_proto::{QoS, TopicFilter};
@@ -25,8 +25,8 @@ use crate::shared::NodeShared;
 pub(crate) enum Occasion {
     Subscribed,
     Resumed,
-    /// The session's marks have come from its earlier node.
-    Imported,
+    /// The session's marks have changed: by a handover, a gap or a dropped message.
+    Corrected,
     /// The client was at `from`. If it has resumed its session, it may hold any warning.
     Moved {
         from: Option<Point>,
@@ -39,7 +39,7 @@ pub(crate) struct Search<'a> {
     shared: &'a NodeShared,
     session: SessionNo,
     occasion: Occasion,
-    now: UnixMillis,
+    now: Now,
     /// What earlier subscriptions got.
     found: BTreeSet<Id>,
 }
@@ -49,7 +49,7 @@ impl<'a> Search<'a> {
         shared: &'a NodeShared,
         session: SessionNo,
         occasion: Occasion,
-        now: UnixMillis,
+        now: Now,
     ) -> Self {
         Self { shared, session, occasion, now, found: BTreeSet::new() }
     }
@@ -76,7 +76,7 @@ impl<'a> Search<'a> {
             }
         };
         match (parts.narrow, at) {
-            _ if !wants_stored || self.occasion == Occasion::Imported => {}
+            _ if !wants_stored || self.occasion == Occasion::Corrected => {}
             (Narrow::Near(_), None) => {}
             (Narrow::Near(metres), Some(at)) => {
                 table.around(Circle::around(at, metres)).for_each(visit)
@@ -87,20 +87,32 @@ impl<'a> Search<'a> {
         // Until its first position, no announcement reaches a `$near` subscription.
         if matches!(
             self.occasion,
-            Occasion::Resumed | Occasion::Imported | Occasion::Moved { from: None, .. }
+            Occasion::Resumed | Occasion::Corrected | Occasion::Moved { from: None, .. }
         ) {
-            let marks = Vec::from_iter(shared.warnings().holders.lock().of(self.session));
+            let holders = shared.warnings().holders.lock();
+            let (marks, gap) =
+                (Vec::from_iter(holders.of(self.session)), holders.gap(self.session));
+            drop(holders);
+            if let Some(gap) = gap {
+                let marked = BTreeSet::from_iter(marks.iter().map(|it| it.id));
+                (table.cut_short())
+                    .filter(|(id, it)| gap.hides(&it.record, self.now) && !marked.contains(id))
+                    .for_each(|(id, entry)| take(id, entry));
+            }
             for (mark, entry) in marks.into_iter().filter_map(|it| Some((it, table.get(it.id)?))) {
                 let record = &entry.record;
                 let is_other = mark.tag != Some(record.current.tag());
-                let has_changed = match record.is_in_force(self.now) {
+                let has_changed = match record.is_in_force(self.now.wall) {
+                    true if record.is_cut_short() => {
+                        is_other || self.occasion == Occasion::Resumed && !mark.is_queued
+                    }
                     true => {
                         is_other
                             && record.key.subject == Subject::Warning
                             && record.concerns(shared.node, shared)
                     }
                     false => {
-                        self.now < record.until
+                        self.now.wall < record.until
                             && (is_other || !mark.is_queued && self.occasion == Occasion::Resumed)
                     }
                 };
@@ -116,10 +128,10 @@ impl<'a> Search<'a> {
     fn is_due(&self, id: Id, record: &Record, narrow: Narrow, at: Option<Point>) -> bool {
         let (from, has_resumed) = match self.occasion {
             Occasion::Subscribed => (None, false),
-            Occasion::Resumed | Occasion::Imported => (None, true),
+            Occasion::Resumed | Occasion::Corrected => (None, true),
             Occasion::Moved { from, has_resumed } => (from, has_resumed),
         };
-        let is_in_force = record.is_in_force(self.now);
+        let is_in_force = record.is_in_force(self.now.wall);
         let enters = |area: Option<Circle>| {
             area.is_some_and(|it| self.enters(record, it, narrow, (from, at)))
         };
@@ -129,7 +141,7 @@ impl<'a> Search<'a> {
             None => has_resumed,
         };
         let has_changed =
-            self.now < record.until && (!is_in_force || record.covered != record.current.area);
+            self.now.wall < record.until && (!is_in_force || record.covered != record.current.area);
         is_in_force && enters(record.current.area)
             || has_changed && enters(record.covered) && may_hold_another()
     }
@@ -186,17 +198,17 @@ impl Warnings {
         id: Id,
         filter: &TopicFilter,
         (session, is_stored): (SessionNo, bool),
-        now: UnixMillis,
+        now: Now,
     ) -> Option<Arc<Message>> {
-        let record = self.table.read().record(id).filter(|it| now < it.until)?;
+        let record = self.table.read().record(id).filter(|it| now.wall < it.until)?;
         let filter = FilterParts::of(filter.as_str()).filter;
-        let message = record.message(record.topics().find(|it| matches(filter, it))?, now)?;
+        let message = record.message(record.topics().find(|it| matches(filter, it))?, now.wall)?;
         let is_queued = is_stored && message.qos != QoS::AtMostOnce;
         let mut holders = self.holders.lock();
-        if holders.get(session, id).is_some_and(|it| it.rejects(&record, now)) {
+        if holders.get(session, id).is_some_and(|it| it.rejects(&record, now.wall)) {
             return None;
         }
-        holders.note(session, Mark::of(id, &record, is_queued));
+        holders.note(session, Mark::of(id, &record, is_queued), now);
         if record.key.subject == Subject::Warning {
             self.note(Event::Replayed);
         }

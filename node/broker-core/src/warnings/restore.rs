@@ -5,6 +5,7 @@ use std::sync::Arc;
 use verge_mqtt_proto::message::Message;
 use verge_storage::{Batch, Family, KeyRange, Store, StoreError};
 
+use super::holders::Holders;
 use super::legacy;
 use super::record::{Record, Subject};
 use super::table::{ROW_PREFIX, ROW_VERSION, delete_row};
@@ -26,6 +27,7 @@ impl<'a> Restore<'a> {
         store: &S,
         shared: &'a NodeShared,
     ) -> Result<(Self, u64), StoreError> {
+        *shared.warnings().holders.lock() = Holders::new(shared.first_queue_seq());
         let (mut table, mut batch) = (shared.warnings().table.write(), Batch::new());
         let (mut range, mut stray, mut damaged) =
             (Some(KeyRange::prefix(ROW_PREFIX)), Vec::new(), 0);

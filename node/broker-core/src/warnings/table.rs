@@ -50,6 +50,7 @@ pub(super) struct Table {
     pub(super) usage: Usage,
     changes: BTreeMap<u64, Id>,
     places: PlaceIndex,
+    cut_short: BTreeSet<Id>,
     expiries: BTreeSet<(UnixMillis, Id)>,
     intersections: BTreeMap<(u64, Id), Point>,
     /// By whether they are ends, and by age.
@@ -72,6 +73,11 @@ impl Table {
 
     pub(super) fn around(&self, area: Circle) -> impl Iterator<Item = (Id, &Entry)> {
         self.places.around(area).filter_map(|id| Some((id, self.get(id)?)))
+    }
+
+    /// The active records that are [cut short](Record::is_cut_short).
+    pub(super) fn cut_short(&self) -> impl Iterator<Item = (Id, &Entry)> {
+        self.cut_short.iter().filter_map(|id| Some((*id, self.get(*id)?)))
     }
 
     /// Active records by the numbers of their changes and hints.
@@ -114,6 +120,7 @@ impl Table {
         hint: Option<u64>,
     ) -> Arc<Record> {
         self.usage.change(&record, 1);
+        self.cut_short.extend(record.is_cut_short().then_some(id));
         self.expiries.insert((record.until, id));
         record.covered.into_iter().for_each(|area| self.places.insert(id, area));
         self.intersections.extend(intersections(id, &record));
@@ -195,6 +202,7 @@ impl Table {
             return Some(entry);
         }
         self.usage.change(record, -1);
+        self.cut_short.remove(&id);
         self.expiries.remove(&(record.until, id));
         record.covered.into_iter().for_each(|area| self.places.remove(id, area));
         for (key, _) in intersections(id, record) {

@@ -20,6 +20,7 @@ use crate::shard::api::{SessionNo, ShardIndex};
 use crate::shard::connection::Conn;
 use crate::shard::session::Session;
 use crate::shard::session::connect::PendingConnect;
+use crate::shard::subscribe::nearby;
 use crate::shard::{Shard, Timer};
 use crate::shared::NodeShared;
 
@@ -157,7 +158,7 @@ impl Shard {
         }
         let session = self.sessions.get(&no)?;
         if self.tenants.seems_full(no) && is_droppable(session, &entry, &self.shared) {
-            self.shared.extensions.v2x.note_dropped(no, &entry.message);
+            nearby::note_dropped((no, &entry.message), &self.shared, &mut self.timers, now);
             let settled = Settled::Dropped(DropReason::QueueFull);
             self.tally.settled(settled, &session.client, &entry.message, &self.shared);
             debts::delete(no, &entry, &mut self.turn.batch);

@@ -32,6 +32,11 @@ pub(in crate::shard) fn undue(
     if too_old { Some(Settled::Dropped(DropReason::TooOld)) } else { settled }
 }
 
+/// Whether that reason is the time that it has waited.
+pub(in crate::shard) fn is_overdue(settled: Settled) -> bool {
+    matches!(settled, Settled::Expired | Settled::Dropped(DropReason::TooOld))
+}
+
 /// Why an entry must not be sent, if it must not.
 pub(super) fn unsendable(conn: &Conn, entry: &Entry, now: Now) -> Option<Settled> {
     if entry.message.is_expired(now.wall) {

@@ -37,10 +37,11 @@ use crate::shard::connection::Conn;
 use crate::shard::connection::streams::acknowledges;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::encode::{
-    first_publish, send_inflight, undue, write_publish, write_pubrel,
+    first_publish, is_overdue, send_inflight, undue, write_publish, write_pubrel,
 };
 use crate::shard::delivery::screen::{Screened, deny, screen_next};
 use crate::shard::session::Session;
+use crate::shard::subscribe::nearby;
 use crate::shard::turn::Effect;
 use crate::shard::turn::scheduler::Allowance;
 use crate::shared::NodeShared;
@@ -187,6 +188,7 @@ impl Shard {
             return;
         }
         if full {
+            nearby::note_dropped((delivery.session, message), shared, &mut self.timers, now);
             return dropped(Qos0Drop::OutputFull);
         }
         if stream.is_control() {
@@ -267,6 +269,9 @@ impl Shard {
             // What expired, or is larger than the client takes, is settled without being sent
             // [MQTT-3.3.2-5, MQTT-3.1.2-25].
             if let Some((entry, settled)) = drop_unsendable(session, conn, shared, now) {
+                if is_overdue(settled) {
+                    nearby::note_dropped((no, &entry.message), shared, &mut self.timers, now);
+                }
                 tally.settled(settled, &session.client, &entry.message, shared);
                 settle_row(session, &entry, now, &mut turn.batch);
                 left.take(1, 0);

@@ -275,8 +275,10 @@ impl Shard {
                 HandoverFrame { client: client.clone(), fragment, claim, body: Body::Nudge };
             self.send_handover(from, frame.encode());
         }
-        let frame = HandoverFrame { client, fragment, claim, body: header }.encode();
-        let frame = self.shared.warnings().holders.lock().attach(no, frame);
+        let mut frame = HandoverFrame { client, fragment, claim, body: header }.encode();
+        if self.shared.extensions.v2x.is_on() {
+            frame = self.shared.warnings().holders.lock().attach(no, &frame, now);
+        }
         if Mutation::SealedBeforeCommit.is_on() {
             self.send_handover(from, frame);
         } else {

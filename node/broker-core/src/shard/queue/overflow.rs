@@ -29,6 +29,7 @@ use crate::debts;
 use crate::extension::queue::QueuePolicy;
 use crate::ledger::{DropReason, Settled};
 use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::subscribe::nearby;
 use crate::shard::{Shard, Timer};
 use crate::shared::NodeShared;
 use crate::topics::Topic;
@@ -94,7 +95,7 @@ impl Shard {
             QueuePolicy::Reject => self.enqueue_if_planned_before(no, entry, now),
         };
         let (Some(entry), Some(session)) = (entry, self.sessions.get(&no)) else { return };
-        self.shared.extensions.v2x.note_dropped(no, &entry.message);
+        nearby::note_dropped((no, &entry.message), &self.shared, &mut self.timers, now);
         let settled = Settled::Dropped(DropReason::QueueFull);
         self.tally.settled(settled, &session.client, &entry.message, &self.shared);
         debts::delete(no, &entry, &mut self.turn.batch);
@@ -152,6 +153,7 @@ impl Shard {
                 true => Settled::Expired,
                 false => Settled::Dropped(DropReason::TooOld),
             };
+            nearby::note_dropped((no, &entry.message), &self.shared, &mut self.timers, now);
             self.settle(no, entry, settled, now);
         }
         dead.len()
@@ -173,7 +175,12 @@ impl Shard {
                         true => Settled::Expired,
                         false => Settled::Dropped(DropReason::Displaced),
                     };
-                    self.shared.extensions.v2x.note_dropped(no, &oldest.message);
+                    nearby::note_dropped(
+                        (no, &oldest.message),
+                        &self.shared,
+                        &mut self.timers,
+                        now,
+                    );
                     self.settle(no, &oldest, settled, now);
                 }
                 Oldest::Away(wanted) => match self.fetch(no, &wanted, now) {

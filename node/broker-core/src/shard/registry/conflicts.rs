@@ -12,6 +12,7 @@ use crate::shard::handover::state::{Fragment, Homes};
 use crate::shard::offline::preload::Said;
 use crate::shard::session::Ownership;
 use crate::shard::session::connect::PendingConnect;
+use crate::shard::subscribe::nearby;
 use crate::shard::{Shard, Timer};
 
 /// How long a session that left this node again and again is let be where it is. Each move costs all nodes, and
@@ -203,6 +204,7 @@ impl Shard {
                 session.doubt_briefly(now.mono + self.config.handover_hold);
             }
             session.doubt_all(now);
+            nearby::note_gap(no, &self.shared, &mut self.timers, now);
         }
         session.moving.change().superseded = session.moving.superseded.max(Some(winner));
         self.remind(no, now);

@@ -21,6 +21,7 @@ use crate::shard::Shard;
 use crate::shard::api::SessionNo;
 use crate::shard::handover::state::Homes;
 use crate::shard::session::Session;
+use crate::shard::subscribe::nearby;
 
 /// Of a claim that rests on a client's word alone.
 #[derive(Debug, Default)]
@@ -70,6 +71,7 @@ impl Shard {
             && let Some(session) = self.sessions.get_mut(&no)
         {
             session.moving.change().without_owner = true;
+            nearby::note_gap(no, &self.shared, &mut self.timers, now);
             self.shared.counters.handover_unreachable(1);
         }
     }

@@ -11,6 +11,7 @@ use crate::shard::Shard;
 use crate::shard::api::{ConnId, SessionNo, ShardConfig};
 use crate::shard::handover::state::Homes;
 use crate::shard::session::Session;
+use crate::shard::subscribe::nearby;
 use crate::shared::NodeShared;
 
 /// The user property, and its value, by which CONNACK says that the session's last owner was not heard: what
@@ -133,6 +134,9 @@ impl Shard {
         } else if !(present && is_known) {
             // Its client forgets what it had in flight.
             session.moving.change().doubt.ids_from = None;
+        }
+        if present && is_known {
+            nearby::note_gap(no, &self.shared, &mut self.timers, now);
         }
         self.adopt_subscriptions(no, now);
         self.admit_pending(no, present && is_known, now);

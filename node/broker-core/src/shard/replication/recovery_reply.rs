@@ -32,6 +32,7 @@ use crate::shard::offline::load::{self, readable};
 use crate::shard::offline::preload::Ahead;
 use crate::shard::offline::queue_summary::Noted;
 use crate::shard::replication::forward_index::Wanted;
+use crate::shard::subscribe::nearby;
 use crate::shard::turn::Effect;
 use crate::shared::NodeShared;
 
@@ -276,6 +277,7 @@ impl Shard {
     ) {
         let Asked { from, client, of, claim, .. } = asked;
         let (no, fragment) = (self.shared.next_session_no(), self.log_of(of));
+        nearby::note_gap(no, &self.shared, &mut self.timers, now);
         let given = copy.as_ref().map(|copy| &copy.header);
         let header = SessionRecord {
             client: client.clone(),

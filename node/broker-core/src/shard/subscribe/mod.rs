@@ -14,7 +14,7 @@
 
 mod auto;
 pub(super) mod chunked;
-mod nearby;
+pub(super) mod nearby;
 pub(super) mod retained;
 
 use bytes::BytesMut;

@@ -3,7 +3,8 @@
 
 use std::cmp::Reverse;
 
-use verge_model::{Circle, ClientKey, Now, Point};
+use verge_model::{Circle, ClientKey, Millis, Now, Point};
+use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
 use verge_mqtt_proto::{RetainHandling, TopicFilter};
 
@@ -12,6 +13,7 @@ use crate::router::narrow::{Narrow, Whence};
 use crate::router::parts::NEAR_PREFIX;
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::turn::timers::{Timer, Timers};
 use crate::shared::NodeShared;
 use crate::warnings::replay::{Occasion, Search};
 
@@ -28,6 +30,37 @@ pub(super) fn admits(
     }
     let in_region = || shared.places.in_region(value.node);
     narrow.admits(&Whence::of_area(&in_region, area, &shared.places), value.node == shared.node)
+}
+
+/// A session will not get a message. A warning or its end is sent again when there is room.
+#[inline(never)]
+pub(in crate::shard) fn note_dropped(
+    (no, message): (SessionNo, &Message),
+    shared: &NodeShared,
+    timers: &mut Timers,
+    now: Now,
+) {
+    if shared.extensions.v2x.note_dropped(no, message, now) {
+        correct_soon(no, timers, now);
+    }
+}
+
+/// Another node has served a session, and may never tell which warnings it sent.
+pub(in crate::shard) fn note_gap(
+    no: SessionNo,
+    shared: &NodeShared,
+    timers: &mut Timers,
+    now: Now,
+) {
+    if shared.extensions.v2x.is_on() {
+        shared.warnings().holders.lock().note_gap(no, now);
+        correct_soon(no, timers, now);
+    }
+}
+
+/// All calls within a second share one timer.
+fn correct_soon(no: SessionNo, timers: &mut Timers, now: Now) {
+    timers.set(Millis((now.mono.0 + 1).next_multiple_of(1_000)), Timer::Warnings(no));
 }
 
 impl Shard {
@@ -60,10 +93,16 @@ impl Shard {
         let Some(no) = self.open_of(client).filter(|_| self.shared.extensions.v2x.is_on()) else {
             return;
         };
-        let is_news = self.shared.warnings().holders.lock().import(no, frame);
+        if self.shared.warnings().holders.lock().import(no, frame, now) {
+            self.correct_warnings(no, now);
+        }
+    }
+
+    /// A session's marks have changed.
+    pub(in crate::shard) fn correct_warnings(&mut self, no: SessionNo, now: Now) {
         let conn = self.sessions.get(&no).and_then(|it| it.conn);
-        if let Some(id) = conn.filter(|id| is_news && self.session_of(*id).is_some()) {
-            self.warn(id, no, Occasion::Imported, now);
+        if let Some(id) = conn.filter(|id| self.session_of(*id).is_some()) {
+            self.warn(id, no, Occasion::Corrected, now);
         }
     }
 
@@ -94,7 +133,7 @@ impl Shard {
         };
         let mut all = Vec::from_iter(all.filter(wants));
         all.sort_by_key(|(_, (_, options))| Reverse(options.qos));
-        let mut search = Search::new(&self.shared, no, occasion, now.wall);
+        let mut search = Search::new(&self.shared, no, occasion, now);
         let due = all.into_iter().filter_map(|(tag, (filter, options))| {
             let records = search.due(filter, options.retain_handling != RetainHandling::DoNotSend);
             (!records.is_empty()).then(|| ((filter.clone(), tag), *options, records))

@@ -167,7 +167,7 @@ impl Shard {
                 if self.shared.extensions.v2x.is_on() { subscriptions.len() } else { 0 }
             ];
         if !records.is_empty() {
-            let mut search = Search::new(&self.shared, no, Occasion::Subscribed, now.wall);
+            let mut search = Search::new(&self.shared, no, Occasion::Subscribed, now);
             let mut by_qos = Vec::from_iter(subscriptions.iter().zip(&mut records));
             by_qos.sort_by_key(|((_, it), _)| std::cmp::Reverse(it.qos));
             by_qos
@@ -317,7 +317,7 @@ impl Shard {
         if !records.is_empty() {
             let is_durable = self.sessions.get(&no).is_some_and(|it| it.is_durable());
             let to = (no, is_durable && subscription.qos != QoS::AtMostOnce);
-            let message = |id| self.shared.warnings().replay(id, &of.0, to, now.wall);
+            let message = |id| self.shared.warnings().replay(id, &of.0, to, now);
             messages.splice(..0, records.into_iter().rev().filter_map(message));
         }
         let owed = messages.len();

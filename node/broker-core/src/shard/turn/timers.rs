@@ -20,6 +20,8 @@ pub(in crate::shard) enum Timer {
     Repeated(SessionNo),
     /// A session may have room for more retained messages.
     Retained(SessionNo),
+    /// A session may have missed a warning or its end.
+    Warnings(SessionNo),
     /// A session does not keep up.
     Slow(SessionNo),
     /// A client is owed more than there is memory for.

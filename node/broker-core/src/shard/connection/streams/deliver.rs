@@ -14,10 +14,13 @@ use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
 use crate::shard::api::{Delivery, Pieces, SessionNo};
 use crate::shard::connection::Conn;
-use crate::shard::delivery::encode::{first_publish, send_inflight, undue, write_pubrel};
+use crate::shard::delivery::encode::{
+    first_publish, is_overdue, send_inflight, undue, write_pubrel,
+};
 use crate::shard::delivery::screen::{Screened, deny, screen_next};
 use crate::shard::delivery::settle_row;
 use crate::shard::session::Session;
+use crate::shard::subscribe::nearby;
 use crate::shard::turn::scheduler::Allowance;
 use crate::spread::Numbers;
 
@@ -215,6 +218,9 @@ impl Shard {
             };
             if let Some(settled) = settled {
                 if let Some(entry) = session.outbound.drop_at(place) {
+                    if is_overdue(settled) {
+                        nearby::note_dropped((no, &entry.message), shared, &mut self.timers, now);
+                    }
                     let batch = &mut turn.batch;
                     tally.settled(settled, &session.client, &entry.message, shared);
                     settle_row(session, &entry, now, batch);
