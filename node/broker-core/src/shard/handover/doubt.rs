@@ -98,6 +98,14 @@ impl Doubt {
         self.ids_from.is_some() || self.resume.is_some()
     }
 
+    /// Awaits the packet ids of `log`, unless those of as late a segment are awaited already. The other
+    /// one comes next: the node of the first may never have served the client.
+    pub(in crate::shard) fn await_ids(&mut self, log: Claim) {
+        let first = self.ids_from.filter(|it| it.epoch >= log.epoch).unwrap_or(log);
+        let both = self.ids_from.replace(first).into_iter().chain([log]);
+        self.ids_from_before.extend(both.filter(|it| *it != first));
+    }
+
     /// The awaited segment has no list of packet ids: turns to the latest other that may have one.
     pub(super) fn await_next_ids(&mut self, logs: &BTreeMap<Claim, Box<Fragment>>) {
         let has_given = |it: &Fragment| it.has_given_ids && it.received.is_none();
@@ -177,5 +185,21 @@ impl Moves {
         if self.unheard().next().is_some() {
             self.doubt.origins.insert(name, Origin::Direct);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_awaited_list_of_packet_ids_is_forgotten_for_another() {
+        let (mut doubt, mut awaited) = (Doubt::none(), Vec::new());
+        [4, 9, 6].into_iter().for_each(|epoch| doubt.await_ids(Claim { epoch, node: NodeKey(1) }));
+        while let Some(log) = doubt.ids_from {
+            awaited.push(log.epoch);
+            doubt.await_next_ids(&BTreeMap::new());
+        }
+        assert_eq!(awaited, [9, 6, 4]);
     }
 }

@@ -119,9 +119,7 @@ impl Shard {
         if let Some(log) = silent {
             moves.fragments.entry(log).and_modify(|state| state.headed = true);
             // A copy that has not come stands for a node whose ids are awaited already.
-            moves.doubt.ids_from =
-                moves.doubt.ids_from.filter(|it| it.epoch >= log.epoch).or(silent);
-            moves.doubt.ids_from_before.extend(silent.filter(|_| moves.doubt.ids_from != silent));
+            moves.doubt.await_ids(log);
             self.journal.unreachable(session, log);
         }
         if silent.is_some_and(|log| may_have_released(session, log, &self.shared, now)) {

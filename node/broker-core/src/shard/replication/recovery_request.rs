@@ -209,7 +209,8 @@ impl Shard {
             state.is_heard |= self.shared.copies.is_strict();
         }
         if decides {
-            (moves.claiming, moves.doubt.ids_from) = (Some(gathered), Some(silent));
+            moves.claiming = Some(gathered);
+            moves.doubt.await_ids(silent);
             if let Some(state) = moves.fragments.get_mut(&silent) {
                 state.headed = true;
             }
