@@ -359,6 +359,12 @@ impl Draft<'_> {
         args.extend(set("authz.acl_file", &self.dir.join(ACL_FILE).display().to_string()));
         args.extend(set("authz.no_match", "deny"));
         args.extend(words(&["--config", &self.dir.join(RULES_FILE).display().to_string()]));
+        let classes = format!(
+            "[{{filter='{TOPIC_ROOT}/denm/#', class='safety'}}, {{filter='{}/denm/#', class='safety'}}, \
+             {{filter='fleet/cmd/#', class='control'}}]",
+            super::detector::ROOT
+        );
+        args.extend(set("topics", &classes));
         args.extend(set("node.shards", "1"));
         args.extend(set("v2x.topics", &format!("{}/#", super::detector::ROOT)));
         // A vehicle falls back to any unit, however far.

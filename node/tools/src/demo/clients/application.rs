@@ -79,7 +79,7 @@ impl Application {
         if !self.is_subscribed {
             self.subscribe(&mut connection).await?;
         }
-        let mut every = interval(GREET_EVERY);
+        let (mut every, mut greetings) = (interval(GREET_EVERY), courier::Greetings::default());
         loop {
             let now = *phase.borrow_and_update();
             let next = match now {
@@ -105,7 +105,7 @@ impl Application {
                 }
                 _ = every.tick() => {
                     self.unaccepted.publish_again(&mut connection);
-                    if now == Phase::Greeting {
+                    if now == Phase::Greeting && greetings.are_due(&world) {
                         self.greet(&mut connection);
                     }
                 }

@@ -57,6 +57,22 @@ pub async fn probe(address: &Address) -> bool {
     tokio::time::timeout(Duration::from_secs(2), connect).await.is_ok_and(|stream| stream.is_ok())
 }
 
+/// Paces greetings. Each goes to hundreds of vehicles, so at a fixed rate they would keep a large
+/// fleet from ever connecting.
+#[derive(Debug, Default)]
+pub(super) struct Greetings {
+    ticks: u32,
+}
+
+impl Greetings {
+    /// Called at each tick. True once all vehicles are connected, and then after ever longer pauses.
+    pub(super) fn are_due(&mut self, world: &World) -> bool {
+        let connected = world.counts.connected.load(Ordering::Relaxed);
+        self.ticks += u32::from(self.ticks > 0 || connected == world.vehicles() as u64);
+        self.ticks > 0 && self.ticks.isqrt().pow(2) == self.ticks
+    }
+}
+
 /// Publications that are not accepted yet.
 #[derive(Debug, Default)]
 pub struct Unaccepted {

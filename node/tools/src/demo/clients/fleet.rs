@@ -395,8 +395,9 @@ impl Driver {
         if Instant::now() < enters {
             return Some(Some(enters));
         }
-        let is_last_to_go = last.at_ms == scenario.trace.end_ms();
-        (self.next_row >= rows.len() && !is_last_to_go).then_some(None)
+        // This visits every vehicle, so it must not run for every event.
+        let is_last_to_go = || last.at_ms == scenario.trace.end_ms();
+        (self.next_row >= rows.len() && !is_last_to_go()).then_some(None)
     }
 
     async fn wait_for_the_road(&mut self) {

@@ -70,7 +70,7 @@ impl Operator {
             count(&world.counts.sessions_lost);
         }
         self.was_connected = true;
-        let mut every = interval(GREET_EVERY);
+        let (mut every, mut greetings) = (interval(GREET_EVERY), courier::Greetings::default());
         loop {
             let now = *phase.borrow_and_update();
             if let (Phase::Running(start), true) = (now, self.due.is_empty()) {
@@ -100,7 +100,7 @@ impl Operator {
                 }
                 _ = every.tick() => {
                     self.unaccepted.publish_again(&mut connection);
-                    if now == Phase::Greeting {
+                    if now == Phase::Greeting && greetings.are_due(&world) {
                         self.greet(&mut connection);
                     }
                 }

@@ -8,6 +8,9 @@
 //! Every node advertises its relay's front address instead of its own, so traffic passes the relay
 //! in both directions. A node dials from its listening socket, which identifies the sender to the
 //! relay. The cloud tier can therefore be partitioned while the other nodes stay connected.
+//!
+//! The relays have a thread of their own. Behind thousands of busy clients, a datagram would wait for
+//! seconds, and the nodes would take each other for dead.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +20,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use socket2::SockRef;
 use tokio::net::UdpSocket;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
 /// Senders one relay keeps apart; each has a socket. A mesh of the demo has a few nodes, and a
 /// node's restart brings no new sender.
@@ -33,7 +38,8 @@ const DATAGRAM_BYTES_MAX: usize = 65_535;
 #[derive(Debug)]
 pub struct Relays {
     shared: Arc<Shared>,
-    tasks: Vec<JoinHandle<()>>,
+    /// Their runtime, which runs until the sender is dropped.
+    thread: Option<(Handle, oneshot::Sender<()>)>,
 }
 
 #[derive(Debug)]
@@ -55,7 +61,7 @@ impl Relays {
             forwarded: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
         };
-        Self { shared: Arc::new(shared), tasks: Vec::new() }
+        Self { shared: Arc::new(shared), thread: None }
     }
 
     /// Puts a relay in front of a node, and returns the address to advertise.
@@ -63,10 +69,14 @@ impl Relays {
     /// # Errors
     /// The system gives no socket.
     pub async fn add(&mut self, node: SocketAddr) -> io::Result<SocketAddr> {
-        let front = Arc::new(bind().await?);
+        let (runtime, _) = match &mut self.thread {
+            Some(thread) => thread,
+            none => none.insert(start_thread()?),
+        };
+        let front = Arc::new(runtime.spawn(bind()).await??);
         let address = front.local_addr()?;
         let shared = Arc::clone(&self.shared);
-        self.tasks.push(tokio::spawn(relay(shared, front, node)));
+        runtime.spawn(relay(shared, front, node));
         Ok(address)
     }
 
@@ -93,12 +103,11 @@ impl Relays {
     }
 }
 
-impl Drop for Relays {
-    fn drop(&mut self) {
-        for task in &self.tasks {
-            task.abort();
-        }
-    }
+fn start_thread() -> io::Result<(Handle, oneshot::Sender<()>)> {
+    let runtime = Builder::new_current_thread().enable_io().build()?;
+    let (handle, (running, stopped)) = (runtime.handle().clone(), oneshot::channel());
+    std::thread::Builder::new().name("relays".into()).spawn(move || runtime.block_on(stopped))?;
+    Ok((handle, running))
 }
 
 impl Shared {
