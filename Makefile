@@ -42,7 +42,7 @@ FEATURES ?=
 ROADSIDE_FEATURES := --no-default-features $(if $(FEATURES),--features "$(FEATURES)")
 DEMO_PACKAGES := -p verge -p verge-cloud -p verge-shared-features --no-default-features \
 	--features "$(strip delta etsi $(if $(findstring --kafka,$(DEMO_ARGS)),kafka) $(FEATURES))"
-PEERS ?= verge,null,mosquitto,rumqttd
+PEERS ?= verge,null,floor,mosquitto,nats,rumqttd
 
 .DEFAULT_GOAL := help
 .PHONY: help deps test-deps build run test conformance soak fuzz lint fmt doc quick clean-data
@@ -212,8 +212,8 @@ mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual
 		$(TEST) --test processes mesh::heal:: -- --include-ignored --nocapture --test-threads 1
 
 .PHONY: bench bench-abuse bench-lake bench-sinks bench-edge bench-micro bench-counts bench-acl bench-scale
-bench: build ## The same work against Verge, a null broker, Mosquitto and rumqttd; writes target/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 1.2' for an hour, PEERS=… for others.
-	@deploy/unpack-servers.sh $(TARGET) mosquitto
+bench: build ## The same work against Verge, a null broker, Mosquitto, NATS and rumqttd; writes target/benchmarks.md. BENCH_ARGS=--quick for some minutes, '--rounds 1 --seconds 1.2' for an hour, PEERS=… for others.
+	@deploy/unpack-servers.sh $(TARGET) mosquitto nats-server
 	$(BIN)/verge bench --peers $(PEERS) --page $(TARGET)/benchmarks.md --svg $(TARGET)/benchmarks.svg --json $(TARGET)/benchmarks.json $(BENCH_ARGS)
 
 bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the node's memory, and the latency of others (docs/performance.md).

@@ -64,14 +64,22 @@ fn messages_are_measured_over_every_transport() {
 fn the_fleet_workload_has_an_uplink_and_loses_nothing() {
     let site = Site::new();
     let mut command =
-        site.verge(["bench", "--peers", "verge,null", "--only", "fleet-200-buffered"]);
+        site.verge(["bench", "--peers", "verge,null,floor", "--only", "fleet-200-buffered"]);
     let said = output_of(command.args(["--rounds", "1", "--seconds", "0.5"]));
     assert!(!said.contains("verge-cloud is not"), "{said}");
-    for peer in ["| Verge ", "| null "] {
+    for peer in ["| Verge ", "| null ", "| floor "] {
         let row = said.lines().find(|line| line.starts_with(peer)).expect("a table is printed");
         let cells: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
         let [_, cpu, _, _, wakeups, .., faults] = cells[..] else { panic!("{said}") };
         let is_positive = |figure: &str| figure.parse::<f64>().is_ok_and(|value| value > 0.0);
         assert!(is_positive(cpu) && is_positive(wakeups) && faults == "0", "{said}");
     }
+}
+
+#[test]
+fn every_client_of_a_reconnect_storm_gets_its_session() {
+    let site = Site::new();
+    let said =
+        output_of(&mut site.verge(["bench", "--peers", "verge", "--only", "storm", "--quick"]));
+    assert!(said.lines().any(|row| row.starts_with("| Verge ") && row.ends_with(" 0 |")), "{said}");
 }

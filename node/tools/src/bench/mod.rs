@@ -15,7 +15,7 @@
 //! | `net` | tens of thousands of connections on one thread |
 //! | `message`, `histogram`, `procfs`, `syscalls` | delivery records, latencies, resource usage |
 //! | `flow`, `run` | publishers and subscribers, closed and open loop |
-//! | `workloads` | connections, subscriptions, disk queues, roaming, and a fleet of vehicles |
+//! | `workloads` | connections, subscriptions, disk queues, roaming, overload, and a fleet of vehicles |
 //! | `null` | a minimal broker, as the upper bound |
 //! | `peers`, `settings`, `work`, `suite` | brokers, their settings, workloads, run order |
 //! | `together`, `turns` | workloads for which all brokers run at once and alternate |
@@ -118,6 +118,12 @@ enum BenchCommand {
         /// Where it listens; port 0 takes a free one
         #[arg(long, value_name = "A:P", default_value = "127.0.0.1:0")]
         listen: SocketAddr,
+        /// Append every QoS 1 and 2 message to this new file before acknowledging it
+        #[arg(long, value_name = "FILE")]
+        journal: Option<PathBuf>,
+        /// Also wait for the disk
+        #[arg(long, requires = "journal")]
+        sync: bool,
     },
 }
 
@@ -187,12 +193,17 @@ pub fn run(args: &BenchArgs) -> Result<(), Failure> {
     match &args.command {
         None => suite(&args.suite),
         Some(BenchCommand::Run(args)) => one(args),
-        Some(BenchCommand::Null { listen }) => {
+        Some(BenchCommand::Null { listen, journal, sync }) => {
+            let create = |path: &Path| {
+                std::fs::File::create_new(path)
+                    .map_err(|error| Failure::setup(format!("{}: {error}", path.display())))
+            };
+            let journal = journal.as_deref().map(create).transpose()?;
             let listener = TcpListener::bind(listen)
                 .map_err(|error| Failure::setup(format!("{listen}: {error}")))?;
             let addr = listener.local_addr().map_err(Failure::setup)?;
             print_ignoring_closed_pipe(&format!("ready null={addr}\n"));
-            null::serve(listener).map_err(Failure::failed)
+            null::serve(listener, journal, *sync).map_err(Failure::failed)
         }
     }
 }

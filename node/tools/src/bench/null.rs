@@ -6,6 +6,8 @@
 //! keeps no sessions, retained messages or QoS 2 state.
 
 use std::collections::HashMap;
+use std::fs::File;
+use std::io::Write as _;
 use std::net::TcpListener;
 
 use verge_mqtt_proto::codec::fixed_header::FixedHeader;
@@ -54,6 +56,8 @@ const PUBCOMP: u8 = 0x70;
 /// The null broker.
 #[derive(Default)]
 struct Null {
+    /// This turn's messages, if there is a journal.
+    unwritten: Option<Vec<u8>>,
     /// By filter, a last wildcard level cut off.
     index: HashMap<(String, bool), usize>,
     routes: Vec<Route>,
@@ -62,11 +66,26 @@ struct Null {
 }
 
 /// Serves until the process ends.
-pub(super) fn serve(listener: TcpListener) -> std::io::Result<()> {
+pub(super) fn serve(
+    listener: TcpListener,
+    mut journal: Option<File>,
+    sync: bool,
+) -> std::io::Result<()> {
     let mut net = Net::listening(listener)?;
-    let mut null = Null { generation: 1, ..Null::default() };
+    let mut null =
+        Null { generation: 1, unwritten: journal.is_some().then(Vec::new), ..Null::default() };
     loop {
         net.turn(&mut null, now() + SEC);
+        // The next turn sends the acknowledgements.
+        if let Some((file, bytes)) = journal.as_mut().zip(null.unwritten.as_mut())
+            && !bytes.is_empty()
+        {
+            file.write_all(bytes)?;
+            bytes.clear();
+            if sync {
+                file.sync_data()?;
+            }
+        }
     }
 }
 
@@ -191,6 +210,11 @@ impl App for Null {
                     QoS::AtMostOnce => {}
                     QoS::AtLeastOnce => answer(net, PUBACK, &rest[came.packet_id_at..]),
                     QoS::ExactlyOnce => answer(net, PUBREC, &rest[came.packet_id_at..]),
+                }
+                if let Some(unwritten) =
+                    self.unwritten.as_mut().filter(|_| came.qos != QoS::AtMostOnce)
+                {
+                    unwritten.extend_from_slice(came.bytes);
                 }
                 self.forward(net, id, &came);
                 rest = &rest[came.bytes.len()..];

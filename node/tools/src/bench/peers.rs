@@ -32,6 +32,10 @@ pub(super) enum Peer {
     Verge,
     /// Nothing but reading, acknowledging and forwarding.
     Null,
+    /// The null broker with a journal at the workload's durability level; fleet only.
+    Floor,
+    /// NATS with JetStream, from the distribution; fleet only.
+    Nats,
     /// Eclipse Mosquitto, from the distribution.
     Mosquitto,
     /// rumqttd, from crates.io.
@@ -46,6 +50,8 @@ impl Peer {
         match self {
             Self::Verge => "Verge",
             Self::Null => "null",
+            Self::Floor => "floor",
+            Self::Nats => "NATS",
             Self::Mosquitto => "Mosquitto",
             Self::Rumqttd => "rumqttd",
             Self::Rmqttd => "rmqttd",
@@ -54,7 +60,11 @@ impl Peer {
 
     /// Whether it is another project's broker.
     pub(super) const fn is_other(self) -> bool {
-        matches!(self, Self::Mosquitto | Self::Rumqttd | Self::Rmqttd)
+        matches!(self, Self::Mosquitto | Self::Nats | Self::Rumqttd | Self::Rmqttd)
+    }
+
+    pub(super) const fn is_fleet_only(self) -> bool {
+        matches!(self, Self::Floor | Self::Nats)
     }
 
     /// Whether it can keep sessions over a restart.
@@ -75,13 +85,15 @@ impl Peer {
                 Some(path) => return fs::canonicalize(path).ok(),
                 None => return std::env::current_exe().ok(),
             },
-            Self::Null => return std::env::current_exe().ok(),
-            Self::Mosquitto => {
+            Self::Null | Self::Floor => return std::env::current_exe().ok(),
+            Self::Mosquitto | Self::Nats => {
                 let path = std::env::var_os("PATH").unwrap_or_default();
                 let system = ["/usr/sbin", "/usr/local/sbin"].map(PathBuf::from);
                 std::env::split_paths(&path)
                     .chain(system)
-                    .map(|dir| dir.join("mosquitto"))
+                    .map(|dir| {
+                        dir.join(if self == Self::Nats { "nats-server" } else { "mosquitto" })
+                    })
                     .collect()
             }
             Self::Rumqttd => vec![cache().join(format!("rumqttd-{RUMQTTD}/bin/rumqttd"))],
@@ -93,12 +105,14 @@ impl Peer {
     /// Its version, as it or its installer says.
     pub(super) fn version(self) -> String {
         match self {
-            Self::Verge | Self::Null => env!("CARGO_PKG_VERSION").to_owned(),
+            Self::Verge | Self::Null | Self::Floor => env!("CARGO_PKG_VERSION").to_owned(),
             Self::Rumqttd => RUMQTTD.to_owned(),
             Self::Rmqttd => RMQTTD.to_owned(),
-            Self::Mosquitto => {
+            Self::Mosquitto | Self::Nats => {
                 let Some(program) = self.program() else { return "absent".to_owned() };
-                let said = Command::new(program).arg("-h").output();
+                let said = Command::new(program)
+                    .arg(if self == Self::Nats { "-v" } else { "-h" })
+                    .output();
                 let text = said.map(|said| String::from_utf8_lossy(&said.stdout).into_owned());
                 let text = text.unwrap_or_default();
                 let first = text.lines().next().unwrap_or_default();
@@ -116,8 +130,9 @@ impl Peer {
             return Ok(());
         }
         let (what, mut command) = match self {
-            Self::Verge | Self::Null => return Ok(()),
+            Self::Verge | Self::Null | Self::Floor => return Ok(()),
             Self::Mosquitto => ("apt-get install mosquitto", debian("mosquitto")),
+            Self::Nats => ("apt-get install nats-server", debian("nats-server")),
             // rumqttd's own lock file holds crates that today's compilers refuse.
             Self::Rumqttd => {
                 ("cargo install rumqttd (some minutes)", cargo("rumqttd", RUMQTTD, false))

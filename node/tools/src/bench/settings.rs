@@ -46,6 +46,20 @@ pub(super) fn arguments(peer: Peer, wanted: &Wanted<'_>) -> io::Result<Vec<Strin
     let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
     Ok(match peer {
         Peer::Null => owned(&["bench", "null", "--listen", &addr.to_string()]),
+        Peer::Floor => {
+            let mut args = arguments(Peer::Null, wanted)?;
+            args.extend(kept.then(|| "--journal=journal".to_owned()));
+            args.extend((promise == Some(Promise::Synced)).then(|| "--sync".to_owned()));
+            args
+        }
+        Peer::Nats => {
+            let text = format!(
+                "server_name: bench\nlisten: \"{secure}\"\njetstream {{ store_dir: streams }}\n\
+                 mqtt {{ listen: \"{addr}\" }}\n"
+            );
+            fs::write(&file, text)?;
+            owned(&["-c", &path])
+        }
         Peer::Verge => {
             let (tcp, tls_url) = (format!("tcp://{addr}"), format!("tls://{secure}"));
             let mut args = owned(&["run", "--listen", &tcp, "--admin", "127.0.0.1:0"]);
@@ -148,7 +162,8 @@ fn verge_url(scheme: Scheme, addr: SocketAddr) -> String {
 }
 
 /// What the work needs, beyond Verge's defaults.
-const VERGE_SETTINGS: [&str; 3] = [
+const VERGE_SETTINGS: [&str; 4] = [
+    "topics=[{filter='fleet/warning', class='safety'}, {filter='fleet/command/#', class='control'}]",
     "queue.messages_max=1000000",
     "queue.bytes_max=1073741824",
     "session.subscriptions_max=1000000",

@@ -20,7 +20,7 @@ use super::together::await_link;
 use super::work::{Kind, Work};
 use super::workloads::conns::{self, Security};
 use super::workloads::durable::{self, Watched};
-use super::workloads::{crowd, fleet, held, roam, store, subs};
+use super::workloads::{crowd, fleet, held, overload, roam, store, subs};
 
 /// What is compared, and how.
 pub(super) struct Suite {
@@ -78,9 +78,11 @@ impl Suite {
             | Kind::Durable { .. }
             | Kind::Trickle { .. }
             | Kind::Fan { .. }
-            | Kind::Restart { .. } => {
+            | Kind::Restart { .. }
+            | Kind::Overload { .. }
+            | Kind::Storm { .. } => {
                 let alone = |&peer| Some((peer, self.alone(kind, peer).transpose()?));
-                self.peers.iter().filter_map(alone).collect()
+                self.peers.iter().filter(|it| !it.is_fleet_only()).filter_map(alone).collect()
             }
         }
     }
@@ -136,6 +138,12 @@ impl Suite {
                 durable::trickle(&watched, rate, f64::from(*secs))
                     .map(|found| Some(trickle_figures(&found, rate)))
             }
+            Kind::Overload { vehicles } => conns::target(&broker, Security::Tls, &self.tls)
+                .map(|tls| overload::saturate([&plain, &tls], *vehicles, self.timing))
+                .transpose(),
+            Kind::Storm { vehicles } => conns::target(&broker, Security::Tls, &self.tls)
+                .map(|tls| overload::storm([&plain, &tls], *vehicles, &pids))
+                .transpose(),
             Kind::Fan { sessions } => {
                 crowd::fan(&broker, &plain, *sessions).map(|found| Some(fan_figures(&found)))
             }
@@ -167,15 +175,21 @@ impl Suite {
         peer: Peer,
     ) -> Result<Option<Figures>, String> {
         let brokers: Vec<Broker> = match peer {
-            Peer::Null => vec![Broker::start(peer, &self.folder, None, Manner::default())?],
+            Peer::Null | Peer::Floor | Peer::Nats => {
+                let manner = Manner { promise: Some(promise), ..Manner::default() };
+                vec![Broker::start(peer, &self.folder, None, manner)?]
+            }
             Peer::Verge | Peer::Mosquitto => Broker::with_uplink(peer, &self.folder, promise)?,
             Peer::Rumqttd | Peer::Rmqttd => return Ok(None),
         };
         let (near, far) = (&brokers[0], brokers.get(1).unwrap_or(&brokers[0]));
         let pids: Vec<u32> = brokers.iter().take(2).flat_map(Broker::pids).collect();
         let targets = [self.plain(near), self.plain(far)];
-        let found = await_link(far.addr, &targets[0])
-            .and_then(|()| fleet::run([&targets[0], &targets[1]], vehicles, self.timing, &pids));
+        // Debian 12 has NATS 2.9, which refuses QoS 2.
+        let commands = if peer == Peer::Nats { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
+        let found = await_link(far.addr, &targets[0]).and_then(|()| {
+            fleet::run([&targets[0], &targets[1]], (vehicles, commands), self.timing, &pids)
+        });
         let mut figures = found.map_err(|error| error.to_string())?;
         if peer == Peer::Verge && brokers.len() == 2 {
             figures

@@ -137,7 +137,7 @@ impl Field {
     /// Those for which `start` starts any broker.
     fn of(peers: &[Peer], start: impl Fn(Peer) -> Result<Vec<Broker>, String>) -> Self {
         let mut field = Self { entrants: Vec::new(), out: Vec::new(), scheme: Scheme::Tcp };
-        for &peer in peers {
+        for &peer in peers.iter().filter(|it| !it.is_fleet_only()) {
             match start(peer) {
                 Ok(brokers) if brokers.is_empty() => {}
                 Ok(brokers) => field.entrants.push(Entrant { peer, brokers, outcomes: Vec::new() }),

@@ -47,6 +47,10 @@ pub(super) enum Kind {
     Fan { sessions: usize },
     /// A restart with very many sessions that are away.
     Restart { sessions: usize },
+    /// Twice as many stored messages as a broker can take.
+    Overload { vehicles: usize },
+    /// TLS clients that all reconnect at once.
+    Storm { vehicles: usize },
 }
 
 impl Kind {
@@ -54,7 +58,11 @@ impl Kind {
     pub(super) fn manner(&self) -> Manner {
         let promise = match self {
             Self::Durable { promise, .. } | Self::Fleet { promise, .. } => Some(*promise),
-            Self::Trickle { .. } | Self::Fan { .. } | Self::Restart { .. } => Some(Promise::Synced),
+            Self::Trickle { .. }
+            | Self::Fan { .. }
+            | Self::Restart { .. }
+            | Self::Overload { .. }
+            | Self::Storm { .. } => Some(Promise::Synced),
             Self::Exchange(..)
             | Self::Hop(_)
             | Self::Roam { .. }
@@ -167,6 +175,9 @@ pub(super) fn list(quick: bool) -> Vec<Work> {
     let count = if quick { 10_000 } else { 100_000 };
     list.push(work(format!("retained-{count}"), Kind::Retained { count }));
     list.push(work(format!("offline-{count}"), Kind::Offline { sessions: 100, count }));
+    list.push(work("overload-2000".into(), Kind::Overload { vehicles: 2_000 }));
+    let vehicles = if quick { 2_000 } else { 10_000 };
+    list.push(work(format!("storm-tls-{vehicles}"), Kind::Storm { vehicles }));
     list.extend(durable(quick));
     list
 }

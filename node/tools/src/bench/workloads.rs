@@ -6,6 +6,7 @@ pub(crate) mod durable;
 pub(crate) mod fleet;
 pub(crate) mod held;
 pub(crate) mod live;
+pub(crate) mod overload;
 pub(crate) mod roam;
 pub(crate) mod store;
 pub(crate) mod subs;

@@ -32,6 +32,7 @@ const GIVE_UP: u64 = 10 * SEC;
 
 /// Clients are tagged by their places: the vehicles, the operator, then the applications.
 struct Fleet {
+    commands: QoS,
     vehicles: usize,
     /// By tag: the connection, and the last packet id.
     clients: Vec<(usize, u16)>,
@@ -47,11 +48,11 @@ struct Fleet {
 /// Runs the vehicles and applications at `near`, and the operator at `far`.
 pub(crate) fn run(
     [near, far]: [&Target; 2],
-    vehicles: usize,
+    (vehicles, commands): (usize, QoS),
     timing: Timing,
     pids: &[u32],
 ) -> io::Result<Figures> {
-    let (mut fleet, mut net) = Fleet::connect([near, far], vehicles)?;
+    let (mut fleet, mut net) = Fleet::connect([near, far], vehicles, commands)?;
     let nanos = |seconds: f64| (seconds * SEC as f64) as u64;
     // It counts from before the first message, so its counts are divided by all of them.
     let counter = Counter::start(pids);
@@ -93,9 +94,14 @@ pub(crate) fn run(
 }
 
 impl Fleet {
-    fn connect([near, far]: [&Target; 2], vehicles: usize) -> io::Result<(Self, Net)> {
+    fn connect(
+        [near, far]: [&Target; 2],
+        vehicles: usize,
+        commands: QoS,
+    ) -> io::Result<(Self, Net)> {
         let mut fleet = Self {
             vehicles,
+            commands,
             clients: vec![(0, 0); vehicles + 1 + APPLICATIONS],
             due: BinaryHeap::new(),
             commands_sent: 0,
@@ -154,7 +160,7 @@ impl Fleet {
     fn publish(&mut self, net: &mut Net, tag: usize, due: u64) {
         let (topic, qos) = if tag == self.vehicles {
             self.commands_sent += 1;
-            (format!("fleet/command/{}", self.commands_sent % self.vehicles), QoS::ExactlyOnce)
+            (format!("fleet/command/{}", self.commands_sent % self.vehicles), self.commands)
         } else {
             (format!("fleet/position/{}/{tag}", tag % APPLICATIONS), QoS::AtLeastOnce)
         };
@@ -183,7 +189,7 @@ impl App for Fleet {
 
     fn packet(&mut self, net: &mut Net, id: usize, packet: &Packet<'_>, at: u64) {
         if let Packet::Publish(publish) = packet {
-            let is_command = publish.qos == QoS::ExactlyOnce;
+            let is_command = publish.topic.starts_with("fleet/command/");
             let due = publish.payload.first_chunk().map_or(at, |bytes| u64::from_le_bytes(*bytes));
             self.latencies[usize::from(is_command)].record(at.saturating_sub(due));
             self.delivered += 1;
@@ -191,7 +197,7 @@ impl App for Fleet {
                 answer(
                     net,
                     id,
-                    if is_command { AckKind::Pubrec } else { AckKind::Puback },
+                    if publish.qos == QoS::ExactlyOnce { AckKind::Pubrec } else { AckKind::Puback },
                     packet_id,
                 );
             }
