@@ -100,6 +100,17 @@ impl<M: Weigh, C> Mailbox<M, C> {
         inner.completions.len()
     }
 
+    /// For the reader: what arrives during `work` does not wake it. If this returns true, something
+    /// has arrived, and nothing wakes the reader until it has [taken](Self::take) that.
+    pub(crate) fn muted<T>(&self, work: impl FnOnce() -> T) -> (T, bool) {
+        let Some(reader) = self.inner.lock().reader.replace(Waker::noop().clone()) else {
+            return (work(), true);
+        };
+        let done = work();
+        let has_mail = self.inner.lock().reader.as_mut().map(|it| *it = reader).is_none();
+        (done, has_mail)
+    }
+
     /// Takes everything, into queues that are empty. What comes later wakes the reader's task.
     pub fn take(
         &self,

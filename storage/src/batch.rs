@@ -70,7 +70,20 @@ pub enum Op {
 }
 
 impl Op {
-    fn settles(&self) -> bool {
+    #[inline]
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Put { key, value, .. } => key.len() + value.len(),
+            Self::Delete { key, .. } | Self::Release { key, .. } => key.len(),
+            Self::DeletePrefix { prefix, .. } => prefix.len(),
+            Self::Append { value, .. } => value.len(),
+            Self::Trim { .. } => 0,
+        }
+    }
+
+    /// Whether it only completes a delivery.
+    #[must_use]
+    pub fn settles(&self) -> bool {
         match self {
             Self::Delete { family, .. } => {
                 matches!(family, Family::Queue | Family::Message | Family::Inflight)
@@ -89,6 +102,7 @@ impl Op {
 pub struct Batch {
     ops: Vec<Op>,
     bytes: usize,
+    may_wait: bool,
 }
 
 impl Batch {
@@ -100,13 +114,7 @@ impl Batch {
 
     /// Adds any write. The methods below are for callers who think in rows.
     pub fn push(&mut self, op: Op) {
-        self.bytes += match &op {
-            Op::Put { key, value, .. } => key.len() + value.len(),
-            Op::Delete { key, .. } | Op::Release { key, .. } => key.len(),
-            Op::DeletePrefix { prefix, .. } => prefix.len(),
-            Op::Append { value, .. } => value.len(),
-            Op::Trim { .. } => 0,
-        };
+        self.bytes += op.bytes();
         self.ops.push(op);
     }
 
@@ -163,6 +171,23 @@ impl Batch {
     #[must_use]
     pub fn only_settles(&self) -> bool {
         !self.is_empty() && self.ops.iter().all(Op::settles)
+    }
+
+    /// Lets the batch wait for others. Every row that it puts must be new to the store, so that a
+    /// later delete can [cancel](crate::cancel) it.
+    pub fn let_wait(&mut self) {
+        self.may_wait = true;
+    }
+
+    /// Whether [`let_wait`](Self::let_wait) was called.
+    #[must_use]
+    pub fn may_wait(&self) -> bool {
+        self.may_wait
+    }
+
+    pub(crate) fn retain(&mut self, keeps: impl FnMut(&Op) -> bool) {
+        self.ops.retain(keeps);
+        self.bytes = self.ops.iter().map(Op::bytes).sum();
     }
 
     /// Bytes of keys and values.

@@ -18,6 +18,7 @@
 //! Nothing here does I/O. [`contract`] is the test suite that every store must pass.
 
 pub mod batch;
+pub mod cancel;
 pub mod contract;
 pub mod error;
 pub mod family;

@@ -17,7 +17,7 @@ pub const SCAN_BYTES_MAX: usize = 1024 * 1024;
 
 /// Holds rows and logs. Implementations: [`MemoryStore`](crate::MemoryStore) and RocksDB's.
 ///
-/// Every method is synchronous and may wait for a disk. One thread commits; any thread reads, and
+/// Every method is synchronous and may wait for a disk. One thread at a time commits; any thread reads, and
 /// sees every group that was committed before it asked, or none of it.
 pub trait Store: Send + Sync {
     /// Whose store this is, and which life of its node.
@@ -33,6 +33,12 @@ pub trait Store: Send + Sync {
     /// Nothing of the group is visible, now or after a restart, unless the disk failed while
     /// syncing: then it may be.
     fn commit(&self, batches: &[Batch], sync: bool) -> Result<Vec<Committed>, StoreError>;
+
+    /// As [`commit`](Self::commit) without `sync`. `None`, and nothing written, if the store would
+    /// make the caller wait.
+    fn try_commit(&self, _batches: &[Batch]) -> Option<Result<Vec<Committed>, StoreError>> {
+        None
+    }
 
     /// Waits until all that is committed survives a power failure. Commits need not wait meanwhile.
     ///

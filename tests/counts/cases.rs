@@ -22,6 +22,7 @@ pub(crate) struct Counted {
 pub(crate) const CASES: &[Counted] = &[
     counted("publish qos 0 to 1", 1, || steps(Case::fan_out(1, 1, QoS::AtMostOnce))),
     counted("publish qos 1 to 1", 1, || steps(Case::fan_out(1, 1, QoS::AtLeastOnce))),
+    counted("publish qos 1 to 1, stored", 1, || steps(Case::stored())),
     counted("publish qos 2 to 1", 1, || steps(Case::fan_out(1, 1, QoS::ExactlyOnce))),
     counted("publish qos 0 to 20", 1, || steps(Case::fan_out(1, 20, QoS::AtMostOnce))),
     counted("publish qos 1 to 20", 1, || steps(Case::fan_out(1, 20, QoS::AtLeastOnce))),

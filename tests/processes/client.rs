@@ -277,6 +277,8 @@ impl Client {
     /// Ends the connection as the standard wants it.
     pub(crate) fn disconnect(&mut self) {
         self.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+        // Until the node closes the connection, it may still send another client's next message here.
+        while self.read(millis(50)) {}
         self.link = None;
     }
 

@@ -224,7 +224,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("mesh.late_routes_bytes_max", Size, "memory for backfill messages; 0 disables backfill"),
     ("storage.promise", PROMISE, "durability level of acknowledgements: buffered survives a process crash, synced a power loss"),
     ("storage.profile", Choice(&["auto", "flash", "ssd", "server"]), "disk type to tune for; flash limits wear on eMMC and SD cards"),
-    ("storage.gather", Duration, "delay that groups writes into fewer commits; none if not set"),
+    ("storage.gather", Duration, "longest wait of telemetry and bulk messages for a shared commit"),
     ("storage.cache_bytes", Size, "read cache size"),
     ("storage.write_buffer_bytes", Size, "write buffer size"),
     ("storage.reserve_bytes", Size, "free disk space below which messages that need storing are refused; 0 disables the check"),

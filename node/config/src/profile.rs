@@ -168,7 +168,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
                 Role::Regional => DiskProfile::Is(Profile::Ssd),
                 Role::Cloud => DiskProfile::Is(Profile::Server),
             }),
-            gather: None,
+            gather: Some(Text(Span(Duration::from_millis(10)))),
             cache_bytes: pick(16 * MIB, 256 * MIB),
             // The more a message finds room in memory until it is settled, the less is written.
             write_buffer_bytes: pick(48 * MIB, 128 * MIB),

@@ -340,7 +340,7 @@ pub struct StorageSection {
     pub promise: Text<Promise>,
     /// What kind of disk the data directory is on.
     pub profile: Text<DiskProfile>,
-    /// How long after a group of writes what comes waits for the next; `None` is not at all.
+    /// How long a write for `telemetry` or `bulk` may wait for others; `None` is not at all.
     pub gather: Option<Text<Span>>,
     /// Memory for reading.
     pub cache_bytes: usize,
@@ -398,7 +398,7 @@ impl Config {
 }
 
 impl StorageSection {
-    /// How long after a group of writes what comes waits for the next.
+    /// How long a write for `telemetry` or `bulk` may wait for others.
     #[must_use]
     pub fn gather(&self) -> Duration {
         self.gather.map_or(Duration::ZERO, |span| span.0.0)

@@ -58,6 +58,12 @@ impl Class {
             Self::Copies => "copies",
         }
     }
+
+    /// Whether its commits and acknowledgements may wait some milliseconds for others.
+    #[must_use]
+    pub const fn may_wait(self) -> bool {
+        matches!(self, Self::Telemetry | Self::Bulk)
+    }
 }
 
 impl fmt::Display for Class {

@@ -57,7 +57,7 @@ impl Clients<'_> {
         for (index, (core, arrivals)) in (0_u16..).zip(shards.into_iter().zip(arrivals)) {
             let (post, openings) = mpsc::channel(OPENINGS_MAX);
             posts.push(post);
-            threads.shards.push(shard::spawn(ShardSetup {
+            let setup = ShardSetup {
                 core,
                 index: ShardIndex(index),
                 clock: self.clock,
@@ -70,7 +70,8 @@ impl Clients<'_> {
                 access: Arc::clone(&self.access),
                 traces: Arc::clone(&self.traces),
                 alarm: self.alarm.clone(),
-            })?);
+            };
+            threads.shards.push(shard::spawn_gathering(setup, self.config.storage.gather())?);
         }
         Ok(Doors { openings: posts, doorman })
     }

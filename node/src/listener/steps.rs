@@ -4,10 +4,15 @@
 //! microseconds, or a millisecond with the curves that some clients require. In a connection storm
 //! or an attack, the thread would otherwise run sixty of them before it checks its sockets again,
 //! and delay every message by that long.
+//!
+//! A handshake that has begun goes before those that have not. In arrival order, a storm would spend
+//! its whole time limit on first steps and admit nobody. Long turns earn more steps, so that a
+//! saturated shard still admits clients.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 /// Small steps between two turns, of some ten microseconds each. A step of a handshake counts for all.
 const A_TURN: u8 = 8;
@@ -15,9 +20,12 @@ const A_TURN: u8 = 8;
 /// As many while messages go through the node.
 const BESIDE_OTHERS: u8 = 4;
 
+/// Each such time of the shard's work earns a small step: handshakes get about a fifth of the thread.
+const WORK_FOR_A_STEP: Duration = Duration::from_micros(100);
+
 thread_local! {
     static STEPS: RefCell<Steps> = const {
-        RefCell::new(Steps { shard: None, left: A_TURN, waiting: VecDeque::new(), waited: false })
+        RefCell::new(Steps { shard: None, left: A_TURN, waiting: VecDeque::new(), waited: false, earned: 0 })
     };
 }
 
@@ -30,11 +38,22 @@ struct Steps {
     waiting: VecDeque<(Waker, u8)>,
     /// Whether any did when the shard's turn began.
     waited: bool,
+    /// Small steps that the last turn has earned.
+    earned: u8,
 }
 
 /// Ready when a handshake may do its next step.
 pub(super) fn poll_step(cx: &Context<'_>) -> Poll<()> {
     poll_steps(cx, A_TURN)
+}
+
+/// The same for a handshake that has had its first step.
+pub(super) fn poll_later_step(cx: &Context<'_>) -> Poll<()> {
+    let step = poll_step(cx);
+    if step.is_pending() {
+        STEPS.with_borrow_mut(|steps| steps.waiting.rotate_right(1));
+    }
+    step
 }
 
 /// Waits until a socket may be accepted, read, or closed.
@@ -61,6 +80,11 @@ pub(crate) fn are_waiting() -> bool {
     STEPS.with_borrow(|steps| steps.waited)
 }
 
+/// The shard has kept the thread for so long while steps waited.
+pub(crate) fn shard_has_worked(time: Duration) {
+    STEPS.with_borrow_mut(|steps| steps.earned = time.div_duration_f32(WORK_FOR_A_STEP) as u8);
+}
+
 /// The shard of this thread has a turn: a handshake may do its next step then.
 pub(crate) fn shard_has_turn(cx: &Context<'_>, is_live: bool) {
     STEPS.with_borrow_mut(|steps| {
@@ -69,12 +93,13 @@ pub(crate) fn shard_has_turn(cx: &Context<'_>, is_live: bool) {
             None => steps.shard = Some(cx.waker().clone()),
         }
         steps.left = if is_live { BESIDE_OTHERS } else { A_TURN };
+        steps.left = steps.left.max(std::mem::take(&mut steps.earned));
         steps.waited = !steps.waiting.is_empty();
-        let mut woken = 0;
+        let mut woken = 0_u8;
         while woken < steps.left
             && let Some((next, count)) = steps.waiting.pop_front()
         {
-            woken += count;
+            woken = woken.saturating_add(count);
             next.wake();
         }
         if !steps.waiting.is_empty() {

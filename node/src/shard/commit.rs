@@ -1,19 +1,17 @@
 //! Submits a shard's batches to the storage writer.
 
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use verge_broker_core::shard::api::Ticket;
-use verge_storage::{Batch, Promise, StoreError};
+use verge_runtime::clock::instant;
+use verge_storage::{Batch, LogKey, Op, Promise, StoreError};
 use verge_storage_rocksdb::RefusedReason;
 
+use super::ready::Purpose;
 use super::turn::Driver;
 
-/// Most rows of settled debts that wait for more: while a shard sends queues as fast as they are
-/// acknowledged, each turn settles some, and to wake the writer for them costs more than to write them.
-const SETTLED_ROWS_MAX: usize = 2_048;
-
-/// How long such rows wait for a batch whose commit they can share. A crash meanwhile repeats their
+/// How long deletes wait for a batch whose commit they can share. A crash meanwhile repeats their
 /// QoS 1 messages, as one just before the acknowledgement would.
 const SETTLED_WAIT: Duration = Duration::from_millis(20);
 
@@ -55,37 +53,48 @@ impl UnderWay {
     }
 }
 
-impl Driver {
-    /// Gives the writer a batch. What only settles debts, and was promised to nobody, waits until
-    /// something else is written, or for [`SETTLED_WAIT`].
-    pub(super) fn submit(&mut self, ticket: Ticket, batch: Batch, promise: Promise) {
-        let mailbox = &self.mailboxes.shards[usize::from(self.index.0)];
-        if promise == Promise::Memory && batch.only_settles() && self.writer.is_unawaited() {
-            if self.settled.is_empty() {
-                self.settle_at = self.clock.now().mono + SETTLED_WAIT;
-            }
-            self.settled.extend(batch);
-            // The next round of this turn takes it, so the task need not wake itself.
-            mailbox.complete_quietly((ticket, Ok(())));
-            self.again = true;
-            if self.settled.len() >= SETTLED_ROWS_MAX {
-                self.settle();
-            }
-            return;
+/// Decides how long batches linger in the writer's queue.
+#[derive(Default)]
+pub(super) struct Gathering {
+    /// `storage.gather`.
+    pub(super) wait: Duration,
+    /// When the timer fires.
+    due: Option<Instant>,
+    forwarded_at: Option<Instant>,
+}
+
+impl Gathering {
+    fn deadline(&mut self, batch: &Batch, promise: Promise, now: Instant) -> Option<Instant> {
+        if promise == Promise::Memory && batch.only_settles() {
+            return Some(now + SETTLED_WAIT);
         }
-        let (mailbox, hub) = (mailbox.clone(), self.mailboxes.hub.clone());
+        // A subscriber at another node waits for the commit, so that waits only if company is likely.
+        let forwards = |op: &Op| matches!(op, Op::Append { log: LogKey::Forward { .. }, .. });
+        let is_alone = batch.ops().iter().any(forwards)
+            && self.forwarded_at.replace(now).is_none_or(|last| last + self.wait < now);
+        (!is_alone && !self.wait.is_zero()).then(|| now + self.wait)
+    }
+}
+
+impl Driver {
+    /// Gives the writer a batch.
+    pub(super) fn submit(&mut self, ticket: Ticket, batch: Batch, promise: Promise) {
+        let due =
+            batch.may_wait().then(|| self.gathering.deadline(&batch, promise, instant())).flatten();
+        let own = &self.mailboxes.shards[usize::from(self.index.0)];
+        let appends = batch.ops().iter().any(|op| matches!(op, Op::Append { .. }));
+        let (mailbox, hub) = (own.clone(), appends.then(|| self.mailboxes.hub.clone()));
         let done = Box::new(move |outcome: Result<verge_storage::Committed, StoreError>| {
             let result = outcome.map(|committed| {
-                if !committed.appended.is_empty() {
+                if let Some(hub) = hub {
                     hub.appended(committed.appended);
                 }
             });
             mailbox.complete((ticket, result));
         });
-        let Err(refused) = self.writer.submit_behind(&mut self.settled, batch, promise, done)
-        else {
-            return;
-        };
+        let (submitted, has_mail) = own.muted(|| self.writer.submit_by(due, batch, promise, done));
+        self.again |= has_mail;
+        let Err(refused) = submitted else { return self.release_at(due) };
         match refused.reason {
             RefusedReason::Full => self.refused = Some((ticket, refused.batch, promise)),
             RefusedReason::Ended => {
@@ -95,30 +104,42 @@ impl Driver {
         }
     }
 
-    /// Gives the writer the settled debts that have waited for long enough.
-    pub(super) fn settle_if_due(&mut self) {
-        if !self.settled.is_empty() && self.settle_at <= self.clock.now().mono {
-            self.settle();
+    /// Has the batches committed that have lingered for long enough.
+    pub(super) fn release_due(&mut self) {
+        if self.gathering.due.take_if(|due| *due <= instant()).is_some() {
+            let own = &self.mailboxes.shards[usize::from(self.index.0)];
+            let (next, has_mail) = own.muted(|| self.writer.release_due(instant()));
+            self.again |= has_mail;
+            self.release_at(next);
         }
     }
 
-    /// Gives the writer the debts that were settled. Whether nothing of them waits any more.
-    pub(super) fn settle(&mut self) -> bool {
-        if self.settled.is_empty() {
-            return true;
-        }
-        let settled = std::mem::take(&mut self.settled);
-        let Err(refused) = self.writer.submit(settled, Promise::Memory, Box::new(|_| {})) else {
-            return true;
-        };
-        match refused.reason {
-            RefusedReason::Full => {
-                self.settled = refused.batch;
-                self.settle_at = self.clock.now().mono + super::turn::RETRY;
-                false
+    fn release_at(&mut self, due: Option<Instant>) {
+        let is_sooner = |due: &Instant| self.gathering.due.is_none_or(|armed| *due < armed);
+        let Some(due) = due.filter(is_sooner) else { return };
+        let wait = due.saturating_duration_since(instant()).max(Duration::from_micros(1));
+        match self.sockets.wake_after(Purpose::Commit, wait) {
+            Ok(()) => self.gathering.due = Some(due),
+            Err(error) => {
+                tracing::error!(%error, "a timer cannot be set");
+                self.writer.release_all();
             }
-            // Their messages are settled again after the restart.
-            RefusedReason::Ended => true,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use verge_model::{Class, NodeKey};
+
+    use super::*;
+
+    #[test]
+    fn a_forwarded_message_waits_only_if_another_came_shortly_before() {
+        let (ms, start, mut batch) = (Duration::from_millis(1), instant(), Batch::new());
+        let mut gathering = Gathering { wait: ms * 10, ..Gathering::default() };
+        batch.append_forward(NodeKey(1), Class::Telemetry, "message".into());
+        let due = [0, 4, 50].map(|at| gathering.deadline(&batch, Promise::Synced, start + ms * at));
+        assert_eq!(due, [None, Some(start + ms * 14), None]);
     }
 }

@@ -217,12 +217,20 @@ impl Connections {
 
     /// Lets a connection be looked after: soon, by its task or by the queue.
     pub(super) fn wake(&mut self, id: ConnId) {
+        self.wake_as(id, || false);
+    }
+
+    /// The same, [ahead of a crowd](super::read_priority) if it is urgent.
+    pub(super) fn wake_as(&mut self, id: ConnId, is_urgent: impl FnOnce() -> bool) {
         let Some(connection) = self.slots.get_mut(slot(id)).filter(|c| c.id == id) else { return };
         match &connection.transport {
             Transport::Quic(transport) => transport.wake(),
             Transport::Tcp(_) | Transport::Tls(_) | Transport::Ws(_) | Transport::Wss(_) => {
                 if !std::mem::replace(&mut connection.queued, true) {
-                    self.queue.push(id, connection.credit);
+                    match self.queue.is_crowded() && is_urgent() {
+                        true => self.queue.push_urgent(id),
+                        false => self.queue.push(id, connection.credit),
+                    }
                 }
             }
         }
@@ -230,11 +238,16 @@ impl Connections {
 
     /// A socket can be read or written. Those that their peers have ended come after the others: a cell that
     /// fails ends thousands at once.
-    pub(super) fn became_ready(&mut self, id: ConnId, ready: Ready) {
+    pub(super) fn became_ready(
+        &mut self,
+        id: ConnId,
+        ready: Ready,
+        is_urgent: impl FnOnce() -> bool,
+    ) {
         let Some(connection) = self.get_mut(id) else { return };
         connection.transport.set_ready(ready);
         if !ready.ended {
-            self.wake(id);
+            self.wake_as(id, is_urgent);
         } else if !connection.queued {
             self.put_last(id);
         }

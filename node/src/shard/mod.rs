@@ -106,6 +106,11 @@ pub struct ShardSetup {
 /// # Errors
 /// The system gives no thread.
 pub fn spawn(setup: ShardSetup) -> io::Result<JoinHandle<()>> {
+    spawn_gathering(setup, Duration::ZERO)
+}
+
+/// As [`spawn`], with `storage.gather`.
+pub(crate) fn spawn_gathering(setup: ShardSetup, gather: Duration) -> io::Result<JoinHandle<()>> {
     let name = format!("shard-{}", setup.index.0);
     let mailbox = setup.mailboxes.shards[usize::from(setup.index.0)].clone();
     let reader = Reader::spawn(setup.index, mailbox, setup.alarm.clone())?;
@@ -131,6 +136,7 @@ pub fn spawn(setup: ShardSetup) -> io::Result<JoinHandle<()>> {
             let disk = (writer, reader);
             let mut driver = Driver::new(core, index, clock, disk, mailboxes, arrivals, outputs);
             (driver.passwords, driver.access) = (passwords, Some(access));
+            driver.gathering.wait = gather;
             driver.taps = tap::Taps::new(traces);
             turn::run(driver).await;
             // A QUIC endpoint on this thread carries the last words of other shards too.

@@ -3,6 +3,9 @@
 //! A socket's contents are unknown until it is read, so the shard ranks a connection by its
 //! history, its [`Credit`]. Connections without credit, such as clients that only ping or have not
 //! published yet, are read in arrival order.
+//!
+//! When many wait, *urgent* connections go first: subscribers with a backlog, and
+//! publishers of warnings. Behind thousands of publishers, a subscriber would get one window a round.
 
 use std::collections::VecDeque;
 
@@ -30,6 +33,12 @@ const BULK_BYTES_EACH: usize = 2 * 1024;
 
 /// Most of them that are due at once: for all that one connection is read in a turn.
 const DUE_MAX: usize = 128;
+
+/// From so many waiting connections on, urgent ones pass them.
+const CROWD_MIN: usize = 32;
+
+/// Most urgent connections in a row. One read of a publisher can fill several windows.
+const URGENT_RUN_MAX: usize = 8;
 
 /// How often a connection may yet be taken for sparse. It gains one with each sparse message, from it or for it.
 #[derive(Debug, Default, Clone, Copy)]
@@ -81,6 +90,9 @@ fn is_little(bytes: &[u8]) -> bool {
 /// neither starve.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
+    urgent: VecDeque<ConnId>,
+    /// How many of them were read in a row.
+    run: usize,
     sparse: VecDeque<ConnId>,
     others: VecDeque<ConnId>,
     /// How many of the former are due before the next of the latter.
@@ -94,8 +106,25 @@ impl Queue {
         if passes { &mut self.sparse } else { &mut self.others }.push_back(id);
     }
 
+    pub(super) fn is_crowded(&self) -> bool {
+        self.len() >= CROWD_MIN
+    }
+
+    pub(super) fn push_urgent(&mut self, id: ConnId) {
+        self.urgent.push_back(id);
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ConnId> {
+        self.urgent.iter().chain(&self.sparse).chain(&self.others)
+    }
+
     pub(super) fn pop(&mut self) -> Option<ConnId> {
-        if self.others.is_empty() {
+        let is_urgent = !self.urgent.is_empty()
+            && (self.run < URGENT_RUN_MAX || self.urgent.len() == self.len());
+        self.run = if is_urgent { self.run + 1 } else { 0 };
+        if is_urgent {
+            self.urgent.pop_front()
+        } else if self.others.is_empty() {
             self.sparse.pop_front()
         } else if self.due > 0 && !self.sparse.is_empty() {
             self.due -= 1;
@@ -112,7 +141,7 @@ impl Queue {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.sparse.len() + self.others.len()
+        self.urgent.len() + self.sparse.len() + self.others.len()
     }
 }
 
@@ -147,6 +176,15 @@ mod tests {
         };
         assert_eq!(order(&[0, 0, 1]), [0, 1, 2]);
         assert_eq!(order(&[0, 0, 0, 0, 0, 1, 1, 1]), [0, 5, 1, 6, 2, 7, 3, 4]);
+    }
+
+    #[test]
+    fn urgent_connections_pass_all_others_and_do_not_starve_them() {
+        let mut queue = Queue::default();
+        queue.push(ConnId(99), Credit(1));
+        (0..20).for_each(|id| queue.push_urgent(ConnId(id)));
+        let order = Vec::from_iter(std::iter::from_fn(|| queue.pop()));
+        assert_eq!((order.len(), order[URGENT_RUN_MAX]), (21, ConnId(99)));
     }
 
     #[test]

@@ -31,11 +31,18 @@ const READS: EventFlags = EventFlags::IN.union(EventFlags::RDHUP).union(EventFla
 /// What the kernel says for the timer; no connection is given it.
 const TIMER: ConnId = ConnId(u64::MAX);
 
+/// What a timer ends.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose {
+    Backoff,
+    Commit,
+}
+
 /// The sockets of a shard.
 pub(super) struct Sockets {
     epoll: AsyncFd<OwnedFd>,
-    /// For waits below a millisecond, which the runtime rounds up.
-    timer: OwnedFd,
+    /// By [`Purpose`]. The runtime rounds waits up, and wakes the thread once more for each new timer.
+    timers: [OwnedFd; 2],
     events: EventVec,
 }
 
@@ -43,23 +50,32 @@ impl Sockets {
     /// Of the present runtime's thread; watches nothing yet.
     pub(super) fn new() -> io::Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-        let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
-        epoll::add(&epoll, &timer, EventData::new_u64(TIMER.0), EventFlags::IN | EventFlags::ET)?;
+        let timer = || {
+            let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
+            epoll::add(
+                &epoll,
+                &timer,
+                EventData::new_u64(TIMER.0),
+                EventFlags::IN | EventFlags::ET,
+            )?;
+            io::Result::Ok(timer)
+        };
+        let timers = [timer()?, timer()?];
         #[expect(
             deprecated,
             reason = "its successor is unsafe, since a source might close its \
                                        descriptor; an `OwnedFd` that nobody else has does not"
         )]
         let epoll = AsyncFd::with_interest(epoll, Interest::READABLE)?;
-        Ok(Self { epoll, timer, events: EventVec::with_capacity(EVENTS_MAX) })
+        Ok(Self { epoll, timers, events: EventVec::with_capacity(EVENTS_MAX) })
     }
 
     /// Wakes who waits in [`Sockets::poll`] after so long, which is less than a second and more than nothing.
-    pub(super) fn wake_after(&self, wait: Duration) -> io::Result<()> {
+    pub(super) fn wake_after(&self, purpose: Purpose, wait: Duration) -> io::Result<()> {
         let never = Timespec { tv_sec: 0, tv_nsec: 0 };
         let wait = Timespec { tv_sec: 0, tv_nsec: wait.subsec_nanos().into() };
         let once = Itimerspec { it_interval: never, it_value: wait };
-        timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &once)?;
+        timerfd_settime(&self.timers[purpose as usize], TimerfdTimerFlags::empty(), &once)?;
         Ok(())
     }
 

@@ -47,7 +47,7 @@ pub(super) use self::read::READ_BYTES;
 use self::read::SCRATCH_BYTES;
 pub(super) use self::run::run;
 use super::Outputs;
-use super::commit::UnderWay;
+use super::commit::{Gathering, UnderWay};
 use super::connection::Connections;
 use super::large_writes::Large;
 use super::reader::Reader;
@@ -127,10 +127,7 @@ pub(super) struct Driver {
     /// Mail of this turn, and what found no room, by shard.
     mail_out: Vec<VecDeque<ShardMail>>,
     hub_out: VecDeque<HubItem>,
-    /// Debts that were settled, whose rows go with those of more ([`settle`](Self::settle)).
-    pub(super) settled: Batch,
-    /// When they are written at the latest.
-    pub(super) settle_at: verge_model::Millis,
+    pub(super) gathering: Gathering,
     /// A commit the writer refused. Outputs after it wait, since mail must not overtake it.
     pub(super) refused: Option<(Ticket, Batch, Promise)>,
     under_way: UnderWay,
@@ -146,6 +143,8 @@ pub(super) struct Driver {
     floods: VecDeque<ConnId>,
     /// Those of them that make rows, each once, and what the writer is to do before they go on; oldest first.
     storing: VecDeque<(Backlog, ConnId)>,
+    /// When clients that wait to be read are next counted as heard.
+    excuse_due: Millis,
     /// Whether the last turn left timers that are due.
     is_overdue: bool,
     /// What the writer is to do before more of a crowd time out.
@@ -212,8 +211,7 @@ impl Driver {
             completions: VecDeque::new(),
             own_mail: VecDeque::new(),
             hub_out: VecDeque::new(),
-            settled: Batch::new(),
-            settle_at: verge_model::Millis(0),
+            gathering: Gathering::default(),
             refused: None,
             under_way: UnderWay::default(),
             paused: Vec::new(),
@@ -223,6 +221,7 @@ impl Driver {
             floods: VecDeque::new(),
             storing: VecDeque::new(),
             is_overdue: false,
+            excuse_due: Millis(0),
             timers_behind: None,
             hearings: Vec::new(),
             shortage: None,
@@ -243,7 +242,7 @@ impl Driver {
 
     /// Lets a connection go on reading.
     pub(super) fn wake_reader(&mut self, id: ConnId) {
-        self.connections.wake(id);
+        self.connections.wake_as(id, || self.core.is_urgent(id));
     }
 
     /// Whether other parts of the node cannot keep up with what this shard gives them.
@@ -261,7 +260,7 @@ impl Driver {
         let (connections, mut count) = (&mut self.connections, 0_usize);
         let told = self.sockets.poll(cx, |id, ready| {
             count += 1;
-            connections.became_ready(id, ready);
+            connections.became_ready(id, ready, || self.core.is_urgent(id));
         });
         if let Err(error) = told {
             // It does not happen to descriptors that are open; connections end by their Keep Alive.
@@ -275,7 +274,7 @@ impl Driver {
     fn take_more(&mut self) -> bool {
         let connections = &mut self.connections;
         let more = self.sockets.take(|id, ready| {
-            connections.became_ready(id, ready);
+            connections.became_ready(id, ready, || self.core.is_urgent(id));
         });
         // An error is told by whoever waits for sockets.
         more.is_ok_and(|count| count > 0)
@@ -331,6 +330,7 @@ impl Driver {
                 self.feed_waiting(now);
             }
             self.flush(now);
+            self.release_due();
             if !self.again && self.own_mail.is_empty() {
                 break;
             }
@@ -350,11 +350,10 @@ impl Driver {
         if self.has_queued() {
             cx.waker().wake_by_ref();
         }
-        let is_over = self.stopping
+        self.stopping
             && self.connections.is_empty()
             && self.core.is_idle()
-            && self.under_way.is_empty();
-        is_over && self.settle()
+            && self.under_way.is_empty()
     }
 
     fn take_mail(&mut self, cx: &mut Context<'_>, now: Now) {
@@ -365,7 +364,7 @@ impl Driver {
         }
         // The ledger must not show as completed what has not even been given to the writer.
         if self.mail.iter().any(|ShardMail(mail)| matches!(mail, Mail::Query(..))) {
-            self.settle();
+            self.writer.release_all();
         }
         for ShardMail(mail) in self.mail.drain(..) {
             if matches!(mail, Mail::Shutdown) {
@@ -509,10 +508,6 @@ impl Driver {
     }
 
     fn send_mail(&mut self) {
-        // Who gets mail may write after it.
-        if !self.hub_out.is_empty() || self.mail_out.iter().any(|mail| !mail.is_empty()) {
-            self.settle();
-        }
         for (mailbox, mail) in self.mailboxes.shards.iter().zip(&mut self.mail_out) {
             mailbox.put_all(mail);
         }
@@ -530,8 +525,7 @@ impl Driver {
         let retry = blocked.then(|| self.clock.now().mono + RETRY);
         let (lingering, stall) = (self.connections.next_deadline(), self.stalls.next_deadline());
         let timers = self.core.poll_timeout().filter(|_| self.timers_behind.is_none());
-        let settle = (!self.settled.is_empty()).then_some(self.settle_at);
-        let due = [timers, lingering, stall, retry, settle];
+        let due = [timers, lingering, stall, retry];
         due.into_iter().flatten().min().map(|due| self.clock.instant_of(due))
     }
 }

@@ -63,7 +63,7 @@ pub(crate) fn in_compactions(options: &mut Options) {
     clippy::disallowed_methods,
     reason = "it is about this machine's processors, in real time"
 )]
-fn instant() -> Instant {
+pub(crate) fn instant() -> Instant {
     Instant::now()
 }
 

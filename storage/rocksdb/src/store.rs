@@ -44,6 +44,13 @@ pub struct RocksStore {
     logs: RwLock<LogTable>,
 }
 
+/// What a write does while RocksDB stalls.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Manner {
+    Waits { sync: bool },
+    Declines,
+}
+
 impl RocksStore {
     pub(crate) fn new(opening: Opening, db: DB, identity: Identity, logs: LogTable) -> Self {
         Self {
@@ -63,6 +70,43 @@ impl RocksStore {
     pub(crate) fn db(&self) -> Result<MappedRwLockReadGuard<'_, DB>, StoreError> {
         RwLockReadGuard::try_map(self.db.read(), Option::as_ref)
             .map_err(|_| StoreError::Io { detail: "the data directory cannot be opened".into() })
+    }
+
+    /// `None` if RocksDB declines.
+    fn write(
+        &self,
+        batches: &[Batch],
+        manner: Manner,
+        failed: &mut Option<Failed>,
+    ) -> Result<Option<Vec<Committed>>, StoreError> {
+        if let Some(failed) = &*failed {
+            return Err(failed.error.clone());
+        }
+        let (sync, declines) = (manner == Manner::Waits { sync: true }, manner == Manner::Declines);
+        let db = self.db()?;
+        let mut group = Group::new(&db, batches);
+        let applied = self.logs.read().apply(batches, &mut group);
+        let deleted = group.deleted;
+        let written = if !group.batch.is_empty() {
+            let mut options = WriteOptions::default();
+            options.set_sync(sync);
+            options.set_no_slowdown(declines);
+            // Keys of one batch lie beside each other: messages by number, queues by position.
+            options.set_memtable_insert_hint_per_batch(true);
+            db.write_opt(group.batch, &options)
+        } else if sync {
+            db.flush_wal(true)
+        } else {
+            Ok(())
+        };
+        match written {
+            Ok(()) => {
+                self.deleted.fetch_add(deleted, Ordering::Relaxed);
+                Ok(Some(self.logs.write().adopt(applied)))
+            }
+            Err(error) if declines && error.kind() == ErrorKind::Incomplete => Ok(None),
+            Err(error) => Err(failed.insert(self.uncommitted(&error, batches)).error.clone()),
+        }
     }
 
     /// Notes a failed commit: there are no more until the store was opened anew.
@@ -104,37 +148,12 @@ impl Store for RocksStore {
     }
 
     fn commit(&self, batches: &[Batch], sync: bool) -> Result<Vec<Committed>, StoreError> {
-        let mut failed = self.committing.lock();
-        if let Some(failed) = &*failed {
-            return Err(failed.error.clone());
-        }
-        let db = self.db()?;
-        let mut group = Group::new(&db, batches);
-        let applied = self.logs.read().apply(batches, &mut group);
-        let deleted = group.deleted;
-        let written = if !group.batch.is_empty() {
-            let mut options = WriteOptions::default();
-            options.set_sync(sync);
-            // Keys of one batch lie beside each other: messages by number, queues by position.
-            options.set_memtable_insert_hint_per_batch(true);
-            db.write_opt(group.batch, &options)
-        } else if sync {
-            db.flush_wal(true)
-        } else {
-            Ok(())
-        };
-        match written {
-            Ok(()) => {
-                self.deleted.fetch_add(deleted, Ordering::Relaxed);
-                Ok(self.logs.write().adopt(applied))
-            }
-            Err(error) => {
-                let failure = self.uncommitted(&error, batches);
-                let error = failure.error.clone();
-                *failed = Some(failure);
-                Err(error)
-            }
-        }
+        let written = self.write(batches, Manner::Waits { sync }, &mut self.committing.lock())?;
+        Ok(written.expect("a write that may wait is not declined"))
+    }
+
+    fn try_commit(&self, batches: &[Batch]) -> Option<Result<Vec<Committed>, StoreError>> {
+        self.write(batches, Manner::Declines, &mut *self.committing.try_lock()?).transpose()
     }
 
     fn sync(&self) -> Result<(), StoreError> {

@@ -11,38 +11,30 @@
 //!
 //! The next group accumulates while one is being written. A slower disk therefore gives larger
 //! groups, and all batches that waited for an fsync share its cost.
+//!
+//! A batch may also *linger* in the queue until a deadline, without waking anybody. If its messages
+//! are delivered meanwhile, their rows are never written. Its submitter keeps the timer.
+
+mod commit;
+mod queue;
 
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use verge_storage::{Batch, Committed, Op, Promise, Store, StoreError};
 
-use crate::settling::Settling;
+use self::commit::Committer;
+use self::queue::{Queue, Submission};
 
-/// Most submissions of one group: bounds how long the first of it waits for the last.
-const GROUP_SUBMISSIONS_MAX: usize = 1_024;
-
-/// A group ends with the submission that reaches this size: bounds what one commit copies.
-const GROUP_BYTES_MAX: usize = 4 * 1024 * 1024;
-
-/// A row takes as long to write as so many bytes of a value: about a microsecond.
-const ROW_WEIGHT: usize = 256;
-
-/// To delete what is under a prefix, as so many more: it is looked for first, in every file.
-const PREFIX_WEIGHT: usize = 32 * ROW_WEIGHT;
-
-/// A batch counts as so many, even an empty one: its submitter keeps what waits for it.
-const BATCH_WEIGHT: usize = 4 * 1024;
-
-/// The writer is behind while more than this [`weight`] is not committed: some two milliseconds of its work.
+/// The writer is behind while more than this weight is not committed: some two milliseconds of its work.
 const BEHIND_WEIGHT: u64 = 512 * 1024;
 
-/// Called once with the outcome of a submission, on the writer's thread (or, for
-/// [`Promise::Memory`], perhaps on the submitter's). Must not block: everyone's writes wait.
+/// Called once with the outcome of a submission, on the writer's thread or on any submitter's.
+/// Must not block: everyone's writes wait.
 pub type Completion = Box<dyn FnOnce(Result<Committed, StoreError>) + Send>;
 
 /// The thread that owns a store's write side.
@@ -52,8 +44,22 @@ pub struct Writer;
 /// Submits batches. Clones share one queue; the writer ends when the last is dropped.
 #[derive(Clone)]
 pub struct WriterHandle {
-    queue: SyncSender<Submission>,
     shared: Arc<Shared>,
+    store: Weak<dyn Store>,
+    capacity: usize,
+    _open: Arc<Closer>,
+}
+
+/// Closes the queue when it is dropped: with the last handle, or with the thread.
+struct Closer(Arc<Shared>);
+
+impl Drop for Closer {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.is_closed = true;
+        state.queue.release_all();
+        self.0.work.notify_one();
+    }
 }
 
 /// What a writer did since it was spawned.
@@ -98,30 +104,27 @@ pub enum RefusedReason {
     Ended,
 }
 
-struct Submission {
-    /// Deletes that are committed just before `batch`, and that nobody waits for.
-    settled: Batch,
-    batch: Batch,
-    promise: Promise,
-    /// `None`: called already, under the promise `memory`.
-    completion: Option<Completion>,
+#[derive(Default)]
+struct State {
+    queue: Queue,
+    /// Taken for the time of a commit.
+    committer: Option<Committer>,
+    is_closed: bool,
 }
 
 #[derive(Default)]
 struct Shared {
+    state: Mutex<State>,
+    work: Condvar,
     /// Completions not yet called. While there are any, one under `memory` waits its turn.
     awaited: AtomicUsize,
-    /// The [`weight`] of all that was queued.
-    queued: AtomicU64,
-    /// And of what of it was committed, or failed.
+    /// The weight of all that was committed, or failed.
     done: AtomicU64,
     groups: AtomicU64,
     batches: AtomicU64,
     bytes: AtomicU64,
     fsyncs: AtomicU64,
     failures: AtomicU64,
-    /// Whether the last group was not committed.
-    is_failing: AtomicBool,
     refused: AtomicU64,
 }
 
@@ -149,12 +152,14 @@ impl Writer {
         capacity: usize,
         gather: Duration,
     ) -> (WriterHandle, JoinHandle<()>) {
-        let (queue, submissions) = sync_channel(capacity);
         let shared = Arc::new(Shared::default());
-        let handle = WriterHandle { queue, shared: Arc::clone(&shared) };
+        shared.state.lock().committer = Some(Committer::default());
+        let [open, running] = [(); 2].map(|()| Closer(Arc::clone(&shared)));
+        let (capacity, _open) = (capacity.max(1), Arc::new(open));
+        let handle = WriterHandle { shared, store: Arc::downgrade(&store), capacity, _open };
         let thread = Builder::new()
             .name("storage".into())
-            .spawn(move || write(&*store, &submissions, gather, &shared))
+            .spawn(move || write(&*store, gather, &running))
             .expect("a process that starts can start one more thread");
         (handle, thread)
     }
@@ -189,34 +194,95 @@ impl WriterHandle {
         promise: Promise,
         completion: Completion,
     ) -> Result<(), Box<Refused>> {
-        let at_once = promise == Promise::Memory && self.is_unawaited() && !appends(&batch);
-        let (waiting, called) =
-            if at_once { (None, Some(completion)) } else { (Some(completion), None) };
-        // Counted before it is queued: the writer may complete it before this thread goes on.
-        if waiting.is_some() {
+        let submission = Submission { batch, promise, completion: None, due: None };
+        self.enqueue(settled, submission, completion, false)
+    }
+
+    /// As [`submit`](Self::submit), but the calling thread commits a small unsynced group itself if
+    /// the writer is idle. With `due`, a batch that [may wait](Batch::may_wait) lingers: the caller
+    /// must call [`release_due`](Self::release_due) then.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn submit_by(
+        &self,
+        due: Option<Instant>,
+        batch: Batch,
+        promise: Promise,
+        completion: Completion,
+    ) -> Result<(), Box<Refused>> {
+        let due = due.filter(|_| batch.may_wait());
+        let submission = Submission { batch, promise, completion: None, due };
+        self.enqueue(&mut Batch::new(), submission, completion, true)
+    }
+
+    /// Commits what has lingered until `now`, perhaps on this thread. Returns the next deadline.
+    #[must_use]
+    pub fn release_due(&self, now: Instant) -> Option<Instant> {
+        let mut state = self.shared.state.lock();
+        state.queue.release_due(now);
+        let due = state.queue.due();
+        self.proceed(state, true);
+        due
+    }
+
+    /// Has the writer commit all that lingers.
+    pub fn release_all(&self) {
+        let mut state = self.shared.state.lock();
+        state.queue.release_all();
+        self.proceed(state, false);
+    }
+
+    fn enqueue(
+        &self,
+        settled: &mut Batch,
+        mut submission: Submission,
+        completion: Completion,
+        may_commit: bool,
+    ) -> Result<(), Box<Refused>> {
+        let mut state = self.shared.state.lock();
+        if state.is_closed || state.queue.len() >= self.capacity {
+            let reason = if state.is_closed { RefusedReason::Ended } else { RefusedReason::Full };
+            self.shared.refused.fetch_add(1, Ordering::Relaxed);
+            return Err(Box::new(Refused { reason, batch: submission.batch, completion }));
+        }
+        let mut at_once = Some(completion);
+        if submission.promise > Promise::Memory
+            || !self.is_unawaited()
+            || appends(&submission.batch)
+        {
+            submission.completion = at_once.take();
             self.shared.awaited.fetch_add(1, Ordering::AcqRel);
         }
-        let weight = weight(&batch) + if settled.is_empty() { 0 } else { weight(settled) };
-        let submission =
-            Submission { settled: std::mem::take(settled), batch, promise, completion: waiting };
-        let (reason, submission) = match self.queue.try_send(submission) {
-            Ok(()) => {
-                self.shared.queued.fetch_add(weight, Ordering::Relaxed);
-                if let Some(completion) = called {
-                    completion(Ok(Committed::default()));
-                }
-                return Ok(());
-            }
-            Err(TrySendError::Full(submission)) => (RefusedReason::Full, submission),
-            Err(TrySendError::Disconnected(submission)) => (RefusedReason::Ended, submission),
-        };
-        if submission.completion.is_some() {
-            self.shared.awaited.fetch_sub(1, Ordering::AcqRel);
+        if !settled.is_empty() {
+            let (batch, promise) = (std::mem::take(settled), Promise::Memory);
+            state.queue.push(Submission { batch, promise, completion: None, due: None });
         }
-        self.shared.refused.fetch_add(1, Ordering::Relaxed);
-        *settled = submission.settled;
-        let completion = submission.completion.or(called).expect("it is in one of the two");
-        Err(Box::new(Refused { reason, batch: submission.batch, completion }))
+        state.queue.push(submission);
+        self.proceed(state, may_commit);
+        at_once.into_iter().for_each(|completion| completion(Ok(Committed::default())));
+        Ok(())
+    }
+
+    /// Commits what is released, or wakes the writer for it.
+    fn proceed(&self, mut state: MutexGuard<'_, State>, may_commit: bool) {
+        let State { queue, committer, .. } = &mut *state;
+        if may_commit
+            && !queue.released.is_empty()
+            && let Some(store) = self.store.upgrade()
+            && let Some(mut committer) = committer.take_if(|it| it.is_quick(&queue.released))
+        {
+            let group = queue.take_group();
+            let commit = || committer.commit(group, false, &*store, &self.shared);
+            for declined in MutexGuard::unlocked(&mut state, commit).into_iter().rev() {
+                state.queue.released.push_front(declined);
+            }
+            state.committer = Some(committer);
+        }
+        if state.committer.is_some() && !state.queue.released.is_empty() {
+            drop(state);
+            self.shared.work.notify_one();
+        }
     }
 
     /// Whether no completion is awaited: a batch under [`Promise::Memory`] would be completed at once.
@@ -228,7 +294,7 @@ impl WriterHandle {
     /// What waits now, if that is so much that whatever is submitted next waits milliseconds behind it.
     #[must_use]
     pub fn backlog(&self) -> Option<Backlog> {
-        let backlog = Backlog(self.shared.queued.load(Ordering::Relaxed));
+        let backlog = Backlog(self.shared.state.lock().queue.weight);
         (!self.has_caught_up(backlog)).then_some(backlog)
     }
 
@@ -255,97 +321,27 @@ impl WriterHandle {
 
 /// The writer's thread.
 #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do meanwhile")]
-fn write(store: &dyn Store, submissions: &Receiver<Submission>, pause: Duration, shared: &Shared) {
-    let mut settling = Settling::default();
-    while let Ok(first) = submissions.recv() {
-        commit(store, gather(first, submissions), &mut settling, shared);
-        if !pause.is_zero() {
-            std::thread::sleep(pause);
+fn write(store: &dyn Store, pause: Duration, Closer(shared): &Closer) {
+    let mut state = shared.state.lock();
+    loop {
+        let has_work = !state.queue.released.is_empty();
+        if let Some(mut committer) = state.committer.take_if(|_| has_work) {
+            let group = state.queue.take_group();
+            MutexGuard::unlocked(&mut state, || {
+                committer.commit(group, true, store, shared);
+                std::thread::sleep(pause);
+            });
+            state.committer = Some(committer);
+        } else if state.is_closed {
+            break;
+        } else {
+            shared.work.wait(&mut state);
         }
     }
-    if let Err(error) = store.commit(&settling.take(), true) {
+    let settled = state.committer.as_mut().map(|it| it.settling.take()).unwrap_or_default();
+    if let Err(error) = store.commit(&settled, true) {
         tracing::error!(%error, "what was written last may not survive a power failure");
     }
-}
-
-/// A group: all that waits, within bounds.
-fn gather(first: Submission, submissions: &Receiver<Submission>) -> Vec<Submission> {
-    let mut bytes = first.batch.bytes();
-    let mut group = vec![first];
-    while group.len() < GROUP_SUBMISSIONS_MAX && bytes < GROUP_BYTES_MAX {
-        let Ok(next) = submissions.try_recv() else { break };
-        bytes += next.batch.bytes();
-        group.push(next);
-    }
-    group
-}
-
-fn commit(store: &dyn Store, group: Vec<Submission>, settling: &mut Settling, shared: &Shared) {
-    let sync = group.iter().any(|submission| submission.promise == Promise::Synced);
-    let (mut batches, mut completions) = (Vec::new(), Vec::new());
-    for Submission { settled, batch, completion, .. } in group {
-        if !settled.is_empty() {
-            batches.push(settled);
-            completions.push(None);
-        }
-        batches.push(batch);
-        completions.push(completion);
-    }
-    let done = batches.iter().map(weight).sum();
-    // Debts that ended while nothing could be written go first.
-    let settled = settling.take();
-    let before = settled.len();
-    if before > 0 {
-        batches.splice(0..0, settled);
-    }
-    let bytes = batches.iter().map(Batch::bytes).sum::<usize>();
-    let outcome = store.commit(&batches, sync);
-    shared.done.fetch_add(done, Ordering::Relaxed);
-    match &outcome {
-        Ok(_) => {
-            shared.groups.fetch_add(1, Ordering::Relaxed);
-            shared.batches.fetch_add(batches.len() as u64, Ordering::Relaxed);
-            shared.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-            shared.fsyncs.fetch_add(u64::from(sync), Ordering::Relaxed);
-            shared.is_failing.store(false, Ordering::Relaxed);
-        }
-        Err(error) => {
-            shared.failures.fetch_add(1, Ordering::Relaxed);
-            // While a disk is full each group fails: one line says it, until one is written again.
-            if shared.is_failing.swap(true, Ordering::Relaxed) {
-                tracing::debug!(%error, batches = batches.len(), "commit failed");
-            } else {
-                tracing::error!(%error, "what sessions do cannot be stored now, and is refused or kept in memory");
-            }
-        }
-    }
-    let mut outcomes = outcome.map(|committed| committed.into_iter().skip(before));
-    let mut batches = batches.into_iter();
-    if outcomes.is_err() {
-        for settled in batches.by_ref().take(before) {
-            settling.keep(settled);
-        }
-    }
-    for completion in completions {
-        let outcome = match &mut outcomes {
-            Ok(committed) => Ok(committed.next().expect("a store answers every batch")),
-            // An end needs no promise: it is written later.
-            Err(_) if batches.next().is_some_and(|batch| settling.keep(batch)) => {
-                Ok(Committed::default())
-            }
-            Err(error) => Err(error.clone()),
-        };
-        if let Some(completion) = completion {
-            completion(outcome);
-            shared.awaited.fetch_sub(1, Ordering::AcqRel);
-        }
-    }
-}
-
-/// How much a batch is, in bytes of values.
-fn weight(batch: &Batch) -> u64 {
-    let prefixes = batch.ops().iter().filter(|op| matches!(op, Op::DeletePrefix { .. })).count();
-    (BATCH_WEIGHT + batch.bytes() + ROW_WEIGHT * batch.len() + PREFIX_WEIGHT * prefixes) as u64
 }
 
 fn appends(batch: &Batch) -> bool {
@@ -364,18 +360,5 @@ impl fmt::Debug for Refused {
             .field("reason", &self.reason)
             .field("batch", &self.batch)
             .finish_non_exhaustive()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_ends_of_some_sessions_are_a_backlog_and_as_many_rows_are_not() {
-        let (mut sessions, mut rows) = (Batch::new(), Batch::new());
-        (0..20).for_each(|no| sessions.delete_session_rows(no));
-        (0..sessions.len() as u64).for_each(|no| rows.delete_session(no));
-        assert!(weight(&rows) < BEHIND_WEIGHT && BEHIND_WEIGHT < weight(&sessions));
     }
 }

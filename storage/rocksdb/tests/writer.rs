@@ -308,3 +308,34 @@ fn many_submitters_get_contiguous_numbers_each_in_its_order() {
     all.sort_unstable();
     assert!(all.into_iter().eq(1..=(THREADS * EACH) as u64));
 }
+
+#[test]
+fn a_submitter_commits_only_a_small_buffered_group_itself() {
+    use verge_storage_rocksdb::{Config, RocksStore};
+    let large = &[0; 100_000][..];
+    for (value, promise, is_direct) in [
+        (&b"a"[..], Promise::Buffered, true),
+        (b"a", Promise::Synced, false),
+        (large, Promise::Buffered, false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RocksStore::open(&Config::new(dir.path()), &"n".parse().unwrap(), 1).unwrap();
+        let ((writer, ended), (tell, told)) = (Writer::spawn(Arc::new(store), 8), sync_channel(1));
+        let done: Completion =
+            Box::new(move |it| tell.send((it.is_ok(), thread::current().id())).unwrap());
+        writer.submit_by(None, appending(value), promise, done).unwrap();
+        let by = if is_direct { thread::current().id() } else { ended.thread().id() };
+        assert_eq!(told.recv().unwrap(), (true, by));
+        drop(writer);
+        ended.join().unwrap();
+    }
+}
+
+#[test]
+fn a_group_that_the_store_declines_goes_to_the_writer() {
+    let ((writer, ended), said) = (Writer::spawn(memory(), 8), Said::default());
+    writer.submit_by(None, appending(b"a"), Promise::Buffered, said.completion("a")).unwrap();
+    drop(writer);
+    ended.join().unwrap();
+    assert_eq!(said.take(), ["a: ok, log 1"]);
+}

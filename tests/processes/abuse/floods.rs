@@ -7,6 +7,7 @@ use verge_mqtt_proto::{Packet, QoS};
 use super::{V5, crowd, publish, read_until, subscribe};
 use crate::bad_input::{Raw, packet, text};
 use crate::client::Client;
+use crate::faults::shim::Faults;
 use crate::site::Site;
 use crate::time::{millis, pause, until};
 use crate::traffic::{Traffic, shards};
@@ -57,8 +58,9 @@ fn security_who_makes_rows_without_pause_waits_for_the_writer_so_that_others_nee
     const FLOOD_BYTES: usize = 8 << 20;
     for size in [100, 50_000, 300_000] {
         let site = Site::new();
-        // As if the disk took so long for each group.
-        let node = site.node("patient").with(["storage.gather=50ms"]).started();
+        let (mut node, faults) = Faults::node(&site, "patient");
+        node.start();
+        faults.slow_syncs(50);
         let mut hasty = Raw::connected_as(&node, V5, 0, "hasty");
         let retained = packet(0x31, &[&text("hoard")[..], &[0], &vec![b'x'; size]].concat());
         hasty.send(&retained.repeat(FLOOD_BYTES / retained.len()));

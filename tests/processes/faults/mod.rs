@@ -7,9 +7,10 @@ mod clock;
 mod damaged;
 mod failing;
 pub(crate) mod full;
+mod grouping;
 mod mesh_clocks;
 mod power;
-mod shim;
+pub(crate) mod shim;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

@@ -2,6 +2,7 @@
  * VERGE_FAULTS_DIR as the file VERGE_FAULTS says, which is read through a shared mapping:
  *
  *   byte 0  errno of writes     byte 1  errno of fsync and its kin     byte 2  errno of reads
+ *   byte 3  milliseconds that an fsync takes; while it is 255, none ends
  *   byte 8  seconds (signed 64 bits, the machine's order) by which the wall clock is wrong
  *
  * The file VERGE_FAULTS_SYNCED gets a line for each fsync there: how long the file was, its inode, and its path.
@@ -77,6 +78,7 @@ static int sync_by(const char *name, int fd) {
     char path[PATH_MAX];
     struct stat before;
     if (fails(1, fd)) return -1;
+    for (int ms = 0; plan && (plan[3] == 255 || ms < plan[3]); ms++) usleep(1000);
     int noted = synced >= 0 && below(fd, path) && fstat(fd, &before) == 0;
     int result = ((int (*)(int))dlsym(RTLD_NEXT, name))(fd);
     if (noted && result == 0)

@@ -99,6 +99,11 @@ impl Faults {
         self.set(1, &[errno]);
     }
 
+    /// Each fsync takes so long. With `u8::MAX`, none ends.
+    pub(crate) fn slow_syncs(&self, millis: u8) {
+        self.set(3, &[millis]);
+    }
+
     pub(crate) fn reads(&self, errno: u8) {
         self.set(2, &[errno]);
     }

@@ -56,7 +56,7 @@ impl Receivers {
     /// A peer is to be told of custody: soon, or at once where a client waits for it.
     fn owe(&mut self, origin: NodeKey, class: Class) {
         self.unacked.insert((origin, class));
-        self.unsaid += if class == Class::Copies { CUSTODY_UNSAID_MAX } else { 1 };
+        self.unsaid += if class.may_wait() { 1 } else { CUSTODY_UNSAID_MAX };
         self.said_by.get_or_insert(self.now + CUSTODY_SAID_AFTER);
     }
 
@@ -266,20 +266,22 @@ mod tests {
         };
         for seq in 1..=many {
             assert!(told(&mut receivers).is_empty());
-            receivers.custody(ORIGIN, 7, Class::Safety, seq);
+            receivers.custody(ORIGIN, 7, Class::Telemetry, seq);
         }
         assert_eq!(
             (told(&mut receivers), receivers.poll_timeout()),
             (vec![format!("ack 7/{many}")], None)
         );
-        receivers.custody(ORIGIN, 7, Class::Safety, many + 1);
+        receivers.custody(ORIGIN, 7, Class::Telemetry, many + 1);
         assert!(told(&mut receivers).is_empty());
         let due = receivers.poll_timeout().unwrap();
         assert_eq!(due, Millis(10) + CUSTODY_SAID_AFTER);
         receivers.tell_time(due);
         assert_eq!(told(&mut receivers), [format!("ack 7/{}", many + 1)]);
-        receivers.custody(ORIGIN, 7, Class::Copies, 1);
-        assert_eq!(told(&mut receivers), ["ack 7/1"], "a client may wait for a second copy");
+        for class in [Class::Safety, Class::Control, Class::Copies] {
+            receivers.custody(ORIGIN, 7, class, 1);
+            assert_eq!(told(&mut receivers), ["ack 7/1"], "{class} never waits");
+        }
     }
 
     #[test]

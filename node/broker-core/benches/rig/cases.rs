@@ -34,10 +34,24 @@ impl Case {
     }
 
     /// Subscribers and a publisher at `rig`; `batch` messages arrive in one read.
-    pub(crate) fn new(mut rig: Rig, subscribers: usize, qos: QoS, batch: u16) -> Self {
+    pub(crate) fn new(rig: Rig, subscribers: usize, qos: QoS, batch: u16) -> Self {
+        Self::of_sessions(rig, (subscribers, true), qos, batch)
+    }
+
+    /// One QoS 1 message a step for a persistent session. The rig commits at once and stores nothing.
+    pub(crate) fn stored() -> Self {
+        Self::of_sessions(Rig::new(1), (1, false), QoS::AtLeastOnce, 1)
+    }
+
+    fn of_sessions(
+        mut rig: Rig,
+        (subscribers, clean): (usize, bool),
+        qos: QoS,
+        batch: u16,
+    ) -> Self {
         let topic = "region/v2x/cam/17";
         for number in 0..subscribers {
-            let client = rig.connect(&format!("subscriber-{number}"), true);
+            let client = rig.connect(&format!("subscriber-{number}"), clean);
             rig.subscribe(client, topic, qos);
         }
         let publisher = rig.connect("publisher", true);

@@ -45,10 +45,7 @@ impl Hub {
                     self.outputs.push_back(HubOutput::DiskBehind { peer, incarnation });
                 }
                 CoreOutput::Diverged { peer, class } => self.diverged(peer, class),
-                CoreOutput::Persist { batch, ticket } => {
-                    self.batch.extend(batch);
-                    self.durable.persisted = Some(ticket);
-                }
+                CoreOutput::Persist { batch, ticket } => self.persist(batch, ticket),
                 CoreOutput::MemberUp(info) => self.member_up(info),
                 CoreOutput::Service { .. } => self.refresh_peers(),
                 CoreOutput::Forgotten { node, messages } => self.forgotten(node, messages),

@@ -16,13 +16,17 @@ use std::time::Duration;
 use verge_model::Millis;
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::session::Stored;
-use verge_storage::{Batch, Family, Op};
+use verge_storage::{Batch, Family, Op, Promise};
 
 use super::{Hub, WhenDurable};
 use crate::planner::Deliveries;
 
 /// How long places in logs of other nodes wait to be stored with more: nobody but those logs waits for them.
 const PLACES_WAIT: Duration = Duration::from_millis(5);
+
+/// How long trims of this node's logs wait. A peer's greeting repeats any that a crash has lost, so
+/// they need no sync either.
+const TRIMS_WAIT: Duration = Duration::from_millis(50);
 
 /// How many are stored at once.
 const PLACES_MAX: usize = 64;
@@ -60,10 +64,25 @@ impl Hub {
         }
     }
 
+    /// Adds the core's writes to the open batch. No frame needs to wait for trims.
+    pub(super) fn persist(&mut self, batch: Batch, ticket: verge_mesh_proto::Ticket) {
+        let earlier = self.waiting.iter_mut().map(|(_, it)| it).chain([&mut self.durable]);
+        let awaited = earlier.rev().find_map(|it| it.persisted.as_mut());
+        match awaited {
+            _ if !only_trims(&batch) => self.durable.persisted = Some(ticket),
+            Some(earlier) => *earlier = ticket,
+            None => self.core.handle_committed(ticket),
+        }
+        self.batch.extend(batch);
+    }
+
     /// A batch goes to the disk.
     pub(super) fn live_waits(&mut self, durable: &WhenDurable) {
         self.live.batches += usize::from(!durable.live.is_empty());
         self.live.places_due = None;
+        if durable.is_empty() && only_trims(&self.batch) && self.promise == self.config.promise {
+            self.promise = self.promise.min(Promise::Buffered);
+        }
     }
 
     /// A batch is stored, or is not: then the message comes again, and not for them.
@@ -78,11 +97,12 @@ impl Hub {
         if !few || self.own_barrier.is_some() || !self.durable.is_custody_only() {
             return false;
         }
-        if !only_places(&self.batch) {
+        let is_urgent = self.durable.custody.iter().any(|(_, _, class, _)| !class.may_wait());
+        if is_urgent || !only_places(&self.batch) {
             return false;
         }
-        let due = *self.live.places_due.get_or_insert(now + PLACES_WAIT);
-        now < due
+        let due = now + if self.durable.custody.is_empty() { TRIMS_WAIT } else { PLACES_WAIT };
+        now < *self.live.places_due.insert(self.live.places_due.map_or(due, |it| it.min(due)))
     }
 
     /// When the open batch is to be stored.
@@ -94,6 +114,10 @@ impl Hub {
     pub(super) fn gather_no_more(&mut self) {
         self.live.places_due = Some(Millis(0));
     }
+}
+
+fn only_trims(batch: &Batch) -> bool {
+    batch.ops().iter().all(|op| matches!(op, Op::Trim { .. }))
 }
 
 fn only_places(batch: &Batch) -> bool {

@@ -70,7 +70,7 @@ impl Forwards {
             topic: TopicName::parse("t").unwrap(),
             qos,
             retain: false,
-            class: Class::Control,
+            class: Class::Telemetry,
             properties: KeptProperties::default(),
             payload: Bytes::from_static(b"m"),
             row: None,
@@ -78,7 +78,7 @@ impl Forwards {
         let targets = ForwardTargets { plain: true, ..ForwardTargets::default() };
         let (message, extent) = (message_to_record(&message), Extent::default());
         let record = ForwardRecord { targets, message, extent, crosses: false, routes: None };
-        let log = (NodeKey(5), 3, Class::Control, self.1);
+        let log = (NodeKey(5), 3, Class::Telemetry, self.1);
         self.0.accept(log, &record.encode(), again, Now::default());
         self.1 += 1;
     }

@@ -23,6 +23,7 @@ use crate::shard::api::{HubMail, Mail, Output, SessionNo, Ticket};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::handover::pull_window::Answer;
 use crate::shard::publish::delayed::Delayed;
+use crate::shard::publish::early;
 use crate::shard::publish::fanout::Asker;
 use crate::shard::replication::sender::{CopyMail, CopySaid};
 use crate::shard::replication::wills::WillMail;
@@ -83,6 +84,10 @@ impl Shard {
             Mail::Deliver(deliveries) => {
                 self.shared.liveness.note(now.mono);
                 self.take_mailed(deliveries, now);
+            }
+            Mail::Previews(previews) => {
+                self.shared.liveness.note(now.mono);
+                early::take_previews(self, previews, now);
             }
             Mail::Handover { from, frame } => self.handle_handover(from, &frame, now),
             Mail::LookupHint { ticket, entry } => {
@@ -309,10 +314,16 @@ impl Shard {
             Effect::Deliver(_, deliveries) | Effect::Redeliver(deliveries) => {
                 self.hand_out(deliveries, now);
             }
-            Effect::Replayed(delivery) => self.send_replayed(delivery, now),
+            Effect::Previewed(_, of, deliveries) => self.hand_out(of.close(deliveries), now),
+            Effect::Replayed(delivery) => {
+                let no = delivery.session;
+                self.send_replayed(delivery, now);
+                self.end_replay(no, now);
+            }
             Effect::Waits(delayed) => self.delayed.insert(*delayed, &mut self.timers),
             Effect::Published(delayed) => Delayed::published(&delayed, &self.shared.extensions),
             Effect::Acknowledge { via, kind, packet_id, reason } => {
+                self.publishers.acknowledged(via.conn, now.mono);
                 self.acknowledge(via, kind, packet_id, reason);
             }
             Effect::Publish { conn, session, packet_id } => {
@@ -362,11 +373,16 @@ impl Shard {
     pub(in crate::shard) fn effect_failed(&mut self, effect: Effect, error: &StoreError, now: Now) {
         match effect {
             Effect::Deliver(_, deliveries) => self.deliver_unstored(deliveries, now),
+            Effect::Previewed(_, of, deliveries) => {
+                self.deliver_unstored(of.close(deliveries), now)
+            }
             Effect::Replayed(delivery) => {
+                let no = delivery.session;
                 self.deliver_unstored(
                     std::iter::once((self.config.index, delivery)).collect(),
                     now,
                 );
+                self.end_replay(no, now);
             }
             // Their publishers were told long ago that they are kept.
             Effect::Redeliver(mut deliveries) => {

@@ -195,6 +195,7 @@ pub struct Shard {
     authors: Authors,
     /// Deliveries of a wide fan-out that are handed out in chunks.
     wide: Fanout,
+    publishers: publish::cadence::Publishers,
     /// Delayed messages that are not yet due.
     delayed: Delayed,
     /// The rate limit of client events.
@@ -330,6 +331,7 @@ impl Shard {
             reads: Reads::default(),
             cleanup: Cleanup::default(),
             wide: Fanout::default(),
+            publishers: <_>::default(),
             making_up: Backfill::default(),
             timers: Timers::default(),
             lookups: BTreeMap::new(),

@@ -84,8 +84,15 @@ pub(in crate::listener) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         peer_closed: false,
         closed: false,
     };
+    let mut taken = 0_u32;
     poll_fn(|cx| {
-        ready!(steps::poll_step(cx));
+        // A client that sends byte after byte loses its precedence.
+        ready!(if (1..4).contains(&taken) {
+            steps::poll_later_step(cx)
+        } else {
+            steps::poll_step(cx)
+        });
+        taken = taken.saturating_add(1);
         tls.poll_handshake(cx)
     })
     .await?;

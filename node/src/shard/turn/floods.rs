@@ -36,6 +36,9 @@ const CROWD_BESIDE_OTHERS_MIN: usize = 4;
 /// How late a timer may be since a crowd that times out waits for the writer.
 const TIMERS_LATE_MAX: Duration = Duration::from_secs(1);
 
+/// For how long a client that waits to be read does not time out.
+const EXCUSED: Duration = Duration::from_millis(200);
+
 impl Driver {
     /// Does what is due, or a piece of it. To delete a session's rows takes longer than to end it, and stored messages
     /// would wait behind those of a whole crowd: beside others it goes on when the writer has caught up.
@@ -45,6 +48,7 @@ impl Driver {
         self.timers_behind.take_if(|it| !may_wait || self.writer.has_caught_up(*it));
         self.is_overdue = false;
         if due.is_some() && self.timers_behind.is_none() {
+            self.excuse_unread(now);
             let connections = self.core.connection_count();
             self.core.handle_timeout(now);
             self.is_overdue = self.core.poll_timeout().is_some_and(|due| due <= now.mono);
@@ -54,6 +58,17 @@ impl Driver {
         }
         self.is_overdue |= self.connections.end_lingering(now.mono);
         self.is_busy |= self.is_overdue;
+    }
+
+    /// A client whose bytes this shard has not come to is not silent.
+    fn excuse_unread(&mut self, now: Now) {
+        if self.excuse_due <= now.mono {
+            let unread = self.connections.queue.iter().chain(&self.floods).chain(&self.paused);
+            for id in unread.chain(self.storing.iter().map(|(_, id)| id)).chain(&self.unfed) {
+                self.core.note_unread(*id, now.mono + EXCUSED);
+                self.excuse_due = now.mono + EXCUSED / 2;
+            }
+        }
     }
 
     /// Lets a connection wait, unread, until the others who flood have had a piece.

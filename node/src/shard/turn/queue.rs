@@ -13,6 +13,11 @@ use super::early_flush::Apart;
 use crate::listener::steps;
 use crate::listener::transport::Transport;
 use crate::shard::once_more::OnceMore;
+use crate::shard::ready::Purpose;
+
+/// After so many connections or rows, some milliseconds of work, the sockets are polled for urgent ones.
+const SERVED_MAX: usize = 256;
+const ROWS_MAX: usize = 1_024;
 
 /// Newcomers that are greeted in a turn while messages go through the node, some twenty microseconds each.
 const NEWCOMERS_BESIDE_OTHERS: usize = 2;
@@ -45,9 +50,9 @@ impl Driver {
         self.turn_began = (crowded || self.has_floods()).then(instant);
         let (mut served, mut ends_early) = (0, false);
         let mut apart = Apart::from(self.core.turn_so_far().filter(|_| !crowded));
-        for _ in 0..self.connections.queued() {
+        for _ in 0..self.connections.queued().min(SERVED_MAX) {
             // What does not fit has another turn at once.
-            if ends_early || self.core.is_turn_full() {
+            if ends_early || self.core.is_turn_full() || self.core.turn_rows() >= ROWS_MAX {
                 break;
             }
             let Some(id) = self.connections.next_queued() else { break };
@@ -172,9 +177,9 @@ impl Driver {
     pub(super) fn let_others_go(&mut self) {
         if let Some(began) = self.piece_began.take() {
             // The writer, too, gets its work in small pieces.
-            self.settle();
+            self.writer.release_all();
             let rest = self.rests.begin(began, instant());
-            if let Err(error) = self.sockets.wake_after(rest) {
+            if let Err(error) = self.sockets.wake_after(Purpose::Backoff, rest) {
                 tracing::error!(%error, "a timer cannot be set");
                 self.rests = Rests::default();
             }
@@ -207,7 +212,7 @@ impl Driver {
         // It is over when the connection is.
         let _ = self.poll_connection(id, &mut Context::from_waker(&once_more.waker));
         if once_more.take() {
-            self.connections.wake(id);
+            self.connections.wake_as(id, || self.core.is_urgent(id));
         }
     }
 

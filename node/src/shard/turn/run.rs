@@ -17,6 +17,9 @@ use crate::shard::once_more::OnceMore;
 /// fast as they are read, asking it each time costs more than a turn.
 const PASSES_MAX: usize = 16;
 
+/// And for so long, so that a saturated shard accepts clients.
+const PASSES_TIME_MAX: Duration = Duration::from_millis(2);
+
 /// For so long at most where that is QUIC. Its clients are neither read nor sent to meanwhile, and a message needs the
 /// runtime three times.
 const BESIDE_QUIC_MAX: Duration = Duration::from_micros(30);
@@ -30,7 +33,8 @@ pub(in crate::shard) async fn run(driver: Driver) {
         listener::steps::shard_has_turn(cx, own.borrow().is_live);
         // The task of each QUIC connection has the driver too.
         let has_quic = Rc::strong_count(&own) > 1 || quic::runtime::has_tasks();
-        let until = has_quic.then(|| instant() + BESIDE_QUIC_MAX);
+        let mut until = has_quic.then(|| instant() + BESIDE_QUIC_MAX);
+        let began = listener::steps::are_waiting().then(instant);
         loop {
             let mut driver = own.borrow_mut();
             driver.has_written_quic = false;
@@ -70,14 +74,16 @@ pub(in crate::shard) async fn run(driver: Driver) {
                 }
                 if pass == PASSES_MAX
                     || driver.has_written_quic
-                    || until.is_some_and(|until| until <= instant())
+                    || *until.get_or_insert_with(|| instant() + PASSES_TIME_MAX) <= instant()
                 {
                     driver.has_unasked = true;
                     cx.waker().wake_by_ref();
                     break;
                 }
             }
-            driver.settle_if_due();
+            if let Some(began) = began {
+                listener::steps::shard_has_worked(instant() - began);
+            }
             let due = driver.next_turn();
             drop(driver);
             match (due, &mut timer) {

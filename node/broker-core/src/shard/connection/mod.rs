@@ -360,7 +360,10 @@ impl Shard {
             self.drop_held(no);
         }
         self.turn.order.ended(id);
-        self.abandoned.remove(&id);
+        self.publishers.ended(id);
+        if !self.abandoned.is_empty() {
+            self.abandoned.remove(&id);
+        }
         self.positions.forget(id, &self.shared.places);
         self.verifications.iter_mut().for_each(|it| it.forget(id));
         self.steering.forget(id);

@@ -24,6 +24,9 @@ use crate::shard::api::SessionNo;
 /// a radio link, and so short that few are under way when a node ends.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(1);
 
+/// Sessions that are due within this time share one wake-up of the thread.
+const TOGETHER: Duration = Duration::from_millis(200);
+
 /// The place behind all others.
 const END: OrderKey = OrderKey { lane: u8::MAX, seq: u64::MAX };
 
@@ -59,8 +62,11 @@ impl Marks {
 impl Shard {
     /// Stores packet ids whose acknowledgements are late.
     pub(in crate::shard) fn mark_late(&mut self, now: Now) {
+        if self.turn.marks.poll_timeout().is_none_or(|due| due > now.mono) {
+            return;
+        }
         while let Some((due, no, upto)) = self.turn.marks.list.front().copied() {
-            if due > now.mono {
+            if due > now.mono + TOGETHER {
                 return;
             }
             self.turn.marks.list.pop_front();

@@ -136,9 +136,23 @@ impl Shard {
             if std::mem::replace(&mut last, Arc::as_ptr(&delivery.message)) != last {
                 self.turn.end_cause();
             }
-            self.take_or_wait(delivery, &mut left, now);
+            let due = match delivery.message.qos {
+                QoS::AtMostOnce => Some(delivery),
+                QoS::AtLeastOnce | QoS::ExactlyOnce => {
+                    self.turn.replays.admit(delivery.session, delivery)
+                }
+            };
+            if let Some(delivery) = due {
+                self.take_or_wait(delivery, &mut left, now);
+            }
         }
         self.turn.end_cause();
+    }
+
+    /// Takes the deliveries that were mailed while a retained message waited for its commit.
+    pub(in crate::shard) fn end_replay(&mut self, no: SessionNo, now: Now) {
+        let (shard, due) = (self.config.index, self.turn.replays.end(no));
+        self.hand_out(due.into_iter().map(|it| (shard, it)).collect(), now);
     }
 
     /// What may be taken on at once of so many debts; `None`: all.

@@ -1,7 +1,7 @@
 //! Inbound messages: accepts a client's PUBLISH and acknowledges it (MQTT 5.0, 3.3 and 4.3).
 //!
 //! Owns the `Shard` fields `planner`, `frames`, `authors`, `wide`, `delayed`, `events`,
-//! `making_up` and `verifications`.
+//! `making_up`, `publishers` and `verifications`.
 //! Called by `dispatch` with packets, commits and timers, by `turn` with bursts, and
 //! by `handover` when a publish barrier lifts. `session` and `replication` call it to publish
 //! Wills; `session`, `connection` and `subscribe` to publish client events; `access` and
@@ -12,6 +12,8 @@
 //! | `fast_qos0` | fast path for QoS 0 within the shard |
 //! | `fast_acked` | fast path for transient QoS 1 and 2 messages |
 //! | `fast_batch` | fast path for a burst of transient messages |
+//! | `early` | sends a stored message before its commit |
+//! | `cadence` | whether a publisher waits for its acknowledgements |
 //! | `fanout` | hands a message to many sessions in chunks |
 //! | `delayed` | the schedule and rows of delayed messages |
 //! | `delayed_publish` | accepts and publishes delayed messages |
@@ -23,8 +25,10 @@
 //! | `system_events` | the node's own status and event messages |
 //! | `will` | publishes a Will that is due |
 
+pub(super) mod cadence;
 pub(super) mod delayed;
 mod delayed_publish;
+pub(super) mod early;
 pub(super) mod fanout;
 mod fast_acked;
 mod fast_batch;
@@ -41,7 +45,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use verge_model::{Extent, Mutation, Now, UnixMillis};
+use verge_model::{Class, Extent, Mutation, Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::Receipt;
 use verge_mqtt_proto::{
@@ -213,6 +217,9 @@ impl Shard {
             self.planner.keep(topic);
             return self.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now);
         }
+        if topic.rules.class == Class::Safety {
+            self.publishers.warners.insert(via.conn);
+        }
         let mut served = None;
         let has_rules = topic.interest != Interest::None;
         // A message that rules read, or that may have to wait for a back end, needs a copy.
@@ -267,7 +274,7 @@ impl Shard {
         if message.retain && !self.admits_retained(via, publish.packet_id, &message, extent, now) {
             return;
         }
-        let rows = self.turn.batch.len();
+        let before = self.turn.extent();
         let mut plan = match reading.as_ref().and_then(|it| it.draft.as_deref()) {
             None => self.planner.plan_accepted(
                 &topic,
@@ -294,7 +301,7 @@ impl Shard {
         };
         let republished =
             has_rules.then(|| self.run_rules(&message, from, verdict, &mut plan, now));
-        self.turn.intake.count_rows(self.turn.batch.len() - rows);
+        self.turn.intake.count_rows(self.turn.batch.len() - before.0);
         // Without rows there is nothing to promise.
         let mut promise = None;
         if plan.stored || publish.qos == QoS::ExactlyOnce {
@@ -314,6 +321,19 @@ impl Shard {
         self.answer_publish(via, no, publish, plan, (reason, promise), now);
         if let Some(plans) = republished {
             self.hand_out_republished(plans, Source::Client(via.conn), now);
+        }
+        if self.turn.extent() != before && rules.class.may_wait() {
+            let may_wait = match publish.qos {
+                QoS::AtMostOnce => true,
+                QoS::AtLeastOnce => {
+                    self.conns.contains_key(&via.conn)
+                        && self.publishers.may_wait(via.conn, now.mono)
+                }
+                QoS::ExactlyOnce => false,
+            };
+            if may_wait {
+                self.turn.let_wait(before);
+            }
         }
         // What is published to another topic than the client named holds it afterwards.
         if (named.is_some() || has_rules && self.shared.extensions.v2x.reads(name))
@@ -456,7 +476,7 @@ impl Shard {
     }
 
     /// Acknowledges the PUBLISH and hands out its plan's deliveries: at once if nothing about it is
-    /// stored and nothing before it waits, else when the batch is durable. A publication
+    /// stored and nothing before it waits, else when the batch is durable, or [`early`]. A publication
     /// above QoS 0 never passes an earlier one of [its publisher](crate::shard::turn::publish_order).
     fn accept(&mut self, plan: Plan, source: Source, stored: bool, now: Now) {
         let Plan { deliveries, stored: rows, .. } = plan;
@@ -483,8 +503,10 @@ impl Shard {
         } else if let Some((via, kind, packet_id, reason)) = ack {
             self.turn.when_durable(Effect::Acknowledge { via, kind, packet_id, reason });
         }
-        if !deliveries.is_empty() {
-            self.turn.when_durable(Effect::Deliver(behind, deliveries));
+        match behind {
+            _ if deliveries.is_empty() => {}
+            Behind::Publisher(conn) => early::hand_out(self, conn, deliveries, now),
+            Behind::All => self.turn.when_durable(Effect::Deliver(behind, deliveries)),
         }
     }
 

@@ -66,6 +66,11 @@ impl Holds {
         }
     }
 
+    /// Whether publishers wait for this session.
+    pub(super) fn is_awaited(&self, no: SessionNo) -> bool {
+        matches!(self.slow.get(&no), Some((Slow::Awaited, _)))
+    }
+
     /// Whether everybody keeps up.
     pub(in crate::shard) fn is_clear(&self) -> bool {
         self.slow.is_empty() && self.full.is_empty()
@@ -134,8 +139,7 @@ impl Shard {
 
     /// If a session is awaited: the bytes that it was owed when this was first asked, which are `bytes` now.
     pub(super) fn owed_when_awaited(&mut self, no: SessionNo, bytes: usize) -> Option<usize> {
-        let is_awaited = matches!(self.holds.slow.get(&no), Some((Slow::Awaited, _)));
-        is_awaited.then(|| *self.holds.owed.entry(no).or_insert(bytes))
+        self.holds.is_awaited(no).then(|| *self.holds.owed.entry(no).or_insert(bytes))
     }
 
     /// A session is owed less than before, or its connection is lost.

@@ -21,16 +21,16 @@
 
 use std::time::Duration;
 
-use verge_model::{Millis, Now};
+use verge_model::{Class, Millis, Now};
 use verge_mqtt_proto::session::{Entry, Oldest, is_below};
 use verge_mqtt_proto::{InboundPublish, QoS};
 
 use crate::debts;
 use crate::extension::queue::QueuePolicy;
 use crate::ledger::{DropReason, Settled};
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::api::{ConnId, SessionNo, ShardConfig};
 use crate::shard::subscribe::nearby;
-use crate::shard::{Shard, Timer};
+use crate::shard::{Session, Shard, Timer};
 use crate::shared::NodeShared;
 use crate::topics::Topic;
 
@@ -51,6 +51,9 @@ const DISPLACED_MAX: usize = 1_024;
 /// Places in queues that other shards may have given between their look at the list and ours at the
 /// last place given: what a few messages to thousands of sessions take.
 const UNDER_WAY: u64 = 16_384;
+
+/// How far a queue may exceed its limit while publishers wait for it: what a shard can have uncommitted.
+const UNDER_WAY_BYTES: usize = 32 << 20;
 
 /// A session whose queue is full.
 #[derive(Debug, Clone, Copy)]
@@ -79,12 +82,25 @@ pub(super) fn may_reject(shared: &NodeShared) -> bool {
     all.any(|policy| policy == QueuePolicy::Reject)
 }
 
+/// Whether backpressure would have held this message's publisher, had earlier commits been quicker.
+fn was_under_way(session: &Session, entry: &Entry, config: &ShardConfig) -> bool {
+    let message = &entry.message;
+    entry.stored.is_stored()
+        && message.id.node == config.node
+        && message.class != Class::Safety
+        && message.publisher != session.client.author()
+        && session.outbound.bytes() < config.queue_bytes_max.saturating_add(UNDER_WAY_BYTES)
+}
+
 impl Shard {
     /// Takes an entry for which a queue has no room, as its policy says.
     pub(in crate::shard) fn overflow(&mut self, no: SessionNo, entry: Entry, now: Now) {
         let Some(entry) = self.enqueue_after_look(no, entry, now) else { return };
-        let Some(session) = self.sessions.get(&no) else { return };
+        let Some(session) = self.sessions.get_mut(&no) else { return };
         let moves = session.is_sealed() || !session.moving.is_at_rest();
+        if !moves && self.holds.is_awaited(no) && was_under_way(session, &entry, &self.config) {
+            return session.outbound.enqueue_beyond(entry);
+        }
         let policy = match moves {
             true => QueuePolicy::DropNewest,
             false => self.policy_of(no, &entry),
@@ -219,7 +235,7 @@ impl Shard {
 
     /// A session was owed more: if its queue is full now, publishers may have to know.
     pub(in crate::shard) fn note_full(&mut self, no: SessionNo, now: Now) {
-        let full = |session: &crate::shard::Session| {
+        let full = |session: &Session| {
             session.is_durable() && !session.is_sealed() && session.outbound.is_full()
         };
         if self.holds.rejects && self.sessions.get(&no).is_some_and(full) {

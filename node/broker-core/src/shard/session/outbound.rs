@@ -63,6 +63,12 @@ impl Owed {
         }
     }
 
+    /// As [`Outbound::is_clear`], but also before the first delivery.
+    pub(crate) fn would_send(&self) -> bool {
+        let unused = self.receive_maximum > 0 && self.held == Hold::None;
+        self.outbound.as_deref().map_or(unused, Outbound::is_clear)
+    }
+
     /// See [`Outbound::tell_time`].
     #[inline]
     pub(crate) fn tell_time(&mut self, now: Millis) {

@@ -78,6 +78,9 @@ fn what_is_not_stored_is_refused_and_leaves_no_trace() {
     let sub = bed.connect(&v5("sub").persistent());
     bed.send(sub, sub.subscribe(1, want("t", 2)));
     bed.got(sub);
+    let away = bed.connect(&v5("away").persistent());
+    bed.send(away, away.subscribe(1, want("t", 2)));
+    bed.lose(away);
     let five = bed.connect(&v5("five").persistent());
     let four = bed.connect(&v4("four").persistent());
     bed.got(five);
@@ -89,11 +92,16 @@ fn what_is_not_stored_is_refused_and_leaves_no_trace() {
     bed.fail_commit();
     bed.expect(five, &["pubrec 1 Quota exceeded"]);
     bed.expect(four, &["closed"]);
+    // QoS 1 goes to connected subscribers before its write.
+    bed.expect(sub, &["publish t q1 id=16385 \"m\""]);
     bed.commit_all();
     bed.send(five, five.publish(post("t", "m").q2(1)));
     bed.commit_all();
     bed.expect(five, &["pubrec 1"]);
-    bed.expect(sub, &["publish t q2 id=16385 \"m\""]);
+    bed.expect(sub, &["publish t q2 id=16386 \"m\""]);
+    let away = bed.connect(&v5("away").persistent());
+    bed.commit_all();
+    bed.expect(away, &["connack present=1", "publish t q2 id=16385 \"m\""]);
 }
 
 #[test]

@@ -12,6 +12,9 @@
 //! | `scheduler` | sends backlogs round-robin |
 //! | `dirty_outputs` | outputs to write, and their priority |
 //! | `publish_order` | keeps each publisher's order across commits |
+//! | `replay_order` | keeps other shards' deliveries behind a retained message |
+//! | `effect` | what waits for a commit |
+//! | `patience` | whether a batch may wait for others |
 //! | `timers` | the shard's timers, ordered by deadline |
 //! | `deadline` | an optional deadline in one word |
 //! | `counters` | per-turn counts, added to the shared counters once |
@@ -19,35 +22,34 @@
 pub(super) mod counters;
 pub(super) mod deadline;
 pub(super) mod dirty_outputs;
+mod effect;
+mod patience;
 pub(super) mod publish_order;
 pub(super) mod read_budget;
+mod replay_order;
 pub(super) mod scheduler;
 pub(super) mod timers;
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use verge_mesh_proto::TrailFrame;
-use verge_mesh_proto::crdt::sessions::RegistryEntry;
-use verge_model::{Claim, ClientKey, Incarnation, MessageId, Mutation, NodeKey};
-use verge_mqtt_proto::{AckKind, PacketId, ReasonCode};
+use verge_model::{Incarnation, Mutation};
 use verge_storage::{Batch, Promise};
 
+pub(in crate::shard) use self::effect::Effect;
+use self::patience::Patience;
 use crate::copies::{Copies, Elsewhere};
-use crate::planner::Deliveries;
 use crate::router::Matches;
 use crate::shard::api::{
-    ConnId, Delivery, Mail, Output, SessionNo, ShardConfig, ShardIndex, SoFar, StreamNo, Ticket,
+    ConnId, Delivery, Mail, Output, Preview, ShardConfig, ShardIndex, SoFar, StreamNo, Ticket,
 };
 use crate::shard::connection::Conn;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::persist_ids::Marks;
-use crate::shard::publish::delayed::DelayedMessage;
-use crate::shard::replication::recovery_reply::Gathered;
 use crate::shard::session::Session;
 use crate::shard::session::records::Life;
 use crate::shard::turn::dirty_outputs::Dirty;
-use crate::shard::turn::publish_order::{Behind, Order};
+use crate::shard::turn::publish_order::Order;
 use crate::shard::turn::read_budget::Intake;
 
 /// A turn is full with deliveries for other shards that are this part of a session's queue: half of
@@ -113,126 +115,6 @@ const OWED: usize = 4;
 /// One for a new topic takes ten or twenty microseconds, and half as long again to store.
 pub(in crate::shard) const UNWANTED_AT_ONCE: usize = 8;
 
-/// What happens when a batch is durable.
-#[derive(Debug)]
-pub(in crate::shard) enum Effect {
-    /// Hand out the deliveries of a plan.
-    Deliver(Behind, Deliveries),
-    /// Tell a bridge that its message is stored.
-    Custody(crate::rules::Custody),
-    /// Hand out a retained message for a new subscription.
-    Replayed(Delivery),
-    /// Hand out what groups took from one member for another.
-    Redeliver(Deliveries),
-    /// Let a message wait that is published later.
-    Waits(Box<DelayedMessage>),
-    /// A message that waited is published, and its row is gone.
-    Published(Box<DelayedMessage>),
-    /// Acknowledge a PUBLISH or PUBREL of the client.
-    Acknowledge { via: Via, kind: AckKind, packet_id: PacketId, reason: ReasonCode },
-    /// Send the PUBLISH whose packet id was stored; to another connection it is sent after its CONNACK.
-    Publish { conn: ConnId, session: SessionNo, packet_id: PacketId },
-    /// Send the PUBREL whose state was stored.
-    Release { via: Via, packet_id: PacketId },
-    /// Send an encoded packet.
-    Packet { via: Via, packet: Bytes },
-    /// Close a stream the client has finished: what was owed on it is written.
-    FinishStream(Via),
-    /// Accept the CONNECT: its session is stored.
-    Connected { conn: ConnId, session: SessionNo, session_present: bool },
-    /// Send a frame to another node.
-    Handover { to: NodeKey, frame: Bytes },
-    /// A sealed log may be given: what its client published here is elsewhere too.
-    Vouch(SessionNo),
-    /// What is in flight may be sent again: its packet ids are elsewhere too.
-    Resend(SessionNo),
-    /// Tell another node of a client's trail.
-    Trail { to: NodeKey, frame: Box<TrailFrame> },
-    /// Tell the homes of a session what is stored of it here.
-    Registered { client: ClientKey, entry: Box<RegistryEntry> },
-    /// Begin, or go on, pulling the session's older logs: its claim is stored.
-    Claimed { session: SessionNo },
-    /// All that was planned before is stored, or was refused.
-    Barrier,
-    /// The header of an older log is stored.
-    HeaderStored { session: SessionNo, fragment: Claim },
-    /// Entries of an older log are stored.
-    EntriesStored { session: SessionNo, fragment: Claim },
-    /// Let these sessions leave memory: all that was written of them before can be read.
-    Leave(Vec<SessionNo>),
-    /// Forget that a session was here: its rows are gone.
-    Gone(SessionNo),
-    /// Tell those that keep a client's Will that it is over.
-    WillOver(ClientKey),
-    /// Tell all nodes that a Will of a dead node's client is published.
-    WillPublished(MessageId),
-    /// All that was planned before is stored, and its sessions are told: copies may begin.
-    Passed(NodeKey),
-    /// The new buddy was told of all sessions.
-    Filled(NodeKey),
-    /// Give what there was of another node's session to its new owner.
-    Gathered(Box<Gathered>),
-    /// Send a session more retained messages: those before are owed.
-    Replay(SessionNo),
-    /// Make up for more of what late routes want.
-    MadeUp,
-    /// These are stored whole again, if no more than so many batches have failed.
-    Restated { sessions: Vec<SessionNo>, failures: u16 },
-}
-
-impl Effect {
-    /// Whether somebody forgets something for it: under `strict` that must not hang on this node. A client
-    /// that has had a QoS 2 message, or its PUBREL, is not to have it again from whoever has its session
-    /// next, who must know the packet id.
-    fn is_promise(&self) -> bool {
-        matches!(
-            self,
-            Self::Acknowledge { .. }
-                | Self::Vouch(_)
-                | Self::Resend(_)
-                | Self::EntriesStored { .. }
-                | Self::Publish { .. }
-                | Self::Release { .. }
-        )
-    }
-
-    /// Whose publications that come later are not passed on, and not acknowledged, before it.
-    fn behind(&self) -> Option<Behind> {
-        match self {
-            Self::Deliver(behind, _) => Some(*behind),
-            Self::Acknowledge { via, .. } => Some(Behind::Publisher(via.conn)),
-            Self::Replayed(_) | Self::Redeliver(_) | Self::Waits(_) | Self::Published(_) => {
-                Some(Behind::All)
-            }
-            Self::Publish { .. }
-            | Self::Packet { .. }
-            | Self::FinishStream(_)
-            | Self::Connected { .. }
-            | Self::Release { .. }
-            | Self::Handover { .. }
-            | Self::Vouch(_)
-            | Self::Resend(_)
-            | Self::Trail { .. }
-            | Self::Registered { .. }
-            | Self::Claimed { .. }
-            | Self::Barrier
-            | Self::HeaderStored { .. }
-            | Self::EntriesStored { .. }
-            | Self::Leave(_)
-            | Self::Gone(_)
-            | Self::WillOver(_)
-            | Self::WillPublished(_)
-            | Self::Passed(_)
-            | Self::Filled(_)
-            | Self::Gathered(_)
-            | Self::Replay(_)
-            | Self::MadeUp
-            | Self::Custody(_)
-            | Self::Restated { .. } => None,
-        }
-    }
-}
-
 /// A shard's turn.
 #[derive(Debug)]
 pub(in crate::shard) struct Turn {
@@ -243,15 +125,17 @@ pub(in crate::shard) struct Turn {
     pub(in crate::shard) marks: Marks,
     promise: Promise,
     effects: Vec<Effect>,
+    pub(in crate::shard) patience: Patience,
     /// Batches handed out and not yet committed, with their effects, oldest first.
     waiting: VecDeque<(Ticket, Vec<Effect>, Elsewhere)>,
     /// Promises of batches that are committed here and must be elsewhere too, oldest first.
     promised: VecDeque<(Ticket, Vec<Effect>)>,
     /// Effects, of this turn and of what waits, that later publications do not pass.
     pub(in crate::shard) order: Order,
+    pub(in crate::shard) replays: replay_order::ReplayOrder<Delivery>,
     next_ticket: u64,
     /// Deliveries of this turn for each shard, not yet mailed.
-    deliveries: Vec<Vec<Delivery>>,
+    deliveries: Vec<(Vec<Delivery>, Vec<Preview>)>,
     /// How many they are; one large message counts as several.
     mailed: usize,
     /// How many make the turn full.
@@ -297,11 +181,13 @@ impl Turn {
             marks: Marks::default(),
             promise: Promise::Memory,
             effects: Vec::new(),
+            patience: Patience::default(),
             waiting: VecDeque::new(),
             promised: VecDeque::new(),
             order: Order::default(),
+            replays: <_>::default(),
             next_ticket: 1,
-            deliveries: (0..config.count).map(|_| Vec::new()).collect(),
+            deliveries: (0..config.count).map(|_| <_>::default()).collect(),
             mailed: 0,
             settled: 0,
             credit: 0,
@@ -347,6 +233,9 @@ impl Turn {
         if let Some(behind) = effect.behind() {
             self.order.hold(behind);
         }
+        if let Effect::Replayed(delivery) = &effect {
+            self.replays.begin(delivery.session);
+        }
         self.effects.push(effect);
     }
 
@@ -376,7 +265,24 @@ impl Turn {
     pub(in crate::shard) fn mail(&mut self, shard: ShardIndex, delivery: Delivery) {
         let bytes = delivery.message.queue_bytes();
         self.mailed += self.places_of(bytes);
-        self.deliveries[usize::from(shard.0)].push(delivery);
+        self.deliveries[usize::from(shard.0)].0.push(delivery);
+    }
+
+    /// The same for a preview.
+    pub(in crate::shard) fn preview(&mut self, shard: ShardIndex, preview: Preview) {
+        self.mailed += self.places_of(preview.bytes());
+        self.deliveries[usize::from(shard.0)].1.push(preview);
+    }
+
+    /// How many rows and effects this turn has.
+    #[inline]
+    pub(in crate::shard) fn extent(&self) -> (usize, usize) {
+        (self.batch.len(), self.effects.len())
+    }
+
+    /// What was added since the turn had this extent may wait for a larger group.
+    pub(in crate::shard) fn let_wait(&mut self, (rows, effects): (usize, usize)) {
+        self.patience.vouch(&self.batch.ops()[rows..], self.effects.len() - effects);
     }
 
     /// Counts a debt that a client settled.
@@ -512,13 +418,30 @@ impl Turn {
         self.next.push(via);
     }
 
+    #[inline(never)]
+    fn close_mail(&mut self) {
+        for (index, (deliveries, previews)) in (0..).zip(&mut self.deliveries) {
+            if !deliveries.is_empty() {
+                let mail = Mail::Deliver(std::mem::take(deliveries));
+                self.outputs.push_back(Output::Mail { to: ShardIndex(index), mail });
+            }
+            if !previews.is_empty() {
+                let mail = Mail::Previews(std::mem::take(previews));
+                self.outputs.push_back(Output::Mail { to: ShardIndex(index), mail });
+            }
+        }
+    }
+
     /// Closes the batch, then the mail.
     pub(in crate::shard) fn close(&mut self, copies: &Copies) {
         self.end_cause();
-        if !self.batch.is_empty() || !self.effects.is_empty() {
+        if !self.batch.is_empty() || !self.effects.is_empty() || self.patience.is_urgent {
             let ticket = Ticket(self.next_ticket);
             self.next_ticket += 1;
             let mut batch = std::mem::take(&mut self.batch);
+            if std::mem::take(&mut self.patience).covers(batch.ops(), self.effects.len()) {
+                batch.let_wait();
+            }
             let elsewhere = match copies.is_strict() {
                 true => Elsewhere::of(&batch),
                 false => Elsewhere::default(),
@@ -530,17 +453,11 @@ impl Turn {
             self.outputs.push_back(Output::Commit { ticket, batch, promise });
             self.outputs.extend(self.storing.drain(..).map(Output::Storing));
         }
+        if self.mailed > 0 {
+            self.close_mail();
+        }
         (self.mailed, self.settled, self.searched, self.backlog) = (0, 0, 0, 0);
         self.unwanted = 0;
-        for (index, deliveries) in self.deliveries.iter_mut().enumerate() {
-            if !deliveries.is_empty() {
-                let index = u16::try_from(index).expect("shards are counted in 16 bits");
-                self.outputs.push_back(Output::Mail {
-                    to: ShardIndex(index),
-                    mail: Mail::Deliver(std::mem::take(deliveries)),
-                });
-            }
-        }
         let feed = |via: Via| match via {
             Via { conn, stream: StreamNo::CONTROL } => Output::Feed(conn),
             Via { conn, stream } => Output::FeedStream { conn, stream },

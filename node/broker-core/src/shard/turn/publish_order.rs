@@ -11,6 +11,7 @@ use std::collections::hash_map::Entry;
 use rustc_hash::FxHashMap;
 
 use crate::shard::api::ConnId;
+use crate::shard::publish::early::Previews;
 
 /// Who does not pass something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +35,9 @@ pub(in crate::shard) struct Order {
 struct Waiting {
     count: usize,
     has_ended: bool,
+    /// Whether a connected subscriber gets one of its messages only after the commit.
+    is_deferred: bool,
+    previews: Option<Previews>,
 }
 
 impl Order {
@@ -59,6 +63,21 @@ impl Order {
             }
             Behind::All => self.all -= 1,
         }
+    }
+
+    /// A delivery of this publisher waits, which its later ones must not pass.
+    pub(in crate::shard) fn defer(&mut self, conn: ConnId) {
+        self.publishers.entry(conn).and_modify(|it| it.is_deferred = true);
+    }
+
+    /// Whether this publisher's deliveries wait for their commits.
+    pub(in crate::shard) fn defers(&self, conn: ConnId) -> bool {
+        self.all > 0 || self.publishers.get(&conn).is_some_and(|it| it.is_deferred)
+    }
+
+    /// Those of a publisher for which something is about to wait.
+    pub(in crate::shard) fn previews(&mut self, conn: ConnId) -> Previews {
+        self.publishers.entry(conn).or_default().previews.get_or_insert_default().clone()
     }
 
     /// A connection has ended.

@@ -38,6 +38,9 @@ pub(in crate::shard) const PART_BESIDE_OTHERS: usize = 4;
 /// Most that is remembered of how the queues of those who are behind have grown.
 const GROWN_MAX: usize = 8 * MESSAGES_A_TURN;
 
+/// With so many pending deliveries a client is a consumer, and no vehicle with a command or two.
+const URGENT_BACKLOG: usize = 8;
+
 /// What may be done still.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::shard) struct Allowance {
@@ -142,6 +145,31 @@ impl Shard {
         session.is_none_or(|session| {
             session.outbound.has_to_catch_up() || self.replays.is_for(session.no)
         })
+    }
+
+    /// Whether a busy driver should read a client before others: it publishes warnings, or messages
+    /// wait for its acknowledgements.
+    #[must_use]
+    pub fn is_urgent(&self, id: ConnId) -> bool {
+        let Some(conn) = self.conns.get(&id) else { return false };
+        let session = conn.session().and_then(|no| self.sessions.get(&no));
+        self.publishers.warners.contains(&id)
+            || session.is_some_and(|it| it.outbound.len() >= URGENT_BACKLOG)
+    }
+
+    /// The driver has bytes of a client that it cannot read yet, so the client does not time out before `until`.
+    pub fn note_unread(&mut self, id: ConnId, until: Millis) {
+        if let Some(conn) = self.conns.get_mut(&id).filter(|it| it.session().is_some())
+            && conn.machine.poll_timeout().is_some_and(|due| due < until)
+        {
+            conn.machine.on_packet(until);
+        }
+    }
+
+    /// How many rows this turn has so far.
+    #[must_use]
+    pub fn turn_rows(&self) -> usize {
+        self.turn.batch.len()
     }
 
     /// Whether the packets that were left of a client are likely to be long work that nobody else waits for: since this

@@ -72,7 +72,7 @@ fn nothing_is_said_before_it_is_stored_and_what_was_planned_for_the_stream_follo
     bed.expect(car, &[]);
     bed.commits = true;
     bed.commit_all();
-    bed.expect(car, &["pubrel 16385", "publish spat q1 id=16386 \"green\""]);
+    bed.expect(car, &["pubrel 16385", "publish spat q1 id=16386 dup \"green\""]);
 }
 
 #[test]

@@ -180,10 +180,12 @@ fn only_its_own_publisher_waits_for_a_message_that_is_stored_mqtt_4_6_0_6() {
     bed.send(other, other.publish(post("t", "warning").q1(1)));
     bed.expect(other, &["puback 1"]);
     bed.expect(slow, &[]);
-    bed.expect(sub, &["publish t q1 id=16385 \"warning\""]);
+    let all =
+        ["kept q1 id=16385 \"first\"", "t q1 id=16386 \"second\"", "t q1 id=16387 \"warning\""];
+    assert_eq!(bed.got(sub), all.map(|it| format!("publish {it}")));
     bed.commit_all();
     bed.expect(slow, &["puback 1", "puback 2"]);
-    bed.expect(sub, &["publish kept q1 id=16386 \"first\"", "publish t q1 id=16387 \"second\""]);
+    bed.expect(sub, &[]);
     bed.send(slow, slow.publish(post("t", "third").q1(3)));
     bed.expect(slow, &["puback 3"]);
 }
@@ -193,9 +195,9 @@ fn a_publisher_does_not_pass_its_message_by_another_connection() {
     let (mut bed, [sub, ..]) = behind_the_disk();
     let again = bed.connect(&v5("slow"));
     bed.send(again, again.publish(post("t", "second").q1(1)));
-    bed.expect(sub, &[]);
+    bed.expect(sub, &["publish kept q1 id=16385 \"first\""]);
     bed.commit_all();
-    bed.expect(sub, &["publish kept q1 id=16385 \"first\"", "publish t q1 id=16386 \"second\""]);
+    bed.expect(sub, &["publish t q1 id=16386 \"second\""]);
 }
 
 #[test]

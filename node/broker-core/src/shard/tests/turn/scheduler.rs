@@ -154,14 +154,13 @@ fn what_is_not_stored_does_not_wait_for_rows_of_those_who_drain() {
     bed.send(publisher, publisher.publish(post("live", "now").q1(2)));
     bed.expect(publisher, &["puback 2"]);
     bed.expect(live, &["publish live q1 id=16385 \"now\""]);
-    // What is stored waits, and holds what comes after it. [MQTT-4.6.0-6]
+    // The acknowledgement of what is stored waits, and holds those after it. [MQTT-4.6.0-2]
     bed.send(publisher, publisher.publish(post("t", "stored").q1(3)));
     bed.send(publisher, publisher.publish(post("live", "after").q1(4)));
     bed.expect(publisher, &[]);
-    bed.expect(live, &[]);
+    bed.expect(live, &["publish live q1 id=16386 \"after\""]);
     bed.commit_all();
     bed.expect(publisher, &["puback 3", "puback 4"]);
-    bed.expect(live, &["publish live q1 id=16386 \"after\""]);
 }
 
 #[test]
