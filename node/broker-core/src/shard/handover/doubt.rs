@@ -77,6 +77,15 @@ pub(super) enum Origin {
     Recent,
 }
 
+impl Origin {
+    /// A recent message stays so: only that frees it from the rivals of a restored session.
+    fn note_direct(&mut self) {
+        if matches!(self, Self::Segment { .. }) {
+            *self = Self::Direct;
+        }
+    }
+}
+
 impl Doubt {
     pub(super) const fn none() -> Self {
         Self {
@@ -183,7 +192,7 @@ impl Moves {
     /// Notes that a QoS 2 message which was pulled has come directly as well.
     pub(in crate::shard) fn note_direct(&mut self, name: MessageId) {
         if self.unheard().next().is_some() {
-            self.doubt.origins.insert(name, Origin::Direct);
+            self.doubt.origins.entry(name).or_insert(Origin::Direct).note_direct();
         }
     }
 }
@@ -191,6 +200,14 @@ impl Moves {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_recent_message_stays_recent_when_it_comes_both_ways() {
+        let log = Claim { epoch: 2, node: NodeKey(1) };
+        let mut origins = [Origin::Segment { log, from_epoch: 2 }, Origin::Recent];
+        origins.iter_mut().for_each(Origin::note_direct);
+        assert!(matches!(origins, [Origin::Direct, Origin::Recent]));
+    }
 
     #[test]
     fn no_awaited_list_of_packet_ids_is_forgotten_for_another() {
