@@ -83,6 +83,7 @@ pub struct NodeShared {
     /// How long QoS 2 messages wait for a silent node.
     pub doubt: DoubtLimit,
     pub(crate) peer_clocks: PeerClocks,
+    pub(crate) previews: crate::shard::MailedPreviews,
     pub(crate) own_clock: Arc<OwnClock>,
     /// Class, scope, promise and uplink by topic.
     pub rules: TopicRules,
@@ -155,6 +156,7 @@ impl NodeShared {
             silences: Silences::default(),
             doubt: DoubtLimit::new(DoubtLimit::DEFAULT),
             peer_clocks: PeerClocks::default(),
+            previews: <_>::default(),
             rules,
             sql: Engine::default(),
             spans: Arc::default(),

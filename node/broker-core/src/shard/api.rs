@@ -32,7 +32,6 @@ pub use crate::shard::connection::vectored_output::{Pieces, Unwritten};
 pub use crate::shard::handover::drain::{DrainPlan, DrainView};
 pub use crate::shard::handover::history::{HandoverView, Side};
 pub use crate::shard::handover::steer::{STEERED, SteeringTerms};
-pub use crate::shard::publish::early::Preview;
 pub use crate::shard::queue::prefetch::{QUEUE_READS_MAX, QueuePage, QueueRead};
 pub use crate::shard::registry::unreachable::{Unreachable, WITHOUT_OWNER};
 pub use crate::shard::replication::sender::{CopyMail, CopySaid};
@@ -145,8 +144,6 @@ pub enum Answered {
 pub enum Mail {
     /// Messages for sessions of this shard.
     Deliver(Vec<Delivery>),
-    /// Deliveries that may be sent before their batch is committed.
-    Previews(Vec<Preview>),
     /// A handover frame ([`verge_mesh_proto::handover::HandoverFrame`]) from another node.
     Handover {
         /// The node it came from.
@@ -271,8 +268,6 @@ impl Mail {
         if let Self::Deliver(deliveries) = self {
             let bytes = |delivery: &Delivery| delivery.message.queue_bytes();
             deliveries.iter().map(|delivery| 1 + bytes(delivery) / MESSAGE_BYTES).sum()
-        } else if let Self::Previews(previews) = self {
-            previews.iter().map(|it| 1 + it.bytes() / MESSAGE_BYTES).sum()
         } else {
             1
         }
@@ -305,7 +300,6 @@ impl std::fmt::Debug for Mail {
             Self::Publish(_) => "Publish",
             Self::Ingress(_) => "Ingress",
             Self::Outputs(_) => "Outputs",
-            Self::Previews(_) => "Previews",
             Self::CloseWindows => "CloseWindows",
             Self::Event(..) => "Event",
             Self::Query(..) => "Query",

@@ -83,11 +83,10 @@ impl Shard {
         match mail {
             Mail::Deliver(deliveries) => {
                 self.shared.liveness.note(now.mono);
-                self.take_mailed(deliveries, now);
-            }
-            Mail::Previews(previews) => {
-                self.shared.liveness.note(now.mono);
-                early::take_previews(self, previews, now);
+                match self.shared.previews.take(&deliveries) {
+                    Some(of) => early::take_previews(self, deliveries, of, now),
+                    None => self.take_mailed(deliveries, now),
+                }
             }
             Mail::Handover { from, frame } => self.handle_handover(from, &frame, now),
             Mail::LookupHint { ticket, entry } => {

@@ -107,6 +107,7 @@ use self::offline::scan::Scan;
 pub use self::offline::startup as restore;
 use self::offline::wall_clock::WallClock;
 use self::publish::delayed::Delayed;
+pub(crate) use self::publish::early::MailedPreviews;
 use self::publish::fanout::Fanout;
 use self::publish::fast_qos0::Frames;
 use self::publish::late_routes::Backfill;
@@ -419,7 +420,7 @@ impl Shard {
         if !self.tally.events.0.is_empty() {
             self.run_event_rules(now);
         }
-        self.turn.close(&self.shared.copies);
+        self.turn.close(&self.shared.copies, &self.shared.previews);
         self.tally.flush(&self.shared);
     }
 

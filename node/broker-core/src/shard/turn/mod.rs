@@ -41,11 +41,12 @@ use self::patience::Patience;
 use crate::copies::{Copies, Elsewhere};
 use crate::router::Matches;
 use crate::shard::api::{
-    ConnId, Delivery, Mail, Output, Preview, ShardConfig, ShardIndex, SoFar, StreamNo, Ticket,
+    ConnId, Delivery, Mail, Output, ShardConfig, ShardIndex, SoFar, StreamNo, Ticket,
 };
 use crate::shard::connection::Conn;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::persist_ids::Marks;
+use crate::shard::publish::early::{MailedPreviews, Preview};
 use crate::shard::session::Session;
 use crate::shard::session::records::Life;
 use crate::shard::turn::dirty_outputs::Dirty;
@@ -419,21 +420,21 @@ impl Turn {
     }
 
     #[inline(never)]
-    fn close_mail(&mut self) {
+    fn close_mail(&mut self, mailed: &MailedPreviews) {
         for (index, (deliveries, previews)) in (0..).zip(&mut self.deliveries) {
             if !deliveries.is_empty() {
                 let mail = Mail::Deliver(std::mem::take(deliveries));
                 self.outputs.push_back(Output::Mail { to: ShardIndex(index), mail });
             }
             if !previews.is_empty() {
-                let mail = Mail::Previews(std::mem::take(previews));
+                let mail = Mail::Deliver(mailed.mark(std::mem::take(previews)));
                 self.outputs.push_back(Output::Mail { to: ShardIndex(index), mail });
             }
         }
     }
 
     /// Closes the batch, then the mail.
-    pub(in crate::shard) fn close(&mut self, copies: &Copies) {
+    pub(in crate::shard) fn close(&mut self, copies: &Copies, mailed: &MailedPreviews) {
         self.end_cause();
         if !self.batch.is_empty() || !self.effects.is_empty() || self.patience.is_urgent {
             let ticket = Ticket(self.next_ticket);
@@ -454,7 +455,7 @@ impl Turn {
             self.outputs.extend(self.storing.drain(..).map(Output::Storing));
         }
         if self.mailed > 0 {
-            self.close_mail();
+            self.close_mail(mailed);
         }
         (self.mailed, self.settled, self.searched, self.backlog) = (0, 0, 0, 0);
         self.unwanted = 0;
