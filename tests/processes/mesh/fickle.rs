@@ -3,6 +3,7 @@
 //!
 //! Messages are published where the session is, so that nothing depends on how fast routes spread. The only pause is
 //! after a clean start and after the end of a session, which wait for no other node, until the registry replicas know.
+//! A new session repeats a subscription of the old one only when nothing is being forwarded, since it may get that.
 
 use std::collections::BTreeSet;
 
@@ -66,6 +67,15 @@ fn drive(nodes: &[&Node]) {
     nodes.iter().for_each(|node| node.balances());
 }
 
+/// Waits until the forward logs are empty, once for each hop of the longest way.
+fn forwarded(nodes: &[&Node]) {
+    for node in nodes.repeat(3) {
+        until("it has forwarded all", || {
+            node.get("/api/v1/ledger")["waiting"]["forward_messages"] == 0
+        });
+    }
+}
+
 /// A client, and what one broker would have of it.
 struct Vehicle {
     rng: StdRng,
@@ -73,6 +83,8 @@ struct Vehicle {
     /// Its subscriptions, if it has a session.
     session: Option<BTreeSet<&'static str>>,
     given_up: BTreeSet<&'static str>,
+    /// Subscriptions of sessions that have ended.
+    ended: BTreeSet<&'static str>,
     owed: Vec<String>,
     history: Vec<String>,
 }
@@ -86,6 +98,7 @@ impl Vehicle {
             client,
             session: None,
             given_up: BTreeSet::new(),
+            ended: BTreeSet::new(),
             owed: Vec::new(),
             history: Vec::new(),
         }
@@ -95,14 +108,14 @@ impl Vehicle {
         for _ in 0..4 {
             let at = self.rng.random_range(0..nodes.len());
             self.connect(nodes[at]);
-            (0..self.rng.random_range(0..3)).for_each(|_| self.change_a_subscription());
+            (0..self.rng.random_range(0..3)).for_each(|_| self.change_a_subscription(nodes));
             if self.rng.random() {
                 self.be_sent_to(&mut offices[at]);
             }
             self.take_all();
             self.client.disconnect();
             if self.client.session_expiry_secs == 0 {
-                self.session = None;
+                self.ended.extend(self.session.take().unwrap_or_default());
             } else if self.rng.random() {
                 self.be_sent_to(&mut offices[at]);
             }
@@ -118,7 +131,8 @@ impl Vehicle {
             (is_clean, u32::from(is_kept) * 600);
         self.history.push(format!("at {}, clean: {is_clean}, kept: {is_kept}", node.name));
         if is_clean {
-            (self.session, self.owed) = (None, Vec::new());
+            self.ended.extend(self.session.take().unwrap_or_default());
+            self.owed.clear();
         }
         // It came too late to be looked at.
         while self.client.take().is_some() {}
@@ -140,7 +154,7 @@ impl Vehicle {
         });
     }
 
-    fn change_a_subscription(&mut self) {
+    fn change_a_subscription(&mut self, nodes: &[&Node]) {
         let topic = TOPICS[self.rng.random_range(0..TOPICS.len())];
         let filter = format!("{}/{topic}", self.client.id());
         let session = self.session.get_or_insert_default();
@@ -153,6 +167,9 @@ impl Vehicle {
         } else {
             session.insert(topic);
             self.history.push(format!("+{topic}"));
+            if self.ended.remove(topic) {
+                forwarded(nodes);
+            }
             self.client.subscribe(&filter, QoS::ExactlyOnce);
         }
     }
