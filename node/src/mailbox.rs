@@ -58,6 +58,7 @@ impl<M: Weigh, C> Mailbox<M, C> {
 
     /// Moves mail from the front of `mail` into the box while there is room. What remains in `mail`
     /// found none.
+    #[inline]
     pub fn put_all(&self, mail: &mut VecDeque<M>) {
         if mail.is_empty() {
             return;

@@ -220,14 +220,14 @@ impl Connections {
         self.wake_as(id, || false);
     }
 
-    /// The same, [ahead of a crowd](super::read_priority) if it is urgent.
+    /// The same, [ahead of a long queue](super::read_priority) if it is urgent.
     pub(super) fn wake_as(&mut self, id: ConnId, is_urgent: impl FnOnce() -> bool) {
         let Some(connection) = self.slots.get_mut(slot(id)).filter(|c| c.id == id) else { return };
         match &connection.transport {
             Transport::Quic(transport) => transport.wake(),
             Transport::Tcp(_) | Transport::Tls(_) | Transport::Ws(_) | Transport::Wss(_) => {
                 if !std::mem::replace(&mut connection.queued, true) {
-                    match self.queue.is_crowded() && is_urgent() {
+                    match self.queue.is_long() && is_urgent() {
                         true => self.queue.push_urgent(id),
                         false => self.queue.push(id, connection.credit),
                     }

@@ -35,7 +35,7 @@ const BULK_BYTES_EACH: usize = 2 * 1024;
 const DUE_MAX: usize = 128;
 
 /// From so many waiting connections on, urgent ones pass them.
-const CROWD_MIN: usize = 32;
+const LONG_MIN: usize = 32;
 
 /// Most urgent connections in a row. One read of a publisher can fill several windows.
 const URGENT_RUN_MAX: usize = 8;
@@ -106,8 +106,8 @@ impl Queue {
         if passes { &mut self.sparse } else { &mut self.others }.push_back(id);
     }
 
-    pub(super) fn is_crowded(&self) -> bool {
-        self.len() >= CROWD_MIN
+    pub(super) fn is_long(&self) -> bool {
+        self.len() >= LONG_MIN
     }
 
     pub(super) fn push_urgent(&mut self, id: ConnId) {

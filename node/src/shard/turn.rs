@@ -357,7 +357,7 @@ impl Driver {
     }
 
     fn take_mail(&mut self, cx: &mut Context<'_>, now: Now) {
-        let mailbox = self.mailboxes.shards[usize::from(self.index.0)].clone();
+        let mailbox = &self.mailboxes.shards[usize::from(self.index.0)];
         mailbox.take(cx, &mut self.mail, &mut self.completions);
         for mail in self.own_mail.drain(..) {
             self.core.handle_mail(mail, now);

@@ -9,6 +9,7 @@ mod failing;
 pub(crate) mod full;
 mod grouping;
 mod mesh_clocks;
+mod overload;
 mod power;
 pub(crate) mod shim;
 

@@ -305,6 +305,9 @@ impl Shard {
                 }
             }
         }
+        if self.turn.uncommitted.end(ticket) {
+            self.relieved(super::queue::backpressure::WRITER);
+        }
     }
 
     /// Does what waited for a batch that is now durable.

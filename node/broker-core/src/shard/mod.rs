@@ -373,6 +373,7 @@ impl Shard {
 
     /// Whether bytes of this connection would be consumed now. If not, leave them in the socket.
     #[must_use]
+    #[inline]
     pub fn wants_bytes(&self, conn: ConnId) -> bool {
         self.conns.get(&conn).is_some_and(|conn| conn.wants_bytes())
     }
@@ -426,22 +427,26 @@ impl Shard {
 
     /// Whether no more should be read in this turn.
     #[must_use]
+    #[inline]
     pub fn is_turn_full(&self) -> bool {
         self.turn.is_full()
     }
 
     /// What this turn has caused so far; `None` if there are rows or mail, which are cheaper many at a time.
     #[must_use]
+    #[inline]
     pub fn turn_so_far(&self) -> Option<api::SoFar> {
         self.turn.so_far()
     }
 
     /// The next thing for the driver to do, in order.
+    #[inline]
     pub fn poll_output(&mut self) -> Option<Output> {
         self.turn.outputs.pop_front()
     }
 
     /// The next question for an authorisation back end. There is none without such a source.
+    #[inline]
     pub fn poll_inquiry(&mut self) -> Option<api::Inquiry> {
         self.authz.poll_inquiry()
     }

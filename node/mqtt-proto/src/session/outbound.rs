@@ -443,7 +443,7 @@ impl Outbound {
         if inflight.entry.qos != QoS::ExactlyOnce || !inflight.sent {
             return Received::Unknown;
         }
-        self.window.heard(id, self.outstanding);
+        self.window.heard(id, self.outstanding, self.queued);
         match (inflight.state, success) {
             (InflightState::Released, _) => Received::Release,
             (InflightState::Published, true) => {
@@ -556,7 +556,7 @@ impl Outbound {
 
     #[inline]
     fn settled(&mut self, id: PacketId, inflight: Inflight) -> Entry {
-        self.window.heard(id, self.outstanding);
+        self.window.heard(id, self.outstanding, self.queued);
         if inflight.sent {
             self.outstanding = self.outstanding.saturating_sub(1);
         }

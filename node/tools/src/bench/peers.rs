@@ -195,6 +195,8 @@ pub(super) struct Manner {
     pub(super) modest: bool,
     /// As many bytes under way to a client as an exchange has.
     pub(super) roomy: bool,
+    /// Verge keeps its default queue limits.
+    pub(super) default_queues: bool,
     /// What it writes is to spare a roadside unit's disk.
     pub(super) flash: bool,
     /// It speaks to another one.
@@ -253,7 +255,7 @@ impl Broker {
         let addr = ports.take().map_err(failed)?;
         let secure = ports.take().map_err(failed)?;
         let tls = files.filter(|_| peer != Peer::Null);
-        let Manner { promise, modest, roomy, flash, link, scheme, uplink } = manner;
+        let Manner { promise, modest, roomy, default_queues, flash, link, scheme, uplink } = manner;
         let held = scheme.filter(|it| peer.speaks(*it)).map(|scheme| Ok((scheme, ports.take()?)));
         let held = held.transpose().map_err(failed)?;
         let wanted = Wanted {
@@ -265,6 +267,7 @@ impl Broker {
             promise,
             modest,
             roomy,
+            default_queues,
             flash,
             link,
         };

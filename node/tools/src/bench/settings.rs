@@ -30,6 +30,8 @@ pub(super) struct Wanted<'a> {
     pub(super) modest: bool,
     /// As many bytes under way to a client as an exchange has.
     pub(super) roomy: bool,
+    /// Verge keeps its default queue limits.
+    pub(super) default_queues: bool,
     /// What it writes is to spare a roadside unit's disk.
     pub(super) flash: bool,
     /// It speaks to another one.
@@ -38,7 +40,19 @@ pub(super) struct Wanted<'a> {
 
 /// The command line of a broker, whose configuration file is written.
 pub(super) fn arguments(peer: Peer, wanted: &Wanted<'_>) -> io::Result<Vec<String>> {
-    let Wanted { dir, addr, secure, tls, held, promise, modest, roomy, flash, link } = *wanted;
+    let Wanted {
+        dir,
+        addr,
+        secure,
+        tls,
+        held,
+        promise,
+        modest,
+        roomy,
+        default_queues,
+        flash,
+        link,
+    } = *wanted;
     // What is not Verge keeps what it has in memory, or on disk in the one way that it knows.
     let kept = promise.is_some_and(|promise| promise > Promise::Memory);
     let file = dir.join("config.toml");
@@ -73,7 +87,8 @@ pub(super) fn arguments(peer: Peer, wanted: &Wanted<'_>) -> io::Result<Vec<Strin
             }
             let windows = VERGE_WINDOWS.into_iter().filter(|_| !modest);
             let room = VERGE_ROOM.into_iter().filter(|_| roomy);
-            for setting in VERGE_SETTINGS.into_iter().chain(windows).chain(room) {
+            let queues = VERGE_QUEUES.into_iter().filter(|_| !default_queues);
+            for setting in VERGE_SETTINGS.into_iter().chain(queues).chain(windows).chain(room) {
                 args.extend(owned(&["--set", setting]));
             }
             // The disk of the machine that measures is no eMMC.
@@ -162,12 +177,12 @@ fn verge_url(scheme: Scheme, addr: SocketAddr) -> String {
 }
 
 /// What the work needs, beyond Verge's defaults.
-const VERGE_SETTINGS: [&str; 4] = [
+const VERGE_SETTINGS: [&str; 2] = [
     "topics=[{filter='fleet/warning', class='safety'}, {filter='fleet/command/#', class='control'}]",
-    "queue.messages_max=1000000",
-    "queue.bytes_max=1073741824",
     "session.subscriptions_max=1000000",
 ];
+
+const VERGE_QUEUES: [&str; 2] = ["queue.messages_max=1000000", "queue.bytes_max=1073741824"];
 
 /// Twice what an exchange has under way: other brokers keep it at QoS 0 too.
 const VERGE_ROOM: [&str; 1] = ["queue.output_bytes_high=16777216"];

@@ -83,8 +83,9 @@ impl Kind {
         // Windows decide how much a drain may put before what is live.
         let modest = matches!(self, Self::Durable { live: true, .. });
         let flash = matches!(self, Self::Trickle { .. });
+        let default_queues = matches!(self, Self::Overload { .. });
         let roomy = matches!(self, Self::Exchange(..));
-        Manner { scheme, promise, modest, roomy, flash, link: None, uplink: false }
+        Manner { scheme, promise, modest, roomy, default_queues, flash, link: None, uplink: false }
     }
 }
 

@@ -395,6 +395,10 @@ impl Shard {
             return;
         }
         let Some(conn) = self.conns.get_mut(&id) else { return };
+        // The pings of a paused publisher are not read.
+        if conn.held {
+            conn.machine.on_packet(now.mono);
+        }
         match conn.machine.handle_timeout(now.mono).filter(|_| !waiting) {
             Some(reason) => self.close_for(id, &reason, now),
             None => self.arm_connection(id, now),

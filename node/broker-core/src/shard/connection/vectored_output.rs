@@ -80,6 +80,7 @@ impl Pieces {
 
 impl Shard {
     /// All of a connection's output; the driver says when it is written ([`Shard::output_written`]).
+    #[inline]
     pub fn unwritten(&mut self, conn: ConnId) -> Option<Unwritten<'_>> {
         self.conns.get_mut(&conn).map(Conn::unwritten)
     }

@@ -78,7 +78,7 @@ pub(super) enum Origin {
 }
 
 impl Origin {
-    /// A recent message stays so: only that frees it from the rivals of a restored session.
+    /// A recent message stays so: otherwise a restored session would treat it as a possible duplicate.
     fn note_direct(&mut self) {
         if matches!(self, Self::Segment { .. }) {
             *self = Self::Direct;

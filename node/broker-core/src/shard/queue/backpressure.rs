@@ -32,6 +32,12 @@ const GIVEN_UP: Duration = Duration::from_secs(60);
 /// was under way.
 const SPARE_SIXTEENTHS: u64 = 3;
 
+/// A queue that has shrunk by so many messages during a hold has made room, however long it may be.
+const ROOM: usize = 4_096;
+
+/// Stands for a session where publishers wait for commits (`turn/uncommitted.rs`).
+pub(in crate::shard) const WRITER: SessionNo = SessionNo(u64::MAX);
+
 /// Who does not keep up, and who waits, of this shard.
 #[derive(Debug)]
 pub(in crate::shard) struct Holds {
@@ -39,6 +45,8 @@ pub(in crate::shard) struct Holds {
     slow: BTreeMap<SessionNo, (Slow, Millis)>,
     /// What some of them were owed when memory was full, in bytes.
     owed: BTreeMap<SessionNo, usize>,
+    /// The length of their queues when they began to lag.
+    lengths: BTreeMap<SessionNo, usize>,
     /// Connections that wait, by the session they wait for. Each waits once.
     held: BTreeMap<SessionNo, Vec<ConnId>>,
     /// Sessions whose queue is full.
@@ -59,6 +67,7 @@ impl Holds {
         Self {
             slow: BTreeMap::new(),
             owed: BTreeMap::new(),
+            lengths: BTreeMap::new(),
             held: BTreeMap::new(),
             full: BTreeMap::new(),
             rejects: may_reject(shared),
@@ -88,10 +97,17 @@ impl Shard {
     ) -> Option<SessionNo> {
         let pressure = self.shared.router.pressure();
         let owed = publish.qos != QoS::AtMostOnce && topic.rules.class != Class::Safety;
-        if !owed || !pressure.is_any() {
+        if !owed || !(pressure.is_any() || self.turn.uncommitted.is_full()) {
             return None;
         }
         let owed = topic.matches.locals.iter().filter(|found| found.qos != QoS::AtMostOnce);
+        if self.turn.uncommitted.is_full()
+            && !self.config.terms.publisher_hold_max.is_zero()
+            && !self.is_slow(publisher)
+            && owed.clone().any(|found| found.durable)
+        {
+            return Some(WRITER);
+        }
         let awaited = pressure.awaited(publisher, owed.map(|found| found.session))?;
         let count = self.turn.places_of(publish.payload.len()) as u64;
         let goes_on = self.turn.intake.is_sparse()
@@ -125,6 +141,7 @@ impl Shard {
             false => (Slow::Awaited, now.mono + longest),
         };
         self.holds.slow.insert(no, (how, due));
+        self.holds.lengths.insert(no, session.outbound.len());
         self.timers.set(due, Timer::Slow(no));
         self.shared.router.pressure().set(no, how);
         self.free(conn);
@@ -150,13 +167,21 @@ impl Shard {
         let hoards = |session: &Session| self.hoards(session) && !session.is_durable();
         let is_slow = session.is_some_and(|session| match how {
             Slow::Awaited => {
-                session.conn.is_some() && !session.outbound.has_room() || hoards(session)
+                let has_shrunk = due <= now.mono
+                    && self
+                        .holds
+                        .lengths
+                        .get(&no)
+                        .is_some_and(|it| session.outbound.len() + ROOM <= *it);
+                session.conn.is_some() && !session.outbound.has_room() && !has_shrunk
+                    || hoards(session)
             }
             Slow::GivenUp => due > now.mono || !session.outbound.has_room(),
         });
         if !is_slow {
             self.holds.slow.remove(&no);
             self.holds.owed.remove(&no);
+            self.holds.lengths.remove(&no);
             self.timers.cancel(due, Timer::Slow(no));
             self.shared.router.pressure().clear(no);
             self.relieve(no);

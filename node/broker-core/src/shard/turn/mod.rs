@@ -17,6 +17,7 @@
 //! | `patience` | whether a batch may wait for others |
 //! | `timers` | the shard's timers, ordered by deadline |
 //! | `deadline` | an optional deadline in one word |
+//! | `uncommitted` | bounds the deliveries that wait for a commit |
 //! | `counters` | per-turn counts, added to the shared counters once |
 
 pub(super) mod counters;
@@ -29,6 +30,7 @@ pub(super) mod read_budget;
 mod replay_order;
 pub(super) mod scheduler;
 pub(super) mod timers;
+mod uncommitted;
 
 use std::collections::VecDeque;
 
@@ -38,6 +40,7 @@ use verge_storage::{Batch, Promise};
 
 pub(in crate::shard) use self::effect::Effect;
 use self::patience::Patience;
+use self::uncommitted::Uncommitted;
 use crate::copies::{Copies, Elsewhere};
 use crate::router::Matches;
 use crate::shard::api::{
@@ -127,6 +130,7 @@ pub(in crate::shard) struct Turn {
     promise: Promise,
     effects: Vec<Effect>,
     pub(in crate::shard) patience: Patience,
+    pub(in crate::shard) uncommitted: Uncommitted,
     /// Batches handed out and not yet committed, with their effects, oldest first.
     waiting: VecDeque<(Ticket, Vec<Effect>, Elsewhere)>,
     /// Promises of batches that are committed here and must be elsewhere too, oldest first.
@@ -183,6 +187,7 @@ impl Turn {
             promise: Promise::Memory,
             effects: Vec::new(),
             patience: Patience::default(),
+            uncommitted: Uncommitted::new(config.queue_messages_max, config.count.into()),
             waiting: VecDeque::new(),
             promised: VecDeque::new(),
             order: Order::default(),
@@ -275,6 +280,12 @@ impl Turn {
         self.deliveries[usize::from(shard.0)].1.push(preview);
     }
 
+    /// Counts a message of so many bytes that a connected subscriber may get only after this turn's commit.
+    pub(in crate::shard) fn count_uncommitted(&mut self, bytes: usize) {
+        self.uncommitted.add(Ticket(self.next_ticket), self.places_of(bytes));
+        self.patience.is_urgent |= self.uncommitted.is_full();
+    }
+
     /// How many rows and effects this turn has.
     #[inline]
     pub(in crate::shard) fn extent(&self) -> (usize, usize) {
@@ -283,7 +294,7 @@ impl Turn {
 
     /// What was added since the turn had this extent may wait for a larger group.
     pub(in crate::shard) fn let_wait(&mut self, (rows, effects): (usize, usize)) {
-        self.patience.vouch(&self.batch.ops()[rows..], self.effects.len() - effects);
+        self.patience.allow(&self.batch.ops()[rows..], self.effects.len() - effects);
     }
 
     /// Counts a debt that a client settled.

@@ -1,12 +1,12 @@
 //! Decides whether a turn's batch may wait for others.
 //!
-//! Publications that may wait vouch for their own rows and effects. Anything else in the turn, except
+//! It counts the rows and effects of publications that may wait. Anything else in the turn, except
 //! the deletes of completed deliveries, makes the batch urgent.
 
 use verge_model::Class;
 use verge_storage::{Family, LogKey, Op};
 
-/// What is vouched for in this turn.
+/// The rows and effects of this turn that may wait.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Patience {
     rows: usize,
@@ -16,7 +16,7 @@ pub(in crate::shard) struct Patience {
 }
 
 impl Patience {
-    pub(super) fn vouch(&mut self, rows: &[Op], effects: usize) {
+    pub(super) fn allow(&mut self, rows: &[Op], effects: usize) {
         let may_wait = |op: &&Op| match op {
             Op::Put { family, .. } => matches!(family, Family::Queue | Family::Message),
             Op::Append { log: LogKey::Forward { class, .. }, .. } => Class::may_wait(*class),
@@ -45,14 +45,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_row_or_effect_that_is_not_vouched_for_makes_a_batch_urgent() {
+    fn one_row_or_effect_that_may_not_wait_makes_a_batch_urgent() {
         let (mut patience, mut batch) = (Patience::default(), Batch::new());
         batch.append_forward(NodeKey(1), Class::Bulk, "message".into());
         assert!(!patience.covers(batch.ops(), 0));
-        patience.vouch(batch.ops(), 1);
+        patience.allow(batch.ops(), 1);
         assert_eq!([1, 2].map(|effects| patience.covers(batch.ops(), effects)), [true, false]);
         batch.append_forward(NodeKey(1), Class::Safety, "from a rule".into());
-        patience.vouch(&batch.ops()[1..], 0);
+        patience.allow(&batch.ops()[1..], 0);
         assert!(!patience.covers(batch.ops(), 1));
     }
 }

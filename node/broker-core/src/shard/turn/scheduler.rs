@@ -117,12 +117,14 @@ impl Shard {
 
     /// Looks whether messages go through the node just now, and says so. Until it looks again, the shard then
     /// takes long work in small pieces.
+    #[inline]
     pub fn look_for_others(&mut self, now: Millis) -> bool {
         self.turn.is_live = self.shared.liveness.is_live(now);
         self.turn.is_live
     }
 
     /// Says whether others are served too while some are behind: then these have smaller parts of a turn.
+    #[inline]
     pub fn set_beside_others(&mut self, beside_others: bool) {
         let part = if beside_others { PART_BESIDE_OTHERS } else { 1 };
         self.reads.beside_others = beside_others;
@@ -132,6 +134,7 @@ impl Shard {
 
     /// Says whether [sparse](crate::shard::api::Flow::Sparse) messages go through the shard: then who publishes to many has
     /// shorter pieces.
+    #[inline]
     pub fn set_beside_sparse(&mut self, beside_sparse: bool) {
         self.turn.searched_max =
             if beside_sparse { SEARCHED_BESIDE_SPARSE_MAX } else { SEARCHED_MAX };
@@ -154,7 +157,10 @@ impl Shard {
         let Some(conn) = self.conns.get(&id) else { return false };
         let session = conn.session().and_then(|no| self.sessions.get(&no));
         self.publishers.warners.contains(&id)
-            || session.is_some_and(|it| it.outbound.len() >= URGENT_BACKLOG)
+            || session.is_some_and(|it| {
+                it.outbound.len() >= URGENT_BACKLOG
+                    && (it.is_durable() || !it.outbound.would_send())
+            })
     }
 
     /// The driver has bytes of a client that it cannot read yet, so the client does not time out before `until`.
@@ -168,6 +174,7 @@ impl Shard {
 
     /// How many rows this turn has so far.
     #[must_use]
+    #[inline]
     pub fn turn_rows(&self) -> usize {
         self.turn.batch.len()
     }
@@ -181,6 +188,7 @@ impl Shard {
     /// Clients for whom turns have become full with queued messages since this was asked last. The driver reads what
     /// they have acknowledged before more publications: else a hundred publishers have a hundred turns for each of
     /// theirs, and who fell behind once stays there.
+    #[inline]
     pub fn take_backlogged(&mut self) -> Vec<ConnId> {
         std::mem::take(&mut self.turn.backlogged)
     }

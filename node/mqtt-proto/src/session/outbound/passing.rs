@@ -135,7 +135,7 @@ impl Outbound {
             return false;
         };
         message.state = InflightState::Released;
-        self.window.heard(id, self.outstanding);
+        self.window.heard(id, self.outstanding, self.queued);
         true
     }
 
@@ -164,7 +164,7 @@ impl Outbound {
 
     #[inline]
     fn take_passing(&mut self, place: usize, id: PacketId) {
-        self.window.heard(id, self.outstanding);
+        self.window.heard(id, self.outstanding, self.queued);
         self.passing.ids.remove(place);
         let message = match place {
             0 => self.passing.messages.pop_front(),

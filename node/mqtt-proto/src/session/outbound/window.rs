@@ -6,8 +6,9 @@
 //! A client on a slow link needs a small window: urgent messages cannot overtake those in flight,
 //! and all of those are resent on the next connection. A fast client needs a large one, or it would
 //! wait for round trips while messages queue needlessly.
-
-use std::time::Duration;
+//!
+//! A distant or busy consumer is never prompt, and a narrow window would let its queue overflow.
+//! With a [backlog](BACKLOG), the window therefore grows until it has doubled the round trip.
 
 use verge_model::Millis;
 
@@ -18,11 +19,17 @@ use crate::session::packet_id::BAND_IDS;
 /// Most messages in flight to a client that was not seen to be quick.
 const NARROW: u16 = 64;
 
-/// How soon an acknowledgement is prompt. What is more urgent is held up about as long at most.
-const PROMPT: Duration = Duration::from_millis(20);
+/// Within how many milliseconds an acknowledgement is prompt. What is more urgent is held up about as long at most.
+const PROMPT: u64 = 20;
+
+/// From so many pending deliveries on, throughput matters more than that delay.
+const BACKLOG: usize = 1_024;
+
+/// The longest round trip that a window may cause then, in milliseconds.
+const ROUND_TRIP_MAX: u64 = 250;
 
 /// How much may be in flight now.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Window {
     /// What the client takes and the node allows; 0 without a connection.
     max: u16,
@@ -33,12 +40,14 @@ pub(super) struct Window {
     /// When it was sent.
     since: Millis,
     now: Millis,
+    /// The round trip at which the window stops growing, in milliseconds.
+    target: u64,
 }
 
 impl Window {
     /// Without a connection.
     pub(super) const fn new() -> Self {
-        Self { max: 0, limit: 0, timed: None, since: Millis(0), now: Millis(0) }
+        Self { max: 0, limit: 0, timed: None, since: Millis(0), now: Millis(0), target: PROMPT }
     }
 
     /// There is a new connection, which takes so many; 0: there is none.
@@ -46,6 +55,7 @@ impl Window {
         // More packet ids an owner has not.
         let max = max.min(BAND_IDS);
         (self.max, self.limit, self.timed) = (max, max.min(NARROW), None);
+        self.target = PROMPT;
     }
 
     /// Most messages in flight now; 0 without a connection.
@@ -58,7 +68,7 @@ impl Window {
     #[inline]
     pub(super) fn tell_time(&mut self, now: Millis) {
         self.now = now;
-        if self.timed.is_some() && self.limit > NARROW && !self.is_prompt() {
+        if self.timed.is_some() && self.limit > NARROW && self.waited() > self.target {
             self.limit = NARROW;
         }
     }
@@ -73,14 +83,32 @@ impl Window {
 
     /// The client has acknowledged this one, or it is owed no more; with it `outstanding` were in flight.
     #[inline]
-    pub(super) fn heard(&mut self, id: PacketId, outstanding: u16) {
+    pub(super) fn heard(&mut self, id: PacketId, outstanding: u16, queued: usize) {
         if let Some((timed, before)) = self.timed
             && timed == id
         {
             self.timed = None;
-            let taken = if self.is_prompt() { before.max(outstanding) } else { 0 };
-            self.limit = taken.saturating_mul(2).max(NARROW).min(self.max);
+            let taken = before.max(outstanding);
+            let limit = match self.waited() <= PROMPT && self.target == PROMPT {
+                true => taken.saturating_mul(2),
+                false => self.limit_if_late(taken, queued),
+            };
+            self.limit = limit.max(NARROW).min(self.max);
         }
+    }
+
+    #[cold]
+    fn limit_if_late(&mut self, taken: u16, queued: usize) -> u16 {
+        let least = if self.target > PROMPT { usize::from(NARROW) } else { BACKLOG };
+        if queued + usize::from(taken) < least {
+            self.target = PROMPT;
+            return NARROW;
+        }
+        let (waited, is_narrow, taken) = (self.waited().max(1), taken <= NARROW, u64::from(taken));
+        if is_narrow {
+            self.target = (2 * waited).clamp(PROMPT, ROUND_TRIP_MAX);
+        }
+        u16::try_from((taken * self.target / waited).min(2 * taken)).unwrap_or(u16::MAX)
     }
 
     /// What was in flight is not owed any more.
@@ -88,8 +116,8 @@ impl Window {
         self.timed = None;
     }
 
-    fn is_prompt(&self) -> bool {
-        self.now.since(self.since) <= PROMPT
+    fn waited(&self) -> u64 {
+        self.now.0.saturating_sub(self.since.0)
     }
 }
 
@@ -132,6 +160,25 @@ impl Outbound {
 mod tests {
     use super::*;
 
+    /// The window after many round trips, whose length depends on the messages in flight.
+    fn settled(queued: usize, round_trip: impl Fn(u64) -> u64) -> u16 {
+        let (mut window, id) = (Window::new(), PacketId::new(1).unwrap());
+        window.open(4_096);
+        for _ in 0..20 {
+            let full = window.limit();
+            window.sent(id, full);
+            window.tell_time(Millis(window.now.0 + round_trip(full.into())));
+            window.heard(id, full, queued);
+        }
+        window.limit()
+    }
+
+    #[test]
+    fn a_backlog_widens_the_window_of_a_long_path_but_hardly_that_of_a_slow_one() {
+        assert_eq!([100, BACKLOG].map(|queued| settled(queued, |_| 60)), [NARROW, 4_096]);
+        assert_eq!([1, 10].map(|each| settled(BACKLOG, |count| count * each)), [128, NARROW]);
+    }
+
     #[test]
     fn a_client_has_much_in_flight_while_it_is_quick() {
         let id = |number| PacketId::new(number).unwrap();
@@ -149,7 +196,7 @@ mod tests {
             time += wait;
             window.tell_time(Millis(time));
             let while_it_waited = window.limit();
-            (1..=full).for_each(|at| window.heard(id(at), full + 1 - at));
+            (1..=full).for_each(|at| window.heard(id(at), full + 1 - at, 0));
             (while_it_waited, window.limit())
         };
         assert_eq!(turn(&mut window, 1), (64, 128));
@@ -161,7 +208,7 @@ mod tests {
 
         // One message alone shows nothing about many.
         window.sent(id(1), 1);
-        window.heard(id(1), 1);
+        window.heard(id(1), 1, 0);
         assert_eq!(window.limit(), NARROW);
 
         window.open(10);

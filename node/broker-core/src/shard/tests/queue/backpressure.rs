@@ -52,13 +52,16 @@ fn drain(bed: &mut Bed, client: Client) -> usize {
             return count;
         }
         for line in got {
-            let id = line.split("id=").nth(1).and_then(|rest| rest.split(' ').next());
-            if let Some(id) = id.and_then(|id| id.parse().ok()) {
+            if let Some(id) = packet_id(&line) {
                 count += 1;
                 bed.send(client, client.ack(AckKind::Puback, id));
             }
         }
     }
+}
+
+fn packet_id(line: &str) -> Option<u16> {
+    line.split("id=").nth(1)?.split(' ').next()?.parse().ok()
 }
 
 fn counts(bed: &Bed) -> [u64; 3] {
@@ -106,6 +109,40 @@ fn a_subscriber_that_stops_reading_is_given_up_and_then_its_bound_holds() {
     bed.wait(Duration::from_secs(60));
     assert_eq!(publish(&mut bed, publisher, "t", 6), LIMIT / 2);
     assert_eq!(counts(&bed), [2, 2, 1]);
+}
+
+#[test]
+fn a_paused_publisher_does_not_time_out() {
+    let mut bed = Bed::with(Terms { publisher_hold_max: 10 * HOLD, ..Terms::default() });
+    subscriber(&mut bed, "stopped", "t");
+    let publisher = bed.connect(&v5("p").keep_alive(1));
+    assert_eq!(publish(&mut bed, publisher, "t", 12), LIMIT / 2);
+    bed.wait(9 * HOLD);
+    assert!(bed.is_open(publisher));
+    bed.wait(4 * HOLD);
+    assert!(!bed.is_open(publisher));
+}
+
+#[test]
+fn a_quick_subscriber_is_not_given_up_because_its_queue_is_long() {
+    let mut bed = bed(1);
+    let config = &mut bed.shards[0].config;
+    (config.queue_messages_max, config.queue_bytes_max) = (20_000, 1 << 30);
+    let quick = bed.connect(&v5("quick").receive_maximum(50));
+    bed.send(quick, quick.subscribe(1, want("t", 1)));
+    bed.got(quick);
+    let publisher = publisher(&mut bed, "p");
+    bed.send(
+        publisher,
+        (1..=10_010).flat_map(|id| publisher.publish(post("t", "m").q1(id))).collect(),
+    );
+    assert_eq!(acknowledged(&mut bed, publisher), 10_000);
+    for _ in 0..90 {
+        let ids = bed.got(quick).into_iter().filter_map(|line| packet_id(&line));
+        bed.send(quick, ids.flat_map(|id| quick.ack(AckKind::Puback, id)).collect());
+    }
+    bed.wait(HOLD);
+    assert_eq!((acknowledged(&mut bed, publisher), counts(&bed)), (10, [1, 1, 0]));
 }
 
 #[test]
