@@ -8,12 +8,14 @@ mod store;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Sleep;
 use verge_broker_core::hub::{Hub, HubOutput};
 use verge_broker_core::shard::api::Ticket;
 use verge_broker_core::shared::NodeShared;
@@ -181,9 +183,11 @@ impl Driver {
 
     /// Turns until told to stop, then leaves the mesh.
     pub(super) async fn run(mut self) {
+        // One timer for all waits, because the runtime wakes the thread once more for each new one.
+        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         while !self.stopping {
             self.turn();
-            let woken = self.wait().await;
+            let woken = self.wait(timer.as_mut()).await;
             let now = self.clock.now();
             self.take(woken, now);
         }
@@ -196,8 +200,11 @@ impl Driver {
     }
 
     /// Waits for anything to do. When the last mail is dealt with, it takes all that is there.
-    async fn wait(&mut self) -> Woken {
-        let due = self.clock.instant_of(self.next_due());
+    async fn wait(&mut self, mut timer: Pin<&mut Sleep>) -> Woken {
+        let due = self.clock.instant_of(self.next_due()).into();
+        if timer.deadline() != due {
+            timer.as_mut().reset(due);
+        }
         let (now, blocked) = (self.clock.now().mono, self.to_shards.is_full());
         let mut gives_way = self.mail_since.take_if(|since| now > *since + MAIL_RUN_MAX).is_some();
         if gives_way {
@@ -232,7 +239,7 @@ impl Driver {
             () = mail => Woken::Mail,
             event = event => Woken::Link(event),
             Some(rows) = self.rows.recv() => Woken::Rows(rows),
-            () = tokio::time::sleep_until(due.into()) => Woken::Time,
+            () = timer => Woken::Time,
         }
     }
 

@@ -26,6 +26,9 @@ const SPARSE_MAX: usize = 128;
 /// Writes of each line in a turn, some ten microseconds each. To begin a turn takes two.
 const WRITES: usize = 16;
 
+/// Bulk writes in a turn without sparse flows. With fewer, answers come back in smaller reads.
+const BULK_WRITES: usize = 64;
+
 /// As many beside sparse flows, of warnings, bulk and broadcasts. The sockets of a crowd are in no cache.
 const WRITES_BESIDE_SPARSE: [usize; 3] = [WRITES, 8, 4];
 
@@ -132,7 +135,7 @@ impl Lines {
         let least = match (sparingly, self.is_beside_sparse) {
             (true, _) => WRITES_SPARINGLY,
             (false, true) => WRITES_BESIDE_SPARSE,
-            (false, false) => [WRITES; 3],
+            (false, false) => [WRITES, BULK_WRITES, WRITES],
         };
         let earned = self.sparse + self.others / WRITE;
         for (number, (line, written)) in self.lines.iter_mut().enumerate() {
@@ -197,9 +200,9 @@ mod tests {
             lines.note_bulk(BULK_READ_BYTES_MAX);
             (lines.has_read_enough(), turn(&mut lines, false, now))
         };
-        assert_eq!(after(3, 0), (false, [0, 16, 16]), "they may be chance");
+        assert_eq!(after(3, 0), (false, [0, 64, 16]), "they may be chance");
         assert_eq!([after(1, 0), after(0, 1_000), after(0, 2_000)], [(true, [0, 8, 4]); 3]);
-        assert_eq!(after(0, 2_000), (false, [0, 16, 16]));
+        assert_eq!(after(0, 2_000), (false, [0, 64, 16]));
     }
 
     #[test]
@@ -207,7 +210,7 @@ mod tests {
         let mut lines = busy();
         assert_eq!(grow(&mut lines, WARNINGS, Flow::Broadcast, 40), 0);
         let turns = [false, true, false].map(|sparingly| turn(&mut lines, sparingly, 0));
-        assert_eq!(turns, [[16, 1, 1], [16, 1, 1], [8, 16, 16]]);
+        assert_eq!(turns, [[16, 1, 1], [16, 1, 1], [8, 64, 16]]);
         assert_eq!(grow(&mut lines, WARNINGS, Flow::Sparse, 130), SPARSE_MAX);
         assert_eq!(turn(&mut lines, false, 0)[WARNINGS], 2);
     }

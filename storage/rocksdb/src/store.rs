@@ -21,6 +21,9 @@ use crate::recover::Failed;
 use crate::room::Room;
 use crate::{damage, error, references};
 
+/// With fewer rows, an insert hint costs more to allocate than it saves.
+const HINTED_ROWS_MIN: usize = 16;
+
 /// Rows that a scan reads without a break.
 const ROWS_A_PIECE: usize = 16;
 
@@ -92,7 +95,7 @@ impl RocksStore {
             options.set_sync(sync);
             options.set_no_slowdown(declines);
             // Keys of one batch lie beside each other: messages by number, queues by position.
-            options.set_memtable_insert_hint_per_batch(true);
+            options.set_memtable_insert_hint_per_batch(group.batch.len() >= HINTED_ROWS_MIN);
             db.write_opt(group.batch, &options)
         } else if sync {
             db.flush_wal(true)
