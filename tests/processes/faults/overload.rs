@@ -1,10 +1,10 @@
 //! More stored messages than a disk or a subscriber takes at once.
 
-use verge_mqtt_proto::QoS::AtLeastOnce;
+use verge_mqtt_proto::QoS::{AtLeastOnce, ExactlyOnce};
 
 use super::shim::Faults;
 use crate::client::Client;
-use crate::node::Node;
+use crate::node::{Node, routed};
 use crate::site::Site;
 use crate::time::{millis, pause, until};
 
@@ -59,4 +59,42 @@ fn a_distant_subscriber_with_a_backlog_gets_a_wide_window() {
         application.step(millis(1));
         std::iter::from_fn(|| application.take()).count() > 128
     });
+}
+
+#[test]
+fn a_subscriber_is_not_given_up_while_its_qos_2_messages_wait_for_the_disk() {
+    let site = Site::new();
+    let (node, faults) = Faults::node(&site, "stalled");
+    let queue = ["queue.messages_max=200", "queue.publisher_hold_max=3s"];
+    let node = node.with(["storage.promise=synced"]).with(queue).started();
+    let (mut application, mut publishers) = clients(&node);
+    application.subscribe("t", ExactlyOnce);
+    publishers.iter_mut().for_each(|it| it.publish("t", "m", ExactlyOnce));
+    until("the queue is half full", || node.metric("verge_slow_subscribers_awaited_total", "") > 0);
+    faults.slow_syncs(u8::MAX);
+    application.work(millis(3_500));
+    faults.slow_syncs(0);
+    (0..PUBLISHERS).for_each(|_| assert_eq!(application.next().text(), "m"));
+    assert_eq!(node.metric("verge_slow_subscribers_given_up_total", ""), 0);
+}
+
+#[test]
+fn messages_for_a_lagging_subscriber_wait_at_the_node_that_took_them() {
+    let site = Site::new();
+    let queue = ["queue.messages_max=400", "queue.publisher_hold_max=10s"];
+    let region = site.mesh_node("region", "regional", &[]).with(queue).started();
+    let rsu = site.mesh_node("rsu", "rsu", &[&region]).started();
+    let (mut application, mut vehicle) = (Client::v5("application"), Client::v5("vehicle"));
+    application.connect(region.mqtt);
+    application.subscribe("t", AtLeastOnce);
+    routed(&rsu, "t", &region);
+    vehicle.connect(rsu.mqtt);
+    let texts = Vec::from_iter((0..2_000).map(|number| format!("{number:4000}")));
+    for chunk in texts.chunks(EACH) {
+        chunk.iter().for_each(|text| vehicle.publish("t", text, AtLeastOnce));
+        vehicle.settle();
+    }
+    pause(millis(300));
+    assert!(rsu.get("/api/v1/ledger")["waiting"]["forward_messages"].as_u64() > Some(500));
+    texts.iter().for_each(|text| assert_eq!(application.next().text(), text));
 }

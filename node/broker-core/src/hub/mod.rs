@@ -10,6 +10,7 @@
 
 mod afar;
 pub mod api;
+mod backpressure;
 mod copies;
 mod deferred;
 mod drain;
@@ -38,6 +39,7 @@ use verge_mqtt_proto::topic::share::SHARE_PREFIX;
 use verge_storage::{Batch, LogKey, Promise, StoreError};
 
 pub use self::api::HubOutput;
+use self::backpressure::PausedLogs;
 use self::copies::Buddy;
 pub use self::copies::BuddyView;
 use self::deferred::Deferred;
@@ -82,6 +84,7 @@ pub struct Hub {
     repair: Repair,
     warnings: crate::warnings::repair::Repair,
     deferred: Deferred,
+    paused: PausedLogs,
     overtaken: Overtaken,
     taken_back: TakenBack,
     buddy: Buddy,
@@ -152,6 +155,7 @@ impl Hub {
             repair: Repair::default(),
             warnings: <_>::default(),
             deferred: Deferred::default(),
+            paused: PausedLogs::default(),
             overtaken: Overtaken::default(),
             taken_back: TakenBack::default(),
             buddy: Buddy::default(),
@@ -471,6 +475,8 @@ impl Hub {
         self.repair_timeout(now);
         self.warnings_timeout(now);
         self.take_deferred(now);
+        let released = self.paused.release(self.shared.router.pressure(), now.mono);
+        self.acknowledge(released);
         self.take_back_timeout(now);
         self.watch_buddy(now);
         self.drain(now);
@@ -485,6 +491,7 @@ impl Hub {
             .places_due()
             .into_iter()
             .chain(self.deferred.poll_timeout())
+            .chain(self.paused.poll_timeout())
             .chain(self.shared.extensions.v2x.is_on().then_some(self.warnings.due))
             .fold(own, Millis::min);
         self.core.poll_timeout().min(own)

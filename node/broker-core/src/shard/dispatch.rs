@@ -291,7 +291,7 @@ impl Shard {
             self.forget_recent();
             self.shared.warnings().holders.lock().doubt();
         }
-        let (effects, elsewhere) = self.turn.committed(ticket);
+        let (effects, elsewhere) = self.turn.committed(ticket, now.mono);
         match &result {
             Ok(()) => {
                 for effect in self.keep_promises(ticket, effects, elsewhere) {
@@ -304,9 +304,6 @@ impl Shard {
                     self.effect_failed(effect, error, now);
                 }
             }
-        }
-        if self.turn.uncommitted.end(ticket) {
-            self.relieved(super::queue::backpressure::WRITER);
         }
     }
 

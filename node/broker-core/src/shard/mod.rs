@@ -421,7 +421,7 @@ impl Shard {
         if !self.tally.events.0.is_empty() {
             self.run_event_rules(now);
         }
-        self.turn.close(&self.shared.copies, &self.shared.previews);
+        self.turn.close(&self.shared.copies, &self.shared.previews, now.mono);
         self.tally.flush(&self.shared);
     }
 

@@ -135,9 +135,6 @@ pub(super) fn hand_out(shard: &mut Shard, publisher: ConnId, deliveries: Deliver
         }
     }
     let (turn, behind) = (&mut shard.turn, Behind::Publisher(publisher));
-    if let Some((_, it)) = previewed.first().or(later.first().filter(|_| is_awaited)) {
-        turn.count_uncommitted(it.message.payload.len());
-    }
     if !previewed.is_empty() {
         let of = turn.order.previews(publisher);
         for (to, delivery) in &previewed {

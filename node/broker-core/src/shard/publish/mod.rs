@@ -119,8 +119,7 @@ impl Shard {
             return is_read;
         }
         let mut known = None;
-        let pressed = publish.qos != QoS::AtMostOnce
-            && (self.shared.router.pressure().is_any() || self.turn.uncommitted.is_full());
+        let pressed = publish.qos != QoS::AtMostOnce && self.shared.router.pressure().is_any();
         if pressed {
             match self.room_for(via, no, publish, now) {
                 Ok(topic) => known = topic,

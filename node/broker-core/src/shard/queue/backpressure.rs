@@ -32,11 +32,8 @@ const GIVEN_UP: Duration = Duration::from_secs(60);
 /// was under way.
 const SPARE_SIXTEENTHS: u64 = 3;
 
-/// A queue that has shrunk by so many messages during a hold has made room, however long it may be.
-const ROOM: usize = 4_096;
-
-/// Stands for a session where publishers wait for commits (`turn/uncommitted.rs`).
-pub(in crate::shard) const WRITER: SessionNo = SessionNo(u64::MAX);
+/// A queue that shrinks by so many messages in one `publisher_hold_max` drains quickly, however long it is.
+const QUICK: usize = 4_096;
 
 /// Who does not keep up, and who waits, of this shard.
 #[derive(Debug)]
@@ -45,7 +42,7 @@ pub(in crate::shard) struct Holds {
     slow: BTreeMap<SessionNo, (Slow, Millis)>,
     /// What some of them were owed when memory was full, in bytes.
     owed: BTreeMap<SessionNo, usize>,
-    /// The length of their queues when they began to lag.
+    /// The lengths of their queues when their timers were set.
     lengths: BTreeMap<SessionNo, usize>,
     /// Connections that wait, by the session they wait for. Each waits once.
     held: BTreeMap<SessionNo, Vec<ConnId>>,
@@ -97,17 +94,10 @@ impl Shard {
     ) -> Option<SessionNo> {
         let pressure = self.shared.router.pressure();
         let owed = publish.qos != QoS::AtMostOnce && topic.rules.class != Class::Safety;
-        if !owed || !(pressure.is_any() || self.turn.uncommitted.is_full()) {
+        if !owed || !pressure.is_any() {
             return None;
         }
         let owed = topic.matches.locals.iter().filter(|found| found.qos != QoS::AtMostOnce);
-        if self.turn.uncommitted.is_full()
-            && !self.config.terms.publisher_hold_max.is_zero()
-            && !self.is_slow(publisher)
-            && owed.clone().any(|found| found.durable)
-        {
-            return Some(WRITER);
-        }
         let awaited = pressure.awaited(publisher, owed.map(|found| found.session))?;
         let count = self.turn.places_of(publish.payload.len()) as u64;
         let goes_on = self.turn.intake.is_sparse()
@@ -136,10 +126,11 @@ impl Shard {
         };
         // What is owed to a client that is away waits for it, up to the bound.
         let Some(conn) = session.conn else { return };
-        let (how, due) = match self.is_silent(session, longest, now) {
-            true => (Slow::GivenUp, now.mono + GIVEN_UP),
-            false => (Slow::Awaited, now.mono + longest),
-        };
+        let (how, due) =
+            match self.is_silent(session, longest, now) && !self.awaits_disk(session, now) {
+                true => (Slow::GivenUp, now.mono + GIVEN_UP),
+                false => (Slow::Awaited, now.mono + longest),
+            };
         self.holds.slow.insert(no, (how, due));
         self.holds.lengths.insert(no, session.outbound.len());
         self.timers.set(due, Timer::Slow(no));
@@ -152,6 +143,12 @@ impl Shard {
         let conn = session.conn.and_then(|conn| self.conns.get(&conn));
         session.outbound.unacknowledged_since().is_some_and(|since| since + long <= now.mono)
             && conn.is_some_and(|conn| !conn.held)
+    }
+
+    /// Whether this node's disk may be why a session lags: QoS 2 and long queues depend on it.
+    fn awaits_disk(&self, session: &Session, now: Now) -> bool {
+        session.is_durable()
+            && self.turn.has_stalled(self.config.terms.publisher_hold_max, now.mono)
     }
 
     /// If a session is awaited: the bytes that it was owed when this was first asked, which are `bytes` now.
@@ -167,36 +164,47 @@ impl Shard {
         let hoards = |session: &Session| self.hoards(session) && !session.is_durable();
         let is_slow = session.is_some_and(|session| match how {
             Slow::Awaited => {
-                let has_shrunk = due <= now.mono
-                    && self
-                        .holds
-                        .lengths
-                        .get(&no)
-                        .is_some_and(|it| session.outbound.len() + ROOM <= *it);
-                session.conn.is_some() && !session.outbound.has_room() && !has_shrunk
-                    || hoards(session)
+                session.conn.is_some() && !session.outbound.has_room() || hoards(session)
             }
             Slow::GivenUp => due > now.mono || !session.outbound.has_room(),
         });
         if !is_slow {
-            self.holds.slow.remove(&no);
-            self.holds.owed.remove(&no);
-            self.holds.lengths.remove(&no);
-            self.timers.cancel(due, Timer::Slow(no));
-            self.shared.router.pressure().clear(no);
-            self.relieve(no);
+            self.end_lag(no, due);
         }
+    }
+
+    fn end_lag(&mut self, no: SessionNo, due: Millis) {
+        self.holds.slow.remove(&no);
+        self.holds.owed.remove(&no);
+        self.holds.lengths.remove(&no);
+        self.timers.cancel(due, Timer::Slow(no));
+        self.shared.router.pressure().clear(no);
+        self.relieve(no);
     }
 
     /// A session was awaited, or given up, long enough.
     pub(in crate::shard) fn slow_timeout(&mut self, no: SessionNo, now: Now) {
         self.note_drained(no, now);
-        let Some(slow) = self.holds.slow.get_mut(&no) else { return };
-        let due = now.mono + GIVEN_UP;
-        let before = std::mem::replace(slow, (Slow::GivenUp, due));
+        let (Some(&(before, due)), Some(session)) =
+            (self.holds.slow.get(&no), self.sessions.get(&no))
+        else {
+            return;
+        };
+        let length = session.outbound.len();
+        let quick = QUICK.min(self.config.queue_messages_max.div_ceil(4));
+        let is_quick = self.holds.lengths.insert(no, length).is_some_and(|it| length + quick <= it);
+        let is_excused = before == Slow::Awaited
+            && !self.hoards(session)
+            && (is_quick || self.awaits_disk(session, now));
+        let (how, due) = match is_excused {
+            true if !session.outbound.is_filling() => return self.end_lag(no, due),
+            true => (Slow::Awaited, now.mono + self.config.terms.publisher_hold_max),
+            false => (Slow::GivenUp, now.mono + GIVEN_UP),
+        };
+        self.holds.slow.insert(no, (how, due));
         self.timers.set(due, Timer::Slow(no));
-        if before.0 == Slow::Awaited {
-            self.shared.router.pressure().set(no, Slow::GivenUp);
+        if how != before {
+            self.shared.router.pressure().set(no, how);
             self.relieve(no);
             self.note_hoard(no, now);
         }

@@ -82,11 +82,10 @@ pub(super) fn may_reject(shared: &NodeShared) -> bool {
     all.any(|policy| policy == QueuePolicy::Reject)
 }
 
-/// Whether backpressure would have held this message's publisher, had earlier commits been quicker.
+/// Whether backpressure would have held this message, had it not been in a commit or on a link.
 fn was_under_way(session: &Session, entry: &Entry, config: &ShardConfig) -> bool {
     let message = &entry.message;
-    entry.stored.is_stored()
-        && message.id.node == config.node
+    (entry.stored.is_stored() || message.id.node != config.node)
         && message.class != Class::Safety
         && message.publisher != session.client.author()
         && session.outbound.bytes() < config.queue_bytes_max.saturating_add(UNDER_WAY_BYTES)

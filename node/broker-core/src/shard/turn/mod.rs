@@ -17,7 +17,6 @@
 //! | `patience` | whether a batch may wait for others |
 //! | `timers` | the shard's timers, ordered by deadline |
 //! | `deadline` | an optional deadline in one word |
-//! | `uncommitted` | bounds the deliveries that wait for a commit |
 //! | `counters` | per-turn counts, added to the shared counters once |
 
 pub(super) mod counters;
@@ -30,17 +29,16 @@ pub(super) mod read_budget;
 mod replay_order;
 pub(super) mod scheduler;
 pub(super) mod timers;
-mod uncommitted;
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
-use verge_model::{Incarnation, Mutation};
+use verge_model::{Incarnation, Millis, Mutation};
 use verge_storage::{Batch, Promise};
 
 pub(in crate::shard) use self::effect::Effect;
 use self::patience::Patience;
-use self::uncommitted::Uncommitted;
 use crate::copies::{Copies, Elsewhere};
 use crate::router::Matches;
 use crate::shard::api::{
@@ -119,6 +117,9 @@ const OWED: usize = 4;
 /// One for a new topic takes ten or twenty microseconds, and half as long again to store.
 pub(in crate::shard) const UNWANTED_AT_ONCE: usize = 8;
 
+/// A commit that takes so long has stalled.
+const STALL: Duration = Duration::from_millis(400);
+
 /// A shard's turn.
 #[derive(Debug)]
 pub(in crate::shard) struct Turn {
@@ -130,9 +131,10 @@ pub(in crate::shard) struct Turn {
     promise: Promise,
     effects: Vec<Effect>,
     pub(in crate::shard) patience: Patience,
-    pub(in crate::shard) uncommitted: Uncommitted,
-    /// Batches handed out and not yet committed, with their effects, oldest first.
-    waiting: VecDeque<(Ticket, Vec<Effect>, Elsewhere)>,
+    /// Batches handed out and not yet committed, with their effects and times, oldest first.
+    waiting: VecDeque<(Ticket, Vec<Effect>, Elsewhere, Millis)>,
+    /// When a commit last ended that had [stalled](STALL).
+    stall_ended: Option<Millis>,
     /// Promises of batches that are committed here and must be elsewhere too, oldest first.
     promised: VecDeque<(Ticket, Vec<Effect>)>,
     /// Effects, of this turn and of what waits, that later publications do not pass.
@@ -187,8 +189,8 @@ impl Turn {
             promise: Promise::Memory,
             effects: Vec::new(),
             patience: Patience::default(),
-            uncommitted: Uncommitted::new(config.queue_messages_max, config.count.into()),
             waiting: VecDeque::new(),
+            stall_ended: None,
             promised: VecDeque::new(),
             order: Order::default(),
             replays: <_>::default(),
@@ -262,6 +264,12 @@ impl Turn {
         !self.waiting.is_empty() || !self.batch.is_empty() || !self.effects.is_empty()
     }
 
+    /// Whether a commit is stalled, or was within the last `period`.
+    pub(in crate::shard) fn has_stalled(&self, period: Duration, now: Millis) -> bool {
+        self.waiting.front().is_some_and(|(.., began)| *began + STALL <= now)
+            || self.stall_ended.is_some_and(|ended| now < ended + period)
+    }
+
     /// Whether nothing is under way.
     pub(in crate::shard) fn is_idle(&self) -> bool {
         !self.is_waiting() && self.outputs.is_empty()
@@ -278,12 +286,6 @@ impl Turn {
     pub(in crate::shard) fn preview(&mut self, shard: ShardIndex, preview: Preview) {
         self.mailed += self.places_of(preview.bytes());
         self.deliveries[usize::from(shard.0)].1.push(preview);
-    }
-
-    /// Counts a message of so many bytes that a connected subscriber may get only after this turn's commit.
-    pub(in crate::shard) fn count_uncommitted(&mut self, bytes: usize) {
-        self.uncommitted.add(Ticket(self.next_ticket), self.places_of(bytes));
-        self.patience.is_urgent |= self.uncommitted.is_full();
     }
 
     /// How many rows and effects this turn has.
@@ -445,7 +447,12 @@ impl Turn {
     }
 
     /// Closes the batch, then the mail.
-    pub(in crate::shard) fn close(&mut self, copies: &Copies, mailed: &MailedPreviews) {
+    pub(in crate::shard) fn close(
+        &mut self,
+        copies: &Copies,
+        mailed: &MailedPreviews,
+        now: Millis,
+    ) {
         self.end_cause();
         if !self.batch.is_empty() || !self.effects.is_empty() || self.patience.is_urgent {
             let ticket = Ticket(self.next_ticket);
@@ -458,7 +465,7 @@ impl Turn {
                 true => Elsewhere::of(&batch),
                 false => Elsewhere::default(),
             };
-            self.waiting.push_back((ticket, std::mem::take(&mut self.effects), elsewhere));
+            self.waiting.push_back((ticket, std::mem::take(&mut self.effects), elsewhere, now));
             copies.mirror(&mut batch);
             let promise = std::mem::replace(&mut self.promise, Promise::Memory);
             // Mail and frames of this turn stand behind the batch they came after.
@@ -480,9 +487,16 @@ impl Turn {
     }
 
     /// The effects of a batch that came back, and what must be elsewhere for its promises.
-    pub(in crate::shard) fn committed(&mut self, ticket: Ticket) -> (Vec<Effect>, Elsewhere) {
+    pub(in crate::shard) fn committed(
+        &mut self,
+        ticket: Ticket,
+        now: Millis,
+    ) -> (Vec<Effect>, Elsewhere) {
         let first = self.waiting.pop_front_if(|(first, ..)| *first <= ticket);
-        let Some((_, effects, elsewhere)) = first else { return Default::default() };
+        let Some((_, effects, elsewhere, began)) = first else { return Default::default() };
+        if began + STALL <= now {
+            self.stall_ended = Some(now);
+        }
         effects.iter().filter_map(Effect::behind).for_each(|behind| self.order.release(behind));
         (effects, elsewhere)
     }
