@@ -30,17 +30,21 @@ fn publish(publishers: &mut [Client]) {
 }
 
 #[test]
-fn the_end_of_a_disk_stall_overflows_no_queue() {
+fn a_disk_stall_pauses_only_the_publishers_of_a_flooded_session_and_drops_nothing() {
     let site = Site::new();
     let (node, faults) = Faults::node(&site, "stalled");
-    let queue = ["queue.messages_max=3000", "queue.publisher_hold_max=10s"];
+    let queue = ["node.shards=1", "queue.messages_max=1000", "queue.publisher_hold_max=10s"];
     let node = node.with(["storage.promise=synced"]).with(queue).started();
     let (mut application, mut publishers) = clients(&node);
+    let mut other = Client::v5("other");
+    other.connect(node.mqtt);
+    other.subscribe("other", AtLeastOnce);
     faults.slow_syncs(u8::MAX);
     publish(&mut publishers);
-    pause(millis(300));
+    until("publishers are paused", || node.metric("verge_publishers_held_total", "") > 0);
+    other.publish("other", "not paused", AtLeastOnce);
+    assert_eq!(other.next().text(), "not paused");
     faults.slow_syncs(0);
-    pause(millis(300));
     let mut counts = [0; PUBLISHERS];
     for _ in 0..PUBLISHERS * EACH {
         counts[application.next().text().parse::<usize>().unwrap()] += 1;

@@ -18,6 +18,7 @@ use verge_mqtt_proto::session::Stored;
 use verge_mqtt_proto::{AckKind, Event, ReasonCode};
 use verge_storage::StoreError;
 
+use crate::pressure::Slow;
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Mail, Output, SessionNo, Ticket};
 use crate::shard::connection::streams::api::Via;
@@ -303,6 +304,11 @@ impl Shard {
                 for effect in effects {
                     self.effect_failed(effect, error, now);
                 }
+            }
+        }
+        for no in self.turn.uncommitted.end(ticket) {
+            if self.shared.router.pressure().get(no) != Some(Slow::Awaited) {
+                self.relieved(no);
             }
         }
     }

@@ -143,6 +143,9 @@ pub(super) fn hand_out(shard: &mut Shard, publisher: ConnId, deliveries: Deliver
         }
         turn.when_durable(Effect::Previewed(publisher, of, previewed));
     }
+    if is_awaited {
+        turn.count_uncommitted(&later);
+    }
     if !later.is_empty() {
         turn.when_durable(Effect::Deliver(behind, later));
     }

@@ -42,7 +42,7 @@ pub(in crate::shard) struct Holds {
     slow: BTreeMap<SessionNo, (Slow, Millis)>,
     /// What some of them were owed when memory was full, in bytes.
     owed: BTreeMap<SessionNo, usize>,
-    /// The lengths of their queues when their timers were set.
+    /// The greatest lengths of their queues since their timers were set.
     lengths: BTreeMap<SessionNo, usize>,
     /// Connections that wait, by the session they wait for. Each waits once.
     held: BTreeMap<SessionNo, Vec<ConnId>>,
@@ -94,11 +94,16 @@ impl Shard {
     ) -> Option<SessionNo> {
         let pressure = self.shared.router.pressure();
         let owed = publish.qos != QoS::AtMostOnce && topic.rules.class != Class::Safety;
-        if !owed || !pressure.is_any() {
+        if !owed || !(pressure.is_any() || self.turn.uncommitted.is_any_full()) {
             return None;
         }
         let owed = topic.matches.locals.iter().filter(|found| found.qos != QoS::AtMostOnce);
-        let awaited = pressure.awaited(publisher, owed.map(|found| found.session))?;
+        let mut sessions = owed.map(|found| found.session);
+        let awaited = pressure.awaited(publisher, sessions.clone()).or_else(|| {
+            let may_hold =
+                !self.config.terms.publisher_hold_max.is_zero() && !self.is_slow(publisher);
+            sessions.find(|no| may_hold && self.turn.uncommitted.is_full(*no))
+        })?;
         let count = self.turn.places_of(publish.payload.len()) as u64;
         let goes_on = self.turn.intake.is_sparse()
             && !self.shared.memory.is_full()
@@ -118,12 +123,16 @@ impl Shard {
     /// Half of a session's queue is full.
     pub(in crate::shard) fn note_filling(&mut self, no: SessionNo, now: Now) {
         let longest = self.config.terms.publisher_hold_max;
-        if longest.is_zero() || self.holds.slow.contains_key(&no) {
+        if longest.is_zero() {
             return;
         }
         let Some(session) = self.sessions.get(&no).filter(|session| !session.is_sealed()) else {
             return;
         };
+        if let Some(peak) = self.holds.lengths.get_mut(&no) {
+            *peak = session.outbound.len().max(*peak);
+            return;
+        }
         // What is owed to a client that is away waits for it, up to the bound.
         let Some(conn) = session.conn else { return };
         let (how, due) =

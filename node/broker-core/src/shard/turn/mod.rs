@@ -17,6 +17,7 @@
 //! | `patience` | whether a batch may wait for others |
 //! | `timers` | the shard's timers, ordered by deadline |
 //! | `deadline` | an optional deadline in one word |
+//! | `uncommitted` | counts the deliveries that wait for a commit |
 //! | `counters` | per-turn counts, added to the shared counters once |
 
 pub(super) mod counters;
@@ -29,6 +30,7 @@ pub(super) mod read_budget;
 mod replay_order;
 pub(super) mod scheduler;
 pub(super) mod timers;
+mod uncommitted;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -39,6 +41,7 @@ use verge_storage::{Batch, Promise};
 
 pub(in crate::shard) use self::effect::Effect;
 use self::patience::Patience;
+use self::uncommitted::Uncommitted;
 use crate::copies::{Copies, Elsewhere};
 use crate::router::Matches;
 use crate::shard::api::{
@@ -131,6 +134,7 @@ pub(in crate::shard) struct Turn {
     promise: Promise,
     effects: Vec<Effect>,
     pub(in crate::shard) patience: Patience,
+    pub(in crate::shard) uncommitted: Uncommitted,
     /// Batches handed out and not yet committed, with their effects and times, oldest first.
     waiting: VecDeque<(Ticket, Vec<Effect>, Elsewhere, Millis)>,
     /// When a commit last ended that had [stalled](STALL).
@@ -189,6 +193,7 @@ impl Turn {
             promise: Promise::Memory,
             effects: Vec::new(),
             patience: Patience::default(),
+            uncommitted: Uncommitted::new(config.queue_messages_max, config.count.into()),
             waiting: VecDeque::new(),
             stall_ended: None,
             promised: VecDeque::new(),
@@ -286,6 +291,14 @@ impl Turn {
     pub(in crate::shard) fn preview(&mut self, shard: ShardIndex, preview: Preview) {
         self.mailed += self.places_of(preview.bytes());
         self.deliveries[usize::from(shard.0)].1.push(preview);
+    }
+
+    /// Counts the deliveries of a message that wait for this turn's commit.
+    pub(in crate::shard) fn count_uncommitted(&mut self, deliveries: &[(ShardIndex, Delivery)]) {
+        let places =
+            deliveries.first().map_or(0, |(_, it)| self.places_of(it.message.queue_bytes()));
+        let sessions = deliveries.iter().map(|(_, it)| it.session);
+        self.uncommitted.add(Ticket(self.next_ticket), places, sessions);
     }
 
     /// How many rows and effects this turn has.
