@@ -226,11 +226,12 @@ impl Connections {
         match &connection.transport {
             Transport::Quic(transport) => transport.wake(),
             Transport::Tcp(_) | Transport::Tls(_) | Transport::Ws(_) | Transport::Wss(_) => {
-                if !std::mem::replace(&mut connection.queued, true) {
-                    match self.queue.is_long() && is_urgent() {
-                        true => self.queue.push_urgent(id),
-                        false => self.queue.push(id, connection.credit),
-                    }
+                let was_queued = std::mem::replace(&mut connection.queued, true);
+                match (was_queued, self.queue.is_long() && is_urgent()) {
+                    (false, false) => self.queue.push(id, connection.credit),
+                    (false, true) => self.queue.push_urgent(id),
+                    (true, true) => self.queue.promote(id),
+                    (true, false) => {}
                 }
             }
         }

@@ -114,6 +114,13 @@ impl Queue {
         self.urgent.push_back(id);
     }
 
+    /// A connection has become urgent while it waited.
+    pub(super) fn promote(&mut self, id: ConnId) {
+        let remove =
+            |it: &mut VecDeque<ConnId>| it.remove(it.iter().rposition(|other| *other == id)?);
+        self.urgent.extend(remove(&mut self.others).or_else(|| remove(&mut self.sparse)));
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &ConnId> {
         self.urgent.iter().chain(&self.sparse).chain(&self.others)
     }
@@ -185,6 +192,14 @@ mod tests {
         (0..20).for_each(|id| queue.push_urgent(ConnId(id)));
         let order = Vec::from_iter(std::iter::from_fn(|| queue.pop()));
         assert_eq!((order.len(), order[URGENT_RUN_MAX]), (21, ConnId(99)));
+    }
+
+    #[test]
+    fn a_waiting_connection_is_promoted_once() {
+        let mut queue = Queue::default();
+        (0..3).for_each(|id| queue.push(ConnId(id), Credit(0)));
+        [2, 2, 7].into_iter().for_each(|id| queue.promote(ConnId(id)));
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| queue.pop())), [2, 0, 1].map(ConnId));
     }
 
     #[test]

@@ -50,6 +50,7 @@ use super::Outputs;
 use super::commit::{Gathering, UnderWay};
 use super::connection::Connections;
 use super::large_writes::Large;
+use super::read_priority::Queue;
 use super::reader::Reader;
 use super::ready::Sockets;
 use super::streams::Stalls;
@@ -140,7 +141,7 @@ pub(super) struct Driver {
     /// Those whose bytes would be taken.
     unfed: VecDeque<ConnId>,
     /// Those that have had their piece and have more, each once.
-    floods: VecDeque<ConnId>,
+    floods: Queue,
     /// Those of them that make rows, each once, and what the writer is to do before they go on; oldest first.
     storing: VecDeque<(Backlog, ConnId)>,
     /// When clients that wait to be read are next counted as heard.
@@ -218,7 +219,7 @@ impl Driver {
             lines: Lines::default(),
             large: Large::default(),
             unfed: VecDeque::new(),
-            floods: VecDeque::new(),
+            floods: Queue::default(),
             storing: VecDeque::new(),
             is_overdue: false,
             excuse_due: Millis(0),

@@ -13,9 +13,10 @@ use verge_mqtt_proto::PacketType;
 use verge_runtime::clock::instant;
 
 use super::Driver;
-use super::queue::LONG_TURN;
+use super::queue::{LONG_TURN, ROWS_MAX};
 use crate::shard::connection::CLOSE_LINGER;
 use crate::shard::once_more::OnceMore;
+use crate::shard::read_priority::Credit;
 
 /// While so many connections wait with what was read of them, reads are [short](SHORT_READ_BYTES).
 const FLOODS_READ_WHOLE: usize = 64;
@@ -63,7 +64,8 @@ impl Driver {
     /// A client whose bytes this shard has not come to is not silent.
     fn excuse_unread(&mut self, now: Now) {
         if self.excuse_due <= now.mono {
-            let unread = self.connections.queue.iter().chain(&self.floods).chain(&self.paused);
+            let unread =
+                self.connections.queue.iter().chain(self.floods.iter()).chain(&self.paused);
             for id in unread.chain(self.storing.iter().map(|(_, id)| id)).chain(&self.unfed) {
                 self.core.note_unread(*id, now.mono + EXCUSED);
                 self.excuse_due = now.mono + EXCUSED / 2;
@@ -75,7 +77,10 @@ impl Driver {
     pub(in crate::shard) fn put_among_floods(&mut self, id: ConnId) {
         let connection = self.connections.get_mut(id);
         if connection.is_some_and(|it| !std::mem::replace(&mut it.floods, true)) {
-            self.floods.push_back(id);
+            match self.floods.is_long() && self.core.is_urgent(id) {
+                true => self.floods.push_urgent(id),
+                false => self.floods.push(id, Credit::default()),
+            }
         }
     }
 
@@ -93,7 +98,8 @@ impl Driver {
             if is_long && self.is_live && self.connections.try_put_last(conn) {
                 continue;
             }
-            if has_rested {
+            // Backpressure releases thousands at once, and their subscriber gets one page a turn.
+            if has_rested || (self.core.turn_rows() >= ROWS_MAX && !self.core.is_urgent(conn)) {
                 self.put_among_floods(conn);
                 continue;
             }
@@ -161,13 +167,13 @@ impl Driver {
 
     /// Whether there is such work, and it may be done.
     pub(super) fn has_floods(&self) -> bool {
-        self.is_overdue || (!self.floods.is_empty() && !self.is_congested())
+        self.is_overdue || (self.floods.len() > 0 && !self.is_congested())
     }
 
     /// Gives the next connection its piece, for a turn to send. Timers have theirs in each turn.
     pub(super) fn take_flood(&mut self, once_more: &OnceMore) {
         if !self.is_congested()
-            && let Some(id) = self.floods.pop_front()
+            && let Some(id) = self.floods.pop()
             && let Some(connection) = self.connections.get_mut(id)
         {
             connection.floods = false;

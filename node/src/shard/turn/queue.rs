@@ -17,7 +17,7 @@ use crate::shard::ready::Purpose;
 
 /// After so many connections or rows, some milliseconds of work, the sockets are polled for urgent ones.
 const SERVED_MAX: usize = 256;
-const ROWS_MAX: usize = 1_024;
+pub(super) const ROWS_MAX: usize = 1_024;
 
 /// Newcomers that are greeted in a turn while messages go through the node, some twenty microseconds each.
 const NEWCOMERS_BESIDE_OTHERS: usize = 2;

@@ -56,6 +56,9 @@ impl Driver {
             let owed = self.core.unwritten(id).map_or(0, |out| out.remaining());
             connection.is_heard |= owed >= high && connection.write_blocked;
             let waits = connection.behind_large || connection.waits_as_flood();
+            if connection.floods && self.floods.is_long() && self.core.is_urgent(id) {
+                self.floods.promote(id);
+            }
             let is_wanted = self.core.wants_bytes(id);
             // A client that waits for CONNACK is read on, up to a backlog, to see whether it gives up.
             let peeks = !is_wanted
