@@ -83,7 +83,7 @@ fn a_subscriber_is_not_given_up_while_its_qos_2_messages_wait_for_the_disk() {
 }
 
 #[test]
-fn messages_for_a_lagging_subscriber_wait_at_the_node_that_took_them() {
+fn a_burst_from_another_node_is_kept_for_a_lagging_subscriber_and_does_not_block_the_link() {
     let site = Site::new();
     let queue = ["queue.messages_max=400", "queue.publisher_hold_max=10s"];
     let region = site.mesh_node("region", "regional", &[]).with(queue).started();
@@ -93,12 +93,11 @@ fn messages_for_a_lagging_subscriber_wait_at_the_node_that_took_them() {
     application.subscribe("t", AtLeastOnce);
     routed(&rsu, "t", &region);
     vehicle.connect(rsu.mqtt);
-    let texts = Vec::from_iter((0..2_000).map(|number| format!("{number:4000}")));
+    let texts = Vec::from_iter((0..2_000).map(|number| format!("{number:1000}")));
     for chunk in texts.chunks(EACH) {
         chunk.iter().for_each(|text| vehicle.publish("t", text, AtLeastOnce));
         vehicle.settle();
     }
-    pause(millis(300));
-    assert!(rsu.get("/api/v1/ledger")["waiting"]["forward_messages"].as_u64() > Some(500));
+    until("all is forwarded", || rsu.get("/api/v1/ledger")["waiting"]["forward_messages"] == 0);
     texts.iter().for_each(|text| assert_eq!(application.next().text(), text));
 }

@@ -33,14 +33,6 @@ impl Hub {
             self.accept_copy(CopiedLog { origin, log_id }, record);
         } else {
             let plan = self.plan_from_afar(origin, record, again, now);
-            let queued = plan.deliveries.iter().filter(|(_, it)| it.qos != QoS::AtMostOnce);
-            let sessions = queued.map(|(_, it)| it.session);
-            self.paused.note(
-                (origin, class),
-                record.len(),
-                sessions,
-                self.shared.router.pressure(),
-            );
             self.deliver_from_afar(plan.deliveries, again);
             for (to, class, record) in plan.transients {
                 self.send_transient(to, class, record);
@@ -54,15 +46,6 @@ impl Hub {
             self.core.custody(origin, log_id, class, seq);
         }
         self.durable.custody.push((origin, log_id, class, seq));
-    }
-
-    /// Acknowledges stored messages to their senders, unless their logs are paused.
-    pub(super) fn acknowledge(&mut self, stored: Vec<Custody>) {
-        for (origin, log_id, class, seq) in
-            stored.into_iter().filter(|it| !self.paused.withholds(*it))
-        {
-            self.core.custody(origin, log_id, class, seq);
-        }
     }
 
     /// Delivers a message that nobody keeps.

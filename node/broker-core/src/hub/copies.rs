@@ -322,14 +322,18 @@ impl Hub {
         let (copies, messages): (Vec<_>, Vec<_>) =
             custody.into_iter().partition(|(_, _, class, _)| *class == Class::Copies);
         // Two nodes that have copies of each other would wait for each other.
-        self.acknowledge(copies);
+        for (origin, log_id, class, seq) in copies {
+            self.core.custody(origin, log_id, class, seq);
+        }
         if messages.is_empty() {
             return;
         }
         let own = usize::from(self.config.shards);
         let in_order = self.buddy.awaited.get(own).is_none_or(VecDeque::is_empty);
         if !self.shared.copies.is_strict() || (elsewhere.is_nothing() && in_order) {
-            self.acknowledge(messages);
+            for (origin, log_id, class, seq) in messages {
+                self.core.custody(origin, log_id, class, seq);
+            }
             return;
         }
         self.wait_for(own, elsewhere, Waits::Custody(messages));
@@ -361,7 +365,9 @@ impl Hub {
                         self.outputs.push_back(HubOutput::Mail { to, mail });
                     }
                     Waits::Custody(custody) => {
-                        self.acknowledge(custody);
+                        for (origin, log_id, class, seq) in custody {
+                            self.core.custody(origin, log_id, class, seq);
+                        }
                     }
                 }
             }

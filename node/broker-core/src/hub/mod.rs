@@ -10,7 +10,6 @@
 
 mod afar;
 pub mod api;
-mod backpressure;
 mod copies;
 mod deferred;
 mod drain;
@@ -39,7 +38,6 @@ use verge_mqtt_proto::topic::share::SHARE_PREFIX;
 use verge_storage::{Batch, LogKey, Promise, StoreError};
 
 pub use self::api::HubOutput;
-use self::backpressure::PausedLogs;
 use self::copies::Buddy;
 pub use self::copies::BuddyView;
 use self::deferred::Deferred;
@@ -84,7 +82,6 @@ pub struct Hub {
     repair: Repair,
     warnings: crate::warnings::repair::Repair,
     deferred: Deferred,
-    paused: PausedLogs,
     overtaken: Overtaken,
     taken_back: TakenBack,
     buddy: Buddy,
@@ -155,7 +152,6 @@ impl Hub {
             repair: Repair::default(),
             warnings: <_>::default(),
             deferred: Deferred::default(),
-            paused: PausedLogs::default(),
             overtaken: Overtaken::default(),
             taken_back: TakenBack::default(),
             buddy: Buddy::default(),
@@ -475,8 +471,6 @@ impl Hub {
         self.repair_timeout(now);
         self.warnings_timeout(now);
         self.take_deferred(now);
-        let released = self.paused.release(self.shared.router.pressure(), now.mono);
-        self.acknowledge(released);
         self.take_back_timeout(now);
         self.watch_buddy(now);
         self.drain(now);
@@ -491,7 +485,6 @@ impl Hub {
             .places_due()
             .into_iter()
             .chain(self.deferred.poll_timeout())
-            .chain(self.paused.poll_timeout())
             .chain(self.shared.extensions.v2x.is_on().then_some(self.warnings.due))
             .fold(own, Millis::min);
         self.core.poll_timeout().min(own)

@@ -152,6 +152,7 @@ impl Shard {
             self.expiry.watch(no, now.wall, expires, now, &mut self.timers);
         }
         if filling {
+            self.holds.note_queued(no);
             self.note_full(no, now);
             self.note_filling(no, now);
         }

@@ -32,8 +32,19 @@ const GIVEN_UP: Duration = Duration::from_secs(60);
 /// was under way.
 const SPARE_SIXTEENTHS: u64 = 3;
 
-/// A queue that shrinks by so many messages in one `publisher_hold_max` drains quickly, however long it is.
+/// A subscriber that takes so many messages in one `publisher_hold_max` is quick, however long its queue is.
 const QUICK: usize = 4_096;
+
+/// The longest wait for a quick subscriber or a stalled disk.
+const EXCUSED_MAX: Duration = Duration::from_secs(60);
+
+/// Measures the progress of a lagging session.
+#[derive(Debug)]
+struct Lag {
+    since: Millis,
+    /// The length of its queue when its timer was set, and what was added after that.
+    queued: usize,
+}
 
 /// Who does not keep up, and who waits, of this shard.
 #[derive(Debug)]
@@ -42,8 +53,7 @@ pub(in crate::shard) struct Holds {
     slow: BTreeMap<SessionNo, (Slow, Millis)>,
     /// What some of them were owed when memory was full, in bytes.
     owed: BTreeMap<SessionNo, usize>,
-    /// The greatest lengths of their queues since their timers were set.
-    lengths: BTreeMap<SessionNo, usize>,
+    lags: BTreeMap<SessionNo, Lag>,
     /// Connections that wait, by the session they wait for. Each waits once.
     held: BTreeMap<SessionNo, Vec<ConnId>>,
     /// Sessions whose queue is full.
@@ -64,7 +74,7 @@ impl Holds {
         Self {
             slow: BTreeMap::new(),
             owed: BTreeMap::new(),
-            lengths: BTreeMap::new(),
+            lags: BTreeMap::new(),
             held: BTreeMap::new(),
             full: BTreeMap::new(),
             rejects: may_reject(shared),
@@ -75,6 +85,11 @@ impl Holds {
     /// Whether publishers wait for this session.
     pub(super) fn is_awaited(&self, no: SessionNo) -> bool {
         matches!(self.slow.get(&no), Some((Slow::Awaited, _)))
+    }
+
+    /// A message was added to a queue that is at least half full.
+    pub(in crate::shard) fn note_queued(&mut self, no: SessionNo) {
+        self.lags.entry(no).and_modify(|it| it.queued += 1);
     }
 
     /// Whether everybody keeps up.
@@ -123,16 +138,12 @@ impl Shard {
     /// Half of a session's queue is full.
     pub(in crate::shard) fn note_filling(&mut self, no: SessionNo, now: Now) {
         let longest = self.config.terms.publisher_hold_max;
-        if longest.is_zero() {
+        if longest.is_zero() || self.holds.slow.contains_key(&no) {
             return;
         }
         let Some(session) = self.sessions.get(&no).filter(|session| !session.is_sealed()) else {
             return;
         };
-        if let Some(peak) = self.holds.lengths.get_mut(&no) {
-            *peak = session.outbound.len().max(*peak);
-            return;
-        }
         // What is owed to a client that is away waits for it, up to the bound.
         let Some(conn) = session.conn else { return };
         let (how, due) =
@@ -141,7 +152,7 @@ impl Shard {
                 false => (Slow::Awaited, now.mono + longest),
             };
         self.holds.slow.insert(no, (how, due));
-        self.holds.lengths.insert(no, session.outbound.len());
+        self.holds.lags.insert(no, Lag { since: now.mono, queued: session.outbound.len() });
         self.timers.set(due, Timer::Slow(no));
         self.shared.router.pressure().set(no, how);
         self.free(conn);
@@ -185,7 +196,7 @@ impl Shard {
     fn end_lag(&mut self, no: SessionNo, due: Millis) {
         self.holds.slow.remove(&no);
         self.holds.owed.remove(&no);
-        self.holds.lengths.remove(&no);
+        self.holds.lags.remove(&no);
         self.timers.cancel(due, Timer::Slow(no));
         self.shared.router.pressure().clear(no);
         self.relieve(no);
@@ -201,8 +212,10 @@ impl Shard {
         };
         let length = session.outbound.len();
         let quick = QUICK.min(self.config.queue_messages_max.div_ceil(4));
-        let is_quick = self.holds.lengths.insert(no, length).is_some_and(|it| length + quick <= it);
+        let Some(lag) = self.holds.lags.get_mut(&no) else { return };
+        let is_quick = length + quick <= std::mem::replace(&mut lag.queued, length);
         let is_excused = before == Slow::Awaited
+            && now.mono < lag.since + EXCUSED_MAX
             && !self.hoards(session)
             && (is_quick || self.awaits_disk(session, now));
         let (how, due) = match is_excused {

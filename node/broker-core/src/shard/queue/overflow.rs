@@ -82,13 +82,18 @@ pub(super) fn may_reject(shared: &NodeShared) -> bool {
     all.any(|policy| policy == QueuePolicy::Reject)
 }
 
-/// Whether backpressure would have held this message, had it not been in a commit or on a link.
+/// Whether an awaited session takes this message beyond its limits: it was in a commit, or its
+/// publisher is at another node. Pausing that node's link would delay and reorder other clients' messages.
 fn was_under_way(session: &Session, entry: &Entry, config: &ShardConfig) -> bool {
-    let message = &entry.message;
-    (entry.stored.is_stored() || message.id.node != config.node)
+    let (message, queue) = (&entry.message, &session.outbound);
+    let is_late = (entry.stored.is_stored() || message.id.node != config.node)
         && message.class != Class::Safety
-        && message.publisher != session.client.author()
-        && session.outbound.bytes() < config.queue_bytes_max.saturating_add(UNDER_WAY_BYTES)
+        && message.publisher != session.client.author();
+    // Those must not keep out the others.
+    let is_exceeded =
+        queue.len() > config.queue_messages_max || queue.bytes() > config.queue_bytes_max;
+    (is_late || is_exceeded)
+        && queue.bytes() < config.queue_bytes_max.saturating_add(UNDER_WAY_BYTES)
 }
 
 impl Shard {
@@ -98,6 +103,7 @@ impl Shard {
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let moves = session.is_sealed() || !session.moving.is_at_rest();
         if !moves && self.holds.is_awaited(no) && was_under_way(session, &entry, &self.config) {
+            self.holds.note_queued(no);
             return session.outbound.enqueue_beyond(entry);
         }
         let policy = match moves {

@@ -3,7 +3,7 @@
 //! Backpressure includes them. Otherwise a saturated shard would take many queues' worth of messages
 //! before the first of them showed that their subscriber lags.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rustc_hash::FxHashMap;
 
@@ -22,7 +22,7 @@ const UNCOUNTED: usize = 64;
 struct Batch {
     ticket: Ticket,
     messages: usize,
-    sessions: FxHashMap<SessionNo, usize>,
+    sessions: BTreeMap<SessionNo, usize>,
 }
 
 /// Such deliveries of one shard. A large message counts as several.
