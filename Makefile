@@ -81,7 +81,7 @@ dist: deps ## The node's program as it goes to roadside units: optimised as a wh
 	$(CARGO) build --profile dist -p verge --bin verge $(ROADSIDE_FEATURES)
 	@echo "built: $(TARGET)/dist/verge"
 
-.PHONY: cross package image deny
+.PHONY: cross package packaging-tools test-arm image deny
 cross: deps ## The roadside program for 64-bit Arm, and a smoke test of it under qemu-user. FEATURES as for dist. A build of its own.
 	@deploy/install-packages.sh $(CROSS_PACKAGES)
 	rocksdb="$$(deploy/build-rocksdb.sh aarch64)" && ROCKSDB_LIB_DIR="$$rocksdb" CARGO="$(CARGO)" \
@@ -89,10 +89,26 @@ cross: deps ## The roadside program for 64-bit Arm, and a smoke test of it under
 	tests/deploy/cross-smoke.sh qemu-aarch64 -L /usr/aarch64-linux-gnu $(abspath $(TARGET))/aarch64-unknown-linux-gnu/dist/verge
 	@echo "built: $(TARGET)/aarch64-unknown-linux-gnu/dist/verge"
 
-package: build ## Debian packages, archives and SBOMs of both programs, in target/package (docs/install.md).
+packaging-tools:
 	@deploy/install-packages.sh $(PACKAGING_PACKAGES)
 	@deploy/unpack-servers.sh $(TARGET) debhelper
+
+# Only from the command line: other tools leave an ARCH in the environment.
+ARCH :=
+ifeq ($(ARCH),)
+package: build packaging-tools ## Debian packages, archives and SBOMs of both programs, in target/package. ARCH=arm64: of `cross`, in target/package-arm64.
 	deploy/package.sh $(BIN) $(TARGET)/package
+else ifeq ($(ARCH)$(filter image,$(MAKECMDGOALS)),arm64)
+package: cross packaging-tools
+	VERGE_PACKAGE_BUILD='-p verge $(ROADSIDE_FEATURES)' \
+		deploy/package.sh $(TARGET)/aarch64-unknown-linux-gnu/dist $(TARGET)/package-arm64 verge
+else
+$(error ARCH can only be arm64, and not for an image; leave it out to build for this machine)
+endif
+
+test-arm: packaging-tools ## Test the packaging for Arm with a stand-in program, in seconds.
+	@deploy/install-packages.sh $(CROSS_PACKAGES)
+	tests/deploy/package-arm.sh
 
 BUILDER ?= $(firstword $(foreach tool,docker podman buildah,$(shell command -v $(tool))) buildah)
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)

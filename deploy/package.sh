@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Packs verge and verge-cloud, built for this machine: a Debian package, an archive and an SBOM of
-# each, and SHA256SUMS. They replace those of an earlier run in OUT_DIR.
+# Packs verge and verge-cloud, built for this machine or for 64-bit Arm: a Debian package, an archive and
+# an SBOM of each, and SHA256SUMS. They replace those of an earlier run in OUT_DIR.
 #
 # Usage: deploy/package.sh BIN_DIR OUT_DIR [PROGRAM]    (both programs by default)
 #
 #   VERGE_PACKAGE_REVISION   the Debian revision, 1 by default
+#   VERGE_PACKAGE_BUILD      the packages and features that cargo built, for the SBOM; --workspace by default
 #   VERGE_PACKAGE_FAST=1     hardly compress, for tests
 #   DEBFULLNAME, DEBEMAIL    the packages' maintainer
 set -euo pipefail
@@ -26,7 +27,17 @@ bin="$(realpath "$1")"
 out="$(realpath "$2")"
 cd "$(dirname "$0")/.."
 
-version="$("$bin/${programs[0]}" --version | cut -d' ' -f2)"
+machine="$(uname -m)" architecture="$(dpkg --print-architecture)" target=host-tuple strip=strip emulator=()
+if [[ "$machine" != aarch64 && "$(readelf -h "$bin/${programs[0]}")" = *AArch64* ]]; then
+    machine=aarch64 architecture=arm64 target=aarch64-unknown-linux-gnu strip=aarch64-linux-gnu-strip
+    # The program itself writes its version, man pages and completions.
+    emulator=(qemu-aarch64 -L /usr/aarch64-linux-gnu)
+    for tool in "$strip" "${emulator[0]}"; do
+        command -v "$tool" >/dev/null || { echo "$tool is missing: run make package ARCH=arm64" >&2; exit 2; }
+    done
+fi
+
+version="$("${emulator[@]}" "$bin/${programs[0]}" --version | cut -d' ' -f2)"
 # A pre-release must sort before its release.
 debian_version="${version/-/\~}-${VERGE_PACKAGE_REVISION:-1}"
 maintainer="${DEBFULLNAME:-Verge maintainers} <${DEBEMAIL:-maintainers@verge.invalid}>"
@@ -46,19 +57,20 @@ source_dir="$work/source"
 # Lays out the files of program $1 as under /usr or /usr/local.
 stage() {
     local name="$1" prefix="$source_dir/stage/$1"
-    local share="$prefix/share" doc="$prefix/share/doc/$1"
-    mkdir -p "$prefix"/{bin,lib/systemd/system} "$doc/examples" \
+    local share="$prefix/share" doc="$prefix/share/doc/$1" program=("${emulator[@]}" "$bin/$1")
+    mkdir -p "$prefix"/{bin,lib/systemd/system,lib/sysctl.d} "$doc/examples" \
         "$share"/{man/man1,bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
 
-    strip --remove-section=.comment -o "$prefix/bin/$name" "$bin/$name"
-    "$bin/$name" man "$share/man/man1" >/dev/null
-    "$bin/$name" completions bash >"$share/bash-completion/completions/$name"
-    "$bin/$name" completions zsh >"$share/zsh/site-functions/_$name"
-    "$bin/$name" completions fish >"$share/fish/vendor_completions.d/$name.fish"
+    "$strip" --remove-section=.comment -o "$prefix/bin/$name" "$bin/$name"
+    "${program[@]}" man "$share/man/man1" >/dev/null
+    "${program[@]}" completions bash >"$share/bash-completion/completions/$name"
+    "${program[@]}" completions zsh >"$share/zsh/site-functions/_$name"
+    "${program[@]}" completions fish >"$share/fish/vendor_completions.d/$name.fish"
     sed 's|/usr/bin/verge|/usr/local/bin/verge|' "deploy/systemd/$name.service" \
         >"$prefix/lib/systemd/system/$name.service"
+    cp deploy/systemd/sysctl.conf "$prefix/lib/sysctl.d/30-$name.conf"
 
-    cp -r LICENSE README.md CHANGELOG.md SECURITY.md docs "$doc/"
+    python3 deploy/copy-manual.py "$doc"
     cp "$work/$name.cdx.json" "$doc/sbom.cdx.json"
     cp "$work/$name.licenses" "$doc/THIRD-PARTY-LICENSES"
     cp "deploy/config/$name.toml" "$doc/examples/"
@@ -67,8 +79,7 @@ stage() {
 }
 
 archive() {
-    local top
-    top="$1-$version-$(uname -m)-linux"
+    local top="$1-$version-$machine-linux"
     tar -C "$source_dir/stage" --transform="s|^$1|$top|" --sort=name --mtime="@$SOURCE_DATE_EPOCH" \
         --owner=0 --group=0 --numeric-owner -c "$1" | gzip -n "-$gzip_level" >"$work/$top.tar.gz"
 }
@@ -91,11 +102,11 @@ debian_packages() {
         fi
     done
     export DEB_RULES_REQUIRES_ROOT=no DH_OPTIONS="${left_out:+-N$left_out}"
-    (cd "$source_dir" && MAKEFLAGS='' debian/rules binary) >"$work/log" 2>&1 ||
-        { cat "$work/log" >&2; return 1; }
+    (cd "$source_dir" && MAKEFLAGS='' dpkg-architecture -f -a "$architecture" -c debian/rules binary) \
+        >"$work/log" 2>&1 || { cat "$work/log" >&2; return 1; }
 }
 
-python3 deploy/sbom.py "$work" "${programs[@]}"
+python3 deploy/sbom.py --target="$target" --build="${VERGE_PACKAGE_BUILD:---workspace}" "$work" "${programs[@]}"
 for name in "${programs[@]}"; do
     stage "$name"
     archive "$name"

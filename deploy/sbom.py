@@ -1,15 +1,17 @@
 #!/usr/bin/env python3
 """Writes what each program is made of: a CycloneDX SBOM, and the licence notices of its crates.
 
-Usage: deploy/sbom.py OUT_DIR PROGRAM...
+Usage: deploy/sbom.py [--target=TRIPLE] [--build=CARGO_ARGUMENTS] OUT_DIR PROGRAM...
 
-It describes `cargo build --workspace` on this machine, without the crates that only run during the
-build. Files go to OUT_DIR/PROGRAM.cdx.json and OUT_DIR/PROGRAM.licenses.
+It describes that build, by default `--workspace` for this machine, without the crates that only run
+during the build. Files go to OUT_DIR/PROGRAM.cdx.json and OUT_DIR/PROGRAM.licenses.
 """
 
+import argparse
 import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 import tomllib
@@ -20,6 +22,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 ROOT = Path(__file__).resolve().parent.parent
+HOST = "host-tuple"
 NOTICE = re.compile(r"licen[cs]e|copying|copyright|notice|unlicense", re.IGNORECASE)
 
 Key = tuple[str, str]
@@ -72,10 +75,10 @@ def cargo(*arguments: str) -> str:
     return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def read_crates() -> dict[Key, Crate]:
+def read_crates(target: str) -> dict[Key, Crate]:
     locked = tomllib.loads((ROOT / "Cargo.lock").read_text(encoding="utf-8"))["package"]
     sums = {(entry["name"], entry["version"]): entry.get("checksum") for entry in locked}
-    metadata = json.loads(cargo("metadata", "--format-version=1", "--filter-platform=host-tuple"))
+    metadata = json.loads(cargo("metadata", "--format-version=1", f"--filter-platform={target}"))
     crates = {}
     for package in metadata["packages"]:
         key = (package["name"], package["version"])
@@ -86,9 +89,10 @@ def read_crates() -> dict[Key, Crate]:
     return crates
 
 
-def read_graph() -> Graph:
+def read_graph(target: str, build: list[str]) -> Graph:
     """From `cargo tree`: the graph of `cargo metadata` also has what only tests enable."""
-    tree = cargo("tree", "--workspace", "--edges=normal,no-proc-macro", "--prefix=depth", "--color=never")
+    selection = build if target == HOST else [*build, f"--target={target}"]
+    tree = cargo("tree", *selection, "--edges=normal,no-proc-macro", "--prefix=depth", "--color=never")
     graph: Graph = defaultdict(set)
     path: list[Key] = []
     for depth, name, version in re.findall(r"^(\d+)(\S+) v(\S+)", tree, re.MULTILINE):
@@ -145,12 +149,16 @@ def notices(used: list[Crate]) -> str:
 
 
 def main() -> None:
-    if len(sys.argv) < 3:
-        sys.exit(__doc__)
-    out = Path(sys.argv[1])
-    crates, graph = read_crates(), read_graph()
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--target", default=HOST)
+    parser.add_argument("--build", default="--workspace", type=shlex.split)
+    parser.add_argument("out", type=Path)
+    parser.add_argument("programs", nargs="+")
+    given = parser.parse_args()
+    out = given.out
+    crates, graph = read_crates(given.target), read_graph(given.target, given.build)
     own = {crate.name: key for key, crate in crates.items() if not crate.sha256}
-    for program in sys.argv[2:]:
+    for program in given.programs:
         if program not in own:
             sys.exit(f"{program} is not a package of the workspace")
         root = own[program]

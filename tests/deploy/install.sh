@@ -31,7 +31,18 @@ script() { inside bash -euo pipefail -c "$1"; }
 ctl() { inside verge ctl --api-key-file /etc/verge/admin.secret "$@"; }
 property() { inside systemctl show --value --property "$2" "$1"; }
 logged() { inside journalctl --quiet --unit "$1" --grep "$2"; }
+commands_of() {
+    awk -v heading="## $2" '/^## / { on = ($0 == heading) } on && /^```/ { code = !code; next } on && code' "$checkout/docs/$1"
+}
 (eventually inside systemctl is-active multi-user.target) || fail "no boot: $(cat "$work/console")"
+
+step "beside another broker, the service gives up and is disabled"
+script 'dpkg-deb --extract /packages/old/verge_*.deb /opt/other'
+inside systemd-run --quiet --unit=other --service-type=notify /opt/other/usr/bin/verge run --data-dir /opt/other/data
+said="$(script 'apt-get install -qq --no-install-recommends /packages/old/verge_*.deb 2>&1')"
+[[ "$said" = *"a port is taken"* ]] || fail "$said"
+same "$(property verge SubState) $(property verge UnitFileState)" "failed disabled"
+script 'systemctl stop other; systemctl reset-failed verge; apt-get purge -qq verge >/dev/null'
 
 step "install: the node serves on loopback as its own user, and its API needs the key"
 script 'apt-get install -qq --no-install-recommends /packages/old/*.deb >/dev/null'
@@ -43,15 +54,21 @@ ctl clients >/dev/null
 refused inside verge ctl clients
 for name in verge verge-cloud; do
     same "$(inside systemd-analyze verify --man=no "$name.service" 2>&1)" ""
+    [[ "$(property "$name" After)" = *time-sync.target* ]] || fail "$name starts before the clock is set"
     inside systemd-analyze security --offline=yes --threshold=20 "/lib/systemd/system/$name.service" | tail -n 1
 done
-inside verge backup --api-key-file /etc/verge/admin.secret /var/backups/verge/first >/dev/null
+
+step "back up and restore, as docs/operations.md does"
+inside verge pub -t saved -m before -q 1 -r
+script "$(commands_of operations.md 'Back up and restore' | grep -v s3://)" >/dev/null
+same "$(inside verge sub -t saved -C 1 -W 30)" before
 
 step "reload applies a change, and fails on an invalid file"
 pid="$(property verge MainPID)"
 script 'cp /etc/verge/verge.toml /root/valid.toml; echo nonsense >>/etc/verge/verge.toml'
 refused inside systemctl reload verge
-script 'sed "s/:1883/:1884/" /root/valid.toml >/etc/verge/verge.toml; systemctl reload verge'
+printf '[[listeners]]\nurl = "tcp://127.0.0.1:1884"\n' | script 'cat /root/valid.toml - >/etc/verge/verge.toml'
+inside systemctl reload verge
 url=(--url tcp://127.0.0.1:1884)
 eventually inside verge pub "${url[@]}" -t kept -m retained -q 1 -r
 same "$(property verge MainPID)" "$pid"
@@ -127,14 +144,13 @@ same "$(settings)" "$before"
 [ -n "$(inside ls /var/lib/verge)" ] || fail "remove deleted the data"
 script 'apt-get purge -qq verge verge-cloud >/dev/null 2>&1'
 refused inside test -e /var/lib/verge
-same "$(inside ls /var/lib/verge-cloud) $(inside ls /var/backups/verge)" "lake first"
+same "$(inside ls /var/lib/verge-cloud) $(inside ls /var/backups/verge)" "lake monday"
 same "$(inside ls /etc/verge | xargs)" "mesh-ca.pem mesh-crl.pem mesh.key mesh.pem"
 same "$(inside find /etc/systemd -name 'verge*')" ""
 
 step "the archives, as docs/install.md installs them"
 script 'rm -r /etc/verge /var/backups/verge; userdel verge'
-commands="$(awk '/^## / { on = ($0 == "## Archives") } on && /^```/ { code = !code; next } on && code' "$checkout/docs/install.md")"
-script "cd /packages/new; $commands" >/dev/null 2>"$work/errors" || fail "$(cat "$work/errors")"
+script "cd /packages/new; $(commands_of install.md Archives)" >/dev/null 2>"$work/errors" || fail "$(cat "$work/errors")"
 same "$(inside readlink "/proc/$(property verge MainPID)/exe")" /usr/local/bin/verge
 ctl clients >/dev/null
 inside systemctl reload verge

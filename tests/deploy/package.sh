@@ -18,7 +18,7 @@ same "$(dpkg-deb --info verge_*.deb conffiles)" /etc/verge/verge.toml
 [[ "$(dpkg-deb --field verge_*.deb Depends)" = *adduser*libc6*libstdc++6* ]] || fail "Depends"
 dpkg-deb --contents verge_*.deb >"$work/contents"
 for file in bin/verge verge.service man1/verge.1.gz man1/verge-run.1.gz completions/verge _verge verge.fish \
-    copyright THIRD-PARTY-LICENSES.gz sbom.cdx.json; do
+    copyright THIRD-PARTY-LICENSES.gz sbom.cdx.json usr/lib/sysctl.d/30-verge.conf; do
     grep -q "root/root.*/$file\$" "$work/contents" || fail "the package lacks $file"
 done
 python3 - verge-*.cdx.json <<'PYTHON'
@@ -30,13 +30,28 @@ assert not {"deltalake", "proptest", "bindgen"} & names
 assert all(component["licenses"] for component in bill["components"])
 PYTHON
 
-step "the archive: readiness, reload and stop"
+step "the installed manual has what it links to"
 mkdir "$work/prefix" "$work/node"
 tar -xzf verge-*.tar.gz -C "$work/prefix" --strip-components=1
+dpkg-deb --extract verge_*.deb "$work/root"
+ln -s /usr/share/common-licenses "$work/root/usr/share/"
+python3 - "$work"/{prefix,root/usr}/share/doc/verge <<'PYTHON'
+import pathlib, re, sys
+for root in sys.argv[1:]:
+    links = [
+        page.parent / link
+        for page in pathlib.Path(root).rglob("*.md")
+        for link in re.findall(r"\]\(([^\s:#)]+)[#)]", re.sub(r"(?s)```.*?```|`[^`\n]*`", "", page.read_text()))
+    ]
+    broken = [str(link) for link in links if not link.exists()]
+    assert links and not broken, broken
+PYTHON
+
+step "the archive: readiness, reload, a taken port and stop"
 verge="$work/prefix/bin/verge"
 bash -n "$work/prefix/share/bash-completion/completions/verge"
 cd "$work/node"
-"$checkout/tests/deploy/package-notify.py" "$verge" "$work/prefix/share/doc/verge/examples/verge.toml"
+"$checkout/tests/deploy/package-notify.py" "$work/prefix"
 
 step "the archive: the demo"
 ln -s "$bin/verge-cloud" "$work/prefix/bin/"
