@@ -3,12 +3,39 @@
 groups:
   - name: verge-node
     rules:
+      # An issuer that is down fires once, and not for each unit that is scraped through it.
       - alert: VergeDown
-        expr: up{job=~"verge.*"} == 0
+        expr: |
+          up{job=~"verge.*"} == 0
+          unless on (via) label_replace(up{job=~"verge.*"} == 0, "via", "$1", "instance", "(.+)")
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
+
+      - alert: VergeAbsent
+        expr: absent(up{job=~"verge.*"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no node to scrape."
+
+      # A pod that is deleted or cannot be scheduled has no `up` that could be 0.
+      - alert: VergeVanished
+        expr: |
+          group by (job, instance) (max_over_time(up{job=~"verge.*"}[1h]))
+          unless on (job, instance) up{job=~"verge.*"}
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is no longer among the targets of Prometheus."
+
+      - alert: VergeConfigFailed
+        expr: verge_alarms{alarm="config"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A change of configuration failed at {{ $labels.instance }}."
 
       - alert: VergeStorageNotWritable
         expr: verge_storage_writable == 0
@@ -18,7 +45,13 @@ groups:
           summary: "{{ $labels.instance }} refuses messages that need storing."
 
       - alert: VergeDiskFilling
-        expr: verge_storage_free_bytes < 2 * verge_storage_reserve_bytes
+        expr: |
+          verge_storage_free_bytes < 0.15 * verge_storage_size_bytes
+          or verge_storage_free_bytes < 2 * verge_storage_reserve_bytes
+          or (
+            verge_storage_free_bytes < 0.4 * verge_storage_size_bytes
+            and predict_linear(verge_storage_free_bytes[6h], 86400) < 0
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -74,11 +107,32 @@ groups:
 
   - name: verge-access
     rules:
+      # An enrolled certificate renews with 60 days left, so it gets here only if that keeps failing.
       - alert: VergeCertificateExpiring
         expr: min by (job, instance, setting) (verge_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "A certificate in {{ $labels.setting }} of {{ $labels.instance }} expires within two weeks."
+
+      - alert: VergeCertificateAlarm
+        expr: verge_alarms{alarm="certificate"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports a problem with a certificate."
+
+      - alert: VergeSettingsRefused
+        expr: verge_alarms{alarm="settings"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses the mesh's settings, and may serve banned clients."
+
+      - alert: VergeGrantViolated
+        expr: increase(verge_mesh_grant_violations_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A peer of {{ $labels.instance }} went beyond its grant: {{ $labels.kind }}."
 
       - alert: VergeRevocationListStale
         expr: verge_revocation_stale_issuers > 0

@@ -6,6 +6,7 @@ import shutil
 import socket
 import threading
 import time
+import tomllib
 import unittest
 import urllib.error
 import urllib.parse
@@ -22,7 +23,7 @@ KEPT_NAME = (
     'verge_storage_stalled_microseconds_total use base unit "seconds" instead of "microseconds"'
 )
 # What Grafana substitutes while "All" is selected.
-VARIABLES = {"$job": "verge", "$node": ".*", "$cloud": ".*", "$__rate_interval": "5m"}
+VARIABLES = {"$job": "verge.*", "$node": ".*", "$cloud": ".*", "$__rate_interval": "5m"}
 # The descriptor of `message M {}`.
 DESCRIPTOR = b"\x0a\x0e\x0a\x07m.proto\x22\x03\x0a\x01M"
 
@@ -37,12 +38,15 @@ join = ["127.0.0.1:{seed}"]
 cert = "mesh/out/{name}.pem"
 key = "mesh/out/{name}.key"
 ca = "mesh/ca.pem"
+[settings]
+issuers = ["regional-1"]
 [storage]
 reserve_bytes = "1MiB"
 [admin]
 listen = "127.0.0.1:{admin}"
 cert = "admin/out/localhost.pem"
 key = "admin/out/localhost.key"
+peers = ["regional-1"]
 api_keys = [{{ name = "monitoring", role = "viewer", secret_file = "monitoring.secret" }}]
 """
 # Some metrics exist only with their feature, so every feature that an alert watches is on.
@@ -121,8 +125,9 @@ def alert_names():
 
 def selectors(query):
     """The series selectors of a PromQL expression, each with its label matchers."""
-    # Without label lists, ranges and keywords, every name that is not called is a metric.
+    # Without label lists, ranges, texts and keywords, every name that is not called is a metric.
     query = re.sub(r"\b(by|without|on) ?\([^)]*\)|\[[^]]*\]|\boffset \w+", "", query)
+    query = re.sub(r', "[^"]*"', "", query)
     query = re.sub(r"\b(and|or|unless)\b", "+", query)
     return set(re.findall(r"\b[a-zA-Z_]\w*\b(?! *\()(?:\{[^}]*\})?", query))
 
@@ -143,7 +148,20 @@ class Files(Site):
     def test_promtool_accepts_the_rules_and_their_tests(self):
         self.call("promtool", "check", "rules", "--lint-fatal", SHIPPED / "alerts.yml")
         self.call("promtool", "check", "config", SHIPPED / "prometheus-kubernetes.yml")
+        self.call("promtool", "check", "config", "--syntax-only", SHIPPED / "prometheus.yml")
         self.call("promtool", "test", "rules", UNIT_TESTS)
+
+    def test_the_production_example_fits_the_scrapes_and_the_service(self):
+        text = (ROOT / "edge-configs/production/rsu.toml").read_text()
+        unit = tomllib.loads(text)
+        scrapes = (SHIPPED / "prometheus.yml").read_text()
+        issuer, port = re.search(r"url: https://([\w-]+)[\w.]*:(\d+)", scrapes).groups()
+        self.assertIn(issuer, unit["settings"]["issuers"])
+        self.assertIn(issuer, unit["admin"]["peers"])
+        self.assertEqual(unit["admin"]["listen"], f"127.0.0.1:{port}")
+        self.assertNotIn(unit["node"]["id"], scrapes)
+        service = (ROOT / "deploy/systemd/verge.service").read_text()
+        self.assertIn(re.search(r"--config (\S+)", service)[1], text)
 
     def test_every_alert_has_a_unit_test_and_an_action(self):
         tested = re.findall(r'alertname="(\w+)"', UNIT_TESTS.read_text())
@@ -195,7 +213,12 @@ class Mesh(Site):
             )
 
     def start_prometheus(self):
-        changes = {f"{name}.example.com:18083": f"127.0.0.1:{self.admin[name]}" for name in MEMBERS}
+        # rsu-1 is found and scraped through regional-1.
+        changes = {
+            "regional-1.example.com:18083": f"127.0.0.1:{self.admin['regional-1']}",
+            "          - regional-2.example.com:18083\n": "",
+            "cloud-1.example.com:18085": f"127.0.0.1:{self.admin['cloud-1']}",
+        }
         config = replaced((SHIPPED / "prometheus.yml").read_text(), {**changes, ": 15s": ": 2s"})
         (self.dir / "prometheus.yml").write_text(config)
         shutil.copy(SHIPPED / "alerts.yml", self.dir)
@@ -251,6 +274,10 @@ class Mesh(Site):
     def test_the_board_and_the_alerts_fit_the_metrics(self):
         # Rates need a sample from before the traffic.
         self.until_data("sum(up) == 3", "sum(verge_mesh_member_up) == 4")
+        self.until_data(
+            'verge_mesh_member_up{job="verge-units", instance="rsu-1", peer="regional-1"}',
+            "count(verge_storage_free_bytes <= verge_storage_size_bytes) == 3",
+        )
         self.client("sub", "regional-1", "-i", "car-1", "-c", "-t", "car/#", "-W", "1")
         self.publish()
         self.client("sub", "rsu-1", "-i", "car-1", "-c", "-t", "car/#", *ONE_MESSAGE)
@@ -262,6 +289,8 @@ class Mesh(Site):
         self.assertEqual(set(alerts), alert_names())
         # A busy machine can delay a handover, and the Kafka source has no broker.
         excused = {"VergeHandoverUnreachable", "VergeOrderGivenUp", "VergeSourceFailing"}
+        # The machine's disk may be nearly full.
+        excused.add("VergeDiskFilling")
         self.until_empty(
             "a healthy mesh raises no alert",
             lambda: [name for name in alerts.keys() - excused if self.has_data(alerts[name])],

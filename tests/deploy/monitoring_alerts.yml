@@ -10,6 +10,11 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{instance="a", job="verge"}', values: 1x40}
+      - {series: 'verge_alarms{instance="a", alarm="config"}', values: 0x40}
+      - {series: 'verge_alarms{instance="a", alarm="settings"}', values: 0x40}
+      - {series: 'verge_alarms{instance="a", alarm="certificate"}', values: 0x40}
+      - {series: 'verge_mesh_grant_violations_total{instance="a", kind="role"}', values: 3x40}
+      - {series: 'verge_storage_size_bytes{instance="a"}', values: 1000x40}
       - {series: 'verge_storage_writable{instance="a"}', values: 1x40}
       - {series: 'verge_storage_free_bytes{instance="a"}', values: 200x40}
       - {series: 'verge_storage_reserve_bytes{instance="a"}', values: 100x40}
@@ -71,6 +76,11 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{instance="a", job="verge"}', values: 0x40}
+      - {series: 'up{instance="b", job="verge"}', values: 1x5 stale}
+      - {series: 'verge_alarms{instance="a", alarm="config"}', values: 1x40}
+      - {series: 'verge_alarms{instance="a", alarm="settings"}', values: 1x40}
+      - {series: 'verge_alarms{instance="a", alarm="certificate"}', values: 1x40}
+      - {series: 'verge_mesh_grant_violations_total{instance="a", kind="role"}', values: 0+1x40}
       - {series: 'verge_storage_writable{instance="a"}', values: 0x40}
       - {series: 'verge_storage_free_bytes{instance="a"}', values: 199x40}
       - {series: 'verge_storage_reserve_bytes{instance="a"}', values: 100x40}
@@ -120,6 +130,11 @@ tests:
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="VergeDown"}', value: 1}
+          - {labels: '{alertname="VergeVanished"}', value: 1}
+          - {labels: '{alertname="VergeConfigFailed"}', value: 1}
+          - {labels: '{alertname="VergeSettingsRefused"}', value: 1}
+          - {labels: '{alertname="VergeCertificateAlarm"}', value: 1}
+          - {labels: '{alertname="VergeGrantViolated"}', value: 1}
           - {labels: '{alertname="VergeStorageNotWritable"}', value: 1}
           - {labels: '{alertname="VergeDiskFilling"}', value: 1}
           - {labels: '{alertname="VergeStorageDamaged"}', value: 2}
@@ -187,3 +202,57 @@ tests:
       - alertname: VergeClientsRefused
         eval_time: 26m
         exp_alerts: []
+
+  - name: no target at all fires
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="a", job="another"}', values: 1x40}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="VergeAbsent"}', value: 1}
+
+  - name: a pod that stays away fires, and one that was replaced does not
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="gone", job="verge"}', values: 1x5 stale}
+      - {series: 'up{instance="back", job="verge", host="a"}', values: 1x5 stale}
+      - {series: 'up{instance="back", job="verge", host="b"}', values: _x9 1x30}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="VergeVanished", alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{instance="gone"}', value: 1}
+
+  - name: a unit is down only if its issuer is up
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="a", job="verge"}', values: 0x40}
+      - {series: 'up{instance="b", job="verge"}', values: 1x40}
+      - {series: 'up{instance="rsu-1", job="verge-units", via="a"}', values: 0x40}
+      - {series: 'up{instance="rsu-2", job="verge-units", via="b"}', values: 0x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="VergeDown", alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{instance="a"}', value: 1}
+          - {labels: '{instance="rsu-2"}', value: 1}
+
+  - name: a disk warns by its share and by its trend, also without a reserve
+    interval: 1m
+    input_series:
+      - {series: 'verge_storage_size_bytes{instance="low"}', values: 100000x40}
+      - {series: 'verge_storage_free_bytes{instance="low"}', values: 14000x40}
+      - {series: 'verge_storage_size_bytes{instance="fast"}', values: 100000x40}
+      - {series: 'verge_storage_free_bytes{instance="fast"}', values: 39000-50x40}
+      - {series: 'verge_storage_size_bytes{instance="slow"}', values: 100000x40}
+      - {series: 'verge_storage_free_bytes{instance="slow"}', values: 39000-5x40}
+      - {series: 'verge_storage_size_bytes{instance="roomy"}', values: 100000x40}
+      - {series: 'verge_storage_free_bytes{instance="roomy"}', values: 90000-100x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="VergeDiskFilling", alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{instance="low"}', value: 1}
+          - {labels: '{instance="fast"}', value: 1}
