@@ -41,6 +41,23 @@ class Chart(Site):
     def test_the_chart_has_the_version_of_the_programs(self):
         version = self.call("verge", "--version").stdout.split()[1]
         self.assertIn(f'appVersion: "{version}"', (CHART / "Chart.yaml").read_text())
+        pushed = f"push registry.example.com/verge:{version}\n"
+        self.assertIn(pushed, (ROOT / "docs/deploy.md").read_text())
+
+    def test_a_pod_is_ready_only_with_a_link(self):
+        objects = self.call("helm", "template", CHART, IMAGE).stdout
+        probes = re.findall(r'readinessProbe:\s+httpGet: {path: "(.*)"', objects)
+        self.assertEqual(probes, ["/readyz?linked=true"] * 2)
+
+    def test_every_node_may_pass_changes_on_and_scaling_keeps_the_list(self):
+        def peers(values):
+            objects = self.call("helm", "template", "verge", CHART, IMAGE, f"--set={values}").stdout
+            [listed] = set(re.findall(r" peers = (.*)", objects))
+            return set(json.loads(listed))
+
+        self.assertEqual(peers("node.replicas=1"), peers("node.replicas=10"))
+        self.assertIn("verge-10", peers("node.replicas=11"))
+        self.assertLess({"a", "b", *NODES}, peers("mesh.issuers={a},admin.peers={b}"))
 
     def test_wrong_values_are_refused_by_name(self):
         for value, named in {
@@ -246,7 +263,8 @@ class Cluster(Site):
         self.check_defaults_are_closed()
 
         # A message crosses the mesh, and another one waits in a session during the upgrade.
-        self.ctl("verge-0", "users", "set", "alice", stdin="password of alice\n")
+        # verge-2 is no issuer, but the admin Service leads to it too.
+        self.ctl("verge-2", "users", "set", "alice", stdin="password of alice\n")
         for node in NODES:
             self.until(
                 "the user is replicated",
@@ -291,6 +309,31 @@ class Cluster(Site):
         self.call("helm", "uninstall", "verge")
         self.assertEqual(self.get("statefulsets,services")["items"], [])
         self.assertEqual(len(self.get("persistentvolumeclaims")["items"]), 4)
+
+    def test_certificates_of_cert_manager_link_and_renew_without_a_restart(self):
+        values = f"{ONE_NODE},cloud.replicas=1,mesh.certManager.issuerName=mesh-ca"
+        changes = {
+            "--from-file=mesh ": "--from-file=mesh-ca/ca.pem ",
+            "helm install": f"helm install {values}",
+        }
+        self.assertIn("verge-mesh: ca.pem, crl.pem\n", self.follow_the_manual(changes=changes))
+        self.until_rolled_out(NODES[:1], [CLOUD])
+        self.check_rows_arrive_once()
+
+        def certificates():
+            series = r'verge_certificate_expiry\w+{.*setting="(?:mesh|tls)\.cert".*}'
+            return {it for pod in self.kubelet.pods for it in re.findall(series, self.metrics(pod))}
+
+        old = certificates()
+        self.assertEqual(len(old), 3)
+        for pod in self.kubelet.pods.values():
+            pod.issued = None
+        cert, key = self.issue("client-ca", "server", "mqtt.example.com")
+        self.kubectl("delete", "secret", "verge-tls")
+        self.secret("verge-tls", [f"tls.crt={cert}", f"tls.key={key}"])
+        self.until("the new certificates are in use", lambda: len(certificates() - old) == 3)
+        self.check_rows_arrive_once()
+        self.assertEqual(self.kubelet.stopped, [])
 
     def test_a_cloud_pod_takes_over_from_a_killed_one(self):
         self.follow_the_manual(changes={"helm install": f"helm install {ONE_NODE}"})

@@ -1,4 +1,4 @@
-"""Stands in for the scheduler, the kubelet and the cluster's DNS, without a container runtime.
+"""Stands in for the scheduler, the kubelet, the cluster's DNS and cert-manager's csi-driver.
 
 It reads each Pod from the API server, and runs its command with its environment, volumes, account and
 probes, in its own network and on a read-only root that has only the programs and the C library.
@@ -104,6 +104,7 @@ class Pod:
         self.projected, self.versions = {}, itertools.count()
         self.is_ready = self.stopping_since = self.got_sigterm = None
         self.env = self.environment()
+        self.issued = None
         self.project_volumes()
         self.start()
 
@@ -130,6 +131,9 @@ class Pod:
                 files = self.kubelet.secrets[source["secretName"]]
             elif source := volume.get("configMap"):
                 files = self.kubelet.config_maps[source["name"]]
+            elif csi := volume.get("csi"):
+                files = self.issued = self.issued or self.issue(csi["volumeAttributes"])
+                source = {"defaultMode": 0o440}
             else:
                 continue
             if "items" in source:
@@ -148,6 +152,25 @@ class Pod:
                     (folder / name).symlink_to(f"..data/{name}")
             (folder / "..next").symlink_to(version.name)
             (folder / "..next").replace(folder / "..data")
+
+    def issue(self, attributes):
+        """The files of cert-manager's csi-driver. The issuer's name is the directory of a CA."""
+        asked = {
+            key.removeprefix("csi.cert-manager.io/"): value.replace("${POD_NAME}", self.name)
+            for key, value in attributes.items()
+        }
+        assert asked["fs-group"] == str(self.account["fsGroup"])
+        names = ",".join(f"DNS:{it}" for it in asked["dns-names"].split(","))
+        usages = ",".join(f"{it}Auth" for it in re.findall(r"(\w+) auth", asked["key-usages"]))
+        ca = asked["issuer-name"]
+        self.site.call(
+            *("openssl", "req", "-newkey", "rsa:2048", "-noenc", "-days", "90"),
+            *("-CA", f"{ca}/ca.pem", "-CAkey", f"{ca}/ca.key", "-subj", f"/CN={asked['common-name']}"),
+            *("-addext", f"subjectAltName={names}", "-addext", f"extendedKeyUsage={usages}"),
+            *("-addext", "basicConstraints=critical,CA:FALSE"),
+            *("-out", self.dir / "tls.crt", "-keyout", self.dir / "tls.key"),
+        )
+        return {name: (self.dir / name).read_bytes() for name in ("tls.crt", "tls.key")}
 
     def source_of(self, mount):
         volume = next(it for it in self.spec["volumes"] if it["name"] == mount["name"])

@@ -19,6 +19,12 @@ mesh:
   secretName: verge-mesh
   # Whether that Secret has crl.pem.
   crl: true
+  # With an issuer, cert-manager's csi-driver makes and renews each pod's certificate and key, and that
+  # Secret needs neither. The issuer must sign under ca.pem.
+  certManager:
+    issuerName: ""
+    issuerKind: Issuer
+    issuerGroup: cert-manager.io
   # Members outside this release, as HOST:PORT.
   join: []
   # Nodes that may change users, permissions, rules and bans. Defaults to the first two pods.
@@ -65,6 +71,8 @@ admin:
   # Secret with tls.crt, tls.key and ca.crt; the certificate must also name localhost.
   # Without it the API listens on the pod's loopback address only, for `kubectl exec` and `kubectl port-forward`.
   tlsSecretName: ""
+  # Nodes that may inspect and command these pods over the mesh, besides the issuers and this release's nodes.
+  peers: []
 
 # Members outside the cluster, and clients that follow a redirect, need an address for each pod.
 external:
@@ -96,7 +104,7 @@ node:
   disruptionBudget:
     enabled: true
     maxUnavailable: 1
-  # Time for a restarted node to link with its peers, before an upgrade stops the next one.
+  # Time for a restarted node to make its other links after the first. Kubernetes may ignore it in an upgrade.
   minReadySeconds: 15
   # For secret_env, secret_file and other files that the configuration names.
   env: []
@@ -116,6 +124,7 @@ cloud:
   # storage.perPod, and if lake.dir is on one of `volumes`.
   replicas: null
   # The lake is on the volume below, unless lake.dir is s3://bucket/prefix.
+  # It grows until you set lake.retention.
   config: {}
   # One claim, NAME-lake, for the lake and each pod's data directory. `helm uninstall` keeps it.
   # If the lake is elsewhere, each pod gets a claim of this size and class instead.
@@ -136,7 +145,7 @@ cloud:
     enabled: true
     # Pods that must share a host may all be evicted, whatever this says.
     maxUnavailable: 1
-  # Time for a restarted pod to link with the nodes, before an upgrade stops the other.
+  # As for nodes.
   minReadySeconds: 15
   # For AWS_* variables and the secrets of sinks.
   env: []

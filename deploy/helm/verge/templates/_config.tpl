@@ -31,21 +31,33 @@
 {{/* The settings of both tiers, as YAML. */}}
 {{- define "verge.commonSettings" -}}
 {{- $name := include "verge.fullname" . -}}
+{{- /* Independent of node.replicas, so that scaling restarts no pod. */ -}}
+{{- $issuers := default (list (printf "%s-0" $name) (printf "%s-1" $name)) .Values.mesh.issuers -}}
+{{- /* Every node behind the admin Service must pass changes on to an issuer. In tens, for the same reason. */ -}}
+{{- $peers := concat $issuers (default list .Values.admin.peers) -}}
+{{- range until (int (mul 10 (div (add .Values.node.replicas 9) 10))) -}}
+{{- $peers = append $peers (printf "%s-%d" $name .) -}}
+{{- end -}}
 node:
   region: {{ .Values.mesh.region | quote }}
 mesh:
   listen: 0.0.0.0:7883
   join: {{ prepend .Values.mesh.join (printf "%s:7883" (include "verge.meshName" .)) | toJson }}
+  {{- if (.Values.mesh.certManager).issuerName }}
+  cert: /etc/verge/mesh/tls.crt
+  key: /etc/verge/mesh/tls.key
+  {{- else }}
   cert: /etc/verge/mesh.pem
   key: /etc/verge/mesh.key
+  {{- end }}
   ca: /etc/verge/mesh-ca/ca.pem
   {{- if .Values.mesh.crl }}
   crl: /etc/verge/mesh-ca/crl.pem
   {{- end }}
 settings:
-  {{- /* Independent of node.replicas, so that scaling restarts no pod. */}}
-  issuers: {{ default (list (printf "%s-0" $name) (printf "%s-1" $name)) .Values.mesh.issuers | toJson }}
+  issuers: {{ toJson $issuers }}
 admin:
+  peers: {{ uniq $peers | toJson }}
   public_listen: 0.0.0.0:9090
   {{- if .Values.admin.tlsSecretName }}
   listen: 0.0.0.0:18083

@@ -10,6 +10,7 @@
 {{- end }}
 {{- $admin := $.Values.admin }}
 {{- $clients := $.Values.clients }}
+{{- $certManager := default dict $.Values.mesh.certManager }}
 {{- $shutdown := $.Values.shutdown }}
 {{- /* Secrets that are mounted whole, by their directory in /etc/verge. */}}
 {{- $secrets := dict "admin" $admin.secretName "admin-tls" $admin.tlsSecretName }}
@@ -144,8 +145,10 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+          # An upgrade stops the next pod once this one has a link. Under the policy Parallel, Kubernetes
+          # may not wait for minReadySeconds.
           readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
+            httpGet: {path: "/readyz?linked=true", port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 2
@@ -164,9 +167,13 @@ spec:
             - {name: data, mountPath: /var/lib/verge}
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/verge/config, readOnly: true}
+            {{- if $certManager.issuerName }}
+            - {name: mesh, mountPath: /etc/verge/mesh, readOnly: true}
+            {{- else }}
             # Only this pod's files, so that it cannot pose as another node. They change at a restart only.
             - {name: mesh, mountPath: /etc/verge/mesh.pem, subPathExpr: $(POD_NAME).pem, readOnly: true}
             - {name: mesh, mountPath: /etc/verge/mesh.key, subPathExpr: $(POD_NAME).key, readOnly: true}
+            {{- end }}
             {{- range $dir, $_ := $authorities }}
             - {name: {{ $dir }}, mountPath: /etc/verge/{{ $dir }}, readOnly: true}
             {{- end }}
@@ -192,7 +199,24 @@ spec:
         - name: config
           configMap: {name: {{ $name }}}
         - name: mesh
+          {{- if $certManager.issuerName }}
+          # The pods share one template, so only a driver can give each its own key and renew it in place.
+          csi:
+            driver: csi.cert-manager.io
+            readOnly: true
+            volumeAttributes:
+              csi.cert-manager.io/issuer-name: {{ quote $certManager.issuerName }}
+              csi.cert-manager.io/issuer-kind: {{ default "Issuer" $certManager.issuerKind | quote }}
+              csi.cert-manager.io/issuer-group: {{ default "cert-manager.io" $certManager.issuerGroup | quote }}
+              csi.cert-manager.io/common-name: ${POD_NAME}
+              csi.cert-manager.io/dns-names: ${POD_NAME},verge-mesh
+              csi.cert-manager.io/key-usages: digital signature,server auth,client auth
+              {{- with $.Values.podSecurityContext.fsGroup }}
+              csi.cert-manager.io/fs-group: {{ int . | quote }}
+              {{- end }}
+          {{- else }}
           secret: {secretName: {{ quote $.Values.mesh.secretName }}, defaultMode: 288}
+          {{- end }}
         {{- range $dir, $authority := $authorities }}
         - name: {{ $dir }}
           secret:
