@@ -162,7 +162,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("queue.policy", POLICY, "a full queue drops the new message, drops the oldest of the lowest class, or rejects with 0x97"),
     ("queue.age_max", Duration, "maximum age of a queued message since it was accepted, or never"),
     ("queue.output_bytes_high", Size, "unsent bytes per connection at which delivery from its queue pauses"),
-    ("queue.publisher_hold_max", Duration, "maximum backpressure on publishers while a subscriber's queue is half full; 0s disables it"),
+    ("queue.publisher_hold_max", Duration, "how long publishers wait for a subscriber that makes no room in a half-full queue; 0s disables backpressure"),
     ("queue.output_bytes_total", Size, "unsent bytes of all connections; the per-connection limit shrinks near it"),
     ("retained.messages_max", Count, "maximum retained topics; more get 0x97"),
     ("retained.bytes_max", Size, "maximum bytes of retained messages; more get 0x97"),

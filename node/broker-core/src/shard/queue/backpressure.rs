@@ -38,6 +38,9 @@ const QUICK: usize = 4_096;
 /// The longest wait for a quick subscriber or a stalled disk.
 const EXCUSED_MAX: Duration = Duration::from_secs(60);
 
+/// How long a lagging subscriber may take to reconnect, here or at another node.
+pub(in crate::shard) const RECONNECT: Duration = Duration::from_secs(10);
+
 /// Measures the progress of a lagging session.
 #[derive(Debug)]
 struct Lag {
@@ -54,6 +57,8 @@ pub(in crate::shard) struct Holds {
     /// What some of them were owed when memory was full, in bytes.
     owed: BTreeMap<SessionNo, usize>,
     lags: BTreeMap<SessionNo, Lag>,
+    /// Sessions that lost their connection while they were awaited, and until when they are expected.
+    expected: BTreeMap<SessionNo, Millis>,
     /// Connections that wait, by the session they wait for. Each waits once.
     held: BTreeMap<SessionNo, Vec<ConnId>>,
     /// Sessions whose queue is full.
@@ -75,6 +80,7 @@ impl Holds {
             slow: BTreeMap::new(),
             owed: BTreeMap::new(),
             lags: BTreeMap::new(),
+            expected: BTreeMap::new(),
             held: BTreeMap::new(),
             full: BTreeMap::new(),
             rejects: may_reject(shared),
@@ -85,6 +91,11 @@ impl Holds {
     /// Whether publishers wait for this session.
     pub(super) fn is_awaited(&self, no: SessionNo) -> bool {
         matches!(self.slow.get(&no), Some((Slow::Awaited, _)))
+    }
+
+    /// Whether this session was awaited until it lost its connection a moment ago.
+    pub(super) fn is_expected(&self, no: SessionNo, now: Millis) -> bool {
+        self.expected.get(&no).is_some_and(|until| now < *until)
     }
 
     /// A message was added to a queue that is at least half full.
@@ -188,9 +199,14 @@ impl Shard {
             }
             Slow::GivenUp => due > now.mono || !session.outbound.has_room(),
         });
-        if !is_slow {
-            self.end_lag(no, due);
+        if is_slow {
+            return;
         }
+        if how == Slow::Awaited && session.is_some_and(|it| it.conn.is_none()) {
+            self.holds.expected.retain(|_, until| now.mono < *until);
+            self.holds.expected.entry(no).or_insert(now.mono + RECONNECT);
+        }
+        self.end_lag(no, due);
     }
 
     fn end_lag(&mut self, no: SessionNo, due: Millis) {

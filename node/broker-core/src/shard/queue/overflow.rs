@@ -13,7 +13,8 @@
 //!
 //! *At hand* means the messages in memory and one page of those in the store. The shard checks them
 //! at most once a second. It does not change log segments that are moving to or from another node:
-//! a message that does not fit there is dropped.
+//! a message that does not fit there is dropped. A subscriber that is catching up or reconnecting may
+//! first exceed its limits by messages that backpressure could not stop.
 //!
 //! Under `reject`, messages planned before the session was listed are queued beyond the limit,
 //! because their publishers have been acknowledged. Messages without a publisher to refuse (Wills,
@@ -29,6 +30,8 @@ use crate::debts;
 use crate::extension::queue::QueuePolicy;
 use crate::ledger::{DropReason, Settled};
 use crate::shard::api::{ConnId, SessionNo, ShardConfig};
+use crate::shard::queue::backpressure::RECONNECT;
+use crate::shard::session::Ownership;
 use crate::shard::subscribe::nearby;
 use crate::shard::{Session, Shard, Timer};
 use crate::shared::NodeShared;
@@ -82,7 +85,7 @@ pub(super) fn may_reject(shared: &NodeShared) -> bool {
     all.any(|policy| policy == QueuePolicy::Reject)
 }
 
-/// Whether an awaited session takes this message beyond its limits: it was in a commit, or its
+/// Whether backpressure could not have stopped this message: it was in a commit, or its
 /// publisher is at another node. Pausing that node's link would delay and reorder other clients' messages.
 fn was_under_way(session: &Session, entry: &Entry, config: &ShardConfig) -> bool {
     let (message, queue) = (&entry.message, &session.outbound);
@@ -100,11 +103,21 @@ impl Shard {
     /// Takes an entry for which a queue has no room, as its policy says.
     pub(in crate::shard) fn overflow(&mut self, no: SessionNo, entry: Entry, now: Now) {
         let Some(entry) = self.enqueue_after_look(no, entry, now) else { return };
+        // A session that arrives or resumes with a full queue has not been seen to fill it.
+        self.note_filling(no, now);
+        let may_exceed = self.may_exceed(no, &entry, now);
         let Some(session) = self.sessions.get_mut(&no) else { return };
         let moves = session.is_sealed() || !session.moving.is_at_rest();
-        if !moves && self.holds.is_awaited(no) && was_under_way(session, &entry, &self.config) {
+        if may_exceed {
             self.holds.note_queued(no);
-            return session.outbound.enqueue_beyond(entry);
+            let expires = entry.message.expires_at;
+            session.outbound.enqueue_beyond(entry);
+            if session.is_sealed() {
+                self.nudge(no);
+            } else if session.conn.is_none() {
+                self.expiry.watch(no, now.wall, expires, now, &mut self.timers);
+            }
+            return;
         }
         let policy = match moves {
             true => QueuePolicy::DropNewest,
@@ -120,6 +133,23 @@ impl Shard {
         let settled = Settled::Dropped(DropReason::QueueFull);
         self.tally.settled(settled, &session.client, &entry.message, &self.shared);
         debts::delete(no, &entry, &mut self.turn.batch);
+    }
+
+    /// Whether a full queue takes this message, because its client is catching up or about to.
+    fn may_exceed(&self, no: SessionNo, entry: &Entry, now: Now) -> bool {
+        let Some(session) = self.sessions.get(&no) else { return false };
+        let is_reconnecting = match &session.ownership {
+            Ownership::Sealed(sealed) => now.wall < sealed.at + RECONNECT,
+            Ownership::Open if session.pending.is_some() => true,
+            Ownership::Open => {
+                entry.message.id.node != self.config.node && self.holds.is_expected(no, now.mono)
+            }
+        };
+        let is_excused = is_reconnecting
+            && !self.is_slow(no)
+            && !self.config.terms.publisher_hold_max.is_zero()
+            && !self.shared.memory.is_full();
+        (self.holds.is_awaited(no) || is_excused) && was_under_way(session, entry, &self.config)
     }
 
     fn policy_of(&self, no: SessionNo, entry: &Entry) -> QueuePolicy {

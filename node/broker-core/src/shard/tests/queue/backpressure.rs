@@ -7,7 +7,7 @@ use verge_mqtt_proto::AckKind;
 
 use crate::memory::Memory;
 use crate::shard::api::Terms;
-use crate::shard::queue::backpressure::Holds;
+use crate::shard::queue::backpressure::{Holds, RECONNECT};
 use crate::shard::queue::slow_consumer::{GROWTH_BYTES_MAX, HOARD_BYTES, SILENCE};
 use crate::shard::tests::bed::{Bed, LIMIT};
 use crate::shard::tests::client::{Client, post, v5, want};
@@ -353,4 +353,21 @@ fn security_a_publisher_that_leaves_while_it_waits_is_forgotten() {
     assert!(drain(&mut bed, slow) >= LIMIT / 2);
     let publisher = publisher(&mut bed, "last");
     assert_eq!(publish(&mut bed, publisher, "t", 2), 2);
+}
+
+#[test]
+fn a_burst_from_another_node_is_kept_while_its_lagging_subscriber_reconnects() {
+    for (away, kept) in [(RECONNECT / 2, 30), (RECONNECT, 20)] {
+        let mut bed = bed(1);
+        let hello = v5("sub").persistent().receive_maximum(1);
+        let sub = bed.connect(&hello);
+        bed.send(sub, sub.subscribe(1, want("t", 1)));
+        (1..=20).for_each(|seq| _ = bed.forward(seq, "t", "m"));
+        bed.lose(sub);
+        bed.wait(away);
+        (21..=30).for_each(|seq| _ = bed.forward(seq, "t", "m"));
+        let sub = bed.connect(&hello);
+        (31..=35).for_each(|seq| _ = bed.forward(seq, "t", "m"));
+        assert_eq!(drain(&mut bed, sub), kept + 5);
+    }
 }
