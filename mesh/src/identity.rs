@@ -39,8 +39,8 @@ pub struct IdentityFiles {
     pub crl: Option<PathBuf>,
 }
 
-/// A node's certificate that was checked: it is of the node's own id, of the mesh's authority, in
-/// its validity, and of its key.
+/// A node's certificate that was checked: it is of the node's own id, of the mesh's authority,
+/// and of its key. Outside its validity it gives no links.
 pub struct MeshIdentity {
     /// The node.
     pub node_id: NodeId,
@@ -197,9 +197,8 @@ impl MeshIdentity {
         let not_after = subject.not_after;
         let identity = Self { node_id, chain, key, roots, revocation, expiries, not_after };
         // Building a configuration compares certificate and key.
-        let checked =
-            identity.check_chain(&identity.chain, UnixTime::now().max(identity.valid_from()));
-        match checked.and_then(|()| tls::server_config(&identity, WIRE_VERSION)) {
+        let checked = identity.check_chain(&identity.chain, nearest_valid_time(&identity.chain));
+        match checked.and_then(|()| tls::server_config(&identity, WIRE_VERSION, false)) {
             Ok(_) => Ok(identity),
             Err(error) => Err(IdentityError::Refused {
                 detail: explain(&error, &identity.chain, &identity.node_id),
@@ -208,15 +207,7 @@ impl MeshIdentity {
         }
     }
 
-    /// When the last certificate of the own chain becomes valid. A node whose clock is earlier may not
-    /// know the time yet: it starts, and its links come up when the clock is set.
-    fn valid_from(&self) -> UnixTime {
-        let starts = Expiry::of(unnamed(CERT), &self.chain).into_iter().map(|it| it.not_before);
-        let secs = starts.max().and_then(|secs| u64::try_from(secs).ok()).unwrap_or(0);
-        UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs))
-    }
-
-    /// Refuses to replace `current`, which is valid now, with an identity that is not yet.
+    /// Refuses to replace `current`, which is valid now, with an identity that is not.
     pub(crate) fn check_successor_of(&self, current: &Self) -> Result<(), IdentityError> {
         match invalid_now(&self.chain) {
             Some(detail) if invalid_now(&current.chain).is_none() => {
@@ -306,6 +297,15 @@ fn explain(error: &rustls::Error, chain: &[CertificateDer<'_>], node: &NodeId) -
         }
         other => other.to_string(),
     }
+}
+
+/// The time nearest to now at which all of a chain is valid. A node that does not know the time yet, or
+/// whose certificate has expired, starts and serves its clients without links.
+pub(crate) fn nearest_valid_time(chain: &[CertificateDer<'_>]) -> UnixTime {
+    let periods = Expiry::of(unnamed(CERT), chain).into_iter();
+    let secs = periods
+        .fold(clock::now().unix_timestamp(), |at, it| at.min(it.not_after).max(it.not_before));
+    UnixTime::since_unix_epoch(std::time::Duration::from_secs(secs.try_into().unwrap_or(0)))
 }
 
 /// The first certificate of a chain that is not valid now, and why.

@@ -19,6 +19,7 @@ mod close;
 mod config;
 mod congestion;
 mod election;
+pub mod enrol;
 mod event;
 mod frame;
 mod identity;

@@ -53,14 +53,17 @@ pub(crate) fn of_alpn(alpn: &[u8]) -> Option<(LinkKind, u16)> {
 pub(crate) fn server_config(
     identity: &MeshIdentity,
     version_max: u16,
+    enrols: bool,
 ) -> Result<rustls::ServerConfig, rustls::Error> {
-    let verifier = PeerVerifier::of(identity)?;
+    let mut verifier = PeerVerifier::of(identity)?;
+    Arc::make_mut(&mut verifier).enrols = enrols;
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)
         .with_single_cert(identity.chain.clone(), identity.key.clone_key())?;
     config.alpn_protocols = alpns_of(LinkKind::Fast, version_max)
         .chain(alpns_of(LinkKind::Bulk, version_max))
+        .chain(enrols.then(|| crate::enrol::ALPN.to_vec()))
         .collect();
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

@@ -14,11 +14,13 @@ use crate::revocation::Revocation;
 use crate::{clock, tls};
 
 /// The verifier of both sides of a link.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct PeerVerifier {
     servers: Arc<WebPkiServerVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
     revocation: Arc<Revocation>,
+    /// Whether a client without a certificate gets through the handshake, to enrol. It gets no link.
+    pub(crate) enrols: bool,
 }
 
 impl PeerVerifier {
@@ -32,6 +34,7 @@ impl PeerVerifier {
             servers: servers.map_err(failed)?,
             clients: clients.map_err(failed)?,
             revocation: Arc::clone(&identity.revocation),
+            enrols: false,
         }))
     }
 
@@ -81,6 +84,10 @@ impl ServerCertVerifier for PeerVerifier {
 }
 
 impl ClientCertVerifier for PeerVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        !self.enrols
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.clients.root_hint_subjects()
     }

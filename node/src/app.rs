@@ -7,7 +7,9 @@ mod restored;
 mod security;
 mod settings;
 mod signals;
+mod store;
 mod threads;
+mod tuner;
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -33,7 +35,7 @@ pub use verge_runtime::command::environment;
 use verge_runtime::{descriptors, systemd};
 use verge_service::admin::remote::Remote;
 use verge_service::admin::server::{AdminError, AdminServer};
-use verge_service::backup::manifest::MANIFEST;
+use verge_service::fleet::{Fleet, FleetError, Managed};
 use verge_service::mesh::links::{IdentitySetupError, links_config};
 use verge_service::mesh::names::resolve_own;
 use verge_service::telemetry::otlp::Exporter;
@@ -73,6 +75,8 @@ const WRITER_QUEUE_MAX: usize = 4_096;
 
 /// How often it is looked whether the node has room for clients: other nodes may be told a little late.
 const SERVICE_PERIOD: Duration = Duration::from_secs(1);
+
+const RESTART: Reason = Reason::Asked("a change of its configuration");
 
 /// Why a node did not start. Nothing of it is running.
 #[derive(Debug, thiserror::Error)]
@@ -138,6 +142,7 @@ pub struct Node {
     /// Watches security files and asks back ends.
     access_runtime: AccessRuntime,
     rules: Arc<Rules>,
+    fleet: Arc<Fleet>,
     threads: Threads,
     /// Registered by `announce`, for `wait`.
     signals: OnceLock<io::Result<Signals>>,
@@ -160,6 +165,16 @@ impl Node {
     /// # Errors
     /// What is in the way, in one line.
     pub fn start(config: Config, source: Source, give_back: fn()) -> Result<Self, StartError> {
+        Self::start_managed(Arc::new(Managed::fixed(&config)), config, source, give_back)
+    }
+
+    /// Starts a node that also takes configuration from the mesh.
+    pub(crate) fn start_managed(
+        managed: Arc<Managed>,
+        config: Config,
+        source: Source,
+        give_back: fn(),
+    ) -> Result<Self, StartError> {
         let config = resolve_own(config)?;
         let clock = Clock::start();
         let open_files_max = descriptors::prepare(config.sockets_max());
@@ -179,10 +194,9 @@ impl Node {
         let users = access.users();
         let passwords =
             users.as_ref().map(|it| PasswordThreads::unwatched(it, clock)).transpose()?;
-        if config.node.data_dir.join(MANIFEST).exists() {
-            return Err(StartError::Backup { dir: config.node.data_dir });
-        }
-        let store = Arc::new(RocksStore::open(&settings::store(&config), id, rand::random())?);
+        let store = Arc::new(store::open(&config)?);
+        let of_fleet = |error: FleetError| StartError::Access(error.to_string());
+        managed.seed(&*store).map_err(of_fleet)?;
         if let Some(authn) = &users {
             load_salt_secret(authn, &config.node.data_dir);
         }
@@ -207,6 +221,8 @@ impl Node {
         shared.failed_logins.set_delay_max(config.auth.failure_delay_max.0.0);
         shared.places.set_node_range(config.v2x.node_range_m);
         let shared = Arc::new(shared);
+        let trusted = (Arc::clone(&security.issuers), Arc::clone(&shared.grants));
+        let fleet = Fleet::open(managed, &config, trusted, &stored_settings).map_err(of_fleet)?;
         let exporter =
             Exporter::open(&config, "verge", &shared.spans).map_err(StartError::Access)?;
         let rules = Rules::open(&config, Arc::clone(&shared), &stored_settings);
@@ -271,9 +287,13 @@ impl Node {
                 let (config, shared, urls) = (config.clone(), Arc::clone(&shared), urls.clone());
                 let (admin, issuers) = (admin_server.addr(), Arc::clone(&security.issuers));
                 Box::new(move |bound| {
-                    let mesh = settings::mesh(&config, &identity, bound, &urls, admin);
+                    let mut mesh = settings::mesh(&config, &identity, bound, &urls, admin);
+                    if let Some(grant) = shared.grants.get(shared.node) {
+                        mesh.listeners.iter_mut().for_each(|url| *url = grant.advertised(url));
+                    }
                     let mut core = MeshCore::new(mesh, mesh_restored, clock.now(), rand::random());
                     core.prove_relayed(issuers.prover(config.mesh.verify_relayed));
+                    core.obey(Arc::clone(&shared.grants));
                     core.open_settings(stored_settings, issuers);
                     if shared.realms.has_older_sessions() {
                         core.tell_of_older_sessions();
@@ -298,7 +318,7 @@ impl Node {
         let (thread, links) = crate::mesh::spawn_with_settings(
             mesh,
             Some(config.mesh.clone()),
-            security.sink(&rules, &functions),
+            security.sink(&rules, &functions, Arc::clone(&fleet)),
         )?;
         let mesh_addr = links.as_ref().map(Links::local_addr);
         threads.mesh = Some(thread);
@@ -337,9 +357,16 @@ impl Node {
         mailboxes.hub.pass_admin_to(inbox);
         let admin_server = admin_server.with_remote(Arc::clone(&remote));
         let guard = Arc::clone(admin_server.guard());
+        let tuned = tuner::Parts {
+            shared: Arc::clone(&shared),
+            mailboxes: mailboxes.clone(),
+            users,
+            fleet: Arc::clone(&fleet),
+        };
         let listeners = Listeners::start(config.clone(), source, doors, listeners, live);
         let listeners = Arc::new(
             listeners
+                .with_fleet(Arc::clone(&fleet), tuned.tuner())
                 .with_mesh(links.clone())
                 .with_admin(Arc::clone(&guard))
                 .with_rules(Arc::clone(&rules)),
@@ -352,7 +379,7 @@ impl Node {
             access_runtime.handle().spawn(exporter.run());
         }
         let replicated = Arc::clone(&security.settings);
-        security.watch(&config, &access_runtime, &listeners, links);
+        security.watch(&config, &access_runtime, &listeners, links.clone());
         let admin = Admin {
             node: NodeAnswer {
                 node_id: id.to_string(),
@@ -404,7 +431,9 @@ impl Node {
             Some(memory::watch::spawn(watched, when_full, give_back, alarm.clone(), stopped)?);
         threads.disk = Some(crate::disk::spawn(Arc::clone(&disk), alarm, admin_stopped.clone())?);
         threads.sys = Some(crate::sys::spawn(Arc::clone(&admin), every, sys_stopped)?);
-        threads.admin = Some(admin_server.serve(admin::routes(admin), admin_stopped)?);
+        access_runtime.handle().spawn(admin::history::record(Arc::downgrade(&admin)));
+        threads.admin = Some(admin_server.serve(admin::routes(Arc::clone(&admin)), admin_stopped)?);
+        threads.fleet = Some(fleet.spawn(admin, links)?);
 
         ready.store(true, Ordering::Release);
         Ok(Self {
@@ -420,6 +449,7 @@ impl Node {
             alarms,
             access_runtime,
             rules,
+            fleet,
             threads,
             signals: OnceLock::new(),
         })
@@ -458,8 +488,26 @@ impl Node {
     /// Waits until the node is to go down.
     #[must_use]
     pub fn wait(&mut self) -> Reason {
-        let signals = self.signals.take().unwrap_or_else(Signals::register);
-        let Signals { mut terminate, mut interrupt, mut hangup, runtime } = match signals {
+        let mut signals = self.signals.take().unwrap_or_else(Signals::register);
+        self.wait_for(&mut signals)
+    }
+
+    /// Serves until the node is to stop or restart, and drains it.
+    pub(crate) fn serve(mut self) -> Reason {
+        self.announce();
+        let (fleet, mut signals) =
+            (Arc::clone(&self.fleet), self.signals.take().unwrap_or_else(Signals::register));
+        let reason = self.wait_for(&mut signals);
+        tracing::info!(?reason, "shutting down");
+        self.drain();
+        if reason != RESTART || signals.is_ok_and(Signals::has_stop) {
+            fleet.managed().cancel_restart();
+        }
+        reason
+    }
+
+    fn wait_for(&mut self, signals: &mut io::Result<Signals>) -> Reason {
+        let Signals { terminate, interrupt, hangup, runtime } = match signals {
             Ok(signals) => signals,
             Err(error) => return Reason::Broken(format!("signals cannot be waited for: {error}")),
         };
@@ -472,8 +520,10 @@ impl Node {
             };
             let mut reloads = std::pin::pin!(reloads);
             let mut service = tokio::time::interval(SERVICE_PERIOD);
-            let listeners = Arc::clone(&self.listeners);
-            tokio::spawn(expiry::watch(Arc::new(move || listeners.expiries())));
+            let listeners = Arc::downgrade(&self.listeners);
+            tokio::spawn(expiry::watch(Arc::new(move || {
+                listeners.upgrade().map(|it| it.expiries()).unwrap_or_default()
+            })));
             let mut wanted = self.wanted.clone();
             loop {
                 tokio::select! {
@@ -482,6 +532,7 @@ impl Node {
                     }
                     _ = terminate.recv() => return Reason::Asked("SIGTERM"),
                     _ = interrupt.recv() => return Reason::Asked("SIGINT"),
+                    () = self.fleet.managed().restart_wanted() => return RESTART,
                     Ok(()) = wanted.changed() => {
                         let wanted = *wanted.borrow_and_update();
                         match wanted {
@@ -508,7 +559,10 @@ impl Node {
     pub fn drain(self) {
         let deadline = clock::instant() + self.config.shutdown.deadline.0.0;
         self.ready.store(false, Ordering::Release);
-        systemd::stopping();
+        self.fleet.stop();
+        if !self.fleet.managed().is_restarting() {
+            systemd::stopping();
+        }
         if self.config.mesh.is_on() {
             self.hand_over(deadline);
         }
@@ -522,6 +576,7 @@ impl Node {
         self.mailboxes.hub.stop();
         done &= threads::join_by(threads.mesh.take(), deadline);
         self.admin_stop.send_replace(true);
+        done &= threads::join_by(threads.fleet.take(), deadline);
         done &= threads::join_by(threads.sys.take(), deadline);
         done &= threads::join_by(threads.disk.take(), deadline);
         let memory = threads.memory.take().inspect(|memory| memory.thread().unpark());

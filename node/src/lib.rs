@@ -17,7 +17,7 @@
 //! | [`app`], [`cli`] | assembles a node; the command line |
 //! | [`sys`] | `$SYS` topics |
 //! | [`admin`] | the routes of the admin API |
-//! | [`shard`], [`mesh`], `reload` | the drivers of shards and hub; reconfiguration |
+//! | [`shard`], [`mesh`], `reload`, `preflight` | the drivers of shards and hub; reconfiguration |
 //! | [`listener`], [`functions`] | client connections; WebAssembly functions |
 //! | [`access`], [`rules`], [`uplink`] | access control; SQL rules; rows for the cloud tier |
 //! | [`disk`], [`memory`], `packet_trace` | monitors |
@@ -38,6 +38,7 @@ pub mod memory;
 pub mod mesh;
 mod packet_trace;
 mod payload;
+mod preflight;
 mod reload;
 pub mod rules;
 pub mod shard;

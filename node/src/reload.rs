@@ -21,6 +21,7 @@ use verge_mesh::revocation::Revocation;
 use verge_runtime::clock::now_secs;
 use verge_service::access::crl::CrlWatch;
 use verge_service::admin::guard::{Guard, Rules};
+use verge_service::fleet::{Cause, Fleet};
 use verge_service::mesh::links::{IdentitySetupError, identity_anew};
 
 use crate::listener::Opening;
@@ -32,6 +33,11 @@ pub(crate) const OPENINGS_MAX: usize = 256;
 
 /// Reads the configuration again, from where it was read at the start.
 pub type Source = Box<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;
+
+/// Checks the configuration that is about to be in effect, given its changed keys. Returns what gives
+/// its log level, limits and topic rules to the node's parts.
+pub(crate) type Tuner =
+    Box<dyn Fn(&Config, &[String]) -> Result<Box<dyn FnOnce()>, ConfigError> + Send>;
 
 /// What a reload did.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, utoipa::ToSchema)]
@@ -71,6 +77,7 @@ pub struct Doors {
 pub struct Listeners {
     doors: Doors,
     source: Source,
+    fleet: Option<Arc<Fleet>>,
     /// A lock, since the admin API and a signal may ask at once. Nobody else waits for it.
     state: Mutex<State>,
 }
@@ -86,6 +93,7 @@ struct State {
     guard: Option<Arc<Guard>>,
     /// The SQL rules, which are read again too.
     rules: Option<Arc<crate::rules::Rules>>,
+    tuner: Option<Tuner>,
     /// The shard that gets the next listener.
     next: usize,
 }
@@ -112,12 +120,13 @@ impl Listeners {
             links: None,
             guard: None,
             rules: None,
+            tuner: None,
             next: 0,
         };
         for listener in opened {
             state.serve(listener, &doors);
         }
-        Self { doors, source, state: Mutex::new(state) }
+        Self { doors, source, fleet: None, state: Mutex::new(state) }
     }
 
     /// The same, with links whose certificates are read again as well.
@@ -139,6 +148,40 @@ impl Listeners {
     pub fn with_rules(self, rules: Arc<crate::rules::Rules>) -> Self {
         self.state.lock().rules = Some(rules);
         self
+    }
+
+    pub(crate) fn with_fleet(self, fleet: Arc<Fleet>, tuner: Tuner) -> Self {
+        self.state.lock().tuner = Some(tuner);
+        Self { fleet: Some(fleet), ..self }
+    }
+
+    /// Missing only where a program assembles a node from its parts.
+    pub(crate) fn fleet(&self) -> Option<&Arc<Fleet>> {
+        self.fleet.as_ref()
+    }
+
+    /// The configuration in effect.
+    pub(crate) fn config(&self) -> Config {
+        self.state.lock().config.clone()
+    }
+
+    /// Reads the certificates of one section again, and nothing else.
+    pub(crate) fn reload_certificates(&self, section: &str) -> Result<(), Cause> {
+        let State { config, links, live, guard, .. } = &*self.state.lock();
+        match (section, links, live, guard) {
+            ("mesh", Some(links), ..) => {
+                identity_anew(&config.mesh, &config.node.id)?
+                    .map(|it| links.renew(it))
+                    .transpose()?;
+            }
+            ("tls", _, Some(live), _) => {
+                live.replace(Material::load(&config.tls)?);
+                self.doors.doorman.access.publish();
+            }
+            ("admin", .., Some(guard)) => guard.reload_certificate(&config.admin.access)?,
+            _ => {}
+        }
+        Ok(())
     }
 
     /// The listener of a URL, or the first.
@@ -210,7 +253,14 @@ impl Listeners {
     /// # Errors
     /// What is wrong; nothing has changed.
     pub fn reload(&self) -> Result<Reloaded, ReloadError> {
-        let outcome = (self.source)().map_err(ReloadError::from).and_then(|wanted| {
+        self.apply((self.source)())
+    }
+
+    pub(crate) fn apply(
+        &self,
+        wanted: Result<Config, ConfigError>,
+    ) -> Result<Reloaded, ReloadError> {
+        let outcome = wanted.map_err(ReloadError::from).and_then(|wanted| {
             let mut state = self.state.lock();
             state.reload(wanted, &self.doors)
         });
@@ -257,6 +307,9 @@ impl State {
         };
 
         // Everything that may be wrong, before anything changes.
+        let mut next = self.config.clone();
+        taken.iter().for_each(|key| verge_config::take_over(&mut next, &wanted, key));
+        let tune = self.tuner.as_ref().map(|tuner| tuner(&next, &taken)).transpose()?;
         let has_tls = wanted.listeners.iter().any(|section| section.url.0.scheme.has_tls());
         let material = has_tls.then(|| Material::load(&wanted.tls)).transpose();
         let mut material = material.map_err(ListenError::from)?;
@@ -319,6 +372,9 @@ impl State {
             });
         }
         self.live = live;
+        if let Some(tune) = tune {
+            tune();
+        }
         doors.doorman.access.commit(access);
         if let Some(guard) = &self.guard {
             guard.replace(admin);
@@ -326,10 +382,8 @@ impl State {
         if let Some(rules) = &self.rules {
             rules.configure(&wanted.rules);
         }
-        let is_security = |key: &&String| {
-            ["auth.", "authz.", "admin.", "rules"].iter().any(|it| key.starts_with(it))
-        };
-        let changed = taken.iter().filter(is_security).filter(|key| *key != "auth.allow_anonymous");
+        let has_own_line = ["listeners", "tls.", "mesh.", "auth.allow_anonymous"];
+        let changed = taken.iter().filter(|key| !has_own_line.iter().any(|it| key.starts_with(it)));
         done.changed.extend(changed.map(|key| format!("{key}: changed")));
         for (place, section) in kept {
             let listener = &self.serving[place].listener;
@@ -349,9 +403,7 @@ impl State {
             self.serve(listener, doors);
         }
         expiry::warn(&self.listener_expiries());
-        for key in taken {
-            verge_config::take_over(&mut self.config, &wanted, &key);
-        }
+        self.config = next;
         Ok(done)
     }
 }

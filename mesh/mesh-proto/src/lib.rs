@@ -26,6 +26,7 @@ pub mod config;
 pub mod core;
 pub mod crdt;
 pub mod forward;
+pub mod grants;
 pub mod handover;
 pub mod membership;
 pub mod output;

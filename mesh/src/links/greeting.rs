@@ -228,7 +228,7 @@ pub(super) async fn accept_all(shared: Arc<Shared>) {
 async fn accept(shared: &Arc<Shared>, incoming: Incoming, from: SocketAddr) {
     let limit = shared.config.timing.handshake;
     let reason = match timeout(limit, meet_accepted(shared, incoming)).await {
-        Ok(Ok(_)) => return,
+        Ok(Ok(())) => return,
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("not done within {} ms", limit.as_millis()),
     };
@@ -236,8 +236,15 @@ async fn accept(shared: &Arc<Shared>, incoming: Incoming, from: SocketAddr) {
     tracing::info!(%from, reason, "mesh connection refused");
 }
 
-async fn meet_accepted(shared: &Arc<Shared>, incoming: Incoming) -> Result<Met, MeetError> {
+async fn meet_accepted(shared: &Arc<Shared>, incoming: Incoming) -> Result<(), MeetError> {
     let conn = incoming.accept()?.await?;
+    // The only other protocol that TLS has offered.
+    if let Some(server) = shared.enrolment.get().filter(|_| kind_of(&conn).is_none()) {
+        shared
+            .runtime
+            .spawn(Arc::clone(server).serve(conn, shared.current().identity.authorities()));
+        return Ok(());
+    }
     let peer = certified(&conn)?;
     let kind = kind_of(&conn).ok_or(MeetError::Greeting)?;
     let (greeting, instance, dial_no) = greet(&conn, shared.instance, 0).await?;
@@ -250,7 +257,7 @@ async fn meet_accepted(shared: &Arc<Shared>, incoming: Incoming) -> Result<Met, 
         return Err(MeetError::WrongNode("it presents this node's own id".to_owned()));
     }
     let claim = Claim { instance, dialled: false, dial_no };
-    admit(shared, conn, greeting, kind, peer, claim)
+    admit(shared, conn, greeting, kind, peer, claim).map(drop)
 }
 
 fn certified(conn: &Connection) -> Result<CertifiedNode, PeerCertError> {

@@ -131,6 +131,8 @@ struct Shared {
     /// Links whose task runs.
     running: watch::Sender<usize>,
     dials: Turns,
+    /// Set at an issuer that enrols nodes.
+    enrolment: std::sync::OnceLock<Arc<crate::enrol::server::Server>>,
     // Held for look-ups and insertions, never across an await.
     table: Mutex<Table>,
 }
@@ -153,7 +155,7 @@ impl Links {
         endpoint.min_reset_interval(RESET_INTERVAL);
         let endpoint = Endpoint::new(
             endpoint,
-            Some(server_config(&config, &config.identity)?),
+            Some(server_config(&config, &config.identity, false)?),
             socket::bind(addr).map_err(listen)?,
             Arc::new(TokioRuntime),
         )
@@ -174,6 +176,7 @@ impl Links {
             admissions: watch::Sender::new(()),
             running: watch::Sender::new(0),
             table: Mutex::default(),
+            enrolment: <_>::default(),
         });
         shared.runtime.spawn(greeting::accept_all(Arc::clone(&shared)));
         shared.runtime.spawn(keep_alive::watch(Arc::downgrade(&shared), shared.config.timing));
@@ -445,8 +448,9 @@ impl Shared {
 fn server_config(
     config: &LinksConfig,
     identity: &MeshIdentity,
+    enrols: bool,
 ) -> Result<quinn::ServerConfig, rustls::Error> {
-    let tls = tls::server_config(identity, config.version_max)?;
+    let tls = tls::server_config(identity, config.version_max, enrols)?;
     let crypto = QuicServerConfig::try_from(tls).map_err(|_| no_initial_suite())?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     server

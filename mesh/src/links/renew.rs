@@ -54,6 +54,18 @@ fn chain_of(conn: &Connection) -> Option<Vec<CertificateDer<'static>>> {
 pub type IdentitySource = Arc<dyn Fn() -> Option<MeshIdentity> + Send + Sync>;
 
 impl Links {
+    /// Accepts [enrolment](crate::enrol) from now on. Only the first call has an effect.
+    #[must_use]
+    pub fn serve_enrolment(&self) -> tokio::sync::mpsc::Receiver<crate::enrol::Applicant> {
+        let (shared, (server, applicants)) = (&self.shared, crate::enrol::server::Server::new());
+        shared.enrolment.get_or_init(|| server);
+        // The identity has made such a configuration before.
+        if let Ok(server) = server_config(&shared.config, &shared.current().identity, true) {
+            shared.endpoint.set_server_config(Some(server));
+        }
+        applicants
+    }
+
     /// The identity that new links are made with.
     #[must_use]
     pub fn identity_source(&self) -> IdentitySource {
@@ -125,7 +137,8 @@ impl Links {
         };
         identity.check_successor_of(&shared.current().identity)?;
         identity.revocation.inherit(&self.revocation());
-        let server = server_config(&shared.config, &identity).map_err(refused)?;
+        let server = server_config(&shared.config, &identity, shared.enrolment.get().is_some())
+            .map_err(refused)?;
         let current = Arc::new(Current::new(&shared.config, identity).map_err(refused)?);
         expiry::warn(&current.identity.expiries);
         *shared.current.write() = Arc::clone(&current);

@@ -11,6 +11,7 @@ use rcgen::{
 use rustls_pki_types::CertificateDer;
 use time::OffsetDateTime;
 use verge_model::NodeId;
+use x509_parser::extensions::ParsedExtension;
 
 use super::{
     BACKDATE, CRL_VALIDITY, Issued, PkiError, Validity, files, hex, index, issue, named,
@@ -102,6 +103,29 @@ impl<'a> CaFolder<'a> {
         index::store(&authority.paths.index, &entries)?;
         Ok(authority.paths.crl)
     }
+
+    /// Checks that the folder has a certificate and its key.
+    ///
+    /// # Errors
+    /// One is missing or unusable.
+    pub fn check(self) -> Result<(), PkiError> {
+        Authority::open(self).map(drop)
+    }
+
+    /// Signs `crl.pem` again, and returns its path. A CA of another PKI gets its first list and index.
+    ///
+    /// # Errors
+    /// The CA may not sign lists, or a file cannot be read or written.
+    pub fn renew_crl(self) -> Result<PathBuf, PkiError> {
+        let authority = Authority::open(self)?;
+        let _lock = files::lock(&authority.paths.lock)?;
+        if !authority.paths.index.exists() && !authority.paths.crl.exists() {
+            index::store(&authority.paths.index, &[])?;
+        }
+        let list = authority.crl(&index::load(&authority.paths.index)?)?;
+        files::replace(&authority.paths.crl, files::PUBLIC_MODE, &list)?;
+        Ok(authority.paths.crl)
+    }
 }
 
 /// The files of an authority's folder.
@@ -130,6 +154,8 @@ pub(super) struct Authority {
     pub(super) paths: Paths,
     /// The certificates of `ca.pem`.
     pub(super) certs: Vec<CertificateDer<'static>>,
+    /// The one of them that signs.
+    pub(super) own: CertificateDer<'static>,
     pub(super) issuer: Issuer<'static, KeyPair>,
 }
 
@@ -156,23 +182,25 @@ impl Authority {
             return Err(PemError::Unusable { path: paths.key, detail }.into());
         };
         let issuer = Issuer::from_ca_cert_der(cert, KeyPair::try_from(&key.to_pkcs8())?)?;
-        Ok(Self { paths, certs, issuer })
+        Ok(Self { paths, own: cert.clone(), certs, issuer })
     }
 
     /// The certificates as plain PEM, without a key or anything else that `ca.pem` may hold.
     pub(super) fn certs_pem(&self) -> String {
-        let mut text = String::new();
-        for cert in &self.certs {
-            text.push_str("-----BEGIN CERTIFICATE-----\n");
-            for line in cert.chunks(PEM_LINE_BYTES) {
-                STANDARD.encode_string(line, &mut text);
-                text.push('\n');
-            }
-            text.push_str("-----END CERTIFICATE-----\n");
-        }
-        text
+        to_pem(&self.certs)
     }
 
+    fn key_id(&self) -> Option<Vec<u8>> {
+        let (_, cert) = x509_parser::parse_x509_certificate(&self.own).ok()?;
+        cert.extensions().iter().find_map(|extension| {
+            let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() else {
+                return None;
+            };
+            Some(id.0.to_vec())
+        })
+    }
+
+    /// A revocation list that lasts two years, and as long as every certificate.
     pub(super) fn crl(&self, entries: &[index::Entry]) -> Result<String, PkiError> {
         let now = clock::now();
         let revoked = entries.iter().filter_map(|entry| Some((entry, entry.revoked_at?)));
@@ -184,14 +212,32 @@ impl Authority {
                 invalidity_date: None,
             })
             .collect();
+        let last_end =
+            entries.iter().filter_map(|it| OffsetDateTime::from_unix_timestamp(it.not_after).ok());
         let params = CertificateRevocationListParams {
             this_update: now - BACKDATE,
-            next_update: now + CRL_VALIDITY,
-            crl_number: SerialNumber::from(revoked_certs.len() as u64 + 1),
+            next_update: last_end.fold(now + CRL_VALIDITY, OffsetDateTime::max),
+            crl_number: SerialNumber::from((now.unix_timestamp_nanos() / 1_000_000) as u64),
             issuing_distribution_point: None,
             revoked_certs,
-            key_identifier_method: KeyIdMethod::Sha256,
+            key_identifier_method: self
+                .key_id()
+                .map_or(KeyIdMethod::Sha256, KeyIdMethod::PreSpecified),
         };
         Ok(params.signed_by(&self.issuer)?.pem()?)
     }
+}
+
+/// Certificates in PEM.
+pub(crate) fn to_pem(certs: &[CertificateDer<'_>]) -> String {
+    let mut text = String::new();
+    for cert in certs {
+        text.push_str("-----BEGIN CERTIFICATE-----\n");
+        for line in cert.chunks(PEM_LINE_BYTES) {
+            STANDARD.encode_string(line, &mut text);
+            text.push('\n');
+        }
+        text.push_str("-----END CERTIFICATE-----\n");
+    }
+    text
 }

@@ -14,7 +14,7 @@ pub(super) const INDEX_ENTRIES_MAX: usize = 1_000_000;
 pub(super) struct Entry {
     /// Serial number, hexadecimal.
     pub(super) serial: String,
-    /// `node`, `server` or `client`.
+    /// `node`, `server`, `client`, or `enrolled:` and the fingerprint of its key.
     pub(super) kind: String,
     /// End of validity, seconds since 1970.
     pub(super) not_after: i64,

@@ -1,4 +1,4 @@
-//! A small certificate authority for development on one machine and for trials.
+//! A small certificate authority for enrolment, for development on one machine and for trials.
 //!
 //! An authority is a folder with `ca.pem`, `ca.key`, an index of issued certificates, and
 //! `crl.pem`. The revocation list exists, empty, from the start, so a node needs configuring only
@@ -7,6 +7,7 @@
 
 mod authority;
 mod dev;
+mod enrolled;
 mod files;
 mod index;
 
@@ -24,7 +25,9 @@ use time::OffsetDateTime;
 use verge_model::NodeId;
 
 pub use authority::CaFolder;
+pub(crate) use authority::to_pem;
 pub use dev::{dev_ca, dev_identity};
+pub use enrolled::{CertifyError, Lifetime, Occasion, check_hosts};
 
 use self::authority::{Authority, Paths};
 use crate::clock;
@@ -44,7 +47,7 @@ const BACKDATE: Duration = Duration::from_secs(24 * 3600);
 const CA_VALIDITY: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
 
 /// When the next list of revocations is promised. A list older than this is still applied.
-const CRL_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
+const CRL_VALIDITY: Duration = Duration::from_secs(2 * 365 * 24 * 3600);
 
 /// How long a certificate is valid from now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -96,7 +96,7 @@ impl Lists {
     }
 
     /// Checks one certificate. False if its issuer has lists and all are out of date.
-    pub(super) fn check(all: [&Self; 2], certificate: &Issued, now: i64) -> Result<bool, Refusal> {
+    pub(super) fn check(all: [&Self; 3], certificate: &Issued, now: i64) -> Result<bool, Refusal> {
         let (mut has_any, mut has_signed, mut has_fresh) = (false, false, false);
         for list in all.iter().flat_map(|lists| &lists.0).filter(|list| list.is_for(certificate)) {
             has_any = true;
@@ -110,7 +110,7 @@ impl Lists {
         if has_any && !has_signed { Err(Refusal::Unsigned) } else { Ok(!has_any || has_fresh) }
     }
 
-    pub(super) fn stale_issuers(all: [&Self; 2], now: i64) -> usize {
+    pub(super) fn stale_issuers(all: [&Self; 3], now: i64) -> usize {
         let mut fresh = BTreeMap::new();
         for list in all.iter().flat_map(|lists| &lists.0) {
             *fresh.entry(&list.issuer_name).or_insert(false) |= now <= list.next_update;

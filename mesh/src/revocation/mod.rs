@@ -42,9 +42,16 @@ pub struct Revocation {
 struct State {
     from_file: Arc<Lists>,
     downloaded: Arc<Lists>,
+    replicated: Arc<Lists>,
     noted: BTreeSet<Issued>,
     refuses_stale: bool,
     requires_list: bool,
+}
+
+impl State {
+    fn lists(&self) -> [&Lists; 3] {
+        [&self.from_file, &self.downloaded, &self.replicated]
+    }
 }
 
 /// Why a verified chain is refused.
@@ -112,6 +119,11 @@ impl Revocation {
         self.state.write().downloaded = lists;
     }
 
+    /// Replaces the lists that came through the mesh.
+    pub fn set_replicated(&self, lists: Lists) {
+        self.state.write().replicated = Arc::new(lists);
+    }
+
     /// Sets whether an issuer's certificates are refused while its lists are out of date.
     pub fn set_refuses_stale(&self, refuses: bool) {
         self.state.write().refuses_stale = refuses;
@@ -136,7 +148,7 @@ impl Revocation {
     /// Whether any certificate is known to be revoked.
     pub(crate) fn revokes_any(&self) -> bool {
         let state = self.state.read();
-        state.from_file.revoke_any() || state.downloaded.revoke_any() || !state.noted.is_empty()
+        state.lists().into_iter().any(Lists::revoke_any) || !state.noted.is_empty()
     }
 
     pub(crate) fn note_relayed(&self, chain: &Arc<Vec<CertificateDer<'static>>>) {
@@ -161,7 +173,7 @@ impl Revocation {
     #[must_use]
     pub fn stale_issuers(&self, now: i64) -> usize {
         let state = self.state.read();
-        Lists::stale_issuers([&state.from_file, &state.downloaded], now)
+        Lists::stale_issuers(state.lists(), now)
     }
 
     /// Reduces a verified chain, leaf first, to its path.
@@ -178,13 +190,12 @@ impl Revocation {
     /// Any refusal but [`Refusal::Expired`], which callers handle with [`Path::not_after`].
     pub fn check(&self, path: &Path, now: i64) -> Result<(), Refusal> {
         let state = self.state.read();
-        let has_list = |it| state.from_file.has_list_for(it) || state.downloaded.has_list_for(it);
+        let has_list = |it| state.lists().iter().any(|lists| lists.has_list_for(it));
         if state.requires_list && !path.certificates().first().is_some_and(has_list) {
             return Err(Refusal::Unsigned);
         }
         for certificate in path.certificates() {
-            let lists = [&*state.from_file, &*state.downloaded];
-            let is_fresh = Lists::check(lists, certificate, now)?;
+            let is_fresh = Lists::check(state.lists(), certificate, now)?;
             if state.noted.contains(certificate) {
                 return Err(Refusal::Revoked);
             }
@@ -206,7 +217,7 @@ impl Revocation {
         now: i64,
     ) -> Result<(), Refusal> {
         let state = self.state.read();
-        let has_none = state.from_file.is_empty() && state.downloaded.is_empty();
+        let has_none = state.lists().into_iter().all(Lists::is_empty);
         if has_none && state.noted.is_empty() && !state.requires_list {
             return Ok(());
         }

@@ -31,6 +31,7 @@ pub mod ledger;
 mod liveness;
 pub mod memory;
 pub mod meter;
+mod origin_check;
 mod own_clock;
 pub mod parked;
 mod peer_clocks;

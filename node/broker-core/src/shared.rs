@@ -78,6 +78,10 @@ pub struct NodeShared {
     pub failed_logins: Failures,
     /// Members of groups that may not read a message.
     pub(crate) refusals: Refusals,
+    /// What each node of the mesh may do.
+    pub grants: Arc<verge_mesh_proto::grants::Grants>,
+    /// The operator's commands for the shards.
+    pub commands: crate::shard::api::Commands,
     /// Which nodes do not answer.
     pub(crate) silences: Silences,
     /// How long QoS 2 messages wait for a silent node.
@@ -153,6 +157,8 @@ impl NodeShared {
             realms: Realms::default(),
             failed_logins: Failures::default(),
             refusals: Refusals::default(),
+            grants: Arc::default(),
+            commands: <_>::default(),
             silences: Silences::default(),
             doubt: DoubtLimit::new(DoubtLimit::DEFAULT),
             peer_clocks: PeerClocks::default(),
@@ -245,6 +251,12 @@ impl NodeShared {
     #[must_use]
     pub fn with_memory(self, memory: Memory) -> Self {
         Self { memory, ..self }
+    }
+
+    /// Replaces the topic rules for messages that are accepted from now on.
+    pub fn set_topic_rules(&self, rules: TopicRules) {
+        self.rules.replace(rules);
+        self.router.changed();
     }
 
     pub(crate) fn warnings(&self) -> &crate::warnings::Warnings {

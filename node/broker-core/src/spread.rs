@@ -174,6 +174,15 @@ impl<T: Numbered> Numbers<T> {
     pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
         self.0.iter().map(Box::as_ref)
     }
+
+    /// Changes every value, without marking it as touched.
+    pub(crate) fn change_all(&mut self, mut change: impl FnMut(&mut T)) {
+        for number in self.values().map(T::number).collect::<Vec<_>>() {
+            if let Some(value) = self.0.get_mut(hash(number), |it| it.number() == number) {
+                change(value);
+            }
+        }
+    }
 }
 
 impl<T: Numbered> Index<&T::Number> for Numbers<T> {

@@ -32,6 +32,8 @@ pub(crate) struct Topic {
     pub(crate) name: TopicName,
     /// What the rules say of it.
     pub(crate) rules: RuleOutcome,
+    /// The reloads of the topic rules that `rules` reflects.
+    reloads: u32,
     /// What SQL rules, functions and V2X routing need of its messages.
     pub(crate) interest: Interest,
     /// Who gets a message published to it at this node now.
@@ -85,6 +87,7 @@ impl Topics {
             let known = TopicName::parse_within(name, usize::MAX);
             Box::new(Topic {
                 name: known.expect("the codec checked it"),
+                reloads: shared.rules.reloads(),
                 rules: shared.rules.for_topic(name),
                 interest: Interest::None,
                 matches: Matches::default(),
@@ -93,6 +96,10 @@ impl Topics {
         });
         let generation = Some(shared.router.generation());
         if topic.matches.varies || topic.generation != generation {
+            if topic.reloads != shared.rules.reloads() {
+                (topic.reloads, topic.rules) =
+                    (shared.rules.reloads(), shared.rules.for_topic(name));
+            }
             // A group of a topic that stays is served by members of this node.
             let stays = topic.rules.scope == Scope::Node;
             let origin = if stays { Origin::Node } else { Origin::Here };

@@ -6,6 +6,7 @@
 //! | `/readyz` | 200 once tables and links are ready; 503 while commits fail and during shutdown |
 //! | `/metrics` | Prometheus text |
 //! | `/api/v1/node` | this node |
+//! | `/api/v1/status`, `/api/v1/logs`, `/api/v1/audit` | as at a node |
 //! | `/api/v1/members?page=1&limit=100` | the mesh |
 //! | `/api/v1/uplinks?page=1&limit=100` | every log: watermark and lag |
 //! | `/api/v1/sinks` | every sink: health, lag and counts |
@@ -30,9 +31,12 @@ use verge_mesh::pem::expiry::ExpirySource;
 use verge_runtime::clock::instant;
 use verge_service::admin::guard::Guard;
 use verge_service::admin::server::AdminServer;
+use verge_service::fleet::routes::routes as between_nodes;
+use verge_service::fleet::status::{self as fleet, Alarm, ReadyQuery};
 
 use self::query::Queries;
 pub use self::query::worker::run_if_asked as run_query_worker_if_asked;
+use crate::fleet::CloudHost;
 use crate::leases::Held;
 use crate::sinks::{SinkView, SinkViews};
 use crate::status::{MemberView, NodeView, Status, UplinkView};
@@ -68,6 +72,7 @@ pub(crate) struct Extras {
     pub(crate) sinks: SinkViews,
     pub(crate) sources: Option<Arc<dyn SourceViews>>,
     pub(crate) held: Held,
+    pub(crate) host: Option<Arc<CloudHost>>,
     pub(crate) dead_letters: Router,
     pub(crate) queries: Option<Arc<Queries>>,
 }
@@ -116,6 +121,10 @@ pub(crate) async fn run(server: AdminServer, state: AdminState, extras: Extras) 
     if let Some(queries) = extras.queries.clone() {
         routes = routes.route("/api/v1/query", post(query::query).layer(Extension(queries)));
     }
+    if let Some(host) = &extras.host {
+        routes = routes
+            .merge(between_nodes(Arc::clone(&host.reloader.fleet), Arc::<CloudHost>::clone(host)));
+    }
     let guard = Extension(Arc::clone(server.guard()));
     server.run(routes.layer(guard).layer(Extension(extras))).await;
 }
@@ -126,6 +135,9 @@ fn router(state: AdminState) -> Router {
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .route("/api/v1/node", get(node))
+        .route("/api/v1/status", get(status))
+        .route("/api/v1/logs", get(logs))
+        .route("/api/v1/audit", get(audit))
         .route("/api/v1/members", get(members))
         .route("/api/v1/uplinks", get(uplinks))
         .route("/api/v1/sinks", get(sinks))
@@ -136,8 +148,12 @@ async fn readyz(
     State(state): State<AdminState>,
     Extension(guard): Extension<Arc<Guard>>,
     Extension(extras): Extension<Extras>,
+    Query(query): Query<ReadyQuery>,
 ) -> impl IntoResponse {
-    if !*state.ready.borrow() {
+    let host = extras.host.as_deref();
+    if !*state.ready.borrow()
+        || query.linked && host.is_some_and(|it| it.reloader.fleet.is_linking(it))
+    {
         return (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned());
     }
     let problem = state.status.borrow().counters.health.problem(instant());
@@ -146,7 +162,9 @@ async fn readyz(
         None => {
             let failing =
                 extras.sinks.warnings().chain(extras.sources.iter().flat_map(|it| it.warnings()));
-            let warnings = guard.warning().map(str::to_owned).into_iter().chain(failing);
+            let warnings = guard.warning().map(str::to_owned).into_iter().chain(failing).chain(
+                host.into_iter().flat_map(|it| it.reloader.fleet.warnings(&(state.expiries)())),
+            );
             let warnings: String =
                 warnings.map(|warning| format!("warning: {warning}\n")).collect();
             (StatusCode::OK, format!("ready\n{warnings}"))
@@ -158,11 +176,55 @@ async fn metrics(
     State(state): State<AdminState>,
     Extension(extras): Extension<Extras>,
 ) -> impl IntoResponse {
-    let certificates = verge_service::admin::metrics::certificates(&(state.expiries)());
+    let mut certificates = verge_service::admin::metrics::certificates(&(state.expiries)());
+    if let Some((host, status)) = extras.host.as_ref().zip(own_status(&state, &extras)) {
+        let mut families = host.reloader.fleet.metrics(&status);
+        families.add(
+            ("storage_free_bytes", "Bytes free for the data directory or the local lake"),
+            &[],
+            status.disk_free_bytes as f64,
+        );
+        certificates += &families.text();
+    }
     let sources =
         extras.sources.map(|it| it.metrics()).unwrap_or_default() + &extras.held.metrics();
     let text = state.status.borrow().metrics() + &certificates + &extras.sinks.metrics() + &sources;
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text)
+}
+
+fn own_status(state: &AdminState, extras: &Extras) -> Option<fleet::Status> {
+    let reloader = &extras.host.as_ref()?.reloader;
+    let lake = state
+        .status
+        .borrow()
+        .counters
+        .health
+        .problem(instant())
+        .map(|it| Alarm::new("storage", it.to_string()));
+    let failing = extras.sinks.warnings().chain(extras.sources.iter().flat_map(|it| it.warnings()));
+    let warnings = failing
+        .chain(reloader.guard.warning().map(str::to_owned))
+        .map(|it| Alarm::new("warning", it));
+    Some(reloader.fleet.status(&(state.expiries)(), warnings.chain(lake).collect()))
+}
+
+async fn status(
+    State(state): State<AdminState>,
+    Extension(extras): Extension<Extras>,
+) -> Json<Option<fleet::Status>> {
+    Json(own_status(&state, &extras))
+}
+
+async fn logs(Query(page): Query<Page>) -> Json<Items<String>> {
+    Json(page.of(&verge_service::telemetry::recent::lines()))
+}
+
+async fn audit(
+    Extension(extras): Extension<Extras>,
+    Query(page): Query<Page>,
+) -> Json<Items<serde_json::Value>> {
+    let read = tokio::task::spawn_blocking(move || extras.host.map(|it| it.remote.audit_entries()));
+    Json(page.of(&read.await.ok().flatten().unwrap_or_default()))
 }
 
 async fn node(State(state): State<AdminState>) -> Json<NodeView> {

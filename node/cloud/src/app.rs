@@ -22,6 +22,7 @@ use verge_runtime::clock::{Clock, wall};
 use verge_runtime::descriptors;
 use verge_service::admin::remote::Remote;
 use verge_service::admin::server::AdminServer;
+use verge_service::fleet::Managed;
 use verge_service::mesh::links::{advertised, identity_anew, listen_addr};
 use verge_service::mesh::names::{NameWatch, resolve_own};
 use verge_service::telemetry::otlp::Exporter;
@@ -31,6 +32,8 @@ use verge_storage_rocksdb::{RocksStore, Writer};
 
 use crate::admin::query::Queries;
 use crate::admin::{self, AdminState, Extras, SourceViews};
+use crate::fleet::CloudHost;
+pub use crate::fleet::problems;
 use crate::leases::{self, Held, Keeper};
 use crate::member::Member;
 use crate::reload::Reloader;
@@ -73,6 +76,14 @@ impl App {
     /// # Errors
     /// The first of them that cannot be had, in one line that says what to do.
     pub async fn start(config: Config) -> Result<Self, String> {
+        Self::start_managed(Arc::new(Managed::fixed(&config)), config).await
+    }
+
+    /// The same, for a process that also takes configuration from the mesh.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_managed(managed: Arc<Managed>, config: Config) -> Result<Self, String> {
         let started_with = config.clone();
         let config = resolve_own(config).map_err(|e| e.to_string())?;
         let clock = Clock::start();
@@ -110,7 +121,7 @@ impl App {
 
         let node = NodeView::of(&core_config.info(), lake.to_string());
         let mut core = MeshCore::new(core_config, restored, clock.now(), rand::random());
-        trust.restore(&mut core, &store)?;
+        let fleet = trust.restore(&mut core, &store, managed, &config)?;
         let store = Arc::new(store);
         let (stop_tasks, tasks_stopped) = watch::channel(false);
         let disk_watch = tokio::spawn(look_after(Arc::downgrade(&store), tasks_stopped.clone()));
@@ -118,12 +129,22 @@ impl App {
         let (crl, crl_reader) = watch::channel(crl_file(&config));
         trust.watch(&config, &links, crl_reader, tasks_stopped.clone());
         let guard = Arc::clone(server.guard());
-        let reloader =
-            Reloader { started_with, links: links.clone(), lake: lake_settings, crl, guard };
+        let reloader = Reloader {
+            in_effect: watch::Sender::new(started_with.clone()),
+            fleet: Arc::clone(&fleet),
+            started_with,
+            links: links.clone(),
+            lake: lake_settings,
+            crl,
+            guard,
+        };
         let (handle, writer) = Writer::spawn(store, WRITER_QUEUE);
         let expiries = links.expiry_source();
         tokio::spawn(expiry::watch(Arc::clone(&expiries)));
-        let member = Member::new(core, links, events, handle, clock).with_names(names);
+        let (give, given) = mpsc::channel(1);
+        let member = Member::new(core, links, events, handle, clock)
+            .with_names(names)
+            .with_fleet(Arc::clone(&fleet), given);
         let (status, _) = watch::channel(Status::default());
         let (ready, ready_reader) = watch::channel(true);
         let tables = sink.share_with_upkeep();
@@ -141,7 +162,8 @@ impl App {
         let (respond, responses) = mpsc::channel(ADMIN_RESPONSES_MAX);
         let (remote, inbox) =
             Remote::new(&config, Box::new(move |to, frame| drop(respond.try_send((to, frame)))));
-        let server = server.with_remote(remote);
+        let server = server.with_remote(Arc::clone(&remote));
+        let host = Arc::new(CloudHost { reloader: reloader.clone(), remote, settings: give });
         let mut consumers = JoinSet::new();
         let extras = Extras {
             sinks: sinks.views.clone(),
@@ -152,6 +174,7 @@ impl App {
                 &mut consumers,
             )?,
             held: held.clone(),
+            host: Some(Arc::clone(&host)),
             dead_letters: admin::dead_letters::routes(sink.clone(), replayers),
             queries: Some(Arc::new(Queries::new(lake, &config.lake.dir))),
         };
@@ -167,6 +190,9 @@ impl App {
             .with_admin(inbox, responses);
         let state = AdminState { status: uplinks.status_reader(), ready: ready_reader, expiries };
         tokio::spawn(admin::run(server, state, extras));
+        fleet
+            .spawn(host, Some(reloader.links.clone()))
+            .map_err(|e| format!("a thread did not start: {e}"))?;
         Ok(Self {
             node_id,
             mesh,
@@ -212,12 +238,14 @@ impl App {
             keeper,
             consumers,
             disk_watch,
+            reloader,
             ..
         } = self;
         let mut stopped = stop.clone();
         tokio::spawn(async move {
             let _ = stopped.wait_for(|stop| *stop).await;
             ready.send_replace(false);
+            reloader.fleet.stop();
         });
         let outcome = uplinks.run(stop, config.shutdown.deadline.0.0).await;
         stop_tasks.send_replace(true);

@@ -6,9 +6,10 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
-use verge_config::{CommandLine, Config, ConfigError, Loader};
+use verge_config::{CommandLine, Config, ConfigError, Loaded, Loader};
 use verge_lake::query::Format;
 use verge_model::Role;
+use verge_service::fleet::{Local, TokenArgs};
 
 use crate::backup::BackupCommand;
 
@@ -109,6 +110,16 @@ impl RunArgs {
     /// # Errors
     /// The first thing that is wrong, in one line.
     pub fn load(&self, env: impl Iterator<Item = (String, String)>) -> Result<Config, ConfigError> {
+        Ok(finish(self.loader(env)?)?.config)
+    }
+
+    /// These options and the environment, as the sources of a managed node.
+    #[must_use]
+    pub fn sources(self, token: TokenArgs) -> impl Local {
+        Sources(self, token)
+    }
+
+    fn loader(&self, env: impl Iterator<Item = (String, String)>) -> Result<Loader, ConfigError> {
         let command = CommandLine {
             file: self.config.as_deref(),
             set: &self.set,
@@ -121,17 +132,37 @@ impl RunArgs {
             ],
             lists: &[("--join", "mesh.join", &self.join)],
         };
-        let loader = Loader::of_command(&command, env)?;
-        let config = loader.finish(Role::Cloud)?.config;
-        if config.node.role != Role::Cloud {
-            return Err(ConfigError::Conflict(format!(
-                "node.role = \"{}\": run this with `verge run`",
-                config.node.role
-            )));
-        }
-        verge_config::check(&config)?;
-        Ok(config)
+        Loader::of_command(&command, env)
     }
+}
+
+struct Sources(RunArgs, TokenArgs);
+
+impl Local for Sources {
+    fn role(&self) -> Role {
+        Role::Cloud
+    }
+
+    fn loader(&self) -> Result<Loader, ConfigError> {
+        Ok(self.1.add_to(self.0.loader(verge_runtime::command::environment())?))
+    }
+
+    fn finish(&self, loader: Loader) -> Result<Loaded, ConfigError> {
+        finish(loader)
+    }
+}
+
+fn finish(loader: Loader) -> Result<Loaded, ConfigError> {
+    let loaded = loader.finish(Role::Cloud)?;
+    let config = &loaded.config;
+    if config.node.role != Role::Cloud {
+        return Err(ConfigError::Conflict(format!(
+            "node.role = \"{}\": run this with `verge run`",
+            config.node.role
+        )));
+    }
+    verge_config::check(config)?;
+    Ok(loaded)
 }
 
 /// The lake that `query` asks when none is named: the one `run` writes without options.

@@ -3,6 +3,8 @@
 use std::io::{self, Write};
 use std::mem::ManuallyDrop;
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::CommandFactory as _;
 use futures::FutureExt as _;
@@ -23,8 +25,9 @@ use verge_lake::log;
 use verge_lake::query::{QueryError, query};
 use verge_model::feature::MissingFeature;
 use verge_runtime::command::{Failure, environment};
+use verge_service::fleet::{Managed, TokenArgs, report_problems};
 use verge_service::telemetry;
-use verge_service::version::parse_args;
+use verge_service::version::{matches, parsed, with_args};
 
 /// Sinks allocate and free many small values, for which glibc takes a third of their time.
 #[global_allocator]
@@ -37,45 +40,76 @@ const COMMIT: &str =
 /// that a thread uses takes memory.
 const STACK_BYTES: usize = 64 << 20;
 
+/// Whether SIGTERM or SIGINT has arrived, which goes before a restart.
+static IS_STOPPED: AtomicBool = AtomicBool::new(false);
+
+#[derive(clap::Args)]
+struct CheckArgs {
+    /// The same as --config
+    #[arg(conflicts_with = "config")]
+    file: Option<std::path::PathBuf>,
+    /// Fail if a named file cannot be used, instead of warning
+    #[arg(long)]
+    strict: bool,
+}
+
+fn command() -> clap::Command {
+    Cli::command()
+        .mut_subcommand("run", with_args::<TokenArgs>)
+        .mut_subcommand("check", with_args::<CheckArgs>)
+}
+
 fn main() -> ExitCode {
     if let Some(code) = verge_cloud::admin::run_query_worker_if_asked() {
         return code;
     }
-    let done = match parse_args::<Cli>(COMMIT, FEATURES).command {
-        Command::Run(args) => run(&args),
+    let all = matches(command(), COMMIT, FEATURES);
+    let (_, more) = all.subcommand().expect("a subcommand is required");
+    let done = match parsed::<Cli>(&all).command {
+        Command::Run(args) => Managed::run(args.sources(parsed(more)), run),
         Command::Query(args) => on_large_stack(move || ask(&args)),
-        Command::Check(args) => check(&args),
-        Command::Manual(command) => command.run(Cli::command()),
+        Command::Check(args) => check(args, parsed(more)),
+        Command::Manual(manual) => manual.run(command()),
         Command::Backup(command) => back_up(&command),
     };
     done.map_or_else(|failure| failure.report("verge-cloud"), |()| ExitCode::SUCCESS)
 }
 
-fn run(args: &RunArgs) -> Result<(), Failure> {
-    let config = args.load(environment()).map_err(Failure::setup)?;
+fn run(managed: &Arc<Managed>, config: verge_config::Config) -> Result<(), Failure> {
     let mut section = config.log.clone();
     section.level = log::with_quiet_libraries(&section.level);
     telemetry::init(&section).map_err(Failure::setup)?;
     log::quiet_caught_panics();
     let runtime = runtime()?;
     runtime.block_on(async {
-        let stop = stop_on_signal().map_err(Failure::failed)?;
+        let stop = stop_on_signal(Arc::clone(managed)).map_err(Failure::failed)?;
         // Registered before the start, which can take long, so that SIGHUP never ends the process.
         let hangups = signal(SignalKind::hangup()).map_err(Failure::failed)?;
-        let app = App::start(config).await.map_err(Failure::setup)?;
-        tokio::spawn(reload_on_signal(hangups, args.clone(), app.reloader()));
+        let app = App::start_managed(Arc::clone(managed), config).await.map_err(Failure::setup)?;
+        tokio::spawn(reload_on_signal(hangups, Arc::clone(managed), app.reloader()));
         let mut stdout = io::stdout().lock();
         // A supervisor that does not read is no reason to end.
         let _ = writeln!(stdout, "{}", app.ready_line()).and_then(|()| stdout.flush());
         drop(stdout);
         verge_runtime::systemd::ready();
-        app.run(stop).await.map_err(Failure::failed)
+        let outcome = app.run(stop).await;
+        if IS_STOPPED.load(Ordering::Acquire) {
+            managed.cancel_restart();
+        }
+        outcome.map_err(Failure::failed)
     })
 }
 
 /// Prints one line for each sink and source.
-fn check(args: &RunArgs) -> Result<(), Failure> {
-    let (config, runtime) = (args.load(environment()).map_err(Failure::setup)?, runtime()?);
+fn check(args: RunArgs, more: CheckArgs) -> Result<(), Failure> {
+    let sources =
+        RunArgs { config: args.config.or(more.file), ..args }.sources(TokenArgs::default());
+    let (loaded, mut problems) =
+        Managed::inspect(sources, verge_cloud::app::problems).map_err(Failure::setup)?;
+    // Those get a line each below.
+    problems.retain(|it| !it.starts_with("sinks") && !it.starts_with("sources"));
+    report_problems(&problems, more.strict)?;
+    let (config, runtime) = (loaded.config, runtime()?);
     if config.traces.otlp_url.is_some() && cfg!(not(feature = "otlp")) {
         return Err(Failure::setup(format!("traces.otlp_url: {}", MissingFeature::new("otlp"))));
     }
@@ -151,25 +185,33 @@ fn runtime() -> Result<ManuallyDrop<Runtime>, Failure> {
         .map_err(Failure::failed)
 }
 
-async fn reload_on_signal(mut hangups: Signal, args: RunArgs, reloader: Reloader) {
+async fn reload_on_signal(mut hangups: Signal, managed: Arc<Managed>, reloader: Reloader) {
     while hangups.recv().await.is_some() {
-        let (args, reloader) = (args.clone(), reloader.clone());
+        let (managed, reloader) = (Arc::clone(&managed), reloader.clone());
         // The outcome, or a panic, is in the log.
-        let _ =
-            tokio::task::spawn_blocking(move || reloader.reload(args.load(environment()))).await;
+        let _ = tokio::task::spawn_blocking(move || {
+            reloader.reload(managed.load().map(|it| it.config))
+        })
+        .await;
     }
 }
 
 /// Becomes true with the first SIGTERM or SIGINT.
-fn stop_on_signal() -> io::Result<watch::Receiver<bool>> {
+fn stop_on_signal(managed: Arc<Managed>) -> io::Result<watch::Receiver<bool>> {
     let mut term = signal(SignalKind::terminate())?;
     let mut int = signal(SignalKind::interrupt())?;
     let (stop, stopped) = watch::channel(false);
+    let restart = stop.clone();
+    tokio::spawn(async move {
+        managed.restart_wanted().await;
+        restart.send_replace(true);
+    });
     tokio::spawn(async move {
         tokio::select! {
             _ = term.recv() => {}
             _ = int.recv() => {}
         }
+        IS_STOPPED.store(true, Ordering::Release);
         verge_runtime::systemd::stopping();
         stop.send_replace(true);
         // Kept, so that receivers never see it closed without having been told.

@@ -10,13 +10,16 @@
 //! calls [`Member::recv`] in a loop and reaches the core through [`Member::core_mut`].
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 use verge_mesh::{LinkEvent, LinkEvents, Links, SendError};
+use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Addresses, LinkKind, MeshCore, Output, Ticket};
 use verge_model::{NodeId, NodeKey, Now};
 use verge_runtime::clock::{Clock, instant};
+use verge_service::fleet::Fleet;
 use verge_service::mesh::names::NameWatch;
 use verge_storage::{Batch, Committed, Promise, StoreError};
 use verge_storage_rocksdb::{RefusedReason, WriterHandle};
@@ -67,6 +70,8 @@ pub struct Member {
     links: Links,
     events: LinkEvents,
     names: NameWatch,
+    /// Takes changed settings, and gives those that came straight from an issuer.
+    fleet: Option<(Arc<Fleet>, mpsc::Receiver<Vec<Setting>>)>,
     journal: Journal,
     clock: Clock,
     told: VecDeque<MemberEvent>,
@@ -93,13 +98,17 @@ impl Member {
     ) -> Self {
         let journal = Journal::new(writer);
         let names = NameWatch::default();
-        Self { core, links, events, names, journal, clock, told: VecDeque::new() }
+        Self { core, links, events, names, fleet: None, journal, clock, told: VecDeque::new() }
     }
 
     /// The same member, which follows the addresses of these host names.
     #[must_use]
     pub fn with_names(self, names: NameWatch) -> Self {
         Self { names, ..self }
+    }
+
+    pub(crate) fn with_fleet(self, fleet: Arc<Fleet>, given: mpsc::Receiver<Vec<Setting>>) -> Self {
+        Self { fleet: Some((fleet, given)), ..self }
     }
 
     /// Runs the mesh until there is something for its owner. Cancelling it loses nothing.
@@ -194,8 +203,8 @@ impl Member {
                 self.core.handle_dial_answered(&peer, addr);
             }
             // The core dials again by itself.
-            LinkEvent::DialFailed { addr, kind, node, reason } => {
-                tracing::debug!(%addr, ?kind, reason, "dial failed");
+            LinkEvent::DialFailed { addr, node, reason, .. } => {
+                verge_service::mesh::links::log_failed_dial(addr, &reason);
                 self.names.refresh();
                 // The name of all nodes also resolves to this one, which is no fault.
                 if let Some(own) = node.filter(|node| *node == self.core.own().node_id) {
@@ -207,6 +216,9 @@ impl Member {
 
     /// Does what the core asks, and keeps what is for the owner.
     fn settle(&mut self) -> Result<(), MemberError> {
+        if let Some(given) = self.fleet.as_mut().and_then(|it| it.1.try_recv().ok()) {
+            self.core.issue_settings(given, self.clock.now());
+        }
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::Hello { peer, kind, frame } => {
@@ -267,8 +279,10 @@ impl Member {
                 | Output::TakenOver(_)) => self.told.push_back(MemberEvent::Core(Box::new(other))),
             }
         }
-        // The core applies node revocations itself. The other settings concern MQTT clients.
-        while self.core.poll_setting().is_some() {}
+        let changed: Vec<Setting> = std::iter::from_fn(|| self.core.poll_setting()).collect();
+        if let Some((fleet, _)) = &self.fleet {
+            fleet.apply(&changed);
+        }
         self.journal.submit()
     }
 

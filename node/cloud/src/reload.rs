@@ -9,34 +9,16 @@ use verge_config::{Config, ConfigError};
 use verge_mesh::Links;
 use verge_service::admin::guard::{Guard, Rules};
 use verge_service::mesh::links::identity_anew;
+use verge_service::telemetry::Level;
 
 use crate::trust::crl_file;
-
-/// The keys that a reload applies. All others need a restart.
-const RELOADABLE: [&str; 17] = [
-    "admin.api_keys",
-    "admin.cert",
-    "admin.hosts",
-    "admin.key",
-    "admin.operators",
-    "admin.users_file",
-    "lake.commit_interval",
-    "lake.commit_rows_max",
-    "lake.log_retention",
-    "lake.retention",
-    "lake.upkeep_interval",
-    "lake.vacuum_after",
-    "mesh.ca",
-    "mesh.cert",
-    "mesh.crl",
-    "mesh.key",
-    "mesh.key_passphrase_file",
-];
 
 /// Reloads a running [`App`](crate::app::App).
 #[derive(Clone)]
 pub struct Reloader {
     pub(crate) started_with: Config,
+    pub(crate) in_effect: watch::Sender<Config>,
+    pub(crate) fleet: Arc<verge_service::fleet::Fleet>,
     pub(crate) links: Links,
     pub(crate) lake: watch::Sender<LakeSection>,
     pub(crate) crl: watch::Sender<Option<PathBuf>>,
@@ -55,8 +37,9 @@ impl Reloader {
         }
     }
 
-    fn apply(&self, wanted: &Config) -> Result<(), String> {
+    pub(crate) fn apply(&self, wanted: &Config) -> Result<(), String> {
         let admin = Rules::load(&wanted.admin)?;
+        let level = level(wanted).map_err(|error| error.to_string())?;
         let mut links_closed = 0;
         if !self.started_with.mesh.dev {
             let identity = identity_anew(&wanted.mesh, &self.started_with.node.id);
@@ -67,12 +50,23 @@ impl Reloader {
         }
         self.guard.replace(admin);
         self.lake.send_replace(wanted.lake.clone());
-        let mut keys = verge_config::differences(&self.started_with, wanted);
-        keys.retain(|key| !RELOADABLE.contains(&key.as_str()));
+        level.apply();
+        let mut keys = verge_config::differences(&self.in_effect.borrow(), wanted);
+        self.in_effect.send_modify(|config| {
+            let taken = keys.extract_if(.., |key| verge_config::is_reloaded(key));
+            taken.for_each(|key| verge_config::take_over(config, wanted, &key));
+            self.fleet.configure(config);
+        });
         if !keys.is_empty() {
             tracing::warn!(keys = %keys.join(", "), "changed settings need a restart");
         }
         tracing::info!(links_closed, "configuration reloaded");
         Ok(())
     }
+}
+
+pub(crate) fn level(config: &Config) -> Result<Level, ConfigError> {
+    let mut section = config.log.clone();
+    section.level = verge_lake::log::with_quiet_libraries(&section.level);
+    Level::of(&section)
 }

@@ -11,6 +11,7 @@ use verge_mesh_proto::settings::Setting;
 use verge_service::access::crl::{CrlWatch, MeshLinks, Subscriber};
 use verge_service::access::ocsp::Ocsp;
 use verge_service::access::settings::Issuers;
+use verge_service::fleet::{Fleet, Managed};
 use verge_storage::Store;
 
 /// What was read at startup, before any link is up.
@@ -37,11 +38,22 @@ impl Trust {
     }
 
     /// Gives the stored settings to `core`, which then follows their changes.
-    pub(crate) fn restore(&self, core: &mut MeshCore, store: &dyn Store) -> Result<(), String> {
+    pub(crate) fn restore(
+        &self,
+        core: &mut MeshCore,
+        store: &dyn Store,
+        managed: Arc<Managed>,
+        config: &Config,
+    ) -> Result<Arc<Fleet>, String> {
+        managed.seed(store).map_err(|error| error.to_string())?;
         let stored = Setting::load_all(store).map_err(|error| error.to_string())?;
+        let fleet =
+            Fleet::open(managed, config, (Arc::clone(&self.issuers), Arc::default()), &stored)
+                .map_err(|error| error.to_string())?;
+        core.obey(Arc::clone(fleet.grants()));
         core.open_settings(stored, Arc::<Issuers>::clone(&self.issuers));
         core.prove_relayed(self.issuers.prover(self.verifies_relayed));
-        Ok(())
+        Ok(fleet)
     }
 
     /// Closes the links of revoked certificates until `stop` changes. `file` is `mesh.crl`.

@@ -243,7 +243,10 @@ impl Uplinks {
         match output {
             Output::Uplink { from, bytes } => {
                 if self.open && !self.sinks.as_ref().is_some_and(|sinks| sinks.take(from, &bytes)) {
-                    self.on_frame(from, &bytes);
+                    self.on_frame(
+                        from,
+                        &crate::origin_check::screened(self.member.core().grants(), from, bytes),
+                    );
                 }
             }
             Output::Admin { from, bytes } => {

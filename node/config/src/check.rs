@@ -48,6 +48,7 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
     lake(&config.lake)?;
     extensions::check(config)?;
     security::check(config)?;
+    super::fleet::check(config)?;
     super::dataflow::check(config)?;
     mesh(&config.mesh)
 }

@@ -20,6 +20,11 @@ const CONFIG_FILE_BYTES_MAX: u64 = 4 << 20;
 /// Environment variables with this prefix are settings.
 const ENV_PREFIX: &str = "VERGE__";
 
+const ENROLMENT: Source = Source::Flag("enrolment");
+
+/// The source of a value that came through the mesh.
+pub const MESH: Source = Source::Flag("mesh configuration");
+
 /// A setting as it was written.
 #[derive(Debug, Clone)]
 pub struct Setting {
@@ -159,6 +164,21 @@ impl Loader {
         self.settings.push(Setting { place, key: key.to_owned(), value: value.into() });
     }
 
+    /// Adds a value of the node's enrolment, which every other source overrides.
+    pub fn enrolled(&mut self, key: &str, text: &str) {
+        self.settings
+            .insert(0, Setting { place: ENROLMENT, key: key.to_owned(), value: text.into() });
+    }
+
+    /// Adds a value from the mesh. It overrides the file, but not the environment or the command line.
+    pub fn replicated(&mut self, key: &str, text: &str) {
+        let is_below = |it: &&Setting| {
+            matches!(it.place, Source::File(_)) || [ENROLMENT, MESH].contains(&it.place)
+        };
+        let at = self.settings.iter().take_while(is_below).count();
+        self.settings.insert(at, Setting { place: MESH, key: key.to_owned(), value: text.into() });
+    }
+
     /// The configuration.
     ///
     /// # Errors
@@ -237,7 +257,7 @@ fn checked(setting: Setting, defaults: &Value) -> Result<Setting, ConfigError> {
 fn place_is_text(place: &Source) -> bool {
     match place {
         Source::Env(_) | Source::Set => true,
-        Source::File(_) | Source::Flag(_) => false,
+        Source::File(_) | Source::Flag(_) => [ENROLMENT, MESH].contains(place),
     }
 }
 

@@ -73,6 +73,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
         realms: Vec::new(),
         revocation: RevocationSection::default(),
         settings: SettingsSection::default(),
+        fleet: <_>::default(),
         session: SessionSection {
             expiry_max: Text(SpanOrNever(Some(days(7)))),
             v3_expiry: Text(SpanOrNever(Some(days(1)))),

@@ -54,6 +54,9 @@ pub struct Config {
     /// Who may change replicated settings.
     #[serde(default)]
     pub settings: SettingsSection,
+    /// Enrolment, grants and configuration through the mesh.
+    #[serde(default)]
+    pub fleet: super::fleet::FleetSection,
     /// What sessions are granted.
     pub session: SessionSection,
     /// What waits for a session.

@@ -7,6 +7,11 @@ pub fn ready() {
     notify(NotifyState::Ready);
 }
 
+/// The process waits for something, and may take five more minutes to start.
+pub fn still_starting() {
+    notify(NotifyState::ExtendTimeoutUsec(300_000_000));
+}
+
 /// The process drains, and then ends.
 pub fn stopping() {
     notify(NotifyState::Stopping);

@@ -6,6 +6,7 @@ pub mod admin;
 pub mod backup;
 pub mod bridge;
 pub mod disk;
+pub mod fleet;
 pub mod manual;
 pub mod mesh;
 pub mod telemetry;

@@ -2,12 +2,15 @@
 
 mod aliases;
 pub mod otlp;
+pub mod recent;
 mod repeats;
+
+use std::sync::OnceLock;
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{fmt, registry};
+use tracing_subscriber::{Registry, fmt, registry, reload};
 use verge_config::sections::{LogFormat, LogSection};
 
 use self::repeats::Repeats;
@@ -15,22 +18,49 @@ use self::repeats::Repeats;
 /// Overrides the level of the configuration.
 pub const LOG_VARIABLE: &str = "VERGE_LOG";
 
+/// Replaces the filter of the process's log.
+static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
+
+/// A checked log level.
+#[derive(Debug)]
+pub struct Level(Targets);
+
+impl Level {
+    /// The level of the environment, or else of the configuration.
+    ///
+    /// # Errors
+    /// It is not one.
+    pub fn of(section: &LogSection) -> Result<Self, verge_config::ConfigError> {
+        let (place, level) = match std::env::var(LOG_VARIABLE) {
+            Ok(level) if !level.is_empty() => (LOG_VARIABLE, level),
+            Ok(_) | Err(_) => ("log.level", section.level.clone()),
+        };
+        let filter = filter(&level)
+            .map_err(|error| {
+                format!(
+                    "{place} = \"{level}\": {error}: write error, warn, info, debug or trace, or \
+             directives such as info,verge=debug"
+                )
+            })
+            .map_err(verge_config::ConfigError::Conflict)?;
+        Ok(Self(filter))
+    }
+
+    /// Puts it into effect.
+    pub fn apply(self) {
+        // A process that embeds a node has a log of its own.
+        let _ = FILTER.get().map(|filter| filter.reload(self.0));
+    }
+}
+
 /// Starts the log. Standard output is left to answers and the `ready` line.
 ///
 /// # Errors
 /// The level is not one, in one line.
 pub fn init(section: &LogSection) -> Result<(), String> {
-    let (place, level) = match std::env::var(LOG_VARIABLE) {
-        Ok(level) if !level.is_empty() => (LOG_VARIABLE, level),
-        Ok(_) | Err(_) => ("log.level", section.level.clone()),
-    };
-    let filter = filter(&level).map_err(|error| {
-        format!(
-            "{place} = \"{level}\": {error}: write error, warn, info, debug or trace, or \
-             directives such as info,verge=debug"
-        )
-    })?;
-    let lines = fmt::layer().with_writer(std::io::stderr);
+    let (filter, handle) = reload::Layer::new(Level::of(section).map_err(|it| it.to_string())?.0);
+    FILTER.get_or_init(|| handle);
+    let lines = fmt::layer().with_writer(|| recent::Tee);
     let log = registry().with(filter).with(Repeats::default());
     // A second start in one process keeps the first log.
     let _ = match section.format {

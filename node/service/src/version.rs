@@ -7,9 +7,31 @@ use clap::Parser;
 /// Only `main` should know the commit, so that a new one compiles no library again.
 #[must_use]
 pub fn parse_args<C: Parser>(commit: &str, features: &[(&str, bool)]) -> C {
+    parsed(&matches(C::command(), commit, features))
+}
+
+/// Parses the process's arguments for a command, or exits.
+#[must_use]
+pub fn matches(
+    command: clap::Command,
+    commit: &str,
+    features: &[(&str, bool)],
+) -> clap::ArgMatches {
     let text: &str = describe(commit, option_env!("VERGE_BUILD"), features).leak();
-    let matches = C::command().version(text).get_matches();
-    C::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    command.version(text).get_matches()
+}
+
+/// Adds options to a command whose type is released, and so cannot gain fields.
+#[must_use]
+pub fn with_args<A: clap::Args>(command: clap::Command) -> clap::Command {
+    let about = command.get_about().cloned().unwrap_or_default();
+    A::augment_args(command).about(about)
+}
+
+/// Some of those arguments.
+#[must_use]
+pub fn parsed<A: clap::FromArgMatches>(matches: &clap::ArgMatches) -> A {
+    A::from_arg_matches(matches).unwrap_or_else(|error| error.exit())
 }
 
 /// One line whose first word is the version, for scripts.

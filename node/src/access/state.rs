@@ -31,7 +31,7 @@ pub struct State {
 
 impl State {
     /// Keeps those back ends and files of `previous` whose configuration is the same.
-    pub(super) fn load(config: &Config, previous: Option<&Self>) -> Result<Self, String> {
+    pub(crate) fn load(config: &Config, previous: Option<&Self>) -> Result<Self, String> {
         let mut auth = config.auth.clone();
         // Shards keep the users file that they started with.
         if let Some(previous) = previous {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use axum::extract::State;
+use axum::extract::{Query as UrlQuery, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use verge_broker_core::shard::api::Query;
 use verge_service::admin::page::ApiError;
+use verge_service::fleet::status::ReadyQuery;
 use verge_storage::Trouble;
 
 use super::mesh_wide::NodeQuery;
@@ -17,9 +18,24 @@ use super::views::NodeAnswer;
 use super::{Admin, Shared};
 use crate::reload::Reloaded;
 
+#[derive(serde::Serialize, utoipa::ToSchema)]
+pub(super) struct ReloadAnswer {
+    #[serde(flatten)]
+    reloaded: Reloaded,
+    /// Keys that this and earlier reloads have changed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    since_start: Vec<String>,
+}
+
 impl Admin {
     /// What is wrong although the node serves.
     pub(super) fn warnings(&self) -> Vec<String> {
+        let of_fleet = self.listeners.fleet().map(|it| it.warnings(&self.listeners.expiries()));
+        [self.broker_warnings(), of_fleet.unwrap_or_default()].concat()
+    }
+
+    pub(super) fn broker_warnings(&self) -> Vec<String> {
         let unread = self.shared.storage.is_unread().then(|| {
             let (kind, advice) = (Trouble::Read.as_str(), Trouble::Read.advice());
             format!("storage: {kind}: {advice}")
@@ -71,13 +87,18 @@ pub(super) async fn healthz() -> &'static str {
 }
 
 /// Whether the node serves, with its warnings
-#[utoipa::path(get, path = "/readyz", tag = "node", security(()), responses(
+#[utoipa::path(get, path = "/readyz", tag = "node", security(()), params(ReadyQuery), responses(
     (status = OK, body = String, content_type = "text/plain"),
     (status = SERVICE_UNAVAILABLE, body = String, content_type = "text/plain")))]
-pub(super) async fn readyz(State(admin): Shared) -> Response {
+pub(super) async fn readyz(
+    State(admin): Shared,
+    UrlQuery(query): UrlQuery<ReadyQuery>,
+) -> Response {
     if let Some(trouble) = admin.shared.storage.trouble() {
         let words = format!("not ready: storage: {}: {trouble}\n", trouble.as_str());
         (StatusCode::SERVICE_UNAVAILABLE, words).into_response()
+    } else if query.linked && admin.listeners.fleet().is_some_and(|it| it.is_linking(&*admin)) {
+        (StatusCode::SERVICE_UNAVAILABLE, "not ready: no link yet\n").into_response()
     } else if admin.ready.load(Ordering::Acquire) {
         (StatusCode::OK, ready_text(&admin.warnings())).into_response()
     } else {
@@ -94,12 +115,17 @@ pub(super) async fn node(State(admin): Shared) -> Json<NodeAnswer> {
 }
 
 /// Read the configuration again, and name the changes that need a restart
-#[utoipa::path(post, path = "/api/v1/reload", tag = "node", responses((status = OK, body = Reloaded)))]
-pub(super) async fn reload(State(admin): Shared) -> Result<Json<Reloaded>, ApiError> {
+#[utoipa::path(post, path = "/api/v1/reload", tag = "node", params(NodeQuery), responses((status = OK, body = ReloadAnswer)))]
+pub(super) async fn reload(State(admin): Shared) -> Result<Json<ReloadAnswer>, ApiError> {
     let refused = |error| ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("{error}"));
     let reloaded = admin.listeners.reload().map_err(refused)?;
+    let since_start = admin
+        .listeners
+        .fleet()
+        .map(|it| it.changed_since_start(&admin.listeners.config()))
+        .unwrap_or_default();
     // A shard reads its mail in order, so it has the new policy when it answers.
-    admin.ask(Query::Drain).await.map(|_| Json(reloaded))
+    admin.ask(Query::Drain).await.map(|_| Json(ReloadAnswer { reloaded, since_start }))
 }
 
 /// Serves nothing but whether the process runs and serves; for processes with another API.

@@ -105,6 +105,10 @@ pub(super) async fn forget(
     Path(name): Path<String>,
 ) -> Result<Json<Forgotten>, ApiError> {
     let refused = |status, why: &str| Err(ApiError::new(status, format!("node '{name}' {why}")));
+    let grants = &admin.shared.grants;
+    if grants.is_enforced() && !grants.is_regional(admin.shared.node) {
+        return refused(StatusCode::CONFLICT, "can be decommissioned only at a regional node");
+    }
     let mut looks = LINKS_END.as_millis() / LOOK_EVERY.as_millis();
     let mesh = loop {
         let mesh = admin.mesh.load_full();

@@ -15,14 +15,14 @@ use utoipa::{IntoParams, ToSchema};
 use verge_model::{NodeId, Role};
 use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{ApiError, PAGE_ENTRIES_MAX, Page, PageQuery};
-use verge_service::admin::remote::{BODY_BYTES_MAX, Call, Reply, is_served};
+use verge_service::admin::remote::{BODY_BYTES_MAX, Call, Reply, is_for_issuer, is_served};
 
 use super::ledger::mesh::Unanswered;
 use super::{Admin, Shared};
 use crate::mesh::view::MemberView;
 
 /// How long all nodes may take for a list. One that is slower is named.
-const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long one node may take: a little longer than a query.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(35);
@@ -83,12 +83,29 @@ impl Admin {
         &self,
         call: &Call,
     ) -> (Vec<(String, T)>, Vec<Unanswered>) {
+        self.gather_from(
+            |it| it.role.as_deref() != Some(Role::Cloud.as_str()),
+            call,
+            GATHER_TIMEOUT,
+        )
+        .await
+    }
+
+    /// Makes the same call at some other members.
+    pub(super) async fn gather_from<T: DeserializeOwned>(
+        &self,
+        is_asked: impl Fn(&MemberView) -> bool,
+        call: &Call,
+        time: Duration,
+    ) -> (Vec<(String, T)>, Vec<Unanswered>) {
         let mesh = self.mesh.load_full();
-        let is_broker = |it: &&MemberView| it.role.as_deref() != Some(Role::Cloud.as_str());
-        let others =
-            mesh.members.iter().filter(|it| !it.is_self && it.state != "left").filter(is_broker);
-        let asking = others.map(|member| async move {
-            let reply = self.ask_member(member, call.clone(), GATHER_TIMEOUT).await;
+        let others: Vec<_> = mesh
+            .members
+            .iter()
+            .filter(|it| !it.is_self && it.state != "left" && is_asked(it))
+            .collect();
+        let asking = others.into_iter().map(|member| async move {
+            let reply = self.ask_member(member, call.clone(), time).await;
             (member.node_id.clone(), reply.and_then(|reply| parsed(&reply)))
         });
         let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
@@ -143,6 +160,7 @@ impl Admin {
         let member = member.ok_or_else(|| {
             ApiError::new(StatusCode::NOT_FOUND, format!("no node is named {node:?}"))
         })?;
+        let is_metrics = request.uri().path() == "/metrics";
         let mut call = Call::new(request.method(), without(request.uri(), &["node"]));
         let body =
             to_bytes(request.into_body(), BODY_BYTES_MAX).await.map_err(ApiError::invalid)?;
@@ -150,7 +168,12 @@ impl Admin {
         call.body = body;
         let reply = self.ask_member(member, call, time).await;
         let unreached = |why| ApiError::new(StatusCode::BAD_GATEWAY, format!("node {node}: {why}"));
-        reply.map(IntoResponse::into_response).map_err(unreached)
+        Ok(match reply.map_err(unreached)? {
+            reply if is_metrics && reply.status == StatusCode::OK => {
+                (super::scrape::CONTENT_TYPE, reply.body).into_response()
+            }
+            reply => reply.into_response(),
+        })
     }
 
     async fn ask_member(
@@ -184,6 +207,45 @@ pub(super) async fn route_by_node(State(admin): Shared, request: Request, next: 
     match node.filter(|node| *node != admin.node.node_id && !is_other_method) {
         Some(node) => admin.forward(&node, request).await.into_response(),
         None => next.run(request).await,
+    }
+}
+
+/// Passes a request that needs an issuer on to the first that is linked.
+pub(super) async fn route_to_issuer(
+    State(admin): Shared,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let may_ask = request.extensions().get::<Caller>().is_some_and(|it| it.may_ask_peers().is_ok());
+    let is_passed = may_ask && is_for_issuer(request.method(), request.uri().path());
+    let (mesh, refusal) =
+        (admin.mesh.load_full(), admin.settings.may_issue().err().filter(|_| is_passed));
+    let issuers = admin.listeners.fleet().map_or(&[][..], |it| it.issuers());
+    let issuer = issuers.iter().find_map(|name| {
+        let member = mesh.members.iter().find(|it| it.node_id == name.as_str())?;
+        (member.linked && member.is_alive() && member.role.as_deref() != Some(Role::Cloud.as_str()))
+            .then_some(member)
+    });
+    let Some((refusal, issuer)) = refusal.zip(issuer) else { return Ok(next.run(request).await) };
+    let (parts, body) = request.into_parts();
+    let conflict = |why: &str| ApiError::new(StatusCode::CONFLICT, format!("{refusal}, {why}"));
+    let mut call = Call::new(&parts.method, without(&parts.uri, &["node"]));
+    call.body = to_bytes(body, BODY_BYTES_MAX)
+        .await
+        .map_err(|_| conflict("since over 1 MiB is not passed on"))?;
+    match admin.ask_member(issuer, call, FORWARD_TIMEOUT).await {
+        Ok(reply) if reply.status != StatusCode::FORBIDDEN => Ok(reply.into_response()),
+        _ if parts.method == Method::GET => {
+            Ok(next.run(Request::from_parts(parts, <_>::default())).await)
+        }
+        Ok(_) => Err(conflict("or add this node to admin.peers there")),
+        Err(_) => {
+            let why = format!(
+                "the issuer {} did not answer, and may have made the change",
+                issuer.node_id
+            );
+            Err(ApiError::new(StatusCode::BAD_GATEWAY, why))
+        }
     }
 }
 

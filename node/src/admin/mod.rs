@@ -8,10 +8,13 @@ mod access;
 mod cloud;
 pub mod dashboard;
 mod dead_letters;
+mod deletions;
 pub mod drain;
 pub mod extensions;
+mod fleet;
 pub(crate) mod functions;
 mod health;
+pub(crate) mod history;
 pub mod ledger;
 pub mod members;
 mod mesh_wide;
@@ -122,12 +125,17 @@ type Api = OpenApiRouter<Arc<Admin>>;
 
 /// The routes of a node.
 pub fn routes(admin: Arc<Admin>) -> Router {
+    let between_nodes = admin.listeners.fleet().map(|it| {
+        verge_service::fleet::routes::routes(Arc::clone(it), Arc::<Admin>::clone(&admin))
+    });
     Router::from(api())
+        .layer(from_fn_with_state(Arc::clone(&admin), mesh_wide::route_to_issuer))
         .layer(from_fn_with_state(Arc::clone(&admin), mesh_wide::route_by_node))
         .route("/openapi.json", get(async || Json(openapi::document())))
         .route("/", get(dashboard::file))
         .route("/assets/{*path}", get(dashboard::file))
         .with_state(admin)
+        .merge(between_nodes.unwrap_or_default())
 }
 
 /// The routes that have a description. One call of `routes!` takes the handlers of one path.
@@ -151,17 +159,19 @@ fn api() -> Api {
         .routes(routes!(clients::clients))
         .routes(routes!(clients::kick))
         .routes(routes!(sessions::sessions))
-        .routes(routes!(sessions::subscriptions))
-        .routes(routes!(find::session))
+        .routes(routes!(sessions::subscriptions, deletions::subscription))
+        .routes(routes!(find::session, deletions::session))
         .routes(routes!(handovers::handovers))
         .routes(routes!(packet_trace::start, packet_trace::packets, packet_trace::stop))
         .routes(routes!(topics::mesh_routes))
-        .routes(routes!(topics::retained))
+        .routes(routes!(topics::retained, deletions::retained))
         .routes(routes!(extensions::delayed))
         .routes(routes!(extensions::topics, extensions::register))
         .routes(routes!(extensions::topic, extensions::deregister))
         .routes(routes!(cloud::sinks))
         .routes(routes!(cloud::query))
+        .routes(routes!(history::history))
+        .merge(fleet::routes())
         .merge(messages::routes())
         .merge(functions::routes())
         .merge(rules::routes())

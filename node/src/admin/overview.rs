@@ -88,6 +88,9 @@ struct NodeStatus {
     forward_pending: u64,
     /// Rows that wait for sinks, webhooks and bridges.
     outbox_rows: u64,
+    /// Messages that wait for the cloud tier.
+    #[serde(default)]
+    uplink_pending: u64,
     links_up: usize,
     links_down: usize,
     /// Broken links first, then those with the shortest round trip.
@@ -160,6 +163,31 @@ pub(super) async fn overview(
     Ok(Json(overview))
 }
 
+impl Admin {
+    /// Messages received, sent and dropped since the start.
+    pub(super) fn message_totals(&self) -> [u64; 3] {
+        let counters = self.shared.counters.snapshot();
+        let dropped = counters.dropped_qos0.values().flatten().sum::<u64>()
+            + self.shared.ledger.snapshot().dropped.values().sum::<u64>();
+        [counters.received.iter().sum(), counters.sent.iter().sum(), dropped]
+    }
+
+    /// What waits for other nodes, the cloud tier and the rules' destinations.
+    pub(super) fn outbound_backlog(&self) -> u64 {
+        let forward: u64 = self.mesh.load().custody.iter().map(|held| held.messages).sum();
+        forward
+            + self.rules.backlogs().iter().map(|it| it.rows).sum::<u64>()
+            + self.uplink_pending()
+    }
+
+    pub(super) fn uplink_pending(&self) -> u64 {
+        let log = verge_storage::LogKey::Outbox {
+            stream: verge_broker_core::topic_policy::UPLINK_STREAM,
+        };
+        self.store.log_bounds(log).map_or(0, |it| it.len())
+    }
+}
+
 impl Overview {
     fn of(admin: &Admin, nodes: Vec<NodeOverview>) -> Self {
         Self { at_ms: wall().0, node_id: admin.node.node_id.clone(), nodes }
@@ -199,7 +227,7 @@ fn node(member: &MemberView, status: Option<Result<NodeStatus, String>>) -> Node
 async fn status(admin: &Admin, vehicles_max: usize) -> Result<NodeStatus, ApiError> {
     let (counts, handovers) = (admin.counts().await?, admin.handover_views().await?);
     let (positioned, vehicles_total) = admin.some_clients(Query::Positioned(vehicles_max)).await?;
-    let (mesh, counters) = (admin.mesh.load(), admin.shared.counters.snapshot());
+    let (mesh, [received, sent, dropped]) = (admin.mesh.load(), admin.message_totals());
     let peers = mesh.members.iter().filter(|it| !it.is_self && it.state != "left");
     let mut links: Vec<PeerLink> = peers.map(link).collect();
     let links_down = links.iter().filter(|link| link.state == "down").count();
@@ -226,19 +254,18 @@ async fn status(admin: &Admin, vehicles_max: usize) -> Result<NodeStatus, ApiErr
         began_at: rfc3339(view.began_at),
         served_after_ms: view.served_after.map(super::sessions::handovers::millis),
     };
-    let dropped = counters.dropped_qos0.values().flatten().sum::<u64>()
-        + admin.shared.ledger.snapshot().dropped.values().sum::<u64>();
     Ok(NodeStatus {
         at_ms: now.0,
         clients: counts.connected,
         sessions: counts.sessions,
         subscriptions: admin.shared.router.subscription_count(),
-        received: counters.received.iter().sum(),
-        sent: counters.sent.iter().sum(),
+        received,
+        sent,
         dropped,
         queued: counts.held,
         forward_pending: mesh.custody.iter().map(|held| held.messages).sum(),
         outbox_rows: admin.rules.backlogs().iter().map(|backlog| backlog.rows).sum(),
+        uplink_pending: admin.uplink_pending(),
         links_up,
         links_down,
         links,

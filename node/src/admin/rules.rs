@@ -23,7 +23,7 @@ use verge_service::admin::page::{ApiError, Page, PageQuery};
 use super::settings::{Changed, Outcome, blocking, invalid};
 use super::{Api, Body};
 use crate::admin::Shared;
-use crate::admin::mesh_wide::NodeQuery;
+use crate::admin::mesh_wide::{MeshPage, NodeQuery, ScopeQuery};
 use crate::rules::{Backlog, Entry, Rules, SETTING_PREFIX};
 
 /// The schema of a [`RuleSpec`], whose crate does not depend on `utoipa`.
@@ -49,15 +49,15 @@ struct RuleBody {
 }
 
 /// A rule at one node. Unless it is invalid, it also has the fields that it was given.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 pub(super) struct RuleAnswer {
     /// Its `id`, its other fields, and while it runs its counts and `last_error_at`.
     #[serde(flatten)]
     fields: BTreeMap<String, Value>,
     /// `configuration` or `replicated`.
-    source: &'static str,
+    source: String,
     /// `running`, `off` or `invalid`.
-    state: &'static str,
+    state: String,
     last_error: Option<String>,
 }
 
@@ -107,25 +107,76 @@ pub(super) async fn list(
     State(admin): Shared,
     Extension(caller): Extension<Caller>,
     Query(page): Query<PageQuery>,
-) -> Json<Page<RuleAnswer>> {
-    Json(Page::of(
-        admin.rules.entries().iter().map(|it| view(&admin.rules, it, &caller)).collect(),
-        page,
-    ))
+    Query(scope): Query<ScopeQuery>,
+) -> Result<Json<Page<RuleAnswer>>, ApiError> {
+    Ok(Json(Page::of(views(&admin, &caller, scope).await?, page)))
+}
+
+/// This node's rules; with `scope=mesh` those of all nodes that answer, with the sums of their counts.
+async fn views(
+    admin: &super::Admin,
+    caller: &Caller,
+    scope: ScopeQuery,
+) -> Result<Vec<RuleAnswer>, ApiError> {
+    let mut all: Vec<_> =
+        admin.rules.entries().iter().map(|it| view(&admin.rules, it, caller)).collect();
+    if !scope.is_mesh() {
+        return Ok(all);
+    }
+    caller.may_ask_peers()?;
+    let call = verge_service::admin::remote::Call::new(
+        &axum::http::Method::GET,
+        format!("/api/v1/rules?limit={RULES_MAX}"),
+    );
+    for (node, page) in admin.gather::<MeshPage<RuleAnswer>>(&call).await.0 {
+        for mut theirs in page.items {
+            theirs.last_error = theirs.last_error.map(|it| format!("{node}: {it}"));
+            match all.iter_mut().find(|it| {
+                it.fields.get("id") == theirs.fields.get("id") && it.source == theirs.source
+            }) {
+                Some(ours) => ours.add(theirs),
+                None => all.push(theirs),
+            }
+        }
+    }
+    Ok(all)
+}
+
+impl RuleAnswer {
+    fn add(&mut self, other: Self) {
+        for (_, name) in Count::ALL {
+            let counts = [&*self, &other].map(|it| it.fields.get(name).and_then(Value::as_u64));
+            self.fields.extend(
+                counts
+                    .into_iter()
+                    .flatten()
+                    .reduce(u64::saturating_add)
+                    .map(|sum| (name.to_owned(), sum.into())),
+            );
+        }
+        self.last_error = self.last_error.take().or(other.last_error);
+        if self.state == "off" {
+            self.state = other.state;
+        }
+    }
 }
 
 /// One rule
 #[utoipa::path(get, path = "/api/v1/rules/{id}", tag = "rules",
-    params(("id" = String, Path), NodeQuery),
+    params(("id" = String, Path), NodeQuery, ScopeQuery),
     responses((status = OK, body = RuleAnswer)))]
 pub(super) async fn show(
     State(admin): Shared,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
+    Query(scope): Query<ScopeQuery>,
 ) -> Result<Json<RuleAnswer>, ApiError> {
-    let entry = admin.rules.entries().into_iter().find(|entry| entry.id == id);
+    let found = views(&admin, &caller, scope)
+        .await?
+        .into_iter()
+        .find(|it| it.fields.get("id").is_some_and(|it| *it == id));
     let missing = || ApiError::new(StatusCode::NOT_FOUND, format!("there is no rule {id:?}"));
-    Ok(Json(view(&admin.rules, &entry.ok_or_else(missing)?, &caller)))
+    found.map(Json).ok_or_else(missing)
 }
 
 /// Add a rule at every node
@@ -205,8 +256,8 @@ fn view(rules: &Rules, entry: &Entry, caller: &Caller) -> RuleAnswer {
     let source = if entry.is_replicated { "replicated" } else { "configuration" };
     RuleAnswer {
         fields: serde_json::from_value(view).unwrap_or_default(),
-        source,
-        state,
+        source: source.to_owned(),
+        state: state.to_owned(),
         last_error,
     }
 }

@@ -20,15 +20,20 @@ use super::Shared;
 /// Deprecated, because Prometheus's base unit is the second.
 const STALLED_MICROS: &str = "storage_stalled_microseconds_total";
 
+pub(super) const CONTENT_TYPE: [(header::HeaderName, &str); 1] =
+    [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
+
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct MetricsQuery {
     /// `false` leaves out the metrics that another name has replaced.
     deprecated: Option<bool>,
+    /// `false` leaves out the series of each peer, which grow with the mesh.
+    peers: Option<bool>,
 }
 
 /// Metrics in Prometheus's text format
-#[utoipa::path(get, path = "/metrics", tag = "node", params(MetricsQuery),
+#[utoipa::path(get, path = "/metrics", tag = "node", params(MetricsQuery, super::mesh_wide::NodeQuery),
     responses((status = OK, body = String, content_type = "text/plain")))]
 pub(super) async fn metrics(
     State(admin): Shared,
@@ -130,12 +135,18 @@ pub(super) async fn metrics(
     let value = admin.shared.spans.dropped.load(Ordering::Relaxed);
     let help = "Spans that were not exported";
     counters.push(Metric { name: "spans_dropped_total", help, labels: Vec::new(), value });
-    let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
+    let mut of_mesh = mesh::text(&admin).await;
+    if query.peers == Some(false) {
+        of_mesh = of_mesh.split_inclusive('\n').filter(|line| !line.contains("peer=\"")).collect();
+    }
+    if let Some(fleet) = admin.listeners.fleet() {
+        of_mesh += &fleet.metrics(&admin.resources(fleet)).text();
+    }
     let certificates = metrics::certificates(&admin.listeners.expiries());
-    let text = metrics::text(&counters, &gauges) + &certificates + &mesh::text(&admin).await;
+    let text = metrics::text(&counters, &gauges) + &certificates + &of_mesh;
     let text = text + &admin.functions.metrics() + &super::v2x::metrics(&admin);
     let text = text + &realms(&admin.shared.realms);
-    Ok((kind, text + &admin.access.metrics() + &admin.rules.metrics()).into_response())
+    Ok((CONTENT_TYPE, text + &admin.access.metrics() + &admin.rules.metrics()).into_response())
 }
 
 /// What the first realms with quotas use.

@@ -68,16 +68,65 @@ impl TopicQuery {
     }
 }
 
-/// This node's sessions, connected or offline
+/// Sessions, connected or offline
 #[utoipa::path(get, path = "/api/v1/sessions", tag = "clients",
-    params(PageQuery, NodeQuery),
-    responses((status = OK, body = Page<SessionAnswer>)))]
+    params(PageQuery, NameQuery, ScopeQuery, NodeQuery),
+    responses((status = OK, body = MeshPage<SessionAnswer>)))]
 pub(super) async fn sessions(
     State(admin): Shared,
-    UrlQuery(query): UrlQuery<PageQuery>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+    UrlQuery(page): UrlQuery<PageQuery>,
+    UrlQuery(names): UrlQuery<NameQuery>,
+    UrlQuery(scope): UrlQuery<ScopeQuery>,
+) -> Result<Json<MeshPage<SessionAnswer>>, ApiError> {
+    let clients = ClientFilter::from(names);
+    let is_plain =
+        !scope.is_mesh() && caller.standing != Standing::Peer && clients == ClientFilter::default();
+    let own = async |page| match is_plain {
+        true => Ok(all_sessions(&admin, page).await?.0),
+        false => Ok(some_sessions(&admin, page, clients).await?.0),
+    };
+    Ok(Json(match scope.is_mesh() {
+        true => admin.merged((&caller, &uri, page), own, SessionAnswer::cmp).await?,
+        false => own(page).await?.into(),
+    }))
+}
+
+/// In the order of their names. It reads the name of every offline session.
+async fn some_sessions(
+    admin: &Admin,
+    query: PageQuery,
+    clients: ClientFilter,
 ) -> Paged<SessionAnswer> {
-    let here = resident(&admin, <_>::default()).await?;
-    let parked = parked_count(&admin).await?;
+    let here = resident(admin, clients.clone()).await?;
+    let (store, mesh) = (Arc::clone(&admin.store), admin.mesh.load_full());
+    on_a_thread(move || {
+        let mut first = First::for_page(query);
+        for (at, view) in here.iter().enumerate() {
+            first.offer(|_| true, || (view.client.to_string(), view.client.clone(), Ok(at)));
+        }
+        for_parked(&*store, &names_of(&here), |client, no| {
+            if clients.matches(client) {
+                first.offer(|_| true, || (client.to_string(), client.clone(), Err(no)));
+            }
+            Ok(true)
+        })?;
+        let Page { items: found, page, limit, total } = first.page();
+        let mut items = Vec::new();
+        for (_, client, place) in found {
+            let view = place
+                .map_or_else(|no| view_of(&*store, &client, no), |at| Ok(here.get(at).cloned()))?;
+            items.extend(view.map(|it| SessionAnswer::of(it, &mesh)));
+        }
+        Ok(Page { items, page, limit, total })
+    })
+    .await
+}
+
+async fn all_sessions(admin: &Admin, query: PageQuery) -> Paged<SessionAnswer> {
+    let here = resident(admin, <_>::default()).await?;
+    let parked = parked_count(admin).await?;
     let (store, mesh) = (Arc::clone(&admin.store), admin.mesh.load_full());
     on_a_thread(move || {
         let mut cut = Cut::of(query, here.len() + parked);

@@ -116,12 +116,12 @@ impl From<ClientView> for ClientAnswer {
 }
 
 /// An entry of `GET /api/v1/sessions`
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct SessionAnswer {
     client: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     realm: Option<String>,
-    state: &'static str,
+    state: String,
     epoch: u64,
     owner: String,
     session_expiry_secs: Option<u32>,
@@ -142,7 +142,7 @@ impl SessionAnswer {
         Self {
             client: view.client.to_string(),
             realm: view.client.realm().map(str::to_owned),
-            state,
+            state: state.to_owned(),
             epoch: view.claim.epoch,
             owner: mesh.name_of(view.claim.node),
             session_expiry_secs: view.session_expiry_secs,

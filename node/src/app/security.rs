@@ -10,6 +10,7 @@ use verge_mesh_proto::settings::Setting;
 use verge_service::access::crl::{CrlWatch, MeshLinks, Subscriber};
 use verge_service::access::ocsp::Ocsp;
 use verge_service::access::settings::{Issuers, Settings};
+use verge_service::fleet::Fleet;
 use verge_storage::Store;
 
 use super::StartError;
@@ -58,11 +59,17 @@ impl Security {
     }
 
     /// Puts settings that the mesh thread reports into effect.
-    pub(super) fn sink(&self, rules: &Arc<Rules>, functions: &Arc<Functions>) -> SettingsSink {
+    pub(super) fn sink(
+        &self,
+        rules: &Arc<Rules>,
+        functions: &Arc<Functions>,
+        fleet: Arc<Fleet>,
+    ) -> SettingsSink {
         let (rules, functions) = (Arc::clone(rules), Arc::clone(functions));
         let (access, settings) = (Arc::clone(&self.access), Arc::clone(&self.settings));
         Box::new(move |changed| {
             changed.iter().for_each(|setting| settings.apply(setting));
+            fleet.apply(changed);
             rules.apply(changed);
             functions.apply(changed);
             access.publish();

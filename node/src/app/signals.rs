@@ -15,6 +15,18 @@ pub(super) struct Signals {
 }
 
 impl Signals {
+    /// Whether SIGTERM or SIGINT has arrived meanwhile.
+    pub(super) fn has_stop(mut self) -> bool {
+        self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = self.terminate.recv() => true,
+                _ = self.interrupt.recv() => true,
+                () = tokio::time::sleep(std::time::Duration::from_millis(1)) => false,
+            }
+        })
+    }
+
     pub(super) fn register() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let register = |kind| {

@@ -25,7 +25,7 @@ const COLUMN_CHARS_MAX: usize = 60;
 #[derive(Debug, Args)]
 pub struct CtlArgs {
     #[command(flatten)]
-    api: Api,
+    pub(super) api: Api,
     /// Print the API's JSON
     #[arg(long, global = true)]
     json: bool,
@@ -35,6 +35,12 @@ pub struct CtlArgs {
     /// Entries per page
     #[arg(long, global = true, default_value_t = 100)]
     limit: usize,
+    /// Ask this node through the mesh; with `config set` and `unset`, change only this node
+    #[arg(long = "node", global = true, value_name = "NAME")]
+    pub(super) at_node: Option<String>,
+    /// List the clients, sessions, subscriptions, handovers or rules of all nodes
+    #[arg(long, global = true)]
+    mesh: bool,
     #[command(subcommand)]
     command: CtlCommand,
 }
@@ -58,7 +64,15 @@ pub struct BackupArgs {
 /// As [`run`].
 pub fn run_backup(args: BackupArgs) -> Result<(), Failure> {
     let BackupArgs { api, json, dir } = args;
-    run(&CtlArgs { api, json, page: 1, limit: 1, command: CtlCommand::Backup { dir } })
+    run(&CtlArgs {
+        api,
+        json,
+        page: 1,
+        limit: 1,
+        at_node: None,
+        mesh: false,
+        command: CtlCommand::Backup { dir },
+    })
 }
 
 /// The subcommands of `verge ctl`.
@@ -127,20 +141,24 @@ pub enum CtlCommand {
     },
     /// List, raise or withdraw V2X warnings
     Warnings(super::warnings::WarningsArgs),
+    /// Enrolment, configuration and status of all nodes
+    #[command(flatten)]
+    Fleet(super::fleet::FleetCommand),
 }
 
 /// Columns of each list: title, and the field of an entry.
 pub(super) type Columns = &'static [(&'static str, &'static str)];
 
-const CLIENTS: Columns = &[
+pub(super) const CLIENTS: Columns = &[
     ("CLIENT", "client"),
     ("PEER", "peer"),
     ("LISTENER", "listener"),
     ("MQTT", "protocol_version"),
     ("KEEP ALIVE", "keep_alive_secs"),
     ("CONNECTED AT", "connected_at"),
+    ("NODE", "node"),
 ];
-const SESSIONS: Columns = &[
+pub(super) const SESSIONS: Columns = &[
     ("CLIENT", "client"),
     ("STATE", "state"),
     ("OWNER", "owner"),
@@ -165,11 +183,44 @@ const RETAINED: Columns = &[
 /// # Errors
 /// The node does not respond, or refuses the request.
 pub fn run(args: &CtlArgs) -> Result<(), Failure> {
-    let page = format!("?page={}&limit={}", args.page, args.limit);
+    let node =
+        args.at_node.as_deref().map(|it| format!("&node={}", escaped(it))).unwrap_or_default();
+    let has_lists = matches!(
+        args.command,
+        CtlCommand::Clients
+            | CtlCommand::Sessions { client: None }
+            | CtlCommand::Subscriptions
+            | CtlCommand::Handovers
+            | CtlCommand::Rules { change: None }
+    );
+    if args.mesh
+        && !has_lists
+        && !matches!(args.command, CtlCommand::Ledger { .. } | CtlCommand::Warnings(_))
+    {
+        return Err(Failure::setup("this command does not take --mesh"));
+    }
+    let takes_node = has_lists
+        || matches!(&args.command, CtlCommand::Fleet(it) if it.takes_node())
+        || matches!(
+            args.command,
+            CtlCommand::Nodes
+                | CtlCommand::Outbox
+                | CtlCommand::Reload
+                | CtlCommand::Kick { .. }
+                | CtlCommand::Ledger { mesh: false }
+        );
+    if args.at_node.is_some() && !takes_node {
+        return Err(Failure::setup("this command does not take --node"));
+    }
+    let scope = if args.mesh && has_lists { "&scope=mesh" } else { "" };
+    let page = format!("?page={}&limit={}{scope}{node}", args.page, args.limit);
     let list = |what: &str| get(args, &format!("/api/v1/{what}{page}"));
     let (answer, columns) = match &args.command {
         CtlCommand::Nodes => (list("members")?, mesh::NODES),
-        CtlCommand::Clients => (list("clients")?, CLIENTS),
+        CtlCommand::Fleet(command) => return super::fleet::run(args, command, &page),
+        CtlCommand::Clients => {
+            (list("clients")?, &CLIENTS[..CLIENTS.len() - usize::from(!args.mesh)])
+        }
         CtlCommand::Sessions { client: None } => (list("sessions")?, SESSIONS),
         CtlCommand::Sessions { client: Some(client) } => {
             (get(args, &format!("/api/v1/sessions/{}", escaped(client)))?, &[] as Columns)
@@ -179,8 +230,8 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
         CtlCommand::Routes => (list("routes")?, ROUTES),
         CtlCommand::Retained => (list("retained")?, RETAINED),
         CtlCommand::Ledger { mesh } => {
-            let scope = if *mesh { "?scope=mesh" } else { "" };
-            (get(args, &format!("/api/v1/ledger{scope}"))?, &[] as Columns)
+            let scope = if *mesh { "scope=mesh" } else { &node };
+            (get(args, &format!("/api/v1/ledger?{scope}"))?, &[] as Columns)
         }
         CtlCommand::Storage => (get(args, "/api/v1/storage")?, &[] as Columns),
         CtlCommand::Backup { dir } => (backup(args, dir)?, &[] as Columns),
@@ -199,10 +250,8 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
             let path = format!("/api/v1/outbox{page}");
             (args.api.call(ureq::http::Method::GET, &path, None)?, rules::OUTBOX)
         }
-        CtlCommand::Reload => (post(args, "/api/v1/reload")?, &[] as Columns),
-        CtlCommand::Kick { client } => {
-            (post(args, &format!("/api/v1/clients/{}/kick", escaped(client)))?, &[] as Columns)
-        }
+        CtlCommand::Reload => (post(args, &format!("/api/v1/reload?{node}"))?, &[] as Columns),
+        CtlCommand::Kick { client } => (super::fleet::kick(args, client)?, &[] as Columns),
     };
     let text = if args.json {
         format!("{answer}\n")
@@ -230,6 +279,9 @@ pub fn run(args: &CtlArgs) -> Result<(), Failure> {
         text
     };
     print_ignoring_closed_pipe(&text);
+    if has_lists && !args.json {
+        super::fleet::warn_of_unanswered(&answer);
+    }
     Ok(())
 }
 
@@ -278,7 +330,7 @@ pub(super) fn table(columns: Columns, entries: &[Value]) -> String {
 }
 
 /// Nested values, one a line, as `a.b  value`.
-fn outline(value: &Value) -> String {
+pub(super) fn outline(value: &Value) -> String {
     let mut lines = Vec::new();
     flatten("", value, &mut lines);
     aligned(lines.into_iter().map(|(name, text)| vec![name, text]), false)
@@ -293,30 +345,39 @@ fn flatten(prefix: &str, value: &Value, lines: &mut Vec<(String, String)>) {
                 flatten(&name, value, lines);
             }
         }
+        // Sentences get a line each.
+        Value::Array(items)
+            if items.iter().any(|it| it.as_str().is_some_and(|it| it.contains(' '))) =>
+        {
+            items.iter().for_each(|item| flatten(prefix, item, lines));
+        }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) => {
-            lines.push((prefix.to_owned(), cell(value)));
+            lines.push((prefix.to_owned(), whole(value)));
         }
     }
 }
 
 /// A value in one cell. What a client chose is shown without control characters.
 pub(super) fn cell(value: &Value) -> String {
+    let text = whole(value);
+    text.char_indices()
+        .nth(COLUMN_CHARS_MAX)
+        .map_or(text.clone(), |(end, _)| format!("{}…", &text[..end]))
+}
+
+/// A value on one line, without control characters.
+pub(super) fn whole(value: &Value) -> String {
     let text = match value {
         Value::Null => "-".to_owned(),
         Value::String(text) => text.clone(),
-        Value::Array(items) => items.iter().map(cell).collect::<Vec<_>>().join(","),
+        Value::Array(items) => items.iter().map(whole).collect::<Vec<_>>().join(","),
         Value::Object(fields) => {
-            let fields = fields.iter().map(|(name, value)| format!("{name}={}", cell(value)));
+            let fields = fields.iter().map(|(name, value)| format!("{name}={}", whole(value)));
             fields.collect::<Vec<_>>().join(" ")
         }
         Value::Bool(_) | Value::Number(_) => value.to_string(),
     };
-    let shown = text.chars().map(|c| if c.is_control() { '?' } else { c });
-    let mut out: String = shown.clone().take(COLUMN_CHARS_MAX).collect();
-    if shown.count() > COLUMN_CHARS_MAX {
-        out.push('…');
-    }
-    out
+    text.replace(char::is_control, "?")
 }
 
 #[cfg(test)]

@@ -125,7 +125,7 @@ fn custody(kept: &Value) -> String {
 }
 
 /// A size in a few characters.
-fn bytes(count: u64) -> String {
+pub(super) fn bytes(count: u64) -> String {
     let units = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
     let unit = units.into_iter().find(|(size, _)| count >= *size);
     unit.map_or_else(

@@ -5,15 +5,19 @@
 
 pub mod access;
 mod api;
+mod check;
 pub mod ctl;
 pub mod dead_letters;
 mod drain;
+mod fleet;
 pub mod functions;
 pub mod import;
+mod init;
 mod ledger;
 mod mesh;
 pub mod passwd;
 pub mod pki;
+mod program;
 pub mod rules;
 pub mod run;
 pub mod storage;
@@ -25,12 +29,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use verge_config::{Config, Loader};
+use verge_config::Config;
 use verge_model::feature::MissingFeature;
-use verge_runtime::command::print_ignoring_closed_pipe;
 pub use verge_runtime::command::{EXIT_FAILED, EXIT_SETUP, Failure};
 pub use verge_service::manual;
 use verge_tools::{bench, demo};
+
+pub use self::check::check;
+pub use self::program::main;
 
 /// The cargo features, and whether this build has each.
 pub const FEATURES: &[(&str, bool)] = &[
@@ -98,26 +104,6 @@ pub enum Command {
     Manual(manual::ManualCommand),
 }
 
-/// `verge check`.
-///
-/// # Errors
-/// What is wrong with the file.
-pub fn check(file: &std::path::Path) -> Result<(), Failure> {
-    let mut loader = Loader::new();
-    loader.file(file).map_err(Failure::setup)?;
-    let loaded = loader.finish(verge_model::Role::Rsu).map_err(Failure::setup)?;
-    verge_config::check(&loaded.config)
-        .map_err(|error| Failure::setup(format!("{}: {error}", file.display())))?;
-    if let Some((key, missing)) = missing_feature(&loaded.config, FEATURES) {
-        return Err(Failure::setup(format!("{}: {key}: {missing}", file.display())));
-    }
-    #[cfg(feature = "signatures")]
-    crate::signatures::load(&loaded.config.signatures)
-        .map_err(|error| Failure::setup(format!("{}: {error}", file.display())))?;
-    print_ignoring_closed_pipe(&verge_config::explain(&loaded));
-    Ok(())
-}
-
 /// The first key with which a node of these features would not start.
 fn missing_feature(config: &Config, features: &[(&str, bool)]) -> Option<(String, MissingFeature)> {
     let lists = [("auth.chain", &config.auth.chain), ("authz.sources", &config.authz.sources)];
@@ -155,7 +141,7 @@ mod tests {
 
     #[test]
     fn check_names_a_missing_feature_and_the_command_that_builds_it() {
-        let mut loader = Loader::new();
+        let mut loader = verge_config::Loader::new();
         loader.set("auth.chain=[{type='builtin'}, {type='redis'}]").unwrap();
         let config = loader.finish(verge_model::Role::Rsu).unwrap().config;
         assert_eq!(missing_feature(&config, &[("redis", true), ("otlp", false)]), None);

@@ -96,6 +96,23 @@ pub fn run(command: &PkiCommand) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Sign the revocation list again, for at least two years
+#[derive(Debug, clap::Args)]
+pub(super) struct CrlArgs {
+    /// Directory of the CA
+    #[arg(long, value_name = "DIR", default_value = "verge-ca")]
+    ca: PathBuf,
+    /// File whose first line is the passphrase of the CA's key, if it is encrypted
+    #[arg(long, value_name = "FILE")]
+    key_passphrase_file: Option<PathBuf>,
+}
+
+pub(super) fn renew_crl(args: &CrlArgs) -> Result<(), Failure> {
+    let ca = CaFolder { dir: &args.ca, key_passphrase_file: args.key_passphrase_file.as_deref() };
+    println!("give nodes the list {}", ca.renew_crl().map_err(Failure::setup)?.display());
+    Ok(())
+}
+
 fn only(names: &[String]) -> Result<&str, Failure> {
     match names {
         [name] => Ok(name),

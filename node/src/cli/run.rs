@@ -1,10 +1,16 @@
 //! `verge run`: its options, and their merge with the configuration file and the environment.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use clap::Args;
 use verge_config::{CommandLine, ConfigError, Loaded, Loader, Source};
 use verge_model::Role;
+use verge_runtime::command::{Failure, environment};
+use verge_service::fleet::{Local, Managed, TokenArgs};
+use verge_service::telemetry;
+
+use crate::app::{Node, Reason};
 
 /// Options of `verge run`.
 #[derive(Debug, Clone, Default, Args)]
@@ -50,6 +56,10 @@ impl RunArgs {
     /// # Errors
     /// The first thing that is wrong, in one line.
     pub fn load(&self, env: impl Iterator<Item = (String, String)>) -> Result<Loaded, ConfigError> {
+        finish(self.loader(env)?)
+    }
+
+    fn loader(&self, env: impl Iterator<Item = (String, String)>) -> Result<Loader, ConfigError> {
         let command = CommandLine {
             file: self.config.as_deref(),
             set: &self.set,
@@ -64,17 +74,54 @@ impl RunArgs {
             ],
             lists: &[("--listen", "listeners", &self.listen), ("--join", "mesh.join", &self.join)],
         };
-        let loader = Loader::of_command(&command, env)?;
-        let loaded = loader.finish(Role::Rsu)?;
-        if loaded.config.node.role == Role::Cloud {
-            let place = loaded.sources.get("node.role").map_or(String::new(), Source::to_string);
-            return Err(ConfigError::Conflict(format!(
-                "{place}: node.role = \"cloud\": run this with `verge-cloud run`"
-            )));
-        }
-        verge_config::check(&loaded.config)?;
-        Ok(loaded)
+        Loader::of_command(&command, env)
     }
+}
+
+/// All options of `verge run`.
+#[derive(Debug, Default)]
+pub(super) struct Sources(pub(super) RunArgs, pub(super) TokenArgs);
+
+impl Local for Sources {
+    fn role(&self) -> Role {
+        Role::Rsu
+    }
+
+    fn loader(&self) -> Result<Loader, ConfigError> {
+        Ok(self.1.add_to(self.0.loader(environment())?))
+    }
+
+    fn finish(&self, loader: Loader) -> Result<Loaded, ConfigError> {
+        finish(loader)
+    }
+}
+
+/// The life of a node.
+pub(super) fn run(sources: Sources, give_back: fn()) -> Result<(), Failure> {
+    Managed::run(sources, |managed, config| {
+        telemetry::init(&config.log).map_err(Failure::setup)?;
+        let again = Arc::clone(managed);
+        let source = Box::new(move || Ok(again.load()?.config));
+        match Node::start_managed(Arc::clone(managed), config, source, give_back)
+            .map_err(Failure::setup)?
+            .serve()
+        {
+            Reason::Asked(_) => Ok(()),
+            Reason::Broken(what) => Err(Failure::failed(format!("{what}; see the log"))),
+        }
+    })
+}
+
+fn finish(loader: Loader) -> Result<Loaded, ConfigError> {
+    let loaded = loader.finish(Role::Rsu)?;
+    if loaded.config.node.role == Role::Cloud {
+        let place = loaded.sources.get("node.role").map_or(String::new(), Source::to_string);
+        return Err(ConfigError::Conflict(format!(
+            "{place}: node.role = \"cloud\": run this with `verge-cloud run`"
+        )));
+    }
+    verge_config::check(&loaded.config)?;
+    Ok(loaded)
 }
 
 #[cfg(test)]

@@ -396,7 +396,10 @@ async fn web_guest<S: AsyncRead + AsyncWrite + Unpin>(
     let terms = listener.terms.load_full();
     let granted = ws::head::accept(&mut stream, path, terms.origins.as_deref()).await;
     let granted = granted.map_err(NoConnection::Request)?;
-    let mut ws = Box::new(Ws::new(stream, listener.packet_bytes_max));
+    let mut ws = Box::new(Ws::new(
+        stream,
+        listener.packet_bytes_max.load(std::sync::atomic::Ordering::Relaxed),
+    ));
     let mut bytes = granted.rest;
     let payload = match ws.handle_bytes(&mut bytes) {
         Ok(payload) => payload,

@@ -71,7 +71,7 @@ pub struct Listener {
     tls: Option<Arc<rustls::ServerConfig>>,
     /// The certificates and authorities, if it has TLS or QUIC.
     live: Option<Arc<Live>>,
-    packet_bytes_max: usize,
+    packet_bytes_max: std::sync::atomic::AtomicUsize,
     terms: Arc<ArcSwap<Terms>>,
     seats: Seats,
     /// For connections that have not said CONNECT.
@@ -219,7 +219,7 @@ impl Listener {
             asked: asked.clone(),
             tls,
             live: live.filter(|_| asked.scheme.has_tls()).cloned(),
-            packet_bytes_max: config.session.packet_bytes_max,
+            packet_bytes_max: config.session.packet_bytes_max.into(),
             terms,
             seats: Seats::default(),
             gate: Gate::default(),
@@ -236,6 +236,8 @@ impl Listener {
     /// Other terms for connections to come. Whether they are others.
     pub fn set_terms(&self, section: &ListenerSection, config: &Config) -> bool {
         let terms = Terms::of(section, config);
+        self.packet_bytes_max
+            .store(config.session.packet_bytes_max, std::sync::atomic::Ordering::Relaxed);
         let is_new = terms != **self.terms.load();
         self.terms.store(Arc::new(terms));
         is_new

@@ -340,8 +340,8 @@ impl Driver {
             LinkEvent::DialAnswered { peer, addr } => {
                 self.hub.handle_dial_answered(&peer, addr, now);
             }
-            LinkEvent::DialFailed { addr, kind, node, reason } => {
-                tracing::debug!(%addr, ?kind, ?node, reason, "dial failed");
+            LinkEvent::DialFailed { addr, node, reason, .. } => {
+                verge_service::mesh::links::log_failed_dial(addr, &reason);
                 self.names.refresh();
                 // The name of all nodes also resolves to this one, which is no fault.
                 if let Some(own) = node.filter(|node| *node == self.hub.core().own().node_id) {

@@ -97,6 +97,18 @@ impl RocksStore {
         }
         Ok(store)
     }
+
+    /// Whether a directory has no session, message, route or member. It counts no boot and migrates nothing.
+    ///
+    /// # Errors
+    /// It cannot be opened.
+    pub fn has_only_meta(config: &Config) -> Result<bool, StoreError> {
+        let db = Opening::new(config).open()?;
+        let families = Family::ALL.into_iter().filter(|it| *it != Family::Meta);
+        let mut handles = families.filter_map(|it| db.cf_handle(it.name()));
+        Ok(handles
+            .all(|it| db.full_iterator_cf(&it, rocksdb::IteratorMode::Start).next().is_none()))
+    }
 }
 
 /// Makes rows of an earlier format those of this version. Nobody is served meanwhile, so the log

@@ -27,6 +27,9 @@ impl MeshCore {
         if frame.first() == Some(&super::warnings::KIND) {
             return self.warnings = Some((peer, frame.slice(1..)));
         }
+        if frame.first() == Some(&super::grants::KIND) {
+            return self.take_grant(peer, &frame[1..], now);
+        }
         let taken = match Frame::decode(frame) {
             Ok(Some(frame)) => self.take(peer, frame, now),
             Ok(None) => {
@@ -62,7 +65,11 @@ impl MeshCore {
             Frame::Handover(bytes) => fx.push(Output::Handover { from: peer, bytes }),
             Frame::Trail(frame) => fx.push(Output::Trail { from: peer, frame }),
             Frame::Admin(bytes) => fx.push(Output::Admin { from: peer, bytes }),
-            Frame::Uplink(bytes) => fx.push(Output::Uplink { from: peer, bytes }),
+            Frame::Uplink(bytes) => {
+                if self.accepts_uplink(peer) {
+                    self.fx.push(Output::Uplink { from: peer, bytes });
+                }
+            }
             Frame::Relayed(relayed) => return self.take_relayed(peer, relayed, now),
             Frame::Region(routes) => {
                 let Some(info) = self.greeted.get(&peer) else { return Ok(()) };
@@ -90,7 +97,11 @@ impl MeshCore {
                 self.close_revoked(now);
             }
             Frame::Leaving => self.membership.handle_leaving(peer, now.mono, fx),
-            Frame::Departures(departures) => self.take_departures(departures),
+            Frame::Departures(departures) => {
+                if self.accepts_departures(peer, &departures) {
+                    self.take_departures(departures);
+                }
+            }
             Frame::Service(service) => {
                 self.membership.handle_service(peer, service, fx);
                 self.refresh_homes();
@@ -187,7 +198,9 @@ impl MeshCore {
             Frame::Sweep(frame) => self.sweeps.handle_frame(peer, frame),
             Frame::FlushAsk(owners) => self.flushes.handle_ask(peer, owners),
             Frame::FlushDone(done) => return self.flushes.handle_done(peer, done, now.mono),
-            Frame::Wills(frame) => {
+            Frame::Wills(mut frame) => {
+                self.screen_wills(peer, &mut frame);
+                let fx = &mut self.fx;
                 let life = self.greeted.get(&peer).map_or(0, |info| info.incarnation);
                 let mut own = BTreeSet::new();
                 if let WillsFrame::Published { ids } = &frame {

@@ -69,6 +69,7 @@ impl MeshCore {
 
     /// The peer's greeting: the first frame on each link, to be handed over before any lane's.
     pub fn handle_hello(&mut self, peer: &NodeId, kind: LinkKind, frame: Bytes, now: Now) {
+        self.review_grants(now);
         let key = peer.key();
         match self.fx.link(key, kind) {
             LinkState::Down => {
@@ -97,6 +98,7 @@ impl MeshCore {
             .validate(&self.own, self.version_max)
             .and_then(|()| if self.settings.is_revoked(key) { Err(REVOKED.into()) } else { Ok(()) })
             .and_then(|()| self.membership.check(peer, &hello.info))
+            .and_then(|()| self.grants().admit(&hello.info).map_err(|it| it.to_string()))
             .and_then(|()| self.check_life(key, kind, &hello.info, now));
         if let Err(reason) = accepted {
             if reason.starts_with(TWINS) && self.twins.len() < MEMBERS_MAX {
@@ -162,6 +164,7 @@ impl MeshCore {
         for lane in Lane::ALL.into_iter().filter(|lane| lane.link() == kind) {
             self.fx.send_encoded(peer, lane, self.wall_clocks.reading(now));
         }
+        self.present_grant(peer, kind);
         let (shares, life) = (self.shares_sessions_with(&info), info.incarnation);
         let before = self.membership.info(peer).map(|before| before.log_id);
         if shares && before.is_some_and(|log_id| log_id != info.log_id) {

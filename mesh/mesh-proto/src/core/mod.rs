@@ -22,6 +22,7 @@ mod copies;
 mod features;
 mod forget;
 mod frames;
+mod grants;
 mod links;
 mod relay;
 mod settings;
@@ -82,6 +83,7 @@ pub struct MeshCore {
     wills: Wills,
     wall_clocks: WallClocks,
     settings: Settings,
+    reviewed: grants::Reviewed,
     /// From when a member that was not heard of since the start is taken to be away.
     settled_at: Millis,
     repair_due: Millis,
@@ -190,6 +192,7 @@ impl MeshCore {
             clock_due: now.mono + CLOCK_PERIOD,
             counters: Counters::default(),
             settings: Settings::default(),
+            reviewed: <_>::default(),
             twins: BTreeMap::new(),
             sought: BTreeMap::new(),
             relay_due: now.mono + RELAY_PERIOD,
@@ -258,6 +261,7 @@ impl MeshCore {
         self.carries.handle_timeout();
         self.regions.handle_timeout(now.mono, &self.fx);
         self.settings.handle_timeout(now.mono, &mut self.fx);
+        self.review_grants(now);
         self.seek_ways(now);
         self.watch_wills(now.mono);
         if self.repair_due <= now.mono {

@@ -139,6 +139,7 @@ impl MeshCore {
         let straight = self.greeted.iter().filter(|(node, _)| self.fx.is_direct(**node, kind));
         let mut through: Vec<_> =
             straight.map(|(node, info)| (info.role != Role::Regional, *node)).collect();
+        through.retain(|(_, node)| self.may_relay(*node));
         through.sort_unstable();
         let Some((_, via)) = through.get((tried - 1) % through.len().max(1)).copied() else {
             return;
@@ -304,7 +305,7 @@ impl MeshCore {
             self.fx.link(from, kind) != LinkState::Down && !self.fx.is_relayed(from, kind);
         let refused = self.membership.is_quarantined(from, now.mono)
             || self.membership.check_name(&greeting.info.node_id).is_err();
-        if ours || refused || !self.relays || straight {
+        if ours || refused || !self.relays || straight || !self.accepts_relay(via) {
             return Ok(());
         }
         let (word, (_, theirs)) = (Word::Answer(kind), Features::of(&hello));

@@ -32,6 +32,7 @@ impl MeshCore {
     }
 
     pub(super) fn close_revoked(&mut self, now: Now) {
+        self.review_grants(now);
         let linked = self.greeted.keys().copied();
         let revoked: Vec<NodeKey> = linked.filter(|peer| self.settings.is_revoked(*peer)).collect();
         for peer in revoked {

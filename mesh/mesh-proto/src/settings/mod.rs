@@ -15,7 +15,7 @@
 //! Settings(page)   ─▶
 //! ```
 //!
-//! The core reads one kind of key itself: [`REVOKED_NODE_PREFIX`].
+//! The core reads two kinds of key itself: [`REVOKED_NODE_PREFIX`] and [grants](crate::grants).
 
 mod setting;
 mod table;
@@ -77,6 +77,7 @@ pub enum SettingsFrame {
 pub(crate) struct Settings {
     authority: Option<Arc<dyn Authority>>,
     table: Table,
+    pub(crate) grants: Arc<crate::grants::Grants>,
     revoked: BTreeSet<NodeKey>,
     pulls: BTreeMap<NodeKey, Pull>,
     /// Changes that the driver has not taken yet.
@@ -183,7 +184,11 @@ impl Settings {
         }
     }
 
-    fn receive(&mut self, peer: NodeKey, setting: Setting, fx: &mut Effects) {
+    pub(crate) fn get(&self, key: &str) -> Option<&Setting> {
+        self.table.get(key)
+    }
+
+    pub(crate) fn receive(&mut self, peer: NodeKey, setting: Setting, fx: &mut Effects) {
         if !self.table.is_superseded_by(&setting) {
             return;
         }
@@ -210,6 +215,7 @@ impl Settings {
                 None => self.revoked.remove(&node.key()),
             };
         }
+        self.grants.apply(&setting);
         self.table.insert(setting)
     }
 

@@ -93,7 +93,7 @@ impl Table {
         (page, false)
     }
 
-    fn get(&self, key: &str) -> Option<&Setting> {
+    pub(super) fn get(&self, key: &str) -> Option<&Setting> {
         Some(&self.buckets.get(&bucket_of(key))?.settings.get(key)?.1)
     }
 

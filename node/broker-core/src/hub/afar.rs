@@ -16,6 +16,7 @@ use verge_storage::key::{CopiedLog, LinkInKey};
 
 use super::{Custody, Hub};
 use crate::debts;
+use crate::origin_check::{self, Accepted};
 use crate::planner::Plan;
 use crate::record::{ForwardRecord, message_from_afar};
 use crate::router::{ForwardTargets, Origin};
@@ -71,13 +72,22 @@ impl Hub {
             let message = message_from_afar(record.message, row)?;
             Ok((record.targets, record.extent, (record.crosses, record.routes), message))
         });
-        let (targets, extent, (crosses, routes), message) = match decoded {
+        let (targets, extent, (crosses, routes), mut message) = match decoded {
             Ok(decoded) => decoded,
             Err(error) => {
                 tracing::error!(peer = %from, %error, "a forwarded message was skipped");
                 return Plan::default();
             }
         };
+        let accepted = match self.shared.grants.is_active() {
+            true => origin_check::forwarded(&self.shared, from, (&message, &targets), now),
+            false => Accepted::All,
+        };
+        match accepted {
+            Accepted::All => {}
+            Accepted::ForGroups => std::sync::Arc::make_mut(&mut message).retain = false,
+            Accepted::Nothing => return Plan::default(),
+        }
         self.deferred.note_forwarded(message.id.node, message.stamp, now.mono);
         let region = |info: &NodeInfo| info.region == self.core.own().region;
         let origin = match (crosses, self.core.info(from).is_some_and(region)) {
@@ -93,9 +103,9 @@ impl Hub {
         }
         let (v2x, topic) = (&self.shared.extensions.v2x, message.topic.as_str());
         if v2x.reserves(topic) {
-            return self.merge_legacy(&message, extent, now);
+            return self.merge_legacy((from, &message), extent, now);
         }
-        let change = if v2x.reads(topic) {
+        let change = if accepted == Accepted::All && v2x.reads(topic) {
             self.merge_forwarded((from, record), &message, now)
         } else {
             None

@@ -272,6 +272,9 @@ impl Hub {
             self.shared.counters.bad_frame(1);
             return;
         }
+        if !crate::origin_check::accepts_retained(&self.shared, peer, record.node, topic.as_str()) {
+            return;
+        }
         let (stamp, node, extent) = (record.stamp, record.node, record.extent);
         let value = RetainedValue { stamp, node, message: message.map(Into::into), extent };
         let mut due = sent.due;

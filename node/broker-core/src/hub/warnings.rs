@@ -4,6 +4,7 @@ use verge_model::{Class, Extent, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 
 use super::Hub;
+use crate::origin_check::accepts_record;
 use crate::planner::Plan;
 use crate::record::{ForwardRecord, message_to_record};
 use crate::router::ForwardTargets;
@@ -56,6 +57,9 @@ impl Hub {
         {
             Some(mut record) => {
                 record.current.message = message_to_record(message);
+                if !accepts_record(shared, from, &record) {
+                    return None;
+                }
                 v2x.warnings.learn(record.translated(from, shared, now), now.wall, &mut self.batch)
             }
             None if v2x.stores(message.topic.as_str(), Subject::Warning) => {
@@ -70,11 +74,18 @@ impl Hub {
 
     /// Merges a warning from a node of an earlier release, which checks neither topics nor signatures.
     #[cold]
-    pub(super) fn merge_legacy(&mut self, copy: &Message, extent: Extent, now: Now) -> Plan {
+    pub(super) fn merge_legacy(
+        &mut self,
+        (from, copy): (NodeKey, &Message),
+        extent: Extent,
+        now: Now,
+    ) -> Plan {
         let (v2x, mut plan) = (&self.shared.extensions.v2x, Plan::default());
         let is_allowed = |it: &Record| {
             let topic = &it.current.message.topic;
-            v2x.stores(topic, Subject::Warning) && !v2x.signed.requires(topic, &copy.payload, false)
+            v2x.stores(topic, Subject::Warning)
+                && !v2x.signed.requires(topic, &copy.payload, false)
+                && accepts_record(&self.shared, from, it)
         };
         let record = legacy::import(copy, extent, &self.shared).filter(is_allowed);
         if let Some(change) =

@@ -141,7 +141,7 @@ pub enum RetainedFull {
 /// The retained messages of a node, shared by all shards.
 #[derive(Debug, Default)]
 pub struct Retained {
-    limits: RetainedLimits,
+    limits: RwLock<RetainedLimits>,
     /// A lock, and not one copy per shard: a SUBSCRIBE on any shard asks for them, a PUBLISH with
     /// RETAIN on any shard sets them, and both are rare beside other PUBLISHes.
     store: RwLock<Store>,
@@ -157,7 +157,16 @@ impl Retained {
     /// Nothing, within `limits`.
     #[must_use]
     pub fn new(limits: RetainedLimits) -> Self {
-        Self { limits, ..Self::default() }
+        Self { limits: RwLock::new(limits), ..Self::default() }
+    }
+
+    /// Changes the limits. Messages beyond them stay.
+    pub fn set_limits(&self, limits: RetainedLimits) {
+        *self.limits.write() = limits;
+    }
+
+    fn limits(&self) -> RetainedLimits {
+        *self.limits.read()
     }
 
     /// Sets or removes the message of a topic; false if nothing changed: the value known is as
@@ -170,13 +179,13 @@ impl Retained {
         if known.is_some_and(|known| (known.stamp, known.node) >= (value.stamp, value.node)) {
             return false;
         }
-        set(&self.limits, &mut store, topic, value).is_ok()
+        set(&self.limits(), &mut store, topic, value).is_ok()
     }
 
     /// Takes back a value from storage, before any other of its topic. Its publisher was told that it is kept, though
     /// the node may have had more memory then.
     pub fn restore(&self, topic: &TopicName, value: RetainedValue) {
-        let mut limits = self.limits;
+        let mut limits = self.limits();
         if value.message.is_some() {
             limits.bytes_max = usize::MAX;
             limits.message_memory_bytes_max = usize::MAX;
@@ -209,7 +218,7 @@ impl Retained {
             // What is kept came later.
             return Ok(());
         }
-        set(&self.limits, &mut store, &message.topic, value)
+        set(&self.limits(), &mut store, &message.topic, value)
     }
 
     /// Whether there is no memory for the topic of a message or a removal just now. A message is counted then.
@@ -268,18 +277,18 @@ impl Retained {
             return Learnt::Known;
         }
         // A node with more memory offers it again at every repair.
-        let is_over = |due| due <= wall || store.would_forget(topic.as_str(), due, &self.limits);
+        let is_over = |due| due <= wall || store.would_forget(topic.as_str(), due, &self.limits());
         let served = value.message.is_none() && due.is_some_and(is_over);
         if served && known.is_none() {
             return Learnt::Known;
         }
         let stamp = value.stamp;
         // Another node has acknowledged it, within the quota there.
-        if set_in_any_realm(&self.limits, &mut store, topic, value).is_err() {
+        if set_in_any_realm(&self.limits(), &mut store, topic, value).is_err() {
             return Learnt::Full;
         }
         self.count_if_ahead(stamp, wall);
-        let latest = wall + self.limits.tombstone_ttl;
+        let latest = wall + self.limits().tombstone_ttl;
         store.forget_at(topic.as_str(), due.map(|due| due.min(latest)));
         self.learnt.fetch_add(1, Ordering::Relaxed);
         Learnt::Taken
@@ -419,7 +428,7 @@ impl Retained {
     /// a tombstone has served.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<UnixMillis> {
-        self.store.read().next_due(&self.limits)
+        self.store.read().next_due(&self.limits())
     }
 
     /// Turns expired messages into tombstones, and forgets tombstones that have served: of those
@@ -428,8 +437,8 @@ impl Retained {
     pub fn handle_timeout(&self, now: Now, limit: usize) -> Vec<TopicName> {
         let mut store = self.store.write();
         self.own_clock.observe(now);
-        store.expire(now.wall, &self.own_clock, self.limits.tombstone_ttl, limit);
-        store.forget_tombstones(now.wall, &self.limits, limit)
+        store.expire(now.wall, &self.own_clock, self.limits().tombstone_ttl, limit);
+        store.forget_tombstones(now.wall, &self.limits(), limit)
     }
 
     /// Topics with a message, the node's own left out.

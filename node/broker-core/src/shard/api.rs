@@ -26,6 +26,7 @@ pub use crate::shard::access::guard::Admission;
 pub use crate::shard::admin::{
     Answer, ClientView, DelayedView, HolderView, Query, SessionView, ShardCounts, SubscriptionView,
 };
+pub use crate::shard::admin_command::{Command, Commands};
 pub use crate::shard::admin_filter::ClientFilter;
 pub use crate::shard::connection::streams::api::{StreamCode, StreamEnd, StreamKind, StreamNo};
 pub use crate::shard::connection::vectored_output::{Pieces, Unwritten};

@@ -107,7 +107,7 @@ impl Shard {
             Mail::RouteHead { token, head } => self.routed(token, head, now),
             Mail::Flushed { owner, head } => self.flushed(owner, head, now),
             Mail::PasswordChecked { conn, verdict } => self.password_checked(conn, verdict, now),
-            Mail::Policy(policy) => self.authz.set_policy(policy),
+            Mail::Policy(policy) => self.authz.set_policy(policy, &self.shared),
             Mail::Authorized { conn, question, answer, ttl } => {
                 self.authorized(conn, (question, answer), ttl, now);
             }
@@ -132,6 +132,7 @@ impl Shard {
             Mail::Event(event, fields) => self.tally.events.push(event, fields),
             Mail::CloseWindows => self.close_windows(now),
             Mail::Query(query, reply) => {
+                super::admin_command::run_all(self, now);
                 self.tally.flush(&self.shared);
                 reply(self.answer(&query, now));
             }

@@ -54,6 +54,7 @@
 
 mod access;
 mod admin;
+mod admin_command;
 mod admin_filter;
 pub mod api;
 mod connection;

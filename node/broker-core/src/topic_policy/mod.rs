@@ -7,6 +7,9 @@
 mod scope;
 mod well_known;
 
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use parking_lot::RwLock;
 use verge_model::Class;
 use verge_model::Mutation;
 use verge_mqtt_proto::TopicFilter;
@@ -100,6 +103,9 @@ pub struct TopicRules {
     by_filter: LevelTrie<Vec<u16>>,
     /// The most that any of them promises.
     strictest: Option<Promise>,
+    /// The rules of the latest reload, which apply instead. The lock is taken only if there was one.
+    reloaded: RwLock<Option<Box<Self>>>,
+    reloads: AtomicU32,
 }
 
 impl TopicRules {
@@ -120,13 +126,33 @@ impl TopicRules {
             by_filter.get_or_insert_with(parts.filter, Vec::new).push(place);
         }
         let strictest = rules.iter().filter_map(|rule| rule.promise).max();
-        Ok(Self { rules, by_filter, strictest })
+        Ok(Self { rules, by_filter, strictest, ..Self::default() })
+    }
+
+    pub(crate) fn replace(&self, rules: Self) {
+        *self.reloaded.write() = Some(Box::new(rules));
+        self.reloads.fetch_add(1, Ordering::Release);
+    }
+
+    /// How often the rules were replaced.
+    #[inline]
+    pub(crate) fn reloads(&self) -> u32 {
+        self.reloads.load(Ordering::Acquire)
+    }
+
+    /// Reads the rules that are in effect.
+    #[cold]
+    pub(crate) fn current<T>(&self, read: impl FnOnce(&Self) -> T) -> T {
+        read(self.reloaded.read().as_deref().unwrap_or(self))
     }
 
     /// What the rules say of `topic`. Without a rule's word, the class is that of well-known V2X
     /// topics or [`Class::default`], the scope is the mesh, and there is no uplink.
     #[must_use]
     pub fn for_topic(&self, topic: &str) -> RuleOutcome {
+        if self.reloads() > 0 {
+            return self.current(|it| it.for_topic(topic));
+        }
         // The first place that decides each field.
         let (mut class, mut promise, mut scope, mut uplink) = (NONE, NONE, NONE, NONE);
         let mut policy = NONE;
@@ -157,6 +183,9 @@ impl TopicRules {
     /// and at `least` that of this node.
     #[must_use]
     pub fn custody_promise(&self, topic: &str, least: Promise) -> Promise {
+        if self.reloads() > 0 {
+            return self.current(|it| it.custody_promise(topic, least));
+        }
         if self.strictest <= Some(least) || Mutation::TopicPromiseStaysBehind.is_on() {
             return least;
         }
@@ -167,6 +196,9 @@ impl TopicRules {
     /// of a session: one that a power failure takes, or brings back, makes a later message pass for a repetition.
     #[must_use]
     pub fn packet_id_promise(&self, least: Promise) -> Promise {
+        if self.reloads() > 0 {
+            return self.current(|it| it.packet_id_promise(least));
+        }
         let strictest = self.strictest.filter(|_| !Mutation::PacketIdsNotSynced.is_on());
         strictest.map_or(least, |promise| promise.max(least))
     }
@@ -175,6 +207,9 @@ impl TopicRules {
     /// this one. Without it no message would be owed.
     #[must_use]
     pub fn subscription_promise(&self, filter: &TopicFilter, least: Promise) -> Promise {
+        if self.reloads() > 0 {
+            return self.current(|it| it.subscription_promise(filter, least));
+        }
         if self.strictest <= Some(least) {
             return least;
         }

@@ -99,6 +99,8 @@ pub(crate) enum Refusal {
     Unsigned,
     #[error("the topic of a warning has at most {TOPIC_BYTES_MAX} bytes")]
     LongTopic,
+    #[error("the warning is outside the area of this node's grant")]
+    OutsideArea,
 }
 
 /// What a payload says of a record.
@@ -239,6 +241,12 @@ impl Warnings {
             (before.as_deref(), draft.version(message, &publisher.author, reach, now));
         version.authority =
             publisher.authority(draft, known, now).inspect_err(|_| self.note(Event::NotOwner))?;
+        let mut areas = draft.area.into_iter().chain(known.and_then(|it| it.current.area));
+        let is_granted =
+            |area: Circle| shared.grants.covers(shared.node, || Some(area.centre().degrees()));
+        if is_warning && shared.grants.is_enforced() && !areas.all(is_granted) {
+            return Err(Refusal::OutsideArea);
+        }
         let claims = Claims::of(claim(&version, known, now));
         if !is_warning {
             version.rank =
@@ -304,6 +312,11 @@ impl Warnings {
             self.count(&change, now);
         }
         Ok(Some(change))
+    }
+
+    /// The area of what is stored under a key.
+    pub(crate) fn area_of(&self, key: &Key) -> Option<Circle> {
+        self.table.read().record(key.id())?.current.area
     }
 
     fn count(&self, change: &Change, now: UnixMillis) {

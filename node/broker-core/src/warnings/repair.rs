@@ -151,6 +151,9 @@ impl Repair {
             }
             Frame::Records(records) => {
                 for record in records {
+                    if !crate::origin_check::accepts_record(shared, from, &record) {
+                        continue;
+                    }
                     let theirs = record.digest();
                     let Some(change) =
                         warnings.learn(record.translated(from, shared, now), now.wall, batch)

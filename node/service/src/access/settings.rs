@@ -29,6 +29,8 @@ pub struct Issuers {
     initial: Option<MeshIdentity>,
     /// The identity after reloads, once the links exist.
     current: OnceLock<IdentitySource>,
+    /// The key of the latest setting that was refused and has not been accepted since, and why.
+    refused: Mutex<Option<(String, String)>>,
 }
 
 /// This node's view of the settings.
@@ -52,7 +54,12 @@ impl Issuers {
     #[must_use]
     pub fn new(config: &Config, identity: Option<MeshIdentity>) -> Arc<Self> {
         let names = config.settings.issuers.clone();
-        Arc::new(Self { names, initial: identity, current: OnceLock::new() })
+        Arc::new(Self {
+            names,
+            initial: identity,
+            current: OnceLock::new(),
+            refused: Mutex::default(),
+        })
     }
 
     /// Uses the links' identity from now on, which follows reloads.
@@ -67,13 +74,15 @@ impl Issuers {
         Arc::new(RelayProver::new(Arc::new(move || this.identity()), requires_proof))
     }
 
-    fn identity(&self) -> Option<MeshIdentity> {
+    pub(crate) fn refusal(&self) -> Option<String> {
+        Some(self.refused.lock().as_ref()?.1.clone())
+    }
+
+    pub(crate) fn identity(&self) -> Option<MeshIdentity> {
         self.current.get().and_then(|current| current()).or_else(|| self.initial.clone())
     }
-}
 
-impl Authority for Issuers {
-    fn verify(&self, setting: &Setting) -> Result<(), String> {
+    fn check(&self, setting: &Setting) -> Result<(), String> {
         if !self.names.contains(&setting.issuer) {
             return Err("its issuer is not in settings.issuers".to_owned());
         }
@@ -86,6 +95,17 @@ impl Authority for Issuers {
             signer if signer == setting.issuer => Ok(()),
             signer => Err(format!("it is signed by {signer}")),
         }
+    }
+}
+
+impl Authority for Issuers {
+    fn verify(&self, setting: &Setting) -> Result<(), String> {
+        let (verdict, mut refused) = (self.check(setting), self.refused.lock());
+        refused.take_if(|(key, _)| *key == setting.key);
+        verdict.inspect_err(|cause| {
+            let line = format!("a setting of {} is refused: {cause}", setting.issuer);
+            *refused = Some((setting.key.clone(), line));
+        })
     }
 }
 
@@ -166,6 +186,12 @@ impl Settings {
 
     fn signed(&self, changes: impl Iterator<Item = (u64, Change)>) -> Result<Vec<Setting>, String> {
         let identity = self.issuers.identity();
+        if identity.as_ref().is_some_and(|it| it.not_after < verge_runtime::clock::now_secs()) {
+            return Err(
+                "this node's mesh certificate has expired, so no other would accept the change"
+                    .to_owned(),
+            );
+        }
         let signer =
             identity.as_ref().map(MeshIdentity::signer).transpose().map_err(|it| it.to_string())?;
         let certificates =

@@ -1,7 +1,7 @@
 //! The audit log: one JSON line for each request that changes something, or was refused that.
 
 use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -11,6 +11,9 @@ use verge_config::security::AdminRole;
 
 /// Size at which the file is renamed to `NAME.1`, which replaces the previous one.
 const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// How much of the log's end the API shows.
+const SHOWN_BYTES_MAX: u64 = 512 << 10;
 
 /// What a change was about, if the path does not say. A handler adds it to its response.
 #[derive(Debug, Clone)]
@@ -41,6 +44,17 @@ pub(crate) struct Entry {
 pub(crate) struct Audit(pub(crate) Mutex<Option<PathBuf>>);
 
 impl Audit {
+    /// The entries at the end of the log, the latest first. It blocks.
+    pub(crate) fn latest(&self) -> Vec<serde_json::Value> {
+        let Some(path) = self.0.lock().clone().filter(|it| it.is_file()) else { return Vec::new() };
+        let newer = tail(&path, SHOWN_BYTES_MAX).unwrap_or_default();
+        let older = tail(&path.with_added_extension("1"), SHOWN_BYTES_MAX - newer.len() as u64);
+        let text = [older.unwrap_or_default(), newer].concat();
+        text.rsplit(|byte| *byte == b'\n')
+            .filter_map(|line| serde_json::from_slice(line).ok())
+            .collect()
+    }
+
     /// Writes an entry to the file and to the node's log. It blocks.
     pub(crate) fn record(&self, entry: &Entry) {
         let Entry { caller, method, path, subject, status, .. } = entry;
@@ -63,4 +77,10 @@ fn append(path: &Path, entry: &Entry) -> io::Result<()> {
 
 pub(crate) fn open(path: &Path) -> io::Result<fs::File> {
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)
+}
+
+fn tail(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let (mut file, mut bytes) = (fs::File::open(path)?, Vec::new());
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(bytes_max)))?;
+    file.take(bytes_max).read_to_end(&mut bytes).map(|_| bytes)
 }

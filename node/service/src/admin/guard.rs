@@ -56,7 +56,10 @@ const OPEN_PATHS: [&str; 22] = [
 ];
 
 /// The paths under which an operator may change things. Other changes need an administrator.
-const OPERATOR_PATHS: [&str; 5] = [
+const OPERATOR_PATHS: [&str; 8] = [
+    "/api/v1/retained",
+    "/api/v1/sessions",
+    "/api/v1/subscriptions",
     "/api/v1/bans",
     "/api/v1/clients",
     "/api/v1/drain",
@@ -65,7 +68,8 @@ const OPERATOR_PATHS: [&str; 5] = [
 ];
 
 /// The paths that send or show payloads. They need an operator, with any method.
-const MESSAGE_PATHS: [&str; 6] = [
+const MESSAGE_PATHS: [&str; 7] = [
+    "/api/v1/logs",
     FUNCTION_LOGS,
     "/api/v1/dead-letters",
     "/api/v1/publish",
@@ -76,6 +80,9 @@ const MESSAGE_PATHS: [&str; 6] = [
 
 /// The logs of functions, which may quote payloads.
 pub(crate) const FUNCTION_LOGS: &str = "/api/v1/function-logs";
+
+/// Routes that only an administrator may read. A configured URL may hold a password.
+const ADMINISTRATOR_PATHS: [&str; 3] = ["/api/v1/audit", "/api/v1/config", "/api/v1/join-tokens"];
 
 /// The name of a caller without credentials.
 pub const ANONYMOUS: &str = "anonymous";
@@ -98,6 +105,7 @@ pub struct Guard {
 }
 
 /// The credentials and certificate of one configuration.
+#[derive(Clone)]
 pub struct Rules {
     hosts: Vec<String>,
     /// Keys are compared by their HMAC, which takes the same time wherever they differ.
@@ -231,6 +239,16 @@ impl Guard {
         self.rules.store(Arc::new(rules));
     }
 
+    /// Reads only the certificate and key again.
+    ///
+    /// # Errors
+    /// They cannot be used, and the previous ones stay.
+    pub fn reload_certificate(&self, access: &AdminAccess) -> Result<(), crate::fleet::Cause> {
+        let tls = tls_config(access)?;
+        self.rules.rcu(|rules| Rules { tls: tls.clone(), ..Rules::clone(rules) });
+        Ok(())
+    }
+
     /// What `/readyz` says about an API that anyone on the network may use.
     #[must_use]
     pub fn warning(&self) -> Option<&'static str> {
@@ -324,7 +342,9 @@ pub fn is_forwarded(headers: &HeaderMap) -> bool {
 
 /// The least role that may make a request.
 pub(crate) fn role_for(method: &Method, path: &str) -> AdminRole {
-    if is_under(path, &MESSAGE_PATHS) {
+    if is_under(path, &ADMINISTRATOR_PATHS) {
+        AdminRole::Administrator
+    } else if is_under(path, &MESSAGE_PATHS) {
         AdminRole::Operator
     } else if matches!(*method, Method::GET | Method::HEAD)
         || matches!(path, "/api/v1/query" | "/api/v1/rule-test" | self::SERVERS_PATH)
@@ -340,7 +360,9 @@ pub(crate) fn role_for(method: &Method, path: &str) -> AdminRole {
 /// Whether a request that needs more than a viewer is recorded when it is allowed. Publishing is
 /// traffic, and reading a trace follows its recorded start.
 pub(crate) fn is_audited(method: &Method, path: &str) -> bool {
-    let reads_trace = method == Method::GET && is_under(path, &["/api/v1/traces", FUNCTION_LOGS]);
+    let reads_trace = method == Method::GET
+        && (is_under(path, &["/api/v1/traces", "/api/v1/logs", FUNCTION_LOGS])
+            || is_under(path, &ADMINISTRATOR_PATHS));
     !reads_trace && !is_under(path, &["/api/v1/publish", "/api/v1/request"])
 }
 

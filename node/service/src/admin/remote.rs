@@ -19,10 +19,13 @@ use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use verge_broker_core::shard::api::logged;
 use verge_config::Config;
 use verge_config::security::AdminRole;
 use verge_model::{NodeId, NodeKey};
+use verge_runtime::clock::{rfc3339, wall};
 
+use super::audit::{Audit, Entry, Subject};
 use super::guard::{Caller, Standing};
 use super::page::ApiError;
 
@@ -38,7 +41,11 @@ const SERVING_MAX: usize = 16;
 const QUERY_PATH: &str = "/api/v1/query";
 
 /// The lists that other nodes may read, below `/api/v1/`.
-const READS: [&str; 16] = [
+const READS: [&str; 20] = [
+    "audit",
+    "history",
+    "logs",
+    "status",
     "clients",
     "dead-letters",
     "function-logs",
@@ -57,6 +64,16 @@ const READS: [&str; 16] = [
     "warnings",
 ];
 
+/// The routes that change settings, below `/api/v1/`.
+const SETTINGS: [&str; 8] =
+    ["acl", "bans", "functions", "revoked-nodes", "rules", "settings", "user-imports", "users"];
+
+/// Those that manage nodes.
+const FLEET: [&str; 3] = ["config", "grants", "join-tokens"];
+
+/// Routes whose handlers decide which node may call them.
+const BETWEEN_NODES: &str = "/mesh/";
+
 /// Hands a frame to the link to a node.
 pub type Transmit = Box<dyn Fn(NodeKey, Bytes) + Send + Sync>;
 
@@ -68,6 +85,7 @@ pub struct Remote {
     issuers: Vec<NodeId>,
     /// All members are one user's, on loopback.
     is_dev: bool,
+    audit: std::sync::OnceLock<Arc<Audit>>,
     next_id: AtomicU64,
     waiting: Mutex<BTreeMap<(NodeKey, u64), oneshot::Sender<Reply>>>,
     frames: Mutex<Option<mpsc::Receiver<(NodeId, Bytes)>>>,
@@ -125,6 +143,7 @@ impl Remote {
             peers: config.admin.access.peers.clone(),
             issuers: config.settings.issuers.clone(),
             is_dev: config.mesh.dev,
+            audit: <_>::default(),
             // A reply to a call from before a restart must match none.
             next_id: AtomicU64::new(rand::random()),
             waiting: Mutex::default(),
@@ -141,6 +160,21 @@ impl Remote {
         let _waiting = Waiting(self, (node, id));
         self.send(node, &Frame::Call(id, call));
         tokio::time::timeout(time, replied).await.ok()?.ok()
+    }
+
+    /// The latest entries of the audit log, the latest first. It blocks.
+    #[must_use]
+    pub fn audit_entries(&self) -> Vec<serde_json::Value> {
+        self.audit.get().map(|it| it.latest()).unwrap_or_default()
+    }
+
+    pub(crate) fn audit_to(&self, audit: &Arc<Audit>) {
+        self.audit.get_or_init(|| Arc::clone(audit));
+    }
+
+    /// Records what another node has asked for. It blocks.
+    pub(crate) fn audit(&self, entry: &Entry) {
+        self.audit.get().inspect(|it| it.record(entry));
     }
 
     /// Takes frames, and answers calls with `routes`. It never returns.
@@ -188,33 +222,61 @@ impl Remote {
             standing: Standing::Peer,
         };
         let request = Request::builder().method(call.method.as_str()).uri(call.uri);
-        let request = request.header(header::CONTENT_TYPE, "application/json").extension(caller);
+        let request = request
+            .header(header::CONTENT_TYPE, "application/json")
+            .extension(caller)
+            .extension(from.clone());
         let request = request.body(Body::from(call.body)).map_err(ApiError::invalid)?;
         let (method, path) = (request.method(), request.uri().path());
         if !self.admits(from, method, path) {
             let why = format!("add {from} to admin.peers of the node that was asked");
             return Err(ApiError::new(StatusCode::FORBIDDEN, why));
         }
-        if !is_served(method, path) {
+        if !is_served(method, path)
+            && !is_for_issuer(method, path)
+            && !path.starts_with(BETWEEN_NODES)
+        {
             return Err(ApiError::new(
                 StatusCode::FORBIDDEN,
                 "this route is not served to other nodes",
             ));
         }
-        if method != Method::GET {
+        let is_change = method != Method::GET && !path.starts_with(BETWEEN_NODES);
+        let (role, method, path) =
+            (super::guard::role_for(method, path), method.to_string(), logged(path).to_owned());
+        if is_change {
             tracing::info!(%from, %method, path, "admin request of another node");
         }
         let Ok(response) = TowerToHyperService::new(routes).call(request).await;
+        if let Some(audit) =
+            self.audit.get().filter(|_| is_change && role > AdminRole::Viewer).cloned()
+        {
+            let (caller, peer, status) =
+                (format!("node {from}"), from.to_string(), response.status().as_u16());
+            let subject = response.extensions().get::<Subject>().map(|it| it.0.clone());
+            let entry =
+                Entry { at: rfc3339(wall()), caller, role, peer, method, path, subject, status };
+            // A failure to write is in the node's log.
+            let _ = tokio::task::spawn_blocking(move || audit.record(&entry)).await;
+        }
         Ok(response)
     }
 
     /// Without `admin.peers`, any member may read lists. Kicks, traces, logs and SQL are then for
-    /// the issuers, since a roadside unit may be stolen. Without issuers, only SQL and dead letters are refused.
+    /// the issuers, since a roadside unit may be stolen. Without issuers, SQL, dead letters, logs, reloads and deletions are refused.
     fn admits(&self, from: &NodeId, method: &Method, path: &str) -> bool {
+        if path.starts_with(BETWEEN_NODES) {
+            return true;
+        }
         if !self.peers.is_empty() {
             return self.peers.contains(from);
         }
-        if path.starts_with("/api/v1/dead-letters") {
+        let list = list_of(path).unwrap_or_default();
+        if is_for_issuer(method, path) {
+            return self.issuers.contains(from) || (self.is_dev && FLEET.contains(&list));
+        }
+        let deletes = method == Method::DELETE && list != "traces";
+        if deletes || ["audit", "dead-letters", "logs", "reload"].contains(&list) {
             return self.is_dev || self.issuers.contains(from);
         }
         let shows_payloads =
@@ -235,17 +297,35 @@ impl Remote {
 
 /// Whether other nodes may make this request.
 pub fn is_served(method: &Method, path: &str) -> bool {
-    let list = path.strip_prefix("/api/v1/").and_then(|rest| rest.split('/').next());
+    let list = list_of(path);
     match *method {
-        Method::GET => list.is_some_and(|list| READS.contains(&list)),
+        Method::GET => path == "/metrics" || list.is_some_and(|list| READS.contains(&list)),
         Method::POST => {
             path == QUERY_PATH
-                || list == Some("dead-letters")
+                || matches!(list, Some("dead-letters" | "reload"))
                 || (list == Some("clients") && path.ends_with("/kick"))
         }
-        Method::PUT | Method::DELETE => list == Some("traces"),
+        Method::PUT => list == Some("traces"),
+        Method::DELETE => matches!(list, Some("traces" | "sessions" | "subscriptions")),
         _ => false,
     }
+}
+
+/// Whether only an issuer can answer this request, so that other nodes pass it on.
+#[must_use]
+pub fn is_for_issuer(method: &Method, path: &str) -> bool {
+    let list = list_of(path).unwrap_or_default();
+    match *method {
+        Method::GET => list == "join-tokens" || path == "/api/v1/config",
+        Method::POST | Method::PUT | Method::DELETE => {
+            SETTINGS.contains(&list) || FLEET.contains(&list)
+        }
+        _ => false,
+    }
+}
+
+fn list_of(path: &str) -> Option<&str> {
+    path.strip_prefix("/api/v1/")?.split('/').next()
 }
 
 /// Forgets a call when its caller stops waiting.

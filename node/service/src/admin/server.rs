@@ -140,6 +140,7 @@ impl AdminServer {
     /// The same, which also answers other nodes over the mesh's links.
     #[must_use]
     pub fn with_remote(self, remote: Arc<Remote>) -> Self {
+        remote.audit_to(&self.audit);
         Self { remote: Some(remote), ..self }
     }
 

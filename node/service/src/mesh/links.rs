@@ -108,6 +108,15 @@ pub fn advertised(section: &MeshSection, bound: SocketAddr) -> (SocketAddr, bool
     (addr, section.dials_only || has_no_address)
 }
 
+/// Logs why a dial gave no link. A refused certificate needs the operator, and other causes pass.
+pub fn log_failed_dial(addr: SocketAddr, reason: &str) {
+    if reason.contains("invalid peer certificate") {
+        tracing::warn!(%addr, reason, "dial failed: check mesh.ca, mesh.cert and the clock of both nodes");
+    } else {
+        tracing::debug!(%addr, reason, "dial failed");
+    }
+}
+
 /// The core's lane as the links name it.
 #[must_use]
 pub fn lane_of(lane: verge_mesh_proto::Lane) -> Lane {

@@ -31,15 +31,30 @@ pub(super) struct UserChange {
     roles: Option<Vec<String>>,
 }
 
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct UserQuery {
+    /// Part of a name, or a role, in any case.
+    search: Option<String>,
+}
+
 /// Built-in users
 #[utoipa::path(get, path = "/api/v1/users", tag = "users",
-    params(PageQuery),
+    params(PageQuery, UserQuery),
     responses((status = OK, body = Page<UserAnswer>)))]
 pub(super) async fn list(
     State(admin): Shared,
     Query(page): Query<PageQuery>,
+    Query(query): Query<UserQuery>,
 ) -> Json<Page<UserAnswer>> {
-    Json(Page::of(admin.access.directory().users(), page).map(|(name, user)| UserAnswer {
+    let mut users = admin.access.directory().users();
+    if let Some(part) = query.search.map(|it| it.to_lowercase()) {
+        users.retain(|(name, user)| {
+            name.to_lowercase().contains(&part)
+                || user.roles.iter().any(|it| it.to_lowercase() == part)
+        });
+    }
+    Json(Page::of(users, page).map(|(name, user)| UserAnswer {
         user_id: name.to_string(),
         has_password: user.password.is_some(),
         is_superuser: user.is_superuser,

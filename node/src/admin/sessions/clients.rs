@@ -43,12 +43,12 @@ pub(crate) struct RealmQuery {
 }
 
 impl RealmQuery {
-    pub(super) fn realm(&self) -> Option<&str> {
+    pub(in crate::admin) fn realm(&self) -> Option<&str> {
         self.realm.as_deref().map(realm_of_mountpoint)
     }
 
     /// The filter of the clients of a name.
-    pub(super) fn filter(&self, name: &str) -> Box<ClientFilter> {
+    pub(in crate::admin) fn filter(&self, name: &str) -> Box<ClientFilter> {
         let query = NameQuery {
             client: Some(name.to_owned()),
             realm: self.realm.clone(),

@@ -151,7 +151,7 @@ pub(in crate::admin) async fn session(
 }
 
 /// The client of a name as the API writes it.
-fn named(name: &str) -> ClientKey {
+pub(in crate::admin) fn named(name: &str) -> ClientKey {
     match name.split_once('/') {
         Some((principal, client)) => {
             ClientKey { principal: principal.into(), client_id: client.into() }

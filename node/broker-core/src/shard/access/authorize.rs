@@ -23,6 +23,7 @@ use crate::rules::input::RULE_PRINCIPAL;
 use crate::shard::access::origin::Origin;
 use crate::shard::api::ConnId;
 use crate::shard::connection::Conn;
+use crate::shared::NodeShared;
 
 /// Characters of a client's text that a log line repeats.
 const LOGGED_CHARS_MAX: usize = 200;
@@ -86,6 +87,8 @@ pub(in crate::shard) struct Authorizer {
     reviews_again: bool,
     /// Messages of groups that the session which is being served may not read.
     denied: Vec<Entry>,
+    /// Set while other nodes take only some topics from this one.
+    confined: Option<Arc<NodeShared>>,
 }
 
 impl Authorizer {
@@ -110,8 +113,10 @@ impl Authorizer {
     }
 
     /// Replaces the policy, and schedules a review of all connections.
-    pub(in crate::shard) fn set_policy(&mut self, policy: Arc<Policy>) {
-        self.is_active |= !policy.is_open();
+    pub(in crate::shard) fn set_policy(&mut self, policy: Arc<Policy>, shared: &Arc<NodeShared>) {
+        let is_confined = shared.grants.is_enforced() && !shared.grants.has_all_topics(shared.node);
+        self.confined = is_confined.then(|| Arc::clone(shared));
+        self.is_active |= !policy.is_open() || is_confined;
         self.has_remote = policy.has_remote();
         self.generation = self.generation.wrapping_add(1).max(1);
         self.reviews_again = true;
@@ -271,6 +276,15 @@ impl Authorizer {
     }
 
     fn decide(&self, conn: &Conn, request: &Request<'_>) -> Option<Decision<'_>> {
+        if let Some(shared) = self.confined.as_ref().filter(|_| request.action == Action::Publish)
+            && !shared
+                .grants
+                .has_topic(shared.node, &[conn.mountpoint().unwrap_or(""), request.topic].concat())
+        {
+            let origin =
+                verge_access::policy::Origin { source: "the node's grant".into(), rule: None };
+            return Some(Decision::Decided(Permission::Deny, origin));
+        }
         let answers = conn.guard.as_ref().and_then(|guard| Some(&guard.remote.as_ref()?.answers));
         Some(self.policy.decide(&self.client(conn)?, request, answers))
     }

@@ -19,7 +19,7 @@ pub(in crate::shard) struct Listener {
     pub(in crate::shard) allow_anonymous: bool,
     keep_alive_secs_max: u16,
     /// What the node allows on its connections.
-    pub(super) machine: Arc<ConnectionConfig>,
+    pub(in crate::shard) machine: Arc<ConnectionConfig>,
 }
 
 /// Listeners with connections: as many as are configured, and were before the last reload, each with
@@ -31,7 +31,8 @@ impl Listeners {
     /// The same listener, with another promise.
     pub(super) fn promising(&mut self, of: &Listener, promise: Promise) -> Arc<Listener> {
         let known = self.0.iter().find(|known| {
-            known.name == of.name
+            Arc::ptr_eq(&known.machine, &of.machine)
+                && known.name == of.name
                 && known.promise == promise
                 && known.allow_anonymous == of.allow_anonymous
                 && known.keep_alive_secs_max == of.keep_alive_secs_max
@@ -46,7 +47,10 @@ impl Listeners {
             keep_alive_secs_max: of.keep_alive_secs_max,
             machine: Arc::clone(&of.machine),
         });
-        self.0.push(Arc::clone(&listener));
+        // One from before a reload must not be found for new connections.
+        if self.0.iter().any(|known| Arc::ptr_eq(&known.machine, &of.machine)) {
+            self.0.push(Arc::clone(&listener));
+        }
         listener
     }
 

@@ -24,7 +24,12 @@ impl Shard {
         self.publish_own_to(message, false, now);
     }
 
-    fn publish_own_to(&mut self, message: NodeMessage, reach_mesh: bool, now: Now) {
+    pub(in crate::shard) fn publish_own_to(
+        &mut self,
+        message: NodeMessage,
+        reach_mesh: bool,
+        now: Now,
+    ) {
         let NodeMessage { topic, payload, retain } = message;
         let message = Arc::new(Message {
             id: self.shared.next_message_id(),

@@ -88,6 +88,11 @@ impl Holds {
         }
     }
 
+    /// Follows changed limits and topic rules.
+    pub(in crate::shard) fn configure(&mut self, config: &ShardConfig, shared: &NodeShared) {
+        Self { rejects: self.rejects, spare: self.spare, .. } = Self::of(config, shared);
+    }
+
     /// Whether publishers wait for this session.
     pub(super) fn is_awaited(&self, no: SessionNo) -> bool {
         matches!(self.slow.get(&no), Some((Slow::Awaited, _)))

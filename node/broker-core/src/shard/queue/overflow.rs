@@ -79,9 +79,10 @@ impl Full {
 /// Whether `reject` is among what is configured.
 pub(super) fn may_reject(shared: &NodeShared) -> bool {
     let extensions = &shared.extensions;
-    let topics = shared.rules.rules().iter().filter_map(|rule| rule.queue_policy);
+    let topics: Vec<_> =
+        shared.rules.current(|it| it.rules().iter().filter_map(|rule| rule.queue_policy).collect());
     let sessions = extensions.sessions.0.iter().filter_map(|rule| rule.queue_policy);
-    let mut all = topics.chain(sessions).chain([extensions.queues.policy]);
+    let mut all = topics.into_iter().chain(sessions).chain([extensions.queues.policy]);
     all.any(|policy| policy == QueuePolicy::Reject)
 }
 

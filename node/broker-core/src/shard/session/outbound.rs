@@ -45,6 +45,13 @@ impl Owed {
         Self { outbound: None, limits, band, place, receive_maximum: 0, held, near: false }
     }
 
+    pub(crate) fn set_limits(&mut self, limits: OutboundLimits) {
+        self.limits = limits;
+        if let Some(outbound) = &mut self.outbound {
+            outbound.set_limits(limits);
+        }
+    }
+
     /// See [`Outbound::connected`].
     pub(crate) fn connected(&mut self, receive_maximum: u16) {
         self.receive_maximum = receive_maximum;

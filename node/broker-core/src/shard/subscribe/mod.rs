@@ -393,7 +393,7 @@ impl Shard {
         }
     }
 
-    fn unsubscribe_one(
+    pub(in crate::shard) fn unsubscribe_one(
         &mut self,
         no: SessionNo,
         tag: StreamTag,

@@ -223,6 +223,13 @@ impl Turn {
         }
     }
 
+    /// Follows changed queue limits.
+    pub(in crate::shard) fn configure(&mut self, config: &ShardConfig) {
+        Self { mailed_max: self.mailed_max, message_bytes: self.message_bytes, .. } =
+            Self::new(config, 0);
+        self.uncommitted.resize(config.queue_messages_max, config.count.into());
+    }
+
     /// Puts the rows that lead to a session.
     pub(in crate::shard) fn put_session(&mut self, session: &mut Session) {
         session.put(self.life, &mut self.batch);

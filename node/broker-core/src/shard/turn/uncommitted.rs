@@ -47,6 +47,10 @@ impl Uncommitted {
         }
     }
 
+    pub(super) fn resize(&mut self, queue_messages_max: usize, shards: usize) {
+        self.limit = Self::new(queue_messages_max, shards).limit;
+    }
+
     pub(super) fn add(
         &mut self,
         ticket: Ticket,

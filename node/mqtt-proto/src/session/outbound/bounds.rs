@@ -20,6 +20,11 @@ pub enum Oldest {
 }
 
 impl Outbound {
+    /// Changes the limits. Entries beyond them stay.
+    pub fn set_limits(&mut self, limits: super::OutboundLimits) {
+        self.limits = limits;
+    }
+
     /// Takes an entry beyond the bounds: it was accepted before they were reached.
     pub fn enqueue_beyond(&mut self, entry: Entry) {
         self.place(entry);

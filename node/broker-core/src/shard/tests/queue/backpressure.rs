@@ -362,12 +362,12 @@ fn a_burst_from_another_node_is_kept_while_its_lagging_subscriber_reconnects() {
         let hello = v5("sub").persistent().receive_maximum(1);
         let sub = bed.connect(&hello);
         bed.send(sub, sub.subscribe(1, want("t", 1)));
-        (1..=20).for_each(|seq| _ = bed.forward(seq, "t", "m"));
+        (1..=20).for_each(|seq| bed.forward(seq, "t", "m"));
         bed.lose(sub);
         bed.wait(away);
-        (21..=30).for_each(|seq| _ = bed.forward(seq, "t", "m"));
+        (21..=30).for_each(|seq| bed.forward(seq, "t", "m"));
         let sub = bed.connect(&hello);
-        (31..=35).for_each(|seq| _ = bed.forward(seq, "t", "m"));
+        (31..=35).for_each(|seq| bed.forward(seq, "t", "m"));
         assert_eq!(drain(&mut bed, sub), kept + 5);
     }
 }

@@ -1,0 +1,126 @@
+//! Applies [grants](crate::grants) to links and frames.
+//!
+//! A node sends its own grant ahead of all else on every lane. A receiver therefore never judges a
+//! message by an older grant than the one under which it was acknowledged.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use verge_model::{NodeKey, Now, Role};
+
+use super::MeshCore;
+use crate::grants::{GRANT_PREFIX, Grants, Violation};
+use crate::output::{Lane, LinkKind, Output};
+use crate::wire::{Departure, WillsFrame};
+
+/// The first byte of a frame whose body is its sender's grant, as a setting.
+pub(super) const KIND: u8 = 42;
+
+/// What the links were last checked against.
+#[derive(Default)]
+pub(super) struct Reviewed {
+    version: u64,
+    /// The frame with this node's grant.
+    own: Option<Bytes>,
+}
+
+impl MeshCore {
+    /// Keeps `grants` current and obeys them. Call it before [`Self::open_settings`].
+    pub fn obey(&mut self, grants: Arc<Grants>) {
+        self.settings.grants = grants;
+    }
+
+    /// The grants that it obeys.
+    #[must_use]
+    pub fn grants(&self) -> &Grants {
+        &self.settings.grants
+    }
+
+    /// After a change, presents this node's new grant and closes links that exceed theirs.
+    pub(super) fn review_grants(&mut self, now: Now) {
+        let version = self.grants().version();
+        if std::mem::replace(&mut self.reviewed.version, version) == version {
+            return;
+        }
+        let own = self.settings.get(&format!("{GRANT_PREFIX}{}", self.own.node_id));
+        let own = own.and_then(|it| postcard::to_extend(it, vec![KIND]).ok()).map(Bytes::from);
+        let is_new = std::mem::replace(&mut self.reviewed.own, own) != self.reviewed.own;
+        let verdicts = self.greeted.iter().map(|(peer, info)| (*peer, self.grants().review(info)));
+        for (peer, verdict) in verdicts.collect::<Vec<_>>() {
+            for kind in LinkKind::ALL {
+                let via = self.fx.way(peer, kind).map(|way| way.via);
+                if verdict.is_err() || via.is_some_and(|via| !self.may_relay(via)) {
+                    self.end_link(peer, kind, now);
+                } else if is_new {
+                    self.present_grant(peer, kind);
+                }
+            }
+            if let Err(excess) = verdict {
+                self.fx.push(Output::Close { peer, reason: excess.to_string() });
+            }
+        }
+    }
+
+    pub(super) fn present_grant(&mut self, peer: NodeKey, kind: LinkKind) {
+        let Some(frame) = &self.reviewed.own else { return };
+        for lane in Lane::ALL.into_iter().filter(|lane| lane.link() == kind) {
+            self.fx.send_encoded(peer, lane, frame.clone());
+        }
+    }
+
+    #[cold]
+    pub(super) fn take_grant(&mut self, peer: NodeKey, body: &[u8], now: Now) {
+        if let Ok(setting) = postcard::from_bytes(body) {
+            self.settings.receive(peer, setting, &mut self.fx);
+            self.close_revoked(now);
+            self.settle();
+        }
+    }
+
+    pub(super) fn may_relay(&self, node: NodeKey) -> bool {
+        !self.grants().is_enforced() || self.grants().is_regional(node)
+    }
+
+    /// Whether a link through `via` is accepted.
+    pub(super) fn accepts_relay(&self, via: NodeKey) -> bool {
+        let grants = self.grants();
+        grants.is_regional(via) || !grants.refuses(via, Violation::Relay, "it relayed a link")
+    }
+
+    /// Uplink frames pass only between a broker and the cloud tier.
+    pub(super) fn accepts_uplink(&self, peer: NodeKey) -> bool {
+        !self.grants().is_active()
+            || self.own.role == Role::Cloud
+            || self.greeted.get(&peer).is_some_and(|it| it.role == Role::Cloud)
+            || !self.grants().refuses(peer, Violation::Uplink, "it answered as the cloud tier")
+    }
+
+    /// Every node repeats the departures that it knows, so only one that would take effect is a violation.
+    pub(super) fn accepts_departures(&self, peer: NodeKey, departures: &[Departure]) -> bool {
+        let (grants, members) = (self.grants(), &self.membership);
+        if grants.is_regional(peer) {
+            return true;
+        }
+        let is_absent = |node| members.info(node).is_some() && !members.is_up(node);
+        if let Some(it) = departures.iter().find(|it| it.turn % 2 == 1 && is_absent(it.node.key()))
+        {
+            grants.refuses(peer, Violation::Decommission, format!("it decommissioned {}", it.node));
+        }
+        !grants.is_enforced()
+    }
+
+    /// Keeps only the Wills that both their node and this one may publish.
+    pub(super) fn screen_wills(&self, peer: NodeKey, frame: &mut WillsFrame) {
+        let (WillsFrame::Keep { wills, .. }, grants) = (frame, self.grants()) else { return };
+        for (_, will) in wills {
+            will.take_if(|it| match &*it.will.topic {
+                topic if grants.has_topic(peer, topic) => {
+                    grants.is_enforced() && !grants.has_topic(self.own.key(), topic)
+                }
+                topic => {
+                    grants.refuses(peer, Violation::Message, format!("it left a Will on {topic:?}"))
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! What an issuer has signed about one node.
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use verge_model::{LatLon, Role};
+use verge_mqtt_proto::topic::matching::matches;
+
+use crate::NodeInfo;
+
+/// The value of a grant's setting, in postcard. Add fields only at the end.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Grant {
+    /// The node's role.
+    pub role: Role,
+    /// Its region.
+    pub region: String,
+    /// Where it stands and may raise warnings: a centre, and a radius in metres.
+    pub area: Option<(LatLon, u32)>,
+    /// The hosts that it may advertise to clients; any if empty.
+    pub hosts: Vec<String>,
+    /// Filters of the topics on which it may originate messages. `#` includes those that begin with `$`.
+    pub publish: Vec<String>,
+}
+
+/// How a handshake exceeds a grant.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Excess {
+    /// There is none.
+    #[error("it has no grant")]
+    Missing,
+    /// Another role.
+    #[error("it claims the role {0}, which is not granted")]
+    Role(Role),
+    /// Another region.
+    #[error("it claims the region {0:?}, which is not granted")]
+    Region(String),
+    /// A position outside the area.
+    #[error("its position is outside its granted area")]
+    Position,
+    /// A listener on another host.
+    #[error("it advertises a listener on a host that is not granted")]
+    Listener,
+}
+
+impl Grant {
+    /// A grant without limits on area, hosts and topics.
+    #[must_use]
+    pub fn new(role: Role, region: String) -> Self {
+        Self { role, region, area: None, hosts: Vec::new(), publish: vec!["#".to_owned()] }
+    }
+
+    /// The value of its setting.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        postcard::to_stdvec(self).expect("a vector can grow").into()
+    }
+
+    /// The inverse of [`Self::encode`].
+    #[must_use]
+    pub fn decode(value: &[u8]) -> Option<Self> {
+        postcard::from_bytes(value).ok()
+    }
+
+    /// Checks what a node says of itself.
+    ///
+    /// # Errors
+    /// The first claim that is not granted.
+    pub fn check(&self, role: Role, region: &str, at: Option<LatLon>) -> Result<(), Excess> {
+        match at {
+            _ if role != self.role => Err(Excess::Role(role)),
+            _ if region != self.region => Err(Excess::Region(region.to_owned())),
+            Some(at) if !self.covers(at) => Err(Excess::Position),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// A listener's URL as the node advertises it: on a granted host.
+    #[must_use]
+    pub fn advertised(&self, url: &str) -> String {
+        match (split(url), self.hosts.first()) {
+            (Some((scheme, host, rest)), Some(first))
+                if !self.has_host(host) && !ip(host).is_some_and(|it| it.is_loopback()) =>
+            {
+                let (open, close) = if first.contains(':') { ("[", "]") } else { ("", "") };
+                format!("{scheme}://{open}{first}{close}:{rest}")
+            }
+            _ => url.to_owned(),
+        }
+    }
+
+    pub(super) fn check_info(&self, info: &NodeInfo) -> Result<(), Excess> {
+        self.check(info.role, &info.region, info.position)?;
+        let is_local = |host| ip(host).is_some_and(|it| it.is_loopback() || it.is_unspecified());
+        let mut hosts = info.listeners.iter().map(|url| split(url).map(|it| it.1));
+        let is_granted = self.hosts.is_empty()
+            || hosts.all(|it| it.is_some_and(|host| self.has_host(host) || is_local(host)));
+        if is_granted { Ok(()) } else { Err(Excess::Listener) }
+    }
+
+    pub(super) fn covers(&self, at: LatLon) -> bool {
+        self.area.is_none_or(|(centre, metres)| centre.distance_m(at) <= f64::from(metres))
+    }
+
+    pub(super) fn has_all_topics(&self) -> bool {
+        self.publish.iter().any(|filter| filter == "#")
+    }
+
+    pub(super) fn has_topic(&self, topic: &str) -> bool {
+        self.has_all_topics() || self.publish.iter().any(|filter| matches(filter, topic))
+    }
+
+    fn has_host(&self, host: &str) -> bool {
+        self.hosts.iter().any(|it| it.eq_ignore_ascii_case(host))
+    }
+}
+
+/// The scheme, the host, and the port with the path.
+fn split(url: &str) -> Option<(&str, &str, &str)> {
+    let (scheme, rest) = url.split_once("://")?;
+    let (host, port) = rest.split('/').next()?.rsplit_once(':')?;
+    port.parse::<u16>().ok()?;
+    Some((scheme, host.trim_matches(['[', ']']), &rest[host.len() + 1..]))
+}
+
+fn ip(host: &str) -> Option<IpAddr> {
+    host.parse().ok()
+}

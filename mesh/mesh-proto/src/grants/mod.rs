@@ -1,0 +1,200 @@
+//! Confines each node to its [`Grant`], a replicated setting that receivers check.
+//!
+//! Issuers are not confined, since they could sign any grant. Until enforcement is on, a violation is
+//! only counted, and in a mesh without any grant nothing is checked.
+
+mod grant;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+use verge_model::{LatLon, NodeId, NodeKey, Role};
+
+pub use self::grant::{Excess, Grant};
+use crate::settings::{REVOKED_NODE_PREFIX, Setting};
+use crate::{MEMBERS_MAX, NodeInfo};
+
+/// The start of a grant's key. The node's name follows.
+pub const GRANT_PREFIX: &str = "node-grant/";
+
+/// Characters that are kept of a violation's description.
+const DETAIL_CHARS_MAX: usize = 200;
+
+/// What a node did beyond its grant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Violation {
+    /// It claimed another role, region, position or host, or has no grant.
+    Handshake,
+    /// It originated a message on another topic or in another area, or as another node.
+    Message,
+    /// It relayed a link.
+    Relay,
+    /// It decommissioned a node.
+    Decommission,
+    /// It answered an uplink.
+    Uplink,
+}
+
+const VIOLATIONS: [&str; 5] = ["handshake", "message", "relay", "decommission", "uplink"];
+
+/// The grants that a node knows. The mesh thread writes them, and shards and the admin API read them.
+#[derive(Debug, Default)]
+pub struct Grants {
+    table: RwLock<Table>,
+    is_active: AtomicBool,
+    is_enforced: AtomicBool,
+    version: AtomicU64,
+    counts: [AtomicU64; VIOLATIONS.len()],
+    /// Each node's first violation since its grant was set or its handshake accepted.
+    offenders: Mutex<BTreeMap<NodeKey, String>>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    grants: BTreeMap<NodeKey, (NodeId, Grant)>,
+    issuers: BTreeSet<NodeKey>,
+}
+
+impl Grants {
+    /// Sets the issuers, and whether violations are refused.
+    pub fn configure(&self, issuers: &[NodeId], is_enforced: bool) {
+        self.table.write().issuers = issuers.iter().map(NodeId::key).collect();
+        if self.is_enforced.swap(is_enforced, Ordering::AcqRel) != is_enforced {
+            self.changed();
+        }
+    }
+
+    /// Puts a verified setting into effect, if it concerns grants.
+    pub fn apply(&self, setting: &Setting) {
+        let named = |prefix| setting.key.strip_prefix(prefix)?.parse::<NodeId>().ok();
+        if let Some(node) = named(REVOKED_NODE_PREFIX) {
+            self.offenders.lock().remove(&node.key());
+        }
+        let Some(node) = named(GRANT_PREFIX) else { return };
+        self.offenders.lock().remove(&node.key());
+        match setting.value.as_deref().and_then(Grant::decode) {
+            Some(grant) => self.table.write().grants.insert(node.key(), (node, grant)),
+            None => self.table.write().grants.remove(&node.key()),
+        };
+        self.changed();
+    }
+
+    /// Whether anything is checked.
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Acquire)
+    }
+
+    /// Whether violations are refused.
+    pub fn is_enforced(&self) -> bool {
+        self.is_enforced.load(Ordering::Acquire)
+    }
+
+    /// A node's grant.
+    pub fn get(&self, node: NodeKey) -> Option<Grant> {
+        self.table.read().grants.get(&node).map(|(_, grant)| grant.clone())
+    }
+
+    /// All grants.
+    pub fn all(&self) -> BTreeMap<NodeId, Grant> {
+        self.table.read().grants.values().cloned().collect()
+    }
+
+    /// Whether a node may relay, decommission, and pass on other nodes' messages.
+    pub fn is_regional(&self, node: NodeKey) -> bool {
+        self.holds(node, |_, grant| grant.role == Role::Regional)
+    }
+
+    /// Whether a node may originate messages on any topic.
+    pub fn has_all_topics(&self, node: NodeKey) -> bool {
+        self.holds(node, |_, grant| grant.has_all_topics())
+    }
+
+    /// Whether a node may originate messages on a topic. Its own system topics are always granted.
+    pub fn has_topic(&self, node: NodeKey, topic: &str) -> bool {
+        let broker = || topic.strip_prefix("$SYS/brokers/")?.split('/').next();
+        self.holds(node, |name, grant| grant.has_topic(topic) || broker() == Some(name.as_str()))
+    }
+
+    /// Whether a node may raise a warning at a position, which is computed only if it has an area.
+    pub fn covers(&self, node: NodeKey, at: impl FnOnce() -> Option<LatLon>) -> bool {
+        self.holds(node, |_, grant| grant.area.is_none())
+            || at().is_none_or(|at| self.holds(node, |_, grant| grant.covers(at)))
+    }
+
+    /// Counts a violation. Returns whether it is refused.
+    #[cold]
+    pub fn refuses(&self, node: NodeKey, kind: Violation, what: impl Display) -> bool {
+        let name = self.table.read().grants.get(&node).map(|(name, _)| name.to_string());
+        self.note(node, kind, format_args!("{}: {what}", name.unwrap_or_else(|| node.to_string())))
+    }
+
+    /// The number of violations of each kind.
+    pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        VIOLATIONS.into_iter().zip(self.counts.iter().map(|it| it.load(Ordering::Relaxed)))
+    }
+
+    /// One line for each node that exceeds its grant.
+    pub fn offenders(&self) -> Vec<String> {
+        self.offenders.lock().values().cloned().collect()
+    }
+
+    /// Checks a new handshake. It fails only under enforcement.
+    pub(crate) fn admit(&self, info: &NodeInfo) -> Result<(), Excess> {
+        if self.check(info).is_ok() {
+            self.offenders.lock().remove(&info.key());
+        }
+        self.review(info)
+    }
+
+    /// Checks an earlier handshake again.
+    pub(crate) fn review(&self, info: &NodeInfo) -> Result<(), Excess> {
+        self.check(info).or_else(|excess| {
+            let line = format!("{}: {excess}", info.node_id);
+            if self.note(info.key(), Violation::Handshake, line) { Err(excess) } else { Ok(()) }
+        })
+    }
+
+    /// Rises with every change.
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    fn check(&self, info: &NodeInfo) -> Result<(), Excess> {
+        let table = self.table.read();
+        if !self.is_active() || table.issuers.contains(&info.key()) {
+            return Ok(());
+        }
+        table.grants.get(&info.key()).ok_or(Excess::Missing)?.1.check_info(info)
+    }
+
+    fn holds(&self, node: NodeKey, test: impl FnOnce(&NodeId, &Grant) -> bool) -> bool {
+        !self.is_active() || {
+            let table = self.table.read();
+            table.issuers.contains(&node)
+                || table.grants.get(&node).is_some_and(|(name, grant)| test(name, grant))
+        }
+    }
+
+    fn note(&self, node: NodeKey, kind: Violation, line: impl Display) -> bool {
+        self.counts[kind as usize].fetch_add(1, Ordering::Relaxed);
+        let (mut offenders, refused) = (self.offenders.lock(), self.is_enforced());
+        if !offenders.contains_key(&node) && offenders.len() < MEMBERS_MAX {
+            let detail: String = line.to_string().chars().take(DETAIL_CHARS_MAX).collect();
+            tracing::warn!(detail, refused, "a node exceeds its grant");
+            offenders.insert(node, detail);
+        }
+        refused
+    }
+
+    fn changed(&self) {
+        let table = self.table.write();
+        self.is_active.store(self.is_enforced() || !table.grants.is_empty(), Ordering::Release);
+        self.version.fetch_add(1, Ordering::AcqRel);
+    }
+}

@@ -1,0 +1,72 @@
+use super::*;
+
+fn unit() -> NodeInfo {
+    NodeInfo {
+        node_id: "rsu-1".parse().unwrap(),
+        role: Role::Rsu,
+        region: "south".into(),
+        position: LatLon::new(48.0, 11.0).ok(),
+        mesh_addr: ([127, 0, 0, 1], 1).into(),
+        listeners: vec!["wss://RSU-1.example:443/a:b".into(), "tcp://[::1]:1883".into()],
+        admin: None,
+        incarnation: 1,
+        log_id: 1,
+        dials_only: true,
+    }
+}
+
+fn grant() -> Grant {
+    Grant {
+        area: unit().position.map(|at| (at, 1_000)),
+        hosts: vec!["rsu-1.example".into()],
+        publish: vec!["car/+/state".into()],
+        ..Grant::new(Role::Rsu, "south".into())
+    }
+}
+
+fn grants(is_enforced: bool) -> Grants {
+    let (grants, issuer) = (Grants::default(), "desk".parse::<NodeId>().unwrap());
+    grants.configure(std::slice::from_ref(&issuer), is_enforced);
+    let (key, value) = (format!("{GRANT_PREFIX}rsu-1"), Some(grant().encode()));
+    let (certificates, signature) = <_>::default();
+    grants.apply(&Setting { key, stamp: 1, issuer, value, certificates, signature });
+    grants
+}
+
+#[test]
+fn security_a_handshake_beyond_its_grant_is_counted_and_refused_only_under_enforcement() {
+    let listening = |url: &str| NodeInfo { listeners: vec![url.into()], ..unit() };
+    for (info, excess) in [
+        (NodeInfo { role: Role::Cloud, ..unit() }, Excess::Role(Role::Cloud)),
+        (NodeInfo { region: "north".into(), ..unit() }, Excess::Region("north".into())),
+        (NodeInfo { position: LatLon::new(48.1, 11.0).ok(), ..unit() }, Excess::Position),
+        (listening("tls://other.example:8883"), Excess::Listener),
+        (listening("tls://rsu-1.example:1@other.example"), Excess::Listener),
+        (NodeInfo { node_id: "rsu-2".parse().unwrap(), ..unit() }, Excess::Missing),
+    ] {
+        assert_eq!(grants(true).admit(&info), Err(excess));
+        for (grants, count) in [(grants(false), 1), (Grants::default(), 0)] {
+            assert_eq!(grants.admit(&info), Ok(()));
+            assert_eq!(grants.counts().next(), Some(("handshake", count)));
+        }
+    }
+    assert_eq!(grants(true).admit(&unit()), Ok(()));
+    assert_eq!(
+        grants(true).admit(&NodeInfo { node_id: "desk".parse().unwrap(), ..unit() }),
+        Ok(())
+    );
+}
+
+#[test]
+fn a_unit_has_its_filters_and_its_own_system_topics() {
+    let topics = ["car/7/state", "$SYS/brokers/rsu-1/x", "$SYS/brokers/desk/x", "cmd/7"];
+    let granted = topics.map(|topic| grants(true).has_topic(unit().key(), topic));
+    assert_eq!(granted, [true, true, false, false]);
+    assert!(!grants(true).is_regional(unit().key()));
+}
+
+#[test]
+fn listeners_are_advertised_on_the_granted_host() {
+    assert_eq!(grant().advertised("wss://[::]:443/mqtt"), "wss://rsu-1.example:443/mqtt");
+    assert_eq!(grant().advertised("tcp://127.0.0.1:1883"), "tcp://127.0.0.1:1883");
+}

@@ -1,0 +1,90 @@
+//! The connection on which a node without a valid certificate asks an issuer for one.
+//!
+//! It uses the mesh's port with its own ALPN, and one stream for each message:
+//!
+//! ```text
+//! applicant                                          issuer
+//!           ◀─ the mesh's authorities
+//!              checks them against its pin, and the issuer's chain against them
+//!           ─▶ public key, signature of the TLS exporter, request
+//!           ◀─ answer
+//! ```
+
+mod client;
+pub(crate) mod server;
+
+use rcgen::PublicKeyData as _;
+use ring::digest::{SHA256, digest};
+
+pub use self::client::{Session, SessionError};
+pub use self::server::Applicant;
+use crate::MeshIdentity;
+use crate::pki::{self, PkiError};
+
+pub(crate) const ALPN: &[u8] = b"verge-enrol/1";
+
+/// A node's own key, on P-256.
+pub struct OwnKey(rcgen::KeyPair);
+
+impl OwnKey {
+    /// Reads a key in PEM, or makes a new one.
+    ///
+    /// # Errors
+    /// The text is no key.
+    pub fn new(pem: Option<&str>) -> Result<Self, PkiError> {
+        Ok(Self(pem.map_or_else(rcgen::KeyPair::generate, rcgen::KeyPair::from_pem)?))
+    }
+
+    /// The private key in PEM.
+    #[must_use]
+    pub fn to_pem(&self) -> String {
+        self.0.serialize_pem()
+    }
+
+    /// Its `SubjectPublicKeyInfo`.
+    #[must_use]
+    pub fn public_key(&self) -> Vec<u8> {
+        self.0.subject_public_key_info()
+    }
+}
+
+impl MeshIdentity {
+    /// What a join token pins: the fingerprint of the mesh's authorities.
+    #[must_use]
+    pub fn pin(&self) -> String {
+        fingerprint(&self.authorities())
+    }
+
+    /// The mesh's authorities in PEM.
+    #[must_use]
+    pub fn authorities_pem(&self) -> String {
+        pki::to_pem(self.revocation.authorities())
+    }
+
+    pub(crate) fn authorities(&self) -> Vec<u8> {
+        self.revocation.authorities().iter().flat_map(|it| it.iter().copied()).collect()
+    }
+}
+
+/// SHA-256 in hexadecimal.
+#[must_use]
+pub fn fingerprint(bytes: &[u8]) -> String {
+    hex::encode(digest(&SHA256, bytes))
+}
+
+/// What an applicant signs, which binds its key to this connection.
+fn challenge(conn: &quinn::Connection) -> Option<Vec<u8>> {
+    let mut secret = [0; 32];
+    conn.export_keying_material(&mut secret, b"EXPORTER-verge-enrol", b"").ok()?;
+    Some([ALPN, b"\0", &secret].concat())
+}
+
+async fn send(conn: &quinn::Connection, message: &[u8]) -> Option<()> {
+    let mut stream = conn.open_uni().await.ok()?;
+    stream.write_all(message).await.ok()?;
+    stream.finish().ok()
+}
+
+async fn receive(conn: &quinn::Connection, bytes_max: usize) -> Option<Vec<u8>> {
+    conn.accept_uni().await.ok()?.read_to_end(bytes_max).await.ok()
+}

@@ -1,0 +1,88 @@
+//! Checks what another node sends against its [grant](verge_mesh_proto::grants).
+//!
+//! Messages are not signed, so their origin is only the sender's word. A regional node is believed. A
+//! roadside unit is held to its own grant, whatever origin it names.
+
+use verge_mesh_proto::grants::Violation;
+use verge_model::{NodeKey, Now};
+use verge_mqtt_proto::message::Message;
+
+use crate::router::ForwardTargets;
+use crate::shared::NodeShared;
+use crate::warnings::record::{Record, Subject};
+
+/// How much of a forwarded message is accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Accepted {
+    All,
+    /// A member of a shared subscription has left it unread. It goes to another, and changes no state.
+    ForGroups,
+    Nothing,
+}
+
+#[inline(never)]
+pub(crate) fn forwarded(
+    shared: &NodeShared,
+    from: NodeKey,
+    (message, targets): (&Message, &ForwardTargets),
+    now: Now,
+) -> Accepted {
+    let (grants, topic, is_own) = (&shared.grants, message.topic.as_str(), message.id.node == from);
+    let at = || {
+        let v2x = Some(&shared.extensions.v2x).filter(|it| it.stores(topic, Subject::Warning))?;
+        let draft = v2x.draft_of(message, now.wall).filter(|it| it.key.subject == Subject::Warning);
+        Some(draft?.area?.centre().degrees())
+    };
+    let what = match () {
+        () if !is_own && grants.is_regional(from) => return Accepted::All,
+        () if !is_own && !targets.plain && !targets.groups.is_empty() => {
+            return if grants.is_enforced() { Accepted::ForGroups } else { Accepted::All };
+        }
+        () if !is_own && !message.id.is_will() => "it published as another node",
+        () if !grants.has_topic(from, topic) => "it published",
+        () if !grants.covers(from, at) => "it raised a warning outside its area",
+        () => return Accepted::All,
+    };
+    match grants.refuses(from, Violation::Message, format_args!("{what} on {topic:?}")) {
+        true => Accepted::Nothing,
+        false => Accepted::All,
+    }
+}
+
+/// Whether a retained value is taken in a repair.
+pub(crate) fn accepts_retained(
+    shared: &NodeShared,
+    from: NodeKey,
+    origin: NodeKey,
+    topic: &str,
+) -> bool {
+    shared.grants.has_topic(from, topic) || tolerates(shared, from, origin, topic)
+}
+
+/// Whether a warning or site message is merged. The area of the one that it replaces counts too.
+pub(crate) fn accepts_record(shared: &NodeShared, from: NodeKey, record: &Record) -> bool {
+    let (grants, message) = (&shared.grants, &record.current.message);
+    if !grants.is_active() {
+        return true;
+    }
+    let known = shared.warnings().area_of(&record.key);
+    let mut areas = record.versions().filter_map(|it| it.area).chain(known);
+    let mut topics = record.topics().chain(record.versions().map(|it| &it.message.topic));
+    let is_granted = topics.all(|topic| grants.has_topic(from, topic))
+        && (record.key.subject != Subject::Warning
+            || areas.all(|area| grants.covers(from, || Some(area.centre().degrees()))));
+    is_granted || tolerates(shared, from, message.id.node, &message.topic)
+}
+
+/// Honest units offer other nodes' state too. That is no violation, but is taken only from regional nodes.
+fn tolerates(shared: &NodeShared, from: NodeKey, origin: NodeKey, topic: &str) -> bool {
+    let grants = &shared.grants;
+    match origin == from {
+        true => !grants.refuses(
+            from,
+            Violation::Message,
+            format_args!("it offered a stored message on {topic:?}"),
+        ),
+        false => !grants.is_enforced() || grants.is_regional(from),
+    }
+}

@@ -1,0 +1,99 @@
+//! The operator's commands that change a shard: its limits, and deletions.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use verge_model::{ClientKey, Now};
+use verge_mqtt_proto::session::{OutboundLimits, StreamTag};
+use verge_mqtt_proto::{ReasonCode, TopicFilter, TopicName};
+
+use crate::ledger::{DropReason, Settled};
+use crate::shard::Shard;
+use crate::shard::access::publish_limits::Meter;
+use crate::shard::api::{NodeMessage, ShardConfig, ShardIndex};
+
+/// A change.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Command {
+    /// Takes over limits. Those that CONNACK announces apply to new connections.
+    Configure(Box<ShardConfig>),
+    /// Disconnects a client, and ends its session.
+    EndSession(ClientKey),
+    /// Removes a subscription.
+    Unsubscribe(ClientKey, TopicFilter),
+    /// Removes a retained message, as an empty one does.
+    RemoveRetained(TopicName),
+}
+
+/// Commands that wait. A shard runs its own before it answers the next query, which is their receipt.
+#[derive(Debug, Default)]
+pub struct Commands(Mutex<Vec<(ShardIndex, Command, Arc<AtomicUsize>)>>);
+
+impl Commands {
+    /// Adds a command. `found` rises if there was something to change.
+    pub fn push(&self, shard: ShardIndex, command: Command, found: Arc<AtomicUsize>) {
+        self.0.lock().push((shard, command, found));
+    }
+}
+
+pub(super) fn run_all(shard: &mut Shard, now: Now) {
+    let index = shard.config.index;
+    let own: Vec<_> = shard.shared.commands.0.lock().extract_if(.., |it| it.0 == index).collect();
+    for (_, command, found) in own {
+        found.fetch_add(run(shard, command, now).is_some().into(), Ordering::Relaxed);
+    }
+}
+
+fn run(shard: &mut Shard, command: Command, now: Now) -> Option<()> {
+    match command {
+        Command::Configure(config) => configure(shard, *config, now),
+        Command::EndSession(client) => {
+            let no = shard.found(&client, now)?;
+            if let Some(conn) = shard.sessions.get(&no)?.pending.as_ref().map(|it| it.conn) {
+                shard.refuse_connect(conn, ReasonCode::ServerUnavailable, now);
+            }
+            shard.kick(&client, now);
+            shard.end_with_logs(no, Settled::Dropped(DropReason::SessionEnded), now);
+        }
+        Command::Unsubscribe(client, filter) => {
+            let no = shard.found(&client, now)?;
+            let code = shard.unsubscribe_one(no, StreamTag::CONTROL, &filter, now);
+            (code == ReasonCode::Success).then(|| shard.put_subscriptions(no, now))?;
+        }
+        Command::RemoveRetained(topic) => {
+            shard.shared.retained.matches(topic.as_str(), now.wall, 1).pop()?;
+            shard.publish_own_to(
+                NodeMessage { topic, payload: <_>::default(), retain: true },
+                true,
+                now,
+            );
+        }
+    }
+    shard.turn.promise(shard.config.promise);
+    Some(())
+}
+
+fn configure(shard: &mut Shard, config: ShardConfig, now: Now) {
+    let rates = |it: &ShardConfig| (it.terms.publish_rate_max, it.terms.publish_bytes_rate_max);
+    if rates(&config) != rates(&shard.config) {
+        shard.conns.change_all(|conn| {
+            conn.meter =
+                Meter::of(conn, &config.terms, conn.listener.machine.packet_bytes_max, now.mono);
+        });
+    }
+    let limits = OutboundLimits {
+        messages_max: config.queue_messages_max,
+        bytes_max: config.queue_bytes_max,
+    };
+    shard.sessions.change_all(|session| session.outbound.set_limits(limits));
+    shard.holds.configure(&config, &shard.shared);
+    shard.turn.configure(&config);
+    shard.listeners = <_>::default();
+    // The driver adjusts that one all the time.
+    shard.config = ShardConfig { output_bytes_high: shard.config.output_bytes_high, ..config };
+    for no in shard.holds.full.keys().copied().collect::<Vec<_>>() {
+        shard.note_room(no);
+    }
+}

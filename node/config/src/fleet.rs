@@ -1,0 +1,155 @@
+//! The `[fleet]` section, and what may be configured through the mesh.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::check::wrong;
+use crate::text::{Span, Text};
+use crate::{Config, ConfigError, load};
+
+/// Keys that make a node what it is, and cannot be set through the mesh.
+pub const LOCAL_KEYS: [&str; 7] = [
+    "node.id",
+    "node.role",
+    "node.region",
+    "node.data_dir",
+    "mesh.dev",
+    "fleet.accept_config",
+    "fleet.join_token_file",
+];
+
+/// Keys in which nodes with the same configuration differ.
+const INDIVIDUAL_KEYS: [&str; 11] = [
+    "node.id",
+    "node.position",
+    "node.data_dir",
+    "mesh.listen",
+    "mesh.advertise",
+    "mesh.cert",
+    "mesh.key",
+    "tls.cert",
+    "tls.key",
+    "admin.listen",
+    "fleet.join_token_file",
+];
+
+const DAY: Duration = Duration::from_secs(86_400);
+const TIMES: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(5)..=DAY.saturating_mul(3_650);
+
+/// Enrolment, grants and configuration through the mesh.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct FleetSection {
+    /// The token with which this node enrols.
+    pub join_token_file: Option<PathBuf>,
+    /// What happens to a violation of a grant.
+    pub grants: GrantMode,
+    /// Whether issuers may configure this node.
+    pub accept_config: bool,
+    /// How long a node may take to start and rejoin with a new configuration.
+    pub rejoin_timeout: Text<Span>,
+    /// Roadside units that an issuer lets restart at once.
+    pub restarts_max: u16,
+    /// The CA with which an issuer enrols nodes.
+    pub ca_dir: Option<PathBuf>,
+    /// The passphrase of its key.
+    pub ca_key_passphrase_file: Option<PathBuf>,
+    /// The validity of the certificates that it issues.
+    pub certificate_lifetime: Text<Span>,
+    /// How long after their expiry it renews them.
+    pub renew_expired_within: Text<Span>,
+}
+
+/// What happens to a violation of a grant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum GrantMode {
+    /// It is counted.
+    Count,
+    /// It is also refused.
+    Enforce,
+}
+
+impl Default for FleetSection {
+    fn default() -> Self {
+        Self {
+            join_token_file: None,
+            grants: GrantMode::Count,
+            accept_config: true,
+            rejoin_timeout: Text(Span(Duration::from_secs(60))),
+            restarts_max: 3,
+            ca_dir: None,
+            ca_key_passphrase_file: None,
+            certificate_lifetime: Text(Span(90 * DAY)),
+            renew_expired_within: Text(Span(180 * DAY)),
+        }
+    }
+}
+
+pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
+    let (fleet, issuers) = (&config.fleet, &config.settings.issuers);
+    for (key, span) in [
+        ("rejoin_timeout", fleet.rejoin_timeout.0),
+        ("certificate_lifetime", fleet.certificate_lifetime.0),
+    ] {
+        if !TIMES.contains(&span.0) {
+            return wrong(format!("fleet.{key} = \"{span}\": between 5 s and 3650 days"));
+        }
+    }
+    if fleet.restarts_max == 0 {
+        return wrong("fleet.restarts_max = 0: at least 1");
+    }
+    if fleet.grants == GrantMode::Enforce && issuers.is_empty() {
+        return wrong("fleet.grants = \"enforce\" requires settings.issuers");
+    }
+    let may_enrol = config.mesh.is_on()
+        && issuers.contains(&config.node.id)
+        && config.node.role != verge_model::Role::Cloud;
+    if fleet.ca_dir.is_some() && !may_enrol {
+        return wrong(
+            "fleet.ca_dir requires a broker with a mesh, whose name is in settings.issuers",
+        );
+    }
+    Ok(())
+}
+
+/// The configuration as text that is equal for nodes that are configured alike.
+#[must_use]
+pub fn comparable(config: &Config) -> String {
+    let mut tree = load::tree(config);
+    for key in INDIVIDUAL_KEYS {
+        *load::at_mut(&mut tree, key) = Value::Null;
+    }
+    tree.to_string().replace(&*config.node.data_dir.join("fleet").to_string_lossy(), "")
+}
+
+/// Every file that the configuration names to be read, with its key.
+#[must_use]
+pub fn named_files(config: &Config) -> Vec<(String, PathBuf)> {
+    let mut found = Vec::new();
+    collect_files("", ("", &load::tree(config)), &mut found);
+    found
+}
+
+/// `key` is as the table of keys has it, and `place` has indexes too.
+fn collect_files(key: &str, (place, value): (&str, &Value), found: &mut Vec<(String, PathBuf)>) {
+    let join = |parent: &str, name: &str| {
+        if parent.is_empty() { name.to_owned() } else { format!("{parent}.{name}") }
+    };
+    for (name, field) in value.as_object().into_iter().flatten() {
+        collect_files(&join(key, name), (&join(place, name), field), found);
+    }
+    for (index, item) in value.as_array().into_iter().flatten().enumerate() {
+        collect_files(key, (&format!("{place}[{index}]"), item), found);
+    }
+    let is_file = ["_file", ".cert", ".key", "ca", "crl"].iter().any(|end| key.ends_with(end))
+        && !["sinks.key", "admin.audit_file", "fleet.join_token_file"].contains(&key)
+        && crate::keys::kind(key).is_some();
+    found.extend(value.as_str().filter(|_| is_file).map(|path| (place.to_owned(), path.into())));
+}

@@ -1,0 +1,205 @@
+//! Asks an issuer for certificates, with a join token or with earlier certificates.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use verge_config::{Config, Loaded};
+use verge_mesh::enrol::{OwnKey, Session, SessionError};
+use verge_mesh_proto::grants::Grant;
+use verge_mesh_proto::settings::Setting;
+use verge_model::{NodeId, Role};
+use verge_runtime::systemd;
+
+use super::layer::Wanted;
+use super::revisions::{History, REVISION_PREFIX};
+use super::state::{CA, Enrolment, LISTENER_CERT, MESH_CERT, SETTINGS, Trial};
+use super::token::Token;
+use super::{Cause, FleetError, Managed};
+
+/// The first and the longest pause between attempts to enrol.
+const RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(20));
+
+/// In postcard, as are the next three. Add variants and fields only at the end.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) node: NodeId,
+    pub(super) is_cloud: bool,
+    pub(super) proof: Proof,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Proof {
+    /// The token's secret.
+    Token(String),
+    /// The mesh chain, and the hosts of the listeners' certificate.
+    Certificates(Vec<u8>, Vec<String>),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Answer {
+    Granted(Box<Credentials>),
+    Refused(String),
+    Deferred(String),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Credentials {
+    /// For the mesh and for listeners; none if the present ones are recent.
+    pub(super) chains: Option<[String; 2]>,
+    pub(super) authorities: String,
+    pub(super) defaults: BTreeMap<String, String>,
+    pub(super) settings: Vec<Setting>,
+    pub(super) grant: Grant,
+}
+
+impl Credentials {
+    pub(super) fn write_certificates(&self, managed: &Managed) -> Result<(), FleetError> {
+        managed.dir.write(CA, self.authorities.as_bytes())?;
+        // The mesh's comes last, because it decides whether the node asks again.
+        let Some([mesh, listener]) = &self.chains else { return Ok(()) };
+        managed.dir.write(LISTENER_CERT, listener.as_bytes())?;
+        managed.dir.write(MESH_CERT, mesh.as_bytes())
+    }
+
+    /// Stores all that a new node has got. The mesh's configuration is on trial, like any other.
+    pub(super) fn install(
+        self,
+        managed: &Managed,
+        token: &Token,
+        addresses: Vec<String>,
+    ) -> Result<(), FleetError> {
+        self.write_certificates(managed)?;
+        let Self { grant, defaults, settings, .. } = self;
+        managed.dir.write(SETTINGS, &postcard::to_stdvec(&settings).map_err(Cause::from)?)?;
+        let mut history = History::default();
+        let revisions = settings.iter().filter(|it| it.key.starts_with(REVISION_PREFIX));
+        revisions.for_each(|it| history.apply(&it.key, it.value.as_deref()));
+        // The running node reports a configuration that is faulty.
+        let wanted = Wanted::of(&history, |it| {
+            it.includes(token.node.as_str(), grant.role.as_str(), &grant.region)
+        })
+        .unwrap_or_default();
+        wanted.write_files(&managed.dir)?;
+        managed.update(|state| {
+            let trial = Trial { layer: wanted.layer, epoch: history.epoch(), ..Trial::default() };
+            state.trial = Some(trial).filter(|it| managed.accepts && !it.layer.values.is_empty());
+            state.enrolment = Some(Enrolment {
+                node: token.node.clone(),
+                token: token.hash(),
+                addresses,
+                grant,
+                defaults,
+            });
+        })
+    }
+}
+
+/// Enrols a node before its start. It waits for as long as the issuer cannot be reached.
+pub(super) fn enrol(managed: &Managed, own: &Loaded, token_file: &Path) -> Result<(), FleetError> {
+    let (token, config, addresses) = (Token::read(token_file)?, &own.config, seeds(&own.config));
+    if own.sources.contains_key("node.id") && config.node.id != token.node {
+        return Err(FleetError::OtherNode(token.node, config.node.id.clone()));
+    }
+    let (key, mut pause, mut told) = (managed.dir.key()?, RETRY.0, String::new());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let credentials = runtime.map_err(Cause::from)?.block_on(async {
+        loop {
+            systemd::still_starting();
+            let error = match redeem(&token, config.node.role, &key, &addresses).await {
+                Err(error) if !is_final(&error) => error.to_string(),
+                outcome => return outcome,
+            };
+            // The log is not set up yet, since its configuration comes with the answer.
+            if std::mem::replace(&mut told, error) != told {
+                eprintln!("waiting to enrol: {told}");
+            }
+            tokio::time::sleep(pause.mul_f64(0.5 + rand::random::<f64>())).await;
+            pause = (pause * 2).min(RETRY.1);
+        }
+    })?;
+    credentials.install(managed, &token, addresses)
+}
+
+pub(super) async fn redeem(
+    token: &Token,
+    role: Role,
+    key: &OwnKey,
+    addresses: &[String],
+) -> Result<Credentials, FleetError> {
+    let request = Request {
+        node: token.node.clone(),
+        is_cloud: role == Role::Cloud,
+        proof: Proof::Token(token.secret.clone()),
+    };
+    let issuers = std::slice::from_ref(&token.issuer);
+    ask((addresses, issuers), &|session| session.peer_by_pin(&token.pin), key, &request).await
+}
+
+type Identify<'a> = &'a dyn Fn(&Session) -> Result<NodeId, SessionError>;
+
+/// Asks at each address in turn, until one of `issuers` grants the request. An issuer's own words are the best error.
+pub(super) async fn ask(
+    (addresses, issuers): (&[String], &[NodeId]),
+    identify: Identify<'_>,
+    key: &OwnKey,
+    request: &Request,
+) -> Result<Credentials, FleetError> {
+    let (request, mut errors) = (postcard::to_stdvec(request).map_err(Cause::from)?, Vec::new());
+    for address in addresses {
+        let found = tokio::net::lookup_host(address).await.map_err(|error| {
+            errors.push(FleetError::Unanswered(
+                address.clone(),
+                SessionError::Transport(error.to_string()),
+            ));
+        });
+        for addr in found.into_iter().flatten() {
+            match ask_at((addr, issuers), identify, key, &request).await {
+                Ok(credentials) => return Ok(credentials),
+                Err(error) => errors.push(error),
+            }
+        }
+    }
+    let rank = |it: &FleetError| {
+        (matches!(it, FleetError::Refused(..) | FleetError::Deferred(..)), !is_final(it))
+    };
+    Err(errors.into_iter().rev().max_by_key(rank).unwrap_or(FleetError::NoAddress))
+}
+
+async fn ask_at(
+    (addr, issuers): (SocketAddr, &[NodeId]),
+    identify: Identify<'_>,
+    key: &OwnKey,
+    request: &[u8],
+) -> Result<Credentials, FleetError> {
+    let unanswered = |error| FleetError::Unanswered(addr.to_string(), error);
+    let session = Session::open(addr).await.map_err(unanswered)?;
+    let peer = identify(&session).map_err(unanswered)?;
+    if !issuers.contains(&peer) {
+        return Err(FleetError::OtherIssuer(addr.to_string(), peer));
+    }
+    let answer = session.ask(key, request).await.map_err(unanswered)?;
+    match postcard::from_bytes(&answer).map_err(Cause::from)? {
+        Answer::Granted(credentials) => Ok(*credentials),
+        Answer::Refused(why) => Err(FleetError::Refused(peer, why)),
+        Answer::Deferred(why) => Err(FleetError::Deferred(peer, why)),
+    }
+}
+
+/// `mesh.join`
+pub(super) fn seeds(config: &Config) -> Vec<String> {
+    let names = config.mesh.join_names.iter().map(ToString::to_string);
+    config.mesh.join.iter().map(ToString::to_string).chain(names).collect()
+}
+
+/// Whether asking again with the same token is of no use.
+pub(super) fn is_final(error: &FleetError) -> bool {
+    matches!(
+        error,
+        FleetError::Refused(..)
+            | FleetError::NoAddress
+            | FleetError::Unanswered(_, SessionError::OtherMesh)
+    )
+}

@@ -1,0 +1,192 @@
+//! Renews an enrolled node's certificates, and follows the certificate files of any node.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use verge_config::Config;
+use verge_mesh::pki::Lifetime;
+use verge_mesh::{Links, MeshIdentity};
+use verge_mesh_proto::grants::Grant;
+use verge_model::Role;
+use verge_runtime::clock::{instant, now_secs};
+use verge_runtime::files::{FileWatch, LOOK_EVERY};
+
+use super::applicant::{self, Credentials, Proof, Request};
+use super::state::Enrolment;
+use super::token::Token;
+use super::{Cause, Fleet, FleetError, Host};
+
+/// The part of a certificate's life after which its node asks for the next.
+const RENEW_AT_PERCENT: i64 = 33;
+const LOOK: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(300);
+/// A node that has had no link for so long asks its issuer, since its grant may have changed.
+const UNLINKED_MAX: Duration = Duration::from_secs(5);
+const NOT_RENEWED: &str = "the certificate is not renewed";
+
+/// The sections with certificates, and what is reported of each if they are unusable.
+const SECTIONS: [(&str, &str); 3] = [
+    ("mesh", "the mesh's certificate files are not reloaded"),
+    ("tls", "the listeners' certificate files are not reloaded"),
+    ("admin", "the admin API's certificate files are not reloaded"),
+];
+
+pub(super) async fn renew(fleet: &Fleet, host: &dyn Host) {
+    let (mut linked_at, mut next_at, mut pause) = (instant(), instant(), LOOK);
+    let mut refused_token = None;
+    loop {
+        let enrolment = fleet.managed.state.lock().enrolment.clone();
+        let Some((enrolment, identity)) = enrolment.zip(fleet.authority.identity()) else { return };
+        let Some(life) =
+            Lifetime::of(&identity.certificates()).filter(|_| !fleet.started_with.mesh.dev)
+        else {
+            return;
+        };
+        if fleet.issuer.is_some() || !host.linked().is_empty() {
+            linked_at = instant();
+        }
+        let token =
+            fleet.started_with.fleet.join_token_file.as_deref().and_then(|it| Token::read(it).ok());
+        let token = token.filter(|it| {
+            it.node == enrolment.node
+                && it.hash() != enrolment.token
+                && Some(it) != refused_token.as_ref()
+        });
+        let is_regranted = fleet
+            .grants
+            .get(fleet.node().key())
+            .is_some_and(|it| needs_restart(&it, &enrolment.grant));
+        let is_due =
+            is_regranted || token.is_some() || now_secs() >= life.at_percent(RENEW_AT_PERCENT);
+        if !is_due && linked_at.elapsed() < UNLINKED_MAX {
+            (next_at, pause) = (instant(), LOOK);
+            fleet.note(NOT_RENEWED, Ok(()));
+        } else if next_at <= instant() {
+            let asked = ask((fleet, host), (&enrolment, &identity), token.as_ref()).await;
+            let outcome =
+                asked.and_then(|it| install((fleet, host), enrolment, it, token.as_ref()));
+            let is_refused = outcome.as_ref().is_err_and(applicant::is_final);
+            refused_token = token.filter(|_| is_refused).or(refused_token);
+            fleet.note(NOT_RENEWED, if is_due || is_refused { outcome } else { Ok(()) });
+            let tenth = Duration::from_secs(life.at_percent(10).abs_diff(life.at_percent(0)));
+            pause = (pause * 2).min(tenth.clamp(8 * LOOK, RETRY_MAX));
+            next_at = instant() + pause.mul_f64(0.75 + rand::random::<f64>() / 4.0);
+        }
+        sleep(LOOK).await;
+    }
+}
+
+async fn ask(
+    (fleet, host): (&Fleet, &dyn Host),
+    (enrolment, identity): (&Enrolment, &MeshIdentity),
+    token: Option<&Token>,
+) -> Result<Credentials, FleetError> {
+    let (key, role) = (fleet.managed.dir.key()?, enrolment.grant.role);
+    let mut addresses = applicant::seeds(&fleet.started_with);
+    addresses.extend(enrolment.addresses.iter().cloned());
+    addresses.dedup();
+    let proof = Proof::Certificates(identity.certificates(), enrolment.grant.hosts.clone());
+    let request = Request { node: enrolment.node.clone(), is_cloud: role == Role::Cloud, proof };
+    match (token, fleet.issuer()) {
+        (Some(token), _) => applicant::redeem(token, role, &key, &addresses).await,
+        (None, Some(own)) => {
+            Ok(own.answer((fleet, host), &request, &key.public_key()).await.map_err(Cause::from)?)
+        }
+        (None, None) => {
+            let issuers: Vec<_> =
+                fleet.issuers().iter().filter(|it| !fleet.is_revoked(it)).cloned().collect();
+            applicant::ask((&addresses, &issuers), &|it| it.peer_of(identity), &key, &request).await
+        }
+    }
+}
+
+fn install(
+    (fleet, host): (&Fleet, &dyn Host),
+    before: Enrolment,
+    given: Credentials,
+    token: Option<&Token>,
+) -> Result<(), FleetError> {
+    given.write_certificates(&fleet.managed)?;
+    let mut after = Enrolment { grant: given.grant, ..before.clone() };
+    if let Some(token) = token {
+        (after.token, after.defaults) = (token.hash(), given.defaults);
+    }
+    let restarts = needs_restart(&after.grant, &before.grant) || after.defaults != before.defaults;
+    fleet.managed.update(|state| state.enrolment = Some(after))?;
+    if restarts {
+        // The next start needs the new grant in its store.
+        fleet.managed.dir.write(
+            super::state::SETTINGS,
+            &postcard::to_stdvec(&given.settings).map_err(Cause::from)?,
+        )?;
+    }
+    host.merge(given.settings);
+    if restarts {
+        tracing::info!("restarting for a changed grant");
+        fleet.managed.restart();
+    } else if given.chains.is_some() {
+        ["mesh", "tls"].into_iter().try_for_each(|section| host.reload_certificates(section))?;
+        tracing::info!("certificates renewed");
+    }
+    Ok(())
+}
+
+/// Whether two grants differ in what a node announces at its start.
+fn needs_restart(one: &Grant, other: &Grant) -> bool {
+    let announced =
+        |it: &Grant| (it.role, it.region.clone(), it.area.map(|it| it.0), it.hosts.clone());
+    announced(one) != announced(other)
+}
+
+/// Reads a section's certificates and keys again when one of their files has changed.
+pub(super) async fn watch(fleet: &Fleet, host: &dyn Host) {
+    let mut watches = [const { BTreeMap::new() }; SECTIONS.len()];
+    loop {
+        let files = fleet.health.lock().certificate_files.clone();
+        for (((section, trouble), files), watches) in
+            SECTIONS.into_iter().zip(files).zip(&mut watches)
+        {
+            if !watches.keys().all(|path| files.contains(path)) {
+                watches.retain(|path, _| files.contains(path));
+                fleet.note(trouble, Ok(()));
+            }
+            for path in files {
+                watches.entry(path).or_insert_with_key(|path| FileWatch::new(path));
+            }
+            if watches.values().filter(|it| it.has_changed()).count() > 0 {
+                let outcome = host.reload_certificates(section).map_err(FleetError::from);
+                fleet.note(
+                    trouble,
+                    outcome.inspect(|()| tracing::info!(section, "certificate files reloaded")),
+                );
+            }
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// The files of each of the [`SECTIONS`]. Revocation lists have their own watch.
+pub(super) fn files_of(config: &Config) -> [Vec<PathBuf>; 3] {
+    let (mesh, tls, admin) = (&config.mesh, &config.tls, &config.admin.access);
+    let set = |paths: &[&Option<PathBuf>]| {
+        paths.iter().filter_map(|it| (*it).clone()).collect::<Vec<_>>()
+    };
+    let mut listeners = set(&[&tls.cert, &tls.key, &tls.key_passphrase_file, &tls.client_ca]);
+    listeners.extend(tls.certificates.iter().flat_map(|it| [it.cert.clone(), it.key.clone()]));
+    [
+        set(&[&mesh.cert, &mesh.key, &mesh.key_passphrase_file, &mesh.ca]),
+        listeners,
+        set(&[&admin.cert, &admin.key]),
+    ]
+}
+
+/// Closes the links that an issuer's new revocation list refuses.
+pub(super) async fn close_revoked(fleet: &Fleet, links: Option<Links>) {
+    let Some(links) = links else { return };
+    loop {
+        fleet.revoked.notified().await;
+        links.close_untrusted();
+    }
+}

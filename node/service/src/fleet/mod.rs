@@ -1,0 +1,277 @@
+//! Runs many nodes from one: enrolment, configuration through the mesh, and each node's status.
+//!
+//! Grants, revisions of the configuration and revocation lists are replicated settings. What a node
+//! needs before its store is open is in `DATA_DIR/fleet`. One thread runs all tasks.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `managed`, `state`, `inspect` | the configuration that a node starts with, and its files |
+//! | `token`, `applicant`, `issuer`, `attempts`, `first_node` | enrolment, at both ends |
+//! | `certificates` | the tasks that renew certificates and watch their files |
+//! | `revisions`, `layer` | the mesh's configuration, and one node's share of it |
+//! | `apply`, `rollout` | the task that applies it, and the issuer's order of restarts |
+//! | `status`, `routes` | what other nodes ask |
+
+mod applicant;
+mod apply;
+mod attempts;
+mod certificates;
+mod error;
+mod first_node;
+mod inspect;
+mod issuer;
+mod layer;
+mod managed;
+pub mod revisions;
+mod rollout;
+pub mod routes;
+mod state;
+pub mod status;
+mod token;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::thread::{Builder, JoinHandle};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use verge_config::Config;
+use verge_config::fleet::GrantMode;
+use verge_mesh::Links;
+use verge_mesh::revocation::Lists;
+use verge_mesh_proto::grants::{GRANT_PREFIX, Grants};
+use verge_mesh_proto::settings::{REVOKED_NODE_PREFIX, Setting};
+use verge_model::NodeId;
+use verge_runtime::clock::instant;
+
+pub use self::apply::Preview;
+pub use self::error::{Cause, FleetError};
+pub use self::first_node::enrol_first_node;
+pub use self::inspect::{report_problems, unreadable_files};
+pub use self::issuer::Issuer;
+pub use self::layer::is_in_file_name;
+pub use self::managed::{Local, Managed};
+use self::revisions::{History, REVISION_PREFIX};
+pub use self::rollout::RolloutView;
+pub use self::token::{TokenArgs, TokenView};
+use crate::access::settings::{Change, Issuers};
+use crate::admin::remote::Remote;
+
+/// The revocation list of the issuer that is named after it, in PEM.
+const CRL_PREFIX: &str = "crl/";
+
+/// The fingerprint of the only key that may renew the certificate of the node named after it.
+const KEY_PREFIX: &str = "node-key/";
+
+/// What a program does for the fleet's tasks.
+pub trait Host: Send + Sync + 'static {
+    /// The configuration in effect.
+    fn config(&self) -> Config;
+
+    /// Applies what needs no restart of a configuration.
+    ///
+    /// # Errors
+    /// It cannot be used, and nothing has changed.
+    fn reload(&self, wanted: Config) -> Result<(), Cause>;
+
+    /// Reads the certificates and keys of one section again: `mesh`, `tls` or `admin`.
+    ///
+    /// # Errors
+    /// They cannot be used, and the previous ones stay.
+    fn reload_certificates(&self, section: &str) -> Result<(), Cause>;
+
+    /// Why the program would not start with a configuration, one line each.
+    fn problems(&self, config: &Config) -> Vec<String>;
+
+    /// The members to which it has both links.
+    fn linked(&self) -> Vec<NodeId>;
+
+    /// Its requests to other nodes.
+    fn remote(&self) -> &Remote;
+
+    /// Stores and applies settings that came straight from an issuer.
+    fn merge(&self, settings: Vec<Setting>);
+
+    /// Signs, stores and applies changes. False if it could not.
+    fn publish(&self, _changes: Vec<Change>) -> Pin<Box<dyn Future<Output = bool> + '_>> {
+        Box::pin(async { false })
+    }
+
+    /// Whether an operator has drained it, which a restart would undo.
+    fn is_drained(&self) -> bool {
+        false
+    }
+}
+
+/// One node's part.
+pub struct Fleet {
+    managed: Arc<Managed>,
+    /// The configuration at the start, for the keys that need a restart.
+    started_with: Config,
+    started_at: Instant,
+    authority: Arc<Issuers>,
+    grants: Arc<Grants>,
+    issuer: Option<Issuer>,
+    /// The settings that a new node needs before its first link.
+    settings: Mutex<BTreeMap<String, Setting>>,
+    history: Mutex<History>,
+    revised: Notify,
+    health: Mutex<status::Health>,
+    revoked: Notify,
+    stop: watch::Sender<bool>,
+}
+
+impl Fleet {
+    /// Starts from the stored settings.
+    ///
+    /// # Errors
+    /// This issuer's CA or tokens cannot be read.
+    pub fn open(
+        managed: Arc<Managed>,
+        config: &Config,
+        (authority, grants): (Arc<Issuers>, Arc<Grants>),
+        stored: &[Setting],
+    ) -> Result<Arc<Self>, FleetError> {
+        let this = Self {
+            issuer: Issuer::open(config, managed.dir.clone())?,
+            managed,
+            started_with: config.clone(),
+            started_at: instant(),
+            authority,
+            grants,
+            settings: Mutex::default(),
+            history: Mutex::default(),
+            revised: Notify::new(),
+            health: Mutex::default(),
+            revoked: Notify::new(),
+            stop: watch::Sender::new(false),
+        };
+        this.configure(config);
+        stored.iter().for_each(|setting| this.grants.apply(setting));
+        this.apply(stored);
+        Ok(Arc::new(this))
+    }
+
+    /// Starts the thread of the tasks.
+    ///
+    /// # Errors
+    /// The system gives no thread.
+    pub fn spawn(
+        self: &Arc<Self>,
+        host: Arc<dyn Host>,
+        links: Option<Links>,
+    ) -> io::Result<JoinHandle<()>> {
+        let applicants =
+            links.as_ref().filter(|_| self.issuer.is_some()).map(Links::serve_enrolment);
+        let (this, mut stop) = (Arc::clone(self), self.stop.subscribe());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        self.managed.has_started();
+        Builder::new().name("fleet".into()).spawn(move || {
+            let (fleet, host) = (&*this, &*host);
+            let tasks = async {
+                tokio::join!(
+                    apply::run(fleet, host),
+                    certificates::renew(fleet, host),
+                    certificates::watch(fleet, host),
+                    certificates::close_revoked(fleet, links),
+                    issuer::run(fleet, host, applicants),
+                    status::sample(fleet),
+                )
+            };
+            runtime.block_on(async {
+                tokio::select! {
+                    _ = tasks => {}
+                    _ = stop.wait_for(|stop| *stop) => {}
+                }
+            });
+            // A hanging name look-up must not hold up the node's end.
+            runtime.shutdown_background();
+        })
+    }
+
+    /// Ends that thread.
+    pub fn stop(&self) {
+        self.stop.send_replace(true);
+    }
+
+    /// Follows a reload.
+    pub fn configure(&self, config: &Config) {
+        self.grants.configure(self.issuers(), config.fleet.grants == GrantMode::Enforce);
+        self.health.lock().configure(config);
+    }
+
+    /// Takes verified settings.
+    pub fn apply(&self, changed: &[Setting]) {
+        let prefixes = [GRANT_PREFIX, REVISION_PREFIX, CRL_PREFIX, KEY_PREFIX, REVOKED_NODE_PREFIX];
+        for setting in
+            changed.iter().filter(|it| prefixes.iter().any(|prefix| it.key.starts_with(prefix)))
+        {
+            self.settings.lock().insert(setting.key.clone(), setting.clone());
+            if setting.key.starts_with(REVISION_PREFIX) {
+                self.history.lock().apply(&setting.key, setting.value.as_deref());
+                self.revised.notify_one();
+            } else if setting.key.starts_with(CRL_PREFIX) {
+                self.apply_lists();
+            }
+        }
+    }
+
+    /// The node's configuration sources.
+    pub fn managed(&self) -> &Arc<Managed> {
+        &self.managed
+    }
+
+    /// `settings.issuers`
+    pub fn issuers(&self) -> &[NodeId] {
+        &self.started_with.settings.issuers
+    }
+
+    /// The grants that this node knows.
+    pub fn grants(&self) -> &Arc<Grants> {
+        &self.grants
+    }
+
+    /// Its CA and tokens, if it enrols nodes.
+    pub fn issuer(&self) -> Option<&Issuer> {
+        self.issuer.as_ref()
+    }
+
+    /// The revisions of the mesh's configuration.
+    pub fn history(&self) -> History {
+        self.history.lock().clone()
+    }
+
+    /// The keys in which a configuration differs from that of the start.
+    pub fn changed_since_start(&self, config: &Config) -> Vec<String> {
+        verge_config::differences(&self.started_with, config)
+    }
+
+    fn node(&self) -> &NodeId {
+        &self.started_with.node.id
+    }
+
+    fn value(&self, prefix: &str, node: &NodeId) -> Option<bytes::Bytes> {
+        self.settings.lock().get(&format!("{prefix}{node}"))?.value.clone()
+    }
+
+    fn is_revoked(&self, node: &NodeId) -> bool {
+        self.value(REVOKED_NODE_PREFIX, node).is_some()
+    }
+
+    fn apply_lists(&self) {
+        let Some(identity) = self.authority.identity() else { return };
+        let (check, mut all) = (identity.revocation(), Lists::default());
+        let texts = self.issuers().iter().filter_map(|issuer| self.value(CRL_PREFIX, issuer));
+        for ders in texts.filter_map(|text| verge_mesh::pem::parse_crls(&text)) {
+            match Lists::parse(&ders, check.authorities()) {
+                Ok(lists) => all.extend(&lists),
+                Err(cause) => tracing::error!(cause, "an issuer's revocation list is unusable"),
+            }
+        }
+        check.set_replicated(all);
+        self.revoked.notify_one();
+    }
+}

@@ -1,0 +1,68 @@
+//! The routes that only other nodes call.
+
+use std::sync::Arc;
+
+use axum::extract::{DefaultBodyLimit, State};
+use axum::http::StatusCode;
+use axum::routing::post;
+use axum::{Extension, Json, Router};
+use tokio::task::spawn_blocking;
+use verge_model::NodeId;
+
+use super::revisions::Revision;
+use super::rollout::{Report, Verdict};
+use super::{Fleet, Host, Preview};
+use crate::admin::page::ApiError;
+use crate::admin::remote::BODY_BYTES_MAX;
+
+/// Where an issuer asks what a revision would do.
+pub const PREVIEW_PATH: &str = "/mesh/v1/preview";
+
+/// Where a node reports to the issuer that orders restarts.
+pub(crate) const ROLLOUT_PATH: &str = "/mesh/v1/rollout";
+
+type Parts = State<(Arc<Fleet>, Arc<dyn Host>)>;
+
+/// The calling node, which only a request over a link has.
+type Peer = Option<Extension<NodeId>>;
+
+/// Both routes.
+pub fn routes(fleet: Arc<Fleet>, host: Arc<dyn Host>) -> Router {
+    Router::new()
+        .route(PREVIEW_PATH, post(preview).layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
+        .route(ROLLOUT_PATH, post(rollout))
+        .with_state((fleet, host))
+}
+
+async fn preview(
+    State((fleet, host)): Parts,
+    peer: Peer,
+    Json(revision): Json<Revision>,
+) -> Result<Json<Preview>, ApiError> {
+    let _issuer = peer
+        .filter(|it| fleet.issuers().contains(it))
+        .ok_or_else(|| forbidden("the caller is not in settings.issuers"))?;
+    spawn_blocking(move || Json(fleet.preview(&*host, &revision))).await.map_err(unavailable)
+}
+
+async fn rollout(
+    State((fleet, _)): Parts,
+    peer: Peer,
+    Json(report): Json<Report>,
+) -> Result<Json<Verdict>, ApiError> {
+    let peer = peer.filter(|_| fleet.issuers().contains(fleet.node()));
+    let peer = peer.ok_or_else(|| forbidden("only an issuer answers this, and only to a node"))?;
+    spawn_blocking(move || fleet.order(&peer, report))
+        .await
+        .map_err(unavailable)?
+        .map(Json)
+        .map_err(unavailable)
+}
+
+fn forbidden(why: &str) -> ApiError {
+    ApiError::new(StatusCode::FORBIDDEN, why)
+}
+
+fn unavailable(error: impl ToString) -> ApiError {
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+}

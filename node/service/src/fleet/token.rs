@@ -1,0 +1,172 @@
+//! Join tokens: their text, and what their issuer keeps of them.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use verge_mesh::enrol::fingerprint;
+use verge_model::{NodeId, UnixMillis};
+use verge_runtime::clock::rfc3339;
+use verge_runtime::files::read_text;
+
+use super::FleetError;
+use super::issuer::Refusal;
+
+const VERSION: &str = "verge1";
+const FILE_BYTES_MAX: u64 = 4_096;
+const SECRET_BYTES: usize = 24;
+
+/// `verge1:NODE:ISSUER:PIN:SECRET`. It names the issuer, so that no other member can collect the secret.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Token {
+    pub(super) node: NodeId,
+    pub(super) issuer: NodeId,
+    pub(super) pin: String,
+    pub(super) secret: String,
+}
+
+/// A node's latest token, without its secret.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) hash: String,
+    pub(super) expires: UnixMillis,
+    /// Whether another key may have had the name before.
+    pub(super) replaces: bool,
+    /// The fingerprint of the key that has used it.
+    pub(super) key: Option<String>,
+}
+
+/// A join token.
+#[derive(Debug, Serialize, ToSchema)]
+#[non_exhaustive]
+pub struct TokenView {
+    /// The node that it enrols.
+    pub node_id: String,
+    /// `unused`, `used` or `expired`.
+    pub state: &'static str,
+    /// Until when it can be used.
+    pub expires_at: String,
+    /// Its text, only when it is made.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+}
+
+/// The option of both programs that names a token.
+#[derive(Debug, Default, clap::Args)]
+pub struct TokenArgs {
+    /// File with the token of `verge ctl join-token`, by which this node enrols at --join
+    #[arg(long, value_name = "FILE")]
+    join_token_file: Option<String>,
+}
+
+impl TokenArgs {
+    /// Adds it to the configuration.
+    #[must_use]
+    pub fn add_to(&self, mut loader: verge_config::Loader) -> verge_config::Loader {
+        if let Some(file) = self.join_token_file.as_deref() {
+            loader.flag("--join-token-file", "fleet.join_token_file", file);
+        }
+        loader
+    }
+}
+
+impl Token {
+    pub(super) fn new(node: NodeId, issuer: NodeId, pin: String) -> Self {
+        Self { node, issuer, pin, secret: hex::encode(rand::random::<[u8; SECRET_BYTES]>()) }
+    }
+
+    pub(super) fn read(path: &Path) -> Result<Self, FleetError> {
+        let text = File::open(path).and_then(|file| read_text(file.take(FILE_BYTES_MAX)));
+        let malformed = || {
+            io::Error::other("not a whole join token: make one with `verge ctl join-token NODE`")
+        };
+        text.and_then(|it| Self::parse(&it).ok_or_else(malformed))
+            .map_err(|error| FleetError::TokenFile(path.to_owned(), error))
+    }
+
+    pub(super) fn hash(&self) -> String {
+        fingerprint(self.secret.as_bytes())
+    }
+
+    /// Mail programs wrap a token, and people quote it.
+    fn parse(text: &str) -> Option<Self> {
+        let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let text: String = lines.flat_map(str::split_whitespace).collect();
+        let parts: Vec<&str> =
+            text.trim_matches(|c: char| !c.is_alphanumeric()).split(':').collect();
+        let [VERSION, node, issuer, pin, secret] = parts[..] else { return None };
+        let (node, issuer) = (node.parse().ok()?, issuer.parse().ok()?);
+        (secret.len() == 2 * SECRET_BYTES).then(|| Self {
+            node,
+            issuer,
+            pin: pin.into(),
+            secret: secret.into(),
+        })
+    }
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{VERSION}:{}:{}:{}:{}", self.node, self.issuer, self.pin, self.secret)
+    }
+}
+
+impl Record {
+    /// The key that has used the token may use it again, since its answer may have been lost.
+    pub(super) fn check(&self, secret: &str, key: &str, now: UnixMillis) -> Result<(), Refusal> {
+        match self.key.as_deref() {
+            _ if fingerprint(secret.as_bytes()) != self.hash => Err(Refusal::WrongToken),
+            Some(used_by) if used_by != key => Err(Refusal::UsedToken),
+            _ if self.expires <= now => Err(Refusal::ExpiredToken(rfc3339(self.expires))),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    pub(super) fn view(&self, node: &NodeId, now: UnixMillis) -> TokenView {
+        let state = match self.key {
+            Some(_) => "used",
+            None if self.expires <= now => "expired",
+            None => "unused",
+        };
+        TokenView {
+            node_id: node.to_string(),
+            state,
+            expires_at: rfc3339(self.expires),
+            token: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token() -> Token {
+        Token::new("rsu.1".parse().unwrap(), "desk".parse().unwrap(), fingerprint(b"ca"))
+    }
+
+    #[test]
+    fn a_token_is_read_wrapped_or_quoted_but_not_cut() {
+        let (token, is) =
+            (token(), |text: &str, token: &Token| Token::parse(text).as_ref() == Some(token));
+        let text = token.to_string();
+        assert!(is(&format!("# mast 7\r\n “{}\r\n{}”\n", &text[..70], &text[70..]), &token));
+        assert!(Token::parse(&text[..text.len() - 1]).is_none());
+    }
+
+    #[test]
+    fn security_a_token_serves_one_key_until_it_expires() {
+        let (token, expires) = (token(), UnixMillis(10));
+        let record = Record { hash: token.hash(), expires, replaces: false, key: Some("a".into()) };
+        assert!(record.check(&token.secret, "a", UnixMillis(9)).is_ok());
+        assert!(matches!(record.check(&token.secret, "b", UnixMillis(9)), Err(Refusal::UsedToken)));
+        assert!(matches!(
+            record.check(&token.hash(), "a", UnixMillis(9)),
+            Err(Refusal::WrongToken)
+        ));
+        assert!(matches!(record.check(&token.secret, "a", expires), Err(Refusal::ExpiredToken(_))));
+    }
+}

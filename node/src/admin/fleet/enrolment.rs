@@ -1,0 +1,245 @@
+//! `/api/v1/join-tokens` and `/api/v1/grants`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use verge_config::text::Span;
+use verge_mesh_proto::grants::{GRANT_PREFIX, Grant};
+use verge_model::{LatLon, NodeId, Role};
+use verge_mqtt_proto::TopicFilter;
+use verge_service::admin::audit::Subject;
+use verge_service::admin::page::{ApiError, Page, PageQuery};
+use verge_service::fleet::{Fleet, Issuer, TokenView};
+
+use super::conflict;
+use crate::admin::settings::{Changed, Outcome, blocking, changed, invalid, removed};
+use crate::admin::{Admin, Body, Paged, Shared};
+
+const TTL_DEFAULT: Duration = Duration::from_secs(86_400);
+const TTL_MAX: Duration = TTL_DEFAULT.saturating_mul(365);
+/// Filters, and hosts, of one grant. Receivers try the filters one by one.
+const ITEMS_MAX: usize = 32;
+const REGION_BYTES_MAX: usize = 63;
+
+/// A node's grant. In a request, what is left out stays as it is.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GrantFields {
+    /// `rsu`, `regional` or `cloud`; at first `rsu`.
+    #[schema(value_type = Option<String>)]
+    role: Option<Role>,
+    /// At first that of the member with this name, or the issuer's.
+    region: Option<String>,
+    /// `LAT,LON,METRES`, within which it stands and may raise warnings; empty for anywhere.
+    area: Option<String>,
+    /// The names and addresses of its listeners' certificate, and the only ones that it may advertise.
+    hosts: Option<Vec<String>>,
+    /// Filters of the topics on which it may originate messages; at first `#`.
+    publish: Option<Vec<String>>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct NodeGrant {
+    node_id: String,
+    grant: GrantFields,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TokenRequest {
+    /// The node that the token enrols.
+    node_id: String,
+    /// How long it can be used, such as `7d`; a day if left out.
+    ttl: Option<String>,
+    #[serde(default)]
+    grant: GrantFields,
+}
+
+/// This issuer's join tokens, without their secrets
+#[utoipa::path(get, path = "/api/v1/join-tokens", tag = "fleet", params(PageQuery),
+    responses((status = OK, body = Page<TokenView>)))]
+pub(super) async fn join_tokens(
+    State(admin): Shared,
+    Query(page): Query<PageQuery>,
+) -> Paged<TokenView> {
+    Ok(Json(Page::of(admin.fleet()?.issuer().map(Issuer::tokens).unwrap_or_default(), page)))
+}
+
+/// Sign a node's grant, and make its single-use join token
+#[utoipa::path(post, path = "/api/v1/join-tokens", tag = "fleet", request_body = TokenRequest,
+    responses((status = OK, body = TokenView)))]
+pub(super) async fn make_join_token(
+    State(admin): Shared,
+    Body(request): Body<TokenRequest>,
+) -> Result<(Extension<Subject>, Json<TokenView>), ApiError> {
+    admin.settings.may_issue().map_err(conflict)?;
+    let (node, fleet) = (named(&request.node_id)?, Arc::clone(admin.fleet()?));
+    issuer(&fleet)?;
+    let ttl = request.ttl.map_or(Some(TTL_DEFAULT), |it| Some(it.parse::<Span>().ok()?.0));
+    let ttl = ttl
+        .filter(|it| !it.is_zero() && *it <= TTL_MAX)
+        .ok_or_else(|| invalid("ttl: expected a duration of up to 365d"))?;
+    if node.as_str() == admin.node.node_id {
+        return Err(conflict(format!("'{node}' is this node")));
+    } else if admin.settings.revoked_nodes().contains(&node.to_string()) {
+        return Err(conflict(format!("node '{node}' is revoked: give the new unit another name")));
+    }
+    let (replaces, subject) = (admin.shared.grants.get(node.key()).is_some(), node.to_string());
+    store_grant(&admin, &node, request.grant).await?;
+    let token = blocking(move || {
+        issuer(&fleet)?.make_token(&fleet, &node, ttl, replaces).map_err(conflict)
+    });
+    Ok((Extension(subject.into()), Json(token.await??)))
+}
+
+/// Delete a node's join token
+#[utoipa::path(delete, path = "/api/v1/join-tokens/{node}", tag = "fleet", params(("node" = String, Path)),
+    responses((status = OK, body = Outcome)))]
+pub(super) async fn delete_join_token(State(admin): Shared, Path(name): Path<String>) -> Changed {
+    let (node, fleet) = (named(&name)?, Arc::clone(admin.fleet()?));
+    match blocking(move || issuer(&fleet)?.delete_token(&node).map_err(conflict)).await?? {
+        true => removed(format!("join token of {name}")),
+        false => Err(ApiError::new(
+            StatusCode::NOT_FOUND,
+            format!("node '{name}' has no join token here"),
+        )),
+    }
+}
+
+/// The grants of all nodes
+#[utoipa::path(get, path = "/api/v1/grants", tag = "fleet", params(PageQuery), responses((status = OK, body = Page<NodeGrant>)))]
+pub(super) async fn grants(
+    State(admin): Shared,
+    Query(page): Query<PageQuery>,
+) -> Json<Page<NodeGrant>> {
+    Json(Page::of(admin.shared.grants.all().into_iter().collect(), page).map(|(node, it)| {
+        NodeGrant {
+            node_id: node.to_string(),
+            grant: GrantFields {
+                role: Some(it.role),
+                region: Some(it.region),
+                area: it.area.map(|(at, metres)| format!("{},{},{metres}", at.lat, at.lon)),
+                hosts: Some(it.hosts),
+                publish: Some(it.publish),
+            },
+        }
+    }))
+}
+
+/// Sign or change a node's grant
+#[utoipa::path(put, path = "/api/v1/grants/{node}", tag = "fleet", params(("node" = String, Path)),
+    request_body = GrantFields, responses((status = OK, body = Outcome)))]
+pub(super) async fn set_grant(
+    State(admin): Shared,
+    Path(name): Path<String>,
+    Body(fields): Body<GrantFields>,
+) -> Changed {
+    let node = named(&name)?;
+    let key = store_grant(&admin, &node, fields).await?;
+    let warning = match () {
+        () if admin.fleet()?.issuers().contains(&node) => {
+            Some("an issuer is not confined by its grant")
+        }
+        () if !admin.shared.grants.is_enforced() => {
+            Some("violations are only counted until fleet.grants is enforce")
+        }
+        () => None,
+    };
+    changed(
+        key.clone(),
+        Outcome { set: Some(key), warning: warning.map(str::to_owned), ..<_>::default() },
+    )
+}
+
+/// Delete a node's grant
+#[utoipa::path(delete, path = "/api/v1/grants/{node}", tag = "fleet", params(("node" = String, Path)),
+    responses((status = OK, body = Outcome)))]
+pub(super) async fn delete_grant(State(admin): Shared, Path(name): Path<String>) -> Changed {
+    admin.unset(format!("{GRANT_PREFIX}{name}")).await
+}
+
+/// Returns the key of its setting.
+async fn store_grant(
+    admin: &Admin,
+    node: &NodeId,
+    fields: GrantFields,
+) -> Result<String, ApiError> {
+    let member = admin
+        .mesh
+        .load()
+        .members
+        .iter()
+        .find(|it| it.node_id == node.as_str())
+        .cloned()
+        .unwrap_or_default();
+    let before = admin.shared.grants.get(node.key());
+    let first =
+        || Grant::new(Role::Rsu, member.region.unwrap_or_else(|| admin.node.region.clone()));
+    let grant = fields.change(before.clone().unwrap_or_else(first))?;
+    if before.zip(member.role).is_some_and(|(before, role)| {
+        before.role.as_str() == role && (before.role == Role::Cloud) != (grant.role == Role::Cloud)
+    }) {
+        return Err(conflict(
+            "role: a broker and the cloud tier are different programs: use another name",
+        ));
+    }
+    let key = format!("{GRANT_PREFIX}{node}");
+    admin.issue(vec![(key.clone(), Some(grant.encode()))]).await.map(|()| key)
+}
+
+impl GrantFields {
+    fn change(self, mut grant: Grant) -> Result<Grant, ApiError> {
+        let given = |list: Vec<String>| list.into_iter().filter(|it| !it.is_empty()).collect();
+        grant.role = self.role.unwrap_or(grant.role);
+        grant.region = self.region.unwrap_or(grant.region);
+        grant.hosts = self.hosts.map_or(grant.hosts, given);
+        grant.publish = self.publish.map_or(grant.publish, given);
+        if let Some(text) = self.area {
+            let area = (!text.is_empty())
+                .then(|| area(&text).ok_or_else(|| invalid("area: expected LAT,LON,METRES")));
+            grant.area = area.transpose()?;
+        }
+        if !(1..=REGION_BYTES_MAX).contains(&grant.region.len())
+            || grant.region.contains(char::is_control)
+        {
+            return Err(invalid(format!(
+                "region: 1 to {REGION_BYTES_MAX} bytes, without control characters"
+            )));
+        } else if grant.hosts.len().max(grant.publish.len()) > ITEMS_MAX {
+            return Err(invalid(format!(
+                "a grant has at most {ITEMS_MAX} hosts and {ITEMS_MAX} filters"
+            )));
+        }
+        verge_mesh::pki::check_hosts(&grant.hosts).map_err(|it| invalid(format!("hosts: {it}")))?;
+        for filter in &grant.publish {
+            let parsed = TopicFilter::parse(filter)
+                .map_err(|it| invalid(format!("publish: {filter:?}: {it}")))?;
+            if parsed.share().is_some() || filter.contains("${") {
+                return Err(invalid(format!(
+                    "publish: {filter:?}: a grant takes plain filters, without placeholders"
+                )));
+            }
+        }
+        Ok(grant)
+    }
+}
+
+fn area(text: &str) -> Option<(LatLon, u32)> {
+    let (centre, metres) = text.rsplit_once(',')?;
+    Some((centre.parse().ok()?, metres.trim().parse().ok().filter(|it| *it > 0)?))
+}
+
+fn named(name: &str) -> Result<NodeId, ApiError> {
+    name.parse().map_err(|error| invalid(format!("{name:?}: {error}")))
+}
+
+fn issuer(fleet: &Fleet) -> Result<&Issuer, ApiError> {
+    fleet
+        .issuer()
+        .ok_or_else(|| conflict("this node enrols no others: set fleet.ca_dir at an issuer"))
+}

@@ -1,0 +1,96 @@
+//! The routes that manage the nodes of a mesh, and this node as the [`Host`] of the fleet's tasks.
+
+mod config;
+mod enrolment;
+mod status;
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use axum::extract::DefaultBodyLimit;
+use axum::http::StatusCode;
+use tokio::sync::oneshot;
+use utoipa_axum::routes;
+use verge_config::Config;
+use verge_mesh_proto::settings::Setting;
+use verge_model::NodeId;
+use verge_service::access::settings::Change;
+use verge_service::admin::page::ApiError;
+use verge_service::admin::remote::{BODY_BYTES_MAX, Remote};
+use verge_service::fleet::{Cause, Fleet, Host};
+
+use super::drain::Wanted;
+use super::{Admin, Api};
+
+pub(super) fn routes() -> Api {
+    Api::new()
+        .routes(routes!(config::show_config, config::change_config))
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .routes(routes!(config::config_history))
+        .routes(routes!(enrolment::join_tokens, enrolment::make_join_token))
+        .routes(routes!(enrolment::delete_join_token))
+        .routes(routes!(enrolment::grants))
+        .routes(routes!(enrolment::set_grant, enrolment::delete_grant))
+        .routes(routes!(status::status))
+        .routes(routes!(status::fleet))
+        .routes(routes!(status::alarms))
+        .routes(routes!(status::recent_logs))
+        .routes(routes!(status::audit))
+        .routes(routes!(status::prometheus_targets))
+}
+
+impl Admin {
+    fn fleet(&self) -> Result<&Arc<Fleet>, ApiError> {
+        self.listeners
+            .fleet()
+            .ok_or_else(|| conflict("this node was assembled without fleet management"))
+    }
+}
+
+fn conflict(why: impl ToString) -> ApiError {
+    ApiError::new(StatusCode::CONFLICT, why.to_string())
+}
+
+impl Host for Admin {
+    fn config(&self) -> Config {
+        self.listeners.config()
+    }
+
+    fn reload(&self, wanted: Config) -> Result<(), Cause> {
+        Ok(self.listeners.apply(Ok(wanted)).map(drop)?)
+    }
+
+    fn reload_certificates(&self, section: &str) -> Result<(), Cause> {
+        self.listeners.reload_certificates(section)
+    }
+
+    fn problems(&self, config: &Config) -> Vec<String> {
+        crate::preflight::problems(config)
+    }
+
+    fn linked(&self) -> Vec<NodeId> {
+        self.mesh
+            .load()
+            .members
+            .iter()
+            .filter(|it| it.linked)
+            .filter_map(|it| it.node_id.parse().ok())
+            .collect()
+    }
+
+    fn remote(&self) -> &Remote {
+        &self.remote
+    }
+
+    fn merge(&self, settings: Vec<Setting>) {
+        self.mailboxes.hub.issue(settings, oneshot::channel().0);
+    }
+
+    fn publish(&self, changes: Vec<Change>) -> Pin<Box<dyn Future<Output = bool> + '_>> {
+        Box::pin(async { self.issue(changes).await.is_ok() })
+    }
+
+    fn is_drained(&self) -> bool {
+        *self.wanted.borrow() != Wanted::Serving
+    }
+}

@@ -1,0 +1,207 @@
+//! The state of every node, seen from one: status, alarms, logs, and targets for Prometheus.
+
+use std::collections::BTreeMap;
+
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, Method, header};
+use axum::{Extension, Json};
+use serde::Serialize;
+use serde_json::Value;
+use utoipa::ToSchema;
+use verge_model::{NodeId, Role};
+use verge_service::admin::guard::Caller;
+use verge_service::admin::page::{ApiError, Page, PageQuery};
+use verge_service::admin::remote::Call;
+use verge_service::fleet::Fleet;
+use verge_service::fleet::status::{Alarm, Status};
+use verge_service::telemetry::recent;
+
+use crate::admin::mesh_wide::{GATHER_TIMEOUT, NodeQuery};
+use crate::admin::settings::blocking;
+use crate::admin::{Admin, Paged, Shared};
+use crate::mesh::view::MemberView;
+
+const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
+/// Messages and rows that may wait at a node for others, without an alarm.
+const BACKLOG_MAX: u64 = 100_000;
+
+/// A member with its status.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct FleetNode {
+    node_id: String,
+    role: Option<String>,
+    region: Option<String>,
+    /// `alive`, `suspect`, `down` or `left`.
+    state: &'static str,
+    /// By how much its clock is ahead of the answering node's.
+    clock_offset_ms: Option<i64>,
+    /// `null` if it did not answer. Its alarms include `clock`.
+    status: Option<Status>,
+    /// Why it did not.
+    error: Option<String>,
+}
+
+/// An alarm of a node. The kinds `clock` and `unreachable` are raised by the answering node.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct NodeAlarm {
+    node_id: String,
+    #[serde(flatten)]
+    alarm: Alarm,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct ScrapeTarget {
+    targets: Vec<String>,
+    labels: BTreeMap<String, String>,
+}
+
+/// The fields `at`, `caller`, `role`, `peer`, `method`, `path`, `subject` and `status`.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(value_type = Object)]
+pub(super) struct AuditEntry(Value);
+
+impl Admin {
+    /// The status, without what only the shards know.
+    pub(in crate::admin) fn resources(&self, of: &Fleet) -> Status {
+        let alarm = |line: String| match line.split_once(": ") {
+            Some((kind @ ("storage" | "memory"), message)) => Alarm::new(kind, message),
+            Some(_) | None => Alarm::new("warning", line),
+        };
+        let mut raised: Vec<Alarm> = self.broker_warnings().into_iter().map(alarm).collect();
+        raised
+            .extend(self.shared.storage.trouble().map(|it| Alarm::new("storage", it.to_string())));
+        let (backlog, uplink) = (self.outbound_backlog(), self.uplink_pending());
+        let is_cloud =
+            |it: &MemberView| it.linked && it.role.as_deref() == Some(Role::Cloud.as_str());
+        if uplink > 0 && !self.mesh.load().members.iter().any(is_cloud) {
+            raised.push(Alarm::new(
+                "backlog",
+                format!("{uplink} messages wait for the cloud tier, which is not linked"),
+            ));
+        } else if backlog > BACKLOG_MAX {
+            raised.push(Alarm::new(
+                "backlog",
+                format!("{backlog} messages and rows wait for other nodes and destinations"),
+            ));
+        }
+        let mut own = of.status(&self.listeners.expiries(), raised);
+        (own.backlog, own.memory_max_bytes) = (backlog, self.shared.memory.bytes_max());
+        own
+    }
+
+    async fn own_status(&self) -> Result<Status, ApiError> {
+        let (counts, mut own) = (self.counts().await?, self.resources(self.fleet()?));
+        (own.clients, own.backlog) = (counts.connected, own.backlog + counts.held);
+        Ok(own)
+    }
+
+    async fn fleet_nodes(&self, caller: &Caller) -> Result<Vec<FleetNode>, ApiError> {
+        caller.may_ask_peers()?;
+        let call = Call::new(&Method::GET, "/api/v1/status");
+        let (answers, unanswered) = self.gather_from(|_| true, &call, GATHER_TIMEOUT).await;
+        let mut answers: BTreeMap<String, Status> = answers.into_iter().collect();
+        answers.insert(self.node.node_id.clone(), self.own_status().await?);
+        let mut errors: BTreeMap<_, _> =
+            unanswered.into_iter().map(|it| (it.node_id, it.reason)).collect();
+        let node = |member: &MemberView| {
+            let id = member.node_id.parse::<NodeId>().ok().filter(|_| member.is_alive());
+            let offset = if member.is_self {
+                Some(0)
+            } else {
+                id.and_then(|it| self.shared.clock_offset(it.key()))
+            };
+            let mut answer = answers.remove(&member.node_id);
+            if let Some((it, ms)) =
+                answer.as_mut().zip(offset.filter(|it| it.unsigned_abs() > CLOCK_OFFSET_MS_MAX))
+            {
+                it.alarms.push(Alarm::new(
+                    "clock",
+                    format!("its clock is {:+} s from that of {}", ms / 1_000, self.node.node_id),
+                ));
+            }
+            FleetNode {
+                node_id: member.node_id.clone(),
+                role: member.role.clone(),
+                region: member.region.clone(),
+                state: member.state,
+                clock_offset_ms: offset,
+                error: answer.is_none().then(|| {
+                    errors.remove(&member.node_id).unwrap_or_else(|| "it has stopped".to_owned())
+                }),
+                status: answer,
+            }
+        };
+        Ok(self.mesh.load().members.iter().map(node).collect())
+    }
+}
+
+/// A node's version, configuration, resources and alarms
+#[utoipa::path(get, path = "/api/v1/status", tag = "fleet", params(NodeQuery), responses((status = OK, body = Status)))]
+pub(super) async fn status(State(admin): Shared) -> Result<Json<Status>, ApiError> {
+    admin.own_status().await.map(Json)
+}
+
+/// Every member with its status
+#[utoipa::path(get, path = "/api/v1/fleet", tag = "fleet", params(PageQuery), responses((status = OK, body = Page<FleetNode>)))]
+pub(super) async fn fleet(
+    State(admin): Shared,
+    Extension(caller): Extension<Caller>,
+    Query(page): Query<PageQuery>,
+) -> Paged<FleetNode> {
+    Ok(Json(Page::of(admin.fleet_nodes(&caller).await?, page)))
+}
+
+/// What is wrong anywhere in the mesh
+#[utoipa::path(get, path = "/api/v1/alarms", tag = "fleet", params(PageQuery), responses((status = OK, body = Page<NodeAlarm>)))]
+pub(super) async fn alarms(
+    State(admin): Shared,
+    Extension(caller): Extension<Caller>,
+    Query(page): Query<PageQuery>,
+) -> Paged<NodeAlarm> {
+    let all = admin.fleet_nodes(&caller).await?.into_iter().flat_map(|node| {
+        let silence = node.error.map(|it| Alarm::new("unreachable", it));
+        let raised = node.status.into_iter().flat_map(|it| it.alarms).chain(silence);
+        raised.map(move |alarm| NodeAlarm { node_id: node.node_id.clone(), alarm })
+    });
+    Ok(Json(Page::of(all.collect(), page)))
+}
+
+/// A node's last 500 log lines, the latest first
+#[utoipa::path(get, path = "/api/v1/logs", tag = "fleet", params(PageQuery, NodeQuery), responses((status = OK, body = Page<String>)))]
+pub(super) async fn recent_logs(Query(page): Query<PageQuery>) -> Json<Page<String>> {
+    Json(Page::of(recent::lines(), page))
+}
+
+/// The last 512 KiB of a node's audit log, the latest entry first
+#[utoipa::path(get, path = "/api/v1/audit", tag = "fleet", params(PageQuery, NodeQuery), responses((status = OK, body = Page<AuditEntry>)))]
+pub(super) async fn audit(
+    State(admin): Shared,
+    Query(page): Query<PageQuery>,
+) -> Paged<AuditEntry> {
+    blocking(move || Json(Page::of(admin.remote.audit_entries(), page).map(AuditEntry))).await
+}
+
+/// Prometheus's HTTP service discovery: every member, scraped through this node
+#[utoipa::path(get, path = "/api/v1/prometheus-targets", tag = "fleet", responses((status = OK, body = Vec<ScrapeTarget>)))]
+pub(super) async fn prometheus_targets(
+    State(admin): Shared,
+    headers: HeaderMap,
+) -> Json<Vec<ScrapeTarget>> {
+    let host = headers.get(header::HOST).and_then(|it| it.to_str().ok());
+    let target = |member: &MemberView| {
+        let (node, role) = (member.node_id.as_str(), member.role.as_deref().unwrap_or_default());
+        let labels = [
+            ("__param_node", node),
+            (
+                "__param_peers",
+                if role == Role::Rsu.as_str() && !member.is_self { "false" } else { "true" },
+            ),
+            ("instance", node),
+            ("role", role),
+            ("region", member.region.as_deref().unwrap_or_default()),
+        ];
+        let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        ScrapeTarget { targets: host.map(str::to_owned).into_iter().collect(), labels }
+    };
+    Json(admin.mesh.load().members.iter().map(target).collect())
+}

@@ -1,0 +1,35 @@
+//! Opens a node's data directory.
+
+use bytes::Bytes;
+use verge_config::Config;
+use verge_mesh_proto::settings::Setting;
+use verge_service::backup::manifest::MANIFEST;
+use verge_storage::key::{Key as _, MetaKey};
+use verge_storage::{Batch, Family, Op, Store, StoreError};
+use verge_storage_rocksdb::RocksStore;
+
+use super::{StartError, settings};
+
+/// An unused directory takes the node's name, since a package or a container starts under the host's.
+pub(super) fn open(config: &Config) -> Result<RocksStore, StartError> {
+    let (dir, id) = (&config.node.data_dir, &config.node.id);
+    if dir.join(MANIFEST).exists() {
+        return Err(StartError::Backup { dir: dir.clone() });
+    }
+    let open = |id| RocksStore::open(&settings::store(config), id, rand::random());
+    let opened = open(id);
+    if let Err(StoreError::WrongNode { found, .. }) = &opened
+        && RocksStore::has_only_meta(&settings::store(config))?
+    {
+        let store = open(found)?;
+        if Setting::load_all(&store)?.is_empty() && store.logs()?.is_empty() {
+            let (mut batch, value) = (Batch::new(), Bytes::from(id.to_string()));
+            batch.push(Op::Put { family: Family::Meta, key: MetaKey::Node.encode(), value });
+            store.commit(&[batch], true)?;
+            drop(store);
+            tracing::info!(before = %found, "the unused data directory takes this node's id");
+            return Ok(open(id)?);
+        }
+    }
+    Ok(opened?)
+}

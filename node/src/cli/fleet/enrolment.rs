@@ -1,0 +1,118 @@
+//! `verge ctl join-token`, `join-tokens` and `grants`.
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::json;
+use ureq::http::Method;
+use verge_runtime::command::Failure;
+
+use super::{Shown, fields, listed, outlined};
+use crate::cli::api::escaped;
+use crate::cli::ctl::{CtlArgs, delete, whole};
+
+#[derive(Debug, Args, Serialize)]
+struct GrantArgs {
+    /// The node's role; at first rsu
+    #[arg(long, value_parser = ["rsu", "regional", "cloud"])]
+    role: Option<String>,
+    /// Its region; at first that of the member with this name, or the issuer's
+    #[arg(long, value_name = "NAME")]
+    region: Option<String>,
+    /// Where it stands and may raise warnings; '' for anywhere
+    #[arg(long, value_name = "LAT,LON,METRES", allow_hyphen_values = true)]
+    area: Option<String>,
+    /// Name or address by which vehicles reach it, for its certificate; repeatable
+    #[arg(long = "host", value_name = "HOST")]
+    hosts: Option<Vec<String>>,
+    /// Topics on which it may originate messages; repeatable; at first '#'
+    #[arg(long, value_name = "FILTER")]
+    publish: Option<Vec<String>>,
+}
+
+#[derive(Debug, Args)]
+pub struct TokenArgs {
+    /// The node's name
+    node: String,
+    /// How long the token can be used
+    #[arg(long, value_name = "DURATION", default_value = "24h")]
+    ttl: String,
+    #[command(flatten)]
+    grant: GrantArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct TokensArgs {
+    #[command(subcommand)]
+    change: Option<TokenChange>,
+}
+
+#[derive(Debug, Subcommand)]
+enum TokenChange {
+    /// Make a node's token useless
+    Delete {
+        /// The node's name
+        node: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct GrantsArgs {
+    #[command(subcommand)]
+    change: Option<GrantChange>,
+}
+
+#[derive(Debug, Subcommand)]
+enum GrantChange {
+    /// Sign a node's grant; what is not given stays as it is
+    Set {
+        /// The node's name
+        node: String,
+        #[command(flatten)]
+        grant: GrantArgs,
+    },
+    /// Delete a node's grant
+    Delete {
+        /// The node's name
+        node: String,
+    },
+}
+
+pub(super) fn make_token(args: &CtlArgs, options: &TokenArgs) -> Result<Shown, Failure> {
+    let body = json!({ "node_id": options.node, "ttl": options.ttl, "grant": options.grant });
+    let answer = args.api.call(Method::POST, "/api/v1/join-tokens", Some(&body))?;
+    let text = whole(&answer["token"]) + "\n";
+    Ok((answer, text))
+}
+
+pub(super) fn tokens(args: &CtlArgs, options: &TokensArgs, page: &str) -> Result<Shown, Failure> {
+    match &options.change {
+        Some(TokenChange::Delete { node }) => {
+            delete(args, &format!("/api/v1/join-tokens/{}", escaped(node))).map(outlined)
+        }
+        None => listed(args, &format!("join-tokens{page}"), &["NODE", "STATE", "EXPIRES"], |it| {
+            fields(it, &["node_id", "state", "expires_at"])
+        }),
+    }
+}
+
+pub(super) fn grants(args: &CtlArgs, options: &GrantsArgs, page: &str) -> Result<Shown, Failure> {
+    let path = |node| format!("/api/v1/grants/{}", escaped(node));
+    match &options.change {
+        Some(GrantChange::Set { node, grant }) => {
+            args.api.call(Method::PUT, &path(node), Some(&json!(grant))).map(outlined)
+        }
+        Some(GrantChange::Delete { node }) => delete(args, &path(node)).map(outlined),
+        None => listed(
+            args,
+            &format!("grants{page}"),
+            &["NODE", "ROLE", "REGION", "AREA", "HOSTS", "PUBLISH"],
+            |it| {
+                [
+                    fields(it, &["node_id"]),
+                    fields(&it["grant"], &["role", "region", "area", "hosts", "publish"]),
+                ]
+                .concat()
+            },
+        ),
+    }
+}

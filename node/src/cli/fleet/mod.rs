@@ -1,0 +1,163 @@
+//! The commands of `verge ctl` that work on all nodes from one.
+
+mod clients;
+mod config;
+mod enrolment;
+
+use clap::Subcommand;
+use serde_json::Value;
+use verge_runtime::command::{Failure, print_ignoring_closed_pipe};
+
+pub(super) use self::clients::kick;
+use super::ctl::{CtlArgs, get, whole};
+use super::mesh::bytes;
+use super::table::aligned;
+
+/// The commands.
+#[derive(Debug, Subcommand)]
+#[non_exhaustive]
+pub enum FleetCommand {
+    /// Show every node's version, configuration, certificate, clock and resources
+    Status,
+    /// List what is wrong anywhere in the mesh
+    Alarms,
+    /// Print a node's recent log lines
+    Logs,
+    /// Print the end of a node's audit log
+    Audit,
+    /// Show or change the configuration that goes through the mesh
+    Config(config::ConfigArgs),
+    /// Print a single-use token with which a node enrols
+    JoinToken(enrolment::TokenArgs),
+    /// List or delete join tokens
+    JoinTokens(enrolment::TokensArgs),
+    /// List or change what each node may do
+    Grants(enrolment::GrantsArgs),
+    /// Find a client's connection and session at any node
+    Find {
+        /// A ClientId, or principal/ClientId
+        client: String,
+    },
+    /// Delete a session, a subscription or a retained message
+    Delete(clients::DeleteArgs),
+}
+
+/// An answer, and its text for people.
+type Shown = (Value, String);
+
+impl FleetCommand {
+    pub(super) fn takes_node(&self) -> bool {
+        matches!(self, Self::Logs | Self::Audit)
+            || matches!(self, Self::Config(it) if it.takes_node())
+    }
+}
+
+pub(super) fn run(args: &CtlArgs, command: &FleetCommand, page: &str) -> Result<(), Failure> {
+    let list = |what: &str, titles: &[&str], row: fn(&Value) -> Vec<String>| {
+        listed(args, &format!("{what}{page}"), titles, row)
+    };
+    let (answer, text) = match command {
+        FleetCommand::Status => {
+            let titles = [
+                "NODE",
+                "ROLE",
+                "STATE",
+                "VERSION",
+                "CONFIG",
+                "REVISION",
+                "CERTIFICATE",
+                "CLOCK",
+                "CPU",
+                "MEMORY",
+                "DISK FREE",
+                "CLIENTS",
+                "BACKLOG",
+                "ALARMS",
+            ];
+            list("fleet", &titles, status)?
+        }
+        FleetCommand::Alarms => list("alarms", &["NODE", "ALARM", "MESSAGE"], |it| {
+            fields(it, &["node_id", "alarm", "message"])
+        })?,
+        FleetCommand::Audit => {
+            list("audit", &["AT", "CALLER", "PEER", "METHOD", "PATH", "STATUS", "SUBJECT"], |it| {
+                fields(it, &["at", "caller", "peer", "method", "path", "status", "subject"])
+            })?
+        }
+        FleetCommand::Logs => {
+            let answer = get(args, &format!("/api/v1/logs{page}"))?;
+            let text = items(&answer["items"]).iter().rev().map(|it| whole(it) + "\n").collect();
+            (answer, text)
+        }
+        FleetCommand::Config(options) => config::run(args, options, page)?,
+        FleetCommand::JoinToken(options) => enrolment::make_token(args, options)?,
+        FleetCommand::JoinTokens(options) => enrolment::tokens(args, options, page)?,
+        FleetCommand::Grants(options) => enrolment::grants(args, options, page)?,
+        FleetCommand::Find { client } => clients::find(args, client)?,
+        FleetCommand::Delete(options) => clients::delete(args, options)?,
+    };
+    print_ignoring_closed_pipe(&if args.is_json() { format!("{answer}\n") } else { text });
+    config::verdict(&answer)
+}
+
+/// Says on standard error whose entries a list lacks.
+pub(super) fn warn_of_unanswered(answer: &Value) {
+    for it in items(&answer["unanswered"]) {
+        eprintln!("warning: no answer from {}", fields(it, &["node_id", "reason"]).join(": "));
+    }
+}
+
+fn status(node: &Value) -> Vec<String> {
+    let (mut row, it) = (fields(node, &["node_id", "role", "state"]), &node["status"]);
+    if it.is_null() {
+        row.extend(std::iter::repeat_n("-".to_owned(), 10).chain([whole(&node["error"])]));
+        return row;
+    }
+    let mut kinds: Vec<String> =
+        items(&it["alarms"]).iter().map(|it| whole(&it["alarm"])).collect();
+    kinds.dedup();
+    row.extend(fields(it, &["version", "config_hash"]));
+    row.push(fields(it, &["config_revision", "config_state"]).join(" "));
+    row.push(whole(&it["certificate_expires_at"]).chars().take("2027-01-01T00:00".len()).collect());
+    row.push(node["clock_offset_ms"].as_i64().map_or("-".to_owned(), |ms| format!("{ms:+}ms")));
+    row.push(whole(&it["cpu_percent"]) + "%");
+    row.extend(
+        ["memory_bytes", "disk_free_bytes"].map(|field| bytes(it[field].as_u64().unwrap_or(0))),
+    );
+    row.extend(fields(it, &["clients", "backlog"]));
+    row.push(if kinds.is_empty() { "-".to_owned() } else { kinds.join(",") });
+    row
+}
+
+/// A page of a list below `/api/v1/`, as a table whose cells are not cut.
+fn listed(
+    args: &CtlArgs,
+    path: &str,
+    titles: &[&str],
+    row: fn(&Value) -> Vec<String>,
+) -> Result<Shown, Failure> {
+    let answer = get(args, &format!("/api/v1/{path}"))?;
+    let shown = items(&answer["items"]);
+    let mut text = table(titles, shown.iter().map(row));
+    if answer["total"] != shown.len() {
+        text += &format!("page {}: {} of {}\n", answer["page"], shown.len(), answer["total"]);
+    }
+    Ok((answer, text))
+}
+
+fn outlined(answer: Value) -> Shown {
+    let text = super::ctl::outline(&answer);
+    (answer, text)
+}
+
+fn table(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+    aligned(std::iter::once(titles.iter().map(ToString::to_string).collect()).chain(rows), false)
+}
+
+fn fields(value: &Value, names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| whole(&value[name])).collect()
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
