@@ -1,3 +1,8 @@
-//! What operators see and do: nodes, links, custody, sessions and handovers.
+//! What operators see and do: nodes, links, custody, sessions, handovers, and a fleet of units.
 
+mod configuration;
+mod desk;
+mod enrolment;
+mod grants;
+mod one_view;
 mod seen;

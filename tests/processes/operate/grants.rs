@@ -1,0 +1,155 @@
+//! A node is held to its grant. A thief is a node that does not enforce grants itself.
+
+use verge_mqtt_proto::QoS;
+
+use super::desk::applied;
+use crate::client::Client;
+use crate::node::{Node, linked, routed};
+use crate::programs::{output_of, run};
+use crate::site::Site;
+use crate::time::{millis, pause, until};
+
+const VIOLATIONS: &str = "verge_mesh_grant_violations_total";
+const HONEST: [&str; 1] = ["settings.issuers=desk"];
+const THIEF: [&str; 2] = ["settings.issuers=desk", "fleet.accept_config=false"];
+
+fn is_linked(node: &Node, other: &str) -> bool {
+    node.list("members").iter().any(|it| it["node_id"] == other && it["linked"] == true)
+}
+
+#[test]
+fn security_messages_beyond_a_grant_are_first_counted_and_then_refused() {
+    let site = Site::new();
+    let desk = site.mesh_node("desk", "regional", &[]).with(HONEST).started();
+    let honest = site.mesh_node("honest", "rsu", &[&desk]).with(HONEST).started();
+    let mut thief =
+        site.mesh_node("thief", "rsu", &[&desk]).with(THIEF).with(["uplink.select=+/1"]).started();
+    let cloud =
+        site.cloud("cloud", &[&desk]).with(HONEST).with(["lake.commit_interval=100ms"]).started();
+    linked(&[&desk, &honest, &thief]);
+    assert!(
+        desk.ctl_refuses(["config", "set", "fleet.grants=enforce"]).contains("it has no grant")
+    );
+    desk.ctl(["grants", "set", "cloud", "--role", "cloud"]);
+    for node in ["honest", "thief"] {
+        desk.ctl(["grants", "set", node, "--publish", "car/#"]);
+    }
+    until("all have them", || {
+        honest.list("grants").len() == 3 && !desk.ctl(["alarms"]).contains("grant")
+    });
+    let (mut app, mut forger) = (Client::v5("app"), Client::v5("forger"));
+    app.connect(desk.mqtt);
+    app.subscribe("#", QoS::AtLeastOnce);
+    [&honest, &thief].into_iter().for_each(|node| routed(node, "#", &desk));
+    forger.connect(thief.mqtt);
+    forger.publish("cmd/0", "counted", QoS::AtLeastOnce);
+    forger.settle();
+    assert_eq!((app.next().text(), desk.metric(VIOLATIONS, "message")), ("counted", 1));
+    assert!(desk.ctl(["alarms"]).contains(r#"thief: it published on "cmd/0""#));
+
+    desk.ctl(["config", "set", "fleet.grants=enforce"]);
+    applied(&desk, &[&desk, &honest, &cloud]);
+    forger.publish_with("cmd/1", "forged", QoS::AtLeastOnce, true);
+    forger.publish("cmd/1", "forged", QoS::AtMostOnce);
+    forger.publish("car/1", "granted", QoS::AtLeastOnce);
+    forger.settle();
+    assert_eq!(app.next().text(), "granted");
+    let lake = site.lake().display().to_string();
+    let rows = || {
+        output_of(&mut site.verge_cloud(["query", "SELECT topic FROM messages", "--lake", &lake]))
+    };
+    until("the granted row is stored", || rows().contains("car/1"));
+    assert!(!rows().contains("cmd/1"));
+    thief.terminate();
+    let before = desk.metric(VIOLATIONS, "message");
+    thief.start();
+    until("the retained value is offered in a repair", || {
+        desk.metric(VIOLATIONS, "message") > before
+    });
+    assert_eq!((desk.list("retained").len(), honest.list("retained").len()), (0, 0));
+
+    // An honest unit acknowledges only what the others take.
+    let url = format!("tcp://{}", honest.mqtt);
+    let publish =
+        |text| run(&mut site.verge(["pub", "--url", &url, "-q", "1", "-t", "cmd/2", "-m", text]));
+    assert!(String::from_utf8_lossy(&publish("refused").stderr).contains("Not authorized"));
+    desk.ctl(["grants", "set", "honest", "--publish", "cmd/#"]);
+    until("the wider grant is in force", || publish("wider").status.success());
+    assert_eq!(app.next().text(), "wider");
+}
+
+#[test]
+fn security_a_unit_cannot_be_the_cloud_tier_or_regional_or_decommission_others() {
+    let site = Site::new();
+    let desk = site
+        .mesh_node("desk", "regional", &[])
+        .with(HONEST)
+        .with(["fleet.grants=enforce", "uplink.select=#"])
+        .started();
+    for node in ["as-cloud", "as-regional", "thief", "victim"] {
+        desk.ctl(["grants", "set", node]);
+    }
+    let mut car = Client::v5("car");
+    car.connect(desk.mqtt);
+    car.publish("t", "row", QoS::AtLeastOnce);
+    car.settle();
+    let _cloud = site.cloud("as-cloud", &[&desk]).with(THIEF).started();
+    let _regional = site.mesh_node("as-regional", "regional", &[&desk]).with(THIEF).started();
+    let [thief, mut victim, _unknown] = ["thief", "victim", "unknown"]
+        .map(|it| site.mesh_node(it, "rsu", &[&desk]).with(THIEF).started());
+    for words in [
+        "as-cloud: it claims the role cloud",
+        "as-regional: it claims the role regional",
+        "unknown: it has no grant",
+    ] {
+        until(words, || desk.ctl(["alarms"]).contains(words));
+    }
+    assert!(!["as-cloud", "as-regional", "unknown"].iter().any(|it| is_linked(&desk, it)));
+    assert_eq!(desk.get("/api/v1/overview")["nodes"][0]["status"]["uplink_pending"], 1);
+
+    linked(&[&desk, &thief, &victim]);
+    victim.terminate();
+    until("it has left", || {
+        [&desk, &thief].iter().all(|it| it.list("members").iter().any(|it| it["state"] == "left"))
+    });
+    thief.ctl(["forget-node", "victim"]);
+    until("the desk has heard it", || desk.metric(VIOLATIONS, "decommission") > 0);
+    pause(millis(1_100));
+    assert!(desk.list("members").iter().any(|it| it["node_id"] == "victim"));
+}
+
+#[test]
+fn security_a_unit_raises_warnings_only_in_its_area() {
+    let site = Site::new();
+    let v2x = ["v2x.topics=v2x/#", "node.position=48,11"];
+    let desk = site.mesh_node("desk", "regional", &[]).with(HONEST).with(v2x).started();
+    desk.ctl(["config", "set", "fleet.grants=enforce"]);
+    for node in ["honest", "thief"] {
+        desk.ctl(["grants", "set", node, "--area", "48,11,2000"]);
+    }
+    let honest = site.mesh_node("honest", "rsu", &[&desk]).with(HONEST).with(v2x).started();
+    let thief = site.mesh_node("thief", "rsu", &[&desk]).with(THIEF).with(v2x).started();
+    linked(&[&desk, &honest, &thief]);
+    applied(&desk, &[&desk, &honest]);
+    let raise = |at, cause| ["warnings", "raise", "v2x/denm/x", "--position", at, "--cause", cause];
+    assert!(honest.ctl_refuses(raise("49,11", "1")).contains("Not authorized"));
+    thief.ctl(raise("49,11", "2"));
+    thief.ctl(raise("48.01,11", "3"));
+    until("both have come", || {
+        desk.metric(VIOLATIONS, "message") > 0 && !desk.list("warnings").is_empty()
+    });
+    pause(millis(2_000));
+    assert_eq!(desk.list("warnings").iter().map(|it| it["cause"].clone()).collect::<Vec<_>>(), [3]);
+}
+
+#[test]
+fn an_enrolled_unit_follows_its_grant_to_another_region() {
+    let site = Site::new();
+    let desk = super::desk::desk(&site, &[]);
+    let unit = super::desk::unit(&site, &desk, "rsu-1");
+    applied(&desk, &[&unit]);
+    desk.ctl(["grants", "set", "rsu-1", "--region", "north"]);
+    until("it is back", || {
+        desk.list("members").iter().any(|it| it["region"] == "north" && it["linked"] == true)
+    });
+}
