@@ -14,7 +14,7 @@ PACKAGING_PACKAGES := python3 file
 CROSS_PACKAGES := g++-aarch64-linux-gnu qemu-user
 LINT_PACKAGES := git python3-venv shellcheck $(if $(shell command -v npm),,nodejs npm)
 TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip iproute2 openssl valgrind tzdata libfontconfig1 \
-	$(if $(shell command -v mvn),,maven)
+	$(if $(shell command -v mvn),,maven) $(if $(shell command -v javac),,default-jdk-headless)
 INTEROP_PACKAGES := buildah lintian mmdebstrap systemd-container
 KAFKA_POM := tests/interop/kafka-pom.xml
 QUICK := --release --config deploy/quick.toml
@@ -164,6 +164,7 @@ test-libraries:
 test-scripts:
 	@$(STEP) "monitoring" 600 tests/deploy/monitoring.sh $(DIRS)
 	@$(STEP) "V2X" 900 tests/v2x/run.sh $(DIRS)
+	@$(STEP) "vehicle examples" 600 tests/vehicles/run.sh $(DIRS)
 	@$(STEP) "dashboard" 900 tests/dashboard/run.sh $(DIRS)
 
 .PHONY: test-install

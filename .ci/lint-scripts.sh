@@ -38,7 +38,11 @@ if [ "${#python[@]}" -gt 0 ]; then
     pypi_tool ruff==0.17.8 check --no-cache "${python[@]}"
 fi
 if [ "${#typed[@]}" -gt 0 ]; then
-    pypi_tool mypy==2.5.0 --strict --cache-dir=/dev/null "${typed[@]}"
+    # mypy needs the types of what the manual's example imports.
+    mypy=mypy==2.5.0
+    pypi_tool "$mypy" --version >/dev/null
+    "$build_dir/${mypy/==/-}/bin/pip" install --quiet --disable-pip-version-check -r docs/examples/requirements.txt
+    pypi_tool "$mypy" --strict --cache-dir=/dev/null "${typed[@]}"
 fi
 
 VERGE_NPM_DIR="$(tests/dashboard/packages.sh "$build_dir")"

@@ -1,0 +1,14 @@
+<!-- The MQTT client of Vehicle.java. -->
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>verge</groupId>
+  <artifactId>vehicle</artifactId>
+  <version>1</version>
+  <dependencies>
+    <dependency>
+      <groupId>com.hivemq</groupId>
+      <artifactId>hivemq-mqtt-client</artifactId>
+      <version>1.4.2</version>
+    </dependency>
+  </dependencies>
+</project>
