@@ -5,6 +5,7 @@ import { after, before, describe } from 'node:test';
 import { accessSuite } from './suites/access.js';
 import { clientsSuite } from './suites/clients.js';
 import { dataSuite } from './suites/data.js';
+import { fleetSuite } from './suites/fleet.js';
 import { functionsSuite } from './suites/functions.js';
 import { imitationSuite } from './suites/imitation.js';
 import { overviewSuite } from './suites/overview.js';
@@ -23,4 +24,5 @@ describe('dashboard', () => {
   describe('functions', functionsSuite);
   describe('usability', usabilitySuite);
   describe('an imitation of 200 nodes and 100,000 clients', imitationSuite);
+  describe('fleet', fleetSuite);
 });

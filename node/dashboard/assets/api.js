@@ -8,6 +8,8 @@ const STORAGE_KEY = 'verge.authorization';
 const ROLES = ['viewer', 'operator', 'administrator'];
 /** Longer than any node takes to give up on another. */
 const READ_TIMEOUT_MS = 40_000;
+/** The longest page that the API gives. */
+const PAGE_ENTRIES_MAX = 1000;
 
 /** @type {Caller | null} */
 let caller = null;
@@ -87,6 +89,20 @@ export function segment(name) {
 export function get(path, query, signal) {
   const timeout = AbortSignal.timeout(READ_TIMEOUT_MS);
   return call('GET', path, { query, signal: AbortSignal.any([signal, timeout]) });
+}
+
+/**
+ * The items of all pages of a list.
+ * @param {string} path
+ * @param {AbortSignal} signal
+ */
+export async function getAll(path, signal) {
+  const all = [];
+  for (let page = 1; ; page++) {
+    const { items, total } = await get(path, { page, limit: PAGE_ENTRIES_MAX }, signal);
+    all.push(...items);
+    if (page * PAGE_ENTRIES_MAX >= total) return all;
+  }
 }
 
 /**

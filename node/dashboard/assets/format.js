@@ -3,6 +3,8 @@
 /** @import { LatLon } from './types.js' */
 
 export const NONE = '–';
+/** @type {Record<string, string>} */
+export const NODE_ROLES = { rsu: 'Roadside', regional: 'Regional', cloud: 'Cloud' };
 
 const whole = new Intl.NumberFormat('en', { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 3 });
@@ -89,7 +91,7 @@ export function protocol(level) {
 
 /** @param {string | null} role */
 export function nodeRole(role) {
-  return { rsu: 'Roadside', regional: 'Regional', cloud: 'Cloud' }[role ?? ''] ?? 'Unknown';
+  return NODE_ROLES[role ?? ''] ?? 'Unknown';
 }
 
 /** @param {string} state */

@@ -1,4 +1,4 @@
-// The state of the whole mesh, polled once for all pages, with the history that the charts show.
+// The state of the whole mesh, polled once for all pages, with its latest samples.
 
 import { get } from './api.js';
 import { byName, messageOf, plural } from './format.js';
@@ -6,7 +6,7 @@ import { poll } from './poll.js';
 
 /** @import { Arrival, Counts, Link, MeshNode, Overview, Status, Traffic } from './types.js' */
 /** @import { Tone } from './ui/widgets.js' */
-/** @typedef {Counts & Partial<Traffic> & { at: number }} Sample Traffic is per second. */
+/** @typedef {Counts & Partial<Traffic> & { at: number, backlog: number }} Sample With rates. */
 /** @typedef {{ a: string, b: string, state: Link['state'], rtt_ms: number | null }} MeshLink */
 
 /**
@@ -21,7 +21,8 @@ import { poll } from './poll.js';
  * @property {string | null} error Why the last poll failed; the rest is then stale.
  */
 
-export const HISTORY_MS = 5 * 60_000;
+/** Enough to join the charts to what the nodes have recorded. */
+const HISTORY_MS = 60_000;
 const LIVE_MS = 2000;
 const BACKGROUND_MS = 10_000;
 const HANDOVERS_KEPT = 50;
@@ -35,6 +36,7 @@ const COUNTS = /** @type {const} */ ([
   'queued',
   'forward_pending',
   'outbox_rows',
+  'uplink_pending',
   'links_up',
   'links_down',
   'vehicles_total',
@@ -167,6 +169,7 @@ export function advance(old, { at_ms: at, node_id: self, nodes: unsorted }) {
       ...ratesOf(status, before.get(id), history),
     };
     nodeHistory.set(id, sample ? extend(history, sample) : history);
+    total.backlog += sample?.backlog ?? 0;
     for (const key of [...COUNTS, ...TRAFFIC]) {
       if (sample?.[key] !== undefined) total[key] = (total[key] ?? 0) + sample[key];
     }
@@ -196,7 +199,8 @@ export function advance(old, { at_ms: at, node_id: self, nodes: unsorted }) {
  */
 function countsOf(at, status) {
   const counts = Object.fromEntries(COUNTS.map((key) => [key, status?.[key] ?? 0]));
-  return /** @type {Sample} */ ({ ...counts, at });
+  const outbound = counts.forward_pending + counts.uplink_pending + counts.outbox_rows;
+  return /** @type {Sample} */ ({ ...counts, at, backlog: counts.queued + outbound });
 }
 
 /**

@@ -1,10 +1,13 @@
 // The pages, by the first part of the hash.
 
+import { auditPage } from './pages/audit.js';
 import { bansPage } from './pages/bans.js';
 import { clientPage } from './pages/client.js';
 import { clientsPage } from './pages/clients.js';
+import { configPage } from './pages/config.js';
 import { consolePage } from './pages/console.js';
 import { deadLettersPage } from './pages/dead-letters.js';
+import { enrolmentPage } from './pages/enrolment.js';
 import { functionPage } from './pages/function.js';
 import { functionsPage } from './pages/functions.js';
 import { handoversPage } from './pages/handovers.js';
@@ -23,7 +26,7 @@ import { subscriptionsPage } from './pages/subscriptions.js';
 import { usersPage } from './pages/users.js';
 import { warningsPage } from './pages/warnings.js';
 
-/** @import { Page } from './types.js' */
+/** @import { Page, Role } from './types.js' */
 /** @import { IconName } from './ui/icons.js' */
 
 /**
@@ -33,6 +36,7 @@ import { warningsPage } from './pages/warnings.js';
  * @property {(page: Page) => void} show
  * @property {IconName} [icon] Only pages with an icon are in the menu.
  * @property {string} [parent] The menu entry of a page that has none.
+ * @property {Role} [role] Lesser roles cannot read the page.
  */
 
 /** @type {Record<string, Route[]>} By menu group. */
@@ -42,6 +46,14 @@ export const ROUTES = {
     { path: 'nodes', title: 'Nodes', icon: 'server', show: nodesPage },
     { path: 'node', title: 'Node', parent: 'nodes', show: nodePage },
     { path: 'handovers', title: 'Handovers', icon: 'swap', show: handoversPage },
+    { path: 'enrolment', title: 'Enrolment', icon: 'key', show: enrolmentPage },
+    {
+      path: 'config',
+      title: 'Configuration',
+      icon: 'sliders',
+      role: 'administrator',
+      show: configPage,
+    },
   ],
   Traffic: [
     { path: 'clients', title: 'Clients', icon: 'car', show: clientsPage },
@@ -56,6 +68,7 @@ export const ROUTES = {
     { path: 'users', title: 'Users', icon: 'user', show: usersPage },
     { path: 'permissions', title: 'Permissions', icon: 'shield', show: permissionsPage },
     { path: 'bans', title: 'Bans', icon: 'ban', show: bansPage },
+    { path: 'audit', title: 'Audit log', icon: 'list', role: 'administrator', show: auditPage },
   ],
   Data: [
     { path: 'rules', title: 'Rules', icon: 'funnel', show: rulesPage },

@@ -1,6 +1,6 @@
 // The frame around every page: menu, search, the state of the mesh, and routing.
 
-import { hasCredentials } from './api.js';
+import { hasCredentials, may } from './api.js';
 import { fill, h, patch } from './dom.js';
 import { count, plural } from './format.js';
 import { currentRoute, href } from './links.js';
@@ -59,7 +59,9 @@ export function showShell(caller, signal, leave) {
     document.title = `${found?.title ?? 'Not found'} · Verge`;
     const root = h('div', { class: 'page' });
     fill(main, root);
-    if (found) found.show({ root, params, signal: visit.signal });
+    if (found?.role && !may(found.role))
+      fill(root, heading(found.title), empty(`This page needs the role ${found.role}.`));
+    else if (found) found.show({ root, params, signal: visit.signal });
     else fill(root, heading('Not found'), empty('The dashboard has no page at this address.'));
   }
 
@@ -118,7 +120,9 @@ function sidebar(signal) {
   watchMesh(signal, (mesh) => patch(self, mesh.self && ['Served by ', h('bdi', {}, mesh.self)]));
   const groups = Object.entries(ROUTES).flatMap(([group, routes]) => [
     h('p', {}, group),
-    ...routes.map((it) => it.icon && h('a', { href: href(it.path) }, icon(it.icon), it.title)),
+    ...routes
+      .filter((it) => may(it.role ?? 'viewer'))
+      .map((it) => it.icon && h('a', { href: href(it.path) }, icon(it.icon), it.title)),
   ]);
   return h(
     'aside',

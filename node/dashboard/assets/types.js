@@ -45,6 +45,7 @@
  * @property {number} queued
  * @property {number} forward_pending
  * @property {number} outbox_rows
+ * @property {number} uplink_pending
  * @property {number} links_up
  * @property {number} links_down
  * @property {number} vehicles_total
@@ -97,6 +98,7 @@
  * @property {string} node_id
  * @property {string} state
  * @property {boolean} is_self
+ * @property {string | null} mesh_addr
  * @property {boolean} linked
  * @property {Record<string, string | null>} via
  * @property {number} forward_pending
@@ -119,6 +121,8 @@
 /**
  * @typedef {object} Session
  * @property {string} client
+ * @property {string} [realm]
+ * @property {string} owner
  * @property {string} state
  * @property {number} epoch
  * @property {number | null} session_expiry_secs
@@ -136,7 +140,14 @@
  * @property {{ node: string, behind: number } | null} copy
  */
 
-/** @typedef {{ client: string, node: string, filter: string, qos: number | null }} Subscription */
+/**
+ * @typedef {object} Subscription
+ * @property {string} client
+ * @property {string} [realm]
+ * @property {string} node
+ * @property {string} filter
+ * @property {number | null} qos
+ */
 
 /**
  * @typedef {object} Packet

@@ -25,6 +25,9 @@ async function controlsOf(page) {
     ['client?id=car-roles', 'Keep alive', 'Start trace'],
     ['bans', 'Bans', 'Add ban'],
     ['console', 'Test client', 'Publish'],
+    ['sessions?search=car-roles', 'car-roles', 'Delete'],
+    ['enrolment', 'No node has a grant', 'Make join token'],
+    ['config', 'needs the role administrator', 'Dry run'],
     ['users', 'Users', 'Add user'],
     ['permissions', 'Permissions', 'Add permissions'],
     ['rule', 'Try it', 'Save'],
@@ -33,6 +36,9 @@ async function controlsOf(page) {
     await shows(page.locator('main'), text);
     if ((await page.locator('main button', { hasText: name }).count()) > 0) offered.push(name);
   }
+  await go(page, 'node?id=rsu-west');
+  if ((await field(page, 'Filter the log').count()) > 0) offered.push('Log');
+  assert.doesNotMatch(await page.locator('nav').innerText(), /Configuration|Audit/);
   return offered;
 }
 
@@ -50,7 +56,8 @@ export function accessSuite() {
     await shows(page.locator('.caller'), 'alice operator');
     await page.reload();
     await shows(page.locator('h1'), 'Nodes');
-    assert.deepEqual(await controlsOf(page), ['Kick', 'Start trace', 'Add ban', 'Publish']);
+    const ofOperator = ['Kick', 'Start trace', 'Add ban', 'Publish', 'Delete', 'Log'];
+    assert.deepEqual(await controlsOf(page), ofOperator);
 
     await button(page, 'Sign out').click();
     assert.deepEqual(
@@ -62,6 +69,7 @@ export function accessSuite() {
     await button(page, 'Sign in').click();
     await shows(page.locator('.caller'), 'viewer-key viewer');
     assert.deepEqual(await controlsOf(page), []);
+    await go(page, 'rule');
     await button(page, 'Test').click();
     await shows(card(page, 'Try it'), 'The rule gives 1 row');
 
@@ -72,7 +80,7 @@ export function accessSuite() {
     await shows(page.locator('main'), 'no longer accepts your credentials');
   });
 
-  it('adds, edits and deletes a user', async (t) => {
+  it('adds, edits, finds and deletes a user', async (t) => {
     const page = await visit(t, 'users');
     await button(page, 'Add user').click();
     await field(page, 'User name').fill(HOSTILE);
@@ -85,6 +93,12 @@ export function accessSuite() {
     await shows(rowWith(page, HOSTILE), 'dispatch, fleet set');
     await assertNoMarkup(page);
     await screenshot(page, 'users');
+    await field(page, 'Name').fill('nobody');
+    await button(page, 'Search').click();
+    await shows(card(page, 'Users'), 'Nothing matches');
+    await go(page, 'users?search=onerror');
+    await shows(card(page, 'Users'), HOSTILE);
+    await go(page, 'users');
 
     await button(page, 'Add user').click();
     await field(page, 'User name').fill(HOSTILE);

@@ -83,14 +83,42 @@ export function clientsSuite() {
 
     await go(page, 'sessions');
     await field(page, 'Node').selectOption('rsu-west');
-    await shows(rowWith(page, 'car-parked'), 'offline 1 3');
+    await shows(card(page, 'Sessions'), 'car-parked rsu-west offline 1 3');
     assert.match(page.url(), /node=rsu-west/);
     await go(page, 'ledger');
     await shows(card(page, 'Largest queues'), 'car-parked rsu-west offline 3');
-    await shows(page.locator('.stats'), 'the ledger balances');
+    await shows(page.locator('.stats'), 'Check Balanced');
     await screenshot(page, 'ledger');
     await go(page, 'ledger?node=rsu-west');
     await shows(page.locator('.stats'), 'Pending 3');
+  });
+
+  it('deletes subscriptions and sessions at other nodes', async (t) => {
+    const parked = await connect(t, mesh.east, `old-${HOSTILE}`, { isPersistent: true });
+    await parked.endAsync();
+    const car = await connect(t, mesh.west, 'old-car', { user: USER, isPersistent: true });
+    await car.subscribeAsync(['old/+/a', 'old/#'], { qos: 1 });
+
+    const page = await visit(t, 'subscriptions?search=old-');
+    await showsAfterRefresh(page, 'old/#');
+    await button(rowWith(page, 'old/#'), 'Delete').click();
+    await confirm(page, 'Delete');
+    await rowWith(page, 'old/#').waitFor({ state: 'detached' });
+
+    await go(page, 'sessions?search=old-');
+    await showsAfterRefresh(page, HOSTILE, 'fleet/old-car', '1–2 of 2');
+    await button(rowWith(page, HOSTILE), 'Delete').click();
+    await assertNoMarkup(page);
+    await confirm(page, 'Delete');
+    await showsAfterRefresh(page, 'fleet/old-car', '1–1 of 1');
+
+    await link(page, 'fleet/old-car').click();
+    await button(rowWith(page, 'old/+/a'), 'Delete').click();
+    await confirm(page, 'Delete');
+    await shows(card(page, 'Subscriptions'), 'No subscriptions');
+    await button(page, 'Delete session').click();
+    await confirm(page, 'Delete');
+    await eventually(() => assert.equal(car.connected, false));
   });
 
   it('bans the client of a user, and lifts the ban', async (t) => {

@@ -71,8 +71,11 @@ export function dataSuite() {
     await eventually(() =>
       assert.deepEqual(alerts, [['alerts/car-fast', { clientid: 'car-fast', speed: 50 }]]),
     );
+    await eventually(() => api(mesh.west, 'GET', 'rules/speeding'));
+    const slow = await connect(t, mesh.west, 'car-slow');
+    await slow.publishAsync('car/8/state', '{"speed": 5}', { qos: 1 });
     await button(page, 'Refresh').click();
-    await shows(rowWith(page, 'speeding'), 'republish 1 1 0');
+    await shows(rowWith(page, 'speeding'), 'republish 2 1 0');
     await screenshot(page, 'rules');
 
     const { actions } = await api(mesh.regional, 'GET', 'rules/speeding');

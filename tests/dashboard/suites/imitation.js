@@ -1,4 +1,4 @@
-// The overview and the clients are intercepted here: these tests show the page, not the nodes.
+// Requests are intercepted here: these tests show the page, not the nodes.
 
 import assert from 'node:assert/strict';
 import { it } from 'node:test';
@@ -32,6 +32,8 @@ export function imitationSuite() {
       'Nodes 200 1 not alive',
       'Clients 99,500',
       'Messages in 198,000',
+      'Alarms 3 at 3 nodes',
+      'Backlog 158,208',
     );
     await shows(card(page, 'Needs attention').locator('li').first(), 'rsu-77 down');
     await shows(
@@ -41,6 +43,12 @@ export function imitationSuite() {
       'draining',
     );
     await shows(card(page, 'Needs attention'), `rsu-${HOSTILE}`, `full ${HOSTILE}`);
+    await shows(card(page, 'Needs attention'), 'rsu-9 alarm clock: its clock is -5 s');
+    assert.equal(await page.getByText('the disk is nearly full').count(), 1);
+    await shows(card(page, 'Backlog'), 'All 158,208', 'To cloud 137,000');
+    const rates = card(page, 'Messages per second');
+    await rates.locator('svg').hover({ position: { x: 60, y: 50 } });
+    await shows(rates, 'In 150,000 Out 250,000');
     await assertNoMarkup(page);
     await shows(page.locator('.map-caption'), '1,990 of 99,500 vehicles');
     await eventually(async () => assert.ok((await pixelsOf(page, '--handover')).count > 0));
@@ -50,7 +58,7 @@ export function imitationSuite() {
     await go(page, 'nodes');
     await shows(page.locator('.pager'), '1–50 of 200');
     await button(page, 'Backlog').click();
-    await shows(page.locator('tbody tr').first(), 'rsu-197');
+    await shows(page.locator('tbody tr').first(), /^rsu-5 .* 137,013/);
     await screenshot(page, 'large-nodes');
     await field(page, 'Filter').fill('down');
     await shows(page.locator('tbody'), /^rsu-77 down/);
@@ -65,6 +73,22 @@ export function imitationSuite() {
     await field(page, 'Client id').fill('car-99999');
     await button(page, 'Search').click();
     await shows(page.locator('tbody'), /^car-99999 rsu-199/);
+  });
+
+  it('sorts and filters the status of 500 nodes', async (t) => {
+    const prepare = (page) => imitateLargeMesh(page, { size: 500 });
+    const page = await open(t, mesh.west, 'nodes', { prepare });
+    const first = page.locator('tbody tr').first();
+    await shows(page.locator('.pager'), '1–50 of 500');
+    await button(page, 'CPU').click();
+    await shows(first, 'rsu-499', '5e1f77a2 7 applied 80 days left +3 ms 50 % 30.0 MiB 4.0 GiB');
+    await button(page, 'Clock').click();
+    await shows(first, 'rsu-9 alive clock', '−5 s');
+    await field(page, 'Filter').fill('0badc0de');
+    await shows(first, 'rsu-12');
+    await go(page, 'node?id=rsu-9');
+    await shows(page.locator('main'), `clock: its clock is -5 s from that of ${HOSTILE}`);
+    await assertNoMarkup(page);
   });
 
   it('draws a diagram of nodes without positions', async (t) => {

@@ -5,6 +5,7 @@ import {
   button,
   card,
   confirm,
+  field,
   go,
   link,
   open,
@@ -79,6 +80,7 @@ export function overviewSuite() {
 
     await link(page, 'All handovers').click();
     await shows(rowWith(card(page, 'Handovers'), 'car-map').first(), 'rsu-west rsu-east');
+    assert.equal(await rowWith(page, 'car-map').count(), 1);
     await screenshot(page, 'handovers');
   });
 
@@ -101,15 +103,22 @@ export function overviewSuite() {
     await eventually(async () => assert.equal((await api(mesh.west, 'GET', 'warnings')).total, 0));
   });
 
-  it('lists the nodes, and shows the peers of another node', async (t) => {
+  it('lists the nodes, and shows the status, log and peers of another node', async (t) => {
     const page = await visit(t, 'nodes');
-    await shows(rowWith(page, 'rsu-west'), 'alive Roadside munich');
+    await shows(rowWith(page, 'rsu-west'), '0 applied', /\d % [\d.]+ MiB/);
     await screenshot(page, 'nodes');
+    await button(page, 'Traffic').click();
+    await shows(rowWith(page, 'rsu-west'), 'alive Roadside munich');
     await link(page, 'rsu-west').click();
     await shows(card(page, 'Details'), mesh.west.mqtt.replace('mqtt', 'tcp'), '48.14000, 11.50000');
     await shows(rowWith(card(page, 'Peers'), 'regional-1'), /up [\d.,]+ ms/);
     assert.equal(await button(page, 'Drain').count(), 0);
+    const status = await api(mesh.west, 'GET', 'status');
+    await shows(card(page, 'Status'), status.version, status.config_hash);
+    await shows(card(page, 'Log, latest first'), 'INFO');
     await screenshot(page, 'node');
+    await field(page, 'Filter the log').fill('no line says this');
+    await shows(card(page, 'Log, latest first'), 'No lines');
     await go(page, 'node?id=nobody');
     await shows(page.locator('main'), 'no node of this name');
   });

@@ -19,7 +19,7 @@ function nameOf(index) {
 
 /** Roadside units stand along seven roads out of each city. */
 function positionOf(index) {
-  const [lat, lon] = Object.values(CITIES)[Math.floor(index / 50)];
+  const [lat, lon] = Object.values(CITIES)[Math.floor(index / 50) % 4];
   const reach = Math.ceil((index % 50) / 7) * 0.028;
   const angle = (index % 7) * 0.9 + reach * 2 + lat;
   return { lat: lat + reach * Math.sin(angle), lon: lon + 1.5 * reach * Math.cos(angle) };
@@ -41,6 +41,7 @@ function statusOf(index, tick) {
     queued: index,
     forward_pending: 3,
     outbox_rows: index % 9,
+    uplink_pending: index === 5 ? 137_000 : 0,
     links_up: 49,
     links_down: index === 20 ? 1 : 0,
     links: [...peers, (first + 50) % NODES].map((peer, rank) => ({
@@ -65,11 +66,11 @@ function statusOf(index, tick) {
   };
 }
 
-function overview(tick, hasPositions) {
-  const nodes = Array.from({ length: NODES }, (_, index) => ({
+function overview(tick, hasPositions, length) {
+  const nodes = Array.from({ length }, (_, index) => ({
     node_id: nameOf(index),
     role: index % 50 === 0 ? 'regional' : 'rsu',
-    region: Object.keys(CITIES)[Math.floor(index / 50)],
+    region: Object.keys(CITIES)[Math.floor(index / 50) % 4],
     position: hasPositions ? positionOf(index) : null,
     state: index === 77 ? 'down' : 'alive',
     draining: index === 160,
@@ -80,6 +81,48 @@ function overview(tick, hasPositions) {
         : { ...statusOf(index, tick), ...(!hasPositions && { vehicles: [], vehicles_total: 0 }) },
   }));
   return { at_ms: START_MS + tick * 2000, node_id: nameOf(0), nodes };
+}
+
+function fleetNode(index) {
+  const alarms = {
+    9: [{ alarm: 'clock', message: `its clock is -5 s from that of ${HOSTILE}` }],
+    33: [{ alarm: 'warning', message: statusOf(33, 0).warnings[0] }],
+  };
+  const status = {
+    version: '0.2.0',
+    at_ms: START_MS,
+    config_hash: index === 12 ? '0badc0de' : '5e1f77a2',
+    config_revision: 7,
+    config_state: 'applied',
+    certificate_expires_at: new Date(START_MS + 80 * 86_400_000).toISOString(),
+    cpu_percent: index / 10,
+    memory_bytes: 30 * 2 ** 20,
+    disk_free_bytes: 2 ** 32,
+    alarms: alarms[index] ?? [],
+  };
+  return {
+    node_id: nameOf(index),
+    clock_offset_ms: index === 9 ? -5000 : 3,
+    ...(index === 77 ? { status: null, error: 'it is down' } : { status, error: null }),
+  };
+}
+
+function alarmsOf({ node_id, status, error }) {
+  const raised = status?.alarms ?? [{ alarm: 'unreachable', message: error }];
+  return raised.map((it) => ({ node_id, ...it }));
+}
+
+function history() {
+  const flat = (value) => Array(180).fill(value);
+  return {
+    end_ms: START_MS,
+    step_ms: 20_000,
+    clients: flat(90_000),
+    backlog: flat(120_000),
+    received: flat(3_000_000),
+    sent: flat(5_000_000),
+    dropped: flat(0),
+  };
 }
 
 function clients(query) {
@@ -104,11 +147,16 @@ function clients(query) {
   };
 }
 
-/** Answers a page's requests for the overview and the clients. */
-export async function imitateLargeMesh(page, { hasPositions = true } = {}) {
+/** Answers a page's requests for the overview, the fleet, the history and the clients. */
+export async function imitateLargeMesh(page, { hasPositions = true, size = NODES } = {}) {
   let tick = 0;
+  const fleet = Array.from({ length: size }, (_, index) => fleetNode(index));
+  const list = (items) => ({ items, total: items.length });
+  const answers = { fleet: list(fleet), alarms: list(fleet.flatMap(alarmsOf)), history: history() };
+  for (const [path, json] of Object.entries(answers))
+    await page.route(`**/api/v1/${path}?*`, (route) => route.fulfill({ json }));
   await page.route('**/api/v1/overview?*', (route) =>
-    route.fulfill({ json: overview(++tick, hasPositions) }),
+    route.fulfill({ json: overview(++tick, hasPositions, size) }),
   );
   await page.route('**/api/v1/clients?*', (route) =>
     route.fulfill({ json: clients(new URL(route.request().url()).searchParams) }),

@@ -28,8 +28,6 @@ let dir;
 let outside;
 
 const COMMON = `
-[mesh]
-dev = true
 listen = "127.0.0.1:0"
 [settings]
 issuers = ["regional-1"]
@@ -125,7 +123,7 @@ export async function stopMesh() {
 }
 
 /** Starts a node on free ports. `admin` continues the `[admin]` table of its configuration. */
-export async function startNode(id, { role = 'rsu', position, seed, admin = '' } = {}) {
+export async function startNode(id, { role = 'rsu', position, seed, token, admin = '' } = {}) {
   const isCloud = role === 'cloud';
   writeFileSync(
     join(dir, `${id}.toml`),
@@ -133,6 +131,7 @@ export async function startNode(id, { role = 'rsu', position, seed, admin = '' }
       `[node]\nid = "${id}"\nrole = "${role}"\ndata_dir = "${id}"`,
       isCloud ? '' : 'region = "munich"\nshards = 1',
       position ? `position = "${position}"` : '',
+      `[mesh]\ndev = ${!token}`,
       COMMON,
       isCloud ? '[lake]\ndir = "lake"' : BROKER,
       '[admin]\nlisten = "127.0.0.1:0"',
@@ -140,7 +139,13 @@ export async function startNode(id, { role = 'rsu', position, seed, admin = '' }
     ].join('\n'),
   );
   const args = ['run', '--config', `${id}.toml`, ...(seed ? ['--join', seed] : [])];
-  const child = spawn(isCloud ? process.env.VERGE_CLOUD : process.env.VERGE, args, { cwd: dir });
+  if (token) {
+    writeFileSync(join(dir, 'token'), token, { mode: 0o600 });
+    args.push('--join-token-file', 'token');
+  }
+  // The development CA, which records enrolments, is in the home folder.
+  const options = { cwd: dir, env: { ...process.env, HOME: dir } };
+  const child = spawn(isCloud ? process.env.VERGE_CLOUD : process.env.VERGE, args, options);
   children.add(child);
   const ready = await new Promise((resolve, reject) => {
     let output = '';

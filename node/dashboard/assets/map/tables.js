@@ -42,7 +42,7 @@ const VEHICLES = {
 };
 
 export function meshTables() {
-  const nodes = nodeTable(ROWS, { isBrief: true });
+  const nodes = nodeTable(ROWS, 'brief');
   const links = localTable(LINKS, ROWS);
   const vehicles = localTable(VEHICLES, ROWS);
   const tables = new Map([

@@ -19,10 +19,11 @@ import {
   unansweredNotice,
 } from '../ui/widgets.js';
 import { askBan, askKick, splitName } from './client-actions.js';
-import { MOVE_COLUMNS } from './handovers.js';
+import { askDeleteSession, askDeleteSubscription } from './deletions.js';
+import { MOVE_COLUMNS, movesOf } from './handovers.js';
 import { traceCard } from './trace.js';
 
-/** @import { Client, FoundSession, Handover, List, Page, Subscription } from '../types.js' */
+/** @import { Client, FoundSession, Handover, List, Page, Session, Subscription } from '../types.js' */
 /** @import { TableSpec } from '../ui/table.js' */
 /** @typedef {Awaited<ReturnType<typeof find>>} Found */
 
@@ -45,7 +46,13 @@ export function clientPage({ root, params, signal }) {
   const id = params.get('id') ?? '';
   const [state, gaps] = [h('span'), h('div', { class: 'slot' })];
   const [connection, session] = [h('div', {}, empty('Loading…')), h('div', {}, empty('Loading…'))];
-  const subscriptions = localTable(SUBSCRIPTIONS, ROWS);
+  const unsubscribe = {
+    label: 'Delete',
+    isDestructive: true,
+    run: (/** @type {Subscription} */ it) => askDeleteSubscription(it, reload),
+  };
+  const actions = may('operator') ? [unsubscribe] : [];
+  const subscriptions = localTable({ ...SUBSCRIPTIONS, actions }, ROWS);
   const moves = localTable(
     { label: 'Moves', key: keyOfMove, empty: 'No recent moves.', columns: MOVE_COLUMNS },
     ROWS,
@@ -61,13 +68,16 @@ export function clientPage({ root, params, signal }) {
       }),
     'danger',
   );
+  const end = button('Delete session', () => owned && askDeleteSession(owned, reload), 'danger');
+  /** @type {Session | undefined} */
+  let owned;
   /** @type {Found | undefined} */
   let found;
 
-  kick.disabled = ban.disabled = true;
+  kick.disabled = ban.disabled = end.disabled = true;
   fill(
     root,
-    heading([h('bdi', { class: 'name' }, id), state], null, may('operator') && [kick, ban]),
+    heading([h('bdi', { class: 'name' }, id), state], null, may('operator') && [kick, ban, end]),
     errors.element,
     gaps,
     h(
@@ -86,6 +96,8 @@ export function clientPage({ root, params, signal }) {
       found = await find(id, signal);
       kick.disabled = !found.client;
       ban.disabled = false;
+      owned = found.session?.here.find((it) => it.state !== 'sealed');
+      end.disabled = !owned;
       patch(
         state,
         found.client
@@ -140,13 +152,7 @@ async function find(id, signal) {
     ]);
     [session, subscriptions] = [atOwner ?? registered, list.items.filter(isSame)];
   }
-  // A move may fetch several logs. The newest is at the node that the client came from.
-  const logs = handovers.items
-    .filter((it) => isSame(it) && it.side === 'taking' && it.from !== it.to)
-    .sort((a, b) => b.log_epoch - a.log_epoch);
-  const moves = [...Map.groupBy(logs, (it) => `${it.to} ${it.epoch}`).values()]
-    .map(([newest]) => newest)
-    .sort((a, b) => Date.parse(b.began_at) - Date.parse(a.began_at));
+  const moves = movesOf(handovers.items.filter(isSame));
   return { name, node, client, session, subscriptions, moves, unanswered };
 }
 

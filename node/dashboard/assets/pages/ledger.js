@@ -31,7 +31,6 @@ const CLASSES = {
       ({ settled }) => settled.discarded + settled.redelivered + settled.had_already,
     ),
     numberColumn('Pending', (it) => it.held),
-    numberColumn('Balance', (it) => it.balance),
   ],
 };
 
@@ -118,8 +117,8 @@ function totals(ledger) {
   const faulty = (ledger.nodes ?? []).filter((it) => it.imbalance).map((it) => it.node_id);
   const isOff = faulty.length > 0 || Boolean(ledger.imbalance);
   const verdict = isOff
-    ? `does not balance${faulty.length ? ` at ${faulty.join(', ')}` : ''}`
-    : 'the ledger balances';
+    ? `deliveries are unaccounted for${faulty.length ? ` at ${faulty.join(', ')}` : ''}`
+    : 'all are pending or settled';
   return [
     stat('Opened', count(ledger.opened.total), 'deliveries owed'),
     stat('Delivered', count(ledger.settled.delivered), 'acknowledged by clients'),
@@ -127,7 +126,7 @@ function totals(ledger) {
     stat('Dropped', count(dropped), dropped ? 'see the outcomes' : 'none', {
       tone: dropped ? 'warn' : 'muted',
     }),
-    stat('Balance', count(ledger.balance), verdict, { tone: isOff ? 'bad' : 'good' }),
+    stat('Check', isOff ? 'Unbalanced' : 'Balanced', verdict, { tone: isOff ? 'bad' : 'good' }),
   ];
 }
 

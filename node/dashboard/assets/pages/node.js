@@ -1,18 +1,22 @@
-// One node: its figures, settings and links.
+// One node: its figures, status, links and log.
 
 import { call, get, may } from '../api.js';
 import { fill, h, patch } from '../dom.js';
+import { alarmsOf, troublesOf, watchFleet } from '../fleet.js';
 import { NONE, dateTime, millis, nodeRole, position } from '../format.js';
 import { nodeLink } from '../links.js';
-import { absentOf, healthOf, problemsOf, refreshMesh, watchMesh } from '../mesh.js';
+import { absentOf, healthOf, refreshMesh, watchMesh } from '../mesh.js';
 import { poll } from '../poll.js';
 import { trafficCharts } from '../ui/chart.js';
 import { changeDialog } from '../ui/dialog.js';
 import { button } from '../ui/forms.js';
+import { statusFacts } from '../ui/node-status.js';
 import { trafficStats } from '../ui/stats.js';
 import { localTable, numberColumn } from '../ui/table.js';
-import { badge, card, code, errorSlot, facts, heading, notice } from '../ui/widgets.js';
+import { badge, card, code, empty, errorSlot, facts, heading, notice } from '../ui/widgets.js';
+import { logCard } from './node-log.js';
 
+/** @import { Alarm } from '../fleet-types.js' */
 /** @import { List, Member, MeshNode, NodeInfo, Page } from '../types.js' */
 /** @import { TableSpec } from '../ui/table.js' */
 
@@ -41,7 +45,7 @@ export function nodePage({ root, params, signal }) {
   const id = params.get('id') ?? '';
   const [state, problems, about] = [h('span'), h('div', { class: 'slot stack' }), h('div')];
   const stats = h('div', { class: 'stats' });
-  const charts = trafficCharts(signal);
+  const charts = trafficCharts(signal, id);
   const peers = localTable(PEERS, PEER_ROWS);
   const errors = errorSlot(signal);
   const peersCard = card('Peers', [errors.element, peers.element]);
@@ -51,6 +55,27 @@ export function nodePage({ root, params, signal }) {
   let node;
   /** @type {NodeInfo | undefined} */
   let info;
+  /** @type {Alarm[]} */
+  let alarms = [];
+  /** @type {Set<string>} */
+  let absent = new Set();
+
+  function showProblems() {
+    if (!node) return;
+    const tone = healthOf(node).tone === 'bad' ? 'bad' : 'warn';
+    patch(
+      problems,
+      troublesOf(node, absent, alarms).map((line) => notice(tone, line)),
+    );
+  }
+
+  // The node's own status lacks its clock offset, and the alarm about that.
+  const status = h('div', {}, empty('Loading…'));
+  const fleetErrors = watchFleet(signal, (fleet) => {
+    alarms = alarmsOf(fleet.get(id));
+    patch(status, statusFacts(fleet.get(id)));
+    showProblems();
+  });
 
   drain.hidden = resume.hidden = true;
   fill(
@@ -59,7 +84,9 @@ export function nodePage({ root, params, signal }) {
     problems,
     stats,
     charts.element,
-    h('div', { class: 'split' }, card('Details', about), peersCard),
+    h('div', { class: 'columns' }, card('Status', [fleetErrors, status]), card('Details', about)),
+    may('operator') && logCard(id, signal),
+    peersCard,
   );
 
   const reload = poll(signal, POLL_MS, () =>
@@ -85,12 +112,9 @@ export function nodePage({ root, params, signal }) {
       stats.hidden = charts.element.hidden = peersCard.hidden = !node?.status;
       if (!node) return patch(problems, notice('bad', 'The mesh has no node of this name.'));
       const { tone, label } = healthOf(node);
-      const lines = problemsOf(node, absentOf(mesh.nodes));
+      absent = absentOf(mesh.nodes);
       patch(state, badge(tone, label));
-      patch(
-        problems,
-        lines.map((line) => notice(tone === 'bad' ? 'bad' : 'warn', line)),
-      );
+      showProblems();
       patch(about, details(node, info));
       // The API drains only the node that it belongs to.
       const mayDrain = may('operator') && id === mesh.self;
@@ -114,7 +138,6 @@ function details(node, info) {
     Role: nodeRole(node.role),
     Region: node.region ?? NONE,
     Position: position(node.position),
-    Version: info?.version,
     Started: info && dateTime(info.started_at),
     Shards: info?.shards,
     Listeners: info?.listeners.map((url) => h('div', {}, code(url))),

@@ -2,21 +2,24 @@
 
 import { get } from '../api.js';
 import { fill, h, patch } from '../dom.js';
-import { clock, count, millis } from '../format.js';
+import { troublesOf, watchAlarms } from '../fleet.js';
+import { clock, count, millis, plural } from '../format.js';
 import { clientLink, href, nodeLink } from '../links.js';
 import { meshMap } from '../map/map.js';
 import { meshTables } from '../map/tables.js';
-import { absentOf, healthOf, problemsOf, watchMesh } from '../mesh.js';
+import { absentOf, healthOf, watchMesh } from '../mesh.js';
 import { trafficCharts } from '../ui/chart.js';
 import { segmented } from '../ui/forms.js';
 import { trafficStats } from '../ui/stats.js';
 import { badge, block, card, empty, stat } from '../ui/widgets.js';
 
+/** @import { NodeAlarm } from '../fleet-types.js' */
 /** @import { Mesh } from '../mesh.js' */
 /** @import { NodeInfo, Page } from '../types.js' */
 
 const PROBLEMS_SHOWN = 20;
 const HANDOVERS_SHOWN = 15;
+const ALARMED = /** @type {const} */ ({ tone: 'warn', label: 'alarm' });
 
 /** @param {Page} page */
 export function overviewPage({ root, signal }) {
@@ -34,10 +37,27 @@ export function overviewPage({ root, signal }) {
     tables.element.hidden = choice !== 'Table';
   });
   attention.hidden = start.element.hidden = tables.element.hidden = true;
+  /** @type {Mesh | undefined} */
+  let latest;
+  /** @type {NodeAlarm[] | undefined} */
+  let alarms;
+  const errors = watchAlarms(signal, (answer) => {
+    alarms = answer;
+    showHealth();
+  });
+
+  function showHealth() {
+    const now = latest?.history.at(-1);
+    if (!latest || !now) return;
+    patch(stats, nodeStat(latest), alarmStat(alarms), trafficStats(now));
+    patch(problems, problemItems(latest, alarms ?? []));
+    attention.hidden = problems.childElementCount === 0;
+  }
 
   fill(
     root,
     h('h1', { class: 'unseen' }, 'Overview'),
+    errors,
     stats,
     h(
       'div',
@@ -53,10 +73,9 @@ export function overviewPage({ root, signal }) {
     (mesh) => {
       const now = mesh.history.at(-1);
       if (!now) return;
-      patch(stats, nodeStat(mesh), trafficStats(now));
-      patch(problems, problemItems(mesh));
+      latest = mesh;
+      showHealth();
       patch(moves, handoverFeed(mesh));
-      attention.hidden = problems.childElementCount === 0;
       start.setShown(now.clients === 0 && now.sessions === 0 && mesh.handovers.length === 0);
       handovers.hidden = !start.element.hidden;
       map.show(mesh);
@@ -77,12 +96,31 @@ function nodeStat({ nodes }) {
   });
 }
 
-/** @param {Mesh} mesh */
-function problemItems({ nodes }) {
+/** @param {NodeAlarm[] | undefined} alarms */
+function alarmStat(alarms) {
+  if (!alarms) return stat('Alarms', count(null), 'not known');
+  if (alarms.length === 0) return stat('Alarms', '0', 'none', { tone: 'good' });
+  const nodes = new Set(alarms.map((it) => it.node_id)).size;
+  return stat('Alarms', count(alarms.length), `at ${plural(nodes, 'node')}`, {
+    link: href('nodes', { search: 'alarm' }),
+    tone: 'bad',
+  });
+}
+
+/**
+ * @param {Mesh} mesh
+ * @param {NodeAlarm[]} alarms
+ */
+function problemItems({ nodes }, alarms) {
+  const raised = Map.groupBy(alarms, (it) => it.node_id);
   const absent = absentOf(nodes);
   const rank = (/** @type {string} */ tone) => ['bad', 'warn', 'good', 'muted'].indexOf(tone);
   const unwell = nodes
-    .map((node) => ({ id: node.node_id, ...healthOf(node), lines: problemsOf(node, absent) }))
+    .map((node) => {
+      const own = raised.get(node.node_id) ?? [];
+      const health = own.length > 0 && healthOf(node).tone === 'good' ? ALARMED : healthOf(node);
+      return { id: node.node_id, ...health, lines: troublesOf(node, absent, own) };
+    })
     .filter((it) => it.lines.length > 0)
     .sort((a, b) => rank(a.tone) - rank(b.tone));
   const items = unwell.slice(0, PROBLEMS_SHOWN).map(({ id, tone, label, lines }) =>

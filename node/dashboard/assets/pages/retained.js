@@ -44,13 +44,13 @@ export function retainedPage(page) {
       body: h(
         'p',
         {},
-        'This publishes an empty retained message on ',
+        'Every node deletes the message on ',
         code(topic),
-        ', which its subscribers receive.',
+        ', and its subscribers receive an empty one.',
       ),
       verb: 'Delete',
       isDestructive: true,
-      change: () => call('POST', 'publish', { body: { topic, payload: '', qos: 1, retain: true } }),
+      change: () => call('DELETE', 'retained', { query: { topic } }),
       done: 'The retained message was deleted.',
       after: list.reload,
     });

@@ -1,6 +1,6 @@
 // The rule editor.
 
-import { call, get, may, segment } from '../api.js';
+import { call, get, may, scopeOf, segment } from '../api.js';
 import { fill, h } from '../dom.js';
 import { href } from '../links.js';
 import { toast } from '../ui/dialog.js';
@@ -39,7 +39,7 @@ export function rulePage({ root, params, signal }) {
   }
   errors.attempt(async () => {
     /** @type {List<Rule>} */
-    const { items } = await get('rules', { node: params.get('node'), limit: 1000 }, signal);
+    const { items } = await get('rules', { ...scopeOf(params.get('node')), limit: 1000 }, signal);
     const rule = items.find((it) => it.id === id);
     if (!rule) throw new Error('There is no rule of this name.');
     root.append(ruleEditor(rule));

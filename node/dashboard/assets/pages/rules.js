@@ -1,4 +1,4 @@
-// SQL rules, with their counts at one node.
+// SQL rules, with their counts over the mesh or at one node.
 
 import { call, get, may, segment } from '../api.js';
 import { fill, h } from '../dom.js';
@@ -11,7 +11,7 @@ import { badge, code, errorSlot, heading } from '../ui/widgets.js';
 
 /** @import { Page, Rule } from '../types.js' */
 
-const POLL_MS = 5000;
+const POLL_MS = 10_000;
 const TONES = /** @type {const} */ ({ running: 'good', off: 'muted', invalid: 'bad' });
 
 /** @param {Page} page */
@@ -21,7 +21,7 @@ export function rulesPage(page) {
   const list = remoteList(page, {
     label: 'Rules',
     path: 'rules',
-    scope: 'node',
+    scope: 'mesh',
     pollMs: POLL_MS,
     key: (/** @type {Rule} */ it) => `${it.source} ${it.id}`,
     empty:
@@ -100,6 +100,6 @@ export function rulesPage(page) {
     { class: 'button primary', href: href('rule') },
     may('administrator') ? 'Add rule' : 'Try a rule',
   );
-  const lead = 'Each node runs the rules on the messages that it accepts, and counts for itself.';
+  const lead = 'Each node runs the rules on the messages that it accepts. Their counts are summed.';
   fill(page.root, heading('Rules', lead, add), errors.element, list.element);
 }

@@ -1,11 +1,13 @@
-// The sessions of one node, offline ones too.
+// Sessions of the whole mesh or of one node, offline ones too.
 
-import { fill } from '../dom.js';
+import { may } from '../api.js';
+import { fill, h } from '../dom.js';
 import { duration, sessionState } from '../format.js';
-import { clientLink } from '../links.js';
+import { clientLink, nodeLink } from '../links.js';
 import { remoteList } from '../ui/list.js';
 import { numberColumn } from '../ui/table.js';
 import { badge, heading } from '../ui/widgets.js';
+import { askDeleteSession } from './deletions.js';
 
 /** @import { Page, Session } from '../types.js' */
 
@@ -14,11 +16,22 @@ export function sessionsPage(page) {
   const list = remoteList(page, {
     label: 'Sessions',
     path: 'sessions',
-    scope: 'node',
-    key: (/** @type {Session} */ it) => `${it.epoch} ${it.client}`,
-    empty: 'This node has no sessions.',
+    scope: 'mesh',
+    filters: [
+      { name: 'search', label: 'Client id', example: 'Any part of it' },
+      { name: 'username', label: 'User name' },
+    ],
+    key: (/** @type {Session} */ it) => JSON.stringify([it.owner, it.epoch, it.realm, it.client]),
+    empty: 'There are no sessions.',
     columns: [
-      { title: 'Client', cell: (it) => clientLink(it.client) },
+      {
+        title: 'Client',
+        cell: ({ client, realm }) => [
+          clientLink(client),
+          realm && h('small', { class: 'muted' }, ` in ${realm}`),
+        ],
+      },
+      { title: 'Node', cell: (it) => nodeLink(it.owner) },
       {
         title: 'State',
         cell: (it) => badge(it.state === 'connected' ? 'good' : 'muted', sessionState(it.state)),
@@ -33,10 +46,19 @@ export function sessionsPage(page) {
           it.session_expiry_secs === null ? 'never' : duration(it.session_expiry_secs),
       },
     ],
+    actions: may('operator')
+      ? [{ label: 'Delete', isDestructive: true, when: (it) => it.state !== 'sealed', run: remove }]
+      : [],
   });
+
+  /** @param {Session} session */
+  function remove(session) {
+    askDeleteSession(session, list.reload);
+  }
+
   fill(
     page.root,
-    heading('Sessions', 'What one node keeps for its clients, connected or not.'),
+    heading('Sessions', 'What the nodes keep for their clients, connected or not.'),
     list.element,
   );
 }

@@ -1,9 +1,11 @@
 // Subscriptions, of one node or of the whole mesh.
 
+import { may } from '../api.js';
 import { fill } from '../dom.js';
 import { clientLink, nodeLink } from '../links.js';
 import { remoteList } from '../ui/list.js';
 import { code, heading } from '../ui/widgets.js';
+import { askDeleteSubscription } from './deletions.js';
 
 /** @import { Page, Subscription } from '../types.js' */
 
@@ -26,7 +28,14 @@ export function subscriptionsPage(page) {
       { title: 'Node', cell: (it) => nodeLink(it.node) },
       { title: 'QoS', kind: 'number', cell: (it) => it.qos },
     ],
+    actions: may('operator') ? [{ label: 'Delete', isDestructive: true, run: remove }] : [],
   });
+
+  /** @param {Subscription} subscription */
+  function remove(subscription) {
+    askDeleteSubscription(subscription, list.reload);
+  }
+
   fill(
     page.root,
     heading('Subscriptions', 'Enter a topic to see who would receive it.'),

@@ -16,6 +16,7 @@ export function usersPage(page) {
   const list = remoteList(page, {
     label: 'Users',
     path: 'users',
+    filters: [{ name: 'search', label: 'Name', example: 'Any part of it' }],
     key: (/** @type {User} */ it) => it.user_id,
     empty: 'There are no built-in users. Users in files and back ends are not listed here.',
     columns: [

@@ -1,24 +1,25 @@
-// Line charts of the last minutes.
+// Line charts of the last hour.
 
 import { fill, h, patch, svg } from '../dom.js';
 import { clock, compact, count, rate } from '../format.js';
-import { HISTORY_MS } from '../mesh.js';
+import { timeline } from '../timeline.js';
 import { card } from './widgets.js';
 
-/** @import { Sample } from '../mesh.js' */
-/** @typedef {{ key: keyof Sample, label: string, tone: string }} Series */
+/** @import { Point } from '../timeline.js' */
+/** @typedef {{ key: keyof Point, label: string, tone: string }} Series */
 
 const HEIGHT = 124;
 const MARGIN = { left: 40, right: 4, top: 8, bottom: 20 };
 const SPAN_MIN_MS = 30_000;
 /** Samples further apart are not joined: the tab was hidden, or the node did not answer. */
-const GAP_MS = 25_000;
+const GAP_MS = 35_000;
 
 /**
  * The charts of a node or of the mesh.
  * @param {AbortSignal} signal
+ * @param {string} [node]
  */
-export function trafficCharts(signal) {
+export function trafficCharts(signal, node) {
   const charts = [
     chart(signal, 'Messages per second', rate, [
       { key: 'received', label: 'In', tone: 'first' },
@@ -26,8 +27,10 @@ export function trafficCharts(signal) {
       { key: 'dropped', label: 'Dropped', tone: 'loss' },
     ]),
     chart(signal, 'Backlog', count, [
-      { key: 'queued', label: 'Queued', tone: 'first' },
+      { key: 'backlog', label: 'All', tone: 'first' },
+      { key: 'queued', label: 'Queued', tone: 'fifth' },
       { key: 'forward_pending', label: 'To forward', tone: 'second' },
+      { key: 'uplink_pending', label: 'To cloud', tone: 'fourth' },
       { key: 'outbox_rows', label: 'Outbox', tone: 'third' },
     ]),
     chart(signal, 'Clients and sessions', count, [
@@ -41,7 +44,7 @@ export function trafficCharts(signal) {
       { class: 'charts' },
       charts.map((it) => it.element),
     ),
-    show: (/** @type {Sample[]} */ history) => charts.forEach((it) => it.show(history)),
+    show: timeline(signal, node, (points) => charts.forEach((it) => it.show(points))),
   };
 }
 
@@ -57,7 +60,7 @@ function chart(signal, title, format, series) {
   const legend = h('div', { class: 'legend' });
   const when = h('small', { class: 'muted' });
   const body = h('div', { class: 'chart' }, legend, plot);
-  /** @type {Sample[]} */
+  /** @type {Point[]} */
   let samples = [];
   /** @type {number | null} */
   let pointerX = null;
@@ -66,14 +69,14 @@ function chart(signal, title, format, series) {
     const last = samples.at(-1);
     const right = plot.clientWidth - MARGIN.right;
     if (!last || right <= MARGIN.left) return;
-    const span = Math.min(HISTORY_MS, Math.max(SPAN_MIN_MS, last.at - samples[0].at));
+    const span = Math.max(SPAN_MIN_MS, last.at - samples[0].at);
     const top = roundUp(
       Math.max(...samples.flatMap((it) => series.map(({ key }) => it[key] ?? 0))),
     );
     const floor = HEIGHT - MARGIN.bottom;
     const x = (/** @type {number} */ at) => right - ((last.at - at) / span) * (right - MARGIN.left);
     const y = (/** @type {number} */ value) => floor - (value / top) * (floor - MARGIN.top);
-    const away = (/** @type {Sample} */ it) => Math.abs(x(it.at) - (pointerX ?? right));
+    const away = (/** @type {Point} */ it) => Math.abs(x(it.at) - (pointerX ?? right));
     const picked = samples.reduce((best, it) => (away(it) < away(best) ? it : best));
 
     const levels = [0, top / 2, top].flatMap((value) => [
@@ -119,7 +122,7 @@ function chart(signal, title, format, series) {
   resizes.observe(body);
   signal.addEventListener('abort', () => resizes.disconnect());
 
-  /** @param {Sample[]} history */
+  /** @param {Point[]} history */
   function show(history) {
     samples = history;
     draw();
@@ -130,11 +133,11 @@ function chart(signal, title, format, series) {
 
 /**
  * The stretches of samples that have a value and follow each other closely.
- * @param {Sample[]} samples
- * @param {keyof Sample} key
+ * @param {Point[]} samples
+ * @param {keyof Point} key
  */
 function runsOf(samples, key) {
-  /** @type {Sample[][]} */
+  /** @type {Point[][]} */
   const runs = [];
   for (const sample of samples.filter((it) => it[key] !== undefined)) {
     const run = runs.at(-1);

@@ -45,14 +45,16 @@ export function select(options, chosen) {
  * @param {AbortSignal} signal
  * @param {string} anyLabel
  * @param {string | null} chosen
- * @param {{ isCloud?: boolean }} [options]
+ * @param {{ isCloud?: boolean, hasAll?: boolean }} [options] Brokers only, by default.
  */
-export function nodeSelect(signal, anyLabel, chosen, { isCloud = false } = {}) {
+export function nodeSelect(signal, anyLabel, chosen, { isCloud = false, hasAll = false } = {}) {
   const element = select([['', anyLabel], ...(chosen ? [chosen] : [])], chosen ?? '');
   let shown = '';
   watchMesh(signal, ({ nodes }) => {
     const value = element.value;
-    const names = nodes.filter((it) => (it.role === 'cloud') === isCloud).map((it) => it.node_id);
+    const names = nodes
+      .filter((it) => hasAll || (it.role === 'cloud') === isCloud)
+      .map((it) => it.node_id);
     if (value && !names.includes(value)) names.push(value);
     if (shown === names.join()) return;
     shown = names.join();

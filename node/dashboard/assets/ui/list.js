@@ -18,6 +18,8 @@ import { notice, unansweredNotice } from './widgets.js';
  * @typedef {object} ListSource
  * @property {string} path
  * @property {'mesh' | 'node'} [scope] What is asked until a node is chosen; no choice without it.
+ * @property {boolean} [hasCloud] Whether the cloud tier can be chosen, too.
+ * @property {(entries: T[]) => T[]} [merge] Makes the rows of the first entries, paged here.
  * @property {{ name: string, label: string, example?: string }[]} [filters]
  * @property {number} [pollMs] Without it, the list is loaded on request only.
  * @property {(query: Query, items: T[]) => void} [onLoad]
@@ -25,6 +27,9 @@ import { notice, unansweredNotice } from './widgets.js';
 
 /** The API merges no more rows than this from the whole mesh. */
 export const MESH_ROWS_MAX = 1000;
+/** Every node sends as many for a list with `merge`. */
+const MERGED_ENTRIES_MAX = 300;
+const CUT = 'Only the latest are listed. Choose a node or narrow the search to see others.';
 
 /**
  * @template T
@@ -37,7 +42,7 @@ export function remoteList({ params, signal }, spec) {
   const pages = pager(PAGE_ROWS, turnTo);
   const problems = h('div', { class: 'slot', role: 'alert' });
   const anyNode = scope === 'mesh' ? 'Whole mesh' : 'This node';
-  const node = scope && nodeSelect(signal, anyNode, params.get('node'));
+  const node = scope && nodeSelect(signal, anyNode, params.get('node'), { hasAll: spec.hasCloud });
   const inputs = filters.map(({ name, example }) =>
     input({ name, value: params.get(name), placeholder: example }),
   );
@@ -60,6 +65,19 @@ export function remoteList({ params, signal }, spec) {
     load(page);
   }
 
+  /**
+   * @param {Query} query
+   * @param {number} page
+   * @returns {Promise<List<T> & { isCut?: boolean }>}
+   */
+  async function fetchPage(query, page) {
+    if (!spec.merge) return get(path, { ...query, limit: PAGE_ROWS }, signal);
+    const list = await get(path, { ...query, page: 1, limit: MERGED_ENTRIES_MAX }, signal);
+    const rows = spec.merge(list.items);
+    const items = rows.slice((page - 1) * PAGE_ROWS, page * PAGE_ROWS);
+    return { ...list, items, total: rows.length, isCut: list.total > list.items.length };
+  }
+
   /** @returns {Promise<void>} */
   async function load(page = current) {
     if (signal.aborted) return;
@@ -69,19 +87,14 @@ export function remoteList({ params, signal }, spec) {
     current = page;
     element.setAttribute('aria-busy', 'true');
     try {
-      /** @type {List<T>} */
-      const list = await get(
-        path,
-        { ...query, ...(isMesh && scopeOf(null)), limit: PAGE_ROWS },
-        signal,
-      );
+      const list = await fetchPage({ ...query, ...(isMesh && scopeOf(null)) }, page);
       if (turn !== latest) return;
       const lastPage = Math.max(1, Math.ceil(list.total / PAGE_ROWS));
       if (page > lastPage) return await load(lastPage);
       const isFiltered = Object.values(wanted).some(Boolean);
       view.show(list.items, isFiltered ? 'Nothing matches these filters.' : spec.empty);
       pages.show(page, list.total, isMesh ? MESH_ROWS_MAX : list.total);
-      patch(problems, unansweredNotice(list.unanswered));
+      patch(problems, unansweredNotice(list.unanswered), list.isCut && notice('info', CUT));
       spec.onLoad?.(query, list.items);
     } catch (error) {
       if (turn !== latest) return;

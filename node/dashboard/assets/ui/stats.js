@@ -14,7 +14,6 @@ import { stat } from './widgets.js';
 export function trafficStats(now, node) {
   const to = (/** @type {string} */ page) => ({ link: href(page, { node }) });
   const loss = now.dropped ? `, ${rate(now.dropped)} dropped` : '';
-  const backlog = now.queued + now.forward_pending + now.outbox_rows;
   return [
     stat('Clients', count(now.clients), plural(now.sessions, 'session'), to('clients')),
     stat('Subscriptions', count(now.subscriptions), 'of all sessions', to('subscriptions')),
@@ -22,6 +21,6 @@ export function trafficStats(now, node) {
     stat('Messages out', rate(now.sent), `per second${loss}`, {
       tone: now.dropped ? 'warn' : 'muted',
     }),
-    stat('Backlog', count(backlog), 'messages and rows', to('ledger')),
+    stat('Backlog', count(now.backlog), 'messages and rows', to('ledger')),
   ];
 }

@@ -1,0 +1,66 @@
+// The status and the alarms of all nodes. Each request asks every node, so polls are rare.
+
+import { getAll } from './api.js';
+import { problemsOf } from './mesh.js';
+import { poll } from './poll.js';
+import { errorSlot } from './ui/widgets.js';
+
+/** @import { Alarm, FleetNode, NodeAlarm } from './fleet-types.js' */
+/** @import { MeshNode } from './types.js' */
+
+const POLL_MS = 10_000;
+
+/**
+ * Calls `show` after every poll, and returns the place where errors appear.
+ * @param {AbortSignal} signal
+ * @param {(fleet: Map<string, FleetNode>) => void} show
+ */
+export function watchFleet(signal, show) {
+  return watch(signal, 'fleet', (/** @type {FleetNode[]} */ nodes) =>
+    show(new Map(nodes.map((it) => [it.node_id, it]))),
+  );
+}
+
+/**
+ * Like `watchFleet`, for the alarms alone.
+ * @param {AbortSignal} signal
+ * @param {(alarms: NodeAlarm[]) => void} show
+ */
+export function watchAlarms(signal, show) {
+  return watch(signal, 'alarms', show);
+}
+
+/**
+ * @param {FleetNode | undefined} node
+ * @returns {Alarm[]}
+ */
+export function alarmsOf(node) {
+  if (node?.error) return [{ alarm: 'unreachable', message: node.error }];
+  return node?.status?.alarms ?? [];
+}
+
+/**
+ * A node's alarms and its other problems, one line each and none twice.
+ * @param {MeshNode} node
+ * @param {Set<string>} absent
+ * @param {Alarm[]} alarms
+ */
+export function troublesOf(node, absent, alarms) {
+  const told = alarms.filter((it) => it.alarm !== 'unreachable' || node.state === 'alive');
+  return [
+    ...told.map((it) => `${it.alarm}: ${it.message}`),
+    ...problemsOf(node, absent).filter((line) => !told.some((it) => line.endsWith(it.message))),
+  ];
+}
+
+/**
+ * @template T
+ * @param {AbortSignal} signal
+ * @param {string} path
+ * @param {(items: T[]) => void} show
+ */
+function watch(signal, path, show) {
+  const errors = errorSlot(signal);
+  poll(signal, POLL_MS, () => errors.attempt(async () => show(await getAll(path, signal))));
+  return errors.element;
+}

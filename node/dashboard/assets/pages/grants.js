@@ -1,0 +1,101 @@
+// Grants: their table, and their editor.
+
+import { call, may, segment } from '../api.js';
+import { h } from '../dom.js';
+import { NODE_ROLES, nodeRole } from '../format.js';
+import { nodeLink } from '../links.js';
+import { changeDialog } from '../ui/dialog.js';
+import { editor, field, input, namesIn, row, select } from '../ui/forms.js';
+import { code, notice } from '../ui/widgets.js';
+
+/** @import { Grant, NodeGrant } from '../fleet-types.js' */
+/** @import { TableSpec } from '../ui/table.js' */
+
+/** @type {Grant} */
+const FIRST_GRANT = { role: 'rsu', region: '', area: null, hosts: [], publish: ['#'] };
+
+/**
+ * @param {() => unknown} after Called after a change.
+ * @returns {TableSpec<NodeGrant>}
+ */
+export function grantTable(after) {
+  return {
+    label: 'Grants',
+    key: (it) => it.node_id,
+    empty: 'No node has a grant. Making a join token signs one.',
+    columns: [
+      { title: 'Node', cell: (it) => nodeLink(it.node_id), sort: (it) => it.node_id },
+      { title: 'Role', cell: (it) => nodeRole(it.grant.role), sort: (it) => it.grant.role },
+      { title: 'Region', cell: (it) => it.grant.region, sort: (it) => it.grant.region },
+      { title: 'Area', cell: ({ grant }) => (grant.area ? code(grant.area) : 'anywhere') },
+      { title: 'Hosts', cell: (it) => lines(it.grant.hosts, 'any') },
+      { title: 'May publish on', cell: (it) => lines(it.grant.publish, 'nothing') },
+    ],
+    actions: may('administrator') ? [{ label: 'Edit', run: (it) => askEdit(it, after) }] : [],
+  };
+}
+
+export function grantEditor() {
+  const role = select(Object.entries(NODE_ROLES));
+  const region = input({ placeholder: 'That of the issuer' });
+  const [area, hosts] = [input({ placeholder: 'Anywhere' }), input({ placeholder: 'Any' })];
+  const publish = editor('', { rows: 3 });
+
+  function show(grant = FIRST_GRANT) {
+    role.value = grant.role;
+    region.value = grant.region;
+    region.required = Boolean(grant.region);
+    area.value = grant.area ?? '';
+    hosts.value = grant.hosts.join(', ');
+    publish.value = grant.publish.join('\n');
+  }
+
+  const read = () => ({
+    role: role.value,
+    region: region.value.trim() || undefined,
+    area: area.value.trim(),
+    hosts: namesIn(hosts.value),
+    publish: publish.value.split('\n').filter((it) => it.trim()),
+  });
+  const element = h(
+    'div',
+    { class: 'stack' },
+    row(field('Role', role), field('Region', region)),
+    row(field('Area', area, 'LAT,LON,METRES'), field('Hosts', hosts, 'Separated by commas.')),
+    field('May publish on', publish, 'Topic filters, one a line.'),
+  );
+  show();
+  return { element, show, read };
+}
+
+/**
+ * @param {NodeGrant} granted
+ * @param {() => unknown} after
+ */
+function askEdit({ node_id: node, grant }, after) {
+  const fields = grantEditor();
+  fields.show(grant);
+  changeDialog({
+    title: `Grant of ${node}`,
+    body: [
+      fields.element,
+      notice(
+        'warn',
+        'An enrolled node restarts when its role, region, centre or hosts change. ',
+        'Receivers drop what waits there on a topic that you take from it.',
+      ),
+    ],
+    verb: 'Save',
+    change: () => call('PUT', `grants/${segment(node)}`, { body: fields.read() }),
+    done: 'The grant was signed.',
+    after,
+  });
+}
+
+/**
+ * @param {string[]} items
+ * @param {string} none
+ */
+function lines(items, none) {
+  return items.length > 0 ? items.map((it) => h('div', {}, code(it))) : none;
+}
