@@ -63,7 +63,7 @@ def measure(stack, verge, count, options):
         (work / f"{name}.token").write_text(call("join-tokens", {"node_id": name})["token"])
     for name in names:
         own = ["--join-token-file", f"{name}.token", "--data-dir", name, "--admin", "127.0.0.1:0"]
-        start(name, "--join", mesh, *own, *options)
+        start(name, "--join", mesh, *own, "--set", "storage.reserve_bytes=0", *options)
     until(lambda: all((work / name / "fleet/state.json").exists() for name in names))
     print(f"{count} units have their certificates after {time.monotonic() - began:.1f} s", flush=True)
     until(lambda: sum(it["config_state"] == "applied" for it in statuses()) > count, 1)

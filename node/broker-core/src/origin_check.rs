@@ -1,7 +1,8 @@
 //! Checks what another node sends against its [grant](verge_mesh_proto::grants).
 //!
 //! Messages are not signed, so their origin is only the sender's word. A regional node is believed. A
-//! roadside unit is held to its own grant, whatever origin it names.
+//! roadside unit is held to its own grant, whatever origin it names, except for what it must pass on:
+//! unread messages of shared subscriptions, and Wills while no regional node can publish them.
 
 use verge_mesh_proto::grants::Violation;
 use verge_model::{NodeKey, Now};
@@ -22,7 +23,7 @@ pub(crate) enum Accepted {
 
 #[inline(never)]
 pub(crate) fn forwarded(
-    shared: &NodeShared,
+    (shared, mesh): (&NodeShared, &verge_mesh_proto::MeshCore),
     from: NodeKey,
     (message, targets): (&Message, &ForwardTargets),
     now: Now,
@@ -39,6 +40,12 @@ pub(crate) fn forwarded(
             return if grants.is_enforced() { Accepted::ForGroups } else { Accepted::All };
         }
         () if !is_own && !message.id.is_will() => "it published as another node",
+        () if !is_own
+            && grants.has_topic(message.id.node, topic)
+            && mesh.lacked_regional_node(now.mono) =>
+        {
+            return Accepted::All;
+        }
         () if !grants.has_topic(from, topic) => "it published",
         () if !grants.covers(from, at) => "it raised a warning outside its area",
         () => return Accepted::All,

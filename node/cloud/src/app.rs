@@ -62,6 +62,7 @@ pub struct App {
     ready: watch::Sender<bool>,
     writer: JoinHandle<()>,
     reloader: Reloader,
+    fleet_thread: crate::fleet::Thread,
     /// Ends the tasks below.
     stop_tasks: watch::Sender<bool>,
     upkeep: tokio::task::JoinHandle<()>,
@@ -190,9 +191,10 @@ impl App {
             .with_admin(inbox, responses);
         let state = AdminState { status: uplinks.status_reader(), ready: ready_reader, expiries };
         tokio::spawn(admin::run(server, state, extras));
-        fleet
+        let thread = fleet
             .spawn(host, Some(reloader.links.clone()))
             .map_err(|e| format!("a thread did not start: {e}"))?;
+        let fleet_thread = crate::fleet::Thread(fleet, Some(thread));
         Ok(Self {
             node_id,
             mesh,
@@ -202,6 +204,7 @@ impl App {
             ready,
             writer,
             reloader,
+            fleet_thread,
             stop_tasks,
             upkeep,
             keeper,
@@ -238,14 +241,14 @@ impl App {
             keeper,
             consumers,
             disk_watch,
-            reloader,
+            fleet_thread,
             ..
         } = self;
         let mut stopped = stop.clone();
         tokio::spawn(async move {
             let _ = stopped.wait_for(|stop| *stop).await;
             ready.send_replace(false);
-            reloader.fleet.stop();
+            drop(fleet_thread);
         });
         let outcome = uplinks.run(stop, config.shutdown.deadline.0.0).await;
         stop_tasks.send_replace(true);

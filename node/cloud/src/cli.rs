@@ -47,7 +47,7 @@ pub enum Command {
     Run(RunArgs),
     /// Query the tables of a lake with SQL
     ///
-    /// Tables are named after their directories; uplinks without a name go to `messages`.
+    /// Tables are named after their directories; what uplink.select matches is in `messages`.
     /// Payloads are binary and shown in hexadecimal: encode(payload, 'base64') shows them so, and
     /// arrow_cast(payload, 'Utf8') as text. The column json has the text of JSON payloads.
     Query(QueryArgs),

@@ -9,7 +9,7 @@ use verge_mesh_proto::settings::Setting;
 use verge_model::NodeId;
 use verge_service::admin::guard::Rules;
 use verge_service::admin::remote::Remote;
-use verge_service::fleet::{Cause, Host, unreadable_files};
+use verge_service::fleet::{Cause, Fleet, Host, unreadable_files};
 use verge_service::mesh::links::identity_anew;
 
 use crate::reload::{Reloader, level};
@@ -18,6 +18,17 @@ pub(crate) struct CloudHost {
     pub(crate) reloader: Reloader,
     pub(crate) remote: Arc<Remote>,
     pub(crate) settings: mpsc::Sender<Vec<Setting>>,
+}
+
+/// Ends the fleet's thread when it is dropped, since that thread keeps the mesh's socket open.
+pub(crate) struct Thread(pub(crate) Arc<Fleet>, pub(crate) Option<std::thread::JoinHandle<()>>);
+
+impl Drop for Thread {
+    fn drop(&mut self) {
+        self.0.stop();
+        // A panic is in the log.
+        let _ = self.1.take().map(std::thread::JoinHandle::join);
+    }
 }
 
 /// Why the cloud tier would not start with a configuration, without dialling anything.

@@ -150,6 +150,19 @@ fn collect_files(key: &str, (place, value): (&str, &Value), found: &mut Vec<(Str
     }
     let is_file = ["_file", ".cert", ".key", "ca", "crl"].iter().any(|end| key.ends_with(end))
         && !["sinks.key", "admin.audit_file", "fleet.join_token_file"].contains(&key)
-        && crate::keys::kind(key).is_some();
+        && crate::keys::kind(key) == Some(crate::keys::Kind::Text);
     found.extend(value.as_str().filter(|_| is_file).map(|path| (place.to_owned(), path.into())));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_choice_whose_key_ends_like_a_file_is_not_a_file() {
+        let mut config =
+            crate::profile::defaults(verge_model::Role::Regional, "n".parse().unwrap());
+        config.tls.client_crl = Some("crl.pem".into());
+        assert_eq!(named_files(&config), [("tls.client_crl".to_owned(), "crl.pem".into())]);
+    }
 }

@@ -101,15 +101,16 @@ pub(super) async fn test(
 
 /// SQL rules, with their counts and last errors at this node
 #[utoipa::path(get, path = "/api/v1/rules", tag = "rules",
-    params(PageQuery, NodeQuery),
-    responses((status = OK, body = Page<RuleAnswer>)))]
+    params(PageQuery, NodeQuery, ScopeQuery),
+    responses((status = OK, body = MeshPage<RuleAnswer>)))]
 pub(super) async fn list(
     State(admin): Shared,
     Extension(caller): Extension<Caller>,
     Query(page): Query<PageQuery>,
     Query(scope): Query<ScopeQuery>,
-) -> Result<Json<Page<RuleAnswer>>, ApiError> {
-    Ok(Json(Page::of(views(&admin, &caller, scope).await?, page)))
+) -> Result<Json<MeshPage<RuleAnswer>>, ApiError> {
+    let (all, unanswered) = views(&admin, &caller, scope).await?;
+    Ok(Json(MeshPage { unanswered, ..Page::of(all, page).into() }))
 }
 
 /// This node's rules; with `scope=mesh` those of all nodes that answer, with the sums of their counts.
@@ -117,18 +118,19 @@ async fn views(
     admin: &super::Admin,
     caller: &Caller,
     scope: ScopeQuery,
-) -> Result<Vec<RuleAnswer>, ApiError> {
+) -> Result<(Vec<RuleAnswer>, Option<Vec<super::ledger::mesh::Unanswered>>), ApiError> {
     let mut all: Vec<_> =
         admin.rules.entries().iter().map(|it| view(&admin.rules, it, caller)).collect();
     if !scope.is_mesh() {
-        return Ok(all);
+        return Ok((all, None));
     }
     caller.may_ask_peers()?;
     let call = verge_service::admin::remote::Call::new(
         &axum::http::Method::GET,
         format!("/api/v1/rules?limit={RULES_MAX}"),
     );
-    for (node, page) in admin.gather::<MeshPage<RuleAnswer>>(&call).await.0 {
+    let (pages, unanswered) = admin.gather::<MeshPage<RuleAnswer>>(&call).await;
+    for (node, page) in pages {
         for mut theirs in page.items {
             theirs.last_error = theirs.last_error.map(|it| format!("{node}: {it}"));
             match all.iter_mut().find(|it| {
@@ -139,7 +141,7 @@ async fn views(
             }
         }
     }
-    Ok(all)
+    Ok((all, Some(unanswered)))
 }
 
 impl RuleAnswer {
@@ -173,6 +175,7 @@ pub(super) async fn show(
 ) -> Result<Json<RuleAnswer>, ApiError> {
     let found = views(&admin, &caller, scope)
         .await?
+        .0
         .into_iter()
         .find(|it| it.fields.get("id").is_some_and(|it| *it == id));
     let missing = || ApiError::new(StatusCode::NOT_FOUND, format!("there is no rule {id:?}"));

@@ -160,6 +160,8 @@ pub struct SubscriptionAnswer {
     client: String,
     filter: String,
     qos: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    realm: Option<String>,
 }
 
 impl From<SubscriptionView> for SubscriptionAnswer {
@@ -168,6 +170,7 @@ impl From<SubscriptionView> for SubscriptionAnswer {
             client: view.client.to_string(),
             filter: view.filter.as_str().to_owned(),
             qos: view.qos,
+            realm: view.client.realm().map(str::to_owned),
         }
     }
 }

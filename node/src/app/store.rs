@@ -10,7 +10,7 @@ use verge_storage_rocksdb::RocksStore;
 
 use super::{StartError, settings};
 
-/// An unused directory takes the node's name, since a package or a container starts under the host's.
+/// An unused directory takes the node's name if either name is the host's, under which packages and containers start.
 pub(super) fn open(config: &Config) -> Result<RocksStore, StartError> {
     let (dir, id) = (&config.node.data_dir, &config.node.id);
     if dir.join(MANIFEST).exists() {
@@ -19,6 +19,7 @@ pub(super) fn open(config: &Config) -> Result<RocksStore, StartError> {
     let open = |id| RocksStore::open(&settings::store(config), id, rand::random());
     let opened = open(id);
     if let Err(StoreError::WrongNode { found, .. }) = &opened
+        && [found, id].contains(&&verge_config::profile::default_node_id())
         && RocksStore::has_only_meta(&settings::store(config))?
     {
         let store = open(found)?;

@@ -39,10 +39,7 @@ fn log_level_limits_topic_rules_and_files_need_no_restart_and_reach_a_unit_that_
         "rsu-1",
         "--dry-run",
     ]);
-    assert_eq!(
-        said,
-        "dry run\nrsu-1: without a restart: log.level; after a restart: node.shards\n"
-    );
+    assert_eq!(said, "dry run\nrsu-1: after a restart: node.shards,log.level\n");
     for (wrong, words) in [
         ("log.levl=warn", "log.level"),
         ("log.level=loud", "not a level"),
@@ -140,4 +137,18 @@ fn security_only_a_node_in_the_issuer_s_admin_peers_passes_changes_on() {
     applied(&issuer, &[&issuer, &peer, &other]);
     assert_eq!(issuer.list("bans").len(), 1);
     assert_eq!(issuer.list("audit").iter().filter(|it| it["caller"] == "node b").count(), 2);
+}
+
+#[test]
+fn security_a_new_unit_whose_configuration_fails_lets_nobody_in_until_it_is_mended() {
+    let site = Site::new();
+    let desk = desk(&site, &[]);
+    desk.ctl(["config", "set", "authz.acl_file=absent", "--role", "rsu"]);
+    let one = unit(&site, &desk, "rsu-1");
+    until("the desk knows", || desk.ctl(["alarms"]).contains("absent"));
+    assert!(Client::v5("car").try_connect(one.mqtt).is_err());
+    assert!(desk.ctl_refuses(["config", "rollback", "0"]).contains("authentication"));
+    desk.ctl(["config", "rollback"]);
+    applied(&desk, &[&one]);
+    Client::v5("car").connect_patiently(one.mqtt);
 }

@@ -148,8 +148,40 @@ fn an_enrolled_unit_follows_its_grant_to_another_region() {
     let desk = super::desk::desk(&site, &[]);
     let unit = super::desk::unit(&site, &desk, "rsu-1");
     applied(&desk, &[&unit]);
-    desk.ctl(["grants", "set", "rsu-1", "--region", "north"]);
+    let to_north = ["grants", "set", "rsu-1", "--region", "north"];
+    assert!(desk.ctl_refuses(to_north).contains("has no regional node"));
+    desk.ctl(["grants", "set", "north-1", "--region", "north", "--role", "regional"]);
+    desk.ctl(to_north);
+    until("it knows that it is isolated", || {
+        desk.ctl(["alarms"]).contains("no message enters or leaves")
+    });
     until("it is back", || {
         desk.list("members").iter().any(|it| it["region"] == "north" && it["linked"] == true)
     });
+}
+
+#[test]
+fn confined_units_publish_the_wills_of_a_dead_regional_node() {
+    let site = Site::new();
+    let mut desk = site.mesh_node("desk", "regional", &[]).with(HONEST).started();
+    desk.ctl(["config", "set", "fleet.grants=enforce"]);
+    let units = ["a", "b"].map(|name| {
+        desk.ctl(["grants", "set", name, "--publish", name]);
+        site.mesh_node(name, "rsu", &[&desk]).with(HONEST).started()
+    });
+    linked(&[&desk, &units[0], &units[1]]);
+    applied(&desk, &units.each_ref());
+    let mut watchers = units.each_ref().map(|unit| {
+        let mut watcher = Client::v5(&unit.name);
+        watcher.connect(unit.mqtt);
+        watcher.subscribe("gone", QoS::AtLeastOnce);
+        watcher
+    });
+    let mut app = Client::v5("app");
+    app.testament =
+        Some(crate::client::Testament { topic: "gone".into(), text: "app".into(), delay_secs: 0 });
+    app.connect(desk.mqtt);
+    until("both keep it", || units.iter().all(|it| it.metric("verge_mesh_wills_kept", "") == 1));
+    desk.kill();
+    watchers.iter_mut().for_each(|it| assert_eq!(it.next().text(), "app"));
 }

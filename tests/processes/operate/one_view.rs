@@ -106,12 +106,15 @@ fn certificate_files_are_checked_and_then_watched() {
 #[test]
 fn only_an_unused_data_directory_takes_another_id() {
     let site = Site::new();
-    let mut node = site.node("host").started();
+    let checked = output_of(&mut site.verge(["check", &site.configure("empty", "")]));
+    let host =
+        checked.split('"').skip_while(|it| !it.ends_with("\nid = ")).nth(1).unwrap().to_owned();
+    let mut node = site.node(&host).started();
     node.terminate();
     node.replace_option("--node-id", "rsu-1");
     node.start();
     Client::v5("car").connect(node.mqtt);
     node.terminate();
-    node.replace_option("--node-id", "rsu-2");
+    node.replace_option("--node-id", &host);
     assert!(node.refuses_to_start().contains("rsu-1"));
 }

@@ -6,15 +6,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use verge_model::{NodeKey, Now, Role};
+use verge_model::{Millis, NodeKey, Now, Role};
 
 use super::MeshCore;
 use crate::grants::{GRANT_PREFIX, Grants, Violation};
 use crate::output::{Lane, LinkKind, Output};
 use crate::wire::{Departure, WillsFrame};
+use crate::{MemberState, NodeInfo};
 
 /// The first byte of a frame whose body is its sender's grant, as a setting.
 pub(super) const KIND: u8 = 42;
+
+/// How long after a regional node's return the Wills of its absence may still arrive.
+const OUTAGE_AFTERMATH: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// What the links were last checked against.
 #[derive(Default)]
@@ -109,18 +113,34 @@ impl MeshCore {
         !grants.is_enforced()
     }
 
-    /// Keeps only the Wills that both their node and this one may publish.
+    /// Keeps only the Wills that their node may publish.
     pub(super) fn screen_wills(&self, peer: NodeKey, frame: &mut WillsFrame) {
         let (WillsFrame::Keep { wills, .. }, grants) = (frame, self.grants()) else { return };
         for (_, will) in wills {
-            will.take_if(|it| match &*it.will.topic {
-                topic if grants.has_topic(peer, topic) => {
-                    grants.is_enforced() && !grants.has_topic(self.own.key(), topic)
-                }
-                topic => {
-                    grants.refuses(peer, Violation::Message, format!("it left a Will on {topic:?}"))
-                }
+            will.take_if(|it| {
+                let topic = &it.will.topic;
+                !grants.has_topic(peer, topic)
+                    && grants.refuses(
+                        peer,
+                        Violation::Message,
+                        format!("it left a Will on {topic:?}"),
+                    )
             });
         }
+    }
+
+    /// Whether roadside units may have had to publish the Wills of dead nodes, for lack of a regional one.
+    #[must_use]
+    pub fn lacked_regional_node(&self, now: Millis) -> bool {
+        let is_steady = |since: Millis| since + OUTAGE_AFTERMATH <= now;
+        let is_regional = |it: &NodeInfo| it.role == Role::Regional && it.region == self.own.region;
+        if is_regional(&self.own) {
+            return !is_steady(self.settled_at);
+        }
+        !self.membership.snapshot().iter().any(|it| {
+            it.state == MemberState::Alive
+                && it.info.as_ref().is_some_and(is_regional)
+                && it.since.is_none_or(is_steady)
+        })
     }
 }

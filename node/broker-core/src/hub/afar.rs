@@ -80,7 +80,9 @@ impl Hub {
             }
         };
         let accepted = match self.shared.grants.is_active() {
-            true => origin_check::forwarded(&self.shared, from, (&message, &targets), now),
+            true => {
+                origin_check::forwarded((&self.shared, &self.core), from, (&message, &targets), now)
+            }
             false => Accepted::All,
         };
         match accepted {

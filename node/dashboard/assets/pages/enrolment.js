@@ -55,7 +55,7 @@ export function enrolmentPage({ root, params, signal }) {
     remember({ search: filter.value });
     render();
   });
-  const add = button('Make join token', () => askToken(() => grants, reload, signal), 'primary');
+  const add = button('Make join token', () => askToken(() => grants, reload), 'primary');
   const lead = 'A unit joins with a single-use token, and is only what its grant says.';
   fill(
     root,

@@ -1,6 +1,6 @@
 // Join tokens: their table, and making one.
 
-import { call, getAll, segment } from '../api.js';
+import { call, segment } from '../api.js';
 import { h, patch } from '../dom.js';
 import { dateTime } from '../format.js';
 import { changeDialog, showDialog } from '../ui/dialog.js';
@@ -9,7 +9,6 @@ import { badge, block, code, notice } from '../ui/widgets.js';
 import { grantEditor } from './grants.js';
 
 /** @import { NodeGrant, Token } from '../fleet-types.js' */
-/** @import { Member } from '../types.js' */
 /** @import { TableSpec } from '../ui/table.js' */
 
 const TONES = /** @type {const} */ ({ unused: 'info', used: 'good', expired: 'muted' });
@@ -44,9 +43,8 @@ export function tokenTable(after) {
 /**
  * @param {() => NodeGrant[]} grants
  * @param {() => unknown} after
- * @param {AbortSignal} signal
  */
-export function askToken(grants, after, signal) {
+export function askToken(grants, after) {
   const name = input({ required: true, placeholder: 'rsu-17' });
   const lifetime = select(Object.entries(LIFETIMES), '1d');
   const warning = h('div', { class: 'slot' });
@@ -66,8 +64,7 @@ export function askToken(grants, after, signal) {
     verb: 'Make token',
     async change() {
       const body = { node_id: name.value.trim(), ttl: lifetime.value, grant: fields.read() };
-      const members = await getAll('members', signal);
-      showToken(await call('POST', 'join-tokens', { body }), body.grant.role, members);
+      showToken(await call('POST', 'join-tokens', { body }), body.grant.role);
       return {};
     },
     done: 'The token was made.',
@@ -76,14 +73,11 @@ export function askToken(grants, after, signal) {
 }
 
 /**
- * @param {Token & { token: string }} made
+ * @param {Token & { token: string, join: string }} made
  * @param {string} role
- * @param {Member[]} members
  */
-function showToken({ node_id: node, token, expires_at: expiry }, role, members) {
+function showToken({ node_id: node, token, join: address, expires_at: expiry }, role) {
   const program = role === 'cloud' ? 'verge-cloud' : 'verge';
-  const issuer = members.find((it) => it.node_id === issuerOf(token));
-  const address = issuer?.mesh_addr ?? 'ISSUER:PORT';
   showDialog(
     `Join token of ${node}`,
     notice('warn', `It is shown only now, and enrols one unit until ${dateTime(expiry)}.`),
@@ -95,14 +89,6 @@ function showToken({ node_id: node, token, expires_at: expiry }, role, members) 
       block(`${program} run --join ${address} --join-token-file token`),
     ),
   );
-}
-
-/**
- * Only the issuer that a token names accepts it, and that may not be the dashboard's node.
- * @param {string} token
- */
-function issuerOf(token) {
-  return token.split(':')[2];
 }
 
 /**

@@ -74,6 +74,11 @@ impl Issuers {
         Arc::new(RelayProver::new(Arc::new(move || this.identity()), requires_proof))
     }
 
+    /// A setting has come by another way than a link.
+    pub(crate) fn accepted(&self, key: &str) {
+        self.refused.lock().take_if(|it| it.0 == key);
+    }
+
     pub(crate) fn refusal(&self) -> Option<String> {
         Some(self.refused.lock().as_ref()?.1.clone())
     }

@@ -306,7 +306,10 @@ pub fn is_served(method: &Method, path: &str) -> bool {
                 || (list == Some("clients") && path.ends_with("/kick"))
         }
         Method::PUT => list == Some("traces"),
-        Method::DELETE => matches!(list, Some("traces" | "sessions" | "subscriptions")),
+        Method::DELETE => {
+            matches!(list, Some("traces" | "subscriptions"))
+                || path.starts_with("/api/v1/sessions/")
+        }
         _ => false,
     }
 }

@@ -13,7 +13,7 @@ use verge_mesh_proto::settings::Setting;
 use verge_model::{NodeId, Role};
 use verge_runtime::systemd;
 
-use super::layer::Wanted;
+use super::layer::{Layer, Wanted};
 use super::revisions::{History, REVISION_PREFIX};
 use super::state::{CA, Enrolment, LISTENER_CERT, MESH_CERT, SETTINGS, Trial};
 use super::token::Token;
@@ -84,8 +84,12 @@ impl Credentials {
         .unwrap_or_default();
         wanted.write_files(&managed.dir)?;
         managed.update(|state| {
-            let trial = Trial { layer: wanted.layer, epoch: history.epoch(), ..Trial::default() };
+            // It is of no rollout, so a failure does not keep the node from asking for a turn.
+            let trial = Trial { layer: wanted.layer, epoch: u64::MAX, ..Trial::default() };
             state.trial = Some(trial).filter(|it| managed.accepts && !it.layer.values.is_empty());
+            if state.trial.is_some() && state.good.values.is_empty() {
+                state.good = Layer::closed();
+            }
             state.enrolment = Some(Enrolment {
                 node: token.node.clone(),
                 token: token.hash(),

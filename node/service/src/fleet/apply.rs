@@ -57,12 +57,15 @@ pub(super) async fn run(fleet: &Fleet, host: &dyn Host) {
     end_trial(fleet, host).await;
     let mut applied = None;
     while !fleet.managed.is_restarting() {
-        let history = fleet.history();
+        // An earlier revision may name the issuer whose later ones are refused.
+        let is_behind = fleet.authority.refusal().is_some();
+        let history = if is_behind { fleet.history().until_gap() } else { fleet.history() };
         let pause = match applied.take().map_or_else(|| fleet.apply_live(host, &history), Ok) {
             Ok(Some(layer)) => {
                 applied = Some(Some(layer.clone()));
-                restart_in_turn((fleet, host), layer, history.epoch()).await
+                restart_in_turn((fleet, host), layer, history.epoch(), is_behind).await
             }
+            Ok(None) if history.head().is_none() => ASK_PERIOD,
             Ok(None) => Duration::MAX,
             Err(error) => {
                 fleet.set_state(ConfigState::Failed, Some(error.to_string()));
@@ -112,7 +115,12 @@ async fn end_trial(fleet: &Fleet, host: &dyn Host) {
 }
 
 /// Asks for a turn, and takes it. Returns when to ask again.
-async fn restart_in_turn((fleet, host): (&Fleet, &dyn Host), layer: Layer, epoch: u64) -> Duration {
+async fn restart_in_turn(
+    (fleet, host): (&Fleet, &dyn Host),
+    layer: Layer,
+    epoch: u64,
+    is_behind: bool,
+) -> Duration {
     let failure = fleet.managed.state.lock().failure.clone();
     if let Some(failure) = failure.filter(|it| it.epoch == epoch) {
         fleet.set_state(ConfigState::Failed, Some(format!("went back: {}", failure.cause)));
@@ -131,7 +139,13 @@ async fn restart_in_turn((fleet, host): (&Fleet, &dyn Host), layer: Layer, epoch
         .0
         .saturating_add(config.fleet.rejoin_timeout.0.0)
         .saturating_mul(2);
-    match tell((fleet, host), None, Report::Waiting { epoch, rank, within }).await {
+    match tell(
+        (fleet, host),
+        None,
+        Report::Waiting { epoch: (!is_behind).then_some(epoch), rank, within },
+    )
+    .await
+    {
         Some((issuer, Verdict::Go)) => {
             tracing::info!(revision = layer.revision, "restarting for a new configuration");
             let trial = Trial {
@@ -206,7 +220,12 @@ impl Fleet {
             plan.check(host).map(|()| plan)
         });
         match checked {
-            Ok(Plan { reloads, restarts, after, .. }) => {
+            Ok(Plan { mut reloads, mut restarts, after, wanted, .. }) => {
+                let meanwhile = wanted.without(&restarts, &active).values;
+                restarts.extend(
+                    reloads
+                        .extract_if(.., |key| meanwhile.get(key) != wanted.layer.values.get(key)),
+                );
                 let has_variable = std::env::var(LOG_VARIABLE).is_ok_and(|it| !it.is_empty());
                 overridden.retain(|key| {
                     after.sources.get(key).is_some_and(|it| *it != MESH)
@@ -296,7 +315,7 @@ impl Fleet {
     /// Refuses a change after which the mesh would refuse this node, or this node its issuer.
     fn check_access(&self, plan: &Plan, issuer: &NodeId) -> Result<(), FleetError> {
         let Config { settings, admin, fleet, node, .. } = &plan.after.config;
-        let changes = |key: &str| plan.restarts.iter().any(|it| it == key);
+        let changes = |key: &str| plan.restarts.iter().chain(&plan.reloads).any(|it| it == key);
         if changes("settings.issuers") && !settings.issuers.contains(issuer) {
             return Err(FleetError::LocksOut("settings.issuers", issuer.clone()));
         }
@@ -308,7 +327,10 @@ impl Fleet {
         {
             return Err(FleetError::LocksOut("admin.peers", issuer.clone()));
         }
-        if fleet.grants == GrantMode::Enforce && !settings.issuers.contains(&node.id) {
+        if (changes("fleet.grants") || changes("node.position"))
+            && fleet.grants == GrantMode::Enforce
+            && !settings.issuers.contains(&node.id)
+        {
             let grant = self.grants.get(node.id.key()).ok_or(Excess::Missing)?;
             grant.check(node.role, &node.region, node.position.map(|it| it.0))?;
         }

@@ -22,7 +22,8 @@ use super::{Cause, Fleet, FleetError, Host};
 const RENEW_AT_PERCENT: i64 = 33;
 const LOOK: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(300);
-/// A node that has had no link for so long asks its issuer, since its grant may have changed.
+/// A node that has had no link or has refused settings for so long asks its issuer, since its grant or
+/// the issuers may have changed.
 const UNLINKED_MAX: Duration = Duration::from_secs(5);
 const NOT_RENEWED: &str = "the certificate is not renewed";
 
@@ -33,7 +34,7 @@ const SECTIONS: [(&str, &str); 3] = [
     ("admin", "the admin API's certificate files are not reloaded"),
 ];
 
-pub(super) async fn renew(fleet: &Fleet, host: &dyn Host) {
+pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) {
     let (mut linked_at, mut next_at, mut pause) = (instant(), instant(), LOOK);
     let mut refused_token = None;
     loop {
@@ -44,7 +45,8 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host) {
         else {
             return;
         };
-        if fleet.issuer.is_some() || !host.linked().is_empty() {
+        let is_refusing = fleet.authority.refusal().is_some();
+        if fleet.issuer.is_some() || !host.linked().is_empty() && !is_refusing {
             linked_at = instant();
         }
         let token =
@@ -64,7 +66,8 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host) {
             (next_at, pause) = (instant(), LOOK);
             fleet.note(NOT_RENEWED, Ok(()));
         } else if next_at <= instant() {
-            let asked = ask((fleet, host), (&enrolment, &identity), token.as_ref()).await;
+            let asked =
+                ask((fleet, host), (&enrolment, &identity), token.as_ref(), links.as_ref()).await;
             let outcome =
                 asked.and_then(|it| install((fleet, host), enrolment, it, token.as_ref()));
             let is_refused = outcome.as_ref().is_err_and(applicant::is_final);
@@ -82,9 +85,13 @@ async fn ask(
     (fleet, host): (&Fleet, &dyn Host),
     (enrolment, identity): (&Enrolment, &MeshIdentity),
     token: Option<&Token>,
+    links: Option<&Links>,
 ) -> Result<Credentials, FleetError> {
     let (key, role) = (fleet.managed.dir.key()?, enrolment.grant.role);
-    let mut addresses = applicant::seeds(&fleet.started_with);
+    let linked =
+        links.into_iter().flat_map(Links::links).filter(|it| fleet.issuers().contains(&it.peer));
+    let mut addresses: Vec<_> = linked.map(|it| it.addr.to_string()).collect();
+    addresses.extend(applicant::seeds(&fleet.started_with));
     addresses.extend(enrolment.addresses.iter().cloned());
     addresses.dedup();
     let proof = Proof::Certificates(identity.certificates(), enrolment.grant.hosts.clone());
@@ -135,8 +142,7 @@ fn install(
 
 /// Whether two grants differ in what a node announces at its start.
 fn needs_restart(one: &Grant, other: &Grant) -> bool {
-    let announced =
-        |it: &Grant| (it.role, it.region.clone(), it.area.map(|it| it.0), it.hosts.clone());
+    let announced = |it: &Grant| (it.role, it.region.clone(), it.area, it.hosts.clone());
     announced(one) != announced(other)
 }
 

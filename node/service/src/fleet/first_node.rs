@@ -5,7 +5,7 @@ use verge_mesh::{IdentityFiles, MeshIdentity};
 use verge_mesh_proto::grants::{GRANT_PREFIX, Grant};
 
 use super::applicant::Credentials;
-use super::revisions::{Edit, History};
+use super::revisions::{BY_INIT, Edit, History};
 use super::state::{CA, KEY, MESH_CERT};
 use super::token::Token;
 use super::{Cause, FleetError, Issuer, Local, Managed};
@@ -41,7 +41,7 @@ pub fn enrol_first_node(
         (identity.authorities_pem(), Token::new(node.clone(), node.clone(), identity.pin()));
 
     let history = History::default();
-    let first = history.next(node.clone(), "verge init".to_owned(), edits);
+    let first = history.next(node.clone(), BY_INIT.to_owned(), edits);
     let mut changes: Vec<_> = first.iter().flat_map(|it| history.settings_for(it)).collect();
     changes.push((format!("{GRANT_PREFIX}{node}"), Some(grant.encode())));
     let signer = Settings::new(node.clone(), Issuers::new(config, Some(identity)), <_>::default());

@@ -101,7 +101,13 @@ impl Issuer {
         let pin = fleet.authority.identity().map(|it| it.pin()).unwrap_or_default();
         let (token, now) = (Token::new(node.clone(), fleet.node().clone(), pin), wall());
         let record = Record { hash: token.hash(), expires: now + ttl, replaces, key: None };
-        let view = TokenView { token: Some(token.to_string()), ..record.view(node, now) };
+        let mesh = &fleet.started_with.mesh;
+        let join = mesh
+            .advertise_name
+            .as_ref()
+            .map(ToString::to_string)
+            .or(mesh.advertise.map(|it| it.to_string()));
+        let view = TokenView { join, token: Some(token.to_string()), ..record.view(node, now) };
         self.dir.update(TOKENS, &mut *self.tokens.lock(), |tokens| {
             tokens.retain(|name, it| name != node && now < it.expires + TOKEN_MEMORY);
             let added = (tokens.len() < TOKENS_MAX).then(|| tokens.insert(node.clone(), record));

@@ -26,8 +26,8 @@ pub(super) struct Layer {
 pub(super) struct Wanted {
     pub(super) layer: Layer,
     files: BTreeMap<String, String>,
-    /// The revision that last changed each key.
-    changed_by: BTreeMap<String, u64>,
+    /// The revisions that have changed each key.
+    changed_by: BTreeMap<String, BTreeSet<u64>>,
 }
 
 impl Wanted {
@@ -37,10 +37,12 @@ impl Wanted {
     ) -> Result<Self, FleetError> {
         let (mut this, mut values) = (Self::default(), BTreeMap::new());
         this.layer.revision = history.head().unwrap_or(0);
-        for ((target, key), (number, edit)) in history.latest(u64::MAX) {
+        for (number, edit) in history.edits().filter(|(_, edit)| includes(&edit.target)) {
+            this.changed_by.entry(edit.key.clone()).or_default().insert(number);
+        }
+        for ((target, key), (_, edit)) in history.latest(u64::MAX) {
             if includes(target) && !LOCAL_KEYS.contains(&key) {
                 values.extend(edit.value.as_deref().map(|value| (key, value)));
-                this.note_change(key, number);
             }
         }
         for (key, value) in values.iter().filter(|(key, _)| !key.starts_with(FILE_PREFIX)) {
@@ -53,7 +55,8 @@ impl Wanted {
                     values.get(&*file).ok_or_else(|| FleetError::NoSuchFile((*key).to_owned()))?;
                 let hash = &fingerprint(text.as_bytes())[..16];
                 this.files.insert(format!("{FILE_PREFIX}{hash}-{name}"), (*text).to_owned());
-                this.note_change(key, this.changed_by[&file]);
+                let of_file = this.changed_by[&file].clone();
+                this.changed_by.entry((*key).to_owned()).or_default().extend(of_file);
                 resolved += &format!("{FILE_MARK}{hash}-{part}");
             }
             this.layer.values.insert((*key).to_owned(), resolved);
@@ -65,11 +68,19 @@ impl Wanted {
         self.files.iter().try_for_each(|(name, text)| dir.write(name, text.as_bytes()))
     }
 
-    /// What applies before a restart. The whole revision of each of `keys` waits, since half of it may be unsafe.
+    /// What applies before a restart. Every revision with one of `keys` waits whole, since half of it may be unsafe.
     pub(super) fn without(&self, keys: &[String], present: &Layer) -> Layer {
-        let waiting: BTreeSet<_> = keys.iter().filter_map(|key| self.changed_by.get(key)).collect();
+        if !keys.is_empty() && *present == Layer::closed() {
+            return present.clone();
+        }
+        let revisions = keys.iter().filter_map(|key| self.changed_by.get(key)).flatten();
+        let waiting: BTreeSet<_> = revisions.filter(|it| **it > present.revision).collect();
         let mut values = self.layer.values.clone();
-        let together = self.changed_by.iter().filter(|it| waiting.contains(it.1)).map(|it| it.0);
+        let together = self
+            .changed_by
+            .iter()
+            .filter(|it| it.1.last().is_some_and(|last| waiting.contains(last)))
+            .map(|it| it.0);
         for key in together.chain(keys) {
             values.remove(key);
             values.extend(present.values.get(key).map(|value| (key.clone(), value.clone())));
@@ -79,14 +90,18 @@ impl Wanted {
             values,
         }
     }
-
-    fn note_change(&mut self, key: &str, number: u64) {
-        let latest = self.changed_by.entry(key.to_owned()).or_default();
-        *latest = number.max(*latest);
-    }
 }
 
 impl Layer {
+    /// What a new node goes back to. The defaults would let in clients that the mesh refuses.
+    pub(super) fn closed() -> Self {
+        let values = [("auth.allow_anonymous", "never"), ("authz.no_match", "deny")];
+        Self {
+            revision: 0,
+            values: values.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+        }
+    }
+
     /// Removes the files that it does not name.
     pub(super) fn remove_other_files(&self, dir: &Dir) {
         for file in fs::read_dir(dir.path(FILE_PREFIX)).into_iter().flatten().flatten() {
@@ -130,8 +145,13 @@ mod tests {
         let mut history = History::default();
         revise(&mut history, "a", &["all restarts=1", "all with_it=1"]);
         revise(&mut history, "a", &["all later=1"]);
+        revise(&mut history, "a", &["all restarts=2"]);
         let now = wanted(&history).unwrap().without(&["restarts".into()], &Layer::default());
         assert!(now.values.keys().eq(["later"]));
+        assert_eq!(
+            wanted(&history).unwrap().without(&["restarts".into()], &Layer::closed()),
+            Layer::closed()
+        );
     }
 
     #[test]

@@ -110,7 +110,15 @@ impl Managed {
     /// # Errors
     /// The first thing that is wrong.
     pub fn load(&self) -> Result<Loaded, ConfigError> {
-        self.load_with(&self.active.lock())
+        let mut loaded = self.load_with(&self.active.lock())?;
+        // A unit whose area has moved needs a link to learn its new position.
+        let area = self.state.lock().enrolment.as_ref().and_then(|it| it.grant.area);
+        if let Some((at, (centre, metres))) = loaded.config.node.position.as_mut().zip(area)
+            && centre.distance_m(at.0) > f64::from(metres)
+        {
+            at.0 = centre;
+        }
+        Ok(loaded)
     }
 
     /// Gives the store the settings that came with the enrolment.
@@ -221,12 +229,29 @@ impl Managed {
         Ok((this, own))
     }
 
+    fn warn_of_ungranted(&self, own: &Loaded) {
+        let Some(Enrolment { node, grant, .. }) = &self.state.lock().enrolment else { return };
+        let local = &own.config.node;
+        for (key, local, granted) in [
+            ("node.id", local.id.as_str(), node.as_str()),
+            ("node.role", local.role.as_str(), grant.role.as_str()),
+            ("node.region", &local.region, &grant.region),
+        ] {
+            if own.sources.contains_key(key) && local != granted {
+                eprintln!(
+                    "warning: {key} = {local:?} has no effect, since the node's grant says {granted:?}"
+                );
+            }
+        }
+    }
+
     fn boot(local: Box<dyn Local>, program: PathBuf) -> Result<Arc<Self>, FleetError> {
         let (this, own) = Self::open(local)?;
         let (is_enrolled, this) = ({ this.state.lock().enrolment.is_some() }, Arc::new(this));
         if let Some(file) = own.config.fleet.join_token_file.as_deref().filter(|_| !is_enrolled) {
             applicant::enrol(&this, &own, file)?;
         }
+        this.warn_of_ungranted(&own);
         let trial = this.state.lock().trial.clone();
         let Some(trial) = trial else { return Ok(this) };
         let cause = match trial.has_begun {

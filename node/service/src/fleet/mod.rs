@@ -174,7 +174,7 @@ impl Fleet {
             let tasks = async {
                 tokio::join!(
                     apply::run(fleet, host),
-                    certificates::renew(fleet, host),
+                    certificates::renew(fleet, host, links.clone()),
                     certificates::watch(fleet, host),
                     certificates::close_revoked(fleet, links),
                     issuer::run(fleet, host, applicants),
@@ -209,6 +209,7 @@ impl Fleet {
         for setting in
             changed.iter().filter(|it| prefixes.iter().any(|prefix| it.key.starts_with(prefix)))
         {
+            self.authority.accepted(&setting.key);
             self.settings.lock().insert(setting.key.clone(), setting.clone());
             if setting.key.starts_with(REVISION_PREFIX) {
                 self.history.lock().apply(&setting.key, setting.value.as_deref());
@@ -247,6 +248,12 @@ impl Fleet {
     /// The keys in which a configuration differs from that of the start.
     pub fn changed_since_start(&self, config: &Config) -> Vec<String> {
         verge_config::differences(&self.started_with, config)
+    }
+
+    /// Whether the store lacks revisions that are in force here, as after a restore.
+    pub fn lacks_revisions(&self) -> bool {
+        let in_force = self.managed.state.lock().good.revision;
+        self.history.lock().head() < Some(in_force)
     }
 
     fn node(&self) -> &NodeId {

@@ -1,7 +1,8 @@
 //! The mesh's configuration: a log of revisions, each one replicated setting.
 //!
 //! A revision therefore arrives whole, and two issuers that are cut off from each other overwrite none
-//! of each other's. Revisions with one number apply in the order of their issuers' names.
+//! of each other's, nor does a restored issuer its own. Revisions with one number apply in the order of
+//! their issuers' names, and then of time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +21,9 @@ pub const FILE_PREFIX: &str = "files/";
 
 /// Revisions that are kept whole. Older ones keep only what is still in force before those.
 pub const HISTORY_MAX: u64 = 100;
+
+/// Who has asked for a mesh's first revision, which secures it.
+pub const BY_INIT: &str = "verge init";
 
 /// The nodes that a value is for. A later kind overrides an earlier one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -124,7 +128,10 @@ impl Edit {
 impl Revision {
     fn setting(&self) -> Change {
         let value = serde_json::to_vec(self).expect("a revision has text keys only");
-        (format!("{REVISION_PREFIX}{:010}/{}", self.revision, self.issuer), Some(value.into()))
+        (
+            format!("{REVISION_PREFIX}{:010}/{}/{}", self.revision, self.issuer, self.at),
+            Some(value.into()),
+        )
     }
 }
 
@@ -205,19 +212,27 @@ impl History {
         trimmed.chain([revision.setting()]).collect()
     }
 
+    /// The revisions before the first that is missing.
+    pub(super) fn until_gap(mut self) -> Self {
+        let mut head = 0;
+        self.0.retain(|_, it| (it.revision <= head + 1).then(|| head = it.revision).is_some());
+        self
+    }
+
+    pub(super) fn edits(&self) -> impl Iterator<Item = (u64, &Edit)> {
+        self.0.values().flat_map(|it| it.edits.iter().map(|edit| (it.revision, edit)))
+    }
+
     /// Names the present rollout.
     pub(super) fn epoch(&self) -> u64 {
         self.0.values().filter(|it| it.begins_rollout).count() as u64
     }
 
     pub(super) fn latest(&self, upto: u64) -> Latest<'_> {
-        let mut latest = Latest::new();
-        for it in self.0.values().take_while(|it| it.revision <= upto) {
-            latest.extend(
-                it.edits.iter().map(|edit| ((&edit.target, &*edit.key), (it.revision, edit))),
-            );
-        }
-        latest
+        self.edits()
+            .take_while(|it| it.0 <= upto)
+            .map(|it| ((&it.1.target, &*it.1.key), it))
+            .collect()
     }
 
     fn oldest(&self) -> u64 {
@@ -265,7 +280,10 @@ pub(super) mod tests {
             one.values(),
             [("x", "1"), ("y", "2")].map(|it| Edit::new(Target::All, it.0, Some(it.1)))
         );
-        assert_eq!(History::default().with(revise(&mut one, "a", &[])).head(), None);
+        let behind = one.clone();
+        revise(&mut one, "b", &[]);
+        let behind = behind.with(revise(&mut one, "a", &[]));
+        assert_eq!((behind.head(), behind.until_gap().head()), (None, Some(1)));
     }
 
     #[test]

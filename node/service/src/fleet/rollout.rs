@@ -29,9 +29,10 @@ pub(super) enum Rank {
 /// What a node tells the issuer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum Report {
-    /// It would be back, with either configuration, `within` that time.
+    /// It would be back, with either configuration, `within` that time. It names no epoch if it cannot
+    /// verify the latest revisions.
     Waiting {
-        epoch: u64,
+        epoch: Option<u64>,
         rank: Rank,
         within: Duration,
     },
@@ -101,8 +102,9 @@ impl Rollout {
         let turn = self.restarting.remove(node).filter(|it| it.epoch == self.epoch);
         match report {
             Report::Waiting { epoch, rank, within }
-                if epoch == self.epoch && self.stopped.is_none() =>
+                if epoch.is_none_or(|it| it == self.epoch) && self.stopped.is_none() =>
             {
+                let epoch = self.epoch;
                 let is_beside_units = self.restarting.values().all(|it| it.rank == Rank::Unit);
                 let max = if rank == Rank::Unit && is_beside_units && self.restarted > 0 {
                     units_max
@@ -169,7 +171,7 @@ mod tests {
             let rank = if node.starts_with("server") { Rank::Server } else { Rank::Unit };
             self.hear(
                 node,
-                Report::Waiting { epoch: self.epoch, rank, within: Duration::from_secs(60) },
+                Report::Waiting { epoch: Some(self.epoch), rank, within: Duration::from_secs(60) },
             )
         }
     }

@@ -20,13 +20,14 @@ use super::{Fleet, FleetError, Host, certificates};
 use crate::admin::metrics::Families;
 
 /// The kinds of alarm that a node raises about itself.
-const KINDS: [&str; 9] = [
+const KINDS: [&str; 10] = [
     "backlog",
     "certificate",
     "config",
     "disk",
     "grant",
     "memory",
+    "region",
     "settings",
     "storage",
     "warning",
@@ -279,7 +280,7 @@ impl Fleet {
                 .offenders()
                 .into_iter()
                 .take(OFFENDERS_MAX)
-                .map(|it| Alarm::new("grant", it)),
+                .map(|it| Alarm::new("grant", format!("exceeded by {it}"))),
         );
         alarms
     }

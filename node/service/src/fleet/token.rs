@@ -52,6 +52,9 @@ pub struct TokenView {
     /// Its text, only when it is made.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
+    /// The address that its issuer advertises, only when it is made.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub join: Option<String>,
 }
 
 /// The option of both programs that names a token.
@@ -136,6 +139,7 @@ impl Record {
             state,
             expires_at: rfc3339(self.expires),
             token: None,
+            join: None,
         }
     }
 }

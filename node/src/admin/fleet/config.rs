@@ -17,9 +17,11 @@ use verge_service::admin::audit::Subject;
 use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 use verge_service::admin::remote::Call;
-use verge_service::fleet::revisions::{Edit, FILE_PREFIX, HISTORY_MAX, History, Revision, Target};
+use verge_service::fleet::revisions::{
+    BY_INIT, Edit, FILE_PREFIX, HISTORY_MAX, History, Revision, Target,
+};
 use verge_service::fleet::routes::PREVIEW_PATH;
-use verge_service::fleet::{Preview, RolloutView, is_in_file_name};
+use verge_service::fleet::{Fleet, Preview, RolloutView, is_in_file_name};
 
 use super::conflict;
 use crate::admin::ledger::mesh::Unanswered;
@@ -105,6 +107,9 @@ pub(super) async fn change_config(
     let revision =
         revision.ok_or_else(|| conflict("this node has not received all revisions yet"))?;
     let mut outcome = preview(&admin, &revision).await?;
+    if !change.force {
+        change.check_risks(admin.fleet()?, &revision, &outcome)?;
+    }
     if change.dry_run {
         return Ok((Extension("dry run".to_owned().into()), Json(outcome)));
     }
@@ -130,7 +135,8 @@ pub(super) async fn change_config(
     }
     admin.issue(history.settings_for(&revision)).await?;
     outcome.revision = Some(revision.revision);
-    let keys: Vec<&str> = revision.edits.iter().map(|it| &*it.key).collect();
+    let keys: Vec<&str> =
+        revision.edits.iter().map(|it| &*it.key).chain(change.retry.then_some("retry")).collect();
     Ok((
         Extension(format!("revision {}: {}", revision.revision, keys.join(", ")).into()),
         Json(outcome),
@@ -179,6 +185,40 @@ async fn preview(admin: &Arc<Admin>, revision: &Revision) -> Result<ConfigOutcom
 }
 
 impl ConfigChange {
+    /// Refuses what no single node can see to be wrong.
+    fn check_risks(
+        &self,
+        fleet: &Fleet,
+        revision: &Revision,
+        outcome: &ConfigOutcome,
+    ) -> Result<(), ApiError> {
+        let keeps =
+            |list: &str, issuer: &str| list.split(|c| !is_in_file_name(c)).any(|it| it == issuer);
+        let mut lists = revision
+            .edits
+            .iter()
+            .filter(|it| it.key == "settings.issuers")
+            .map(|it| it.value.as_deref().unwrap_or(""));
+        let removes_issuer =
+            lists.any(|list| !fleet.issuers().iter().all(|it| keeps(list, it.as_str())));
+        let risk = match outcome.unanswered.first() {
+            _ if fleet.lacks_revisions() => {
+                "this node lacks revisions that it has had: wait until it has linked".to_owned()
+            }
+            _ if self.rollback_to == Some(0)
+                && fleet.history().recent().any(|it| it.by == BY_INIT) =>
+            {
+                "this would remove the mesh's authentication and permissions".to_owned()
+            }
+            Some(it) if removes_issuer => format!(
+                "{} has not answered, and may trust only the issuer that this removes",
+                it.node_id
+            ),
+            Some(_) | None => return Ok(()),
+        };
+        Err(conflict(format!("{risk}; force overrides this")))
+    }
+
     fn edits(&self, history: &History) -> Result<Vec<Edit>, ApiError> {
         let has_keys = !self.set.is_empty() || !self.unset.is_empty();
         match (has_keys, self.rollback_to, self.retry) {

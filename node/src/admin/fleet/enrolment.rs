@@ -94,7 +94,9 @@ pub(super) async fn make_join_token(
     let token = blocking(move || {
         issuer(&fleet)?.make_token(&fleet, &node, ttl, replaces).map_err(conflict)
     });
-    Ok((Extension(subject.into()), Json(token.await??)))
+    let mut token = token.await??;
+    token.join = token.join.or_else(|| admin.node.mesh_addr.clone());
+    Ok((Extension(subject.into()), Json(token)))
 }
 
 /// Delete a node's join token
@@ -178,6 +180,7 @@ async fn store_grant(
         .cloned()
         .unwrap_or_default();
     let before = admin.shared.grants.get(node.key());
+    let known_region = before.as_ref().map(|it| it.region.clone()).or(member.region.clone());
     let first =
         || Grant::new(Role::Rsu, member.region.unwrap_or_else(|| admin.node.region.clone()));
     let grant = fields.change(before.clone().unwrap_or_else(first))?;
@@ -187,6 +190,21 @@ async fn store_grant(
         return Err(conflict(
             "role: a broker and the cloud tier are different programs: use another name",
         ));
+    }
+    let has_regional = admin.has_regional(&grant.region)
+        || admin
+            .shared
+            .grants
+            .all()
+            .values()
+            .any(|it| it.role == Role::Regional && it.region == grant.region);
+    let is_new_there =
+        grant.region != admin.node.region && known_region.as_ref() != Some(&grant.region);
+    if grant.role == Role::Rsu && is_new_there && !has_regional {
+        return Err(conflict(format!(
+            "region: {:?} has no regional node, so no message would leave it: grant one first",
+            grant.region
+        )));
     }
     let key = format!("{GRANT_PREFIX}{node}");
     admin.issue(vec![(key.clone(), Some(grant.encode()))]).await.map(|()| key)

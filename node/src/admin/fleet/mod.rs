@@ -40,6 +40,15 @@ pub(super) fn routes() -> Api {
 }
 
 impl Admin {
+    fn has_regional(&self, region: &str) -> bool {
+        let wanted = (Some(verge_model::Role::Regional.as_str()), Some(region));
+        self.mesh
+            .load()
+            .members
+            .iter()
+            .any(|it| (it.role.as_deref(), it.region.as_deref()) == wanted)
+    }
+
     fn fleet(&self) -> Result<&Arc<Fleet>, ApiError> {
         self.listeners
             .fleet()

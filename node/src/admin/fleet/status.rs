@@ -84,6 +84,14 @@ impl Admin {
                 format!("{backlog} messages and rows wait for other nodes and destinations"),
             ));
         }
+        let region = &self.node.region;
+        let is_abroad = |it: &MemberView| it.serves_clients() && it.region.as_ref() != Some(region);
+        if !self.has_regional(region) && self.mesh.load().members.iter().any(is_abroad) {
+            raised.push(Alarm::new(
+                "region",
+                format!("{region:?} has no regional node, so no message enters or leaves it"),
+            ));
+        }
         let mut own = of.status(&self.listeners.expiries(), raised);
         (own.backlog, own.memory_max_bytes) = (backlog, self.shared.memory.bytes_max());
         own

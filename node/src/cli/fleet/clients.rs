@@ -74,6 +74,7 @@ pub(super) fn delete(args: &CtlArgs, options: &DeleteArgs) -> Result<Shown, Fail
     let locate = |client: &str| {
         let found = search(args, "sessions", client, &realm)?;
         let session = only(client, "has no session", &found)?;
+        warn_of_unanswered(&found);
         let [name, node] =
             ["client", "owner"].map(|field| escaped(session[field].as_str().unwrap_or_default()));
         let realm =

@@ -153,8 +153,6 @@ fn show(args: &CtlArgs) -> Result<Shown, Failure> {
 fn before_last_change(args: &CtlArgs) -> Result<u64, Failure> {
     let history = get(args, &format!("{PATH}/history"))?;
     let last = items(&history["items"]).iter().find(|it| !items(&it["edits"]).is_empty());
-    // Nobody undoes a mesh's security by accident.
-    let last = last.filter(|it| it["by"] != "verge init");
     last.and_then(|it| it["revision"].as_u64()?.checked_sub(1))
         .ok_or_else(|| Failure::failed("there is no change to undo"))
 }
