@@ -113,6 +113,19 @@ impl Session {
         Ok(peer::node_of(&self.chain).map_err(failed)?.node)
     }
 
+    /// The node's name, if its CA is unknown but it holds the key of an `earlier` chain that `member` trusts.
+    #[must_use]
+    pub fn peer_by_key(&self, member: &MeshIdentity, earlier: &[u8]) -> Option<NodeId> {
+        use rustls::CertificateError::{Expired, ExpiredContext, Revoked};
+
+        let verdict = member.check_chain(&self.chain, UnixTime::now());
+        if let Err(Error::InvalidCertificate(Expired | ExpiredContext { .. } | Revoked)) = verdict {
+            return None;
+        }
+        let (_, leaf) = x509_parser::parse_x509_certificate(self.chain.first()?).ok()?;
+        member.enrolled_node(earlier, leaf.public_key().raw)
+    }
+
     /// Sends a request, and returns the answer. Authenticate the peer first.
     ///
     /// # Errors

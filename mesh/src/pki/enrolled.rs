@@ -1,6 +1,8 @@
 //! Certificates for keys that nodes have made themselves.
 
 use rcgen::{DnType, SubjectPublicKeyInfo};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use verge_model::NodeId;
 use x509_parser::parse_x509_certificate;
 
@@ -43,6 +45,9 @@ pub enum CertifyError {
     /// The authority's certificate is over.
     #[error("the certificate of the issuer's CA has expired")]
     CaExpired,
+    /// Its node could not start with the certificate.
+    #[error("the issuer's mesh.ca does not trust what fleet.ca_dir signs: {0}")]
+    Untrusted(#[from] rustls::Error),
     /// The authority's folder cannot be used.
     #[error(transparent)]
     Pki(#[from] PkiError),
@@ -72,7 +77,7 @@ impl Lifetime {
 }
 
 impl CaFolder<'_> {
-    /// The chains of a node for the mesh and for its listeners, in PEM.
+    /// The chains of a node for the mesh and for its listeners, in PEM, provided that `member` trusts them.
     ///
     /// # Errors
     /// The key is refused, or the authority cannot sign.
@@ -82,6 +87,7 @@ impl CaFolder<'_> {
         public_key: &[u8],
         validity: Validity,
         occasion: Occasion,
+        member: Option<&MeshIdentity>,
     ) -> Result<[String; 2], CertifyError> {
         let authority = Authority::open(self)?;
         let _lock = files::lock(&authority.paths.lock)?;
@@ -124,6 +130,9 @@ impl CaFolder<'_> {
         };
         let chains =
             [sign(node_params(node)?)?, sign(server_params(&listener_names(node, hosts))?)?];
+        let chain: Vec<_> =
+            CertificateDer::pem_slice_iter(chains[0].as_bytes()).flatten().collect();
+        member.map_or(Ok(()), |it| it.check_chain(&chain, nearest_valid_time(&chain)))?;
         let mut has_revoked = false;
         for it in entries
             .iter_mut()

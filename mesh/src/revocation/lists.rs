@@ -91,6 +91,18 @@ impl Lists {
         self.0.extend(other.0.iter().cloned());
     }
 
+    /// Whether a list that is not out of date at `now` names a serial number that `newer` lacks.
+    #[must_use]
+    pub fn add_to(&self, newer: &Self, now: i64) -> bool {
+        let fresh = self.0.iter().filter(|list| now <= list.next_update);
+        fresh.flat_map(|list| &list.revoked).any(|serial| !newer.name(serial))
+    }
+
+    /// Whether any list has this serial number, whoever has signed it.
+    pub(super) fn name(&self, serial: &[u8]) -> bool {
+        self.0.iter().any(|list| list.revoked.contains(serial))
+    }
+
     pub(super) fn has_list_for(&self, certificate: &Issued) -> bool {
         self.0.iter().any(|list| list.is_for(certificate))
     }

@@ -9,6 +9,8 @@
 //! - Several lists of one issuer add up. Partitioned and delta lists therefore work, but a
 //!   certificate on hold stays revoked until no list names it. Indirect lists are not supported.
 //! - A list that names an issuer but does not bear its signature refuses all of its certificates.
+//! - A replicated list is signed as a setting. Its random serial numbers count under any authority,
+//!   so that a CA can revoke what its predecessor issued.
 
 mod lists;
 mod path;
@@ -27,6 +29,9 @@ pub use self::path::{Issued, Path};
 
 /// Most certificates that are remembered as revoked by OCSP.
 const NOTED_MAX: usize = 100_000;
+
+/// A shorter serial number may be a counter, which other authorities use too.
+const RANDOM_SERIAL_BYTES_MIN: usize = 8;
 
 /// The authorities of one trust domain, and what they have revoked.
 #[derive(Debug)]
@@ -196,7 +201,9 @@ impl Revocation {
         }
         for certificate in path.certificates() {
             let is_fresh = Lists::check(state.lists(), certificate, now)?;
-            if state.noted.contains(certificate) {
+            let serial = &certificate.serial;
+            let is_named = serial.len() >= RANDOM_SERIAL_BYTES_MIN && state.replicated.name(serial);
+            if is_named || state.noted.contains(certificate) {
                 return Err(Refusal::Revoked);
             }
             if !is_fresh && state.refuses_stale {

@@ -126,3 +126,23 @@ fn security_a_list_of_the_leafs_own_issuer_can_be_required() {
         );
     }
 }
+
+#[test]
+fn security_a_replicated_list_revokes_random_serial_numbers_of_an_earlier_authority() {
+    let ([root, middle, _], check) = chain();
+    let (random, counted) = (u64::MAX / 3, 7);
+    let verdict = |serial| check.check_chain(&Holder::new("n", serial, Some(&root)).cert, &[], NOW);
+    check.set_file(middle.revoking(&[random]));
+    assert_eq!(verdict(random), Ok(()));
+    check.set_replicated(middle.revoking(&[random, counted]));
+    assert_eq!([random, counted].map(verdict), [Err(Refusal::Revoked), Ok(())]);
+}
+
+#[test]
+fn an_earlier_list_matters_until_it_is_covered_or_out_of_date() {
+    let ([root, ..], _) = chain();
+    let earlier = root.revoking(&[1, 2]);
+    assert!(earlier.add_to(&root.revoking(&[2, 3]), NOW));
+    assert!(!earlier.add_to(&root.revoking(&[1, 2, 3]), NOW));
+    assert!(!earlier.add_to(&root.revoking(&[]), MUCH_LATER));
+}

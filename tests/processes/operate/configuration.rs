@@ -152,3 +152,16 @@ fn security_a_new_unit_whose_configuration_fails_lets_nobody_in_until_it_is_mend
     applied(&desk, &[&one]);
     Client::v5("car").connect_patiently(one.mqtt);
 }
+
+#[test]
+fn a_grant_that_changes_during_a_trial_does_not_stop_the_rollout() {
+    let site = Site::new();
+    let desk = desk(&site, &[]);
+    let unit = unit(&site, &desk, "rsu-1");
+    applied(&desk, &[&unit]);
+    desk.ctl(["config", "set", "queue.age_max=3h", "--role", "rsu"]);
+    until("the unit has restarted", || unit.ready_lines().len() == 2);
+    desk.ctl(["grants", "set", "rsu-1", "--area", "48.1,11.5,500"]);
+    until("it has restarted for its grant", || unit.ready_lines().len() == 3);
+    applied(&desk, &[&unit]);
+}

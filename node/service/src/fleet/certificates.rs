@@ -16,7 +16,7 @@ use verge_runtime::files::{FileWatch, LOOK_EVERY};
 use super::applicant::{self, Credentials, Proof, Request};
 use super::state::Enrolment;
 use super::token::Token;
-use super::{Cause, Fleet, FleetError, Host};
+use super::{Cause, Fleet, FleetError, Host, trust};
 
 /// The part of a certificate's life after which its node asks for the next.
 const RENEW_AT_PERCENT: i64 = 33;
@@ -36,7 +36,7 @@ const SECTIONS: [(&str, &str); 3] = [
 
 pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) {
     let (mut linked_at, mut next_at, mut pause) = (instant(), instant(), LOOK);
-    let mut refused_token = None;
+    let (mut refused_token, mut fetched) = (None, Vec::new());
     loop {
         let enrolment = fleet.managed.state.lock().enrolment.clone();
         let Some((enrolment, identity)) = enrolment.zip(fleet.authority.identity()) else { return };
@@ -60,8 +60,14 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
             .grants
             .get(fleet.node().key())
             .is_some_and(|it| needs_restart(&it, &enrolment.grant));
-        let is_due =
-            is_regranted || token.is_some() || now_secs() >= life.at_percent(RENEW_AT_PERCENT);
+        let announced = trust::announced(fleet);
+        if announced != fetched && announced.iter().all(|it| *it == identity.authorities_pem()) {
+            fetched.clone_from(&announced);
+        }
+        let is_due = announced != fetched
+            || is_regranted
+            || token.is_some()
+            || now_secs() >= life.at_percent(RENEW_AT_PERCENT);
         if !is_due && linked_at.elapsed() < UNLINKED_MAX {
             (next_at, pause) = (instant(), LOOK);
             fleet.note(NOT_RENEWED, Ok(()));
@@ -70,6 +76,9 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
                 ask((fleet, host), (&enrolment, &identity), token.as_ref(), links.as_ref()).await;
             let outcome =
                 asked.and_then(|it| install((fleet, host), enrolment, it, token.as_ref()));
+            if outcome.is_ok() {
+                fetched = announced;
+            }
             let is_refused = outcome.as_ref().is_err_and(applicant::is_final);
             refused_token = token.filter(|_| is_refused).or(refused_token);
             fleet.note(NOT_RENEWED, if is_due || is_refused { outcome } else { Ok(()) });
@@ -104,7 +113,13 @@ async fn ask(
         (None, None) => {
             let issuers: Vec<_> =
                 fleet.issuers().iter().filter(|it| !fleet.is_revoked(it)).cloned().collect();
-            applicant::ask((&addresses, &issuers), &|it| it.peer_of(identity), &key, &request).await
+            applicant::ask(
+                (&addresses, &issuers),
+                &|it| trust::identify(fleet, identity, it),
+                &key,
+                &request,
+            )
+            .await
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The issuer's end of enrolment: its tokens, its answers and its revocation list.
+//! The issuer's end of enrolment: its tokens and its answers.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,7 +12,6 @@ use verge_config::fleet::GrantMode;
 use verge_config::security::AdminRole;
 use verge_mesh::enrol::{Applicant, fingerprint};
 use verge_mesh::pki::{self, CaFolder, CertifyError, Lifetime, Occasion, Validity};
-use verge_mesh::revocation::Lists;
 use verge_mesh_proto::grants::Grant;
 use verge_model::{NodeId, Role};
 use verge_runtime::clock::{instant, now_secs, rfc3339, wall};
@@ -21,7 +20,7 @@ use super::applicant::{Answer, Credentials, Proof, Request};
 use super::attempts::{self, Attempts};
 use super::state::Dir;
 use super::token::{Record, Token, TokenView};
-use super::{CRL_PREFIX, Cause, Fleet, FleetError, Host, KEY_PREFIX};
+use super::{Cause, Fleet, FleetError, Host, KEY_PREFIX, trust};
 use crate::admin::audit::Entry;
 
 const TOKENS: &str = "tokens.json";
@@ -30,7 +29,6 @@ const TOKENS_MAX: usize = 4_096;
 const TOKEN_MEMORY: Duration = Duration::from_secs(30 * 86_400);
 /// The part of a certificate's life after which it is replaced on request. Nodes ask a little later.
 const RENEWED_FROM_PERCENT: i64 = 20;
-const CRL_AGE_SECS_MAX: i64 = 30 * 86_400;
 const CRL_LOOK: Duration = Duration::from_secs(2);
 
 /// Why an applicant gets nothing.
@@ -49,7 +47,7 @@ pub(super) enum Refusal {
     #[error("the node's grant has the role {0}, which this program cannot take")]
     OtherProgram(Role),
     #[error(
-        "this key is revoked or replaced: remove the node's fleet directory, and enrol it again"
+        "this key is revoked or replaced, or its CA is no longer trusted: remove the node's fleet directory, and enrol it again"
     )]
     Key,
     #[error(
@@ -145,15 +143,15 @@ impl Issuer {
         };
         let certify = |grant: &Grant, occasion| {
             let validity = Validity(config.fleet.certificate_lifetime.0.0);
-            self.ca().certify((node, &grant.hosts), public_key, validity, occasion).map_err(
-                |error| {
+            self.ca()
+                .certify((node, &grant.hosts), public_key, validity, occasion, Some(&identity))
+                .map_err(|error| {
                     if matches!(error, CertifyError::Revoked) {
                         Refusal::Key
                     } else {
                         Refusal::Failed(error.into())
                     }
-                },
-            )
+                })
         };
         let (chains, grant) = match &request.proof {
             Proof::Token(secret) => {
@@ -167,6 +165,9 @@ impl Issuer {
                     })??;
                 if replaces || fleet.value(KEY_PREFIX, node).is_some() {
                     publish(host, format!("{KEY_PREFIX}{node}"), key.into()).await?;
+                    if !config.mesh.dev {
+                        trust::announce(fleet, host, self.ca()).await?;
+                    }
                 }
                 (Some(chains), grant)
             }
@@ -249,21 +250,6 @@ impl Issuer {
         }
         answer
     }
-
-    /// Signs the list again when it is old, and replicates it when it has changed.
-    async fn keep_list(&self, fleet: &Fleet, host: &dyn Host) -> Result<(), FleetError> {
-        let path = self.ca_dir.join("crl.pem");
-        let text = std::fs::read(&path).unwrap_or_default();
-        let lists =
-            verge_mesh::pem::parse_crls(&text).and_then(|ders| Lists::parse(&ders, &[]).ok());
-        let may_sign = fleet.authority.identity().is_some_and(|it| now_secs() < it.not_after);
-        if lists.and_then(|it| it.issued_at()).is_none_or(|at| at + CRL_AGE_SECS_MAX < now_secs()) {
-            self.ca().renew_crl()?;
-        } else if may_sign && fleet.value(CRL_PREFIX, fleet.node()).is_none_or(|it| it != text) {
-            publish(host, format!("{CRL_PREFIX}{}", fleet.node()), text.into()).await?;
-        }
-        Ok(())
-    }
 }
 
 /// Answers applicants one at a time.
@@ -283,7 +269,7 @@ pub(super) async fn run(
             }
             // All development meshes of a user share one CA, and its list.
             _ = looks.tick(), if !fleet.started_with.mesh.dev => {
-                let outcome = issuer.keep_list(fleet, host).await;
+                let outcome = trust::announce(fleet, host, issuer.ca()).await;
                 fleet.note("the revocation list is not published", outcome);
             }
             else => return,
@@ -291,7 +277,7 @@ pub(super) async fn run(
     }
 }
 
-async fn publish(host: &dyn Host, key: String, value: Bytes) -> Result<(), FleetError> {
+pub(super) async fn publish(host: &dyn Host, key: String, value: Bytes) -> Result<(), FleetError> {
     let is_stored = host.publish(vec![(key, Some(value))]).await;
     if is_stored { Ok(()) } else { Err(Cause::from("a setting cannot be stored").into()) }
 }

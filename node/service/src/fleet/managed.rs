@@ -91,10 +91,13 @@ impl Managed {
         let is_on_trial = this.state.lock().trial.as_ref().is_some_and(|it| it.has_begun);
         match &outcome {
             Err(failure) if is_on_trial && this.accepts => this.go_back(failure.line.clone()),
-            // A node that was told to stop repeats its trial.
-            Ok(()) if is_on_trial && !this.is_restarting() => {
-                this.update(|it| it.trial.iter_mut().for_each(|it| it.has_begun = false))
-                    .map_err(Failure::failed)?;
+            // A node that was told to stop, or that restarts for its grant, repeats its trial.
+            Ok(()) if is_on_trial => {
+                let stored =
+                    this.update(|it| it.trial.iter_mut().for_each(|it| it.has_begun = false));
+                if !this.is_restarting() {
+                    stored.map_err(Failure::failed)?;
+                }
             }
             Ok(()) | Err(_) => {}
         }

@@ -28,6 +28,7 @@ pub mod routes;
 mod state;
 pub mod status;
 mod token;
+mod trust;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -41,7 +42,6 @@ use tokio::sync::{Notify, watch};
 use verge_config::Config;
 use verge_config::fleet::GrantMode;
 use verge_mesh::Links;
-use verge_mesh::revocation::Lists;
 use verge_mesh_proto::grants::{GRANT_PREFIX, Grants};
 use verge_mesh_proto::settings::{REVOKED_NODE_PREFIX, Setting};
 use verge_model::NodeId;
@@ -57,11 +57,9 @@ pub use self::managed::{Local, Managed};
 use self::revisions::{History, REVISION_PREFIX};
 pub use self::rollout::RolloutView;
 pub use self::token::{TokenArgs, TokenView};
+use self::trust::{CA_PREFIX, CRL_PREFIX};
 use crate::access::settings::{Change, Issuers};
 use crate::admin::remote::Remote;
-
-/// The revocation list of the issuer that is named after it, in PEM.
-const CRL_PREFIX: &str = "crl/";
 
 /// The fingerprint of the only key that may renew the certificate of the node named after it.
 const KEY_PREFIX: &str = "node-key/";
@@ -205,7 +203,8 @@ impl Fleet {
 
     /// Takes verified settings.
     pub fn apply(&self, changed: &[Setting]) {
-        let prefixes = [GRANT_PREFIX, REVISION_PREFIX, CRL_PREFIX, KEY_PREFIX, REVOKED_NODE_PREFIX];
+        let prefixes =
+            [GRANT_PREFIX, REVISION_PREFIX, CA_PREFIX, CRL_PREFIX, KEY_PREFIX, REVOKED_NODE_PREFIX];
         for setting in
             changed.iter().filter(|it| prefixes.iter().any(|prefix| it.key.starts_with(prefix)))
         {
@@ -214,9 +213,12 @@ impl Fleet {
             if setting.key.starts_with(REVISION_PREFIX) {
                 self.history.lock().apply(&setting.key, setting.value.as_deref());
                 self.revised.notify_one();
-            } else if setting.key.starts_with(CRL_PREFIX) {
-                self.apply_lists();
             }
+        }
+        let revokes =
+            |key: &str| key.starts_with(CRL_PREFIX) || key.starts_with(REVOKED_NODE_PREFIX);
+        if changed.iter().any(|it| revokes(&it.key)) {
+            trust::apply_lists(self);
         }
     }
 
@@ -266,19 +268,5 @@ impl Fleet {
 
     fn is_revoked(&self, node: &NodeId) -> bool {
         self.value(REVOKED_NODE_PREFIX, node).is_some()
-    }
-
-    fn apply_lists(&self) {
-        let Some(identity) = self.authority.identity() else { return };
-        let (check, mut all) = (identity.revocation(), Lists::default());
-        let texts = self.issuers().iter().filter_map(|issuer| self.value(CRL_PREFIX, issuer));
-        for ders in texts.filter_map(|text| verge_mesh::pem::parse_crls(&text)) {
-            match Lists::parse(&ders, check.authorities()) {
-                Ok(lists) => all.extend(&lists),
-                Err(cause) => tracing::error!(cause, "an issuer's revocation list is unusable"),
-            }
-        }
-        check.set_replicated(all);
-        self.revoked.notify_one();
     }
 }

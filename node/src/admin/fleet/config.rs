@@ -201,6 +201,8 @@ impl ConfigChange {
             .map(|it| it.value.as_deref().unwrap_or(""));
         let removes_issuer =
             lists.any(|list| !fleet.issuers().iter().all(|it| keeps(list, it.as_str())));
+        // A node's own refusal says more.
+        let is_usable = outcome.nodes.values().all(|it| it.error.is_none());
         let risk = match outcome.unanswered.first() {
             _ if fleet.lacks_revisions() => {
                 "this node lacks revisions that it has had: wait until it has linked".to_owned()
@@ -210,7 +212,7 @@ impl ConfigChange {
             {
                 "this would remove the mesh's authentication and permissions".to_owned()
             }
-            Some(it) if removes_issuer => format!(
+            Some(it) if removes_issuer && is_usable => format!(
                 "{} has not answered, and may trust only the issuer that this removes",
                 it.node_id
             ),

@@ -24,6 +24,7 @@ use crate::mesh::view::MemberView;
 const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 /// Messages and rows that may wait at a node for others, without an alarm.
 const BACKLOG_MAX: u64 = 100_000;
+const EARLIER_RELEASE: &str = "it runs an earlier release, which gives no status and ignores revisions, grants and the replicated CRL";
 
 /// A member with its status.
 #[derive(Debug, Serialize, ToSchema)]
@@ -133,8 +134,11 @@ impl Admin {
                 region: member.region.clone(),
                 state: member.state,
                 clock_offset_ms: offset,
-                error: answer.is_none().then(|| {
-                    errors.remove(&member.node_id).unwrap_or_else(|| "it has stopped".to_owned())
+                error: answer.is_none().then(|| match errors.remove(&member.node_id) {
+                    Some(it) if it.contains("not served to other nodes") => {
+                        EARLIER_RELEASE.to_owned()
+                    }
+                    other => other.unwrap_or_else(|| "it has stopped".to_owned()),
                 }),
                 status: answer,
             }

@@ -1,0 +1,75 @@
+//! The issuer changes its CA while units run, are off, or are revoked.
+
+use std::fs;
+
+use super::desk::{applied, desk, unit, unit_with};
+use crate::node::{Node, linked};
+use crate::programs::{installed, output_of};
+use crate::site::Site;
+use crate::time::until;
+
+/// The issuer uses `ca`. Its successor `next` has the same subject and another key.
+fn desk_with_intermediates(site: &Site) -> Node {
+    let script =
+        "new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 200'
+        $new -subj /CN=Root -keyout root.key -out root.pem
+        for it in ca next; do
+            mkdir $it
+            $new -subj /CN=Mesh -keyout $it/ca.key -out $it/ca.pem -CA root.pem -CAkey root.key \
+                -addext keyUsage=keyCertSign,cRLSign
+        done";
+    shell(site, script);
+    desk(site, &["--ca", "ca"])
+}
+
+fn shell(site: &Site, script: &str) {
+    output_of(installed("sh").args(["-ec", script]).current_dir(site.path("")));
+}
+
+/// Returns when a linked unit has learnt of the new CA.
+fn change_ca(site: &Site, unit: &Node) {
+    shell(site, "cat next/ca.pem >>ca/ca.pem; cp next/ca.key ca");
+    until("the unit has both CAs", || {
+        let file = site.path(&format!("{}.data/fleet/ca.pem", unit.name));
+        fs::read_to_string(file).unwrap_or_default().matches("BEGIN").count() == 2
+    });
+}
+
+#[test]
+fn units_follow_a_new_ca_although_the_issuer_renews_first_and_one_is_off() {
+    let site = Site::new();
+    let desk = desk_with_intermediates(&site);
+    let [on, mut off] = ["rsu-1", "rsu-2"].map(|name| unit(&site, &desk, name));
+    off.terminate();
+    change_ca(&site, &on);
+    desk.ctl(["grants", "set", "desk", "--host", "localhost"]);
+    until("the issuer has renewed and restarted", || desk.ready_lines().len() == 2);
+    shell(&site, "openssl verify -partial_chain -CAfile next/ca.pem first/data/fleet/mesh.pem");
+    desk.ctl(["config", "set", "queue.messages_max=777"]);
+    off.start();
+    linked(&[&desk, &on, &off]);
+    applied(&desk, &[&on, &off]);
+}
+
+#[test]
+fn security_a_replaced_key_stays_refused_under_a_new_ca_and_after_the_loss_of_its_index() {
+    let site = Site::new();
+    let mut desk = desk_with_intermediates(&site);
+    let mut old = unit(&site, &desk, "rsu-1");
+    change_ca(&site, &old);
+    old.terminate();
+    let mut spare = unit_with(&site, &desk, "spare", &desk.ctl(["join-token", "rsu-1"])).started();
+    until("the spare has joined", || spare.list("members").iter().any(|it| it["linked"] == true));
+    spare.terminate();
+    for _ in 0..2 {
+        let refusals = |it: &Node| it.log().matches("this key is revoked or replaced").count();
+        old.start();
+        let before = refusals(&old);
+        until("the old key is refused", || refusals(&old) > before);
+        assert!(old.list("members").iter().all(|it| it["linked"] == false));
+        old.terminate();
+        desk.terminate();
+        shell(&site, "rm ca/index.tsv ca/crl.pem");
+        desk.start();
+    }
+}
