@@ -37,6 +37,8 @@ scrape_configs:
         tls_config:
           ca_file: admin-ca.pem
         authorization:
+          # Older versions of Prometheus have no default type in service discovery.
+          type: Bearer
           credentials_file: monitoring.secret
     relabel_configs:
       - {action: keep, source_labels: [role], regex: rsu}

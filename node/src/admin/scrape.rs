@@ -28,7 +28,7 @@ pub(super) const CONTENT_TYPE: [(header::HeaderName, &str); 1] =
 pub(super) struct MetricsQuery {
     /// `false` leaves out the metrics that another name has replaced.
     deprecated: Option<bool>,
-    /// `false` leaves out the series of each peer, which grow with the mesh.
+    /// `false` leaves out the series about roadside peers, which grow with the mesh, except their backlog.
     peers: Option<bool>,
 }
 
@@ -137,7 +137,15 @@ pub(super) async fn metrics(
     counters.push(Metric { name: "spans_dropped_total", help, labels: Vec::new(), value });
     let mut of_mesh = mesh::text(&admin).await;
     if query.peers == Some(false) {
-        of_mesh = of_mesh.split_inclusive('\n').filter(|line| !line.contains("peer=\"")).collect();
+        let view = admin.mesh.load();
+        let units = view.members.iter().filter(|it| it.role.as_deref() == Some("rsu"));
+        let units: std::collections::BTreeSet<_> = units.map(|it| it.node_id.as_str()).collect();
+        let is_kept = |line: &&str| {
+            let peer = line.split_once("peer=\"").and_then(|(_, rest)| rest.split('"').next());
+            peer.is_none_or(|it| !units.contains(it))
+                || line.starts_with("verge_custody_") && !line.ends_with(" 0\n")
+        };
+        of_mesh = of_mesh.split_inclusive('\n').filter(is_kept).collect();
     }
     if let Some(fleet) = admin.listeners.fleet() {
         of_mesh += &fleet.metrics(&admin.resources(fleet)).text();
