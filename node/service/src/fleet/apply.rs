@@ -94,7 +94,7 @@ async fn end_trial(fleet: &Fleet, host: &dyn Host) {
     let rejoining = async {
         loop {
             sleep(ASK_PERIOD).await;
-            // Nobody else vouches for the issuer.
+            // No other node confirms that the issuer has rejoined, so it counts its own links.
             let is_cut_off = issuer.as_ref() == Some(fleet.node())
                 && 2 * host.linked().len() <= peers
                 && peers > 0;
