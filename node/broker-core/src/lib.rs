@@ -41,6 +41,7 @@ pub mod pressure;
 pub mod realms;
 pub mod record;
 mod refusals;
+mod reloaded;
 pub mod retained;
 pub mod router;
 pub mod rules;

@@ -18,7 +18,7 @@ use crate::arrivals::Arrivals;
 use crate::copies::{Copies, Copying};
 use crate::doubt::DoubtLimit;
 use crate::drops::{DropExamples, Dropped};
-use crate::extension::{EventKind, Extensions};
+use crate::extension::{EventKind, Extensions, QueueSettings};
 use crate::histogram::Histogram;
 use crate::late::Notices;
 use crate::ledger::{Counters, Ledger, Settled};
@@ -30,6 +30,7 @@ use crate::peer_clocks::PeerClocks;
 use crate::places::Places;
 use crate::realms::Realms;
 use crate::refusals::Refusals;
+use crate::reloaded::Reloaded;
 use crate::retained::{Retained, RetainedLimits};
 use crate::router::{Router, SharedSettings};
 use crate::rules::Engine;
@@ -80,6 +81,7 @@ pub struct NodeShared {
     pub(crate) refusals: Refusals,
     /// What each node of the mesh may do.
     pub grants: Arc<verge_mesh_proto::grants::Grants>,
+    pub(crate) reloaded: Reloaded,
     /// The operator's commands for the shards.
     pub commands: crate::shard::api::Commands,
     /// Which nodes do not answer.
@@ -158,6 +160,7 @@ impl NodeShared {
             failed_logins: Failures::default(),
             refusals: Refusals::default(),
             grants: Arc::default(),
+            reloaded: Reloaded::default(),
             commands: <_>::default(),
             silences: Silences::default(),
             doubt: DoubtLimit::new(DoubtLimit::DEFAULT),
@@ -257,6 +260,18 @@ impl NodeShared {
     pub fn set_topic_rules(&self, rules: TopicRules) {
         self.rules.replace(rules);
         self.router.changed();
+    }
+
+    /// Replaces the queues' policy and age limit, and the limits of unsent bytes per connection and per shard.
+    /// Each shard must be [configured](crate::shard::api::Command::Configure) afterwards.
+    pub fn set_queue_limits(&self, queues: QueueSettings, outputs: (usize, usize)) {
+        self.reloaded.set_queues(queues, self.extensions.queues);
+        *self.reloaded.outputs.write() = Some(outputs);
+    }
+
+    #[inline]
+    pub(crate) fn queues(&self) -> QueueSettings {
+        self.reloaded.queues_or(self.extensions.queues)
     }
 
     pub(crate) fn warnings(&self) -> &crate::warnings::Warnings {

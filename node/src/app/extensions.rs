@@ -11,6 +11,10 @@ use verge_config::{Config, ConfigError};
 use verge_model::feature::MissingFeature;
 use verge_runtime::clock;
 
+pub(super) fn queues(config: &Config) -> QueueSettings {
+    QueueSettings { policy: config.queue.policy.0, age_max: config.queue.age_max.0.0 }
+}
+
 /// How shared subscriptions choose.
 pub(super) fn shared(config: &Config, seed: u64) -> SharedSettings {
     let groups = config.share_groups.iter().map(|section| GroupStrategy {
@@ -47,7 +51,7 @@ pub(super) fn extensions(config: &Config, shards: u16) -> Result<Extensions, Con
         rewrites: rewrites(config)?,
         auto_subscribe: auto_subscriptions(config)?,
         sessions: session_rules(config)?,
-        queues: QueueSettings { policy: config.queue.policy.0, age_max: config.queue.age_max.0.0 },
+        queues: queues(config),
         delayed: DelayedBounds::new(config.delayed.messages_max, config.delayed.bytes_max),
         events: EventSettings {
             node: config.node.id.as_str().into(),

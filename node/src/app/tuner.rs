@@ -9,7 +9,7 @@ use verge_config::{Config, ConfigError};
 use verge_service::fleet::Fleet;
 use verge_service::telemetry::Level;
 
-use super::settings;
+use super::{extensions, settings};
 use crate::mailbox::shard::{Mailboxes, ShardMail};
 use crate::reload::Tuner;
 
@@ -43,6 +43,8 @@ impl Parts {
 
     fn set_limits(&self, config: &Config) {
         self.shared.retained.set_limits(settings::retained(config));
+        let outputs = settings::outputs(config, self.mailboxes.shards.len());
+        self.shared.set_queue_limits(extensions::queues(config), (outputs.one, outputs.total));
         let count =
             u16::try_from(self.mailboxes.shards.len()).expect("shards are counted in 16 bits");
         for (index, mailbox) in (0..count).map(ShardIndex).zip(self.mailboxes.shards.iter()) {

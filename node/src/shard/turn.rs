@@ -365,6 +365,10 @@ impl Driver {
         }
         // The ledger must not show as completed what has not even been given to the writer.
         if self.mail.iter().any(|ShardMail(mail)| matches!(mail, Mail::Query(..))) {
+            // A query follows each reload.
+            if let Some((one, total)) = self.core.reloaded_outputs() {
+                self.outputs = Outputs { one, total };
+            }
             self.writer.release_all();
         }
         for ShardMail(mail) in self.mail.drain(..) {

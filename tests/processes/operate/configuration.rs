@@ -159,9 +159,40 @@ fn a_grant_that_changes_during_a_trial_does_not_stop_the_rollout() {
     let desk = desk(&site, &[]);
     let unit = unit(&site, &desk, "rsu-1");
     applied(&desk, &[&unit]);
-    desk.ctl(["config", "set", "queue.age_max=3h", "--role", "rsu"]);
+    desk.ctl(["config", "set", "handover.hold=3s", "--role", "rsu"]);
     until("the unit has restarted", || unit.ready_lines().len() == 2);
     desk.ctl(["grants", "set", "rsu-1", "--area", "48.1,11.5,500"]);
     until("it has restarted for its grant", || unit.ready_lines().len() == 3);
     applied(&desk, &[&unit]);
+}
+
+#[test]
+fn a_queues_policy_and_age_limit_need_no_restart() {
+    let site = Site::new();
+    let desk = desk(&site, &[]);
+    let [mut car, mut app] = ["car", "app"].map(Client::v5);
+    car.connect(desk.mqtt);
+    car.subscribe("t", QoS::AtLeastOnce);
+    car.disconnect();
+    app.connect(desk.mqtt);
+    desk.ctl([
+        "config",
+        "set",
+        "queue.messages_max=1",
+        "queue.policy=drop-oldest",
+        "queue.output_bytes_high=4096",
+    ]);
+    applied(&desk, &[&desk]);
+    for text in ["old", "new"] {
+        app.publish("t", text, QoS::AtLeastOnce);
+        app.settle();
+    }
+    car.connect(desk.mqtt);
+    assert_eq!(car.next().text(), "new");
+    car.disconnect();
+    app.publish("t", "aged", QoS::AtLeastOnce);
+    app.settle();
+    desk.ctl(["config", "set", "queue.age_max=1s"]);
+    until("it is too old", || desk.metric("verge_ledger_dropped_debts_total", "too_old") == 1);
+    assert_eq!(desk.ready_lines().len(), 1);
 }

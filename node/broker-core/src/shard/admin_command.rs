@@ -89,6 +89,14 @@ fn configure(shard: &mut Shard, config: ShardConfig, now: Now) {
     };
     shard.sessions.change_all(|session| session.outbound.set_limits(limits));
     shard.holds.configure(&config, &shard.shared);
+    // As after a start, a parked session is checked when it gets a message or is loaded.
+    if shard.expiry.set_age_max(shard.shared.queues().age_max) {
+        let waiting =
+            shard.sessions.values().filter(|it| it.conn.is_none() && !it.outbound.is_empty());
+        for no in waiting.map(|it| it.no).collect::<Vec<_>>() {
+            shard.watch_expiry(no, now);
+        }
+    }
     shard.turn.configure(&config);
     shard.listeners = <_>::default();
     // The driver adjusts that one all the time.

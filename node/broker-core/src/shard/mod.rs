@@ -471,6 +471,12 @@ impl Shard {
         self.config.output_bytes_high = bytes;
     }
 
+    /// The limits of outputs that were [set](NodeShared::set_queue_limits) since the start.
+    #[must_use]
+    pub fn reloaded_outputs(&self) -> Option<(usize, usize)> {
+        *self.shared.reloaded.outputs.read()
+    }
+
     /// Whether every batch handed out has come back, and what was planned is with its sessions.
     #[must_use]
     pub fn is_idle(&self) -> bool {

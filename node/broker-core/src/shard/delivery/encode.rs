@@ -28,7 +28,7 @@ pub(in crate::shard) fn undue(
     now: Now,
 ) -> Option<Settled> {
     let settled = unsendable(conn, entry, shared.own_clock.now_for(&entry.message, now));
-    let too_old = settled.is_none() && shared.extensions.queues.is_too_old(entry, now.wall);
+    let too_old = settled.is_none() && shared.queues().is_too_old(entry, now.wall);
     if too_old { Some(Settled::Dropped(DropReason::TooOld)) } else { settled }
 }
 

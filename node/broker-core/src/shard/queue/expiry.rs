@@ -47,6 +47,12 @@ impl Expiry {
         Self { age_max, watched: FxHashMap::default(), turn: Default::default() }
     }
 
+    /// Follows a reload. Returns whether messages may be too old sooner.
+    pub(in crate::shard) fn set_age_max(&mut self, age_max: Option<Duration>) -> bool {
+        let before = std::mem::replace(&mut self.age_max, age_max);
+        age_max.is_some_and(|age| before.is_none_or(|it| age < it))
+    }
+
     /// Watches a session with a message that was queued at `since`, and one that `expires`.
     pub(in crate::shard) fn watch(
         &mut self,

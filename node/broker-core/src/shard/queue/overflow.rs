@@ -82,7 +82,7 @@ pub(super) fn may_reject(shared: &NodeShared) -> bool {
     let topics: Vec<_> =
         shared.rules.current(|it| it.rules().iter().filter_map(|rule| rule.queue_policy).collect());
     let sessions = extensions.sessions.0.iter().filter_map(|rule| rule.queue_policy);
-    let mut all = topics.into_iter().chain(sessions).chain([extensions.queues.policy]);
+    let mut all = topics.into_iter().chain(sessions).chain([shared.queues().policy]);
     all.any(|policy| policy == QueuePolicy::Reject)
 }
 
@@ -162,7 +162,7 @@ impl Shard {
         let extensions = &self.shared.extensions;
         let client_id = self.sessions.get(&no).map(|session| &*session.client.client_id);
         let ruled = client_id.and_then(|client_id| extensions.sessions.queue_policy(client_id));
-        ruled.unwrap_or(extensions.queues.policy)
+        ruled.unwrap_or_else(|| self.shared.queues().policy)
     }
 
     /// Looks for what is dead, if it is time, and takes the entry if that made room.
@@ -194,7 +194,7 @@ impl Shard {
             self.fetch(no, &wanted, now);
         }
         let Some(session) = self.sessions.get_mut(&no) else { return 0 };
-        let queues = self.shared.extensions.queues;
+        let queues = self.shared.queues();
         let is_dead = |entry: &Entry| {
             self.shared.own_clock.is_expired(&entry.message, now)
                 || queues.is_too_old(entry, now.wall)
