@@ -225,6 +225,7 @@ mutations: ## Break each rule of the mesh in turn, and see that the simulation n
 mesh-scale: build ## Meshes of 16 to 500 nodes and a million sessions in virtual time, then 200 real nodes (6 GB), and two with a million sessions that heal: the tables of docs/performance.md.
 	$(CARGO) run --release -p verge-mesh-proto --example many
 	VERGE_REGION_NODES=$${VERGE_REGION_NODES:-200} $(TEST) --test processes mesh::region:: -- --include-ignored --nocapture
+	tests/interop/fleet_time.py $(BIN) 100
 	VERGE_HEAL_SESSIONS=$${VERGE_HEAL_SESSIONS:-1000000} \
 		$(TEST) --test processes mesh::heal:: -- --include-ignored --nocapture --test-threads 1
 

@@ -85,7 +85,7 @@ pub struct Timing {
     pub keep_alive_each: Duration,
     /// But each within about this time.
     pub keep_alive_max: Duration,
-    /// From the first packet to a link that may be used.
+    /// From the first packet to the end of the TLS handshake. The greeting may take four times as long.
     pub handshake: Duration,
     /// How long a replaced connection may take to hand over what it has queued.
     pub drain: Duration,

@@ -2,9 +2,12 @@
 """Measure how soon real units on loopback are enrolled, and how soon a change is in force at all.
 
 Usage: fleet_time.py BIN_DIR UNITS [OPTION_OF_UNITS...]
+
+UNITS_NICE=15 lets the issuer run first, as if it had a machine of its own.
 """
 
 import json
+import os
 import socket
 import statistics
 import subprocess
@@ -37,7 +40,9 @@ def measure(stack, verge, count, options):
 
     def start(name, *args):
         log = stack.enter_context((work / f"{name}.log").open("w"))
-        node = stack.enter_context(subprocess.Popen([verge, "run", *args], cwd=work, stdout=log, stderr=log))
+        nice = "0" if name == "issuer" else os.environ.get("UNITS_NICE", "0")
+        command = ["nice", "-n", nice, verge, "run", *args]
+        node = stack.enter_context(subprocess.Popen(command, cwd=work, stdout=log, stderr=log))
         stack.callback(node.kill)
 
     def call(path, body=None):
@@ -63,9 +68,12 @@ def measure(stack, verge, count, options):
         (work / f"{name}.token").write_text(call("join-tokens", {"node_id": name})["token"])
     for name in names:
         own = ["--join-token-file", f"{name}.token", "--data-dir", name, "--admin", "127.0.0.1:0"]
-        start(name, "--join", mesh, *own, "--set", "storage.reserve_bytes=0", *options)
+        own += ["--listen", "tls://127.0.0.1:0", "--set", "storage.reserve_bytes=0"]
+        start(name, "--join", mesh, *own, *options)
     until(lambda: all((work / name / "fleet/state.json").exists() for name in names))
     print(f"{count} units have their certificates after {time.monotonic() - began:.1f} s", flush=True)
+    until(lambda: all(has_stored(name, 1) for name in names), 0.5)
+    print(f"all have joined with their configuration after {time.monotonic() - began:.1f} s", flush=True)
     until(lambda: sum(it["config_state"] == "applied" for it in statuses()) > count, 1)
     print(f"all answer through the mesh after {time.monotonic() - began:.1f} s", flush=True)
     until(lambda: len(now := statuses()) > count and sum(it["cpu_percent"] for it in now) < count, 3)
@@ -78,7 +86,7 @@ def measure(stack, verge, count, options):
         checked = time.monotonic() - began
         until(lambda revision=revision: all(has_stored(name, revision) for name in names))
         print(f"a change is checked after {checked:.1f} s, and in force after {time.monotonic() - began:.1f} s")
-        time.sleep(2)
+        time.sleep(12)
 
 
 if __name__ == "__main__":

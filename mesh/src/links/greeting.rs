@@ -14,7 +14,7 @@ use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, ConnectionError, Incoming, ReadExactError, RecvStream, SendStream};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use verge_model::NodeId;
 
 use super::Shared;
@@ -36,6 +36,10 @@ const GREETING_FIRST: u8 = 0xf0;
 
 /// The greeting's stream is more urgent than any lane.
 const GREETING_PRIORITY: i32 = 4;
+
+/// An authenticated peer has so many times the handshake's limit for its greeting. Giving up on one that
+/// is only busy would repeat the expensive part, and keep it busy.
+const PATIENCE: u32 = 4;
 
 /// What is left of both sides' greetings: the streams for their hellos.
 pub(super) struct Greeting {
@@ -83,6 +87,8 @@ enum MeetError {
     TooMany,
     #[error("this node shuts down")]
     Stopped,
+    #[error("no answer within {} ms", .0.as_millis())]
+    Timeout(Duration),
     #[error("{0}")]
     Connect(#[from] quinn::ConnectError),
 }
@@ -141,9 +147,9 @@ pub(super) async fn connect(
     shared.counters.dials.add(1);
     let mut node = expect.cloned();
     let limit = shared.config.timing.handshake;
-    let reason = match timeout(limit, meet_dialled(shared, addr, kind, expect, &mut node)).await {
-        Ok(Ok(met)) => return Ok(met),
-        Ok(Err(MeetError::Connection(error))) if close::is_duplicate(&error) => {
+    let reason = match meet_dialled(shared, addr, kind, expect, &mut node).await {
+        Ok(met) => return Ok(met),
+        Err(MeetError::Connection(error)) if close::is_duplicate(&error) => {
             // The peer keeps another connection. It is about to be admitted here too, unless the
             // peer has not noticed yet that it is lost.
             if let Some(node) = &node
@@ -153,8 +159,7 @@ pub(super) async fn connect(
             }
             "the peer still keeps an older connection".to_owned()
         }
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("no answer within {} ms", limit.as_millis()),
+        Err(error) => error.to_string(),
     };
     shared.counters.dials_failed.add(1);
     tracing::debug!(%addr, kind = kind_name(kind), reason, "mesh dial failed");
@@ -179,7 +184,8 @@ async fn meet_dialled(
         return Err(MeetError::WrongNode(text.to_owned()));
     }
     let config = shared.client_config(kind);
-    let conn = shared.endpoint.connect_with(config, addr, MESH_NAME)?.await?;
+    let (began, limit) = (Instant::now(), shared.config.timing.handshake);
+    let conn = within(limit, shared.endpoint.connect_with(config, addr, MESH_NAME)?).await??;
     let peer = certified(&conn)?;
     *found = Some(peer.node.clone());
     if let Some(expect) = expect
@@ -190,7 +196,9 @@ async fn meet_dialled(
         return Err(MeetError::WrongNode(text));
     }
     let dial_no = shared.table.lock().next_dial_no();
-    let (greeting, instance, _) = greet(&conn, shared.instance, dial_no).await?;
+    let (greeting, instance, _) =
+        within(limit * PATIENCE, greet(&conn, shared.instance, dial_no)).await??;
+    shared.dials.note(began);
     refuse_self(shared, &conn, &peer.node, instance)?;
     let claim = Claim { instance, dialled: true, dial_no };
     admit(shared, conn, greeting, kind, peer, claim)
@@ -226,18 +234,16 @@ pub(super) async fn accept_all(shared: Arc<Shared>) {
 }
 
 async fn accept(shared: &Arc<Shared>, incoming: Incoming, from: SocketAddr) {
-    let limit = shared.config.timing.handshake;
-    let reason = match timeout(limit, meet_accepted(shared, incoming)).await {
-        Ok(Ok(())) => return,
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("not done within {} ms", limit.as_millis()),
+    let Err(reason) = meet_accepted(shared, incoming).await.map_err(|it| it.to_string()) else {
+        return;
     };
     shared.counters.refused.add(1);
     tracing::info!(%from, reason, "mesh connection refused");
 }
 
 async fn meet_accepted(shared: &Arc<Shared>, incoming: Incoming) -> Result<(), MeetError> {
-    let conn = incoming.accept()?.await?;
+    let (began, limit) = (Instant::now(), shared.config.timing.handshake);
+    let conn = within(limit, incoming.accept()?).await??;
     // The only other protocol that TLS has offered.
     if let Some(server) = shared.enrolment.get().filter(|_| kind_of(&conn).is_none()) {
         shared
@@ -247,17 +253,23 @@ async fn meet_accepted(shared: &Arc<Shared>, incoming: Incoming) -> Result<(), M
     }
     let peer = certified(&conn)?;
     let kind = kind_of(&conn).ok_or(MeetError::Greeting)?;
-    let (greeting, instance, dial_no) = greet(&conn, shared.instance, 0).await?;
+    let (greeting, instance, dial_no) =
+        within(limit * PATIENCE, greet(&conn, shared.instance, 0)).await??;
+    shared.dials.note(began);
     if peer.node == *shared.own_id() {
         if instance != shared.instance {
             tell_of_twin(&peer.node, socket::canonical(conn.remote_address()));
         }
         // The dialling side tells the node why, so it is the one to close.
-        conn.closed().await;
+        within(limit, conn.closed()).await?;
         return Err(MeetError::WrongNode("it presents this node's own id".to_owned()));
     }
     let claim = Claim { instance, dialled: false, dial_no };
     admit(shared, conn, greeting, kind, peer, claim).map(drop)
+}
+
+async fn within<T>(limit: Duration, step: impl Future<Output = T>) -> Result<T, MeetError> {
+    timeout(limit, step).await.map_err(|_| MeetError::Timeout(limit))
 }
 
 fn certified(conn: &Connection) -> Result<CertifiedNode, PeerCertError> {

@@ -136,6 +136,11 @@ impl Links {
             detail: error.to_string(),
         };
         identity.check_successor_of(&shared.current().identity)?;
+        // Most reloads change none of it, and verifying hundreds of links again is their largest cost.
+        if shared.current().identity.is_same_without_lists(&identity) {
+            expiry::warn(&identity.expiries);
+            return Ok(0);
+        }
         identity.revocation.inherit(&self.revocation());
         let server = server_config(&shared.config, &identity, shared.enrolment.get().is_some())
             .map_err(refused)?;
@@ -144,5 +149,16 @@ impl Links {
         *shared.current.write() = Arc::clone(&current);
         shared.endpoint.set_server_config(Some(server));
         Ok(self.close_untrusted())
+    }
+}
+
+impl MeshIdentity {
+    /// Whether both have the same certificates from the same files, and no revocation lists in files.
+    fn is_same_without_lists(&self, other: &Self) -> bool {
+        self.chain == other.chain
+            && self.expiries == other.expiries
+            && self.revocation.authorities() == other.revocation.authorities()
+            && !self.revocation.has_file()
+            && !other.revocation.has_file()
     }
 }

@@ -156,6 +156,11 @@ impl Revocation {
         state.lists().into_iter().any(Lists::revoke_any) || !state.noted.is_empty()
     }
 
+    /// Whether any list comes from a file.
+    pub(crate) fn has_file(&self) -> bool {
+        !self.state.read().from_file.is_empty()
+    }
+
     pub(crate) fn note_relayed(&self, chain: &Arc<Vec<CertificateDer<'static>>>) {
         let mut all = self.relayed.lock();
         all.retain(|chain| chain.strong_count() > 0);

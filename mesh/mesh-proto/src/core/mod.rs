@@ -25,6 +25,7 @@ mod frames;
 mod grants;
 mod links;
 mod relay;
+mod relay_pace;
 mod settings;
 mod sweep;
 mod warnings;
@@ -94,6 +95,7 @@ pub struct MeshCore {
     twins: BTreeMap<NodeKey, SocketAddr>,
     /// Members to which no link leads, by the kind that is missing.
     sought: BTreeMap<(NodeKey, LinkKind), relay::Sought>,
+    relay_pace: relay_pace::RelayPace,
     /// When they are looked after next.
     relay_due: Millis,
     /// Whether links may lead by way of others.
@@ -195,6 +197,7 @@ impl MeshCore {
             reviewed: <_>::default(),
             twins: BTreeMap::new(),
             sought: BTreeMap::new(),
+            relay_pace: <_>::default(),
             relay_due: now.mono + RELAY_PERIOD,
             relays: true,
             next_way: seed,

@@ -89,7 +89,7 @@ impl MeshCore {
         sought.retain(|(peer, kind), _| {
             self.membership.is_up(*peer) && self.fx.link(*peer, *kind) != LinkState::Established
         });
-        let mut due = Vec::new();
+        let (mut due, mut unanswered) = (Vec::new(), 0);
         for peer in self.membership.up() {
             for kind in LinkKind::ALL {
                 let state = self.fx.link(peer, kind);
@@ -105,13 +105,17 @@ impl MeshCore {
                     || self.membership.is_quarantined(peer, now.mono)
                     || (opens && now.mono.since(seek.asked) < RELAY_OPENING)
                     || (opens && !self.fx.is_relayed(peer, kind));
+                unanswered += usize::from(waits && opens && self.fx.is_relayed(peer, kind));
                 if !waits {
                     due.push((!owes, seek.asked, peer, kind));
                 }
             }
         }
         due.sort_unstable();
-        for (.., peer, kind) in due.into_iter().take(RELAY_SEEKS_MAX) {
+        // Links that messages wait for are not paced.
+        let owed = due.partition_point(|(can_wait, ..)| !can_wait);
+        let count = owed + self.relay_pace.next(due.len() - owed, unanswered);
+        for (.., peer, kind) in due.into_iter().take(count.min(RELAY_SEEKS_MAX)) {
             if let Some(seek) = sought.get_mut(&(peer, kind)) {
                 (seek.asked, seek.tried) = (now.mono, seek.tried + 1);
                 self.open_way(peer, kind, seek.tried);

@@ -14,6 +14,7 @@ pub(super) const REVOKED: &str = "the node is revoked";
 impl MeshCore {
     /// Takes part in the replication of settings. Call it before the first link is up.
     pub fn open_settings(&mut self, stored: Vec<Setting>, authority: Arc<dyn Authority>) {
+        self.settings.is_unit = self.own.role == verge_model::Role::Rsu;
         self.settings.open(stored, authority);
     }
 

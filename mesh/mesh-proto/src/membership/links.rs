@@ -16,6 +16,9 @@ use crate::output::{LinkKind, Output};
 /// Dials of a join address before it is first reported: some seconds.
 const JOIN_REPORT_ATTEMPTS: u32 = 5;
 
+/// In a large region the other node's dial waits for its turn, and a second one would waste a handshake.
+const DIAL_COURTESY_AMONG_MANY: Duration = Duration::from_secs(3);
+
 impl Membership {
     /// A member is to be linked, by one of the two first.
     pub(super) fn want_links(&mut self, node: NodeKey, now: Millis, fx: &Effects) {
@@ -24,7 +27,9 @@ impl Membership {
             return;
         }
         let first = self.own.dials_only || self.own.node_id < member.node_id;
-        let mut due = if first { now } else { now + DIAL_COURTESY };
+        let is_crowded = self.members.len() > DIALLERS_AT_ONCE && member.is_one_of_many();
+        let courtesy = if is_crowded { DIAL_COURTESY_AMONG_MANY } else { DIAL_COURTESY };
+        let mut due = if first { now } else { now + courtesy };
         if !fx.is_direct(node, LinkKind::Fast) && member.is_one_of_many() {
             due = due + self.dialer.some_time(self.restraint(now, fx));
         }

@@ -45,6 +45,10 @@ pub const REVOKED_NODE_PREFIX: &str = "revoked-node/";
 /// Shortest time between two announcements, so that a burst of changes shares one.
 const ANNOUNCE_PERIOD: Duration = Duration::from_millis(100);
 
+/// A unit with more peers than this waits so long before it announces a change. The servers have told
+/// everybody by then, so that no node pulls it from hundreds of peers at once.
+const AMONG_MANY: (usize, Duration) = (32, Duration::from_secs(5));
+
 /// A step of the exchange.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SettingsFrame {
@@ -84,6 +88,10 @@ pub(crate) struct Settings {
     changed: VecDeque<Setting>,
     must_announce: bool,
     announce_from: Millis,
+    /// Whether this node is a roadside unit.
+    pub(crate) is_unit: bool,
+    /// Whether the next announcement may still be put off.
+    may_wait: bool,
 }
 
 /// A pull from one peer.
@@ -117,6 +125,9 @@ impl Settings {
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Millis, fx: &mut Effects) {
+        if std::mem::take(&mut self.may_wait) && fx.peers(LinkKind::Fast).count() > AMONG_MANY.0 {
+            self.announce_from = now + AMONG_MANY.1;
+        }
         if self.must_announce && self.announce_from <= now {
             (self.must_announce, self.announce_from) = (false, now + ANNOUNCE_PERIOD);
             for peer in fx.peers(LinkKind::Fast).collect::<Vec<_>>() {
@@ -202,7 +213,10 @@ impl Settings {
             self.authority.as_ref().map_or(Err(String::new()), |it| it.verify(&setting))
         };
         match verdict {
-            Ok(()) => self.merge(setting, fx),
+            Ok(()) => {
+                self.may_wait |= self.is_unit && !self.must_announce;
+                self.merge(setting, fx);
+            }
             Err(cause) => tracing::warn!(%peer, issuer = %setting.issuer, cause, "setting refused"),
         }
     }

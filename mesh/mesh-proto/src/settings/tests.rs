@@ -63,3 +63,22 @@ fn security_settings_of_other_nodes_and_of_revoked_issuers_are_refused() {
     let [mut honest, _] = exchanged([vec![revocation], vec![setting("issuer", "k", 9, Some("v"))]]);
     assert_eq!(honest.poll_changed(), None);
 }
+
+#[test]
+fn only_a_unit_among_many_puts_off_its_announcement_and_only_once() {
+    for (is_unit, peers, due) in
+        [(true, 33, Some(Millis(5_000))), (true, 32, None), (false, 33, None)]
+    {
+        let (mut settings, mut fx) =
+            (Settings { is_unit, ..Settings::default() }, Effects::default());
+        settings.open(Vec::new(), Arc::new(OneIssuer));
+        (0..peers).for_each(|it| fx.set_link(NodeKey(it), LinkKind::Fast, LinkState::Established));
+        for now in [0, 1_000] {
+            settings.receive(NodeKey(0), setting("issuer", "k", now, Some("v")), &mut fx);
+            settings.handle_timeout(Millis(now), &mut fx);
+            assert_eq!(settings.poll_timeout(), due);
+        }
+        settings.handle_timeout(Millis(5_000), &mut fx);
+        assert!(fx.poll().is_some() && settings.poll_timeout().is_none());
+    }
+}

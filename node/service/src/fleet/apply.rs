@@ -94,6 +94,10 @@ async fn end_trial(fleet: &Fleet, host: &dyn Host) {
     let rejoining = async {
         loop {
             sleep(ASK_PERIOD).await;
+            // No issuer waits for a new node, and any link brings it later revisions.
+            if issuer.is_none() && !host.linked().is_empty() {
+                return;
+            }
             // No other node confirms that the issuer has rejoined, so it counts its own links.
             let is_cut_off = issuer.as_ref() == Some(fleet.node())
                 && 2 * host.linked().len() <= peers

@@ -25,6 +25,9 @@ const RETRY_MAX: Duration = Duration::from_secs(300);
 /// A node that has had no link or has refused settings for so long asks its issuer, since its grant or
 /// the issuers may have changed.
 const UNLINKED_MAX: Duration = Duration::from_secs(5);
+/// The same for a node that has just enrolled. More likely, its issuer is busy with many others.
+const UNLINKED_MAX_NEW: Duration = Duration::from_secs(45);
+
 const NOT_RENEWED: &str = "the certificate is not renewed";
 
 /// The sections with certificates, and what is reported of each if they are unusable.
@@ -46,6 +49,9 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
             return;
         };
         let is_refusing = fleet.authority.refusal().is_some();
+        let is_new =
+            fleet.managed.state.lock().trial.as_ref().is_some_and(|it| it.issuer.is_none());
+        let patience = if is_new { UNLINKED_MAX_NEW } else { UNLINKED_MAX };
         if fleet.issuer.is_some() || !host.linked().is_empty() && !is_refusing {
             linked_at = instant();
         }
@@ -68,7 +74,7 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
             || is_regranted
             || token.is_some()
             || now_secs() >= life.at_percent(RENEW_AT_PERCENT);
-        if !is_due && linked_at.elapsed() < UNLINKED_MAX {
+        if !is_due && linked_at.elapsed() < patience {
             (next_at, pause) = (instant(), LOOK);
             fleet.note(NOT_RENEWED, Ok(()));
         } else if next_at <= instant() {

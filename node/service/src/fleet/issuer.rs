@@ -263,9 +263,14 @@ pub(super) async fn run(
     loop {
         tokio::select! {
             Some(applicant) = applicants.recv() => {
+                if applicant.answer.is_closed() {
+                    continue;
+                }
                 let answer = issuer.serve((fleet, host), &applicant, &mut attempts).await;
                 // An applicant that has gone asks again.
                 let _ = applicant.answer.send(postcard::to_stdvec(&answer).unwrap_or_default());
+                // The thread's other tasks must not wait for a whole queue.
+                tokio::task::yield_now().await;
             }
             // All development meshes of a user share one CA, and its list.
             _ = looks.tick(), if !fleet.started_with.mesh.dev => {

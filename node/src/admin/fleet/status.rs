@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 use verge_model::{NodeId, Role};
+use verge_runtime::clock::wall;
 use verge_service::admin::guard::Caller;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 use verge_service::admin::remote::Call;
@@ -120,6 +121,11 @@ impl Admin {
                 id.and_then(|it| self.shared.clock_offset(it.key()))
             };
             let mut answer = answers.remove(&member.node_id);
+            // Both figures are too low by a delay, which is large for a link that was made in a congestion.
+            let answered = answer
+                .as_ref()
+                .map(|it| it.at_ms.cast_signed().saturating_sub(wall().0.cast_signed()));
+            let offset = offset.max(answered);
             if let Some((it, ms)) =
                 answer.as_mut().zip(offset.filter(|it| it.unsigned_abs() > CLOCK_OFFSET_MS_MAX))
             {
