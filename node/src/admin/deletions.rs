@@ -78,7 +78,7 @@ pub(super) async fn retained(
     let topic = TopicName::parse(&query.topic).map_err(|it| invalid(format!("topic: {it}")))?;
     let grants = &admin.shared.grants;
     if query.topic.starts_with("$SYS/")
-        || grants.is_enforced() && !grants.has_topic(admin.shared.node, &query.topic)
+        || grants.is_enforced() && !grants.may_publish(admin.shared.node, &query.topic)
     {
         return Err(ApiError::new(
             StatusCode::FORBIDDEN,

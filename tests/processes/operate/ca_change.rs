@@ -29,9 +29,13 @@ fn shell(site: &Site, script: &str) {
 /// Returns when a linked unit has learnt of the new CA.
 fn change_ca(site: &Site, unit: &Node) {
     shell(site, "cat next/ca.pem >>ca/ca.pem; cp next/ca.key ca");
-    until("the unit has both CAs", || {
+    has_authorities(site, unit, 2);
+}
+
+fn has_authorities(site: &Site, unit: &Node, count: usize) {
+    until("the unit has the issuer's CAs", || {
         let file = site.path(&format!("{}.data/fleet/ca.pem", unit.name));
-        fs::read_to_string(file).unwrap_or_default().matches("BEGIN").count() == 2
+        fs::read_to_string(file).unwrap_or_default().matches("BEGIN").count() == count
     });
 }
 
@@ -49,6 +53,23 @@ fn units_follow_a_new_ca_although_the_issuer_renews_first_and_one_is_off() {
     off.start();
     linked(&[&desk, &on, &off]);
     applied(&desk, &[&on, &off]);
+
+    // A new host renews a certificate at once.
+    for it in [&on, &off] {
+        let starts = it.ready_lines().len();
+        desk.ctl(["grants", "set", &it.name, "--host", "localhost"]);
+        until("it has renewed and restarted", || it.ready_lines().len() > starts);
+    }
+    off.terminate();
+    desk.ctl(["config", "set", "queue.messages_max=778"]);
+    desk.ctl(["reissue-settings"]);
+    shell(&site, "cp next/ca.pem ca");
+    has_authorities(&site, &on, 1);
+    off.start();
+    has_authorities(&site, &off, 1);
+    let new = unit(&site, &desk, "rsu-3");
+    linked(&[&desk, &on, &off, &new]);
+    applied(&desk, &[&on, &off, &new]);
 }
 
 #[test]

@@ -148,3 +148,27 @@ fn security_a_replaced_unit_is_refused_under_an_intermediate_of_another_pki() {
     until("the old key is refused", || old.log().contains("this key is revoked or replaced"));
     assert!(old.list("members").iter().all(|it| it["linked"] == false));
 }
+
+#[test]
+fn a_hand_made_unit_serves_until_it_has_enrolled() {
+    let site = Site::new();
+    let desk = desk(&site, &[]);
+    crate::programs::output_of(
+        &mut site.verge(["pki", "issue", "node", "rsu-1", "--ca", "first/ca", "--out", "own"]),
+    );
+    let [replaced, valid] = [(); 2].map(|()| desk.ctl(["join-token", "rsu-1"]));
+    let mut unit = unit_with(&site, &desk, "rsu-1", &replaced).with([
+        "node.id=rsu-1",
+        "settings.issuers=desk",
+        "fleet.accept_config=false",
+        "mesh.cert=own/rsu-1.pem",
+        "mesh.key=own/rsu-1.key",
+        "mesh.ca=first/ca/ca.pem",
+    ]);
+    unit.start();
+    until("the operator knows", || desk.ctl(["alarms"]).contains("not enrolled"));
+    std::fs::write(site.path("rsu-1.token"), valid).unwrap();
+    until("it has restarted", || unit.ready_lines().len() == 2);
+    linked(&[&desk, &unit]);
+    assert_eq!(desk.list("join-tokens")[0]["state"], "used");
+}

@@ -152,6 +152,10 @@ fn an_enrolled_unit_follows_its_grant_to_another_region() {
     assert!(desk.ctl_refuses(to_north).contains("has no regional node"));
     desk.ctl(["grants", "set", "north-1", "--region", "north", "--role", "regional"]);
     desk.ctl(to_north);
+    assert!(
+        desk.ctl_refuses(["grants", "set", "north-1", "--role", "rsu"])
+            .contains("last regional node")
+    );
     until("it knows that it is isolated", || {
         desk.ctl(["alarms"]).contains("no message enters or leaves")
     });
@@ -184,4 +188,47 @@ fn confined_units_publish_the_wills_of_a_dead_regional_node() {
     until("both keep it", || units.iter().all(|it| it.metric("verge_mesh_wills_kept", "") == 1));
     desk.kill();
     watchers.iter_mut().for_each(|it| assert_eq!(it.next().text(), "app"));
+}
+
+#[test]
+fn narrowing_a_grant_keeps_the_acknowledged_backlog_and_then_refuses_the_topic() {
+    let site = Site::new();
+    let mut desk = site
+        .mesh_node("desk", "regional", &[])
+        .with(HONEST)
+        .with(["fleet.grants=enforce"])
+        .started();
+    desk.ctl(["grants", "set", "unit"]);
+    let mut unit = site.mesh_node("unit", "rsu", &[&desk]).with(THIEF).started();
+    let [mut app, mut car] = ["app", "car"].map(Client::v5);
+    app.connect(desk.mqtt);
+    app.subscribe("#", QoS::AtLeastOnce);
+    app.disconnect();
+    routed(&unit, "#", &desk);
+    car.connect(unit.mqtt);
+    desk.kill();
+    (0..200).for_each(|it| car.publish("old", &it.to_string(), QoS::AtLeastOnce));
+    car.settle();
+    car.disconnect();
+    unit.kill();
+    desk.start();
+    assert!(
+        desk.ctl(["grants", "set", "unit", "--publish", "new/#"])
+            .contains("until its backlog has left")
+    );
+    assert!(desk.ctl(["alarms"]).contains("unit is draining"));
+
+    unit.start();
+    app.connect(desk.mqtt);
+    (0..200).for_each(|it| assert_eq!(app.next().text(), it.to_string()));
+    until("it has drained", || !desk.ctl(["alarms"]).contains("draining"));
+    car.connect(unit.mqtt);
+    let mut only_second = |topics: [&str; 2]| {
+        topics.into_iter().for_each(|it| car.publish(it, it, QoS::AtLeastOnce));
+        car.settle();
+        assert_eq!(app.next().text(), topics[1]);
+    };
+    only_second(["old", "new/1"]);
+    desk.ctl(["grants", "set", "unit", "--publish", "new/2", "--drop-backlog"]);
+    only_second(["new/1", "new/2"]);
 }

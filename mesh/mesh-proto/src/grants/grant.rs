@@ -23,6 +23,9 @@ pub struct Grant {
     pub hosts: Vec<String>,
     /// Filters of the topics on which it may originate messages. `#` includes those that begin with `$`.
     pub publish: Vec<String>,
+    /// Earlier filters. The node refuses new messages on them, and others still accept its backlog.
+    #[serde(default)]
+    pub draining: Vec<String>,
 }
 
 /// How a handshake exceeds a grant.
@@ -50,7 +53,14 @@ impl Grant {
     /// A grant without limits on area, hosts and topics.
     #[must_use]
     pub fn new(role: Role, region: String) -> Self {
-        Self { role, region, area: None, hosts: Vec::new(), publish: vec!["#".to_owned()] }
+        Self {
+            role,
+            region,
+            area: None,
+            hosts: Vec::new(),
+            publish: vec!["#".to_owned()],
+            draining: Vec::new(),
+        }
     }
 
     /// The value of its setting.
@@ -62,7 +72,15 @@ impl Grant {
     /// The inverse of [`Self::encode`].
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
-        postcard::from_bytes(value).ok()
+        // The zero is an empty `draining`, for a value that ends before it.
+        postcard::from_bytes(&[value, &[0]].concat()).ok()
+    }
+
+    /// Lets the node deliver what it has acknowledged under `before`.
+    pub fn drain_from(&mut self, before: Self) {
+        let mut earlier = [before.publish, before.draining].concat();
+        earlier.retain(|it| !self.has_all_topics() && !self.publish.contains(it));
+        self.draining = earlier;
     }
 
     /// Checks what a node says of itself.
@@ -111,6 +129,10 @@ impl Grant {
 
     pub(super) fn has_topic(&self, topic: &str) -> bool {
         self.has_all_topics() || self.publish.iter().any(|filter| matches(filter, topic))
+    }
+
+    pub(super) fn drains(&self, topic: &str) -> bool {
+        self.draining.iter().any(|filter| filter == "#" || matches(filter, topic))
     }
 
     fn has_host(&self, host: &str) -> bool {

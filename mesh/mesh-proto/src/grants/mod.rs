@@ -21,6 +21,10 @@ use crate::{MEMBERS_MAX, NodeInfo};
 /// The start of a grant's key. The node's name follows.
 pub const GRANT_PREFIX: &str = "node-grant/";
 
+/// The start of a key that ends a node's [draining](Grant::draining). Its value is the grant's stamp, in big endian.
+/// Signing the grant again instead could undo another issuer's change.
+pub const DRAINED_PREFIX: &str = "node-drained/";
+
 /// Characters that are kept of a violation's description.
 const DETAIL_CHARS_MAX: usize = 200;
 
@@ -57,7 +61,28 @@ pub struct Grants {
 #[derive(Debug, Default)]
 struct Table {
     grants: BTreeMap<NodeKey, (NodeId, Grant)>,
+    /// The stamp of each grant, and of the last one that its node has drained.
+    stamps: BTreeMap<NodeKey, (u64, Option<u64>)>,
     issuers: BTreeSet<NodeKey>,
+}
+
+impl Table {
+    fn apply(&mut self, node: NodeId, setting: &Setting) {
+        let (key, value) = (node.key(), setting.value.as_deref());
+        let (granted, drained) = self.stamps.entry(key).or_default();
+        if setting.key.starts_with(DRAINED_PREFIX) {
+            *drained = value.and_then(|it| it.try_into().ok()).map(u64::from_be_bytes);
+        } else {
+            *granted = setting.stamp;
+            match value.and_then(Grant::decode) {
+                Some(grant) => self.grants.insert(key, (node, grant)),
+                None => self.grants.remove(&key),
+            };
+        }
+        if let Some((_, grant)) = self.grants.get_mut(&key).filter(|_| *drained >= Some(*granted)) {
+            grant.draining.clear();
+        }
+    }
 }
 
 impl Grants {
@@ -75,12 +100,9 @@ impl Grants {
         if let Some(node) = named(REVOKED_NODE_PREFIX) {
             self.offenders.lock().remove(&node.key());
         }
-        let Some(node) = named(GRANT_PREFIX) else { return };
+        let Some(node) = named(GRANT_PREFIX).or_else(|| named(DRAINED_PREFIX)) else { return };
         self.offenders.lock().remove(&node.key());
-        match setting.value.as_deref().and_then(Grant::decode) {
-            Some(grant) => self.table.write().grants.insert(node.key(), (node, grant)),
-            None => self.table.write().grants.remove(&node.key()),
-        };
+        self.table.write().apply(node, setting);
         self.changed();
     }
 
@@ -116,9 +138,23 @@ impl Grants {
     }
 
     /// Whether a node may originate messages on a topic. Its own system topics are always granted.
-    pub fn has_topic(&self, node: NodeKey, topic: &str) -> bool {
+    pub fn may_publish(&self, node: NodeKey, topic: &str) -> bool {
         let broker = || topic.strip_prefix("$SYS/brokers/")?.split('/').next();
         self.holds(node, |name, grant| grant.has_topic(topic) || broker() == Some(name.as_str()))
+    }
+
+    /// Whether a node's message on a topic is accepted: it may publish there, or is still draining it.
+    pub fn has_topic(&self, node: NodeKey, topic: &str) -> bool {
+        self.may_publish(node, topic) || self.holds(node, |_, grant| grant.drains(topic))
+    }
+
+    /// The nodes that are [draining](Grant::draining), each with the stamp of its grant.
+    pub fn draining(&self) -> BTreeMap<NodeId, u64> {
+        let table = self.table.read();
+        let draining = table.grants.iter().filter(|(_, (_, grant))| !grant.draining.is_empty());
+        draining
+            .filter_map(|(key, (node, _))| Some((node.clone(), table.stamps.get(key)?.0)))
+            .collect()
     }
 
     /// Whether a node may raise a warning at a position, which is computed only if it has an area.

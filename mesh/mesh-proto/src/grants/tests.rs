@@ -70,3 +70,38 @@ fn listeners_are_advertised_on_the_granted_host() {
     assert_eq!(grant().advertised("wss://[::]:443/mqtt"), "wss://rsu-1.example:443/mqtt");
     assert_eq!(grant().advertised("tcp://127.0.0.1:1883"), "tcp://127.0.0.1:1883");
 }
+
+#[test]
+fn earlier_topics_are_accepted_until_that_grant_is_drained_in_any_order() {
+    let setting = |prefix: &str, stamp, value| {
+        let (issuer, (certificates, signature)) = ("desk".parse().unwrap(), <_>::default());
+        Setting {
+            key: format!("{prefix}rsu-1"),
+            stamp,
+            issuer,
+            value: Some(value),
+            certificates,
+            signature,
+        }
+    };
+    let drained = |stamp: u64| setting(DRAINED_PREFIX, 9, stamp.to_be_bytes().to_vec().into());
+    let mut narrow = Grant { publish: vec!["other".into()], ..grant() };
+    narrow.drain_from(grant());
+    let narrow = setting(GRANT_PREFIX, 5, narrow.encode());
+    for (settings, is_accepted) in [
+        ([&narrow, &drained(4)], true),
+        ([&narrow, &drained(5)], false),
+        ([&drained(5), &narrow], false),
+    ] {
+        let (grants, node) = (grants(true), unit().key());
+        settings.into_iter().for_each(|it| grants.apply(it));
+        assert_eq!(grants.has_topic(node, "car/7/state"), is_accepted);
+        assert_eq!(grants.draining().is_empty(), !is_accepted);
+        assert!(!grants.may_publish(node, "car/7/state") && !grants.has_topic(node, "cmd/7"));
+    }
+}
+
+#[test]
+fn a_grant_that_ends_before_its_last_field_is_read() {
+    assert_eq!(Grant::decode(grant().encode().split_last().unwrap().1), Some(grant()));
+}

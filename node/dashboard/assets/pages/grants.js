@@ -30,6 +30,7 @@ export function grantTable(after) {
       { title: 'Area', cell: ({ grant }) => (grant.area ? code(grant.area) : 'anywhere') },
       { title: 'Hosts', cell: (it) => lines(it.grant.hosts, 'any') },
       { title: 'May publish on', cell: (it) => lines(it.grant.publish, 'nothing') },
+      { title: 'Draining', cell: (it) => lines(it.draining, '') },
     ],
     actions: may('administrator') ? [{ label: 'Edit', run: (it) => askEdit(it, after) }] : [],
   };
@@ -82,7 +83,7 @@ function askEdit({ node_id: node, grant }, after) {
       notice(
         'warn',
         'An enrolled node restarts when its role, region, centre or hosts change. ',
-        'Receivers drop what waits there on a topic that you take from it.',
+        'Topics that you take from it drain: others accept them until its backlog has left.',
       ),
     ],
     verb: 'Save',

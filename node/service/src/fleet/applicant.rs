@@ -17,7 +17,7 @@ use super::layer::{Layer, Wanted};
 use super::revisions::{History, REVISION_PREFIX};
 use super::state::{CA, Enrolment, LISTENER_CERT, MESH_CERT, SETTINGS, Trial};
 use super::token::Token;
-use super::{Cause, FleetError, Managed};
+use super::{Cause, Fleet, FleetError, Managed};
 
 /// The first and the longest pause between attempts to enrol.
 const RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(20));
@@ -101,7 +101,7 @@ impl Credentials {
     }
 }
 
-/// Enrols a node before its start. It waits for as long as the issuer cannot be reached.
+/// Enrols a node before its start. Unless it has a certificate, it waits until the issuer can be reached.
 pub(super) fn enrol(managed: &Managed, own: &Loaded, token_file: &Path) -> Result<(), FleetError> {
     let (token, config, addresses) = (Token::read(token_file)?, &own.config, seeds(&own.config));
     if own.sources.contains_key("node.id") && config.node.id != token.node {
@@ -113,7 +113,9 @@ pub(super) fn enrol(managed: &Managed, own: &Loaded, token_file: &Path) -> Resul
         loop {
             systemd::still_starting();
             let error = match redeem(&token, config.node.role, &key, &addresses).await {
-                Err(error) if !is_final(&error) => error.to_string(),
+                Err(error) if !is_final(&error) && !has_own_certificate(config) => {
+                    error.to_string()
+                }
                 outcome => return outcome,
             };
             // The log is not set up yet, since its configuration comes with the answer.
@@ -125,6 +127,38 @@ pub(super) fn enrol(managed: &Managed, own: &Loaded, token_file: &Path) -> Resul
         }
     })?;
     credentials.install(managed, &token, addresses)
+}
+
+/// Whether a node has a hand-made certificate, with which it runs until it has enrolled.
+pub(super) fn has_own_certificate(config: &Config) -> bool {
+    config.mesh.cert.as_deref().is_some_and(Path::exists)
+}
+
+/// Enrols a running node, and restarts it.
+pub(super) async fn enrol_later(fleet: &Fleet) {
+    let (managed, config) = (&fleet.managed, &fleet.started_with);
+    let Some(file) = config.fleet.join_token_file.as_deref() else { return };
+    let (mut pause, mut refused) = (RETRY.0, None);
+    while managed.state.lock().enrolment.is_none() {
+        let token = Token::read(file);
+        let hash = token.as_ref().ok().map(Token::hash);
+        let attempt = async {
+            let token = token?;
+            if token.node != config.node.id {
+                return Err(FleetError::OtherNode(token.node, config.node.id.clone()));
+            }
+            let given =
+                redeem(&token, config.node.role, &managed.dir.key()?, &seeds(config)).await?;
+            given.install(managed, &token, seeds(config)).map(|()| managed.restart())
+        };
+        if hash.is_none() || hash != refused {
+            let outcome = attempt.await;
+            refused = hash.filter(|_| outcome.as_ref().is_err_and(is_final));
+            fleet.note("the node is not enrolled", outcome);
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(RETRY.1);
+    }
 }
 
 pub(super) async fn redeem(

@@ -252,7 +252,12 @@ impl Managed {
         let (this, own) = Self::open(local)?;
         let (is_enrolled, this) = ({ this.state.lock().enrolment.is_some() }, Arc::new(this));
         if let Some(file) = own.config.fleet.join_token_file.as_deref().filter(|_| !is_enrolled) {
-            applicant::enrol(&this, &own, file)?;
+            match applicant::enrol(&this, &own, file) {
+                Err(error) if applicant::has_own_certificate(&own.config) => {
+                    eprintln!("warning: not enrolled, so starting with mesh.cert: {error}");
+                }
+                outcome => outcome?,
+            }
         }
         this.warn_of_ungranted(&own);
         let trial = this.state.lock().trial.clone();

@@ -8,6 +8,7 @@
 //! | `managed`, `state`, `inspect` | the configuration that a node starts with, and its files |
 //! | `token`, `applicant`, `issuer`, `attempts`, `first_node` | enrolment, at both ends |
 //! | `certificates` | the tasks that renew certificates and watch their files |
+//! | `draining` | the tasks that finish narrowing a grant |
 //! | `revisions`, `layer` | the mesh's configuration, and one node's share of it |
 //! | `apply`, `rollout` | the task that applies it, and the issuer's order of restarts |
 //! | `status`, `routes` | what other nodes ask |
@@ -16,6 +17,7 @@ mod applicant;
 mod apply;
 mod attempts;
 mod certificates;
+mod draining;
 mod error;
 mod first_node;
 mod inspect;
@@ -42,12 +44,13 @@ use tokio::sync::{Notify, watch};
 use verge_config::Config;
 use verge_config::fleet::GrantMode;
 use verge_mesh::Links;
-use verge_mesh_proto::grants::{GRANT_PREFIX, Grants};
+use verge_mesh_proto::grants::{DRAINED_PREFIX, GRANT_PREFIX, Grants};
 use verge_mesh_proto::settings::{REVOKED_NODE_PREFIX, Setting};
 use verge_model::NodeId;
 use verge_runtime::clock::instant;
 
 pub use self::apply::Preview;
+pub use self::draining::Backlog;
 pub use self::error::{Cause, FleetError};
 pub use self::first_node::enrol_first_node;
 pub use self::inspect::{report_problems, unreadable_files};
@@ -96,6 +99,11 @@ pub trait Host: Send + Sync + 'static {
     /// Signs, stores and applies changes. False if it could not.
     fn publish(&self, _changes: Vec<Change>) -> Pin<Box<dyn Future<Output = bool> + '_>> {
         Box::pin(async { false })
+    }
+
+    /// What waits for other nodes; `None` if that is unknown, or if messages beyond its grant may still join it.
+    fn backlog(&self) -> Pin<Box<dyn Future<Output = Option<Backlog>> + '_>> {
+        Box::pin(async { Some(Backlog::new()) })
     }
 
     /// Whether an operator has drained it, which a restart would undo.
@@ -176,6 +184,9 @@ impl Fleet {
                     certificates::watch(fleet, host),
                     certificates::close_revoked(fleet, links),
                     issuer::run(fleet, host, applicants),
+                    applicant::enrol_later(fleet),
+                    draining::follow(fleet, host),
+                    draining::confirm(fleet, host),
                     status::sample(fleet),
                 )
             };
@@ -203,8 +214,15 @@ impl Fleet {
 
     /// Takes verified settings.
     pub fn apply(&self, changed: &[Setting]) {
-        let prefixes =
-            [GRANT_PREFIX, REVISION_PREFIX, CA_PREFIX, CRL_PREFIX, KEY_PREFIX, REVOKED_NODE_PREFIX];
+        let prefixes = [
+            GRANT_PREFIX,
+            DRAINED_PREFIX,
+            REVISION_PREFIX,
+            CA_PREFIX,
+            CRL_PREFIX,
+            KEY_PREFIX,
+            REVOKED_NODE_PREFIX,
+        ];
         for setting in
             changed.iter().filter(|it| prefixes.iter().any(|prefix| it.key.starts_with(prefix)))
         {

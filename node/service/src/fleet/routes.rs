@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::StatusCode;
-use axum::routing::post;
+use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use tokio::task::spawn_blocking;
 use verge_model::NodeId;
@@ -21,16 +21,20 @@ pub const PREVIEW_PATH: &str = "/mesh/v1/preview";
 /// Where a node reports to the issuer that orders restarts.
 pub(crate) const ROLLOUT_PATH: &str = "/mesh/v1/rollout";
 
+/// Where an issuer asks under which grant a node has drained its backlog.
+pub(super) const DRAINED_PATH: &str = "/mesh/v1/drained";
+
 type Parts = State<(Arc<Fleet>, Arc<dyn Host>)>;
 
 /// The calling node, which only a request over a link has.
 type Peer = Option<Extension<NodeId>>;
 
-/// Both routes.
+/// All of them.
 pub fn routes(fleet: Arc<Fleet>, host: Arc<dyn Host>) -> Router {
     Router::new()
         .route(PREVIEW_PATH, post(preview).layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
         .route(ROLLOUT_PATH, post(rollout))
+        .route(DRAINED_PATH, get(drained))
         .with_state((fleet, host))
 }
 
@@ -57,6 +61,10 @@ async fn rollout(
         .map_err(unavailable)?
         .map(Json)
         .map_err(unavailable)
+}
+
+async fn drained(State((fleet, _)): Parts) -> Json<Option<u64>> {
+    Json(fleet.health.lock().drained)
 }
 
 fn forbidden(why: &str) -> ApiError {

@@ -120,6 +120,8 @@ pub struct ReadyQuery {
 pub(super) struct Health {
     pub(super) askers: Askers,
     pub(super) restarts_max: usize,
+    /// The stamp of the grant under which this node has drained its backlog.
+    pub(super) drained: Option<u64>,
     pub(super) certificate_files: [Vec<PathBuf>; 3],
     config_hash: String,
     config: (ConfigState, Option<String>),
@@ -282,6 +284,19 @@ impl Fleet {
                 .take(OFFENDERS_MAX)
                 .map(|it| Alarm::new("grant", format!("exceeded by {it}"))),
         );
+        let draining = self
+            .grants
+            .draining()
+            .into_keys()
+            .filter(|it| self.issuers().contains(self.node()) && !self.is_revoked(it));
+        alarms.extend(draining.take(OFFENDERS_MAX).map(|node| {
+            Alarm::new(
+                "grant",
+                format!(
+                    "{node} is draining: its earlier topics are accepted until its backlog has left"
+                ),
+            )
+        }));
         alarms
     }
 }

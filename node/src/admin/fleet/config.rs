@@ -201,6 +201,18 @@ impl ConfigChange {
             .map(|it| it.value.as_deref().unwrap_or(""));
         let removes_issuer =
             lists.any(|list| !fleet.issuers().iter().all(|it| keeps(list, it.as_str())));
+        let enforces = !fleet.grants().is_enforced()
+            && revision.edits.iter().any(|it| {
+                it.key == "fleet.grants"
+                    && it.value.as_ref().is_some_and(|it| it.contains("enforce"))
+            });
+        let is_confined = |name: &str| {
+            let grant = name
+                .parse::<verge_model::NodeId>()
+                .ok()
+                .and_then(|it| fleet.grants().get(it.key()));
+            grant.is_some_and(|it| !it.publish.iter().any(|it| it == "#"))
+        };
         // A node's own refusal says more.
         let is_usable = outcome.nodes.values().all(|it| it.error.is_none());
         let risk = match outcome.unanswered.first() {
@@ -216,7 +228,15 @@ impl ConfigChange {
                 "{} has not answered, and may trust only the issuer that this removes",
                 it.node_id
             ),
-            Some(_) | None => return Ok(()),
+            Some(_) | None => {
+                match outcome.unanswered.iter().find(|it| enforces && is_confined(&it.node_id)) {
+                    Some(it) => format!(
+                        "{} has not answered, and its backlog beyond its grant would be dropped",
+                        it.node_id
+                    ),
+                    None => return Ok(()),
+                }
+            }
         };
         Err(conflict(format!("{risk}; force overrides this")))
     }

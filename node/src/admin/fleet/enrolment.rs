@@ -19,6 +19,7 @@ use verge_service::fleet::{Fleet, Issuer, TokenView};
 use super::conflict;
 use crate::admin::settings::{Changed, Outcome, blocking, changed, invalid, removed};
 use crate::admin::{Admin, Body, Paged, Shared};
+use crate::mesh::view::MemberView;
 
 const TTL_DEFAULT: Duration = Duration::from_secs(86_400);
 const TTL_MAX: Duration = TTL_DEFAULT.saturating_mul(365);
@@ -41,12 +42,17 @@ pub(super) struct GrantFields {
     hosts: Option<Vec<String>>,
     /// Filters of the topics on which it may originate messages; at first `#`.
     publish: Option<Vec<String>>,
+    /// Refuse its earlier topics at once, and so drop its backlog on them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    drop_backlog: bool,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct NodeGrant {
     node_id: String,
     grant: GrantFields,
+    /// Earlier filters, which are accepted until its backlog has left.
+    draining: Vec<String>,
 }
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -128,7 +134,9 @@ pub(super) async fn grants(
                 area: it.area.map(|(at, metres)| format!("{},{},{metres}", at.lat, at.lon)),
                 hosts: Some(it.hosts),
                 publish: Some(it.publish),
+                drop_backlog: false,
             },
+            draining: it.draining,
         }
     }))
 }
@@ -149,6 +157,9 @@ pub(super) async fn set_grant(
         }
         () if !admin.shared.grants.is_enforced() => {
             Some("violations are only counted until fleet.grants is enforce")
+        }
+        () if admin.shared.grants.draining().contains_key(&node) => {
+            Some("other nodes accept its earlier topics until its backlog has left")
         }
         () => None,
     };
@@ -183,7 +194,21 @@ async fn store_grant(
     let known_region = before.as_ref().map(|it| it.region.clone()).or(member.region.clone());
     let first =
         || Grant::new(Role::Rsu, member.region.unwrap_or_else(|| admin.node.region.clone()));
-    let grant = fields.change(before.clone().unwrap_or_else(first))?;
+    let earlier = before.clone().unwrap_or_else(first);
+    let drains = !fields.drop_backlog
+        && !member.node_id.is_empty()
+        && admin.shared.grants.is_enforced()
+        && !admin.fleet()?.issuers().contains(node);
+    let mut grant = fields.change(earlier.clone())?;
+    check_regional_stays(admin, node, &earlier, &grant)?;
+    if drains {
+        grant.drain_from(earlier);
+    }
+    if grant.draining.len() > 2 * ITEMS_MAX {
+        return Err(conflict(
+            "publish: too many earlier filters are still draining: wait, or drop the backlog",
+        ));
+    }
     if before.zip(member.role).is_some_and(|(before, role)| {
         before.role.as_str() == role && (before.role == Role::Cloud) != (grant.role == Role::Cloud)
     }) {
@@ -210,9 +235,35 @@ async fn store_grant(
     admin.issue(vec![(key.clone(), Some(grant.encode()))]).await.map(|()| key)
 }
 
+/// Refuses to take the last regional node from a region that has units.
+fn check_regional_stays(
+    admin: &Admin,
+    node: &NodeId,
+    before: &Grant,
+    after: &Grant,
+) -> Result<(), ApiError> {
+    let (region, mut all) = (&before.region, admin.shared.grants.all());
+    all.insert(node.clone(), after.clone());
+    let has = |role: Role| {
+        let is_it = |it: &MemberView| {
+            (it.role.as_deref(), it.region.as_ref()) == (Some(role.as_str()), Some(region))
+                && !all.keys().any(|name| name.as_str() == it.node_id)
+        };
+        all.values().any(|it| it.role == role && it.region == *region)
+            || admin.mesh.load().members.iter().any(is_it)
+    };
+    if before.role == Role::Regional && !has(Role::Regional) && has(Role::Rsu) {
+        return Err(conflict(format!(
+            "'{node}' is the last regional node of {region:?}, whose units would be isolated: grant another first"
+        )));
+    }
+    Ok(())
+}
+
 impl GrantFields {
     fn change(self, mut grant: Grant) -> Result<Grant, ApiError> {
         let given = |list: Vec<String>| list.into_iter().filter(|it| !it.is_empty()).collect();
+        grant.draining.clear();
         grant.role = self.role.unwrap_or(grant.role);
         grant.region = self.region.unwrap_or(grant.region);
         grant.hosts = self.hosts.map_or(grant.hosts, given);

@@ -11,13 +11,15 @@ use axum::extract::DefaultBodyLimit;
 use axum::http::StatusCode;
 use tokio::sync::oneshot;
 use utoipa_axum::routes;
+use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_config::Config;
 use verge_mesh_proto::settings::Setting;
 use verge_model::NodeId;
 use verge_service::access::settings::Change;
 use verge_service::admin::page::ApiError;
 use verge_service::admin::remote::{BODY_BYTES_MAX, Remote};
-use verge_service::fleet::{Cause, Fleet, Host};
+use verge_service::fleet::{Backlog, Cause, Fleet, Host};
+use verge_storage::LogKey;
 
 use super::drain::Wanted;
 use super::{Admin, Api};
@@ -97,6 +99,22 @@ impl Host for Admin {
 
     fn publish(&self, changes: Vec<Change>) -> Pin<Box<dyn Future<Output = bool> + '_>> {
         Box::pin(async { self.issue(changes).await.is_ok() })
+    }
+
+    fn backlog(&self) -> Pin<Box<dyn Future<Output = Option<Backlog>> + '_>> {
+        Box::pin(async {
+            // Every shard must be alive to have followed the grant.
+            self.counts().await.ok()?;
+            let mut logs = self
+                .store
+                .logs()
+                .ok()
+                .filter(|_| self.shared.extensions.delayed.waiting().0 == 0)?;
+            logs.retain(|it| {
+                matches!(it, LogKey::Forward { .. } | LogKey::Outbox { stream: UPLINK_STREAM })
+            });
+            logs.into_iter().map(|log| Some((log, self.store.log_bounds(log).ok()?))).collect()
+        })
     }
 
     fn is_drained(&self) -> bool {

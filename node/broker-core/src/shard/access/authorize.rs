@@ -277,9 +277,10 @@ impl Authorizer {
 
     fn decide(&self, conn: &Conn, request: &Request<'_>) -> Option<Decision<'_>> {
         if let Some(shared) = self.confined.as_ref().filter(|_| request.action == Action::Publish)
-            && !shared
-                .grants
-                .has_topic(shared.node, &[conn.mountpoint().unwrap_or(""), request.topic].concat())
+            && !shared.grants.may_publish(
+                shared.node,
+                &[conn.mountpoint().unwrap_or(""), request.topic].concat(),
+            )
         {
             let origin =
                 verge_access::policy::Origin { source: "the node's grant".into(), rule: None };
