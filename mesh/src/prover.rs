@@ -15,7 +15,7 @@ use subtle::ConstantTimeEq as _;
 use verge_mesh_proto::relay_proof::{Exchange, LinkKey, ProofError, Proven, Prover, TAG_BYTES};
 
 use crate::IdentitySource;
-use crate::revocation::{Path, Revocation};
+use crate::revocation::{Holder, Path, Revocation};
 use crate::signing::chain_of;
 
 /// Keeps these signatures and keys apart from all others.
@@ -40,6 +40,7 @@ struct Key {
     receiving: hmac::Key,
     identity: IdentitySource,
     chain: Arc<Vec<CertificateDer<'static>>>,
+    holder: Option<Holder>,
     /// The authorities under which the chain was verified, and its path there.
     checked: Option<(Arc<Revocation>, Path)>,
 }
@@ -92,9 +93,17 @@ impl Exchange for Opening {
                 .map(hmac::Key::from)
                 .map_err(|_| ProofError::Own)
         };
-        let chain = chain_of(certificates).into_iter().map(CertificateDer::into_owned).collect();
+        let chain: Vec<_> =
+            chain_of(certificates).into_iter().map(CertificateDer::into_owned).collect();
         let (sending, receiving) = (key(&own_share, share)?, key(share, &own_share)?);
-        Ok(Box::new(Key { sending, receiving, identity, chain: Arc::new(chain), checked: None }))
+        Ok(Box::new(Key {
+            sending,
+            receiving,
+            identity,
+            holder: chain.first().and_then(Holder::of),
+            chain: Arc::new(chain),
+            checked: None,
+        }))
     }
 }
 
@@ -120,6 +129,7 @@ impl LinkKey for Key {
         let now = now.as_secs().cast_signed();
         let holds = |path: &Path| now <= path.not_after() && revocation.check(path, now).is_ok();
         self.checked.as_ref().is_some_and(|(_, path)| holds(path))
+            && !self.holder.as_ref().is_some_and(|it| revocation.is_replaced(it))
     }
 }
 

@@ -10,7 +10,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use crate::identity::MeshIdentity;
-use crate::revocation::Revocation;
+use crate::revocation::{Holder, Refusal, Revocation};
 use crate::{clock, tls};
 
 /// The verifier of both sides of a link.
@@ -43,6 +43,11 @@ impl PeerVerifier {
         leaf: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],
     ) -> Result<(), Error> {
+        if self.revocation.has_successors()
+            && Holder::of(leaf).is_some_and(|it| self.revocation.is_replaced(&it))
+        {
+            return Err(Refusal::Revoked.into());
+        }
         Ok(self.revocation.check_chain(leaf, rest, clock::now().unix_timestamp())?)
     }
 }

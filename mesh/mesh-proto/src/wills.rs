@@ -154,6 +154,10 @@ impl Wills {
         self.own.contains_key(client)
     }
 
+    pub(crate) fn own_topics(&self) -> impl Iterator<Item = &str> {
+        self.own.values().map(|it| &*it.will.topic)
+    }
+
     /// Other nodes took this one for dead, and published or cancelled these Wills of its clients.
     pub(crate) fn own_published(&self, names: &BTreeSet<MessageId>, fx: &mut Effects) {
         for (client, will) in self.own.iter().filter(|(_, will)| names.contains(&will.id)) {

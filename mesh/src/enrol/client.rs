@@ -36,7 +36,9 @@ pub enum SessionError {
     #[error("the node there is no issuer with fleet.ca_dir")]
     NoIssuer,
     /// The pin does not match.
-    #[error("the join token is of another mesh: the CA there is not the one that it pins")]
+    #[error(
+        "the join token is of another mesh: the CA there is not the one that it pins, or has changed since"
+    )]
     OtherMesh,
     /// The node's chain is not valid.
     #[error("the certificate there is refused: {0}")]

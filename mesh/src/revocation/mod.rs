@@ -14,6 +14,7 @@
 
 mod lists;
 mod path;
+mod replaced;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +27,7 @@ use rustls::pki_types::CertificateDer;
 
 pub use self::lists::Lists;
 pub use self::path::{Issued, Path};
+pub(crate) use self::replaced::Holder;
 
 /// Most certificates that are remembered as revoked by OCSP.
 const NOTED_MAX: usize = 100_000;
@@ -49,6 +51,7 @@ struct State {
     downloaded: Arc<Lists>,
     replicated: Arc<Lists>,
     noted: BTreeSet<Issued>,
+    successors: replaced::Successors,
     refuses_stale: bool,
     requires_list: bool,
 }

@@ -94,3 +94,37 @@ fn security_a_replaced_key_stays_refused_under_a_new_ca_and_after_the_loss_of_it
         desk.start();
     }
 }
+
+#[test]
+fn security_a_replaced_key_that_the_index_does_not_list_is_refused() {
+    let site = Site::new();
+    let desk = desk_with_intermediates(&site);
+    let mut old = unit(&site, &desk, "rsu-1");
+    old.terminate();
+    shell(&site, "sed -i /rsu-1/d ca/index.tsv");
+    unit_with(&site, &desk, "spare", &desk.ctl(["join-token", "rsu-1"])).started().terminate();
+    old.start();
+    until("the old key is refused", || old.log().contains("invalid peer certificate: Revoked"));
+    assert!(old.list("members").iter().all(|it| it["linked"] == false));
+}
+
+#[test]
+fn an_issuer_replaces_a_certificate_from_a_time_when_its_clock_was_ahead() {
+    let site = Site::new();
+    let mut desk = desk_with_intermediates(&site);
+    let unit = unit(&site, &desk, "rsu-1");
+    desk.terminate();
+    shell(
+        &site,
+        "own=first/data/fleet; touch index
+        printf '%s\\n' [own] database=index rand_serial=yes copy_extensions=copy policy=any [any] \
+            CN=supplied OU=supplied >own.cnf
+        openssl x509 -x509toreq -in $own/mesh.pem -key $own/node.key -copy_extensions copy -out own.csr
+        openssl ca -batch -notext -config own.cnf -name own -md sha256 -outdir . -cert ca/ca.pem \
+            -keyfile ca/ca.key -in own.csr -out $own/mesh.pem \
+            -startdate $(date -d +40days +%Y%m%d000000Z) -days 130",
+    );
+    desk.start();
+    linked(&[&desk, &unit]);
+    until("it has renewed", || desk.log().contains("certificates renewed"));
+}

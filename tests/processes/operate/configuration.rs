@@ -170,6 +170,7 @@ fn a_grant_that_changes_during_a_trial_does_not_stop_the_rollout() {
 fn a_queues_policy_and_age_limit_need_no_restart() {
     let site = Site::new();
     let desk = desk(&site, &[]);
+    applied(&desk, &[&desk]);
     let [mut car, mut app] = ["car", "app"].map(Client::v5);
     car.connect(desk.mqtt);
     car.subscribe("t", QoS::AtLeastOnce);

@@ -231,4 +231,34 @@ fn narrowing_a_grant_keeps_the_acknowledged_backlog_and_then_refuses_the_topic()
     only_second(["old", "new/1"]);
     desk.ctl(["grants", "set", "unit", "--publish", "new/2", "--drop-backlog"]);
     only_second(["new/1", "new/2"]);
+    unit.kill();
+    desk.ctl(["grants", "delete", "unit"]);
+    desk.ctl(["grants", "set", "unit", "--publish", "new/3"]);
+    assert_eq!(desk.list("grants")[0]["draining"], serde_json::json!(["new/2"]));
+}
+
+#[test]
+fn draining_waits_for_a_delayed_will_but_not_for_a_connected_client() {
+    let site = Site::new();
+    let desk = super::desk::desk(&site, &[]);
+    let unit = super::desk::unit(&site, &desk, "rsu-1");
+    applied(&desk, &[&desk, &unit]);
+    let mut app = Client::v5("app");
+    app.connect(desk.mqtt);
+    app.subscribe("old", QoS::AtLeastOnce);
+    let [lost, _connected] = ["lost", "connected"].map(|name| {
+        let mut car = Client::v5(name);
+        car.testament = Some(crate::client::Testament {
+            topic: "old".into(),
+            text: name.into(),
+            delay_secs: 10,
+        });
+        car.connect(unit.mqtt);
+        car
+    });
+    drop(lost);
+    until("it is gone", || unit.metric("verge_clients_connected", "") == 1);
+    desk.ctl(["grants", "set", "rsu-1", "--publish", "new"]);
+    assert_eq!(app.next().text(), "lost");
+    until("it has drained", || !desk.ctl(["alarms"]).contains("grant"));
 }

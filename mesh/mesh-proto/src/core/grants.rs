@@ -20,10 +20,13 @@ pub(super) const KIND: u8 = 42;
 /// How long after a regional node's return the Wills of its absence may still arrive.
 const OUTAGE_AFTERMATH: std::time::Duration = std::time::Duration::from_secs(60);
 
+const WILLS_PERIOD: std::time::Duration = std::time::Duration::from_millis(500);
+
 /// What the links were last checked against.
 #[derive(Default)]
 pub(super) struct Reviewed {
     version: u64,
+    wills_due: Millis,
     /// The frame with this node's grant.
     own: Option<Bytes>,
 }
@@ -63,6 +66,19 @@ impl MeshCore {
                 self.fx.push(Output::Close { peer, reason: excess.to_string() });
             }
         }
+    }
+
+    /// Notes whether a Will waits on a topic that this node is draining.
+    pub(super) fn review_own_wills(&mut self, now: Millis) {
+        if !self.grants().is_active() || now < self.reviewed.wills_due {
+            return;
+        }
+        self.reviewed.wills_due = now + WILLS_PERIOD;
+        let (grants, own) = (self.grants(), self.own.key());
+        grants.set_has_draining_will(
+            grants.get(own).is_some_and(|it| !it.draining.is_empty())
+                && self.wills.own_topics().any(|topic| !grants.may_publish(own, topic)),
+        );
     }
 
     pub(super) fn present_grant(&mut self, peer: NodeKey, kind: LinkKind) {

@@ -265,6 +265,7 @@ impl MeshCore {
         self.regions.handle_timeout(now.mono, &self.fx);
         self.settings.handle_timeout(now.mono, &mut self.fx);
         self.review_grants(now);
+        self.review_own_wills(now.mono);
         self.seek_ways(now);
         self.watch_wills(now.mono);
         if self.repair_due <= now.mono {

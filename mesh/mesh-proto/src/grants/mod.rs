@@ -52,6 +52,7 @@ pub struct Grants {
     table: RwLock<Table>,
     is_active: AtomicBool,
     is_enforced: AtomicBool,
+    has_draining_will: AtomicBool,
     version: AtomicU64,
     counts: [AtomicU64; VIOLATIONS.len()],
     /// Each node's first violation since its grant was set or its handshake accepted.
@@ -155,6 +156,15 @@ impl Grants {
         draining
             .filter_map(|(key, (node, _))| Some((node.clone(), table.stamps.get(key)?.0)))
             .collect()
+    }
+
+    /// Whether a Will waits at this node on a topic that it is draining.
+    pub fn has_draining_will(&self) -> bool {
+        self.has_draining_will.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_has_draining_will(&self, has: bool) {
+        self.has_draining_will.store(has, Ordering::Release);
     }
 
     /// Whether a node may raise a warning at a position, which is computed only if it has an area.

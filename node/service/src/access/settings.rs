@@ -94,13 +94,21 @@ impl Issuers {
         let identity = self.identity().ok_or("this node is in no mesh")?;
         let proof = (&setting.certificates[..], &setting.signature[..]);
         // A setting that was signed again is older than the certificate.
-        let at = UnixTime::since_unix_epoch(Duration::from_millis(setting.stamp));
+        let at =
+            UnixTime::since_unix_epoch(Duration::from_millis(signed_at(setting.stamp, wall().0)));
         let at = at.max(verge_mesh::valid_from(&setting.certificates));
         match identity.signer_of(&setting.signed_bytes(), proof, at)? {
             signer if signer == setting.issuer => Ok(()),
             signer => Err(format!("it is signed by {signer}")),
         }
     }
+}
+
+/// When a setting was signed, at the latest. Stamps stay ahead once an issuer's clock has been, even beyond
+/// its certificate. One that is over a century ahead is taken as it is, so that later ones remain possible.
+fn signed_at(stamp: u64, now: u64) -> u64 {
+    const CENTURY_MILLIS: u64 = 36_525 * 86_400_000;
+    if stamp.saturating_sub(now) < CENTURY_MILLIS { stamp.min(now) } else { stamp }
 }
 
 impl Authority for Issuers {
@@ -213,5 +221,13 @@ impl Settings {
             if setting.is_within_limits() { Ok(setting) } else { Err(too_large) }
         };
         changes.map(sign).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_stamp_from_a_clock_that_was_ahead_counts_as_now() {
+        assert_eq!([5, 1 << 36, u64::MAX].map(|it| super::signed_at(it, 9)), [5, 9, u64::MAX]);
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use verge_config::Config;
+use verge_mesh::pem::expiry::Expiry;
 use verge_mesh::pki::Lifetime;
 use verge_mesh::{Links, MeshIdentity};
 use verge_mesh_proto::grants::Grant;
@@ -39,7 +40,7 @@ const SECTIONS: [(&str, &str); 3] = [
 
 pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) {
     let (mut linked_at, mut next_at, mut pause) = (instant(), instant(), LOOK);
-    let (mut refused_token, mut fetched) = (None, Vec::new());
+    let (mut refused_token, mut fetched, mut was_linked) = (None, Vec::new(), false);
     loop {
         let enrolment = fleet.managed.state.lock().enrolment.clone();
         let Some((enrolment, identity)) = enrolment.zip(fleet.authority.identity()) else { return };
@@ -49,11 +50,10 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
             return;
         };
         let is_refusing = fleet.authority.refusal().is_some();
-        let is_new =
-            fleet.managed.state.lock().trial.as_ref().is_some_and(|it| it.issuer.is_none());
+        let is_new = fleet.managed.has_just_enrolled && !was_linked;
         let patience = if is_new { UNLINKED_MAX_NEW } else { UNLINKED_MAX };
         if fleet.issuer.is_some() || !host.linked().is_empty() && !is_refusing {
-            linked_at = instant();
+            (linked_at, was_linked) = (instant(), true);
         }
         let token =
             fleet.started_with.fleet.join_token_file.as_deref().and_then(|it| Token::read(it).ok());
@@ -72,6 +72,7 @@ pub(super) async fn renew(fleet: &Fleet, host: &dyn Host, links: Option<Links>) 
         }
         let is_due = announced != fetched
             || is_regranted
+            || links.as_ref().is_some_and(|it| is_postdated(&it.expiries(), now_secs()))
             || token.is_some()
             || now_secs() >= life.at_percent(RENEW_AT_PERCENT);
         if !is_due && linked_at.elapsed() < patience {
@@ -159,6 +160,13 @@ fn install(
         tracing::info!("certificates renewed");
     }
     Ok(())
+}
+
+/// Whether the node's certificate, which comes first, was issued by a clock that was ahead. If no CA
+/// has begun either, it is this clock that is wrong.
+fn is_postdated(expiries: &[Expiry], now: i64) -> bool {
+    let mut has_begun = expiries.iter().map(|it| it.not_before <= now);
+    has_begun.next() == Some(false) && has_begun.any(|it| it)
 }
 
 /// Whether two grants differ in what a node announces at its start.

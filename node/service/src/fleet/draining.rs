@@ -61,7 +61,9 @@ pub(super) async fn follow(fleet: &Fleet, host: &dyn Host) {
         sleep(LOOK).await;
         let stamp = fleet.grants.draining().remove(fleet.node());
         let backlog = match stamp {
-            Some(_) if !host.linked().is_empty() => host.backlog().await,
+            Some(_) if !host.linked().is_empty() && !fleet.grants.has_draining_will() => {
+                host.backlog().await
+            }
             Some(_) | None => None,
         };
         let is_done = drain.is_done(stamp, backlog);

@@ -164,7 +164,12 @@ impl Issuer {
                         Ok::<_, Refusal>((chains, grant, record.replaces))
                     })??;
                 if replaces || fleet.value(KEY_PREFIX, node).is_some() {
-                    publish(host, format!("{KEY_PREFIX}{node}"), key.into()).await?;
+                    publish(
+                        host,
+                        format!("{KEY_PREFIX}{node}"),
+                        format!("{key} {}", now_secs()).into(),
+                    )
+                    .await?;
                     if !config.mesh.dev {
                         trust::announce(fleet, host, self.ca()).await?;
                     }
@@ -173,7 +178,9 @@ impl Issuer {
             }
             Proof::Certificates(chain, hosts) => {
                 let is_its_key = identity.enrolled_node(chain, public_key).as_ref() == Some(node)
-                    && fleet.value(KEY_PREFIX, node).is_none_or(|it| it == key);
+                    && fleet
+                        .value(KEY_PREFIX, node)
+                        .is_none_or(|it| it.starts_with(key.as_bytes()));
                 let life = Lifetime::of(chain).filter(|_| is_its_key).ok_or(Refusal::Key)?;
                 let expired_for = u64::try_from(now_secs() - life.at_percent(100)).unwrap_or(0);
                 if expired_for > config.fleet.renew_expired_within.0.0.as_secs()

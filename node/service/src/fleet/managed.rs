@@ -52,6 +52,8 @@ pub trait Local: Send + Sync + 'static {
 pub struct Managed {
     local: Option<Box<dyn Local>>,
     pub(super) accepts: bool,
+    /// Whether it enrolled at the start of this process.
+    pub(super) has_just_enrolled: bool,
     pub(super) dir: Dir,
     pub(super) state: Mutex<State>,
     /// What is in effect from the mesh. The lock also orders changes of its files.
@@ -68,6 +70,7 @@ impl Managed {
         Self {
             local: None,
             accepts: false,
+            has_just_enrolled: false,
             dir: Dir::of(&config.node.data_dir),
             state: Mutex::default(),
             active: Mutex::default(),
@@ -249,17 +252,19 @@ impl Managed {
     }
 
     fn boot(local: Box<dyn Local>, program: PathBuf) -> Result<Arc<Self>, FleetError> {
-        let (this, own) = Self::open(local)?;
-        let (is_enrolled, this) = ({ this.state.lock().enrolment.is_some() }, Arc::new(this));
+        let (mut this, own) = Self::open(local)?;
+        let is_enrolled = this.state.get_mut().enrolment.is_some();
         if let Some(file) = own.config.fleet.join_token_file.as_deref().filter(|_| !is_enrolled) {
             match applicant::enrol(&this, &own, file) {
                 Err(error) if applicant::has_own_certificate(&own.config) => {
                     eprintln!("warning: not enrolled, so starting with mesh.cert: {error}");
                 }
-                outcome => outcome?,
+                Err(error) => return Err(error),
+                Ok(()) => this.has_just_enrolled = true,
             }
         }
         this.warn_of_ungranted(&own);
+        let this = Arc::new(this);
         let trial = this.state.lock().trial.clone();
         let Some(trial) = trial else { return Ok(this) };
         let cause = match trial.has_begun {

@@ -44,7 +44,7 @@ use tokio::sync::{Notify, watch};
 use verge_config::Config;
 use verge_config::fleet::GrantMode;
 use verge_mesh::Links;
-use verge_mesh_proto::grants::{DRAINED_PREFIX, GRANT_PREFIX, Grants};
+use verge_mesh_proto::grants::{DRAINED_PREFIX, GRANT_PREFIX, Grant, Grants};
 use verge_mesh_proto::settings::{REVOKED_NODE_PREFIX, Setting};
 use verge_model::NodeId;
 use verge_runtime::clock::instant;
@@ -64,7 +64,10 @@ use self::trust::{CA_PREFIX, CRL_PREFIX};
 use crate::access::settings::{Change, Issuers};
 use crate::admin::remote::Remote;
 
-/// The fingerprint of the only key that may renew the certificate of the node named after it.
+/// The last deleted grant of the node named after it, under which it may still have a backlog.
+pub const DELETED_GRANT_PREFIX: &str = "node-grant-deleted/";
+
+/// The fingerprint of the present key of the node named after it, a space, and its enrolment in seconds since 1970.
 const KEY_PREFIX: &str = "node-key/";
 
 /// What a program does for the fleet's tasks.
@@ -216,6 +219,7 @@ impl Fleet {
     pub fn apply(&self, changed: &[Setting]) {
         let prefixes = [
             GRANT_PREFIX,
+            DELETED_GRANT_PREFIX,
             DRAINED_PREFIX,
             REVISION_PREFIX,
             CA_PREFIX,
@@ -226,6 +230,7 @@ impl Fleet {
         for setting in
             changed.iter().filter(|it| prefixes.iter().any(|prefix| it.key.starts_with(prefix)))
         {
+            trust::apply_successor(self, setting);
             self.authority.accepted(&setting.key);
             self.settings.lock().insert(setting.key.clone(), setting.clone());
             if setting.key.starts_with(REVISION_PREFIX) {
@@ -253,6 +258,11 @@ impl Fleet {
     /// The grants that this node knows.
     pub fn grants(&self) -> &Arc<Grants> {
         &self.grants
+    }
+
+    /// A node's last deleted grant.
+    pub fn deleted_grant(&self, node: &NodeId) -> Option<Grant> {
+        Grant::decode(&self.value(DELETED_GRANT_PREFIX, node)?)
     }
 
     /// Its CA and tokens, if it enrols nodes.

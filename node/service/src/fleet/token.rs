@@ -102,7 +102,7 @@ impl Token {
             text.trim_matches(|c: char| !c.is_alphanumeric()).split(':').collect();
         let [VERSION, node, issuer, pin, secret] = parts[..] else { return None };
         let (node, issuer) = (node.parse().ok()?, issuer.parse().ok()?);
-        (secret.len() == 2 * SECRET_BYTES).then(|| Self {
+        (secret.len() == 2 * SECRET_BYTES && pin.is_ascii()).then(|| Self {
             node,
             issuer,
             pin: pin.into(),

@@ -5,11 +5,12 @@ use verge_mesh::MeshIdentity;
 use verge_mesh::enrol::{Session, SessionError};
 use verge_mesh::pki::CaFolder;
 use verge_mesh::revocation::Lists;
+use verge_mesh_proto::settings::Setting;
 use verge_model::NodeId;
 use verge_runtime::clock::now_secs;
 
 use super::issuer::publish;
-use super::{Fleet, FleetError, Host};
+use super::{Fleet, FleetError, Host, KEY_PREFIX};
 
 /// The revocation lists of the issuer that is named after it, in PEM.
 pub(super) const CRL_PREFIX: &str = "crl/";
@@ -66,6 +67,21 @@ pub(super) fn apply_lists(fleet: &Fleet) {
     }
     identity.revocation().set_replicated(all);
     fleet.revoked.notify_one();
+}
+
+/// Refuses a node's earlier keys, if the setting names its present one. Development certificates have other keys.
+pub(super) fn apply_successor(fleet: &Fleet, setting: &Setting) {
+    if let Some(Ok(node)) = setting.key.strip_prefix(KEY_PREFIX).map(str::parse)
+        && let Some((key, identity)) = setting.value.as_ref().zip(fleet.authority.identity())
+        && !fleet.started_with.mesh.dev
+    {
+        let key = String::from_utf8_lossy(key);
+        // A stamp stays ahead once any issuer's clock has been, so the value has the time.
+        let (key, at) = key.split_once(' ').unwrap_or((&key, ""));
+        let at = at.parse().unwrap_or((setting.stamp / 1_000).cast_signed());
+        identity.revocation().set_successor(node, key.to_owned(), at);
+        fleet.revoked.notify_one();
+    }
 }
 
 /// The CA certificates of each issuer.

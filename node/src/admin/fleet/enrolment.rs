@@ -14,7 +14,7 @@ use verge_model::{LatLon, NodeId, Role};
 use verge_mqtt_proto::TopicFilter;
 use verge_service::admin::audit::Subject;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
-use verge_service::fleet::{Fleet, Issuer, TokenView};
+use verge_service::fleet::{DELETED_GRANT_PREFIX, Fleet, Issuer, TokenView};
 
 use super::conflict;
 use crate::admin::settings::{Changed, Outcome, blocking, changed, invalid, removed};
@@ -95,7 +95,10 @@ pub(super) async fn make_join_token(
     } else if admin.settings.revoked_nodes().contains(&node.to_string()) {
         return Err(conflict(format!("node '{node}' is revoked: give the new unit another name")));
     }
-    let (replaces, subject) = (admin.shared.grants.get(node.key()).is_some(), node.to_string());
+    let subject = node.to_string();
+    let replaces =
+        admin.shared.grants.get(node.key()).or_else(|| fleet.deleted_grant(&node)).is_some()
+            || admin.mesh.load().members.iter().any(|it| it.node_id == subject);
     store_grant(&admin, &node, request.grant).await?;
     let token = blocking(move || {
         issuer(&fleet)?.make_token(&fleet, &node, ttl, replaces).map_err(conflict)
@@ -173,6 +176,11 @@ pub(super) async fn set_grant(
 #[utoipa::path(delete, path = "/api/v1/grants/{node}", tag = "fleet", params(("node" = String, Path)),
     responses((status = OK, body = Outcome)))]
 pub(super) async fn delete_grant(State(admin): Shared, Path(name): Path<String>) -> Changed {
+    if let Some(grant) =
+        name.parse::<NodeId>().ok().and_then(|it| admin.shared.grants.get(it.key()))
+    {
+        admin.issue(vec![(format!("{DELETED_GRANT_PREFIX}{name}"), Some(grant.encode()))]).await?;
+    }
     admin.unset(format!("{GRANT_PREFIX}{name}")).await
 }
 
@@ -201,8 +209,8 @@ async fn store_grant(
         && !admin.fleet()?.issuers().contains(node);
     let mut grant = fields.change(earlier.clone())?;
     check_regional_stays(admin, node, &earlier, &grant)?;
-    if drains {
-        grant.drain_from(earlier);
+    if let Some(had) = before.clone().or(admin.fleet()?.deleted_grant(node)).filter(|_| drains) {
+        grant.drain_from(had);
     }
     if grant.draining.len() > 2 * ITEMS_MAX {
         return Err(conflict(
