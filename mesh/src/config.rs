@@ -52,6 +52,8 @@ const MTU_CHANGE_MIN: u16 = MTU_DISCOVERY_MAX - MTU_INITIAL;
 const MTU_INITIAL: u16 = 1200;
 /// The round trip assumed before one was measured: a cellular backhaul.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
+/// The receive window of an accepted connection until its peer is authenticated.
+const ANONYMOUS_WINDOW_BYTES: u32 = 64 << 10;
 /// A peer's lanes and its greeting.
 const STREAMS_MAX: u32 = LANES_PER_LINK as u32 + 1;
 
@@ -193,11 +195,22 @@ impl LinksConfig {
     /// QUIC settings of an accepted connection. Its kind is known only after they took effect, so
     /// they are those of the larger kind.
     pub(crate) fn accept_transport(&self) -> TransportConfig {
-        self.transport(self.windows.fast_lane_bytes.max(self.windows.bulk_lane_bytes))
+        let mut transport = self.transport(self.larger_lane_bytes());
+        transport.receive_window(ANONYMOUS_WINDOW_BYTES.into());
+        transport
+    }
+
+    /// The receive window of an accepted connection whose peer is authenticated.
+    pub(crate) fn accepted_window(&self) -> VarInt {
+        connection_window(self.larger_lane_bytes())
+    }
+
+    fn larger_lane_bytes(&self) -> u32 {
+        self.windows.fast_lane_bytes.max(self.windows.bulk_lane_bytes)
     }
 
     fn transport(&self, lane_bytes: u32) -> TransportConfig {
-        let connection_bytes = u64::from(lane_bytes) * (u64::from(STREAMS_MAX) + 1);
+        let window = connection_window(lane_bytes);
         let mut mtu = MtuDiscoveryConfig::default();
         mtu.upper_bound(MTU_DISCOVERY_MAX).minimum_change(MTU_CHANGE_MIN);
         let mut transport = TransportConfig::default();
@@ -205,8 +218,8 @@ impl LinksConfig {
             .max_concurrent_bidi_streams(VarInt::from_u32(0))
             .max_concurrent_uni_streams(VarInt::from_u32(STREAMS_MAX))
             .stream_receive_window(VarInt::from_u32(lane_bytes))
-            .receive_window(VarInt::from_u64(connection_bytes).unwrap_or(VarInt::MAX))
-            .send_window(connection_bytes)
+            .receive_window(window)
+            .send_window(window.into())
             // For connections that are no links. Links are kept alive and given up by `links/keep_alive.rs`.
             .max_idle_timeout(Some(idle_timeout(self.timing.keep_alive_max * 2 + self.timing.idle)))
             .initial_mtu(MTU_INITIAL)
@@ -219,6 +232,10 @@ impl LinksConfig {
             .allow_spin(false);
         transport
     }
+}
+
+fn connection_window(lane_bytes: u32) -> VarInt {
+    VarInt::from_u64(u64::from(lane_bytes) * (u64::from(STREAMS_MAX) + 1)).unwrap_or(VarInt::MAX)
 }
 
 fn idle_timeout(idle: Duration) -> IdleTimeout {

@@ -19,8 +19,6 @@ use crate::socket;
 /// Many units share the address of a carrier's NAT, and waiting costs the issuer less than another handshake.
 const CONNECTIONS_MAX: (usize, usize) = (512, 128);
 
-/// A connection has the receive window of a link. It is closed after so many stream frames, which are counted so often.
-const FRAMES_MAX: (u64, Duration) = (128, Duration::from_millis(200));
 const REQUEST_BYTES_MAX: usize = 32 << 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the grants of a large mesh on a slow path.
@@ -56,15 +54,10 @@ impl Server {
         if !self.enter(addr.ip()) {
             return conn.close(CloseCode::Asked.varint(), b"the issuer is busy");
         }
-        let flooded = async {
-            while conn.stats().frame_rx.stream <= FRAMES_MAX.0 {
-                tokio::time::sleep(FRAMES_MAX.1).await;
-            }
-        };
         tokio::select! {
             _ = timeout(ANSWER_TIMEOUT, self.exchange(&conn, addr, &authorities)) => {}
-            () = flooded => conn.close(CloseCode::Protocol.varint(), b"the request is too large"),
-            _ = conn.closed() => {}
+            // Flow control does not cover datagrams. This also returns when the connection is closed.
+            _ = conn.read_datagram() => {}
         }
         self.connected.lock().extract_if(.., |ip| *ip == addr.ip()).next();
     }

@@ -252,6 +252,7 @@ async fn meet_accepted(shared: &Arc<Shared>, incoming: Incoming) -> Result<(), M
         return Ok(());
     }
     let peer = certified(&conn)?;
+    conn.set_receive_window(shared.config.accepted_window());
     let kind = kind_of(&conn).ok_or(MeetError::Greeting)?;
     let (greeting, instance, dial_no) =
         within(limit * PATIENCE, greet(&conn, shared.instance, 0)).await??;
