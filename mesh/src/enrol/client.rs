@@ -51,7 +51,7 @@ pub enum SessionError {
 /// A connection to a node that is not authenticated yet.
 pub struct Session {
     endpoint: Endpoint,
-    conn: Connection,
+    pub(crate) conn: Connection,
     chain: Vec<CertificateDer<'static>>,
     authorities: Vec<u8>,
 }

@@ -4,6 +4,7 @@ use rcgen::{DnType, SubjectPublicKeyInfo};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use verge_model::NodeId;
+use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
 use super::authority::Authority;
@@ -18,6 +19,8 @@ use crate::{MeshIdentity, clock, peer};
 
 /// The organisational unit of a certificate that may be renewed.
 const UNIT: &str = "enrolled";
+/// The subject's `generationQualifier`, which orders the keys of one node.
+const GENERATION: [u64; 4] = [2, 5, 4, 44];
 const KIND_PREFIX: &str = "enrolled:";
 /// Unexpired certificates of one key. A node that renews in time has six.
 const PER_KEY_MAX: usize = 64;
@@ -78,13 +81,14 @@ impl Lifetime {
 
 impl CaFolder<'_> {
     /// The chains of a node for the mesh and for its listeners, in PEM, provided that `member` trusts them.
+    /// `generation` is the time at which the key [replaced](crate::revocation::Revocation::set_successor) another.
     ///
     /// # Errors
     /// The key is refused, or the authority cannot sign.
     pub fn certify(
         self,
         (node, hosts): (&NodeId, &[String]),
-        public_key: &[u8],
+        (public_key, generation): (&[u8], Option<i64>),
         validity: Validity,
         occasion: Occasion,
         member: Option<&MeshIdentity>,
@@ -116,6 +120,9 @@ impl CaFolder<'_> {
             let (serial, (start, end)) = (new_serial(), valid_for(validity));
             (params.not_before, params.not_after) = (start, end.min(ca_end));
             params.distinguished_name.push(DnType::OrganizationalUnitName, UNIT);
+            if let Some(it) = generation {
+                params.distinguished_name.push(DnType::from_oid(&GENERATION), it.to_string());
+            }
             entries.push(index::Entry {
                 serial: hex(&serial.to_bytes()),
                 kind: kind.clone(),
@@ -158,11 +165,19 @@ impl MeshIdentity {
         let (chain, (_, leaf)) =
             (chain_of(certificates), parse_x509_certificate(certificates).ok()?);
         self.check_chain(&chain, nearest_valid_time(&chain)).ok()?;
-        let is_enrolled =
-            leaf.subject().iter_organizational_unit().any(|it| it.as_str() == Ok(UNIT));
-        (is_enrolled && leaf.public_key().raw == public_key)
+        (generation_of(&leaf).is_some() && leaf.public_key().raw == public_key)
             .then_some(peer::node_of(&chain).ok()?.node)
     }
+}
+
+/// The generation of an enrolled key, which is 0 for a node's first; `None` for a hand-made certificate.
+pub(crate) fn generation_of(leaf: &X509Certificate<'_>) -> Option<i64> {
+    leaf.subject().iter_organizational_unit().find(|it| it.as_str() == Ok(UNIT))?;
+    let named = leaf
+        .subject()
+        .iter_attributes()
+        .find(|it| it.attr_type().iter().is_some_and(|arcs| arcs.eq(GENERATION)));
+    Some(named.and_then(|it| it.as_str().ok()?.parse().ok()).unwrap_or(0))
 }
 
 /// Checks that a listener's certificate can name these hosts.

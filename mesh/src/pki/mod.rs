@@ -27,6 +27,7 @@ use verge_model::NodeId;
 pub use authority::CaFolder;
 pub(crate) use authority::to_pem;
 pub use dev::{dev_ca, dev_identity};
+pub(crate) use enrolled::generation_of;
 pub use enrolled::{CertifyError, Lifetime, Occasion, check_hosts};
 
 use self::authority::{Authority, Paths};

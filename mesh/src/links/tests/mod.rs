@@ -7,6 +7,7 @@
 
 mod bounds;
 mod ends;
+mod enrolment;
 mod exchange;
 mod trust;
 

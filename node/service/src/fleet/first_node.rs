@@ -28,8 +28,13 @@ pub fn enrol_first_node(
     grant.hosts = hosts;
     let (key, validity) =
         (dir.key()?.public_key(), Validity(config.fleet.certificate_lifetime.0.0));
-    let chains =
-        issuer.ca().certify((node, &grant.hosts), &key, validity, Occasion::Enrolment, None)?;
+    let chains = issuer.ca().certify(
+        (node, &grant.hosts),
+        (&key, None),
+        validity,
+        Occasion::Enrolment,
+        None,
+    )?;
     dir.write(MESH_CERT, chains[0].as_bytes())?;
     let files = IdentityFiles {
         cert: dir.path(MESH_CERT),

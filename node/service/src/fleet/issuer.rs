@@ -141,10 +141,18 @@ impl Issuer {
             }
             grant => grant.ok_or(Refusal::NoGrant),
         };
-        let certify = |grant: &Grant, occasion| {
+        let successor = fleet.value(KEY_PREFIX, node).map(|it| trust::successor(&it));
+        let present = successor.as_ref().and_then(|it| it.1);
+        let certify = |grant: &Grant, occasion, generation| {
             let validity = Validity(config.fleet.certificate_lifetime.0.0);
             self.ca()
-                .certify((node, &grant.hosts), public_key, validity, occasion, Some(&identity))
+                .certify(
+                    (node, &grant.hosts),
+                    (public_key, generation),
+                    validity,
+                    occasion,
+                    Some(&identity),
+                )
                 .map_err(|error| {
                     if matches!(error, CertifyError::Revoked) {
                         Refusal::Key
@@ -155,19 +163,21 @@ impl Issuer {
         };
         let (chains, grant) = match &request.proof {
             Proof::Token(secret) => {
-                let (chains, grant, replaces) =
+                let (chains, grant, generation) =
                     self.dir.update(TOKENS, &mut *self.tokens.lock(), |tokens| {
                         let record = tokens.get_mut(node).ok_or(Refusal::WrongToken)?;
                         let grant = record.check(secret, &key, wall()).and_then(|()| granted())?;
-                        let chains = certify(&grant, Occasion::Enrolment)?;
+                        let generation = (record.replaces || successor.is_some())
+                            .then(|| now_secs().max(present.unwrap_or(0).saturating_add(1)));
+                        let chains = certify(&grant, Occasion::Enrolment, generation)?;
                         record.key = Some(key.clone());
-                        Ok::<_, Refusal>((chains, grant, record.replaces))
+                        Ok::<_, Refusal>((chains, grant, generation))
                     })??;
-                if replaces || fleet.value(KEY_PREFIX, node).is_some() {
+                if let Some(generation) = generation {
                     publish(
                         host,
                         format!("{KEY_PREFIX}{node}"),
-                        format!("{key} {}", now_secs()).into(),
+                        format!("{key} {generation}").into(),
                     )
                     .await?;
                     if !config.mesh.dev {
@@ -178,9 +188,7 @@ impl Issuer {
             }
             Proof::Certificates(chain, hosts) => {
                 let is_its_key = identity.enrolled_node(chain, public_key).as_ref() == Some(node)
-                    && fleet
-                        .value(KEY_PREFIX, node)
-                        .is_none_or(|it| it.starts_with(key.as_bytes()));
+                    && successor.is_none_or(|it| it.0 == key);
                 let life = Lifetime::of(chain).filter(|_| is_its_key).ok_or(Refusal::Key)?;
                 let expired_for = u64::try_from(now_secs() - life.at_percent(100)).unwrap_or(0);
                 if expired_for > config.fleet.renew_expired_within.0.0.as_secs()
@@ -193,7 +201,7 @@ impl Issuer {
                     .contains(&now_secs());
                 (
                     (!is_recent || *hosts != grant.hosts)
-                        .then(|| certify(&grant, Occasion::Renewal))
+                        .then(|| certify(&grant, Occasion::Renewal, present))
                         .transpose()?,
                     grant,
                 )

@@ -75,13 +75,19 @@ pub(super) fn apply_successor(fleet: &Fleet, setting: &Setting) {
         && let Some((key, identity)) = setting.value.as_ref().zip(fleet.authority.identity())
         && !fleet.started_with.mesh.dev
     {
-        let key = String::from_utf8_lossy(key);
         // A stamp stays ahead once any issuer's clock has been, so the value has the time.
-        let (key, at) = key.split_once(' ').unwrap_or((&key, ""));
-        let at = at.parse().unwrap_or((setting.stamp / 1_000).cast_signed());
-        identity.revocation().set_successor(node, key.to_owned(), at);
+        let (key, at) = successor(key);
+        let at = at.unwrap_or((setting.stamp / 1_000).cast_signed());
+        identity.revocation().set_successor(node, key, at);
         fleet.revoked.notify_one();
     }
+}
+
+/// The fingerprint and the generation in the setting of a replaced node's key.
+pub(super) fn successor(value: &[u8]) -> (String, Option<i64>) {
+    let text = String::from_utf8_lossy(value);
+    let (key, generation) = text.split_once(' ').unwrap_or((&text, ""));
+    (key.to_owned(), generation.parse().ok())
 }
 
 /// The CA certificates of each issuer.
