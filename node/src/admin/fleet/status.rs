@@ -107,7 +107,7 @@ impl Admin {
 
     async fn fleet_nodes(&self, caller: &Caller) -> Result<Vec<FleetNode>, ApiError> {
         caller.may_ask_peers()?;
-        let call = Call::new(&Method::GET, "/api/v1/status");
+        let (call, asked) = (Call::new(&Method::GET, "/api/v1/status"), wall().0);
         let (answers, unanswered) = self.gather_from(|_| true, &call, GATHER_TIMEOUT).await;
         let mut answers: BTreeMap<String, Status> = answers.into_iter().collect();
         answers.insert(self.node.node_id.clone(), self.own_status().await?);
@@ -121,11 +121,10 @@ impl Admin {
                 id.and_then(|it| self.shared.clock_offset(it.key()))
             };
             let mut answer = answers.remove(&member.node_id);
-            // Both figures are too low by a delay, which is large for a link that was made in a congestion.
-            let answered = answer
+            let offset = answer
                 .as_ref()
-                .map(|it| it.at_ms.cast_signed().saturating_sub(wall().0.cast_signed()));
-            let offset = offset.max(answered);
+                .map(|it| clock_offset(offset, it.at_ms, (asked, wall().0)))
+                .or(offset);
             if let Some((it, ms)) =
                 answer.as_mut().zip(offset.filter(|it| it.unsigned_abs() > CLOCK_OFFSET_MS_MAX))
             {
@@ -151,6 +150,13 @@ impl Admin {
         };
         Ok(self.mesh.load().members.iter().map(node).collect())
     }
+}
+
+/// A link's estimate, which is too low after congestion, within the bounds that an answer gives: the node's
+/// clock showed `theirs` at some time between the two readings of ours.
+fn clock_offset(estimate: Option<i64>, theirs: u64, (asked, now): (u64, u64)) -> i64 {
+    let ahead_of = |ours: u64| theirs.cast_signed().saturating_sub(ours.cast_signed());
+    estimate.unwrap_or(0).max(ahead_of(now)).min(ahead_of(asked))
 }
 
 /// A node's version, configuration, resources and alarms
@@ -222,4 +228,22 @@ pub(super) async fn prometheus_targets(
         ScrapeTarget { targets: host.map(str::to_owned).into_iter().collect(), labels }
     };
     Json(admin.mesh.load().members.iter().map(target).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_answer_is_no_clock_offset_and_corrects_a_wrong_estimate() {
+        for (estimate, theirs, expected) in [
+            (None, 10_010, 0),
+            (None, 4_000, -6_000),
+            (None, 20_000, 7_000),
+            (Some(-40), 10_010, -40),
+            (Some(-9_000), 12_900, -100),
+        ] {
+            assert_eq!(clock_offset(estimate, theirs, (10_000, 13_000)), expected);
+        }
+    }
 }
