@@ -73,10 +73,12 @@ class Examples(Site):
         self.printed("first", "command: before")
 
         # Only a redirect can tell it the other address: here in DISCONNECT.
+        far.api("traces/car-7", "PUT")
         near.api("drain?stay=true", "POST")
         far.command("during")
         self.printed("first", f"resumed session at {far.mqtt}")
         self.printed("first", "command: during")
+        self.assertIn("roaming_token", json.dumps(far.api("traces/car-7")))
 
         # Here in CONNACK, with a command in the queue.
         self.stop("first")

@@ -1,6 +1,7 @@
 //! One line for a traced packet.
 
 use verge_access::redact::without_token;
+use verge_model::wire::TOKEN;
 use verge_mqtt_proto::{Packet, ReasonCode};
 
 use crate::payload::Encoding;
@@ -14,12 +15,13 @@ const ITEMS_MAX: usize = 8;
 pub(crate) fn of(packet: &Packet<'_>) -> String {
     match packet {
         Packet::Connect(it) => format!(
-            "version={} clean_start={} keep_alive={} username={} will={}",
+            "version={} clean_start={} keep_alive={} username={} will={}{}",
             it.version.level(),
             it.clean_start,
             it.keep_alive_secs,
             short(without_token(it.username.unwrap_or("-"))),
             short(it.will.as_ref().map_or("-", |will| will.topic)),
+            it.properties.user_properties.get(TOKEN).map_or("", |_| " roaming_token"),
         ),
         Packet::Connack(it) => {
             format!("{} session_present={}", it.reason.name(), it.session_present)
