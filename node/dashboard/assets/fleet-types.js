@@ -37,7 +37,7 @@
  * @property {string[]} publish
  */
 
-/** @typedef {{ node_id: string, grant: Grant, draining: string[] }} NodeGrant */
+/** @typedef {{ node_id: string, grant: Grant, draining: string[], draining_areas: string[] }} NodeGrant */
 /** @typedef {{ node_id: string, state: 'unused' | 'used' | 'expired', expires_at: string }} Token */
 
 /** @typedef {{ target: string, key: string, value: string | null }} Edit */

@@ -262,3 +262,57 @@ fn draining_waits_for_a_delayed_will_but_not_for_a_connected_client() {
     assert_eq!(app.next().text(), "lost");
     until("it has drained", || !desk.ctl(["alarms"]).contains("grant"));
 }
+
+#[test]
+fn a_smaller_area_keeps_the_acknowledged_warnings_and_then_refuses_others() {
+    let site = Site::new();
+    let v2x = ["v2x.topics=v2x/#", "node.position=48,11"];
+    let mut desk = site
+        .mesh_node("desk", "regional", &[])
+        .with(HONEST)
+        .with(v2x)
+        .with(["fleet.grants=enforce"])
+        .started();
+    desk.ctl(["grants", "set", "unit"]);
+    let mut unit = site.mesh_node("unit", "rsu", &[&desk]).with(THIEF).with(v2x).started();
+    linked(&[&desk, &unit]);
+    let raise =
+        |cause| ["warnings", "raise", "v2x/denm/x", "--position", "48.01,11", "--cause", cause];
+    desk.terminate();
+    unit.ctl(raise("1"));
+    unit.terminate();
+    desk.start();
+    desk.ctl(["grants", "set", "unit", "--area", "48,11,100"]);
+    assert_eq!(desk.list("grants")[0]["draining_areas"][0], "anywhere");
+    unit.start();
+    until("it has drained", || !desk.ctl(["alarms"]).contains("draining"));
+    assert_eq!((desk.list("warnings").len(), desk.metric(VIOLATIONS, "message")), (1, 0));
+    unit.ctl(raise("2"));
+    until("the next is refused", || desk.metric(VIOLATIONS, "message") > 0);
+    assert_eq!(desk.list("warnings").len(), 1);
+}
+
+#[test]
+fn neither_enforcement_nor_a_first_grant_drops_a_backlog_unasked() {
+    let site = Site::new();
+    let desk = site.mesh_node("desk", "regional", &[]).with(HONEST).started();
+    let enforce = ["config", "set", "fleet.grants=enforce"];
+    desk.ctl(["grants", "set", "away", "--area", "48,11,100"]);
+    assert!(desk.ctl_refuses(enforce).contains("away has not answered"));
+    desk.ctl(["revoke-node", "away"]);
+    desk.ctl(enforce);
+    applied(&desk, &[&desk]);
+
+    let unit = site.mesh_node("unit", "rsu", &[&desk]).with(HONEST).started();
+    until("it is refused", || desk.ctl(["alarms"]).contains("unit: it has no grant"));
+    assert!(
+        desk.ctl_refuses(["grants", "set", "unit", "--publish", "a"])
+            .contains("would lose its backlog")
+    );
+    desk.ctl(["grants", "set", "unit"]);
+    linked(&[&desk, &unit]);
+    assert!(
+        desk.ctl(["grants", "set", "unit", "--publish", "a"])
+            .contains("until its backlog has left")
+    );
+}

@@ -26,6 +26,9 @@ pub struct Grant {
     /// Earlier filters. The node refuses new messages on them, and others still accept its backlog.
     #[serde(default)]
     pub draining: Vec<String>,
+    /// Earlier areas, which drain in the same way. `None` is anywhere.
+    #[serde(default)]
+    pub draining_areas: Vec<Option<(LatLon, u32)>>,
 }
 
 /// How a handshake exceeds a grant.
@@ -60,6 +63,7 @@ impl Grant {
             hosts: Vec::new(),
             publish: vec!["#".to_owned()],
             draining: Vec::new(),
+            draining_areas: Vec::new(),
         }
     }
 
@@ -72,8 +76,8 @@ impl Grant {
     /// The inverse of [`Self::encode`].
     #[must_use]
     pub fn decode(value: &[u8]) -> Option<Self> {
-        // The zero is an empty `draining`, for a value that ends before it.
-        postcard::from_bytes(&[value, &[0]].concat()).ok()
+        // The zeros are empty lists, for a value that ends before those that drain.
+        postcard::from_bytes(&[value, &[0, 0]].concat()).ok()
     }
 
     /// Lets the node deliver what it has acknowledged under `before`.
@@ -81,6 +85,26 @@ impl Grant {
         let mut earlier = [before.publish, before.draining].concat();
         earlier.retain(|it| !self.has_all_topics() && !self.publish.contains(it));
         self.draining = earlier;
+        let areas = before.draining_areas.into_iter().chain([before.area]);
+        self.draining_areas = areas.filter(|it| !includes(self.area, *it)).collect();
+    }
+
+    /// Whether earlier topics or areas are still accepted.
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        !self.draining.is_empty() || !self.draining_areas.is_empty()
+    }
+
+    /// Accepts earlier topics and areas no longer.
+    pub fn end_draining(&mut self) {
+        self.draining.clear();
+        self.draining_areas.clear();
+    }
+
+    /// Whether it limits the node's topics or area.
+    #[must_use]
+    pub fn limits_messages(&self) -> bool {
+        !self.has_all_topics() || self.area.is_some()
     }
 
     /// Checks what a node says of itself.
@@ -120,7 +144,11 @@ impl Grant {
     }
 
     pub(super) fn covers(&self, at: LatLon) -> bool {
-        self.area.is_none_or(|(centre, metres)| centre.distance_m(at) <= f64::from(metres))
+        includes(self.area, Some((at, 0)))
+    }
+
+    pub(super) fn drains_at(&self, at: LatLon) -> bool {
+        self.draining_areas.iter().any(|area| includes(*area, Some((at, 0))))
     }
 
     pub(super) fn has_all_topics(&self) -> bool {
@@ -138,6 +166,15 @@ impl Grant {
     fn has_host(&self, host: &str) -> bool {
         self.hosts.iter().any(|it| it.eq_ignore_ascii_case(host))
     }
+}
+
+/// Whether one area lies within another. `None` is anywhere.
+fn includes(outer: Option<(LatLon, u32)>, inner: Option<(LatLon, u32)>) -> bool {
+    outer.is_none_or(|(centre, metres)| {
+        inner.is_some_and(|(at, radius)| {
+            centre.distance_m(at) + f64::from(radius) <= f64::from(metres)
+        })
+    })
 }
 
 /// The scheme, the host, and the port with the path.

@@ -81,7 +81,7 @@ impl Table {
             };
         }
         if let Some((_, grant)) = self.grants.get_mut(&key).filter(|_| *drained >= Some(*granted)) {
-            grant.draining.clear();
+            grant.end_draining();
         }
     }
 }
@@ -152,7 +152,7 @@ impl Grants {
     /// The nodes that are [draining](Grant::draining), each with the stamp of its grant.
     pub fn draining(&self) -> BTreeMap<NodeId, u64> {
         let table = self.table.read();
-        let draining = table.grants.iter().filter(|(_, (_, grant))| !grant.draining.is_empty());
+        let draining = table.grants.iter().filter(|(_, (_, grant))| grant.is_draining());
         draining
             .filter_map(|(key, (node, _))| Some((node.clone(), table.stamps.get(key)?.0)))
             .collect()
@@ -167,10 +167,18 @@ impl Grants {
         self.has_draining_will.store(has, Ordering::Release);
     }
 
-    /// Whether a node may raise a warning at a position, which is computed only if it has an area.
+    /// Whether a node may raise a warning at a position.
+    pub fn may_warn(&self, node: NodeKey, at: LatLon) -> bool {
+        self.holds(node, |_, grant| grant.covers(at))
+    }
+
+    /// Whether a node's warning is accepted: it may raise it, or is still draining that area. The position is
+    /// computed only if the node has an area.
     pub fn covers(&self, node: NodeKey, at: impl FnOnce() -> Option<LatLon>) -> bool {
         self.holds(node, |_, grant| grant.area.is_none())
-            || at().is_none_or(|at| self.holds(node, |_, grant| grant.covers(at)))
+            || at().is_none_or(|at| {
+                self.holds(node, |_, grant| grant.covers(at) || grant.drains_at(at))
+            })
     }
 
     /// Counts a violation. Returns whether it is refused.
@@ -188,6 +196,11 @@ impl Grants {
     /// One line for each node that exceeds its grant.
     pub fn offenders(&self) -> Vec<String> {
         self.offenders.lock().values().cloned().collect()
+    }
+
+    /// Whether a node is among the [offenders](Self::offenders).
+    pub fn is_offender(&self, node: NodeKey) -> bool {
+        self.offenders.lock().contains_key(&node)
     }
 
     /// Checks a new handshake. It fails only under enforcement.

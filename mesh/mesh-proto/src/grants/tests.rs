@@ -72,7 +72,7 @@ fn listeners_are_advertised_on_the_granted_host() {
 }
 
 #[test]
-fn earlier_topics_are_accepted_until_that_grant_is_drained_in_any_order() {
+fn earlier_topics_and_areas_are_accepted_until_that_grant_is_drained_in_any_order() {
     let setting = |prefix: &str, stamp, value| {
         let (issuer, (certificates, signature)) = ("desk".parse().unwrap(), <_>::default());
         Setting {
@@ -85,7 +85,8 @@ fn earlier_topics_are_accepted_until_that_grant_is_drained_in_any_order() {
         }
     };
     let drained = |stamp: u64| setting(DRAINED_PREFIX, 9, stamp.to_be_bytes().to_vec().into());
-    let mut narrow = Grant { publish: vec!["other".into()], ..grant() };
+    let (area, edge) = (unit().position.map(|at| (at, 100)), LatLon::new(48.005, 11.0).unwrap());
+    let mut narrow = Grant { publish: vec!["other".into()], area, ..grant() };
     narrow.drain_from(grant());
     let narrow = setting(GRANT_PREFIX, 5, narrow.encode());
     for (settings, is_accepted) in [
@@ -96,6 +97,10 @@ fn earlier_topics_are_accepted_until_that_grant_is_drained_in_any_order() {
         let (grants, node) = (grants(true), unit().key());
         settings.into_iter().for_each(|it| grants.apply(it));
         assert_eq!(grants.has_topic(node, "car/7/state"), is_accepted);
+        assert_eq!(grants.covers(node, || Some(edge)), is_accepted);
+        assert!(
+            !grants.may_warn(node, edge) && !grants.covers(node, || LatLon::new(49.0, 11.0).ok())
+        );
         assert_eq!(grants.draining().is_empty(), !is_accepted);
         assert!(!grants.may_publish(node, "car/7/state") && !grants.has_topic(node, "cmd/7"));
     }
@@ -104,4 +109,13 @@ fn earlier_topics_are_accepted_until_that_grant_is_drained_in_any_order() {
 #[test]
 fn a_grant_that_ends_before_its_last_field_is_read() {
     assert_eq!(Grant::decode(grant().encode().split_last().unwrap().1), Some(grant()));
+}
+
+#[test]
+fn the_same_or_a_wider_area_does_not_drain() {
+    for (metres, drains) in [(Some(999), true), (Some(1_000), false), (None, false)] {
+        let mut next = Grant { area: unit().position.zip(metres), ..grant() };
+        next.drain_from(grant());
+        assert_eq!(next.is_draining(), drains);
+    }
 }

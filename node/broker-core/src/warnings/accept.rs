@@ -243,7 +243,7 @@ impl Warnings {
             publisher.authority(draft, known, now).inspect_err(|_| self.note(Event::NotOwner))?;
         let mut areas = draft.area.into_iter().chain(known.and_then(|it| it.current.area));
         let is_granted =
-            |area: Circle| shared.grants.covers(shared.node, || Some(area.centre().degrees()));
+            |area: Circle| shared.grants.may_warn(shared.node, area.centre().degrees());
         if is_warning && shared.grants.is_enforced() && !areas.all(is_granted) {
             return Err(Refusal::OutsideArea);
         }

@@ -1,4 +1,4 @@
-//! Takes topics from a node's grant without losing what the node has acknowledged on them.
+//! Takes topics or area from a node's grant without losing what the node has acknowledged on them.
 //!
 //! ```text
 //! the node gets the grant, and refuses them ─▶ its backlog leaves ─▶ an issuer signs that ─▶ receivers refuse them
@@ -18,7 +18,7 @@ use crate::admin::remote::Call;
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Looks for which a node is linked before it marks its backlog: its shards follow the grant meanwhile,
-/// and retained values are repaired.
+/// and retained values and warnings are repaired.
 const LOOKS_TO_SETTLE: usize = 3;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -88,7 +88,7 @@ pub(super) async fn confirm(fleet: &Fleet, host: &dyn Host) {
             if reply.and_then(|it| serde_json::from_slice(&it.body).ok()) == Some(stamp)
                 && host.publish(vec![change]).await
             {
-                tracing::info!(%node, "the backlog on the node's earlier topics is delivered");
+                tracing::info!(%node, "the backlog under the node's earlier grant is delivered");
             }
         }
     }

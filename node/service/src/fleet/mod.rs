@@ -294,7 +294,8 @@ impl Fleet {
         self.settings.lock().get(&format!("{prefix}{node}"))?.value.clone()
     }
 
-    fn is_revoked(&self, node: &NodeId) -> bool {
+    /// Whether a node is revoked by name.
+    pub fn is_revoked(&self, node: &NodeId) -> bool {
         self.value(REVOKED_NODE_PREFIX, node).is_some()
     }
 }

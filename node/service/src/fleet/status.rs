@@ -293,7 +293,7 @@ impl Fleet {
             Alarm::new(
                 "grant",
                 format!(
-                    "{node} is draining: its earlier topics are accepted until its backlog has left"
+                    "{node} is draining: its earlier topics and area are accepted until its backlog has left"
                 ),
             )
         }));

@@ -211,11 +211,15 @@ impl ConfigChange {
                 .parse::<verge_model::NodeId>()
                 .ok()
                 .and_then(|it| fleet.grants().get(it.key()));
-            grant.is_some_and(|it| !it.publish.iter().any(|it| it == "#"))
+            grant.is_some_and(|it| it.limits_messages())
         };
         // A node's own refusal says more.
         let is_usable = outcome.nodes.values().all(|it| it.error.is_none());
-        let risk = match outcome.unanswered.first() {
+        let mut silent = outcome
+            .unanswered
+            .iter()
+            .filter(|it| !it.node_id.parse().is_ok_and(|it| fleet.is_revoked(&it)));
+        let risk = match silent.clone().next() {
             _ if fleet.lacks_revisions() => {
                 "this node lacks revisions that it has had: wait until it has linked".to_owned()
             }
@@ -228,15 +232,13 @@ impl ConfigChange {
                 "{} has not answered, and may trust only the issuer that this removes",
                 it.node_id
             ),
-            Some(_) | None => {
-                match outcome.unanswered.iter().find(|it| enforces && is_confined(&it.node_id)) {
-                    Some(it) => format!(
-                        "{} has not answered, and its backlog beyond its grant would be dropped",
-                        it.node_id
-                    ),
-                    None => return Ok(()),
-                }
-            }
+            Some(_) | None => match silent.find(|it| enforces && is_confined(&it.node_id)) {
+                Some(it) => format!(
+                    "{} has not answered, and its backlog beyond its grant would be dropped",
+                    it.node_id
+                ),
+                None => return Ok(()),
+            },
         };
         Err(conflict(format!("{risk}; force overrides this")))
     }

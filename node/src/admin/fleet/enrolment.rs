@@ -42,7 +42,7 @@ pub(super) struct GrantFields {
     hosts: Option<Vec<String>>,
     /// Filters of the topics on which it may originate messages; at first `#`.
     publish: Option<Vec<String>>,
-    /// Refuse its earlier topics at once, and so drop its backlog on them.
+    /// Refuse its earlier topics and area at once, and so drop its backlog on them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     drop_backlog: bool,
 }
@@ -53,6 +53,8 @@ pub(super) struct NodeGrant {
     grant: GrantFields,
     /// Earlier filters, which are accepted until its backlog has left.
     draining: Vec<String>,
+    /// The same for areas, one of which may be `anywhere`.
+    draining_areas: Vec<String>,
 }
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -134,12 +136,17 @@ pub(super) async fn grants(
             grant: GrantFields {
                 role: Some(it.role),
                 region: Some(it.region),
-                area: it.area.map(|(at, metres)| format!("{},{},{metres}", at.lat, at.lon)),
+                area: it.area.map(area_text),
                 hosts: Some(it.hosts),
                 publish: Some(it.publish),
                 drop_backlog: false,
             },
             draining: it.draining,
+            draining_areas: it
+                .draining_areas
+                .iter()
+                .map(|it| it.map_or("anywhere".to_owned(), area_text))
+                .collect(),
         }
     }))
 }
@@ -162,7 +169,7 @@ pub(super) async fn set_grant(
             Some("violations are only counted until fleet.grants is enforce")
         }
         () if admin.shared.grants.draining().contains_key(&node) => {
-            Some("other nodes accept its earlier topics until its backlog has left")
+            Some("other nodes accept its earlier topics and area until its backlog has left")
         }
         () => None,
     };
@@ -204,17 +211,22 @@ async fn store_grant(
         || Grant::new(Role::Rsu, member.region.unwrap_or_else(|| admin.node.region.clone()));
     let earlier = before.clone().unwrap_or_else(first);
     let drains = !fields.drop_backlog
-        && !member.node_id.is_empty()
+        && (!member.node_id.is_empty() || admin.shared.grants.is_offender(node.key()))
         && admin.shared.grants.is_enforced()
         && !admin.fleet()?.issuers().contains(node);
     let mut grant = fields.change(earlier.clone())?;
     check_regional_stays(admin, node, &earlier, &grant)?;
     if let Some(had) = before.clone().or(admin.fleet()?.deleted_grant(node)).filter(|_| drains) {
         grant.drain_from(had);
+    } else if drains && grant.limits_messages() {
+        // Draining would open all topics to a node that has none now.
+        return Err(conflict(format!(
+            "'{node}' has run without a grant, and would lose its backlog beyond this one: grant all topics and no area until it has linked, or use --drop-backlog"
+        )));
     }
-    if grant.draining.len() > 2 * ITEMS_MAX {
+    if grant.draining.len().max(grant.draining_areas.len()) > 2 * ITEMS_MAX {
         return Err(conflict(
-            "publish: too many earlier filters are still draining: wait, or drop the backlog",
+            "too many earlier filters or areas are still draining: wait, or drop the backlog",
         ));
     }
     if before.zip(member.role).is_some_and(|(before, role)| {
@@ -271,7 +283,7 @@ fn check_regional_stays(
 impl GrantFields {
     fn change(self, mut grant: Grant) -> Result<Grant, ApiError> {
         let given = |list: Vec<String>| list.into_iter().filter(|it| !it.is_empty()).collect();
-        grant.draining.clear();
+        grant.end_draining();
         grant.role = self.role.unwrap_or(grant.role);
         grant.region = self.region.unwrap_or(grant.region);
         grant.hosts = self.hosts.map_or(grant.hosts, given);
@@ -309,6 +321,10 @@ impl GrantFields {
 fn area(text: &str) -> Option<(LatLon, u32)> {
     let (centre, metres) = text.rsplit_once(',')?;
     Some((centre.parse().ok()?, metres.trim().parse().ok().filter(|it| *it > 0)?))
+}
+
+fn area_text((at, metres): (LatLon, u32)) -> String {
+    format!("{},{},{metres}", at.lat, at.lon)
 }
 
 fn named(name: &str) -> Result<NodeId, ApiError> {
