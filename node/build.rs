@@ -25,8 +25,11 @@ fn main() {
     if same_machine && c_library().is_some_and(|version| version >= PACKED_SINCE) {
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     }
-    if same_machine && links_with(FOLD, Path::new(&of("OUT_DIR"))) {
-        println!("cargo::rustc-link-arg-bins={FOLD}");
+    println!("cargo::rerun-if-changed=layout.ld");
+    for argument in [FOLD, &format!("-T{}/layout.ld", of("CARGO_MANIFEST_DIR"))] {
+        if same_machine && links_with(argument, Path::new(&of("OUT_DIR"))) {
+            println!("cargo::rustc-link-arg-bins={argument}");
+        }
     }
 }
 
