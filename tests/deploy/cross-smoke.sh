@@ -2,9 +2,11 @@
 # A node starts, queues a message, stops cleanly, and delivers the message after a restart.
 #
 # Usage: tests/deploy/cross-smoke.sh [EMULATOR ARGUMENT...] VERGE
+verge=("$@")
+# The common part would take the second argument for a directory.
+set --
 # shellcheck source=tests/deploy/package-common.sh
 source "$(dirname "$0")/package-common.sh"
-verge=("$@")
 
 start() {
     rm -f "$work/out"
