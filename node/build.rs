@@ -25,8 +25,10 @@ fn main() {
     if same_machine && c_library().is_some_and(|version| version >= PACKED_SINCE) {
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     }
-    println!("cargo::rerun-if-changed=layout.ld");
-    for argument in [FOLD, &format!("-T{}/layout.ld", of("CARGO_MANIFEST_DIR"))] {
+    // Cargo caches the path, and a build directory may outlive its checkout.
+    let layout = Path::new(&of("OUT_DIR")).join("layout.ld");
+    std::fs::write(&layout, include_str!("layout.ld")).expect("the build directory can be written");
+    for argument in [FOLD, &format!("-T{}", layout.display())] {
         if same_machine && links_with(argument, Path::new(&of("OUT_DIR"))) {
             println!("cargo::rustc-link-arg-bins={argument}");
         }
