@@ -77,16 +77,19 @@ fn what_is_acknowledged_by_subscribers_while_the_disk_fails_is_settled_afterward
     let mut reader = away(&node, QoS::AtLeastOnce);
     let mut publisher = Publisher::new(&node, QoS::AtLeastOnce, 100);
     publisher.publish_all(&node, 50);
+    // At QoS 1 the refused message could reach the reader before its commit fails.
+    let mut refused = Publisher::new(&node, QoS::ExactlyOnce, 100);
     // It reads and acknowledges while nothing can be deleted.
     reader.connect(node.mqtt);
     faults.writes(EIO);
-    assert_eq!(publisher.publish(&node), Some(ReasonCode::QuotaExceeded));
+    assert_eq!(refused.publish(&node), Some(ReasonCode::QuotaExceeded));
     let mut came = 0;
     until("the queue is read", || {
         reader.work(millis(20));
         while reader.take().is_some() {
             came += 1;
         }
+        assert!(came <= 50, "a refused message was delivered");
         came == 50 && node.get("/api/v1/ledger")["held"] == 0
     });
     faults.writes(0);
