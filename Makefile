@@ -176,7 +176,7 @@ conformance: test-programs ## What the standard says, whole, over each transport
 	python3 tests/conformance/judges/judge.py $(abspath $(BIN)/verge) $(abspath $(TARGET)/judges)
 
 quick: ## The cores' tests, in seconds, without RocksDB.
-	$(CARGO) test -p verge-access -p verge-rules -p verge-v2x -p verge-functions -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
+	$(CARGO) test -p verge-access -p verge-rules -p verge-v2x -p verge-functions -p verge-queues -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
 
 .PHONY: interop
 INTEROP := $(abspath $(TARGET))/interop

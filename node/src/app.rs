@@ -220,6 +220,7 @@ impl Node {
             .with_copies(config.session.copying());
         shared.failed_logins.set_delay_max(config.auth.failure_delay_max.0.0);
         shared.places.set_node_range(config.v2x.node_range_m);
+        stored_settings.iter().for_each(|it| shared.apply_queue_setting(it));
         let shared = Arc::new(shared);
         let trusted = (Arc::clone(&security.issuers), Arc::clone(&shared.grants));
         let fleet = Fleet::open(managed, &config, trusted, &stored_settings).map_err(of_fleet)?;

@@ -141,6 +141,8 @@ pub(crate) struct Client {
     pub(crate) refused: Option<Vec<ReasonCode>>,
     /// The payloads of those messages.
     pub(crate) given_back: Vec<Vec<u8>>,
+    /// The reason code of its acknowledgements.
+    pub(crate) answer: ReasonCode,
 }
 
 impl Client {
@@ -177,6 +179,7 @@ impl Client {
             farewell: None,
             acknowledged: 0,
             refused: None,
+            answer: ReasonCode::Success,
             given_back: Vec::new(),
         }
     }
@@ -560,7 +563,7 @@ impl Client {
     }
 
     fn acknowledge(&mut self, kind: AckKind, packet_id: PacketId) {
-        self.send(&Packet::Ack(Ack::new(kind, packet_id, ReasonCode::Success)));
+        self.send(&Packet::Ack(Ack::new(kind, packet_id, self.answer)));
     }
 
     /// "The Client and Server MUST resend any unacknowledged PUBLISH packets (where QoS > 0) and

@@ -25,6 +25,7 @@ mod stalls;
 mod storms;
 mod traffic;
 mod versions;
+mod work_queues;
 
 use serde_json::Value;
 use verge_mqtt_proto::QoS;

@@ -4,6 +4,7 @@
 //! the [`Oracle`], which is outside of everything that is simulated.
 
 mod fickle;
+pub(crate) mod script;
 mod station;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -72,6 +73,8 @@ pub(crate) struct Client {
     pub(crate) terms: Terms,
     /// Set if it sends CAMs and DENMs.
     pub(crate) station: Option<station::Station>,
+    /// Set if a test gives it what to publish.
+    pub(crate) script: Option<script::Script>,
     /// A filter whose UNSUBACK it waits for.
     unwanted: Option<String>,
     token: Option<String>,
@@ -125,6 +128,7 @@ impl Client {
             next_terms: Terms::LASTING,
             terms: Terms::LASTING,
             station: name.starts_with(crate::warnings::STATION).then(<_>::default),
+            script: name.starts_with(script::SCRIPTED).then(<_>::default),
             unwanted: None,
             token: None,
             unread: Vec::new(),
@@ -142,6 +146,7 @@ impl Client {
         self.up = false;
         self.unread.clear();
         self.station.iter_mut().for_each(|it| it.sent = 0);
+        self.script.iter_mut().for_each(|it| it.sent = 0);
         self.terms = self.next_terms;
         let token = self.token.as_deref().map(|token| (TOKEN, token));
         let asks: Vec<_> =
@@ -229,6 +234,7 @@ impl Client {
     pub(crate) fn is_done(&self) -> bool {
         self.to_send.is_empty()
             && self.under_way.is_empty()
+            && self.script.iter().all(|it| it.unacknowledged.is_empty())
             && self.station.iter().all(|it| it.unacknowledged.is_empty())
     }
 
@@ -280,6 +286,7 @@ impl Client {
                 self.note_session(ack.session_present, now, oracle);
                 self.accepted(ack.session_present, now, oracle, out);
                 out.extend(self.broadcast());
+                out.extend(self.recite());
             }
             Packet::Suback(ack) => {
                 assert!(ack.reasons.iter().all(|reason| !reason.is_error()));
@@ -374,6 +381,13 @@ impl Client {
     ) {
         if let Some(station) = &mut self.station {
             station.heard.take(crate::warnings::Denm::of(publish.payload));
+        }
+        if let Some(script) = &mut self.script {
+            script
+                .heard
+                .push((publish.topic.into(), String::from_utf8_lossy(publish.payload).into()));
+        }
+        if self.station.is_some() || self.script.is_some() {
             return publish
                 .packet_id
                 .into_iter()
@@ -400,6 +414,10 @@ impl Client {
             AckKind::Puback => {
                 if let Some(station) = self.station.as_mut().filter(|_| !ack.reason.is_error()) {
                     station.unacknowledged.remove(&id);
+                }
+                if let Some(script) = self.script.as_mut().filter(|_| !ack.reason.is_error()) {
+                    script.unacknowledged.remove(&id);
+                    out.extend(self.recite());
                 }
                 if let Some(under_way) = self.under_way.remove(&id) {
                     let good = !ack.reason.is_error();

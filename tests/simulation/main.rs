@@ -25,4 +25,5 @@ mod shrink;
 mod troubles;
 mod two_ways;
 mod warnings;
+mod work_queues;
 mod world;

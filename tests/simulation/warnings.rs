@@ -187,13 +187,5 @@ fn check(family: Family, seed: u64) {
 fn nodes_and_vehicles_end_with_the_warnings_of_one_node() {
     use Family::{Alive, Crash, Cut, Flapping, Mixed, OneWay, Regions, RegionsCrash, RegionsCut};
     let families = [Alive, Crash, Cut, Flapping, Mixed, OneWay, Regions, RegionsCrash, RegionsCut];
-    let number =
-        |name, usual: usize| std::env::var(name).map_or(usual, |it| it.parse().expect("a number"));
-    let usual = families.len() * if std::env::var("VERGE_SIM_ROUND").is_ok() { 20 } else { 1 };
-    let first = number("VERGE_SIM_FROM", number("VERGE_SIM_ROUND", 0) * usual);
-    let seeds = (first..).take(number("VERGE_SIM_SEEDS", usual));
-    let fails = |seed: &usize| {
-        std::panic::catch_unwind(|| check(families[seed % families.len()], *seed as u64)).is_err()
-    };
-    assert_eq!(Vec::from_iter(seeds.filter(fails)), [0; 0]);
+    scenario::for_seeds(&families, check);
 }

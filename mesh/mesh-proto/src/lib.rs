@@ -45,6 +45,7 @@ mod persist;
 mod wall_clocks;
 
 pub use crate::config::{Addresses, MeshConfig, NodeInfo};
+pub use crate::core::channels::{Channel, ChannelEvent};
 pub use crate::core::{Counters, LogPlace, MeshCore, PeerSnapshot};
 pub use crate::crdt::sessions::{
     EntryError, FragmentState, Owner, RegistryEntry, StoredEntries, SubscriptionEntry,

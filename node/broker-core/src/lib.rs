@@ -26,6 +26,7 @@ pub mod drops;
 pub mod extension;
 pub mod histogram;
 pub mod hub;
+mod inbox;
 pub mod late;
 pub mod ledger;
 mod liveness;
@@ -55,6 +56,7 @@ pub mod topic_policy;
 mod topics;
 pub mod warnings;
 pub mod wills;
+mod work_queues;
 
 pub use verge_access::password as authn;
 

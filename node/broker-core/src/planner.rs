@@ -11,6 +11,7 @@
 //! covers them all.
 
 mod announce;
+mod collect;
 mod late;
 mod retained;
 mod v2x;
@@ -35,6 +36,7 @@ use crate::record::{ForwardRecord, message_to_record};
 use crate::retained::RetainedValue;
 use crate::router::narrow::Whence;
 use crate::router::{Audience, ForwardTargets, GroupMember, Match, Matches, Origin, RemoteMatch};
+use crate::rules::Interest;
 use crate::shard::api::{Delivery, ShardIndex};
 use crate::shared::NodeShared;
 use crate::topic_policy::{RuleOutcome, Scope};
@@ -105,6 +107,7 @@ pub struct Planner {
     /// Whom a forwarded message is for.
     matches: Matches,
     sent_early: SentEarly,
+    pub(crate) collector: collect::Collector,
     /// Set while a V2X message with a new version is planned.
     attachment: Option<Box<v2x::Attachment>>,
     /// What it lately accepted, if that is kept.
@@ -120,6 +123,7 @@ impl Planner {
             topics: Topics::new(),
             matches: Matches::default(),
             sent_early: SentEarly::default(),
+            collector: <_>::default(),
             attachment: None,
             recent: None,
         }
@@ -263,6 +267,10 @@ impl Planner {
             self.spread_retained(matches, message, extent, batch, &mut plan);
         }
         self.uplink(&topic.rules, message, now, batch, &mut plan);
+        if topic.interest == Interest::Stores && self.shared.work.is_on() {
+            let queues = self.shared.work.of_topic(message.topic.as_str());
+            self.collector.collect((message, &queues), (&self.shared, now), batch, &mut plan);
+        }
         plan
     }
 

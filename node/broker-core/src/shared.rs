@@ -82,6 +82,8 @@ pub struct NodeShared {
     /// What each node of the mesh may do.
     pub grants: Arc<verge_mesh_proto::grants::Grants>,
     pub(crate) reloaded: Reloaded,
+    pub(crate) inboxes: crate::inbox::Inboxes,
+    pub(crate) work: crate::work_queues::WorkQueues,
     /// The operator's commands for the shards.
     pub commands: crate::shard::api::Commands,
     /// Which nodes do not answer.
@@ -161,6 +163,8 @@ impl NodeShared {
             refusals: Refusals::default(),
             grants: Arc::default(),
             reloaded: Reloaded::default(),
+            inboxes: <_>::default(),
+            work: <_>::default(),
             commands: <_>::default(),
             silences: Silences::default(),
             doubt: DoubtLimit::new(DoubtLimit::DEFAULT),

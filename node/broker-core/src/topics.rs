@@ -109,6 +109,9 @@ impl Topics {
             shared.router.matches_from(name, origin, publisher, &whence, &mut topic.matches);
             let v2x = &shared.extensions.v2x;
             topic.interest = match shared.sql.interest_in(name) {
+                _ if shared.work.is_on() && !shared.work.of_topic(name).is_empty() => {
+                    Interest::Stores
+                }
                 Interest::None if v2x.reads(name) || v2x.signed.verifies(name) => Interest::Reads,
                 interest @ (Interest::None | Interest::Reads | Interest::Stores) => interest,
             };

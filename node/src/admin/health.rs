@@ -61,6 +61,7 @@ impl Admin {
             }))
             .chain(security)
             .chain(self.rules.warnings())
+            .chain(super::queues::counts::warnings(&self.shared))
             .collect()
     }
 }

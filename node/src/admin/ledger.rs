@@ -135,7 +135,7 @@ pub struct HolderAnswer {
     pub client: String,
     /// The node that has it.
     pub node: String,
-    /// `connected`, `parked`, or `sealed`: another node has taken it over and pulls what is here.
+    /// `connected`, `parked`, `work_queue`, or `sealed`: another node has taken it over and pulls what is here.
     pub state: String,
     /// The node that pulls.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -244,6 +244,7 @@ struct Facts<'a> {
     books: [LedgerSnapshot; Class::ALL.len()],
     held: Held,
     holders: Vec<HolderView>,
+    queues: Vec<verge_queues::Status>,
     off_by: i64,
     logs: Vec<(LogKey, LogBounds)>,
     delayed: (u64, u64),
@@ -299,12 +300,20 @@ impl Facts<'_> {
             messages: view.held.total(),
             bytes: view.held.total_bytes(),
         });
+        let queues = self.queues.iter().filter(|it| it.bytes > 0).map(|it| HolderAnswer {
+            client: format!("$queue/{}", it.queue.name),
+            node: self.node_id.to_owned(),
+            state: "work_queue".to_owned(),
+            moves_to: None,
+            messages: it.waiting + it.inflight,
+            bytes: it.bytes,
+        });
         LedgerAnswer {
             node_id: self.node_id.to_owned(),
             all: BooksAnswer::new(&all, self.held.total(), self.held.total_bytes()),
             classes,
             imbalance: (self.off_by != 0).then_some(self.off_by),
-            holders: HoldersAnswer::of(holders.collect()),
+            holders: HoldersAnswer::of(holders.chain(queues).collect()),
             waiting: WaitingAnswer {
                 forward_messages: forward.iter().map(|log| log.messages).sum(),
                 forward,
@@ -337,7 +346,7 @@ impl Admin {
 
     /// The books of this node.
     pub(super) async fn ledger(&self) -> Result<LedgerAnswer, ApiError> {
-        let is_counting = self.shared.parked.is_counting();
+        let (is_counting, queues) = (self.shared.parked.is_counting(), self.queue_status().await?);
         let held = self.held().await?;
         let books = self.shared.ledger.by_class();
         let holders = self.ask(Query::Holders(HOLDERS_MAX)).await?;
@@ -359,6 +368,7 @@ impl Admin {
             books,
             held,
             holders,
+            queues,
             off_by: self.off_by(),
             logs,
             delayed: self.shared.extensions.delayed.waiting(),
@@ -443,6 +453,7 @@ mod tests {
             books,
             held,
             holders: vec![holder("few-large", 1, 200), moving],
+            queues: Vec::new(),
             off_by: 0,
             logs: vec![
                 (forward, LogBounds { first: 3, next: 5 }),

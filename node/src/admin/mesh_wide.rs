@@ -13,7 +13,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use verge_model::{NodeId, Role};
-use verge_service::admin::guard::Caller;
+use verge_runtime::clock::instant;
+use verge_service::admin::guard::{Caller, Standing};
 use verge_service::admin::page::{ApiError, PAGE_ENTRIES_MAX, Page, PageQuery};
 use verge_service::admin::remote::{BODY_BYTES_MAX, Call, Reply, is_for_issuer, is_served};
 
@@ -26,6 +27,9 @@ pub(super) const GATHER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long one node may take: a little longer than a query.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(35);
+
+/// How often a node is asked whether it knows a new setting.
+const KNOWN_PERIOD: Duration = Duration::from_millis(100);
 
 /// Which node answers.
 #[derive(Debug, Default, Deserialize, IntoParams)]
@@ -43,6 +47,15 @@ pub(super) struct ScopeQuery {
     #[serde(default)]
     #[param(inline)]
     scope: Scope,
+}
+
+/// The same for what is spread over the mesh.
+#[derive(Debug, Clone, Copy, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct WideQuery {
+    /// All nodes that answer (the default), or only this one.
+    #[param(inline)]
+    scope: Option<Scope>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
@@ -68,6 +81,14 @@ pub(super) struct MeshPage<T> {
 impl ScopeQuery {
     pub(super) fn is_mesh(self) -> bool {
         self.scope == Scope::Mesh
+    }
+}
+
+impl WideQuery {
+    /// Another node always asks for this one's part.
+    pub(super) fn is_mesh(self, caller: &Caller) -> Result<bool, ApiError> {
+        let is_mesh = self.scope != Some(Scope::Node) && caller.standing != Standing::Peer;
+        if is_mesh { caller.may_ask_peers().map(|()| true) } else { Ok(false) }
     }
 }
 
@@ -116,6 +137,30 @@ impl Admin {
             }
         }
         (answers, unanswered)
+    }
+
+    /// Waits until a path exists at every other node that serves clients, and names those where it may not.
+    pub(super) async fn await_known(&self, path: String) -> Vec<Unanswered> {
+        let (mesh, call) = (self.mesh.load_full(), &Call::new(&Method::GET, path));
+        let others: Vec<_> = mesh
+            .members
+            .iter()
+            .filter(|it| !it.is_self && it.state != "left" && it.serves_clients())
+            .collect();
+        let until = instant() + GATHER_TIMEOUT;
+        let asking = others.into_iter().map(|member| async move {
+            loop {
+                tokio::time::sleep(KNOWN_PERIOD).await;
+                let reply = self.ask_member(member, call.clone(), GATHER_TIMEOUT).await;
+                if instant() > until
+                    || !reply.as_ref().is_ok_and(|it| it.status == StatusCode::NOT_FOUND)
+                {
+                    let reason = reply.and_then(|it| parsed::<serde::de::IgnoredAny>(&it)).err()?;
+                    return Some(Unanswered { node_id: member.node_id.clone(), reason });
+                }
+            }
+        });
+        join_all(asking).await.into_iter().flatten().collect()
     }
 
     /// A page of a list of all nodes. `own` gives a page of this node's, in the same `order`.

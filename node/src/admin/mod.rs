@@ -22,6 +22,7 @@ mod messages;
 pub mod openapi;
 mod overview;
 pub mod packet_trace;
+mod queues;
 pub(crate) mod rules;
 mod scrape;
 mod sessions;
@@ -46,7 +47,7 @@ use axum::{Json, Router};
 use tokio::sync::{oneshot, watch};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use verge_broker_core::shard::api::{Answer, Mail, Query, ShardCounts};
+use verge_broker_core::shard::api::{Answer, HubMail, Mail, Query, ShardCounts};
 use verge_broker_core::shared::NodeShared;
 use verge_service::access::settings::Settings;
 use verge_service::admin::guard::Guard;
@@ -176,6 +177,7 @@ fn api() -> Api {
         .merge(functions::routes())
         .merge(rules::routes())
         .merge(dead_letters::routes())
+        .merge(queues::routes())
         .merge(warnings::routes())
         .merge(access::routes())
 }
@@ -202,9 +204,22 @@ impl Admin {
             }
             Some(answers)
         };
-        let busy =
-            || ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "the node did not answer in time");
+
         tokio::time::timeout(ANSWER_TIMEOUT, all).await.ok().flatten().ok_or_else(busy)
+    }
+
+    /// Wakes the hub for a call, and waits for its answer.
+    async fn hub_answer<T>(
+        &self,
+        wake: Option<HubMail>,
+        answer: oneshot::Receiver<T>,
+    ) -> Result<T, ApiError> {
+        self.mailboxes.hub.wake_with(wake);
+        tokio::time::timeout(ANSWER_TIMEOUT, answer)
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .ok_or_else(busy)
     }
 
     /// Every shard's list of one kind, sorted, as a page.
@@ -241,6 +256,10 @@ impl Admin {
         }
         Ok(sum)
     }
+}
+
+fn busy() -> ApiError {
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "the node did not answer in time")
 }
 
 /// A JSON body whose errors are those of the API.

@@ -154,6 +154,7 @@ pub(super) async fn metrics(
     let text = metrics::text(&counters, &gauges) + &certificates + &of_mesh;
     let text = text + &admin.functions.metrics() + &super::v2x::metrics(&admin);
     let text = text + &realms(&admin.shared.realms);
+    let text = text + &super::queues::counts::metrics(&admin.queue_status().await?);
     Ok((CONTENT_TYPE, text + &admin.access.metrics() + &admin.rules.metrics()).into_response())
 }
 

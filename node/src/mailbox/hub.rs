@@ -133,6 +133,10 @@ impl HubMailbox {
         self.0.put(HubItem::Stop);
     }
 
+    pub(crate) fn wake_with(&self, mail: Option<HubMail>) {
+        mail.into_iter().for_each(|it| self.0.put(HubItem::Mail(it)));
+    }
+
     pub(crate) fn pass_admin(&self, from: &NodeId, frame: Bytes) {
         self.1.get().into_iter().for_each(|inbox| inbox.put(from.clone(), frame.clone()));
     }

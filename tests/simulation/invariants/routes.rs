@@ -77,5 +77,10 @@ fn due_routes(process: &mut Process, now: Now) -> BTreeSet<String> {
         }
         routes.insert(filter);
     }
+    // A work queue has one route, whatever its workers have subscribed to.
+    for queue in process.shared.work_queues() {
+        routes.remove(queue.queue_group.as_str());
+        routes.insert(queue.share_group.to_string());
+    }
     routes
 }

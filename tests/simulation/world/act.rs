@@ -59,6 +59,10 @@ pub(crate) enum Act {
     Warn { client: usize, denm: crate::warnings::Denm },
     /// A station moves to so far north of its node.
     Move { client: usize, metres: i32 },
+    /// A scripted client publishes.
+    Say { client: usize, text: crate::client::script::Text },
+    /// A node issues this setting.
+    Issue { node: usize, key: String, value: String },
     /// A node issues a replicated setting.
     Set { node: usize, key: u8, stamp: u64, removes: bool },
 }
@@ -76,6 +80,7 @@ impl Act {
             | Self::Toggle { client, .. }
             | Self::Resolve { client, .. }
             | Self::Warn { client, .. }
+            | Self::Say { client, .. }
             | Self::Move { client, .. }
             | Self::Drive { client, .. } => Some(client),
             Self::Crash { .. }
@@ -90,6 +95,7 @@ impl Act {
             | Self::Drain { .. }
             | Self::Undrain { .. }
             | Self::Set { .. }
+            | Self::Issue { .. }
             | Self::Forget { .. } => None,
         }
     }
@@ -186,6 +192,15 @@ impl World {
                 self.clients[client].station.iter_mut().for_each(|it| it.metres = metres);
                 let out = self.clients[client].broadcast();
                 self.send_up(client, out.freeze());
+            }
+            Act::Say { client, text } => {
+                let out = self.clients[client].say(text);
+                self.send_up(client, out.freeze());
+            }
+            Act::Issue { node, key, value } => {
+                let mut setting = crate::settings::change(&self.nodes[0].id, 0, self.now, false);
+                (setting.key, setting.value) = (key, Some(value.into()));
+                self.tell_hub(node, HubIn::Issue(setting));
             }
             Act::Set { node, key, stamp, removes } => {
                 let setting = crate::settings::change(&self.nodes[node].id, key, stamp, removes);

@@ -51,6 +51,8 @@ impl World {
             | Act::Undrain { .. }
             | Act::Forget { .. }
             | Act::Set { .. }
+            | Act::Say { .. }
+            | Act::Issue { .. }
             | Act::Warn { .. }
             | Act::Move { .. }
             | Act::Drive { .. } => {}

@@ -220,6 +220,8 @@ impl Node {
         shared.extensions.v2x = verge_broker_core::extension::V2x::new(filters.collect(), 0);
         let shared = shared.with_store(Arc::clone(&store) as Arc<dyn Store>);
         let shared = Arc::new(shared.with_copies(self.copying));
+        let settings = Setting::load_all(&*store).expect("memory can be read");
+        settings.iter().for_each(|it| shared.apply_queue_setting(it));
         let restored = restore::load(&*store, &shared, self.shards).expect("memory can be read");
         assert_eq!(restored.damaged, 0, "no row of {} is damaged", self.id);
         let mesh_restored = Restored::load(&*store).expect("memory can be read");
@@ -251,7 +253,7 @@ impl Node {
             forget_after: None,
         };
         let mut core = MeshCore::new(config, mesh_restored, now, seed);
-        let settings = Setting::load_all(&*store).expect("memory can be read");
+
         core.open_settings(settings, Arc::new(crate::settings::Issuers));
         if !self.relays {
             core.stay_direct();

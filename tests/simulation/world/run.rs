@@ -382,6 +382,7 @@ impl World {
         let mut outputs = Vec::new();
         let mut again = true;
         while std::mem::take(&mut again) {
+            while process.hub.poll_setting().is_some() {}
             process.hub.end_turn(now);
             while let Some(output) = process.hub.poll_output() {
                 match output {

@@ -27,6 +27,9 @@ impl MeshCore {
         if frame.first() == Some(&super::warnings::KIND) {
             return self.warnings = Some((peer, frame.slice(1..)));
         }
+        if frame.first() == Some(&super::channels::KIND) {
+            return self.take_on_channel(peer, &frame);
+        }
         if frame.first() == Some(&super::grants::KIND) {
             return self.take_grant(peer, &frame[1..], now);
         }

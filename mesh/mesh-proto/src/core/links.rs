@@ -165,6 +165,7 @@ impl MeshCore {
             self.fx.send_encoded(peer, lane, self.wall_clocks.reading(now));
         }
         self.present_grant(peer, kind);
+        self.note_channel_link(peer, kind, true);
         let (shares, life) = (self.shares_sessions_with(&info), info.incarnation);
         let before = self.membership.info(peer).map(|before| before.log_id);
         if shares && before.is_some_and(|log_id| log_id != info.log_id) {
@@ -238,6 +239,7 @@ impl MeshCore {
         self.fx.set_link(peer, kind, LinkState::Down);
         if before == LinkState::Established {
             self.miss(peer, kind, now.mono);
+            self.note_channel_link(peer, kind, false);
             if relayed {
                 self.fx.push(Output::Relayed { peer, kind, up: false });
             }

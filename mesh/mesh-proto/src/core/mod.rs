@@ -16,6 +16,7 @@
 //! Call `add_routes` with the subscriptions of restored sessions before the first `handle_link_up`.
 //! Otherwise peers briefly drop those routes.
 
+pub(crate) mod channels;
 mod clocks;
 mod commands;
 mod copies;
@@ -108,6 +109,7 @@ pub struct MeshCore {
     features: Features,
     peer_features: BTreeMap<NodeKey, Features>,
     warnings: Option<(NodeKey, bytes::Bytes)>,
+    channels: std::collections::VecDeque<channels::ChannelEvent>,
     /// The highest version this node speaks.
     version_max: u16,
     /// How this node serves, as it told the others.
@@ -204,6 +206,7 @@ impl MeshCore {
             prover: None,
             features: Features::PRINCIPALS.with(Features::WARNINGS),
             warnings: None,
+            channels: <_>::default(),
             peer_features: BTreeMap::new(),
             version_max: WIRE_VERSION,
             service: Service::default(),

@@ -62,6 +62,8 @@ impl Features {
     pub(crate) const OLDER_SESSIONS: Self = Self(2);
     /// It repairs V2X warnings.
     pub(crate) const WARNINGS: Self = Self(4);
+    /// It reads the frames of [channels](crate::Channel).
+    pub(crate) const CHANNELS: Self = Self(8);
 
     pub(crate) fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0

@@ -72,7 +72,7 @@ impl Hub {
             let message = message_from_afar(record.message, row)?;
             Ok((record.targets, record.extent, (record.crosses, record.routes), message))
         });
-        let (targets, extent, (crosses, routes), mut message) = match decoded {
+        let (mut targets, extent, (crosses, routes), mut message) = match decoded {
             Ok(decoded) => decoded,
             Err(error) => {
                 tracing::error!(peer = %from, %error, "a forwarded message was skipped");
@@ -91,6 +91,9 @@ impl Hub {
             Accepted::Nothing => return Plan::default(),
         }
         self.deferred.note_forwarded(message.id.node, message.stamp, now.mono);
+        if !targets.groups.is_empty() && self.shared.work.is_on() {
+            self.collect_forwarded(&message, &mut targets, now);
+        }
         let region = |info: &NodeInfo| info.region == self.core.own().region;
         let origin = match (crosses, self.core.info(from).is_some_and(region)) {
             (false, _) => Origin::Forwarded(&targets),

@@ -18,6 +18,9 @@ impl Hub {
         self.release_awaited();
         self.watch_trails(now);
         self.pace_stored_sessions();
+        while let Some(event) = self.core.poll_channel() {
+            self.take_channel_event(event, now);
+        }
         while let Some(output) = self.core.poll_output() {
             match output {
                 CoreOutput::Hello { peer, kind, frame } => {
@@ -54,6 +57,7 @@ impl Hub {
                     // Its links may take seconds longer to end.
                     self.set_reachable(node.key(), false);
                     self.begin_taking_back(node.key(), now);
+                    self.with_queues(now, |queues, _, _| queues.recall(node.key()));
                     self.outputs.push_back(HubOutput::MemberDown(node));
                 }
                 CoreOutput::LateRoutes(late) => {

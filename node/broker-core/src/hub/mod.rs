@@ -10,6 +10,7 @@
 
 mod afar;
 pub mod api;
+mod components;
 mod copies;
 mod deferred;
 mod drain;
@@ -17,6 +18,7 @@ mod learn;
 mod live;
 mod lookup;
 mod members;
+mod queues;
 mod repair;
 pub(crate) mod restate;
 mod take_back;
@@ -51,7 +53,6 @@ pub(crate) use self::trail::WILL_HOPS;
 use crate::copies::Elsewhere;
 use crate::ledger::Qos0Drop;
 use crate::planner::{Deliveries, Planner};
-use crate::router::presence::Presence;
 use crate::shard::api::{Delivery, HubMail, Mail, ShardIndex, Ticket, WillSaid};
 use crate::shared::NodeShared;
 
@@ -87,6 +88,7 @@ pub struct Hub {
     buddy: Buddy,
     live: Live,
     trails: Trails,
+    work: queues::QueueDriver,
     /// Shards that have not passed the core's barrier, and this hub if it has not.
     barrier: u16,
     /// The batch whose end lets this hub pass.
@@ -116,6 +118,7 @@ struct WhenDurable {
     carried: Vec<(NodeKey, Class, u64)>,
     /// Wills that were taken note of.
     wills: Vec<MessageId>,
+    queues: Vec<queues::QueueRows>,
 }
 
 impl WhenDurable {
@@ -125,7 +128,7 @@ impl WhenDurable {
 
     /// Whether nobody waits for it but the logs that the messages came from.
     fn is_custody_only(&self) -> bool {
-        let waits = !self.deliveries.is_empty() || !self.live.is_empty();
+        let waits = !self.deliveries.is_empty() || !self.live.is_empty() || !self.queues.is_empty();
         let nothing = self.carried.is_empty() && self.persisted.is_none() && self.wills.is_empty();
         !waits && nothing && self.begun.is_none() && self.filled.is_none()
     }
@@ -140,6 +143,7 @@ impl Hub {
             planner: Planner::new(Arc::clone(&shared)),
             deliveries: (0..config.shards).map(|_| Vec::new()).collect(),
             promise: config.promise,
+            work: queues::QueueDriver::new(&shared),
             config,
             core,
             shared,
@@ -161,6 +165,7 @@ impl Hub {
             own_barrier: None,
             outputs: VecDeque::new(),
         };
+        this.core.open_channels();
         this.shared.wills.restore(this.core.published_wills());
         this.refresh_peers();
         for member in this.core.members() {
@@ -284,14 +289,7 @@ impl Hub {
         match mail {
             // The edges of two shards may come in either order; what holds now is in the router.
             HubMail::AddRoute(filter) | HubMail::RemoveRoute(filter) => {
-                if self.shared.router.advertises(&filter) {
-                    self.core.add_route(filter.shared_text(), now);
-                } else {
-                    self.core.remove_route(filter.as_str());
-                }
-                if filter.share().is_some() {
-                    self.announce_presence(filter.as_str(), now);
-                }
+                self.announce_route(&filter, now)
             }
             HubMail::PutRegistry { client, entry } => {
                 if entry.is_ended() && entry.owner.val.clean {
@@ -348,6 +346,9 @@ impl Hub {
         }
         self.outputs.extend(self.taken_back.committed(ticket));
         self.live_goes(&mut durable);
+        for rows in durable.queues {
+            self.queue_rows_ended(rows, result.is_ok(), now);
+        }
         match result {
             Ok(()) => {
                 self.mail_deliveries(durable.deliveries);
@@ -446,11 +447,6 @@ impl Hub {
         self.drain(now);
     }
 
-    /// The next replicated setting that has changed.
-    pub fn poll_setting(&mut self) -> Option<Setting> {
-        self.core.poll_setting()
-    }
-
     /// Asks the homes of a session what they know of it; answers with [`HubOutput::Found`].
     pub fn find(&mut self, ticket: u64, client: ClientKey, now: Now) {
         let number = self.ask(Asker::Operator(ticket));
@@ -480,7 +476,7 @@ impl Hub {
     #[must_use]
     pub fn poll_timeout(&self) -> Millis {
         let own = self.repair.poll_timeout().min(self.taken_back.poll_timeout());
-        let own = own.min(self.buddy.poll_timeout());
+        let own = own.min(self.buddy.poll_timeout()).min(self.components_due());
         let own = self
             .places_due()
             .into_iter()
@@ -492,6 +488,9 @@ impl Hub {
 
     /// Ends the turn: its rows are handed out as one batch, unless they may wait for more, then its mail.
     pub fn end_turn(&mut self, now: Now) {
+        if self.components_due() <= now.mono {
+            self.step_components(now);
+        }
         self.restate(now);
         let is_open = !self.batch.is_empty() || !self.durable.is_empty();
         if is_open && !self.may_gather(now.mono) {
@@ -526,18 +525,6 @@ impl Hub {
     #[must_use]
     pub fn core(&self) -> &MeshCore {
         &self.core
-    }
-
-    /// Brings a group's [marker](crate::router::presence) up to date.
-    fn announce_presence(&mut self, group: &str, now: Now) {
-        let presence = self.shared.router.presence(group);
-        if let Some(marker) = presence.and_then(|presence| presence.marker(group)) {
-            self.core.add_route(marker, now);
-        }
-        let outdated = Presence::ALL.into_iter().filter(|other| Some(*other) != presence);
-        for marker in outdated.filter_map(|other| other.marker(group)) {
-            self.core.remove_route(&marker);
-        }
     }
 
     /// Sends a message that nobody keeps: now or never.

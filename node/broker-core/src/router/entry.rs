@@ -376,7 +376,9 @@ impl Many {
                 sources.lists += collect_list(self.local.as_slice(), publisher, out);
                 add_remotes(&self.remotes, origin, ask, out);
                 sources.lists += self.collect_narrowed(origin, ask, out);
-                for group in &self.groups {
+                for group in
+                    self.groups.iter().filter(|it| !ask.nodes.collected.contains(it.name()))
+                {
                     if group.narrow.is_circle() {
                         (out.varies, out.positioned) = (true, true);
                         if !group.narrow.admits(ask.whence, true) {

@@ -51,6 +51,18 @@ pub struct RemoteNodes {
     regions: BTreeSet<NodeKey>,
     /// [Markers](super::presence) by group, sorted by node. Bounded like all routes.
     markers: FxHashMap<Box<str>, Vec<(NodeKey, Presence)>>,
+    /// The groups that join a work queue. It has their messages, so no member is chosen at any node.
+    pub(super) collected: BTreeSet<Box<str>>,
+}
+
+impl super::Router {
+    /// Says whether a group joins a work queue.
+    pub(crate) fn set_collected(&self, group: &verge_mqtt_proto::TopicFilter, is_collected: bool) {
+        let collected = &mut self.table.write().remotes.collected;
+        collected.remove(group.as_str());
+        collected.extend(is_collected.then(|| group.as_str().into()));
+        self.changed();
+    }
 }
 
 impl RemoteNodes {

@@ -131,7 +131,7 @@ pub(crate) enum Interest {
     None,
     /// They must see them, so no fast path applies.
     Reads,
-    /// They may append rows to the outbox.
+    /// They may append rows to the outbox, or a work queue collects them.
     Stores,
 }
 

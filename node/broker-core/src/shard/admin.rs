@@ -216,6 +216,9 @@ impl Shard {
     /// Counted from the sessions, independent of the books.
     fn held(&self) -> Held {
         let mut held = self.parking.slots().held();
+        if self.config.index.0 == 0 {
+            held += *self.shared.work.held.lock();
+        }
         self.sessions.values().for_each(|session| held += session.outbound.held());
         held
     }

@@ -18,6 +18,7 @@ use verge_mqtt_proto::session::Stored;
 use verge_mqtt_proto::{AckKind, Event, ReasonCode};
 use verge_storage::StoreError;
 
+use crate::inbox::ToShard;
 use crate::pressure::Slow;
 use crate::shard::Shard;
 use crate::shard::api::{HubMail, Mail, Output, SessionNo, Ticket};
@@ -32,6 +33,8 @@ use crate::shard::session::takeover::Taker;
 use crate::shard::subscribe::nearby;
 use crate::shard::turn::Effect;
 use crate::shard::turn::timers::Timer;
+use crate::shard::workers::{self, membership, tell_hub};
+use crate::work_queues::QueueMail;
 
 /// Most timers that fire in one turn. The sessions of a failed node time out together, by the ten
 /// thousand, and other clients are served in between.
@@ -82,6 +85,7 @@ impl Shard {
     /// Mail from another shard, the hub or the administrator.
     pub fn handle_mail(&mut self, mail: Mail, now: Now) {
         match mail {
+            Mail::Deliver(deliveries) if deliveries.is_empty() => self.handle_inbox(now),
             Mail::Deliver(deliveries) => {
                 self.shared.liveness.note(now.mono);
                 match self.shared.previews.take(&deliveries) {
@@ -137,9 +141,22 @@ impl Shard {
                 reply(self.answer(&query, now));
             }
             Mail::Kick(client) => self.kick(&client, now),
-            Mail::Drain(plan) => self.set_drain(plan, now),
+            Mail::Drain(plan) => {
+                tell_hub(QueueMail::Drain(plan.map(|it| it.ends)), &self.shared, &mut self.turn);
+                self.set_drain(plan, now);
+            }
             Mail::Forgotten(node) => self.peer_forgotten(node, now),
             Mail::Shutdown => self.shut_down(now),
+        }
+    }
+
+    #[cold]
+    fn handle_inbox(&mut self, now: Now) {
+        for mail in self.shared.inboxes.take_for(self.config.index) {
+            match mail {
+                ToShard::QueuesChanged => membership::review_all(self, now),
+                ToShard::Offer(offer) => workers::send::take_offer(self, *offer, now),
+            }
         }
     }
 
@@ -219,6 +236,7 @@ impl Shard {
                 Timer::Drain => self.drain_timeout(now),
                 Timer::Fill => self.fill_timeout(now),
                 Timer::Restate => self.restate_timeout(now),
+                Timer::Workers => workers::send::handle_timeout(self, is_late, now),
                 Timer::Tenants => self.tenants_timeout(now),
                 Timer::Waiting => self.waiting_timeout(now),
             }
@@ -357,6 +375,10 @@ impl Shard {
             Effect::Barrier => self.answer_behind(Asker::Flush),
             Effect::Custody(custody) => custody.0(true),
             Effect::MadeUp => self.made_up(true, now),
+            Effect::Collected(all) => {
+                tell_hub(QueueMail::Collected(all, true), &self.shared, &mut self.turn)
+            }
+            Effect::Worker(no) => membership::review(self, no, now),
             Effect::HeaderStored { session, fragment } => {
                 self.header_stored(session, fragment, now);
             }
@@ -430,6 +452,10 @@ impl Shard {
             Effect::Barrier => self.answer_behind(Asker::Flush),
             Effect::Custody(custody) => custody.0(false),
             Effect::MadeUp => self.made_up(false, now),
+            Effect::Collected(all) => {
+                tell_hub(QueueMail::Collected(all, false), &self.shared, &mut self.turn)
+            }
+            Effect::Worker(no) => membership::review(self, no, now),
             Effect::Passed(buddy) => self.answer_behind(Asker::Copies(buddy)),
             // What was to be said of them is said again.
             Effect::Filled(buddy) => self.handle_copy_mail(CopyMail::Fill(buddy), now),

@@ -35,6 +35,7 @@
 //! | `registry` | which node owns a session |
 //! | `handover` | moving a session between nodes |
 //! | `replication` | surviving the loss of a node |
+//! | `workers` | the workers of work queues |
 //!
 //! Beside them, [`api`] defines the inputs, outputs and configuration, `dispatch` routes each input
 //! to its subsystem, and `admin` answers the admin API.
@@ -71,6 +72,7 @@ mod subscribe;
 #[cfg(test)]
 mod tests;
 mod turn;
+mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -131,6 +133,7 @@ use self::turn::Turn;
 use self::turn::counters::Tally;
 use self::turn::scheduler::Pace;
 use self::turn::timers::{Timer, Timers};
+pub(crate) use self::workers::shard_of_worker;
 use crate::extension::events::EventBudget;
 use crate::planner::Planner;
 use crate::shared::NodeShared;
@@ -290,6 +293,9 @@ pub struct Shard {
     waiting: replication::forward_index::Waiting,
     /// The message id of each Will that other nodes were asked to keep.
     wills_told: FxHashMap<SessionNo, MessageId>,
+
+    // Owned by `workers`.
+    workers: workers::Workers,
 }
 
 impl Shard {
@@ -348,6 +354,7 @@ impl Shard {
             wills_told: FxHashMap::default(),
             delayed: Delayed::default(),
             late: BTreeMap::new(),
+            workers: <_>::default(),
             filling: None,
             gathering: Gathering::default(),
             waiting: replication::forward_index::Waiting::default(),
@@ -421,6 +428,12 @@ impl Shard {
         }
         if !self.tally.events.0.is_empty() {
             self.run_event_rules(now);
+        }
+        if !self.planner.collector.collected.is_empty() {
+            // At level `memory` the rows could not be read yet when their commit is reported.
+            self.turn.promise(verge_storage::Promise::Buffered);
+            let collected = std::mem::take(&mut self.planner.collector.collected);
+            self.turn.when_durable(turn::Effect::Collected(collected));
         }
         self.turn.close(&self.shared.copies, &self.shared.previews, now.mono);
         self.tally.flush(&self.shared);

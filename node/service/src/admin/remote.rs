@@ -41,7 +41,8 @@ const SERVING_MAX: usize = 16;
 const QUERY_PATH: &str = "/api/v1/query";
 
 /// The lists that other nodes may read, below `/api/v1/`.
-const READS: [&str; 20] = [
+const READS: [&str; 21] = [
+    "queues",
     "audit",
     "history",
     "logs",
@@ -65,8 +66,17 @@ const READS: [&str; 20] = [
 ];
 
 /// The routes that change settings, below `/api/v1/`.
-const SETTINGS: [&str; 8] =
-    ["acl", "bans", "functions", "revoked-nodes", "rules", "settings", "user-imports", "users"];
+const SETTINGS: [&str; 9] = [
+    "queues",
+    "acl",
+    "bans",
+    "functions",
+    "revoked-nodes",
+    "rules",
+    "settings",
+    "user-imports",
+    "users",
+];
 
 /// Those that manage nodes.
 const FLEET: [&str; 3] = ["config", "grants", "join-tokens"];

@@ -106,6 +106,14 @@ pub(super) async fn test(
     attempt.password = test.password.clone().map(Into::into);
     attempt.certificate =
         test.cert_common_name.as_deref().map(|it| PeerCertificate::named(it.into()));
+    let mut test = test;
+    let named = test.topic.as_deref().and_then(|it| it.strip_prefix("$queue/")).unwrap_or_default();
+    let mut queues = admin.shared.work_queues().into_iter();
+    if let Some(queue) =
+        queues.find(|it| named == &*it.name || named == format!("{}/{}", it.name, it.filter))
+    {
+        test.topic = Some(queue.share_group.to_string());
+    }
     let access = Arc::clone(&admin.access);
     let answer = admin
         .access

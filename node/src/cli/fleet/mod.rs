@@ -3,6 +3,7 @@
 mod clients;
 mod config;
 mod enrolment;
+mod queues;
 
 use clap::Subcommand;
 use serde_json::Value;
@@ -40,6 +41,8 @@ pub enum FleetCommand {
     },
     /// Delete a session, a subscription or a retained message
     Delete(clients::DeleteArgs),
+    /// List, declare or delete work queues, and handle their dead letters
+    Queues(queues::QueuesArgs),
 }
 
 /// An answer, and its text for people.
@@ -93,6 +96,7 @@ pub(super) fn run(args: &CtlArgs, command: &FleetCommand, page: &str) -> Result<
         FleetCommand::JoinToken(options) => enrolment::make_token(args, options)?,
         FleetCommand::JoinTokens(options) => enrolment::tokens(args, options, page)?,
         FleetCommand::Grants(options) => enrolment::grants(args, options, page)?,
+        FleetCommand::Queues(options) => queues::run(args, options, page)?,
         FleetCommand::Find { client } => clients::find(args, client)?,
         FleetCommand::Delete(options) => clients::delete(args, options)?,
     };
@@ -146,7 +150,12 @@ fn listed(
 }
 
 fn outlined(answer: Value) -> Shown {
-    let text = super::ctl::outline(&answer);
+    let mut shown = answer.clone();
+    if let Some(fields) = shown.as_object_mut().filter(|_| items(&answer["unanswered"]).is_empty())
+    {
+        fields.remove("unanswered");
+    }
+    let text = super::ctl::outline(&shown);
     (answer, text)
 }
 

@@ -196,6 +196,7 @@ impl Shard {
         self.with_guard(id, Guard::begin_packet);
         for request in subscribe.filters.iter().take(FILTERS_ASKED_MAX) {
             let Ok(filter) = self.asked(id, request.filter) else { continue };
+            let filter = crate::shard::workers::membership::to_subscribe(self, id, filter);
             match self.may_subscribe(id, &filter, request.options.qos) {
                 Check::Pending => return Some(!self.with_guard(id, Guard::pause)),
                 Check::Deny if disconnects => {
@@ -231,7 +232,12 @@ impl Shard {
     }
 
     /// Checks a subscription to a filter that is rewritten and mounted.
-    fn may_subscribe(&mut self, id: ConnId, filter: &TopicFilter, qos: QoS) -> Check {
+    pub(in crate::shard) fn may_subscribe(
+        &mut self,
+        id: ConnId,
+        filter: &TopicFilter,
+        qos: QoS,
+    ) -> Check {
         let Some(conn) = self.conns.get_mut(&id) else { return Check::Deny };
         Subscription::of(conn, filter, qos)
             .map_or(Check::Deny, |it| self.authz.check(conn, &it.request()))
@@ -442,10 +448,15 @@ impl<'a> Subscription<'a> {
         let parts = FilterParts::of(filter.as_str());
         let head = &parts.text[..parts.text.len() - parts.filter.len() - parts.prefix.len()];
         let filter = conn.unmounted(parts.filter)?;
-        Some(match head {
-            "" => Self { action: Action::Subscribe, topic: filter.into(), qos },
-            _ => Self { action: Action::Share, topic: format!("{head}{filter}").into(), qos },
-        })
+        // Both ways into a work queue need the same permission.
+        let topic = match head.strip_prefix(verge_queues::GROUP_PREFIX) {
+            _ if head.is_empty() => {
+                return Some(Self { action: Action::Subscribe, topic: filter.into(), qos });
+            }
+            Some(name) => format!("$share/{name}{filter}"),
+            None => format!("{head}{filter}"),
+        };
+        Some(Self { action: Action::Share, topic: topic.into(), qos })
     }
 
     fn request(&self) -> Request<'_> {

@@ -359,6 +359,9 @@ impl Shard {
             self.trails.disconnected(no);
             self.drop_held(no);
         }
+        if !self.workers.is_empty() {
+            crate::shard::workers::connection_ended(self, id, None);
+        }
         self.turn.order.ended(id);
         self.publishers.ended(id);
         if !self.abandoned.is_empty() {

@@ -44,6 +44,7 @@ use crate::shard::session::Session;
 use crate::shard::subscribe::nearby;
 use crate::shard::turn::Effect;
 use crate::shard::turn::scheduler::Allowance;
+use crate::shard::workers;
 use crate::shared::NodeShared;
 
 impl Shard {
@@ -313,6 +314,7 @@ impl Shard {
         let Self { sessions, conns, turn, shared, tally, .. } = self;
         let Some(session) = sessions.get_mut(&no) else { return };
         if !acknowledges(session, conns, via, packet_id) {
+            workers::handle_puback(self, via.conn, (packet_id, success), now);
             return;
         }
         session.outbound.tell_time(now.mono);
@@ -329,6 +331,8 @@ impl Shard {
             settle_row(session, &entry, now, &mut turn.batch);
             turn.settled();
             turn.intake.was_due();
+        } else if workers::handle_puback(self, via.conn, (packet_id, success), now) {
+            return;
         } else {
             return self.unexpected_ack(via, no, (AckKind::Puback, packet_id), false, now);
         }

@@ -115,6 +115,11 @@ struct Draining {
 }
 
 impl Drain {
+    /// While the node is drained, whether it stops afterwards.
+    pub(in crate::shard) fn stops(&self) -> Option<bool> {
+        self.0.as_ref().map(|it| it.plan.ends)
+    }
+
     /// Whether the node takes nobody any more.
     pub(in crate::shard) fn is_on(&self) -> bool {
         self.0.is_some()
@@ -333,12 +338,13 @@ impl Shard {
     /// How far the shard is emptied.
     pub(in crate::shard) fn drain_view(&self) -> DrainView {
         let draining = self.drain.0.as_deref();
+        let has_work = self.drain.stops().is_some_and(|ends| self.shared.work.delays_drain(ends));
         DrainView {
             on: draining.is_some(),
             connected: self.conns.values().filter(|conn| conn.session().is_some()).count() as u64,
             sessions: self.open.len() as u64 + self.parking.parked(),
             offered: self.offers.len() as u64,
-            leaving: self.sealed.len() as u64,
+            leaving: self.sealed.len() as u64 + u64::from(has_work && self.config.index.0 == 0),
             moved: draining.map_or(0, |draining| draining.moved),
             told: draining.map_or(0, |draining| draining.told),
             through: draining.is_some_and(Draining::is_through) && self.offers.len() == 0,

@@ -250,9 +250,10 @@ impl Shard {
         let position = reading.as_ref().and_then(|reading| reading.apply_to(&mut message));
         let message = Arc::new(message);
         let from = Some((via.conn, publish.dup));
-        if has_rules && !self.is_valid(&message, from, now) {
+        if has_rules && let Some(reason) = self.why_refused(&message, (via.conn, publish.dup), now)
+        {
             self.planner.keep(topic);
-            return self.refuse_publish(via, no, publish, ReasonCode::PayloadFormatInvalid, now);
+            return self.refuse_publish(via, no, publish, reason, now);
         }
         let mut extent = self.extent_of(via.conn, publish, &topic);
         extent.position = position.or(extent.position);

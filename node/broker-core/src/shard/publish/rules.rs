@@ -19,6 +19,23 @@ use crate::shard::publish::Source;
 use crate::shard::turn::Effect;
 
 impl Shard {
+    /// Why a client's message is refused: for a schema, or by a full work queue if the client can be told.
+    pub(super) fn why_refused(
+        &mut self,
+        message: &Message,
+        from: (ConnId, bool),
+        now: Now,
+    ) -> Option<ReasonCode> {
+        if !self.is_valid(message, Some(from), now) {
+            return Some(ReasonCode::PayloadFormatInvalid);
+        }
+        let is_full = self.shared.work.is_on()
+            && message.qos != QoS::AtMostOnce
+            && self.conns.get(&from.0).is_some_and(|conn| conn.version().is_v5())
+            && !self.planner.collector.admits(message, &self.shared);
+        is_full.then_some(ReasonCode::QuotaExceeded)
+    }
+
     /// Whether a message fits the schemas of its topic. `from` is its connection and DUP flag.
     pub(super) fn is_valid(
         &mut self,

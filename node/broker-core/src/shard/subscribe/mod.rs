@@ -39,6 +39,7 @@ use crate::shard::connection::streams::api::Via;
 use crate::shard::connection::streams::unsubscribed;
 use crate::shard::session::Session;
 use crate::shard::turn::Effect;
+use crate::shard::workers::membership;
 
 /// A filter with more bytes is long.
 const LONG_BYTES: usize = 512;
@@ -133,7 +134,10 @@ impl Shard {
                 code
             } else {
                 match self.asked(via.conn, request.filter) {
-                    Ok(filter) => self.unsubscribe_one(no, tag, &filter, now),
+                    Ok(filter) => {
+                        let filter = membership::to_unsubscribe(self, (via.conn, no), filter);
+                        self.unsubscribe_one(no, tag, &filter, now)
+                    }
                     Err(_) => ReasonCode::TopicFilterInvalid,
                 }
             };
@@ -179,7 +183,7 @@ impl Shard {
         now: Now,
     ) -> (ReasonCode, Option<(TopicFilter, Subscription)>) {
         let filter = match self.asked(via.conn, request.filter) {
-            Ok(filter) => filter,
+            Ok(filter) => membership::to_subscribe(self, via.conn, filter),
             Err(_) => return (ReasonCode::TopicFilterInvalid, None),
         };
         let terms = &self.config.terms;
@@ -230,7 +234,7 @@ impl Shard {
     }
 
     /// Adds a subscription to a session; whether it had one to this filter.
-    fn add_subscription(
+    pub(in crate::shard) fn add_subscription(
         &mut self,
         no: SessionNo,
         tag: StreamTag,
@@ -333,6 +337,9 @@ impl Shard {
         if filter.as_str().starts_with(NEAR_PREFIX) {
             self.begin_following(no);
         }
+        if self.shared.work.is_on() && filter.share().is_some() {
+            membership::review_later(self, no);
+        }
         let outcome = self.shared.router.subscribe(filter, subscriber);
         if self.config.mesh
             && let Some(route) = outcome.advertise.or_else(|| group(filter))
@@ -351,6 +358,9 @@ impl Shard {
         if let Some(sole) = filter.as_str().strip_prefix(EXCLUSIVE_PREFIX) {
             self.shared.extensions.exclusive.release(sole, no);
         }
+        if self.shared.work.is_on() && filter.share().is_some() {
+            membership::review_later(self, no);
+        }
         let outcome = self.shared.router.unsubscribe(filter, no, tag);
         if self.config.mesh
             && let Some(route) = outcome.withdraw.or_else(|| group(filter))
@@ -365,6 +375,9 @@ impl Shard {
         self.shared.router.set_online(no, session.groups(), online);
         for group in session.groups().filter(|_| self.config.mesh) {
             self.turn.outputs.push_back(Output::Hub(HubMail::AddRoute(group.clone())));
+        }
+        if self.shared.work.is_on() && session.groups().next().is_some() {
+            membership::review_later(self, no);
         }
     }
 

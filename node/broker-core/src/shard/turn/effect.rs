@@ -77,6 +77,10 @@ pub(in crate::shard) enum Effect {
     Gathered(Box<Gathered>),
     /// Send a session more retained messages: those before are owed.
     Replay(SessionNo),
+    /// Tell the work queues of their new messages.
+    Collected(Vec<verge_queues::Collected>),
+    /// Review for which queues a session works.
+    Worker(SessionNo),
     /// Make up for more of what late routes want.
     MadeUp,
     /// These are stored whole again, if no more than so many batches have failed.
@@ -131,6 +135,8 @@ impl Effect {
             | Self::Gathered(_)
             | Self::Replay(_)
             | Self::MadeUp
+            | Self::Collected(_)
+            | Self::Worker(_)
             | Self::Custody(_)
             | Self::Restated { .. } => None,
         }

@@ -52,6 +52,8 @@ pub(in crate::shard) enum Timer {
     Waiting,
     /// The queues of realms with quotas are measured.
     Tenants,
+    /// Workers may have room, or be overdue.
+    Workers,
 }
 
 /// Timers that are set. Whoever may cancel or move one remembers its deadline.

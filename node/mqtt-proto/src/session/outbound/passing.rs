@@ -45,9 +45,9 @@ impl Passing {
         self.ids.place(id).is_some()
     }
 
-    /// Their classes.
+    /// The classes of those that are no [reservations](Outbound::reserve).
     pub(super) fn classes(&self) -> impl Iterator<Item = Class> {
-        self.messages.iter().map(|message| message.class)
+        self.messages.iter().filter(|it| it.qos != QoS::AtMostOnce).map(|message| message.class)
     }
 
     /// Class and bytes of each that is lent.
@@ -69,6 +69,12 @@ impl Outbound {
     #[inline]
     pub fn pass(&mut self, qos: QoS, class: Class) -> Option<PacketId> {
         self.push_passing(Passed { qos, class, state: InflightState::Published, is_lent: false })
+    }
+
+    /// Takes a packet id and a place in the window for a message that is not the session's, if
+    /// [nothing waits](Self::is_clear). No acknowledgement matches it: only [`unpass`](Self::unpass) frees it.
+    pub fn reserve(&mut self) -> Option<PacketId> {
+        if self.is_clear() { self.pass(QoS::AtMostOnce, Class::Bulk) } else { None }
     }
 
     /// How many packets of at most so many bytes may be passed, or lent, one after the other: [nothing
@@ -195,7 +201,13 @@ impl Outbound {
     pub fn forget_passing(&mut self) -> (VecDeque<(PacketId, Loan)>, impl Iterator<Item = Class>) {
         self.bytes -= self.passing.lent().map(|(_, bytes)| bytes).sum::<usize>();
         let Passing { messages, loans, .. } = std::mem::take(&mut self.passing);
-        (loans, messages.into_iter().filter(|it| !it.is_lent).map(|message| message.class))
+        (
+            loans,
+            messages
+                .into_iter()
+                .filter(|it| !it.is_lent && it.qos != QoS::AtMostOnce)
+                .map(|message| message.class),
+        )
     }
 }
 

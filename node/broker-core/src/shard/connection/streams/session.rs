@@ -196,6 +196,16 @@ impl Session {
         self.subscriptions.keys().chain(live.flat_map(BTreeMap::keys))
     }
 
+    /// Its subscription to a filter on any stream.
+    pub(in crate::shard) fn subscription_to(
+        &self,
+        filter: &TopicFilter,
+    ) -> Option<(StreamTag, Subscription)> {
+        let mut live = self.streams.iter().flat_map(|streams| &streams.live);
+        let on_control = self.subscriptions.get(filter).map(|it| (StreamTag::CONTROL, *it));
+        on_control.or_else(|| live.find_map(|(tag, all)| Some((*tag, *all.get(filter)?))))
+    }
+
     /// Subscriptions, those on streams included.
     pub(in crate::shard) fn subscription_count(&self) -> usize {
         let live = self.streams.iter().flat_map(|streams| streams.live.values());

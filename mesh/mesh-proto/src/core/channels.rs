@@ -1,0 +1,82 @@
+//! Carries the frames of components that have protocols of their own, on the bulk link.
+//!
+//! A frame is [`KIND`], the channel's number and its body.
+
+use bytes::Bytes;
+use verge_model::NodeKey;
+
+use super::MeshCore;
+use crate::output::{Lane, LinkKind};
+use crate::wire::Features;
+
+/// Earlier versions pass over it.
+pub(super) const KIND: u8 = 48;
+
+/// A component.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Channel {
+    /// Work queues.
+    Queues = 0,
+}
+
+/// What happens on channels. Between `Up` and `Down`, each channel's frames arrive in order.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum ChannelEvent {
+    /// A peer that has channels is linked.
+    Up(NodeKey),
+    /// Its link has ended.
+    Down(NodeKey),
+    /// It has sent a frame.
+    Frame(NodeKey, Channel, Bytes),
+}
+
+impl Channel {
+    const ALL: [Self; 1] = [Self::Queues];
+
+    fn lane(self) -> Lane {
+        match self {
+            Self::Queues => Lane::Telemetry,
+        }
+    }
+}
+
+impl MeshCore {
+    /// Tells peers that this node polls channels. Call it before the first link is up.
+    pub fn open_channels(&mut self) {
+        self.features = self.features.with(Features::CHANNELS);
+    }
+
+    /// Sends a frame. It arrives, or the link ends.
+    pub fn send_on(&mut self, to: NodeKey, channel: Channel, body: &[u8]) {
+        self.fx.send_encoded(to, channel.lane(), [&[KIND, channel as u8], body].concat().into());
+    }
+
+    /// The next event.
+    #[inline]
+    pub fn poll_channel(&mut self) -> Option<ChannelEvent> {
+        self.channels.pop_front()
+    }
+
+    pub(super) fn take_on_channel(&mut self, peer: NodeKey, frame: &Bytes) {
+        match frame.get(1).and_then(|it| Channel::ALL.get(usize::from(*it))) {
+            Some(channel) if self.has_channels(peer) => {
+                self.channels.push_back(ChannelEvent::Frame(peer, *channel, frame.slice(2..)));
+            }
+            Some(_) | None => self.counters.frames_unknown += 1,
+        }
+    }
+
+    pub(super) fn note_channel_link(&mut self, peer: NodeKey, kind: LinkKind, is_up: bool) {
+        if kind == LinkKind::Bulk && self.has_channels(peer) {
+            let event = if is_up { ChannelEvent::Up(peer) } else { ChannelEvent::Down(peer) };
+            self.channels.push_back(event);
+        }
+    }
+
+    fn has_channels(&self, peer: NodeKey) -> bool {
+        self.features.has(Features::CHANNELS)
+            && self.peer_features.get(&peer).is_some_and(|it| it.has(Features::CHANNELS))
+    }
+}

@@ -1,0 +1,89 @@
+//! Routes [inbox](crate::inbox) mail, channel events and settings to the components that the hub drives.
+
+use verge_mesh_proto::settings::Setting;
+use verge_mesh_proto::{Channel, ChannelEvent};
+use verge_model::{Millis, Now};
+use verge_mqtt_proto::TopicFilter;
+
+use super::{Hub, HubOutput};
+use crate::inbox::{ToHub, ToShard};
+use crate::router::presence::Presence;
+use crate::shard::api::ShardIndex;
+
+impl Hub {
+    /// The next replicated setting that has changed.
+    pub fn poll_setting(&mut self) -> Option<Setting> {
+        self.core.poll_setting().inspect(|it| self.shared.apply_queue_setting(it))
+    }
+
+    /// When [`Self::step_components`] has work.
+    #[inline]
+    pub(super) fn components_due(&self) -> Millis {
+        if self.shared.inboxes.has_for_hub() { Millis(0) } else { self.work.due }
+    }
+
+    #[inline(never)]
+    pub(super) fn step_components(&mut self, now: Now) {
+        for mail in self.shared.inboxes.take_for_hub() {
+            match mail {
+                ToHub::Queues(mail) => self.take_queue_mail(mail, now),
+            }
+        }
+        if self.work.due <= now.mono {
+            self.step_queues(now);
+        }
+        self.drain(now);
+    }
+
+    #[inline(never)]
+    pub(super) fn take_channel_event(&mut self, event: ChannelEvent, now: Now) {
+        match event {
+            ChannelEvent::Up(peer) => {
+                self.with_queues(now, |queues, _, io| queues.handle_link_up(peer, io));
+            }
+            ChannelEvent::Down(peer) => {
+                self.with_queues(now, |queues, _, _| queues.handle_link_down(peer));
+            }
+            ChannelEvent::Frame(peer, Channel::Queues, bytes) => {
+                self.take_queue_frame(peer, &bytes, now)
+            }
+            ChannelEvent::Frame(..) | _ => {}
+        }
+    }
+
+    pub(super) fn post(&mut self, to: ShardIndex, mail: ToShard) {
+        let wake = self.shared.inboxes.to_shard(to, mail);
+        self.outputs.extend(wake.map(|mail| HubOutput::Mail { to, mail }));
+    }
+
+    /// Tells peers whether this node wants a route now.
+    ///
+    /// A work queue is announced as its `$share` group, so that a node that does not know it sends
+    /// each message once.
+    pub(super) fn announce_route(&mut self, filter: &TopicFilter, now: Now) {
+        let queue = filter.share().and_then(|_| self.shared.work.of_group(filter.as_str()));
+        if queue
+            .map_or_else(|| self.shared.router.advertises(filter), |it| it.share_group == *filter)
+        {
+            self.core.add_route(filter.shared_text(), now);
+        } else {
+            self.core.remove_route(filter.as_str());
+        }
+        if filter.share().is_some() {
+            self.announce_presence(filter.as_str(), now);
+        }
+    }
+
+    /// Brings a group's [marker](crate::router::presence) up to date.
+    pub(super) fn announce_presence(&mut self, group: &str, now: Now) {
+        let is_plain = self.shared.work.of_group(group).is_none();
+        let presence = self.shared.router.presence(group).filter(|_| is_plain);
+        if let Some(marker) = presence.and_then(|presence| presence.marker(group)) {
+            self.core.add_route(marker, now);
+        }
+        let outdated = Presence::ALL.into_iter().filter(|other| Some(*other) != presence);
+        for marker in outdated.filter_map(|other| other.marker(group)) {
+            self.core.remove_route(&marker);
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Stores messages in [work queues](crate::work_queues).
+
+use std::sync::Arc;
+
+use verge_model::{MessageId, Now};
+use verge_mqtt_proto::QoS;
+use verge_mqtt_proto::message::Message;
+use verge_queues::{Collected, Declared};
+use verge_storage::Batch;
+
+use super::Plan;
+use crate::ledger::{DropReason, Opened, Settled};
+use crate::record::message_to_record;
+use crate::shared::NodeShared;
+
+#[derive(Debug, Default)]
+pub(crate) struct Collector {
+    /// Those of the open batch.
+    pub(crate) collected: Vec<Collected>,
+    admitted: Option<MessageId>,
+}
+
+impl Collector {
+    /// False if a full queue refuses the message. Otherwise no queue with that policy drops it.
+    pub(crate) fn admits(&mut self, message: &Message, shared: &NodeShared) -> bool {
+        self.admitted = Some(message.id);
+        let queues = shared.work.of_topic(message.topic.as_str());
+        !queues.iter().any(|it| it.rejects(message.queue_bytes()))
+    }
+
+    #[inline(never)]
+    pub(crate) fn collect(
+        &mut self,
+        (message, queues): (&Message, &[Arc<Declared>]),
+        (shared, now): (&NodeShared, Now),
+        batch: &mut Batch,
+        plan: &mut Plan,
+    ) {
+        if message.qos == QoS::AtMostOnce && shared.storage.is_refusing() {
+            return shared.counters.refused_storage(queues.len());
+        }
+        for queue in queues {
+            let record = (&message_to_record(message), message.queue_bytes());
+            let place = (shared.next_queue_seq(), self.admitted == Some(message.id));
+            plan.recipients += 1;
+            if let Some(collected) = queue.collect(record, place, now, batch) {
+                self.collected.push(collected);
+                plan.stored = true;
+            } else {
+                shared.ledger.open(Opened::Accepted, message.class, 1);
+                shared.ledger.settle(Settled::Dropped(DropReason::QueueFull), message.class, 1);
+            }
+        }
+    }
+}

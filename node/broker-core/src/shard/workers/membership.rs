@@ -1,0 +1,165 @@
+//! Which subscriptions join which work queue.
+//!
+//! `$queue/NAME` and `$queue/NAME/FILTER` are kept as `$share/$queue:NAME/FILTER`, so that permissions
+//! and mountpoints apply to the queue's own filter.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use verge_model::Now;
+use verge_mqtt_proto::TopicFilter;
+use verge_mqtt_proto::session::StreamTag;
+use verge_queues::GROUP_PREFIX;
+
+use super::{Client, Worker, send, tell_hub};
+use crate::shard::Shard;
+use crate::shard::access::authorize::Check;
+use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::turn::Effect;
+use crate::work_queues::QueueMail;
+
+/// What `$queue/` is short for while it names no queue.
+const PLAIN_PREFIX: &str = "$share/$queue/";
+
+/// The subscription that a filter of a SUBSCRIBE stands for.
+#[inline]
+pub(in crate::shard) fn to_subscribe(
+    shard: &Shard,
+    conn: ConnId,
+    asked: TopicFilter,
+) -> TopicFilter {
+    if shard.shared.work.is_on() {
+        queue_group(shard, conn, &asked).unwrap_or(asked)
+    } else {
+        asked
+    }
+}
+
+/// The same for an UNSUBSCRIBE, also if the queue was deleted.
+pub(in crate::shard) fn to_unsubscribe(
+    shard: &Shard,
+    (conn, no): (ConnId, SessionNo),
+    asked: TopicFilter,
+) -> TopicFilter {
+    let session = shard.sessions.get(&no).filter(|_| asked.as_str().starts_with(PLAIN_PREFIX));
+    let mountpoint = shard.mountpoint(conn).unwrap_or_default();
+    let group = session.and_then(|it| it.wanted().find(|group| names(&asked, group, mountpoint)));
+    group.cloned().unwrap_or(asked)
+}
+
+/// A session's subscriptions have changed, or it has connected. It gets work once it has been answered.
+#[cold]
+pub(in crate::shard) fn review_later(shard: &mut Shard, no: SessionNo) {
+    if shard.sessions.get(&no).is_some_and(|it| it.conn.is_some()) {
+        shard.turn.when_durable(Effect::Worker(no));
+    }
+}
+
+/// The declared queues have changed.
+#[cold]
+pub(in crate::shard) fn review_all(shard: &mut Shard, now: Now) {
+    let members = shard.sessions.values().filter(|it| it.wanted().any(|it| it.share().is_some()));
+    let mut members: Vec<_> = members.map(|it| it.no).collect();
+    members.sort_unstable();
+    members.into_iter().for_each(|no| review(shard, no, now));
+}
+
+/// Tells the hub for which queues a session's client works.
+#[cold]
+pub(in crate::shard) fn review(shard: &mut Shard, no: SessionNo, now: Now) {
+    let conn = shard.sessions.get(&no).and_then(|it| it.conn);
+    let Some(id) = conn.filter(|id| shard.session_of(*id).is_some()) else { return };
+    adopt_early(shard, id, no, now);
+    let Shard { workers, sessions, conns, shared, turn, config, .. } = shard;
+    let (Some(session), Some(conn)) = (sessions.get(&no), conns.get(&id)) else { return };
+    let joined = session.wanted().filter_map(|it| shared.work.of_group(it.as_str()));
+    let mut joined: BTreeMap<_, _> = joined.map(|it| (Arc::clone(&it.name), it)).collect();
+    let fresh = Client { session: no, workers: BTreeMap::new(), offers: VecDeque::new() };
+    let mut client = workers.clients.remove(&id).unwrap_or(fresh);
+    for (number, worker) in &mut client.workers {
+        if workers.conns.contains_key(number) {
+            match joined.remove(&worker.queue.name) {
+                Some(queue) => worker.queue = queue,
+                None => _ = workers.conns.remove(number),
+            }
+        }
+    }
+    for queue in joined.into_values() {
+        let number = workers.next_id(config.index);
+        workers.conns.insert(number, id);
+        client.workers.insert(number, Worker { queue, sent: VecDeque::new(), since: now.mono });
+    }
+    let window = usize::from(conn.machine.client_receive_maximum().min(config.inflight_max));
+    client.workers.retain(|number, Worker { queue, sent, .. }| {
+        let window = workers.conns.get(number).map(|_| window.min(queue.spec.prefetch as usize));
+        tell_hub(QueueMail::Worker(Arc::clone(&queue.name), *number, window), shared, turn);
+        window.is_some() || !sent.is_empty() || client.offers.iter().any(|it| it.0 == *number)
+    });
+    if !client.workers.is_empty() {
+        workers.clients.insert(id, client);
+    }
+}
+
+/// Moves subscriptions to `$queue/NAME` from before that queue was declared into it.
+fn adopt_early(shard: &mut Shard, conn: ConnId, no: SessionNo, now: Now) {
+    let Some(session) = shard.sessions.get(&no) else { return };
+    let early = session.subscriptions.iter().filter_map(|(filter, options)| {
+        Some((filter.clone(), queue_group(shard, conn, filter)?, *options))
+    });
+    for (filter, group, options) in early.collect::<Vec<_>>() {
+        let check = shard.authz.is_active().then(|| shard.may_subscribe(conn, &group, options.qos));
+        match check.unwrap_or(Check::Allow) {
+            Check::Allow => {
+                if shard.add_subscription(no, StreamTag::CONTROL, &group, options, now).is_ok() {
+                    shard.leave_groups(no, &[filter], now);
+                }
+            }
+            Check::Pending | Check::Unavailable => {
+                shard.workers.undecided.insert(no);
+                send::arm(shard, now.mono + send::CHECK_PERIOD);
+            }
+            Check::Deny => {}
+        }
+    }
+}
+
+fn queue_group(shard: &Shard, conn: ConnId, asked: &TopicFilter) -> Option<TopicFilter> {
+    let mountpoint = shard.mountpoint(conn).unwrap_or_default();
+    let rest = asked.as_str().strip_prefix(PLAIN_PREFIX)?.strip_prefix(mountpoint)?;
+    let queue = shard.shared.work.named(rest.split('/').next()?)?;
+    names(asked, &queue.queue_group, mountpoint).then(|| queue.queue_group.clone())
+}
+
+/// Whether the `$queue/…` of a client under this mountpoint names the queue of a group.
+fn names(asked: &TopicFilter, group: &TopicFilter, mountpoint: &str) -> bool {
+    let compare = || {
+        let (name, filter) = group.as_str().strip_prefix(GROUP_PREFIX)?.split_once('/')?;
+        let filter = filter.strip_prefix(mountpoint)?;
+        let asked = asked.as_str().strip_prefix(PLAIN_PREFIX)?.strip_prefix(mountpoint)?;
+        Some(asked == name || asked.split_once('/') == Some((name, filter)))
+    };
+    compare() == Some(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn security_a_queue_is_named_exactly_and_only_under_the_client_s_mountpoint() {
+        let group = TopicFilter::parse("$share/$queue:q/acme/jobs/#").unwrap();
+        for (mountpoint, asked, is_named) in [
+            ("", "q", true),
+            ("", "q/acme/jobs/#", true),
+            ("", "q/acme/jobs/+", false),
+            ("", "qq", false),
+            ("acme/", "q", true),
+            ("acme/", "q/jobs/#", true),
+            ("other/", "q", false),
+            ("q/", "acme/jobs/#", false),
+        ] {
+            let asked = TopicFilter::parse(&format!("{PLAIN_PREFIX}{mountpoint}{asked}")).unwrap();
+            assert_eq!(names(&asked, &group, mountpoint), is_named, "{asked}");
+        }
+    }
+}

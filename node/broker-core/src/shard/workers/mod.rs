@@ -1,0 +1,159 @@
+//! Serves the workers of [work queues](verge_queues).
+//!
+//! A queue's message never enters its worker's session. The session only reserves a packet id, and when
+//! the connection ends the queue has the message back. Handovers and session replicas therefore know
+//! nothing of it.
+//!
+//! Owns the `Shard` field `workers`. Called by `dispatch` with offers and timers, by `subscribe` when
+//! subscriptions change, by `delivery` with acknowledgements, and by `connection` when one ends.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `membership` | which subscriptions join which queue |
+//! | `send` | sends offered messages, and times them out |
+
+pub(super) mod membership;
+pub(super) mod send;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use verge_model::{Millis, Now};
+use verge_mqtt_proto::PacketId;
+use verge_mqtt_proto::message::Message;
+use verge_queues::{Declared, Failure, Lease, Outcome, WorkerId};
+
+use crate::inbox::ToHub;
+use crate::shard::Shard;
+use crate::shard::api::{ConnId, Output, SessionNo, ShardIndex};
+use crate::shard::turn::Turn;
+use crate::shard::turn::deadline::Due;
+use crate::shared::NodeShared;
+use crate::work_queues::QueueMail;
+
+/// The connections of this shard that work for a queue, or still owe one an answer.
+#[derive(Debug, Default)]
+pub(super) struct Workers {
+    clients: BTreeMap<ConnId, Client>,
+    /// The connections of the workers that are subscribed.
+    conns: BTreeMap<WorkerId, ConnId>,
+    /// Sessions whose membership waits for an authorisation back end.
+    undecided: BTreeSet<SessionNo>,
+    count: u64,
+    armed: Due,
+}
+
+#[derive(Debug)]
+struct Client {
+    session: SessionNo,
+    workers: BTreeMap<WorkerId, Worker>,
+    /// Offers of all its queues that the connection has no room for yet, with the end of their wait.
+    offers: VecDeque<(WorkerId, Lease, Arc<Message>, Millis)>,
+}
+
+#[derive(Debug)]
+struct Worker {
+    queue: Arc<Declared>,
+    /// Unacknowledged messages, and whether each may be retried after a refusal.
+    sent: VecDeque<(PacketId, Lease, bool)>,
+    /// Since when the first of them is the first.
+    since: Millis,
+}
+
+/// The shard that serves a worker.
+pub(crate) fn shard_of_worker(worker: WorkerId) -> ShardIndex {
+    ShardIndex(worker as u16)
+}
+
+impl Workers {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.clients.is_empty()
+    }
+
+    fn next_id(&mut self, shard: ShardIndex) -> WorkerId {
+        self.count += 1;
+        self.count << 16 | u64::from(shard.0)
+    }
+}
+
+impl Client {
+    /// The outcome that a PUBACK means, if it is for a queue's message.
+    fn acknowledge(
+        &mut self,
+        packet_id: PacketId,
+        success: bool,
+        now: Millis,
+    ) -> Option<QueueMail> {
+        self.workers.iter_mut().find_map(|(id, worker)| {
+            let place = worker.sent.iter().position(|it| it.0 == packet_id)?;
+            let (_, lease, retries) = worker.sent.remove(place)?;
+            worker.since = if place == 0 { now } else { worker.since };
+            let outcome = match (success, retries) {
+                (true, _) => Outcome::Done,
+                (false, true) => Outcome::Failed(Failure::Refused),
+                // "…MUST discard the message and not attempt to send it to any other Subscriber" [MQTT-4.8.2-6]
+                (false, false) => Outcome::Dead(Failure::Refused),
+            };
+            Some(worker.outcome(*id, lease, outcome))
+        })
+    }
+}
+
+impl Worker {
+    fn outcome(&self, id: WorkerId, lease: Lease, outcome: Outcome) -> QueueMail {
+        QueueMail::Outcome(Arc::clone(&self.queue.name), id, lease, outcome)
+    }
+}
+
+pub(super) fn tell_hub(mail: QueueMail, shared: &NodeShared, turn: &mut Turn) {
+    turn.outputs.extend(shared.inboxes.to_hub(ToHub::Queues(mail)).map(Output::Hub));
+}
+
+/// Takes a PUBACK; false if it is not for a queue's message.
+#[cold]
+pub(super) fn handle_puback(
+    shard: &mut Shard,
+    conn: ConnId,
+    (packet_id, success): (PacketId, bool),
+    now: Now,
+) -> bool {
+    let Some(client) = shard.workers.clients.get_mut(&conn) else { return false };
+    let Some(mail) = client.acknowledge(packet_id, success, now.mono) else { return false };
+    let no = client.session;
+    if let Some(session) = shard.sessions.get_mut(&no) {
+        session.outbound.unpass(packet_id);
+    }
+    tell_hub(mail, &shard.shared, &mut shard.turn);
+    shard.turn.intake.was_due();
+    shard.pump(no, now);
+    shard.note_drained(no, now);
+    send::send_offers(shard, conn, now);
+    true
+}
+
+/// A connection has ended, so its messages go back to their queues. `overdue` is the one that ended it.
+#[cold]
+pub(super) fn connection_ended(shard: &mut Shard, conn: ConnId, overdue: Option<Lease>) {
+    let is_innocent = overdue.is_some() || shard.shutting_down || shard.drain.stops().is_some();
+    let Shard { workers, sessions, shared, turn, .. } = shard;
+    let Some(client) = workers.clients.remove(&conn) else { return };
+    for (&id, worker) in &client.workers {
+        workers.conns.remove(&id);
+        tell_hub(QueueMail::Worker(Arc::clone(&worker.queue.name), id, None), shared, turn);
+        for &(packet_id, lease, _) in &worker.sent {
+            if let Some(session) = sessions.get_mut(&client.session) {
+                session.outbound.unpass(packet_id);
+            }
+            let outcome = match is_innocent {
+                true if overdue == Some(lease) => Outcome::Failed(Failure::Timeout),
+                true => Outcome::Returned,
+                false => Outcome::Failed(Failure::WorkerLost),
+            };
+            tell_hub(worker.outcome(id, lease, outcome), shared, turn);
+        }
+        for (_, lease, ..) in client.offers.iter().filter(|it| it.0 == id) {
+            tell_hub(worker.outcome(id, *lease, Outcome::Returned), shared, turn);
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! The messages of one queue that a node holds.
+//!
+//! ```text
+//!            ┌──────────── link or worker lost ─────────┐
+//!            ▼                                          │
+//!   ──▶ waiting ─────────────────────────────────▶ leased ──▶ acknowledged, or moved
+//!        ▲   ▲                                    ▲  │  │
+//!        │   └── elsewhere ── by another node ────┘  │  └─ last attempt ─▶ dead
+//!        │           ▲                               │                      │
+//!        │           └────── delayed ◀── refused ────┘                      │
+//!        └───────────────────────────── replay ─────────────────────────────┘
+//! ```
+
+mod dead;
+mod upkeep;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use verge_model::{Millis, NodeKey, Now};
+
+use self::upkeep::Upkeep;
+use crate::declared::Declared;
+use crate::frame::{Demand, Failure, Item, Outcome, PAGE_BYTES, PAGE_MESSAGES_MAX, Page};
+use crate::output::{Entry, Io};
+use crate::row::{Clock, Head, Id, Rows};
+use crate::view::{Counts, Status};
+
+/// For so many milliseconds a message waits for an idle worker at any node, before a busy one gets it.
+const IDLE_FIRST_MS: i64 = 50;
+/// How long a message waits after the disk failed to read it.
+const READ_RETRY: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Backlog {
+    pub(crate) queue: Arc<Declared>,
+    pub(crate) clock: Clock,
+    waiting: BTreeMap<Id, Head>,
+    leased: BTreeMap<Id, (Head, NodeKey)>,
+    /// By the end of their delay, with the node at which they failed.
+    delayed: BTreeMap<(Millis, Id), (Head, NodeKey)>,
+    /// For a while, only for other nodes than that one.
+    elsewhere: VecDeque<(Millis, Id, Head, NodeKey)>,
+    /// The size of all of the above.
+    bytes: u64,
+    dead: BTreeMap<Id, Head>,
+    dead_bytes: u64,
+    upkeep: Upkeep,
+    counts: Counts,
+}
+
+impl Backlog {
+    /// It loads the stored messages whose numbers are below `stored_below`.
+    pub(crate) fn new(queue: Arc<Declared>, stored_below: u64, now: Now) -> Self {
+        Self {
+            upkeep: Upkeep::new(Rows(&queue.name).heads(), stored_below),
+            queue,
+            clock: Clock::new(now),
+            waiting: BTreeMap::new(),
+            leased: BTreeMap::new(),
+            delayed: BTreeMap::new(),
+            elsewhere: VecDeque::new(),
+            bytes: 0,
+            dead: BTreeMap::new(),
+            dead_bytes: 0,
+            counts: Counts::default(),
+        }
+    }
+
+    /// Adds a message that is stored and, unless it is a dead letter, counted against the bounds.
+    pub(crate) fn insert(&mut self, id: Id, head: Head, entry: Entry, io: &mut Io<'_>) {
+        if head.is_dead {
+            return self.insert_dead(id, head);
+        }
+        self.counts.accepted += u64::from(entry == Entry::Accepted);
+        self.bytes += u64::from(head.bytes);
+        io.enter(entry, &head);
+        self.wait(id, head);
+    }
+
+    /// Leases a page to one of so many nodes that have workers.
+    pub(crate) fn share(
+        &mut self,
+        to: NodeKey,
+        Demand { idle, room }: Demand,
+        nodes: usize,
+        io: &mut Io<'_>,
+    ) -> Page {
+        let is_fresh = self.elsewhere.is_empty() && !self.has_older(IDLE_FIRST_MS, io.now);
+        let share = match nodes {
+            0 | 1 => room,
+            _ if is_fresh => idle,
+            _ => (self.waiting.len() + self.elsewhere.len()).div_ceil(nodes).max(idle),
+        };
+        self.lease(to, share.min(room), io)
+    }
+
+    /// Leases up to `count` messages, the oldest first.
+    pub(crate) fn lease(&mut self, to: NodeKey, count: usize, io: &mut Io<'_>) -> Page {
+        let (time, mut items, mut bytes) = (self.clock.time(io.now), Vec::new(), 0);
+        for _ in 0..PAGE_MESSAGES_MAX {
+            let has_room = items.len() < count && bytes < PAGE_BYTES;
+            let Some((id, head)) = has_room.then(|| self.next_for(to)).flatten() else { break };
+            if let Some(end) = self.overdue(id, &head, time) {
+                self.remove(id, &head, end, io);
+                continue;
+            }
+            match self.rows().message(id.seq, io.store) {
+                Ok(Some(message)) => {
+                    bytes += u64::from(head.bytes);
+                    self.leased.insert(id, (head, to));
+                    items.push(Item { id, head, message });
+                }
+                Ok(None) => {
+                    tracing::error!(queue = &*self.queue.name, "a damaged message was dropped");
+                    self.remove(id, &head, Entry::Damaged, io);
+                }
+                // The store reports its failure.
+                Err(_) => _ = self.delayed.insert((io.now.mono + READ_RETRY, id), (head, to)),
+            }
+        }
+        Page { time, items }
+    }
+
+    /// Ends a lease of the node `from`.
+    pub(crate) fn settle(&mut self, from: NodeKey, id: Id, outcome: Outcome, io: &mut Io<'_>) {
+        let (failure, is_final) = match outcome {
+            Outcome::Done => return self.complete(id, Entry::Delivered, io),
+            Outcome::Moved => return self.complete(id, Entry::Moved, io),
+            Outcome::Forbidden => return self.complete(id, Entry::Forbidden, io),
+            Outcome::Returned => (None, false),
+            Outcome::Failed(failure) => (Some(failure), false),
+            Outcome::Dead(failure) => (Some(failure), true),
+        };
+        let Some(&(mut head, _)) = self.leased.get(&id).filter(|(_, by)| *by == from) else {
+            return;
+        };
+        self.leased.remove(&id);
+        let mut delay = 0;
+        if failure.is_some() {
+            (head.attempts, head.failure) = (head.attempts.saturating_add(1), failure);
+            self.counts.failed += 1;
+            if is_final || u64::from(head.attempts) >= self.queue.spec.attempts_max {
+                return self.give_up(id, head, io);
+            }
+            self.store_head(id, &head, io);
+            if failure == Some(Failure::WorkerLost) {
+                return self.wait(id, head);
+            }
+            delay = self.queue.spec.retry_delay_ms;
+        }
+        self.delayed.insert((Millis(io.now.mono.0 + delay), id), (head, from));
+    }
+
+    /// Ends the leases of a node that is out of reach. That costs no attempt.
+    pub(crate) fn recall(&mut self, from: NodeKey) {
+        let leases: Vec<_> = self.leased.extract_if(.., |_, (_, by)| *by == from).collect();
+        leases.into_iter().for_each(|(id, (head, _))| self.wait(id, head));
+    }
+
+    /// The queue was deleted.
+    pub(crate) fn discard(self, io: &mut Io<'_>) {
+        let tried = self.leased.values().chain(self.delayed.values()).map(|(head, _)| head);
+        let all = self.waiting.values().chain(tried).chain(self.elsewhere.iter().map(|it| &it.2));
+        all.for_each(|head| io.enter(Entry::Discarded, head));
+    }
+
+    pub(crate) fn has_any_for(&self, node: NodeKey) -> bool {
+        !self.waiting.is_empty() || self.elsewhere.iter().any(|it| it.3 != node)
+    }
+
+    /// Whether a message has waited for so many milliseconds.
+    pub(crate) fn has_older(&self, age: i64, now: Now) -> bool {
+        self.waiting.first_key_value().is_some_and(|(id, _)| id.at <= self.clock.time(now) - age)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len() == 0 && self.dead.is_empty() && !self.upkeep.is_loading()
+    }
+
+    pub(crate) fn status(&self, workers: usize, now: Now) -> Status {
+        let firsts = self.waiting.keys().take(1).chain(self.leased.keys().take(1));
+        let oldest = firsts.chain(self.delayed.keys().take(1).map(|(_, id)| id)).min();
+        let age = oldest.map_or(0, |id| self.clock.time(now).saturating_sub(id.at));
+        let (fill, inflight) = (&self.queue.fill, self.leased.len() as u64);
+        Status {
+            queue: Arc::clone(&self.queue),
+            waiting: self.len() - inflight,
+            inflight,
+            bytes: self.bytes,
+            oldest_secs: u64::try_from(age / 1_000).unwrap_or(0),
+            dead_letters: self.dead.len() as u64,
+            workers: workers as u64,
+            counts: Counts {
+                dropped: self.counts.dropped + fill.dropped.load(Relaxed),
+                rejected: fill.rejected.load(Relaxed),
+                ..self.counts
+            },
+        }
+    }
+
+    pub(crate) fn rows(&self) -> Rows<'_> {
+        Rows(&self.queue.name)
+    }
+
+    fn len(&self) -> u64 {
+        (self.waiting.len() + self.leased.len() + self.delayed.len() + self.elsewhere.len()) as u64
+    }
+
+    fn wait(&mut self, id: Id, head: Head) {
+        self.upkeep.note_expiry(head.expiry(id));
+        self.waiting.insert(id, head);
+    }
+
+    fn next_for(&mut self, node: NodeKey) -> Option<(Id, Head)> {
+        let place = self.elsewhere.iter().position(|it| it.3 != node);
+        let retried = place.and_then(|it| self.elsewhere.remove(it));
+        retried.map(|(_, id, head, _)| (id, head)).or_else(|| self.waiting.pop_first())
+    }
+
+    /// A late outcome counts too, which spares a duplicate after a partition.
+    fn complete(&mut self, id: Id, end: Entry, io: &mut Io<'_>) {
+        match self.leased.remove(&id).map(|(head, _)| head).or_else(|| self.waiting.remove(&id)) {
+            Some(head) => self.remove(id, &head, end, io),
+            None => self.delete_dead(id, io),
+        }
+    }
+
+    /// Deletes a message that was taken out of its collection.
+    fn remove(&mut self, id: Id, head: &Head, end: Entry, io: &mut Io<'_>) {
+        self.rows().delete(id.seq, io.batch);
+        self.close(head, end, io);
+    }
+
+    fn close(&mut self, head: &Head, end: Entry, io: &mut Io<'_>) {
+        self.bytes -= u64::from(head.bytes);
+        self.queue.fill.remove(head);
+        self.counts.delivered += u64::from(end == Entry::Delivered);
+        self.counts.expired += u64::from(matches!(end, Entry::Expired | Entry::TooOld));
+        self.counts.dropped +=
+            u64::from(matches!(end, Entry::Displaced | Entry::Damaged | Entry::Forbidden));
+        io.enter(end, head);
+    }
+
+    fn store_head(&self, id: Id, head: &Head, io: &mut Io<'_>) {
+        self.rows().put_head(id.seq, (head, self.clock.wall_of(id.at, io.now)), io.batch);
+    }
+}
