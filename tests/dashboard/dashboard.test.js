@@ -9,6 +9,7 @@ import { fleetSuite } from './suites/fleet.js';
 import { functionsSuite } from './suites/functions.js';
 import { imitationSuite } from './suites/imitation.js';
 import { overviewSuite } from './suites/overview.js';
+import { queuesSuite } from './suites/queues.js';
 import { usabilitySuite } from './suites/usability.js';
 import { startBrowser, stopBrowser } from './support/browser.js';
 import { startMesh, stopMesh } from './support/mesh.js';
@@ -22,6 +23,7 @@ describe('dashboard', () => {
   describe('access', accessSuite);
   describe('data', dataSuite);
   describe('functions', functionsSuite);
+  describe('work queues', queuesSuite);
   describe('usability', usabilitySuite);
   describe('an imitation of 200 nodes and 100,000 clients', imitationSuite);
   describe('fleet', fleetSuite);

@@ -96,7 +96,7 @@ export function nodeRole(role) {
 
 /** @param {string} state */
 export function sessionState(state) {
-  return { parked: 'offline', sealed: 'moved away' }[state] ?? state;
+  return { parked: 'offline', sealed: 'moved away', work_queue: 'work queue' }[state] ?? state;
 }
 
 /**

@@ -35,3 +35,11 @@ export function clientLink(id) {
 export function nodeLink(id) {
   return h('a', { class: 'name node-name', href: href('node', { id }) }, id);
 }
+
+/**
+ * @param {string} name
+ * @param {string} [label]
+ */
+export function queueLink(name, label = name) {
+  return h('a', { class: 'name', href: href('queue', { name }) }, label);
+}

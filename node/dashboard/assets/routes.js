@@ -16,6 +16,8 @@ import { nodePage } from './pages/node.js';
 import { nodesPage } from './pages/nodes.js';
 import { overviewPage } from './pages/overview.js';
 import { permissionsPage } from './pages/permissions.js';
+import { queuePage } from './pages/queue.js';
+import { queuesPage } from './pages/queues.js';
 import { retainedPage } from './pages/retained.js';
 import { rulePage } from './pages/rule.js';
 import { rulesPage } from './pages/rules.js';
@@ -61,6 +63,8 @@ export const ROUTES = {
     { path: 'sessions', title: 'Sessions', icon: 'layers', show: sessionsPage },
     { path: 'subscriptions', title: 'Subscriptions', icon: 'feed', show: subscriptionsPage },
     { path: 'retained', title: 'Retained', icon: 'bookmark', show: retainedPage },
+    { path: 'queues', title: 'Work queues', icon: 'inbox', show: queuesPage },
+    { path: 'queue', title: 'Work queue', parent: 'queues', show: queuePage },
     { path: 'warnings', title: 'Warnings', icon: 'warning', show: warningsPage },
     { path: 'ledger', title: 'Ledger', icon: 'book', show: ledgerPage },
   ],

@@ -3,7 +3,7 @@
 import { get, scopeOf } from '../api.js';
 import { fill, h, patch } from '../dom.js';
 import { bytes, count, sessionState } from '../format.js';
-import { clientLink, nodeLink, remember } from '../links.js';
+import { clientLink, nodeLink, queueLink, remember } from '../links.js';
 import { poll } from '../poll.js';
 import { nodeSelect } from '../ui/forms.js';
 import { localTable, numberColumn } from '../ui/table.js';
@@ -40,7 +40,7 @@ const HOLDERS = {
   key: (it) => `${it.node} ${it.client}`,
   empty: 'No session has a queue.',
   columns: [
-    { title: 'Client', cell: (it) => clientLink(it.client) },
+    { title: 'Client or queue', cell: holderLink },
     { title: 'Node', cell: (it) => nodeLink(it.node) },
     { title: 'State', cell: (it) => sessionState(it.state) },
     numberColumn('Messages', (it) => it.messages),
@@ -108,6 +108,12 @@ export function ledgerPage({ root, params, signal }) {
     books.hidden = true;
     reload();
   });
+}
+
+/** @param {Holder} holder */
+function holderLink({ client, state }) {
+  if (state !== 'work_queue') return clientLink(client);
+  return queueLink(client.slice('$queue/'.length), client);
 }
 
 /** @param {Ledger} ledger */

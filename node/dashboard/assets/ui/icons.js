@@ -15,6 +15,7 @@ const PATHS = {
   feed: 'M5 4a15 15 0 0115 15M5 11a8 8 0 018 8M5 18.5h.5',
   fit: 'M4 9V4h5M15 4h5v5M20 15v5h-5M9 20H4v-5',
   funnel: 'M3 5h18l-7 8v7l-4-2v-5z',
+  inbox: 'M3 13l3-8h12l3 8v6H3zM3 13h5l1 3h6l1-3h5',
   key: 'M8 11a4.5 4.5 0 100 9 4.5 4.5 0 000-9zM11.5 12.5L20 4M16 8l3 3',
   layers: 'M12 4l9 5-9 5-9-5zM3 15l9 5 9-5',
   leave: 'M10 4H4v16h6M10 12h11M17 8l4 4-4 4',

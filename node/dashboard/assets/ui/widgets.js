@@ -93,19 +93,23 @@ export function facts(entries) {
 
 /** @param {Unanswered[] | undefined} nodes */
 export function unansweredNotice(nodes) {
-  if (!nodes?.length) return null;
+  return nodes?.length ? notice('warn', 'Incomplete: ', unansweredText(nodes)) : null;
+}
+
+/**
+ * @param {Unanswered[] | undefined} nodes
+ * @param {string} [predicate] What to say of them.
+ */
+export function unansweredText(nodes, predicate = 'did not answer') {
+  if (!nodes?.length) return undefined;
   const shown = nodes.slice(0, UNANSWERED_SHOWN).map((it) => `${it.node_id} (${it.reason})`);
   if (nodes.length > shown.length) shown.push('…');
-  return notice(
-    'warn',
-    `Incomplete: ${plural(nodes.length, 'node')} did not answer. `,
-    shown.join(', '),
-  );
+  return `${plural(nodes.length, 'node')} ${predicate}. ${shown.join(', ')}`;
 }
 
 /**
  * The start of a payload.
- * @param {Message} message
+ * @param {Pick<Message, 'payload' | 'payload_encoding'>} message
  */
 export function payloadPreview({ payload, payload_encoding: encoding }) {
   if (!payload)
