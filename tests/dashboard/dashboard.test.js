@@ -5,6 +5,7 @@ import { after, before, describe } from 'node:test';
 import { accessSuite } from './suites/access.js';
 import { clientsSuite } from './suites/clients.js';
 import { dataSuite } from './suites/data.js';
+import { filesSuite } from './suites/files.js';
 import { fleetSuite } from './suites/fleet.js';
 import { functionsSuite } from './suites/functions.js';
 import { imitationSuite } from './suites/imitation.js';
@@ -26,5 +27,7 @@ describe('dashboard', () => {
   describe('work queues', queuesSuite);
   describe('usability', usabilitySuite);
   describe('an imitation of 200 nodes and 100,000 clients', imitationSuite);
+  // These add members to the mesh, so they come last.
   describe('fleet', fleetSuite);
+  describe('files', filesSuite);
 });

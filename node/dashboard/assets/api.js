@@ -125,7 +125,7 @@ export function ifMissing(error) {
 }
 
 /**
- * Makes a request, and throws unless it succeeds.
+ * Makes a request, and throws unless it succeeds. The body is sent as JSON, unless it is a file.
  * @param {string} method
  * @param {string} path
  * @param {Options} options
@@ -139,12 +139,14 @@ export async function send(
 ) {
   const headers = new Headers();
   if (authorization) headers.set('Authorization', authorization);
-  if (body !== undefined) headers.set('Content-Type', 'application/json');
+  const isRaw = body instanceof Blob;
+  if (isRaw) headers.set('Content-Type', 'application/octet-stream');
+  else if (body !== undefined) headers.set('Content-Type', 'application/json');
   const response = await fetch(`api/v1/${path}${queryString(query)}`, {
     method,
     headers,
     signal,
-    body: JSON.stringify(body),
+    body: isRaw ? body : JSON.stringify(body),
     cache: 'no-store',
     // Otherwise a 401 opens the browser's own password prompt.
     credentials: 'omit',

@@ -8,6 +8,8 @@ import { configPage } from './pages/config.js';
 import { consolePage } from './pages/console.js';
 import { deadLettersPage } from './pages/dead-letters.js';
 import { enrolmentPage } from './pages/enrolment.js';
+import { filePage } from './pages/file.js';
+import { filesPage } from './pages/files.js';
 import { functionPage } from './pages/function.js';
 import { functionsPage } from './pages/functions.js';
 import { handoversPage } from './pages/handovers.js';
@@ -79,6 +81,8 @@ export const ROUTES = {
     { path: 'rule', title: 'Rule', parent: 'rules', show: rulePage },
     { path: 'functions', title: 'Functions', icon: 'braces', show: functionsPage },
     { path: 'function', title: 'Function', parent: 'functions', show: functionPage },
+    { path: 'files', title: 'Files', icon: 'file', show: filesPage },
+    { path: 'file', title: 'File', parent: 'files', show: filePage },
     { path: 'sinks', title: 'Sinks', icon: 'export', show: sinksPage },
     { path: 'dead-letters', title: 'Dead letters', parent: 'sinks', show: deadLettersPage },
     { path: 'sql', title: 'SQL', icon: 'database', show: sqlPage },

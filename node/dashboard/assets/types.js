@@ -291,4 +291,13 @@
  * @property {unknown} row
  */
 
+/** @typedef {{ percent: number, fetched_bytes: number }} FileCopy */
+
+/**
+ * @typedef {{
+ *   sha256: string, name: string, bytes: number, origin: string, added_at: string,
+ *   prefetch: string[], nodes: Record<string, FileCopy>, unanswered?: Unanswered[],
+ * }} MeshFile
+ */
+
 export {};

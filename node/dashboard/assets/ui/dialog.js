@@ -28,14 +28,16 @@ export function toast(text, warning) {
 
 /**
  * @param {string} title
- * @param {(close: () => void) => Child} content
+ * @param {(close: () => void, closed: AbortSignal) => Child} content
  */
 function open(title, content) {
   const dialog = h('dialog', { 'aria-label': title, onclose: () => dialog.remove() });
+  const closed = new AbortController();
+  dialog.addEventListener('close', () => closed.abort());
   fill(
     dialog,
     h('h2', {}, title),
-    content(() => dialog.close()),
+    content(() => dialog.close(), closed.signal),
   );
   document.body.append(dialog);
   dialog.showModal();
@@ -58,14 +60,14 @@ export function showDialog(title, ...body) {
  * @param {Child} spec.body
  * @param {string} spec.verb The label of the button.
  * @param {boolean} [spec.isDestructive]
- * @param {() => Promise<{ warning?: string }>} spec.change
+ * @param {(closed: AbortSignal) => Promise<{ warning?: string }>} spec.change
  * @param {string} spec.done What to say afterwards.
  * @param {() => unknown} [spec.after]
  */
 export function changeDialog({ title, body, verb, isDestructive, change, done, after }) {
-  open(title, (close) => {
+  open(title, (close, closed) => {
     async function submit() {
-      const { warning } = await change();
+      const { warning } = await change(closed);
       close();
       toast(done, warning);
       after?.();

@@ -13,6 +13,7 @@ const PATHS = {
   database: 'M4 6c0-4 16-4 16 0s-16 4-16 0v12c0 4 16 4 16 0V6M4 12c0 4 16 4 16 0',
   export: 'M12 3v11M7 10l5 5 5-5M4 15v5h16v-5',
   feed: 'M5 4a15 15 0 0115 15M5 11a8 8 0 018 8M5 18.5h.5',
+  file: 'M6 3h8l5 5v13H6zM14 3v5h5',
   fit: 'M4 9V4h5M15 4h5v5M20 15v5h-5M9 20H4v-5',
   funnel: 'M3 5h18l-7 8v7l-4-2v-5z',
   inbox: 'M3 13l3-8h12l3 8v6H3zM3 13h5l1 3h6l1-3h5',
