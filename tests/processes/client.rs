@@ -143,6 +143,8 @@ pub(crate) struct Client {
     pub(crate) given_back: Vec<Vec<u8>>,
     /// The reason code of its acknowledgements.
     pub(crate) answer: ReasonCode,
+    /// If set, it collects their packet ids instead.
+    pub(crate) withheld: Option<Vec<PacketId>>,
 }
 
 impl Client {
@@ -179,6 +181,7 @@ impl Client {
             farewell: None,
             acknowledged: 0,
             refused: None,
+            withheld: None,
             answer: ReasonCode::Success,
             given_back: Vec::new(),
         }
@@ -562,7 +565,10 @@ impl Client {
         }
     }
 
-    fn acknowledge(&mut self, kind: AckKind, packet_id: PacketId) {
+    pub(crate) fn acknowledge(&mut self, kind: AckKind, packet_id: PacketId) {
+        if let Some(withheld) = &mut self.withheld {
+            return withheld.push(packet_id);
+        }
         self.send(&Packet::Ack(Ack::new(kind, packet_id, self.answer)));
     }
 

@@ -81,6 +81,7 @@ pub struct ClientSession {
     outgoing: Outgoing,
     /// QoS 2 messages given to the application and not yet released by the server.
     received: BTreeSet<PacketId>,
+    messages_left: u64,
     next_ticket: u64,
     /// What the last server gave it for the next, to find its session by.
     token: Option<String>,
@@ -113,6 +114,7 @@ impl ClientSession {
             position: None,
             outgoing,
             received: BTreeSet::new(),
+            messages_left: u64::MAX,
             next_ticket: 0,
             token: None,
             phase: Phase::Idle,
@@ -429,15 +431,24 @@ impl ClientSession {
         Ok(())
     }
 
+    /// Leaves every message after so many unacknowledged, so that the server keeps it.
+    pub fn take_at_most(&mut self, messages: u64) {
+        self.messages_left = messages;
+    }
+
     fn handle_publish(&mut self, publish: &Publish<'_>) -> Result<(), Fault> {
         if publish.topic.is_empty() || publish.properties.topic_alias.is_some() {
             return Err(Fault::TopicAlias);
+        }
+        if self.messages_left == 0 {
+            return Ok(());
         }
         let is_first = match (publish.qos, publish.packet_id) {
             (QoS::ExactlyOnce, Some(id)) => self.received.insert(id),
             (QoS::AtMostOnce | QoS::AtLeastOnce | QoS::ExactlyOnce, _) => true,
         };
         if is_first {
+            self.messages_left -= 1;
             self.events.push_back(Event::Message(Incoming {
                 topic: publish.topic.to_owned(),
                 payload: Bytes::copy_from_slice(publish.payload),

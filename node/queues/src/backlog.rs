@@ -46,7 +46,7 @@ pub(crate) struct Backlog {
     /// The size of all of the above.
     bytes: u64,
     dead: BTreeMap<Id, Head>,
-    dead_bytes: u64,
+
     upkeep: Upkeep,
     counts: Counts,
 }
@@ -64,15 +64,16 @@ impl Backlog {
             elsewhere: VecDeque::new(),
             bytes: 0,
             dead: BTreeMap::new(),
-            dead_bytes: 0,
+
             counts: Counts::default(),
         }
     }
 
-    /// Adds a message that is stored and, unless it is a dead letter, counted against the bounds.
+    /// Adds a message that is stored, and counted against the bounds.
     pub(crate) fn insert(&mut self, id: Id, head: Head, entry: Entry, io: &mut Io<'_>) {
         if head.is_dead {
-            return self.insert_dead(id, head);
+            self.dead.insert(id, head);
+            return;
         }
         self.counts.accepted += u64::from(entry == Entry::Accepted);
         self.bytes += u64::from(head.bytes);
@@ -105,6 +106,10 @@ impl Backlog {
             let Some((id, head)) = has_room.then(|| self.next_for(to)).flatten() else { break };
             if let Some(end) = self.overdue(id, &head, time) {
                 self.remove(id, &head, end, io);
+                continue;
+            }
+            if self.is_outdated(&head) {
+                self.set_aside(id, head, io);
                 continue;
             }
             match self.rows().message(id.seq, io.store) {

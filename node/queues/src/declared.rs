@@ -27,6 +27,7 @@ pub struct Declared {
     /// The shared subscription that `$queue/NAME` stands for.
     pub queue_group: TopicFilter,
     pub(crate) fill: Arc<Fill>,
+    pub(crate) dead: Arc<Fill>,
 }
 
 /// What counts against the bounds, from before its commit. It outlives a change of the declaration.
@@ -36,7 +37,6 @@ pub(crate) struct Fill {
     bytes: AtomicU64,
     pub(crate) rejected: AtomicU64,
     pub(crate) dropped: AtomicU64,
-    pub(crate) dead: AtomicU64,
 }
 
 /// A message whose rows are in a batch. Pass it on when that has ended.
@@ -60,6 +60,7 @@ impl Declared {
             share_group: TopicFilter::parse(&format!("$share/{name}/{filter}"))?,
             queue_group: TopicFilter::parse(&format!("{GROUP_PREFIX}{name}/{filter}"))?,
             fill: earlier.map(|it| Arc::clone(&it.fill)).unwrap_or_default(),
+            dead: earlier.map(|it| Arc::clone(&it.dead)).unwrap_or_default(),
             name: name.into(),
             spec,
             filter,
@@ -69,7 +70,8 @@ impl Declared {
     /// Whether the publisher of a message of this size is refused. That is counted.
     #[must_use]
     pub fn rejects(&self, bytes: usize) -> bool {
-        let rejects = self.spec.policy == Overflow::Reject && !self.has_room(bytes as u64);
+        let rejects =
+            self.spec.policy == Overflow::Reject && !self.has_room(&self.fill, bytes as u64);
         self.fill.rejected.fetch_add(rejects.into(), Relaxed);
         rejects
     }
@@ -83,7 +85,7 @@ impl Declared {
         now: Now,
         batch: &mut Batch,
     ) -> Option<Collected> {
-        let head = Head::new(message, bytes, now.wall);
+        let head = Head::new((message, bytes), self.spec.generation, now.wall);
         if !(self.takes(&head) || is_admitted && self.spec.policy == Overflow::Reject) {
             self.fill.dropped.fetch_add(1, Relaxed);
             return None;
@@ -103,17 +105,21 @@ impl Declared {
     /// Its dead letters at this node.
     #[must_use]
     pub fn dead_letters(&self) -> u64 {
-        self.fill.dead.load(Relaxed)
+        self.dead.get().0
     }
 
-    pub(crate) fn takes(&self, head: &Head) -> bool {
+    fn takes(&self, head: &Head) -> bool {
         let bytes = head.bytes.into();
-        self.has_room(bytes)
+        self.has_room(&self.fill, bytes)
             || self.spec.policy == Overflow::DropOldest && bytes <= self.spec.bytes_max
     }
 
-    fn has_room(&self, more: u64) -> bool {
-        let (messages, bytes) = self.fill.get();
+    pub(crate) fn fill_of(&self, head: &Head) -> &Fill {
+        if head.is_dead { &self.dead } else { &self.fill }
+    }
+
+    pub(crate) fn has_room(&self, fill: &Fill, more: u64) -> bool {
+        let (messages, bytes) = fill.get();
         !self.spec.is_exceeded_by((messages + 1, bytes + more))
     }
 }

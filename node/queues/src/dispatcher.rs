@@ -7,7 +7,7 @@ use std::time::Duration;
 use verge_model::{Millis, NodeKey, UnixMillis};
 use verge_storage::record::MessageRecord;
 
-use crate::frame::{Demand, Failure, Item, Outcome, PAGE_MESSAGES_MAX};
+use crate::frame::{Demand, Failure, Item, Outcome, PAGE_MESSAGES_MAX, Staff};
 use crate::output::{Io, Output};
 use crate::row::Id;
 use crate::spec::Spec;
@@ -19,6 +19,10 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const SHARING_PAUSE: Duration = Duration::from_millis(50);
 /// Failures whose workers are remembered, so that the retry goes to another.
 const FAILURES_MAX: usize = 1_024;
+
+/// A worker that fails so many messages in a row, while another does not, is probably at fault itself.
+/// It then gets one message after each pause, at no cost to that message, until it completes one.
+const FAILING: (u8, Duration) = (3, Duration::from_secs(1));
 
 /// A subscription of a connected client. The driver never gives a number twice.
 pub type WorkerId = u64;
@@ -67,13 +71,20 @@ struct Worker {
     is_isolated: bool,
     /// Its connection did not take a message. It gets one at a time until it does.
     is_busy: bool,
+    /// Failures since its last success.
+    failures: u8,
+    paused_until: Option<Millis>,
     last_turn: u64,
 }
 
 impl Worker {
     fn room(&self) -> usize {
         let window = if self.is_isolated || self.is_busy { 1 } else { self.window };
-        window.saturating_sub(self.inflight)
+        if self.paused_until.is_some() { 0 } else { window.saturating_sub(self.inflight) }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.inflight == 0 && self.paused_until.is_none()
     }
 }
 
@@ -86,16 +97,36 @@ impl Dispatcher {
         }
     }
 
-    pub(crate) fn note_outcome(&mut self, id: WorkerId, lease: Lease, outcome: Outcome) {
-        let Some(worker) = self.workers.get_mut(&id) else { return };
+    /// Returns the outcome that counts. `is_sound_elsewhere`: another node has a worker that is not failing.
+    pub(crate) fn note_outcome(
+        &mut self,
+        (id, lease): (WorkerId, Lease),
+        mut outcome: Outcome,
+        is_sound_elsewhere: bool,
+        now: Millis,
+    ) -> Outcome {
+        let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::Dead(_));
+        let has_better = has_failed && (is_sound_elsewhere || self.staff() == Staff::Sound);
+        let Some(worker) = self.workers.get_mut(&id) else { return outcome };
+        let is_at_fault = has_better && worker.failures >= FAILING.0;
+        worker.paused_until = is_at_fault.then(|| now + FAILING.1);
+        worker.failures = if outcome == Outcome::Done {
+            0
+        } else {
+            worker.failures.saturating_add(has_failed.into())
+        };
+        if is_at_fault && matches!(outcome, Outcome::Failed(_)) {
+            outcome = Outcome::Returned;
+        }
         worker.inflight = worker.inflight.saturating_sub(1);
-        (worker.is_isolated, worker.is_busy) = (false, outcome == Outcome::Returned);
+        (worker.is_isolated, worker.is_busy) = (false, is_at_fault || outcome == Outcome::Returned);
         if outcome != Outcome::Done {
             self.failures.insert(lease, id);
         }
         if self.failures.len() > FAILURES_MAX {
             self.failures.pop_first();
         }
+        outcome
     }
 
     pub(crate) fn set_ready(&mut self, node: NodeKey, is_ready: bool) {
@@ -116,10 +147,11 @@ impl Dispatcher {
     /// The next node to pull from, in rotation.
     pub(crate) fn next_pull(&mut self, now: Millis) -> Option<(NodeKey, Demand)> {
         self.reserved.retain(|_, (_, until)| *until > now);
+        self.workers.values_mut().for_each(|it| _ = it.paused_until.take_if(|until| *until <= now));
         if self.ready.is_empty() || !self.leased.is_empty() {
             return None;
         }
-        let mut idle = self.workers.values().filter(|it| it.inflight == 0).count();
+        let mut idle = self.workers.values().filter(|it| it.is_idle()).count();
         let mut room: usize = self.workers.values().map(Worker::room).sum();
         for (kept, _) in self.reserved.values() {
             (idle, room) = (idle.saturating_sub(kept.idle), room.saturating_sub(kept.room));
@@ -164,7 +196,7 @@ impl Dispatcher {
                 && u64::from(head.attempts) + 1 >= spec.attempts_max;
             let failed = self.failures.get(&lease).copied();
             let able = (self.workers.iter_mut())
-                .filter(|(_, it)| if is_suspect { it.inflight == 0 } else { it.room() > 0 });
+                .filter(|(_, it)| if is_suspect { it.is_idle() } else { it.room() > 0 });
             let best =
                 able.min_by_key(|(id, it)| (Some(**id) == failed, it.inflight, it.last_turn));
             let Some((&id, worker)) = best else { return };
@@ -192,12 +224,21 @@ impl Dispatcher {
         self.asked.contains(&node)
     }
 
+    pub(crate) fn staff(&self) -> Staff {
+        match self.workers.values().any(|it| it.failures < FAILING.0) {
+            true => Staff::Sound,
+            false if self.workers.is_empty() => Staff::None,
+            false => Staff::Failing,
+        }
+    }
+
     pub(crate) fn workers(&self) -> usize {
         self.workers.len()
     }
 
     pub(crate) fn poll_timeout(&self, now: Millis) -> Option<Millis> {
         let pauses = self.ready.values().copied().chain(self.reserved.values().map(|it| it.1));
+        let pauses = pauses.chain(self.workers.values().filter_map(|it| it.paused_until));
         pauses.chain(self.leased.front().map(|it| it.2)).filter(|due| *due > now).min()
     }
 }

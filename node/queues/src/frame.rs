@@ -15,8 +15,8 @@ pub(crate) const PAGE_BYTES: u64 = 256 << 10;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Frame {
-    /// Whether the sender has workers.
-    Watch(bool),
+    /// The sender's workers.
+    Watch(Staff),
     /// Whether the sender has messages for them.
     Ready(bool),
     /// Asks for a [`Self::Page`], which comes at once and may be empty.
@@ -28,6 +28,15 @@ pub(crate) enum Frame {
     Store(Page),
     /// The answer, once they are durable.
     Stored(Vec<(Id, Outcome)>),
+}
+
+/// The best that a node has of workers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Staff {
+    None,
+    /// Each has failed several messages in a row.
+    Failing,
+    Sound,
 }
 
 /// What the workers of a node can take.
@@ -84,8 +93,10 @@ pub enum Failure {
     Denied,
     /// The message exceeds its Maximum Packet Size.
     TooLarge,
-    /// The message is malformed, or of an earlier queue of this name with another filter.
+    /// The message is malformed, or does not match the filter.
     Invalid,
+    /// It was collected for an earlier queue of this name.
+    Outdated,
 }
 
 impl Failure {
@@ -99,6 +110,7 @@ impl Failure {
             Self::Denied => "not_authorized",
             Self::TooLarge => "too_large",
             Self::Invalid => "invalid",
+            Self::Outdated => "earlier_queue",
         }
     }
 }

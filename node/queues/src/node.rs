@@ -11,7 +11,7 @@ use verge_storage::record::MessageRecord;
 use crate::backlog::Backlog;
 use crate::declared::{Collected, Declared};
 use crate::dispatcher::{Dispatcher, Lease, WorkerId};
-use crate::frame::{Failure, Frame, Item, Outcome, Page};
+use crate::frame::{Failure, Frame, Item, Outcome, Page, Staff};
 use crate::output::{Entry, Io, Output};
 use crate::row::{Head, Id, Rows};
 use crate::spec::{QUEUES_MAX, check_name};
@@ -35,7 +35,7 @@ pub struct Queues {
     deleted: BTreeSet<Arc<str>>,
     peers: BTreeSet<NodeKey>,
     /// By queue, the peers that have workers, and whether they were told that it is ready.
-    watchers: BTreeMap<Arc<str>, BTreeMap<NodeKey, bool>>,
+    watchers: BTreeMap<Arc<str>, BTreeMap<NodeKey, (Staff, bool)>>,
     /// Outcomes to send. Those for a peer without a link, no more than workers had of it, wait for one.
     outcomes: BTreeMap<(NodeKey, Arc<str>), Outcomes>,
     targets: Targets,
@@ -48,8 +48,8 @@ struct Queue {
     backlog: Backlog,
     dispatcher: Dispatcher,
     transfer: Transfer,
-    /// Whether peers were told that it has workers here.
-    is_watching: bool,
+    /// What peers were told of its workers here.
+    staff: Staff,
 }
 
 /// Messages of another node whose rows are in a batch.
@@ -87,7 +87,7 @@ impl Queues {
         let stored_below = if self.deleted.remove(&name) { 0 } else { self.first_seq };
         let backlog = Backlog::new(declared, stored_below, io.now);
         let (dispatcher, transfer) = <_>::default();
-        self.queues.insert(name, Queue { backlog, dispatcher, transfer, is_watching: false });
+        self.queues.insert(name, Queue { backlog, dispatcher, transfer, staff: Staff::None });
     }
 
     /// Deletes a queue with its messages and dead letters.
@@ -96,8 +96,8 @@ impl Queues {
             while let Some(lease) = queue.dispatcher.pop_unwanted(Millis(u64::MAX)) {
                 self.settle(&queue.backlog.queue.name, lease, Outcome::Returned, io);
             }
-            for peer in self.peers.iter().filter(|_| queue.is_watching) {
-                io.send(*peer, name, &Frame::Watch(false));
+            for peer in self.peers.iter().filter(|_| queue.staff != Staff::None) {
+                io.send(*peer, name, &Frame::Watch(Staff::None));
             }
             queue.backlog.discard(io);
         } else if io
@@ -107,7 +107,7 @@ impl Queues {
         {
             return;
         }
-        for (peer, is_told) in self.watchers.get_mut(name).into_iter().flatten() {
+        for (peer, (_, is_told)) in self.watchers.get_mut(name).into_iter().flatten() {
             if std::mem::take(is_told) {
                 io.send(*peer, name, &Frame::Ready(false));
             }
@@ -143,17 +143,19 @@ impl Queues {
         outcome: Outcome,
         io: &mut Io<'_>,
     ) {
-        if let Some(queue) = self.queues.get_mut(name) {
-            queue.dispatcher.note_outcome(worker, lease, outcome);
-        }
+        let is_sound =
+            self.watchers.get(name).is_some_and(|all| all.values().any(|it| it.0 == Staff::Sound));
+        let dispatcher = self.queues.get_mut(name).map(|it| &mut it.dispatcher);
+        let outcome = dispatcher
+            .map_or(outcome, |it| it.note_outcome((worker, lease), outcome, is_sound, io.now.mono));
         self.settle(name, lease, outcome, io);
     }
 
     /// Frames reach a peer.
     pub fn handle_link_up(&mut self, peer: NodeKey, io: &mut Io<'_>) {
         self.peers.insert(peer);
-        for (name, _) in self.queues.iter().filter(|(_, it)| it.is_watching) {
-            io.send(peer, name, &Frame::Watch(true));
+        for (name, queue) in self.queues.iter().filter(|(_, it)| it.staff != Staff::None) {
+            io.send(peer, name, &Frame::Watch(queue.staff));
         }
     }
 
@@ -196,14 +198,14 @@ impl Queues {
         let nodes = self.nodes_with_workers(&name);
         let is_granted = |it: &Item| Class::ALL.contains(&it.head.class) && is_granted(&it.message);
         match (frame, self.queues.get_mut(&name)) {
-            (Frame::Watch(is_on), _) => self.watch(from, name, is_on),
+            (Frame::Watch(staff), _) => self.watch(from, name, staff),
             (Frame::Pull(demand), queue) => {
                 let page = queue.map(|it| it.backlog.share(from, demand, nodes, io));
                 io.send(from, &name, &Frame::Page(page.unwrap_or_default()));
                 // If it is not ready after all, the next step says so.
                 let is_told = self.watchers.get_mut(&name).and_then(|it| it.get_mut(&from));
                 match is_told.filter(|_| self.queues.contains_key(&name)) {
-                    Some(is_told) => *is_told = true,
+                    Some((_, is_told)) => *is_told = true,
                     None => io.send(from, &name, &Frame::Ready(false)),
                 }
             }
@@ -241,8 +243,7 @@ impl Queues {
                 .push((theirs, if backlog.is_some() { Outcome::Moved } else { Outcome::Returned }));
             match backlog {
                 Some(backlog) => backlog.insert(id, head, Entry::Imported, io),
-                None if head.is_dead => {}
-                None => queue.fill.remove(&head),
+                None => queue.fill_of(&head).remove(&head),
             }
         }
         io.send(from, &queue.name, &Frame::Stored(outcomes));
@@ -305,16 +306,16 @@ impl Queues {
         }
         let queue = self.queues.get_mut(name)?;
         queue.backlog.keep_up(nodes > 1, io);
-        let has_workers = queue.dispatcher.workers() > 0;
-        if std::mem::replace(&mut queue.is_watching, has_workers) != has_workers {
+        let (staff, has_workers) = (queue.dispatcher.staff(), queue.dispatcher.workers() > 0);
+        if std::mem::replace(&mut queue.staff, staff) != staff {
             for peer in &self.peers {
                 queue.dispatcher.set_ready(*peer, false);
-                io.send(*peer, name, &Frame::Watch(has_workers));
+                io.send(*peer, name, &Frame::Watch(staff));
             }
         }
         let has_more = (0..PULLS_MAX).all(|_| queue.dispatch(self.node, nodes, io));
         queue.transfer.step(&mut queue.backlog, (&self.targets, has_workers), io);
-        for (peer, is_told) in self.watchers.get_mut(name).into_iter().flatten() {
+        for (peer, (_, is_told)) in self.watchers.get_mut(name).into_iter().flatten() {
             let is_ready = queue.backlog.has_any_for(*peer);
             if std::mem::replace(is_told, is_ready) != is_ready {
                 io.send(*peer, name, &Frame::Ready(is_ready));
@@ -338,10 +339,10 @@ impl Queues {
         }
     }
 
-    fn watch(&mut self, peer: NodeKey, name: Arc<str>, is_on: bool) {
+    fn watch(&mut self, peer: NodeKey, name: Arc<str>, staff: Staff) {
         let has_room = self.watchers.len() < WATCHED_MAX && check_name(&name).is_ok();
-        if is_on && (has_room || self.queues.contains_key(&name)) {
-            self.watchers.entry(name).or_default().insert(peer, false);
+        if staff != Staff::None && (has_room || self.queues.contains_key(&name)) {
+            self.watchers.entry(name).or_default().insert(peer, (staff, false));
         } else if let Some(peers) = self.watchers.get_mut(&name) {
             peers.remove(&peer);
             self.watchers.retain(|_, peers| !peers.is_empty());
@@ -409,16 +410,15 @@ fn receive(
     io: &mut Io<'_>,
 ) -> Received {
     let (queue, mut taken, mut others) = (Arc::clone(&backlog.queue), Vec::new(), Vec::new());
+
     for item in page.items {
         if !is_granted(&item) || (item.head.bytes as usize) < item.message.payload.len() {
             others.push((item.id, Outcome::Forbidden));
-        } else if item.head.is_dead || queue.takes(&item.head) {
+        } else if queue.has_room(queue.fill_of(&item.head), item.head.bytes.into()) {
             let at = backlog.clock.translate(item.id.at, page.time, io.now);
             let (id, wall) = (Id { at, seq: (io.next_seq)() }, backlog.clock.wall_of(at, io.now));
             backlog.rows().put(id.seq, (&item.head, wall), &item.message, io.batch);
-            if !item.head.is_dead {
-                queue.fill.add(&item.head);
-            }
+            queue.fill_of(&item.head).add(&item.head);
             taken.push((item.id, id, item.head));
         } else {
             others.push((item.id, Outcome::Returned));

@@ -41,6 +41,8 @@ pub(crate) struct Head {
     pub(crate) failure: Option<Failure>,
     pub(crate) is_dead: bool,
     pub(crate) class: Class,
+    /// See [`Spec::generation`](crate::Spec::generation).
+    pub(crate) generation: u32,
 }
 
 /// The wall clock without its steps since the start, which would shorten or stretch retention.
@@ -52,7 +54,11 @@ pub(crate) struct Clock(i64);
 pub(crate) struct Rows<'a>(pub(crate) &'a str);
 
 impl Head {
-    pub(crate) fn new(message: &MessageRecord, bytes: usize, wall: UnixMillis) -> Self {
+    pub(crate) fn new(
+        (message, bytes): (&MessageRecord, usize),
+        generation: u32,
+        wall: UnixMillis,
+    ) -> Self {
         let secs = message.expires_at.map(|at| at.0.saturating_sub(wall.0).div_ceil(1_000));
         Self {
             bytes: bytes.try_into().unwrap_or(u32::MAX),
@@ -61,6 +67,7 @@ impl Head {
             failure: None,
             is_dead: false,
             class: message.class,
+            generation,
         }
     }
 
@@ -164,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_stored_head_keeps_its_format() {
-        let (key, value) = (b"work/q/h\0\0\0\0\0\0\0\x07", [1, 9, 100, 60, 3, 1, 2, 1, 2]);
+        let (key, value) = (b"work/q/h\0\0\0\0\0\0\0\x07", [1, 9, 100, 60, 3, 1, 2, 1, 2, 0]);
         let (seq, wall, head) = Rows::decode_head(key, &value).unwrap();
         assert_eq!((seq, wall.0, head.bytes, head.expiry_secs, head.attempts), (7, 9, 100, 60, 3));
         assert_eq!((head.failure, head.is_dead), (Some(Failure::Timeout), true));

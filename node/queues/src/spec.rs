@@ -39,6 +39,8 @@ pub struct Spec {
     pub ack_timeout_ms: u64,
     /// Most unacknowledged messages of a worker.
     pub prefetch: u64,
+    /// The second at which a queue of this name was last deleted, or 0.
+    pub generation: u32,
 }
 
 /// What a full queue does.
@@ -93,6 +95,7 @@ impl Default for Spec {
             retry_delay_ms: 1_000,
             ack_timeout_ms: 300_000,
             prefetch: 32,
+            generation: 0,
         }
     }
 }

@@ -171,6 +171,65 @@ fn security_a_worker_gets_nothing_of_an_earlier_filter_and_a_deletion_leaves_no_
     assert_eq!(mesh.rows(0), 0);
 }
 
+#[test]
+fn a_worker_that_fails_everything_makes_no_dead_letters_while_another_is_busy() {
+    let mut mesh = Mesh::new(|it| (it.retry_delay_ms, it.attempts_max) = (10, 4));
+    mesh.publish(0, 0..20);
+    mesh.join(1, 1);
+    mesh.join(2, 1);
+    for _ in 0..500 {
+        mesh.answer(2, REFUSED);
+        mesh.wait(20);
+    }
+    assert_eq!(mesh.status(0).counts.failed, 3);
+    for _ in 0..2_000 {
+        [1, 2].into_iter().for_each(|node| drop(mesh.answer(node, REFUSED)));
+        mesh.wait(20);
+    }
+    assert_eq!(mesh.status(0).dead_letters, 20, "all workers refuse them");
+}
+
+#[test]
+fn a_move_displaces_neither_messages_nor_dead_letters() {
+    let mut mesh = Mesh::new(|it| (it.messages_max, it.policy) = (3, Overflow::DropOldest));
+    for node in 0..2 {
+        mesh.publish(node, 0..2);
+        mesh.join(2, 2);
+        mesh.answer(2, Outcome::Dead(Failure::Refused));
+        mesh.leave(2);
+    }
+    mesh.call(0, |it, _| it.set_targets(vec![NodeKey(1)], true));
+    [1, 0].into_iter().for_each(|node| mesh.publish(node, 2..4));
+    mesh.wait(9_000);
+    assert_eq!(
+        [0, 1].map(|it| mesh.status(it)).map(|it| (it.waiting, it.dead_letters)),
+        [(1, 1), (3, 3)]
+    );
+}
+
+#[test]
+fn drop_oldest_also_drops_a_message_that_waits_for_its_retry() {
+    let mut mesh = Mesh::new(|it| (it.messages_max, it.policy) = (1, Overflow::DropOldest));
+    mesh.join(0, 1);
+    mesh.publish(0, 0..1);
+    mesh.answer(0, REFUSED);
+    mesh.publish(0, 1..2);
+    mesh.wait(2_000);
+    assert_eq!(mesh.work(0), [1]);
+}
+
+#[test]
+fn a_node_that_missed_a_deletion_sets_its_messages_aside() {
+    let mut mesh = Mesh::new(|_| ());
+    mesh.publish(0, 0..2);
+    mesh.spec.generation = 1;
+    mesh.restart(0);
+    mesh.join(0, 9);
+    assert_eq!((mesh.offers.len(), mesh.status(0).dead_letters), (0, 2));
+    mesh.call(0, |it, io| it.take_dead_letters(("q", None), true, io));
+    assert_eq!(mesh.work(0), [0, 1]);
+}
+
 /// Each node has at most one worker, with the node's number.
 #[derive(Default)]
 struct Mesh {

@@ -46,11 +46,12 @@ impl Transfer {
         if targets.is_draining {
             backlog.end_delays();
         }
-        let mut page = backlog.dead_page(count, io);
+
         // Local workers keep their work, so that they have some behind a partition.
         let is_due = targets.is_draining || !has_workers && backlog.has_older(AFTER_MS, io.now);
-        if page.items.is_empty() && is_due {
-            page = backlog.lease(to, count, io);
+        let mut page = backlog.lease(to, if is_due { count } else { 0 }, io);
+        if page.items.is_empty() {
+            page = backlog.dead_page(count, io);
         }
         if !page.items.is_empty() {
             self.to = Some(to);

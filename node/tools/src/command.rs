@@ -280,6 +280,9 @@ async fn subscribe(args: SubArgs) -> Result<(), Failure> {
     let unreachable = |error: NetError| Failure::failed(format!("{url}: {error}"));
     let deadline = args.wait.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let mut further = streams::sessions(session.options(), args.server.streams);
+    for session in further.iter_mut().chain([&mut session]) {
+        session.take_at_most(args.count.unwrap_or(u64::MAX));
+    }
     let control = Connection::connect(url, &options, &mut session).await.map_err(unreachable)?;
     let mut connection = Streams::open(control, &mut further).await.map_err(unreachable)?;
     let filters: Vec<(&str, QoS)> =

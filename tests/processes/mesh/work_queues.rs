@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::ops::Range;
 
 use serde_json::{Value, json};
-use verge_mqtt_proto::{QoS, ReasonCode};
+use verge_mqtt_proto::{AckKind, QoS, ReasonCode};
 
 use super::relay::{Relay, Way};
 use crate::client::Client;
@@ -191,6 +191,50 @@ fn a_node_that_does_not_know_the_queue_feeds_it_and_a_drain_moves_it() {
     until("the node is empty", || head.get("/api/v1/drain")["empty"] == true);
     drop(head);
     assert_eq!(sorted(&work(&mut [worker(&unit, "w", "$queue/work")], 20)), Vec::from_iter(0..20));
+}
+
+#[test]
+fn a_worker_for_one_message_takes_one_and_costs_the_others_nothing() {
+    let site = Site::new();
+    let node = site.node("one").started();
+    declare(&node, json!({"attempts_max": 3}));
+    publish(&node, 0..6);
+    let url = format!("tcp://{}", node.mqtt);
+    for number in 0..6 {
+        let said = output_of(&mut site.verge([
+            "sub",
+            "--url",
+            &url,
+            "-t",
+            "$queue/work",
+            "-q",
+            "1",
+            "-C",
+            "1",
+        ]));
+        assert_eq!(said.trim(), number.to_string());
+        shows(&node, "inflight", 0);
+    }
+}
+
+#[test]
+fn an_acknowledgement_for_an_earlier_connection_completes_nothing() {
+    let site = Site::new();
+    let node = site.node("one").started();
+    declare(&node, json!({}));
+    let mut client = worker(&node, "late", "$queue/work");
+    (client.clean_start, client.withheld) = (false, Some(Vec::new()));
+    publish(&node, 0..1);
+    client.next();
+    client.vanish();
+    client.connect(node.mqtt);
+    client.next();
+    let ids = client.withheld.take().unwrap();
+    client.acknowledge(AckKind::Puback, ids[0]);
+    client.unsubscribe(&["other"]);
+    assert_eq!(node.get("/api/v1/queues/work")["inflight"], 1);
+    client.acknowledge(AckKind::Puback, ids[1]);
+    shows(&node, "delivered", 1);
 }
 
 fn mesh(site: &Site) -> [Node; 3] {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use verge_model::Now;
 
 use super::Backlog;
-use crate::frame::{Item, PAGE_BYTES, Page};
+use crate::frame::{Failure, Item, PAGE_BYTES, Page};
 use crate::output::{Entry, Io};
 use crate::row::{Head, Id};
 use crate::view::DeadLetter;
@@ -33,6 +33,7 @@ impl Backlog {
             }
             self.forget_dead(id);
             (head.attempts, head.failure, head.is_dead) = (0, None, false);
+            head.generation = self.queue.spec.generation;
             let id = Id { at: self.clock.time(io.now), ..id };
             self.store_head(id, &head, io);
             self.queue.fill.add(&head);
@@ -78,12 +79,19 @@ impl Backlog {
         head.is_dead = true;
         let id = Id { at: self.clock.time(io.now), ..id };
         self.store_head(id, &head, io);
-        self.insert_dead(id, head);
+        self.queue.dead.add(&head);
+        self.dead.insert(id, head);
     }
 
-    pub(super) fn insert_dead(&mut self, id: Id, head: Head) {
-        self.dead_bytes += u64::from(head.bytes);
-        self.dead.insert(id, head);
+    /// Whether a message was collected by a node that had missed the deletion of an earlier queue of
+    /// this name. It may be deleted work, or have been published since.
+    pub(super) fn is_outdated(&self, head: &Head) -> bool {
+        head.generation < self.queue.spec.generation
+    }
+
+    pub(super) fn set_aside(&mut self, id: Id, mut head: Head, io: &mut Io<'_>) {
+        head.failure = Some(Failure::Outdated);
+        self.give_up(id, head, io);
     }
 
     pub(super) fn drop_dead(&mut self, id: Id, io: &mut Io<'_>) {
@@ -98,6 +106,6 @@ impl Backlog {
     }
 
     fn forget_dead(&mut self, id: Id) -> bool {
-        self.dead.remove(&id).inspect(|head| self.dead_bytes -= u64::from(head.bytes)).is_some()
+        self.dead.remove(&id).inspect(|head| self.queue.dead.remove(head)).is_some()
     }
 }

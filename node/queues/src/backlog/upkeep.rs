@@ -69,7 +69,6 @@ impl Backlog {
         }
         let is_trimmed = (0..CHUNK).any(|_| !self.drop_oldest(io));
         self.upkeep.has_more = self.sweep(io) || !is_trimmed;
-        self.queue.fill.dead.store(self.dead.len() as u64, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// Ends the delays of retries, so that they can move to another node.
@@ -120,9 +119,7 @@ impl Backlog {
                 self.upkeep.unread = None;
                 break;
             }
-            if !head.is_dead {
-                self.queue.fill.add(&head);
-            }
+            self.queue.fill_of(&head).add(&head);
             self.insert(
                 Id { at: self.clock.restore(wall, io.now), seq },
                 head,
@@ -140,7 +137,19 @@ impl Backlog {
         let (time, spec) = (self.clock.time(io.now), &self.queue.spec);
         let displaces =
             spec.policy == Overflow::DropOldest && spec.is_exceeded_by((self.len(), self.bytes));
-        if let Some((&id, &head)) = self.waiting.first_key_value()
+        let first = self.waiting.first_key_value().map(|(id, head)| (*id, *head));
+        let is_older = |id: Id| displaces && first.is_none_or(|it| id < it.0);
+        if let Some(retry) = self.delayed.first_entry().filter(|it| is_older(it.key().1)) {
+            let ((_, id), (head, _)) = retry.remove_entry();
+            self.remove(id, &head, Entry::Displaced, io);
+            return true;
+        }
+        if let Some((id, head)) = first.filter(|it| self.is_outdated(&it.1)) {
+            self.waiting.remove(&id);
+            self.set_aside(id, head, io);
+            return true;
+        }
+        if let Some((id, head)) = first
             && let Some(end) =
                 self.overdue(id, &head, time).or(displaces.then_some(Entry::Displaced))
         {
@@ -148,7 +157,7 @@ impl Backlog {
             self.remove(id, &head, end, io);
             return true;
         }
-        let is_full = spec.is_exceeded_by((self.dead.len() as u64, self.dead_bytes));
+        let is_full = spec.is_exceeded_by(self.queue.dead.get());
         let first = self.dead.keys().next().filter(|id| is_full || self.is_too_old(**id, time));
         first.copied().inspect(|id| self.drop_dead(*id, io)).is_some()
     }

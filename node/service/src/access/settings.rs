@@ -145,6 +145,12 @@ impl Settings {
         self.known.lock().keys.get(key).is_some_and(|(_, is_set)| *is_set)
     }
 
+    /// The stamp of a key's removal, while it has no value.
+    #[must_use]
+    pub fn removed_at(&self, key: &str) -> Option<u64> {
+        self.known.lock().keys.get(key).filter(|(_, is_set)| !is_set).map(|it| it.0)
+    }
+
     /// The names of the revoked nodes.
     #[must_use]
     pub fn revoked_nodes(&self) -> Vec<String> {

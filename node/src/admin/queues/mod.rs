@@ -139,8 +139,10 @@ async fn create(
     let name = fields.name.clone().filter(|_| fields.topic_filter.is_some());
     let name = name.ok_or_else(|| ApiError::invalid("name and topic_filter are required"))?;
     check_name(&name).map_err(ApiError::invalid)?;
-    let (spec, declaring) = (fields.apply_to(Spec::default())?, DECLARING.lock().await);
+    let (mut spec, declaring) = (fields.apply_to(Spec::default())?, DECLARING.lock().await);
     let key = format!("{SETTING_PREFIX}{name}");
+    let deleted_at = admin.settings.removed_at(&key).map_or(0, |it| (it / 1_000) as u32);
+    spec.generation = admin.queue(&name).map_or(deleted_at, |it| it.spec.generation);
     match admin.queue(&name) {
         Ok(known) if known.spec == spec => {}
         Ok(_) => return Err(conflict(format!("the queue {name} exists with other settings"))),

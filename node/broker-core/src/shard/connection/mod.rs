@@ -360,7 +360,8 @@ impl Shard {
             self.drop_held(no);
         }
         if !self.workers.is_empty() {
-            crate::shard::workers::connection_ended(self, id, None);
+            use crate::shard::workers::{End, connection_ended};
+            connection_ended(self, id, if is_over { End::Left } else { End::Lost });
         }
         self.turn.order.ended(id);
         self.publishers.ended(id);

@@ -39,6 +39,9 @@ pub(super) struct Workers {
     conns: BTreeMap<WorkerId, ConnId>,
     /// Sessions whose membership waits for an authorisation back end.
     undecided: BTreeSet<SessionNo>,
+    /// The next packet id, by 12 bits of the client's hash. It outlasts connections, because a worker
+    /// may acknowledge a message of its last one, which must not complete another.
+    places: BTreeMap<u64, u16>,
     count: u64,
     armed: Due,
 }
@@ -58,6 +61,16 @@ struct Worker {
     sent: VecDeque<(PacketId, Lease, bool)>,
     /// Since when the first of them is the first.
     since: Millis,
+}
+
+/// How a worker's connection ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum End {
+    /// Any of its messages may be the cause.
+    Lost,
+    /// By DISCONNECT. Only its oldest message counts as tried.
+    Left,
+    Overdue(Lease),
 }
 
 /// The shard that serves a worker.
@@ -132,23 +145,25 @@ pub(super) fn handle_puback(
     true
 }
 
-/// A connection has ended, so its messages go back to their queues. `overdue` is the one that ended it.
+/// A connection has ended, so its messages go back to their queues.
 #[cold]
-pub(super) fn connection_ended(shard: &mut Shard, conn: ConnId, overdue: Option<Lease>) {
-    let is_innocent = overdue.is_some() || shard.shutting_down || shard.drain.stops().is_some();
+pub(super) fn connection_ended(shard: &mut Shard, conn: ConnId, end: End) {
+    let is_sent_away = shard.shutting_down || shard.drain.stops().is_some();
     let Shard { workers, sessions, shared, turn, .. } = shard;
     let Some(client) = workers.clients.remove(&conn) else { return };
     for (&id, worker) in &client.workers {
         workers.conns.remove(&id);
         tell_hub(QueueMail::Worker(Arc::clone(&worker.queue.name), id, None), shared, turn);
-        for &(packet_id, lease, _) in &worker.sent {
+        for (place, &(packet_id, lease, _)) in worker.sent.iter().enumerate() {
             if let Some(session) = sessions.get_mut(&client.session) {
                 session.outbound.unpass(packet_id);
             }
-            let outcome = match is_innocent {
-                true if overdue == Some(lease) => Outcome::Failed(Failure::Timeout),
-                true => Outcome::Returned,
-                false => Outcome::Failed(Failure::WorkerLost),
+            let outcome = match (end, place) {
+                (End::Overdue(it), _) if it == lease => Outcome::Failed(Failure::Timeout),
+                (End::Lost, _) | (End::Left, 0) if !is_sent_away => {
+                    Outcome::Failed(Failure::WorkerLost)
+                }
+                (End::Lost | End::Left | End::Overdue(_), _) => Outcome::Returned,
             };
             tell_hub(worker.outcome(id, lease, outcome), shared, turn);
         }

@@ -107,7 +107,7 @@ fn check_answers(shard: &mut Shard, conn: ConnId, now: Now) {
         shard.sessions.get(&client.session).map(|it| format!("{:.64}", it.client.client_id));
     let cause = "a message was not acknowledged within the queue's ack_timeout";
     tracing::warn!(queue = &*queue, client_id, cause, "a worker was disconnected");
-    connection_ended(shard, conn, Some(lease));
+    connection_ended(shard, conn, super::End::Overdue(lease));
     shard.disconnect_saying(conn, ReasonCode::ImplementationSpecificError, cause, now);
 }
 
@@ -118,7 +118,7 @@ fn attempt(
     message: &Message,
     now: Now,
 ) -> Attempt {
-    let Shard { sessions, conns, shared, config, tally, spare, authz, .. } = shard;
+    let Shard { sessions, conns, shared, config, tally, spare, authz, workers, .. } = shard;
     let (Some(session), Some(conn)) = (sessions.get_mut(&no), conns.get_mut(&id)) else {
         return Attempt::Later;
     };
@@ -137,7 +137,9 @@ fn attempt(
         Check::Allow | Check::Pending | Check::Unavailable => return Attempt::Later,
     }
     session.outbound.tell_time(now.mono);
-    let packet_id = match (qos == QoS::AtLeastOnce).then(|| session.outbound.reserve()) {
+    let place =
+        workers.places.entry(session.client.stable_hash() % 4_096).or_insert(now.wall.0 as u16);
+    let packet_id = match (qos == QoS::AtLeastOnce).then(|| session.outbound.reserve(place)) {
         Some(None) => return Attempt::Later,
         reserved => reserved.flatten(),
     };

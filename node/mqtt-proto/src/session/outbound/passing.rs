@@ -73,8 +73,14 @@ impl Outbound {
 
     /// Takes a packet id and a place in the window for a message that is not the session's, if
     /// [nothing waits](Self::is_clear). No acknowledgement matches it: only [`unpass`](Self::unpass) frees it.
-    pub fn reserve(&mut self) -> Option<PacketId> {
-        if self.is_clear() { self.pass(QoS::AtMostOnce, Class::Bulk) } else { None }
+    ///
+    /// The id is the next free one from `place` in the band, which then advances.
+    pub fn reserve(&mut self, place: &mut u16) -> Option<PacketId> {
+        let own = self.ids.clone();
+        self.ids = own.clone().beginning_at(*place);
+        let id = if self.is_clear() { self.pass(QoS::AtMostOnce, Class::Bulk) } else { None };
+        self.ids = own;
+        id.inspect(|it| *place = it.get() % (crate::session::packet_id::BAND_IDS + 1))
     }
 
     /// How many packets of at most so many bytes may be passed, or lent, one after the other: [nothing
