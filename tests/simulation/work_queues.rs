@@ -36,7 +36,14 @@ fn check(family: Family, seed: u64) {
     }
     plan.acts.sort_by_key(|(at, _)| *at);
 
-    let mut world = scenario::run_with(&plan, &[("queue/work", QUEUE)]);
+    let mut world = scenario::run_with(&plan, |world| {
+        for node in 0..world.nodes.len() {
+            world.plan(
+                world.now,
+                Act::Issue { node, key: "queue/work".into(), value: QUEUE.into() },
+            );
+        }
+    });
     world.run_until(world.now + 5 * SECOND);
     let run = format!("{family:?}, seed {seed}");
     assert!(world.oracle.failures.is_empty(), "{run}: {:?}", world.oracle.failures);

@@ -38,6 +38,8 @@ pub(crate) struct Backlog {
     pub(crate) queue: Arc<Declared>,
     pub(crate) clock: Clock,
     waiting: BTreeMap<Id, Head>,
+    /// None of them before this one is untried.
+    untried_from: Option<Id>,
     leased: BTreeMap<Id, (Head, NodeKey)>,
     /// By the end of their delay, with the node at which they failed.
     delayed: BTreeMap<(Millis, Id), (Head, NodeKey)>,
@@ -59,6 +61,7 @@ impl Backlog {
             queue,
             clock: Clock::new(now),
             waiting: BTreeMap::new(),
+            untried_from: None,
             leased: BTreeMap::new(),
             delayed: BTreeMap::new(),
             elsewhere: VecDeque::new(),
@@ -85,7 +88,7 @@ impl Backlog {
     pub(crate) fn share(
         &mut self,
         to: NodeKey,
-        Demand { idle, room }: Demand,
+        demand @ Demand { idle, room, .. }: Demand,
         nodes: usize,
         io: &mut Io<'_>,
     ) -> Page {
@@ -95,15 +98,17 @@ impl Backlog {
             _ if is_fresh => idle,
             _ => (self.waiting.len() + self.elsewhere.len()).div_ceil(nodes).max(idle),
         };
-        self.lease(to, share.min(room), io)
+        self.lease(to, demand.within(share), io)
     }
 
-    /// Leases up to `count` messages, the oldest first.
-    pub(crate) fn lease(&mut self, to: NodeKey, count: usize, io: &mut Io<'_>) -> Page {
+    /// Leases the oldest messages that meet a demand.
+    pub(crate) fn lease(&mut self, to: NodeKey, mut demand: Demand, io: &mut Io<'_>) -> Page {
         let (time, mut items, mut bytes) = (self.clock.time(io.now), Vec::new(), 0);
         for _ in 0..PAGE_MESSAGES_MAX {
-            let has_room = items.len() < count && bytes < PAGE_BYTES;
-            let Some((id, head)) = has_room.then(|| self.next_for(to)).flatten() else { break };
+            let has_room = items.len() < demand.room && bytes < PAGE_BYTES;
+            let Some((id, head)) = has_room.then(|| self.next_for(to, demand)).flatten() else {
+                break;
+            };
             if let Some(end) = self.overdue(id, &head, time) {
                 self.remove(id, &head, end, io);
                 continue;
@@ -115,6 +120,8 @@ impl Backlog {
             match self.rows().message(id.seq, io.store) {
                 Ok(Some(message)) => {
                     bytes += u64::from(head.bytes);
+                    demand.retries -= usize::from(head.attempts > 0);
+                    demand.alone -= usize::from(head.is_suspect(&self.queue.spec));
                     self.leased.insert(id, (head, to));
                     items.push(Item { id, head, message });
                 }
@@ -154,7 +161,12 @@ impl Backlog {
             if failure == Some(Failure::WorkerLost) {
                 return self.wait(id, head);
             }
-            delay = self.queue.spec.retry_delay_ms;
+            let kept_until = id.at.saturating_add_unsigned(self.queue.spec.retention_ms);
+            let left = head
+                .expiry(id)
+                .map_or(kept_until, |it| it.min(kept_until))
+                .saturating_sub(self.clock.time(io.now));
+            delay = self.queue.spec.retry_delay_ms.min(left.try_into().unwrap_or(0));
         }
         self.delayed.insert((Millis(io.now.mono.0 + delay), id), (head, from));
     }
@@ -216,13 +228,27 @@ impl Backlog {
 
     fn wait(&mut self, id: Id, head: Head) {
         self.upkeep.note_expiry(head.expiry(id));
+        self.untried_from =
+            self.untried_from.into_iter().chain((head.attempts == 0).then_some(id)).min();
         self.waiting.insert(id, head);
     }
 
-    fn next_for(&mut self, node: NodeKey) -> Option<(Id, Head)> {
-        let place = self.elsewhere.iter().position(|it| it.3 != node);
-        let retried = place.and_then(|it| self.elsewhere.remove(it));
-        retried.map(|(_, id, head, _)| (id, head)).or_else(|| self.waiting.pop_first())
+    fn next_for(&mut self, node: NodeKey, demand: Demand) -> Option<(Id, Head)> {
+        let fits = |it: &Head| {
+            (it.attempts == 0 || demand.retries > 0)
+                && (demand.alone > 0 || !it.is_suspect(&self.queue.spec))
+        };
+        if let Some(place) = self.elsewhere.iter().position(|it| it.3 != node && fits(&it.2)) {
+            return self.elsewhere.remove(place).map(|(_, id, head, _)| (id, head));
+        }
+        let near = self.waiting.iter().take(PAGE_MESSAGES_MAX).find(|(_, it)| fits(it));
+        let id = near.map(|(id, _)| *id).or_else(|| {
+            let mut later = self.waiting.range(self.untried_from?..);
+            self.untried_from =
+                later.find(|(_, it)| it.attempts == 0 && fits(it)).map(|(id, _)| *id);
+            self.untried_from
+        });
+        self.waiting.remove_entry(&id?)
     }
 
     /// A late outcome counts too, which spares a duplicate after a partition.

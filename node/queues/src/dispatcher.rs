@@ -7,7 +7,7 @@ use std::time::Duration;
 use verge_model::{Millis, NodeKey, UnixMillis};
 use verge_storage::record::MessageRecord;
 
-use crate::frame::{Demand, Failure, Item, Outcome, PAGE_MESSAGES_MAX, Staff};
+use crate::frame::{Demand, Item, Outcome, PAGE_MESSAGES_MAX, Staff};
 use crate::output::{Io, Output};
 use crate::row::Id;
 use crate::spec::Spec;
@@ -21,8 +21,8 @@ const SHARING_PAUSE: Duration = Duration::from_millis(50);
 const FAILURES_MAX: usize = 1_024;
 
 /// A worker that fails so many messages in a row, while another does not, is probably at fault itself.
-/// It then gets one message after each pause, at no cost to that message, until it completes one.
-const FAILING: (u8, Duration) = (3, Duration::from_secs(1));
+/// Until it completes one, it gets no retries, and so costs each message at most one attempt.
+const FAILING: u8 = 3;
 
 /// A subscription of a connected client. The driver never gives a number twice.
 pub type WorkerId = u64;
@@ -51,8 +51,10 @@ pub struct Offer {
 #[derive(Debug, Default)]
 pub(crate) struct Dispatcher {
     workers: BTreeMap<WorkerId, Worker>,
-    /// Nodes that have messages, with the end of their pause.
-    ready: BTreeMap<NodeKey, Millis>,
+    /// Nodes that have messages, with the end of their pause and whether it holds for idle workers too.
+    ready: BTreeMap<NodeKey, (Millis, bool)>,
+    /// Whether any node has a worker that is not failing.
+    pub(crate) has_sound: bool,
     last_asked: NodeKey,
     /// Unanswered pulls, and the room that is kept for the recent ones.
     asked: BTreeSet<NodeKey>,
@@ -73,18 +75,18 @@ struct Worker {
     is_busy: bool,
     /// Failures since its last success.
     failures: u8,
-    paused_until: Option<Millis>,
+
     last_turn: u64,
 }
 
 impl Worker {
     fn room(&self) -> usize {
         let window = if self.is_isolated || self.is_busy { 1 } else { self.window };
-        if self.paused_until.is_some() { 0 } else { window.saturating_sub(self.inflight) }
+        window.saturating_sub(self.inflight)
     }
 
-    fn is_idle(&self) -> bool {
-        self.inflight == 0 && self.paused_until.is_none()
+    fn takes_retries(&self, has_sound: bool) -> bool {
+        self.failures < FAILING || !has_sound
     }
 }
 
@@ -97,36 +99,22 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the outcome that counts. `is_sound_elsewhere`: another node has a worker that is not failing.
-    pub(crate) fn note_outcome(
-        &mut self,
-        (id, lease): (WorkerId, Lease),
-        mut outcome: Outcome,
-        is_sound_elsewhere: bool,
-        now: Millis,
-    ) -> Outcome {
+    pub(crate) fn note_outcome(&mut self, id: WorkerId, lease: Lease, outcome: Outcome) {
+        let Some(worker) = self.workers.get_mut(&id) else { return };
         let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::Dead(_));
-        let has_better = has_failed && (is_sound_elsewhere || self.staff() == Staff::Sound);
-        let Some(worker) = self.workers.get_mut(&id) else { return outcome };
-        let is_at_fault = has_better && worker.failures >= FAILING.0;
-        worker.paused_until = is_at_fault.then(|| now + FAILING.1);
         worker.failures = if outcome == Outcome::Done {
             0
         } else {
             worker.failures.saturating_add(has_failed.into())
         };
-        if is_at_fault && matches!(outcome, Outcome::Failed(_)) {
-            outcome = Outcome::Returned;
-        }
         worker.inflight = worker.inflight.saturating_sub(1);
-        (worker.is_isolated, worker.is_busy) = (false, is_at_fault || outcome == Outcome::Returned);
+        (worker.is_isolated, worker.is_busy) = (false, outcome == Outcome::Returned);
         if outcome != Outcome::Done {
             self.failures.insert(lease, id);
         }
         if self.failures.len() > FAILURES_MAX {
             self.failures.pop_first();
         }
-        outcome
     }
 
     pub(crate) fn set_ready(&mut self, node: NodeKey, is_ready: bool) {
@@ -147,23 +135,27 @@ impl Dispatcher {
     /// The next node to pull from, in rotation.
     pub(crate) fn next_pull(&mut self, now: Millis) -> Option<(NodeKey, Demand)> {
         self.reserved.retain(|_, (_, until)| *until > now);
-        self.workers.values_mut().for_each(|it| _ = it.paused_until.take_if(|until| *until <= now));
-        if self.ready.is_empty() || !self.leased.is_empty() {
-            return None;
+        self.ready.first_key_value()?;
+        let mut demand = Demand::of_any(0);
+        for worker in self.workers.values() {
+            let (idle, retries) = (
+                usize::from(worker.inflight == 0),
+                usize::from(worker.takes_retries(self.has_sound)),
+            );
+            (demand.idle, demand.room) = (demand.idle + idle, demand.room + worker.room());
+            (demand.alone, demand.retries) =
+                (demand.alone + retries * idle, demand.retries + retries * worker.room());
         }
-        let mut idle = self.workers.values().filter(|it| it.is_idle()).count();
-        let mut room: usize = self.workers.values().map(Worker::room).sum();
-        for (kept, _) in self.reserved.values() {
-            (idle, room) = (idle.saturating_sub(kept.idle), room.saturating_sub(kept.room));
-        }
+        let demand @ Demand { idle, room, .. } =
+            self.reserved.values().fold(demand, |left, (kept, _)| left.less(*kept));
         let later = self.ready.range((Bound::Excluded(self.last_asked), Bound::Unbounded));
         let mut nodes = later.chain(self.ready.range(..=self.last_asked)).take_while(|_| room > 0);
-        let (&node, _) = nodes
-            .find(|(node, pause)| !self.asked.contains(node) && (idle > 0 || **pause <= now))?;
+        let (&node, _) = nodes.find(|(node, pause)| {
+            !self.asked.contains(node) && (idle > 0 && !pause.1 || pause.0 <= now)
+        })?;
         // Several nodes are asked at once, so that their round trips overlap.
         let others = self.ready.len().saturating_sub(self.asked.len()).max(1);
-        let room = room.div_ceil(others).min(PAGE_MESSAGES_MAX);
-        let demand = Demand { idle: idle.min(room), room };
+        let demand = demand.within(room.div_ceil(others).min(PAGE_MESSAGES_MAX));
         self.last_asked = node;
         self.asked.insert(node);
         self.reserved.insert(node, (demand, now + PATIENCE));
@@ -173,9 +165,9 @@ impl Dispatcher {
     /// The answer to a pull, whose ids refer to the holder's clock at `time`.
     pub(crate) fn take_page(&mut self, from: NodeKey, items: Vec<Item>, time: i64, io: &Io<'_>) {
         self.asked.remove(&from);
-        let is_short = self.reserved.remove(&from).is_some_and(|(it, _)| items.len() < it.room);
-        if let Some(pause) = self.ready.get_mut(&from).filter(|_| is_short) {
-            *pause = io.now.mono + SHARING_PAUSE;
+        let unmet = self.reserved.remove(&from).filter(|(it, _)| items.len() < it.room);
+        if let Some((pause, (demand, _))) = self.ready.get_mut(&from).zip(unmet) {
+            *pause = (io.now.mono + SHARING_PAUSE, demand.idle > 0 && items.is_empty());
         }
         for mut item in items {
             let left = item.head.expiry(item.id).map(|at| at.saturating_sub(time));
@@ -186,21 +178,21 @@ impl Dispatcher {
     }
 
     /// Gives leased messages to the workers with the fewest.
-    ///
-    /// A worker that crashes costs all its messages an attempt. The last attempt of such a message is
-    /// therefore made alone, so that only the one that caused the crash becomes a dead letter.
     pub(crate) fn assign(&mut self, queue: &std::sync::Arc<str>, spec: &Spec, io: &mut Io<'_>) {
-        while let Some((holder, Item { id, head, .. }, _)) = self.leased.front() {
-            let lease = Lease { id: *id, holder: *holder };
-            let is_suspect = head.failure == Some(Failure::WorkerLost)
-                && u64::from(head.attempts) + 1 >= spec.attempts_max;
+        let mut place = 0;
+        while let Some((holder, Item { id, head, .. }, _)) = self.leased.get(place) {
+            let (lease, is_suspect) = (Lease { id: *id, holder: *holder }, head.is_suspect(spec));
             let failed = self.failures.get(&lease).copied();
             let able = (self.workers.iter_mut())
-                .filter(|(_, it)| if is_suspect { it.is_idle() } else { it.room() > 0 });
+                .filter(|(_, it)| head.attempts == 0 || it.takes_retries(self.has_sound))
+                .filter(|(_, it)| if is_suspect { it.inflight == 0 } else { it.room() > 0 });
             let best =
                 able.min_by_key(|(id, it)| (Some(**id) == failed, it.inflight, it.last_turn));
-            let Some((&id, worker)) = best else { return };
-            let Some((_, Item { message, .. }, _)) = self.leased.pop_front() else { return };
+            let Some((&id, worker)) = best else {
+                place += 1;
+                continue;
+            };
+            let Some((_, Item { message, .. }, _)) = self.leased.remove(place) else { return };
             self.failures.remove(&lease);
             self.turns += 1;
             worker.inflight += 1;
@@ -225,7 +217,7 @@ impl Dispatcher {
     }
 
     pub(crate) fn staff(&self) -> Staff {
-        match self.workers.values().any(|it| it.failures < FAILING.0) {
+        match self.workers.values().any(|it| it.failures < FAILING) {
             true => Staff::Sound,
             false if self.workers.is_empty() => Staff::None,
             false => Staff::Failing,
@@ -237,8 +229,9 @@ impl Dispatcher {
     }
 
     pub(crate) fn poll_timeout(&self, now: Millis) -> Option<Millis> {
-        let pauses = self.ready.values().copied().chain(self.reserved.values().map(|it| it.1));
-        let pauses = pauses.chain(self.workers.values().filter_map(|it| it.paused_until));
+        let pauses =
+            self.ready.values().map(|it| it.0).chain(self.reserved.values().map(|it| it.1));
+
         pauses.chain(self.leased.front().map(|it| it.2)).filter(|due| *due > now).min()
     }
 }

@@ -45,6 +45,28 @@ pub(crate) struct Demand {
     /// Workers without a message.
     pub(crate) idle: usize,
     pub(crate) room: usize,
+    /// How much of the room is for retries, and how many of those can be made [alone](Head::is_suspect).
+    pub(crate) retries: usize,
+    pub(crate) alone: usize,
+}
+
+impl Demand {
+    pub(crate) fn of_any(room: usize) -> Self {
+        Self { idle: room, room, retries: room, alone: room }
+    }
+
+    pub(crate) fn less(self, other: Self) -> Self {
+        Self {
+            idle: self.idle.saturating_sub(other.idle),
+            room: self.room.saturating_sub(other.room),
+            retries: self.retries.saturating_sub(other.retries),
+            alone: self.alone.saturating_sub(other.alone),
+        }
+    }
+
+    pub(crate) fn within(self, room: usize) -> Self {
+        self.less(self.less(Self::of_any(room)))
+    }
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

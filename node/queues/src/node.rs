@@ -143,11 +143,9 @@ impl Queues {
         outcome: Outcome,
         io: &mut Io<'_>,
     ) {
-        let is_sound =
-            self.watchers.get(name).is_some_and(|all| all.values().any(|it| it.0 == Staff::Sound));
-        let dispatcher = self.queues.get_mut(name).map(|it| &mut it.dispatcher);
-        let outcome = dispatcher
-            .map_or(outcome, |it| it.note_outcome((worker, lease), outcome, is_sound, io.now.mono));
+        if let Some(queue) = self.queues.get_mut(name) {
+            queue.dispatcher.note_outcome(worker, lease, outcome);
+        }
         self.settle(name, lease, outcome, io);
     }
 
@@ -313,6 +311,8 @@ impl Queues {
                 io.send(*peer, name, &Frame::Watch(staff));
             }
         }
+        let mut others = self.watchers.get(name).into_iter().flat_map(BTreeMap::values);
+        queue.dispatcher.has_sound = staff == Staff::Sound || others.any(|it| it.0 == Staff::Sound);
         let has_more = (0..PULLS_MAX).all(|_| queue.dispatch(self.node, nodes, io));
         queue.transfer.step(&mut queue.backlog, (&self.targets, has_workers), io);
         for (peer, (_, is_told)) in self.watchers.get_mut(name).into_iter().flatten() {

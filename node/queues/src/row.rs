@@ -71,6 +71,13 @@ impl Head {
         }
     }
 
+    /// A worker that crashes costs all its messages an attempt. The last attempt of such a message is
+    /// therefore made alone, so that only the one that caused the crash becomes a dead letter.
+    pub(crate) fn is_suspect(&self, spec: &crate::Spec) -> bool {
+        self.failure == Some(Failure::WorkerLost)
+            && u64::from(self.attempts) + 1 >= spec.attempts_max
+    }
+
     pub(crate) fn expiry(&self, id: Id) -> Option<i64> {
         let millis = i64::from(self.expiry_secs) * 1_000;
         (self.expiry_secs != u32::MAX).then(|| id.at.saturating_add(millis))

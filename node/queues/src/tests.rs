@@ -181,7 +181,10 @@ fn a_worker_that_fails_everything_makes_no_dead_letters_while_another_is_busy() 
         mesh.answer(2, REFUSED);
         mesh.wait(20);
     }
-    assert_eq!(mesh.status(0).counts.failed, 3);
+    assert_eq!(mesh.status(0).dead_letters, 0);
+    mesh.publish(0, 20..21);
+    mesh.wait(100);
+    assert_eq!(mesh.answer(2, Outcome::Done), [20], "it still gets new messages");
     for _ in 0..2_000 {
         [1, 2].into_iter().for_each(|node| drop(mesh.answer(node, REFUSED)));
         mesh.wait(20);
@@ -228,6 +231,29 @@ fn a_node_that_missed_a_deletion_sets_its_messages_aside() {
     assert_eq!((mesh.offers.len(), mesh.status(0).dead_letters), (0, 2));
     mesh.call(0, |it, io| it.take_dead_letters(("q", None), true, io));
     assert_eq!(mesh.work(0), [0, 1]);
+}
+
+#[test]
+fn a_last_attempt_that_waits_for_an_idle_worker_blocks_no_other_message() {
+    let mut mesh = Mesh::new(|it| it.attempts_max = 2);
+    mesh.join(1, 9);
+    mesh.publish(0, 0..1);
+    mesh.join(2, 9);
+    mesh.publish(0, 1..2);
+    mesh.leave(2);
+    mesh.publish(0, 2..4);
+    mesh.wait(100);
+    assert_eq!((mesh.answer(1, Outcome::Done), mesh.work(1)), (vec![0, 2, 3], vec![1]));
+}
+
+#[test]
+fn retention_ends_the_wait_for_a_retry() {
+    let mut mesh = Mesh::new(|it| (it.retention_ms, it.retry_delay_ms) = (2_000, 3_600_000));
+    mesh.join(0, 1);
+    mesh.publish(0, 0..1);
+    mesh.answer(0, REFUSED);
+    mesh.wait(2_000);
+    assert_eq!((mesh.ledger[&Entry::TooOld], mesh.rows(0)), (1, 0));
 }
 
 /// Each node has at most one worker, with the node's number.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use verge_model::{Millis, NodeKey};
 
 use crate::backlog::Backlog;
-use crate::frame::{Frame, PAGE_MESSAGES_MAX};
+use crate::frame::{Demand, Frame, PAGE_MESSAGES_MAX};
 use crate::output::Io;
 
 /// A message moves when no worker has taken it for so many milliseconds.
@@ -49,7 +49,7 @@ impl Transfer {
 
         // Local workers keep their work, so that they have some behind a partition.
         let is_due = targets.is_draining || !has_workers && backlog.has_older(AFTER_MS, io.now);
-        let mut page = backlog.lease(to, if is_due { count } else { 0 }, io);
+        let mut page = backlog.lease(to, Demand::of_any(if is_due { count } else { 0 }), io);
         if page.items.is_empty() {
             page = backlog.dead_page(count, io);
         }

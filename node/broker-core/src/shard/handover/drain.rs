@@ -348,7 +348,8 @@ impl Shard {
             moved: draining.map_or(0, |draining| draining.moved),
             told: draining.map_or(0, |draining| draining.told),
             through: draining.is_some_and(Draining::is_through) && self.offers.len() == 0,
-            alone: !self.shared.places.has_others(),
+            // Work queues also move to other regions.
+            alone: !self.shared.places.has_others() && !self.shared.work.delays_drain(true),
         }
     }
 }

@@ -127,7 +127,16 @@ fn queue_group(shard: &Shard, conn: ConnId, asked: &TopicFilter) -> Option<Topic
     let mountpoint = shard.mountpoint(conn).unwrap_or_default();
     let rest = asked.as_str().strip_prefix(PLAIN_PREFIX)?.strip_prefix(mountpoint)?;
     let queue = shard.shared.work.named(rest.split('/').next()?)?;
-    names(asked, &queue.queue_group, mountpoint).then(|| queue.queue_group.clone())
+    let joins = names(asked, &queue.queue_group, mountpoint);
+    if !joins {
+        let (queue, filter) = (&*queue.name, crate::shard::api::logged(rest));
+        tracing::warn!(
+            queue,
+            filter,
+            "a $queue subscription has another filter than the work queue, and does not join it"
+        );
+    }
+    joins.then(|| queue.queue_group.clone())
 }
 
 /// Whether the `$queue/…` of a client under this mountpoint names the queue of a group.
