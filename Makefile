@@ -13,7 +13,7 @@ BUILD_PACKAGES := build-essential pkg-config cmake clang lld libclang-dev libssl
 PACKAGING_PACKAGES := python3 file
 CROSS_PACKAGES := g++-aarch64-linux-gnu qemu-user
 LINT_PACKAGES := git python3-venv shellcheck $(if $(shell command -v npm),,nodejs npm)
-TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip iproute2 openssl valgrind tzdata libfontconfig1 \
+TEST_PACKAGES := $(PACKAGING_PACKAGES) $(LINT_PACKAGES) python3-pip curl iproute2 openssl valgrind tzdata libfontconfig1 \
 	$(if $(shell command -v mvn),,maven) $(if $(shell command -v javac),,default-jdk-headless)
 INTEROP_PACKAGES := buildah lintian mmdebstrap systemd-container
 KAFKA_POM := tests/interop/kafka-pom.xml
@@ -176,7 +176,7 @@ conformance: test-programs ## What the standard says, whole, over each transport
 	python3 tests/conformance/judges/judge.py $(abspath $(BIN)/verge) $(abspath $(TARGET)/judges)
 
 quick: ## The cores' tests, in seconds, without RocksDB.
-	$(CARGO) test -p verge-access -p verge-rules -p verge-v2x -p verge-functions -p verge-queues -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
+	$(CARGO) test -p verge-access -p verge-rules -p verge-v2x -p verge-functions -p verge-files -p verge-queues -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
 
 .PHONY: interop
 INTEROP := $(abspath $(TARGET))/interop
@@ -238,6 +238,11 @@ bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the 
 	$(TEST) --test processes abuse:: -- --include-ignored --nocapture --test-threads 1
 	VERGE_ABUSE_ELSEWHERE=1 $(TEST) --test processes abuse::security_thousands -- --include-ignored --nocapture
 	VERGE_ABUSE_APART=1 $(TEST) --test processes abuse:: -- --include-ignored --nocapture --test-threads 1
+
+.PHONY: bench-files
+bench-files: build ## Files for updates: bytes over the backhaul, the rate beside nginx, and memory.
+	@deploy/unpack-servers.sh $(TARGET) nginx
+	tests/interop/files_bench.py $(BIN)/verge $(TARGET)/servers/bin/nginx
 
 bench-lake: build ## A table aged by 30 simulated days of commits, beside a new one: the cost of a commit and of a query.
 	$(TEST) --lib upkeep::bench -- --ignored --nocapture

@@ -22,7 +22,7 @@ all=(haproxy mosquitto postgresql mariadb-server redis-server slapd influxdb cli
 describe() {
     packages=("$1") parts="$1" programs=("$1") tool=false
     case "$1" in
-        haproxy | nats-server) ;;
+        haproxy | nats-server | nginx) ;;
         mosquitto) packages+=(mosquitto-clients) programs+=(mosquitto_{passwd,pub,sub}) ;;
         postgresql) parts='postgresql-(client-)?[0-9]+' programs=(postgres initdb psql) ;;
         mariadb-server) parts='mariadb-(server|client-core).*' programs=(mariadbd mariadb mariadb-install-db) ;;

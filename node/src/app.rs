@@ -4,6 +4,7 @@ mod clients;
 mod extensions;
 mod going;
 mod restored;
+mod running;
 mod security;
 mod settings;
 mod signals;
@@ -11,12 +12,11 @@ mod store;
 mod threads;
 mod tuner;
 
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
@@ -28,11 +28,10 @@ use verge_broker_core::shared::NodeShared;
 use verge_broker_core::topic_policy::RuleError;
 use verge_config::{Config, ConfigError};
 use verge_mesh::Links;
-use verge_mesh::pem::expiry;
 use verge_mesh_proto::MeshCore;
 use verge_runtime::clock::{self, Clock, rfc3339};
 pub use verge_runtime::command::environment;
-use verge_runtime::{descriptors, systemd};
+use verge_runtime::descriptors;
 use verge_service::admin::remote::Remote;
 use verge_service::admin::server::{AdminError, AdminServer};
 use verge_service::fleet::{Fleet, FleetError, Managed};
@@ -55,13 +54,16 @@ use crate::admin::views::NodeAnswer;
 use crate::admin::{self, Admin};
 pub use crate::alarm::Alarm;
 use crate::alarm::Alarms;
+use crate::files::FileService;
+use crate::files::server::FileServer;
 use crate::functions::Functions;
 pub use crate::listener::Opening;
+use crate::listener::guest::Guests;
 use crate::listener::inner::InnerListener;
 use crate::listener::quic::keys::KeyError;
 use crate::listener::{ListenError, Listener, Room};
 use crate::mailbox::hub::HubMailbox;
-use crate::mailbox::shard::{Mailboxes, ShardMail, ShardMailbox};
+use crate::mailbox::shard::{Mailboxes, ShardMailbox};
 use crate::memory;
 use crate::mesh::view::MeshView;
 use crate::mesh::{MeshError, MeshSetup};
@@ -72,11 +74,6 @@ use crate::rules::{Outbox, Rules};
 /// Batches that wait for the storage writer; each is a turn of a shard, so this is far more than
 /// shards produce while one fsync takes.
 const WRITER_QUEUE_MAX: usize = 4_096;
-
-/// How often it is looked whether the node has room for clients: other nodes may be told a little late.
-const SERVICE_PERIOD: Duration = Duration::from_secs(1);
-
-const RESTART: Reason = Reason::Asked("a change of its configuration");
 
 /// Why a node did not start. Nothing of it is running.
 #[derive(Debug, thiserror::Error)]
@@ -183,6 +180,8 @@ impl Node {
         let admin_server = admin_server.secured(&config).map_err(StartError::Access)?;
         let (mut listeners, live) = Listener::bind_all(&config)?;
         let urls: Vec<Arc<str>> = listeners.iter().map(|listener| listener.url().clone()).collect();
+        let file_server = FileServer::bind(&config, live.as_ref())
+            .map_err(|it| StartError::Access(it.to_string()))?;
         let links = config.mesh.is_on().then(|| links_config(&config.mesh, id, config.node.role));
         let links = links.transpose()?;
 
@@ -282,6 +281,12 @@ impl Node {
         access.serve(Arc::clone(&mailboxes.shards));
         let view = Arc::new(ArcSwap::from_pointee(MeshView::default()));
 
+        let files = FileService::open(
+            &config,
+            (Arc::clone(&shared), mailboxes.hub.clone(), clock),
+            &stored_settings,
+        );
+        let file_sink = files.sink();
         let mesh = MeshSetup {
             links,
             hub: {
@@ -304,7 +309,7 @@ impl Node {
                     let told = config.mesh.is_on().then(|| shared.router.routes());
                     let told = told.into_iter().flatten().map(|filter| filter.shared_text());
                     core.add_routes(told, clock.now());
-                    Hub::new(settings::hub(&config, count), core, shared)
+                    Hub::new(settings::hub(&config, count), core, shared).with_files(file_sink)
                 })
             },
             shared: Arc::clone(&shared),
@@ -319,7 +324,7 @@ impl Node {
         let (thread, links) = crate::mesh::spawn_with_settings(
             mesh,
             Some(config.mesh.clone()),
-            security.sink(&rules, &functions, Arc::clone(&fleet)),
+            security.sink(&rules, &functions, (Arc::clone(&fleet), Arc::clone(&files))),
         )?;
         let mesh_addr = links.as_ref().map(Links::local_addr);
         threads.mesh = Some(thread);
@@ -345,7 +350,7 @@ impl Node {
             writer: writer.clone(),
             mailboxes: &mailboxes,
             room: room.clone(),
-            passwords,
+            passwords: passwords.clone(),
             access: Arc::clone(&access),
             traces: Arc::clone(&traces),
             alarm: alarm.clone(),
@@ -364,14 +369,22 @@ impl Node {
             users,
             fleet: Arc::clone(&fleet),
         };
+        let doorman = doors.doorman.clone();
         let listeners = Listeners::start(config.clone(), source, doors, listeners, live);
         let listeners = Arc::new(
             listeners
                 .with_fleet(Arc::clone(&fleet), tuned.tuner())
                 .with_mesh(links.clone())
+                .with_files(Arc::clone(&files))
                 .with_admin(Arc::clone(&guard))
                 .with_rules(Arc::clone(&rules)),
         );
+        if let Some(server) = file_server {
+            let all = Arc::downgrade(&listeners);
+            let listeners =
+                Box::new(move || all.upgrade().map(|it| it.of_files()).unwrap_or_default());
+            server.serve(&files, Guests { doorman, passwords, listeners })?;
+        }
         let outbox = Outbox { store: Arc::clone(&store), writer: writer.clone() };
         rules.start(access_runtime.handle(), &outbox, &mailboxes.shards);
         let started = functions.start(mailboxes.shards[0].clone());
@@ -466,135 +479,5 @@ impl Node {
     #[must_use]
     pub fn admin_addr(&self) -> SocketAddr {
         self.admin_addr
-    }
-
-    /// Says on standard output that the node serves.
-    ///
-    /// From now on SIGHUP, SIGINT and SIGTERM are left to [`Self::wait`], because a supervisor may
-    /// send one at once.
-    pub fn announce(&self) {
-        self.signals.get_or_init(Signals::register);
-        let listeners = self.listeners.urls().join(",");
-        let mut line = format!("ready node={} listeners={listeners}", self.config.node.id);
-        if let Some(addr) = self.mesh_addr {
-            line.push_str(&format!(" mesh={addr}"));
-        }
-        line.push_str(&format!(" admin={}\n", self.admin_addr));
-        let mut out = io::stdout().lock();
-        // Whoever started the node may not listen.
-        let _ = out.write_all(line.as_bytes()).and_then(|()| out.flush());
-        systemd::ready();
-    }
-
-    /// Waits until the node is to go down.
-    #[must_use]
-    pub fn wait(&mut self) -> Reason {
-        let mut signals = self.signals.take().unwrap_or_else(Signals::register);
-        self.wait_for(&mut signals)
-    }
-
-    /// Serves until the node is to stop or restart, and drains it.
-    pub(crate) fn serve(mut self) -> Reason {
-        self.announce();
-        let (fleet, mut signals) =
-            (Arc::clone(&self.fleet), self.signals.take().unwrap_or_else(Signals::register));
-        let reason = self.wait_for(&mut signals);
-        tracing::info!(?reason, "shutting down");
-        self.drain();
-        if reason != RESTART || signals.is_ok_and(Signals::has_stop) {
-            fleet.managed().cancel_restart();
-        }
-        reason
-    }
-
-    fn wait_for(&mut self, signals: &mut io::Result<Signals>) -> Reason {
-        let Signals { terminate, interrupt, hangup, runtime } = match signals {
-            Ok(signals) => signals,
-            Err(error) => return Reason::Broken(format!("signals cannot be waited for: {error}")),
-        };
-        runtime.block_on(async {
-            let reloads = async {
-                while hangup.recv().await.is_some() {
-                    // What came of it is in the log.
-                    let _ = self.listeners.reload();
-                }
-            };
-            let mut reloads = std::pin::pin!(reloads);
-            let mut service = tokio::time::interval(SERVICE_PERIOD);
-            let listeners = Arc::downgrade(&self.listeners);
-            tokio::spawn(expiry::watch(Arc::new(move || {
-                listeners.upgrade().map(|it| it.expiries()).unwrap_or_default()
-            })));
-            let mut wanted = self.wanted.clone();
-            loop {
-                tokio::select! {
-                    () = &mut reloads => {
-                        return Reason::Broken("signals cannot be waited for".to_owned());
-                    }
-                    _ = terminate.recv() => return Reason::Asked("SIGTERM"),
-                    _ = interrupt.recv() => return Reason::Asked("SIGINT"),
-                    () = self.fleet.managed().restart_wanted() => return RESTART,
-                    Ok(()) = wanted.changed() => {
-                        let wanted = *wanted.borrow_and_update();
-                        match wanted {
-                            Wanted::Ended => return Reason::Asked("the admin API"),
-                            Wanted::Empty => self.set_empty(true),
-                            Wanted::Serving => self.set_empty(false),
-                        }
-                    }
-                    _ = service.tick() => {
-                        self.tell_service(*self.wanted.borrow() != Wanted::Serving);
-                    }
-                    thread = self.alarms.recv() => {
-                        return Reason::Broken(format!("thread {thread} ended"));
-                    }
-                }
-            }
-        })
-    }
-
-    /// Takes the node down: clients and their sessions go to other nodes as far as there are any and
-    /// time allows, no new ones are accepted, the rest are told, everything is written, and the mesh
-    /// hears of it. Gives up, and says so, after `shutdown.deadline`; what is on disk then
-    /// is taken up at the next start.
-    pub fn drain(self) {
-        let deadline = clock::instant() + self.config.shutdown.deadline.0.0;
-        self.ready.store(false, Ordering::Release);
-        self.fleet.stop();
-        if !self.fleet.managed().is_restarting() {
-            systemd::stopping();
-        }
-        if self.config.mesh.is_on() {
-            self.hand_over(deadline);
-        }
-        let mut threads = self.threads;
-        self.listeners.stop();
-        drop(self.access_runtime);
-        for mailbox in self.mailboxes.shards.iter() {
-            mailbox.put(ShardMail(Mail::Shutdown));
-        }
-        let mut done = threads::join_by(std::mem::take(&mut threads.shards), deadline);
-        self.mailboxes.hub.stop();
-        done &= threads::join_by(threads.mesh.take(), deadline);
-        self.admin_stop.send_replace(true);
-        done &= threads::join_by(threads.fleet.take(), deadline);
-        done &= threads::join_by(threads.sys.take(), deadline);
-        done &= threads::join_by(threads.disk.take(), deadline);
-        let memory = threads.memory.take().inspect(|memory| memory.thread().unpark());
-        done &= threads::join_by(memory, deadline);
-        done &= threads::join_by(threads.admin.take(), deadline);
-        // Every handle of the writer went with its thread, so it flushes and ends.
-        done &= threads::join_by(threads.writer.take(), deadline);
-        if done {
-            self.rules.save_windows(&*self.disk);
-        }
-        if done && let Err(error) = self.disk.write_out() {
-            tracing::warn!(%error, "the next start replays the write-ahead log");
-        }
-        if done {
-            tracing::info!("everything is written");
-        } else {
-            tracing::warn!("not everything ended within shutdown.deadline");
-        }
     }
 }

@@ -18,6 +18,7 @@
 //! | [`sys`] | `$SYS` topics |
 //! | [`admin`] | the routes of the admin API |
 //! | [`shard`], [`mesh`], `reload`, `preflight` | the drivers of shards and hub; reconfiguration |
+//! | `files` | files for updates, and their HTTP listener |
 //! | [`listener`], [`functions`] | client connections; WebAssembly functions |
 //! | [`access`], [`rules`], [`uplink`] | access control; SQL rules; rows for the cloud tier |
 //! | [`disk`], [`memory`], `packet_trace` | monitors |
@@ -31,6 +32,7 @@ mod alarm;
 pub mod app;
 pub mod cli;
 pub mod disk;
+mod files;
 pub mod functions;
 pub mod listener;
 pub mod mailbox;

@@ -24,6 +24,7 @@ use verge_service::admin::guard::{Guard, Rules};
 use verge_service::fleet::{Cause, Fleet};
 use verge_service::mesh::links::{IdentitySetupError, identity_anew};
 
+use crate::files::FileService;
 use crate::listener::Opening;
 use crate::listener::{Doorman, ListenError, Listener};
 use crate::tls::live::{Live, Material};
@@ -78,6 +79,7 @@ pub struct Listeners {
     doors: Doors,
     source: Source,
     fleet: Option<Arc<Fleet>>,
+    files: Option<Arc<FileService>>,
     /// A lock, since the admin API and a signal may ask at once. Nobody else waits for it.
     state: Mutex<State>,
 }
@@ -126,7 +128,7 @@ impl Listeners {
         for listener in opened {
             state.serve(listener, &doors);
         }
-        Self { doors, source, fleet: None, state: Mutex::new(state) }
+        Self { doors, source, fleet: None, files: None, state: Mutex::new(state) }
     }
 
     /// The same, with links whose certificates are read again as well.
@@ -182,6 +184,22 @@ impl Listeners {
             _ => {}
         }
         Ok(())
+    }
+
+    pub(crate) fn with_files(self, files: Arc<FileService>) -> Self {
+        Self { files: Some(files), ..self }
+    }
+
+    pub(crate) fn files(&self) -> Option<&Arc<FileService>> {
+        self.files.as_ref()
+    }
+
+    /// The listeners whose access settings apply to downloads.
+    pub(crate) fn of_files(&self) -> Vec<Arc<Listener>> {
+        let state = self.state.lock();
+        let (files, all) = (&state.config.files, state.serving.iter().map(|one| &one.listener));
+        let Some(chosen) = files.listener_in(&state.config) else { return Vec::new() };
+        all.filter(|it| files.listener.is_none() || *it.asked() == chosen.url.0).cloned().collect()
     }
 
     /// The listener of a URL, or the first.
@@ -243,6 +261,7 @@ impl Listeners {
 
     /// No listener accepts any more.
     pub fn stop(&self) {
+        self.files.iter().for_each(|it| it.stop());
         for one in &self.state.lock().serving {
             one.stop.send_replace(true);
         }
@@ -292,7 +311,8 @@ impl State {
     }
 
     fn listener_expiries(&self) -> Vec<Expiry> {
-        let has_tls = self.serving.iter().any(|one| one.listener.asked().scheme.has_tls());
+        let has_tls = self.serving.iter().any(|one| one.listener.asked().scheme.has_tls())
+            || self.config.files.tls;
         self.live.as_deref().filter(|_| has_tls).map(Live::expiries).unwrap_or_default()
     }
 
@@ -310,7 +330,7 @@ impl State {
         let mut next = self.config.clone();
         taken.iter().for_each(|key| verge_config::take_over(&mut next, &wanted, key));
         let tune = self.tuner.as_ref().map(|tuner| tuner(&next, &taken)).transpose()?;
-        let has_tls = wanted.listeners.iter().any(|section| section.url.0.scheme.has_tls());
+        let has_tls = wanted.uses_tls();
         let material = has_tls.then(|| Material::load(&wanted.tls)).transpose();
         let mut material = material.map_err(ListenError::from)?;
         let access = doors.doorman.access.prepare(&wanted).map_err(ReloadError::Access)?;

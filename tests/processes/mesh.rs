@@ -10,6 +10,7 @@ mod cut_off;
 mod doubt;
 mod far;
 mod fickle;
+mod files;
 #[cfg(test)]
 mod functions;
 mod heal;

@@ -9,6 +9,7 @@ mod client;
 mod diary;
 mod family;
 mod fickle;
+mod files;
 mod invariants;
 #[cfg(mutation)]
 mod mutations;

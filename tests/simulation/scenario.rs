@@ -27,7 +27,7 @@ const RESCUED: u64 = 30 * SECOND;
 
 /// Runs a plan to its end. The world that comes back has been judged.
 pub(crate) fn run(plan: &Plan) -> World {
-    run_with(plan, &[])
+    run_with(plan, |_| ())
 }
 
 /// Runs a check for seeds of the families that keep all their nodes: one each, or as the environment says.
@@ -88,16 +88,12 @@ pub(crate) fn add_scripted(
     client
 }
 
-/// As [`run`], with settings that every node has from the start.
-pub(crate) fn run_with(plan: &Plan, settings: &[(&str, &str)]) -> World {
+/// As [`run`], with a change to the world before its mesh forms.
+pub(crate) fn run_with(plan: &Plan, prepare: fn(&mut World)) -> World {
     let Plan { family, seed, nodes, sites, clients, acts } = plan;
     let (family, nodes) = (*family, *nodes);
     let mut world = World::new(*seed ^ 0x5bd1_e995, sites, family, Power::of(*seed));
-    for (node, (key, value)) in
-        (0..nodes).flat_map(|node| settings.iter().map(move |it| (node, *it)))
-    {
-        world.plan(world.now, Act::Issue { node, key: key.into(), value: value.into() });
-    }
+    prepare(&mut world);
     for part in clients {
         world.add_client(&part.name, part.version, &part.wants, part.node);
         if part.name.starts_with(FICKLE) {

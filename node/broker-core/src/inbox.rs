@@ -7,6 +7,8 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use verge_mesh_proto::Channel;
+use verge_model::NodeKey;
 use verge_mqtt_proto::TopicFilter;
 
 use crate::shard::api::{HubMail, Mail, ShardIndex};
@@ -14,6 +16,7 @@ use crate::work_queues::QueueMail;
 
 pub(crate) enum ToHub {
     Queues(QueueMail),
+    Send(NodeKey, Channel, Vec<u8>),
 }
 
 pub(crate) enum ToShard {
@@ -64,6 +67,14 @@ impl Inboxes {
 
     pub(crate) fn take_for(&self, shard: ShardIndex) -> Vec<ToShard> {
         self.shards.lock().remove(&shard.0).unwrap_or_default()
+    }
+}
+
+impl crate::shared::NodeShared {
+    /// Has the hub send a frame for a component on another thread. Send it the mail that this returns.
+    #[must_use]
+    pub fn send_on(&self, to: NodeKey, channel: Channel, frame: Vec<u8>) -> Option<HubMail> {
+        self.inboxes.to_hub(ToHub::Send(to, channel, frame))
     }
 }
 

@@ -49,6 +49,7 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
     extensions::check(config)?;
     security::check(config)?;
     super::fleet::check(config)?;
+    super::files::check(config)?;
     super::dataflow::check(config)?;
     mesh(&config.mesh)
 }

@@ -22,7 +22,7 @@ pub const LOCAL_KEYS: [&str; 7] = [
 ];
 
 /// Keys in which nodes with the same configuration differ.
-const INDIVIDUAL_KEYS: [&str; 11] = [
+const INDIVIDUAL_KEYS: [&str; 12] = [
     "node.id",
     "node.position",
     "node.data_dir",
@@ -33,6 +33,7 @@ const INDIVIDUAL_KEYS: [&str; 11] = [
     "tls.cert",
     "tls.key",
     "admin.listen",
+    "files.listen",
     "fleet.join_token_file",
 ];
 

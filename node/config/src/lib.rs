@@ -17,6 +17,7 @@ pub mod endpoint;
 pub mod error;
 pub mod explain;
 pub mod extensions;
+pub mod files;
 pub mod fleet;
 mod keys;
 mod listeners;

@@ -57,6 +57,9 @@ pub struct Config {
     /// Enrolment, grants and configuration through the mesh.
     #[serde(default)]
     pub fleet: super::fleet::FleetSection,
+    /// Files for updates.
+    #[serde(default)]
+    pub files: super::files::FilesSection,
     /// What sessions are granted.
     pub session: SessionSection,
     /// What waits for a session.

@@ -211,14 +211,27 @@ impl Access {
 
     /// Decides a request as a shard would. Returns whether it is allowed, and what decided.
     pub async fn explain(&self, client: &Client<'_>, request: &Request<'_>) -> (bool, String) {
+        let (is_allowed, by) = self.decide(client, request).await;
+        (is_allowed == Some(true), by)
+    }
+
+    /// The same, with `None` if a back end has failed.
+    pub(crate) async fn decide(
+        &self,
+        client: &Client<'_>,
+        request: &Request<'_>,
+    ) -> (Option<bool>, String) {
         let (state, policy) = (self.state.load_full(), self.policy());
         let mut answers = std::collections::HashMap::<_, Answer>::new();
         loop {
             match policy.decide(client, request, Some(&answers)) {
                 Decision::Decided(permission, origin) => {
-                    return (permission == verge_access::Permission::Allow, origin.to_string());
+                    return (
+                        Some(permission == verge_access::Permission::Allow),
+                        origin.to_string(),
+                    );
                 }
-                Decision::Unavailable(source) => return (false, format!("{source} (failed)")),
+                Decision::Unavailable(source) => return (None, format!("{source} (failed)")),
                 Decision::Ask(question) => {
                     let (answer, _) = state.sources.answer(&question, client, None).await;
                     answers.insert(question, answer);

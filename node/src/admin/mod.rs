@@ -11,6 +11,7 @@ mod dead_letters;
 mod deletions;
 pub mod drain;
 pub mod extensions;
+mod files;
 mod fleet;
 pub(crate) mod functions;
 mod health;
@@ -178,6 +179,7 @@ fn api() -> Api {
         .merge(rules::routes())
         .merge(dead_letters::routes())
         .merge(queues::routes())
+        .merge(files::routes())
         .merge(warnings::routes())
         .merge(access::routes())
 }

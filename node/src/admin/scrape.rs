@@ -154,6 +154,8 @@ pub(super) async fn metrics(
     let text = metrics::text(&counters, &gauges) + &certificates + &of_mesh;
     let text = text + &admin.functions.metrics() + &super::v2x::metrics(&admin);
     let text = text + &realms(&admin.shared.realms);
+    let text =
+        text + &admin.listeners.files().map(|it| super::files::metrics(it)).unwrap_or_default();
     let text = text + &super::queues::counts::metrics(&admin.queue_status().await?);
     Ok((CONTENT_TYPE, text + &admin.access.metrics() + &admin.rules.metrics()).into_response())
 }

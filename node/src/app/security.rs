@@ -63,7 +63,7 @@ impl Security {
         &self,
         rules: &Arc<Rules>,
         functions: &Arc<Functions>,
-        fleet: Arc<Fleet>,
+        (fleet, files): (Arc<Fleet>, Arc<crate::files::FileService>),
     ) -> SettingsSink {
         let (rules, functions) = (Arc::clone(rules), Arc::clone(functions));
         let (access, settings) = (Arc::clone(&self.access), Arc::clone(&self.settings));
@@ -72,6 +72,7 @@ impl Security {
             fleet.apply(changed);
             rules.apply(changed);
             functions.apply(changed);
+            files.apply(changed);
             access.publish();
         })
     }

@@ -74,22 +74,38 @@ impl Api {
         body: Option<Vec<u8>>,
         timeout: Option<Duration>,
     ) -> Result<Value, Failure> {
+        let body = body.or_else(|| [Method::POST, Method::PUT].contains(&method).then(Vec::new));
+        let request = Request::builder().method(method);
+        match body {
+            Some(body) => {
+                self.run(request.header("content-type", "application/json"), path, body, timeout)
+            }
+            None => self.run(request, path, (), timeout),
+        }
+    }
+
+    /// Posts a file, unless the node refuses it beforehand.
+    pub(super) fn upload(&self, path: &str, file: std::fs::File) -> Result<Value, Failure> {
+        let request = Request::builder().method(Method::POST).header("expect", "100-continue");
+        self.run(request.header("content-type", "application/octet-stream"), path, file, None)
+    }
+
+    fn run(
+        &self,
+        request: ureq::http::request::Builder,
+        path: &str,
+        body: impl ureq::AsSendBody,
+        timeout: Option<Duration>,
+    ) -> Result<Value, Failure> {
         let (admin, has_tls) =
             (&self.admin.endpoint, self.admin.has_tls || self.admin_ca.is_some());
         let url = format!("{}://{admin}{path}", if has_tls { "https" } else { "http" });
-        let body = body.or_else(|| [Method::POST, Method::PUT].contains(&method).then(Vec::new));
-        let mut request = Request::builder().method(method).uri(url);
+        let mut request = request.uri(url);
         if let Some(Authorization(value)) = self.authorization()? {
             request = request.header("authorization", value);
         }
         let agent = self.agent(has_tls, timeout)?;
-        let sent = match body {
-            Some(body) => request
-                .header("content-type", "application/json")
-                .body(body)
-                .map(|it| agent.run(it)),
-            None => request.body(()).map(|request| agent.run(request)),
-        };
+        let sent = request.body(body).map(|it| agent.run(it));
         let unreachable = |error: ureq::Error| {
             Failure::failed(format!(
                 "no answer from the admin API at {admin} ({error}): is the node running, and is --admin right?"

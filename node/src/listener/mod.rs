@@ -15,6 +15,7 @@ mod accept;
 mod admit;
 mod first_packet;
 mod gate;
+pub(crate) mod guest;
 mod incoming;
 pub mod inner;
 mod proxy;
@@ -170,7 +171,7 @@ impl Listener {
     /// # Errors
     /// The first that cannot be opened.
     pub fn bind_all(config: &Config) -> Result<(Vec<Self>, Option<Arc<Live>>), ListenError> {
-        let has_tls = config.listeners.iter().any(|section| section.url.0.scheme.has_tls());
+        let has_tls = config.uses_tls();
         let live = if has_tls { Some(Live::new(Material::load(&config.tls)?)) } else { None };
         let sections = config.listeners.iter();
         let opened = sections.map(|section| Self::open(section, config, live.as_ref(), None));

@@ -14,6 +14,12 @@ use crate::open::{Config, Opening, family};
 use crate::store::RocksStore;
 
 impl RocksStore {
+    /// The data directory.
+    #[must_use]
+    pub fn dir(&self) -> &Path {
+        &self.opening.config.dir
+    }
+
     /// Makes `dir`, which must not be there, a copy of the store as it is at one moment: every
     /// group that was committed before the call is in it, and each group is in it whole. Files that
     /// do not change are linked, not copied, where the file system can.

@@ -98,6 +98,7 @@ pub(crate) struct Node {
     pub(crate) life: u64,
     /// What is wrong with the machine it runs on.
     pub(crate) faults: Faults,
+    pub(crate) files: Option<crate::files::Host>,
 }
 
 /// What is wrong with a machine.
@@ -193,6 +194,7 @@ pub(crate) struct Process {
     pub(crate) unread: BTreeMap<ConnId, Vec<u8>>,
     /// What may be acknowledged.
     pub(crate) honesty: Honesty,
+    pub(crate) file_inputs: crate::files::Inputs,
 }
 
 /// Where a node stands: some kilometres from the one before.
@@ -262,8 +264,11 @@ impl Node {
             core.add_route(filter.shared_text(), now);
         }
         let config = HubConfig { shards: self.shards, promise: self.power.promise() };
-        let hub = Hub::new(config, core, Arc::clone(&shared));
+        let file_inputs = <_>::default();
+        let hub = Hub::new(config, core, Arc::clone(&shared))
+            .with_files(crate::files::sink(&file_inputs));
         self.process = Some(Process {
+            file_inputs,
             shard_in: shards.iter().map(|_| VecDeque::new()).collect(),
             honesty: Honesty::new(shards.len()),
             shards,

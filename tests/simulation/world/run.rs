@@ -354,7 +354,8 @@ impl World {
 
     fn turn_hub(&mut self, node: usize) {
         let now = self.clock(node);
-        let Some(process) = &mut self.nodes[node].process else { return };
+        let super::node::Node { process, files, life, role, .. } = &mut self.nodes[node];
+        let Some(process) = process else { return };
         if process.hub.poll_timeout() <= now.mono {
             process.hub.handle_timeout(now);
         }
@@ -382,6 +383,7 @@ impl World {
         let mut outputs = Vec::new();
         let mut again = true;
         while std::mem::take(&mut again) {
+            files.iter_mut().for_each(|it| it.turn(process, (*life, *role), now.mono));
             while process.hub.poll_setting().is_some() {}
             process.hub.end_turn(now);
             while let Some(output) = process.hub.poll_output() {

@@ -18,6 +18,8 @@ pub(super) const KIND: u8 = 48;
 pub enum Channel {
     /// Work queues.
     Queues = 0,
+    /// Chunks of files.
+    Files = 1,
 }
 
 /// What happens on channels. Between `Up` and `Down`, each channel's frames arrive in order.
@@ -33,11 +35,12 @@ pub enum ChannelEvent {
 }
 
 impl Channel {
-    const ALL: [Self; 1] = [Self::Queues];
+    const ALL: [Self; 2] = [Self::Queues, Self::Files];
 
     fn lane(self) -> Lane {
         match self {
             Self::Queues => Lane::Telemetry,
+            Self::Files => Lane::Bulk,
         }
     }
 }

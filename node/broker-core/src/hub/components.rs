@@ -1,7 +1,7 @@
 //! Routes [inbox](crate::inbox) mail, channel events and settings to the components that the hub drives.
 
 use verge_mesh_proto::settings::Setting;
-use verge_mesh_proto::{Channel, ChannelEvent};
+use verge_mesh_proto::{Channel, ChannelEvent, MeshCore};
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::TopicFilter;
 
@@ -10,7 +10,16 @@ use crate::inbox::{ToHub, ToShard};
 use crate::router::presence::Presence;
 use crate::shard::api::ShardIndex;
 
+/// Takes the events of links, and the frames of [`Channel::Files`].
+pub type ChannelSink = Box<dyn FnMut(&ChannelEvent, &MeshCore) + Send>;
+
 impl Hub {
+    /// The same hub, which passes the frames of files on.
+    #[must_use]
+    pub fn with_files(self, sink: ChannelSink) -> Self {
+        Self { files: Some(sink), ..self }
+    }
+
     /// The next replicated setting that has changed.
     pub fn poll_setting(&mut self) -> Option<Setting> {
         self.core.poll_setting().inspect(|it| self.shared.apply_queue_setting(it))
@@ -27,6 +36,7 @@ impl Hub {
         for mail in self.shared.inboxes.take_for_hub() {
             match mail {
                 ToHub::Queues(mail) => self.take_queue_mail(mail, now),
+                ToHub::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
             }
         }
         if self.work.due <= now.mono {
@@ -37,6 +47,9 @@ impl Hub {
 
     #[inline(never)]
     pub(super) fn take_channel_event(&mut self, event: ChannelEvent, now: Now) {
+        if !matches!(event, ChannelEvent::Frame(_, channel, _) if channel != Channel::Files) {
+            self.files.iter_mut().for_each(|sink| sink(&event, &self.core));
+        }
         match event {
             ChannelEvent::Up(peer) => {
                 self.with_queues(now, |queues, _, io| queues.handle_link_up(peer, io));

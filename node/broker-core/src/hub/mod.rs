@@ -40,6 +40,7 @@ use verge_mqtt_proto::topic::share::SHARE_PREFIX;
 use verge_storage::{Batch, LogKey, Promise, StoreError};
 
 pub use self::api::HubOutput;
+pub use self::components::ChannelSink;
 use self::copies::Buddy;
 pub use self::copies::BuddyView;
 use self::deferred::Deferred;
@@ -89,6 +90,7 @@ pub struct Hub {
     live: Live,
     trails: Trails,
     work: queues::QueueDriver,
+    files: Option<ChannelSink>,
     /// Shards that have not passed the core's barrier, and this hub if it has not.
     barrier: u16,
     /// The batch whose end lets this hub pass.
@@ -161,6 +163,7 @@ impl Hub {
             buddy: Buddy::default(),
             live: Live::default(),
             trails: Trails::default(),
+            files: None,
             barrier: 0,
             own_barrier: None,
             outputs: VecDeque::new(),

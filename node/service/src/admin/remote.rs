@@ -41,7 +41,8 @@ const SERVING_MAX: usize = 16;
 const QUERY_PATH: &str = "/api/v1/query";
 
 /// The lists that other nodes may read, below `/api/v1/`.
-const READS: [&str; 21] = [
+const READS: [&str; 22] = [
+    "files",
     "queues",
     "audit",
     "history",
@@ -66,7 +67,8 @@ const READS: [&str; 21] = [
 ];
 
 /// The routes that change settings, below `/api/v1/`.
-const SETTINGS: [&str; 9] = [
+const SETTINGS: [&str; 10] = [
+    "files",
     "queues",
     "acl",
     "bans",
@@ -330,6 +332,8 @@ pub fn is_for_issuer(method: &Method, path: &str) -> bool {
     let list = list_of(path).unwrap_or_default();
     match *method {
         Method::GET => list == "join-tokens" || path == "/api/v1/config",
+        // An upload is too large to pass on.
+        Method::POST if list == "files" => false,
         Method::POST | Method::PUT | Method::DELETE => {
             SETTINGS.contains(&list) || FLEET.contains(&list)
         }

@@ -22,6 +22,11 @@ use verge_storage::StoreError;
 pub use self::manifest::Manifest;
 pub use self::partial::Partial;
 
+/// Where a data directory has its files for updates.
+pub const FILES_DIR: &str = "files";
+/// The names of the originals there begin with this. A backup has them beside the store's files.
+pub const ORIGINAL_PREFIX: &str = "original-";
+
 /// Why there is no backup, or nothing restored; one line.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {

@@ -47,6 +47,12 @@ pub fn restore(
         fs::copy(&source, &copy).map_err(io_error(&source))?;
         file.check(&partial.dir)?;
         fs::File::open(&copy).and_then(|file| file.sync_all()).map_err(io_error(&copy))?;
+        if file.name.starts_with(super::ORIGINAL_PREFIX) {
+            let files = partial.dir.join(super::FILES_DIR);
+            let moved =
+                fs::create_dir_all(&files).and_then(|()| fs::rename(&copy, files.join(&file.name)));
+            moved.and_then(|()| fs::File::open(&files)?.sync_all()).map_err(io_error(&files))?;
+        }
     }
     let boots = boots_after(&manifest, now);
     renew(&partial.dir, &manifest.node_id, boots, log_id)?;

@@ -27,6 +27,7 @@ pub fn take(store: &RocksStore, target: &Path, now: UnixMillis) -> Result<Manife
     let Some(_turn) = TURN.try_lock() else { return Err(BackupError::Busy) };
     let partial = Partial::new(target)?;
     store.checkpoint(&partial.dir).map_err(target_error(target))?;
+    add_originals(&store.dir().join(super::FILES_DIR), &partial.dir)?;
     let mut names = Vec::new();
     for file in fs::read_dir(&partial.dir).map_err(io_error(&partial.dir))? {
         let file = file.map_err(io_error(&partial.dir))?;
@@ -57,4 +58,27 @@ pub fn take(store: &RocksStore, target: &Path, now: UnixMillis) -> Result<Manife
     fs::File::open(&path).and_then(|file| file.sync_all()).map_err(io_error(&path))?;
     partial.finish()?;
     Ok(manifest)
+}
+
+/// Links or copies the originals of files. Cached chunks can be fetched again.
+fn add_originals(from: &Path, to: &Path) -> Result<(), BackupError> {
+    if !from.exists() {
+        return Ok(());
+    }
+    for entry in fs::read_dir(from).map_err(io_error(from))? {
+        let name = entry.map_err(io_error(from))?.file_name();
+        let (source, copy) = (from.join(&name), to.join(&name));
+        let id = name.to_str().and_then(|it| it.strip_prefix(super::ORIGINAL_PREFIX)?.parse().ok());
+        let Some(id): Option<verge_files::Digest> = id else { continue };
+        let checked = fs::File::open(&source)
+            .and_then(|it| id.is_hash_of_original(&it, it.metadata()?.len()));
+        if !checked.map_err(io_error(&source))? {
+            let cause = "the file is damaged: add it again, or delete it";
+            return Err(io_error(&source)(std::io::Error::other(cause)));
+        }
+        if fs::hard_link(&source, &copy).is_err() {
+            fs::copy(&source, &copy).map_err(io_error(&copy))?;
+        }
+    }
+    Ok(())
 }

@@ -3,6 +3,7 @@
 mod clients;
 mod config;
 mod enrolment;
+mod files;
 mod queues;
 
 use clap::Subcommand;
@@ -43,6 +44,8 @@ pub enum FleetCommand {
     Delete(clients::DeleteArgs),
     /// List, declare or delete work queues, and handle their dead letters
     Queues(queues::QueuesArgs),
+    /// List, add or delete files for updates
+    Files(files::FilesArgs),
 }
 
 /// An answer, and its text for people.
@@ -97,6 +100,7 @@ pub(super) fn run(args: &CtlArgs, command: &FleetCommand, page: &str) -> Result<
         FleetCommand::JoinTokens(options) => enrolment::tokens(args, options, page)?,
         FleetCommand::Grants(options) => enrolment::grants(args, options, page)?,
         FleetCommand::Queues(options) => queues::run(args, options, page)?,
+        FleetCommand::Files(options) => files::run(args, options, page)?,
         FleetCommand::Find { client } => clients::find(args, client)?,
         FleetCommand::Delete(options) => clients::delete(args, options)?,
     };

@@ -1,0 +1,116 @@
+//! The `[files]` section.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::check::wrong;
+use crate::sections::{ClientCertificate, ListenerSection};
+use crate::{Config, ConfigError};
+
+/// Files for updates.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct FilesSection {
+    /// Where clients download them.
+    pub listen: Option<SocketAddr>,
+    /// Whether that is by HTTPS.
+    pub tls: bool,
+    /// The URL of the listener whose access settings apply.
+    pub listener: Option<String>,
+    /// Most connections.
+    pub connections_max: usize,
+    /// The size of the cache.
+    pub cache_bytes_max: u64,
+}
+
+impl Default for FilesSection {
+    fn default() -> Self {
+        Self::sized(false)
+    }
+}
+
+impl FilesSection {
+    pub(crate) fn sized(is_large: bool) -> Self {
+        let (connections_max, cache_bytes_max) =
+            if is_large { (4_096, 32 << 30) } else { (256, 4 << 30) };
+        Self { listen: None, tls: false, listener: None, connections_max, cache_bytes_max }
+    }
+
+    /// The listener whose access settings apply: the named one, or the first if all treat clients alike.
+    #[must_use]
+    pub fn listener_in<'a>(&self, config: &'a Config) -> Option<&'a ListenerSection> {
+        let access = |it: &'a ListenerSection| {
+            let anonymous = it.allow_anonymous.unwrap_or(config.auth.allow_anonymous);
+            let needs_certificate =
+                it.url.0.scheme.has_tls() && asks(it, config) == ClientCertificate::Required;
+            (
+                &it.auth,
+                anonymous,
+                &it.mountpoint,
+                it.client_id,
+                it.trust_username,
+                it.proxy_protocol,
+                &it.acl_file,
+                needs_certificate,
+            )
+        };
+        let mut all = config.listeners.iter();
+        match &self.listener {
+            Some(url) => all.find(|it| url.parse().is_ok_and(|url| it.url.0 == url)),
+            None => all.next().filter(|first| all.all(|it| access(it) == access(first))),
+        }
+    }
+
+    /// Whether HTTPS asks for a client certificate.
+    #[must_use]
+    pub fn client_certificate(&self, config: &Config) -> ClientCertificate {
+        self.listener_in(config).map_or(config.tls.client_certificate, |it| asks(it, config))
+    }
+}
+
+impl Config {
+    /// Whether anything uses the certificate of `[tls]`.
+    #[must_use]
+    pub fn uses_tls(&self) -> bool {
+        self.files.listen.is_some() && self.files.tls
+            || self.listeners.iter().any(|it| it.url.0.scheme.has_tls())
+    }
+}
+
+pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
+    let files = &config.files;
+    if !(1..=100_000).contains(&files.connections_max) {
+        return wrong(format!(
+            "files.connections_max = {}: between 1 and 100000",
+            files.connections_max
+        ));
+    }
+    if files.listen.is_none() {
+        return Ok(());
+    }
+    let needs_certificate = |it: &ListenerSection| {
+        it.url.0.scheme.has_tls() && asks(it, config) == ClientCertificate::Required
+    };
+    match (files.listener_in(config), &files.listener) {
+        (None, Some(url)) => wrong(format!("files.listener = {url:?}: no listener has this URL")),
+        (None, None) => wrong(
+            "files.listen: the listeners admit clients differently, so name the vehicles' one in files.listener",
+        ),
+        (Some(it), _) if it.proxy_protocol => wrong(
+            "files.listen: downloads would bypass the proxy, so name a listener without proxy_protocol in files.listener",
+        ),
+        (Some(it), _) if needs_certificate(it) && !files.tls => {
+            wrong("files.listen: its listener requires client certificates, so set files.tls")
+        }
+        (Some(_), _) if files.tls && (config.tls.cert.is_none() || config.tls.key.is_none()) => {
+            wrong("files.tls requires tls.cert and tls.key")
+        }
+        (Some(_), _) => Ok(()),
+    }
+}
+
+fn asks(listener: &ListenerSection, config: &Config) -> ClientCertificate {
+    listener.client_certificate.unwrap_or(config.tls.client_certificate)
+}

@@ -1,0 +1,206 @@
+//! Files for updates, with curl against real nodes.
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::json;
+
+use crate::certificates::Certificates;
+use crate::node::{Node, linked};
+use crate::programs::{installed, output_of, run};
+use crate::site::Site;
+use crate::time::until;
+
+const LISTEN: &str = "files.listen=127.0.0.1:0";
+const ISSUERS: &str = "settings.issuers=head";
+const SIZE: usize = 3_000_001;
+
+#[test]
+fn a_file_crosses_the_backhaul_once_resumes_at_the_next_unit_and_outlasts_its_origin() {
+    let site = Site::new();
+    let [head, mut a, b] = mesh(&site, LISTEN);
+    let (hash, content) = add(&site, &head, "update.bin");
+    let at_a = url(&a, &hash);
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| assert!(curl(&[&at_a]).1 == content));
+        }
+    });
+    assert_eq!(a.metric("verge_files_fetched_bytes_total", ""), SIZE as u64 + 12 * 36);
+
+    let partial = site.path("partial").display().to_string();
+    assert_eq!(curl(&["-r", "0-1999999", "-o", &partial, &at_a]).0, 206);
+    assert_eq!(curl(&["-C", "-", "-o", &partial, &url(&b, &hash)]).0, 206);
+    assert!(fs::read(&partial).unwrap() == content);
+    assert_eq!(a.get(&format!("/api/v1/files/{hash}"))["nodes"]["b"]["percent"], 38);
+
+    let (other, _) = add(&site, &head, "other.bin");
+    assert!(a.ctl_refuses(["files", "add", &partial]).contains("use head"));
+    drop(head);
+    a.terminate();
+    a.start();
+    assert!(curl(&[&url(&a, &hash)]).1 == content);
+    assert_eq!([other, "0".repeat(64)].map(|it| curl(&[&url(&a, &it)]).0), [503, 503]);
+}
+
+#[test]
+fn ranges_are_answered_as_rauc_and_swupdate_ask_for_them() {
+    let site = Site::new();
+    let node = site.node("one").with([LISTEN]).started();
+    let (hash, content) = add(&site, &node, "update.bin");
+    let at = url(&node, &hash) + "/update.raucb";
+    let text =
+        |args: &[&str]| String::from_utf8_lossy(&curl(&[args, &[&at]].concat()).1).into_owned();
+    assert!(text(&["-I"]).contains(&format!("Content-Length: {SIZE}\r\n")));
+    assert!(text(&["-ir", "0-3"]).contains(&format!("Content-Range: bytes 0-3/{SIZE}\r\n")));
+    assert_eq!(curl(&["-r", "262140-262149", &at]), (206, content[262_140..262_150].to_vec()));
+    let (boundary, mut expected) = (&hash[..32], Vec::new());
+    for (first, last) in [(5, 9), (20, 21), (SIZE - 2, SIZE - 1)] {
+        let head = format!(
+            "Content-Type: application/octet-stream\r\nContent-Range: bytes {first}-{last}/{SIZE}"
+        );
+        expected.extend(
+            [format!("\r\n--{boundary}\r\n{head}\r\n\r\n").as_bytes(), &content[first..=last]]
+                .concat(),
+        );
+    }
+    expected.extend(format!("\r\n--{boundary}--\r\n").bytes());
+    assert_eq!(curl(&["-r", "5-9,20-21,-2", &at]), (206, expected));
+    assert_eq!(curl(&["-r", &format!("{SIZE}-"), &at]).0, 416);
+    assert_eq!(curl(&["-r", "0-3", "-H", "If-Range: \"other\"", &at]).0, 200);
+    assert_eq!(curl(&["-H", &format!("If-None-Match: \"{hash}\""), &at]).0, 304);
+    node.ctl(["files", "delete", &hash]);
+    assert_eq!(curl(&[&at]).0, 404);
+    assert!(!site.path(&format!("one.data/files/original-{hash}")).exists());
+}
+
+#[test]
+fn a_region_prefetches_and_damage_is_repaired_from_other_nodes() {
+    let site = Site::new();
+    let [head, a, b] = mesh(&site, "node.region=south");
+    let (hash, content) = add(&site, &head, "update.bin");
+    assert!(head.ctl_refuses(["files", "set", &hash, "--prefetch", "suoth"]).contains("suoth"));
+    head.ctl(["files", "set", &hash, "--prefetch", "south"]);
+    let last = site.path(&format!("b.data/files/cache/{hash}/11"));
+    until("the region has it", || {
+        head.list("files")[0]["nodes"]["b"]["percent"] == 100 && last.exists()
+    });
+    assert_eq!(a.metric("verge_files_cache_bytes", ""), 0);
+    assert!(curl(&[&url(&b, &hash)]).1 == content);
+    for path in [last, site.path(&format!("head.data/files/original-{hash}"))] {
+        fs::File::options().write(true).open(path).unwrap().write_all_at(b"rot", 99).unwrap();
+    }
+    assert!([&b, &a].iter().all(|node| curl(&[&url(node, &hash)]).1 == content));
+    assert_eq!([head, a, b].map(|it| it.metric("verge_files_damaged_chunks_total", "")), [1, 0, 1]);
+}
+
+#[test]
+fn the_cache_keeps_its_bound_and_stays_above_the_store_s_reserve() {
+    let site = Site::new();
+    let [head, mut a, b] = mesh(&site, "files.cache_bytes_max=1MiB");
+    let (hash, content) = add(&site, &head, "update.bin");
+    assert!([&a, &b].iter().all(|node| curl(&[&url(node, &hash)]).1 == content));
+    let chunks = |node| {
+        fs::read_dir(site.path(&format!("{node}.data/files/cache/{hash}")))
+            .map_or(0, Iterator::count)
+    };
+    assert_eq!([chunks("a"), chunks("b")], [13, 5]);
+    a.terminate();
+    a.args(["--set", "storage.reserve_bytes=900TB"]);
+    a.spawn();
+    until("the cache has made room", || chunks("a") == 0);
+}
+
+#[test]
+fn a_backup_has_the_originals() {
+    let site = Site::new();
+    let mut node = site.node("one").with([LISTEN]).started();
+    let (hash, content) = add(&site, &node, "update.bin");
+    let [backup, data] = ["backup", "one.data"].map(|it| site.path(it).display().to_string());
+    output_of(&mut site.verge(["backup", &backup, "--admin", &node.admin.to_string()]));
+    node.kill();
+    fs::remove_dir_all(&data).unwrap();
+    output_of(&mut site.verge(["restore", &backup, "--data-dir", &data]));
+    node.start();
+    assert!(curl(&[&url(&node, &hash)]).1 == content);
+    fs::write(format!("{data}/files/original-{hash}"), "rot").unwrap();
+    let second =
+        run(&mut site.verge(["backup", &(backup + "2"), "--admin", &node.admin.to_string()]));
+    assert!(!second.status.success() && String::from_utf8_lossy(&second.stderr).contains(&hash));
+}
+
+#[test]
+fn a_lost_original_is_fetched_again() {
+    let site = Site::new();
+    let [mut head, a, _b] = mesh(&site, LISTEN);
+    let (hash, content) = add(&site, &head, "update.bin");
+    assert!(curl(&[&url(&a, &hash)]).1 == content);
+    head.terminate();
+    fs::remove_dir_all(site.path("head.data/files")).unwrap();
+    head.start();
+    let original = site.path(&format!("head.data/files/original-{hash}"));
+    until("it is whole", || fs::read(&original).is_ok_and(|it| it.starts_with(&content)));
+}
+
+#[test]
+fn security_a_vehicle_downloads_by_https_what_its_password_or_certificate_permits() {
+    let site = Site::new();
+    let (server, truck) =
+        (Certificates::of(&site, &["127.0.0.1"]), Certificates::of_client(&site, "truck"));
+    let [ca, cert, key, acl] =
+        [truck.authority, truck.cert, truck.key, site.path("acl").display().to_string()];
+    fs::write(&acl, "pattern read $files/%u/#\n").unwrap();
+    let toml = format!(
+        "[auth]\nallow_anonymous = false\nchain = [{{type = 'certificate'}}, {{type = 'builtin'}}]\n\
+         [authz]\nacl_file = '{acl}'\n[tls]\nclient_ca = '{ca}'\nclient_certificate = 'optional'\n"
+    );
+    let mut node = server.given_to(site.node("one").with([LISTEN, "files.tls=true"]));
+    node.args(["--config", &site.configure("one", &toml)]);
+    node.start();
+    node.post("/api/v1/users", &json!({"user_id": "car", "password": "right"}));
+    let urls = ["car/1.bin", "truck/1.bin"].map(|name| url(&node, &add(&site, &node, name).0));
+    let statuses =
+        |args: &[&str]| urls.each_ref().map(|it| curl(&[args, &["--cacert", &ca, it]].concat()).0);
+    assert_eq!(statuses(&["-u", "car:right"]), [200, 403]);
+    assert_eq!(statuses(&["--cert", &cert, "--key", &key]), [403, 200]);
+    assert_eq!([statuses(&[]), statuses(&["-u", "car:wrong"])], [[401; 2]; 2]);
+    node.post("/api/v1/bans", &json!({"as": "username", "who": "car"}));
+    assert_eq!(statuses(&["-u", "car:right"]), [403; 2]);
+}
+
+/// The regional node has no listener for files. `of_b` is a setting of the second unit.
+fn mesh(site: &Site, of_b: &str) -> [Node; 3] {
+    let head = site.mesh_node("head", "regional", &[]).with([ISSUERS]).started();
+    let [a, b] = [("a", LISTEN), ("b", of_b)].map(|(name, more)| {
+        site.mesh_node(name, "rsu", &[&head]).with([ISSUERS, LISTEN, more]).started()
+    });
+    linked(&[&head, &a, &b]);
+    [head, a, b]
+}
+
+/// Returns its hash and content.
+fn add(site: &Site, node: &Node, name: &str) -> (String, Vec<u8>) {
+    let (mut content, path) = (vec![0; SIZE], site.path("added").display().to_string());
+    StdRng::seed_from_u64(name.len() as u64).fill(&mut content[..]);
+    fs::write(&path, &content).expect("a file can be written");
+    let hash = node.ctl(["files", "add", &path, "--name", name]).trim().to_owned();
+    assert_eq!(output_of(installed("sha256sum").arg(&path))[..64], hash);
+    (hash, content)
+}
+
+fn url(node: &Node, hash: &str) -> String {
+    let line = node.ready_lines().pop().expect("the node is ready");
+    let base = line.split(' ').find_map(|it| it.strip_prefix("files=")).expect("it serves files");
+    format!("{base}/files/{hash}")
+}
+
+/// The status and the output.
+fn curl(args: &[&str]) -> (u16, Vec<u8>) {
+    let output = run(installed("curl")
+        .args(["-sS", "--noproxy", "*", "-w", "%{stderr}%{http_code}"])
+        .args(args));
+    let said = String::from_utf8_lossy(&output.stderr);
+    (said.parse().unwrap_or_else(|_| panic!("{said}")), output.stdout)
+}
