@@ -133,7 +133,9 @@ impl Backlog {
                 Err(_) => _ = self.delayed.insert((io.now.mono + READ_RETRY, id), (head, to)),
             }
         }
-        Page { time, items }
+        let needs_idle =
+            self.waiting.values().next().is_some_and(|it| it.is_suspect(&self.queue.spec));
+        Page { time, items, needs_idle }
     }
 
     /// Ends a lease of the node `from`.

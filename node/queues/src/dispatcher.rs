@@ -24,6 +24,11 @@ const FAILURES_MAX: usize = 1_024;
 /// Until it completes one, it gets no retries, and so costs each message at most one attempt.
 const FAILING: u8 = 3;
 
+/// While a message waits for an idle worker, workers take turns to get no new ones. A turn and the pause
+/// after it each double, from this many milliseconds, so that jobs of any length end within a turn and
+/// one long job does not stop the queue.
+const EMPTYING_MS: u64 = 500;
+
 /// A subscription of a connected client. The driver never gives a number twice.
 pub type WorkerId = u64;
 
@@ -63,6 +68,8 @@ pub(crate) struct Dispatcher {
     leased: VecDeque<(NodeKey, Item, Millis)>,
     failures: BTreeMap<Lease, WorkerId>,
     turns: u64,
+    /// Since when a node has a message that needs an idle worker.
+    needs_idle: BTreeMap<NodeKey, Millis>,
 }
 
 #[derive(Debug, Default)]
@@ -75,13 +82,15 @@ struct Worker {
     is_busy: bool,
     /// Failures since its last success.
     failures: u8,
-
+    /// It is to become idle.
+    is_emptying: bool,
     last_turn: u64,
 }
 
 impl Worker {
     fn room(&self) -> usize {
-        let window = if self.is_isolated || self.is_busy { 1 } else { self.window };
+        let window =
+            if self.is_isolated || self.is_busy || self.is_emptying { 1 } else { self.window };
         window.saturating_sub(self.inflight)
     }
 
@@ -132,9 +141,33 @@ impl Dispatcher {
         self.leased.retain(|(holder, ..)| *holder != node);
     }
 
+    pub(crate) fn note_need_of_idle(&mut self, node: NodeKey, has_need: bool, now: Millis) {
+        match has_need {
+            true => _ = self.needs_idle.entry(node).or_insert(now),
+            false => _ = self.needs_idle.remove(&node),
+        }
+    }
+
+    /// The number of the present pause (even) or turn (odd), and its end.
+    fn emptying(&self, now: Millis) -> Option<(u32, Millis)> {
+        let since = self.needs_idle.values().min()?.0;
+        let phase =
+            (now.0.saturating_sub(since) / EMPTYING_MS).checked_ilog2().map_or(0, |it| it + 1);
+        Some((phase, Millis(since + (EMPTYING_MS << phase))))
+    }
+
+    fn choose_emptying(&mut self, now: Millis) {
+        self.needs_idle.retain(|node, _| self.ready.contains_key(node) && !self.workers.is_empty());
+        let turn = self.emptying(now).filter(|(phase, _)| phase % 2 == 1);
+        let able = self.workers.iter().filter(|(_, it)| it.takes_retries(self.has_sound));
+        let chosen = turn.and_then(|(phase, _)| Some(*able.cycle().nth(phase as usize / 2)?.0));
+        self.workers.iter_mut().for_each(|(id, it)| it.is_emptying = Some(*id) == chosen);
+    }
+
     /// The next node to pull from, in rotation.
     pub(crate) fn next_pull(&mut self, now: Millis) -> Option<(NodeKey, Demand)> {
         self.reserved.retain(|_, (_, until)| *until > now);
+        self.choose_emptying(now);
         self.ready.first_key_value()?;
         let mut demand = Demand::of_any(0);
         for worker in self.workers.values() {
@@ -231,7 +264,7 @@ impl Dispatcher {
     pub(crate) fn poll_timeout(&self, now: Millis) -> Option<Millis> {
         let pauses =
             self.ready.values().map(|it| it.0).chain(self.reserved.values().map(|it| it.1));
-
+        let pauses = pauses.chain(self.emptying(now).map(|it| it.1));
         pauses.chain(self.leased.front().map(|it| it.2)).filter(|due| *due > now).min()
     }
 }

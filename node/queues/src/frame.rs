@@ -74,6 +74,8 @@ pub(crate) struct Page {
     /// The sender's clock, to which the ids refer.
     pub(crate) time: i64,
     pub(crate) items: Vec<Item>,
+    /// The oldest message that stays behind needs an idle worker.
+    pub(crate) needs_idle: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

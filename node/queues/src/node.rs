@@ -383,7 +383,7 @@ impl Queue {
     fn take_page(
         &mut self,
         from: NodeKey,
-        Page { time, mut items }: Page,
+        Page { time, mut items, needs_idle }: Page,
         is_granted: &dyn Fn(&Item) -> bool,
         io: &Io<'_>,
     ) -> Outcomes {
@@ -397,6 +397,7 @@ impl Queue {
             refused.push((item.id, outcome));
             false
         });
+        self.dispatcher.note_need_of_idle(from, needs_idle, io.now.mono);
         self.dispatcher.take_page(from, items, time, io);
         refused
     }

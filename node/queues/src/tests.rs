@@ -247,6 +247,22 @@ fn a_last_attempt_that_waits_for_an_idle_worker_blocks_no_other_message() {
 }
 
 #[test]
+fn a_worker_that_is_never_idle_is_emptied_for_a_last_attempt() {
+    let mut mesh = Mesh::new(|it| it.attempts_max = 2);
+    mesh.join(2, 1);
+    mesh.publish(0, 0..200);
+    mesh.join(1, 4);
+    mesh.leave(2);
+    let mut one_by_one = (0..60).map(|_| {
+        let Offer { queue, lease, message, .. } = mesh.offers.remove(0);
+        mesh.call(1, |it, io| it.handle_outcome((&queue, 1, lease), Outcome::Done, io));
+        mesh.wait(700);
+        message.id.seq
+    });
+    assert!(one_by_one.any(|it| it == 0));
+}
+
+#[test]
 fn retention_ends_the_wait_for_a_retry() {
     let mut mesh = Mesh::new(|it| (it.retention_ms, it.retry_delay_ms) = (2_000, 3_600_000));
     mesh.join(0, 1);

@@ -57,7 +57,7 @@ impl Backlog {
                 break;
             }
         }
-        Page { time: self.clock.time(io.now), items }
+        Page { time: self.clock.time(io.now), items, needs_idle: false }
     }
 
     /// The oldest first.
