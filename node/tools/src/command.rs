@@ -311,9 +311,15 @@ async fn subscribe(args: SubArgs) -> Result<(), Failure> {
         match event {
             Event::Message(message) => {
                 count += 1;
-                if print(&form, &message).is_err() {
-                    // Nobody reads any more, as in `verge sub … | head`.
-                    break;
+                // After a failure the pending acknowledgements are not sent, so the server keeps those
+                // messages. A closed pipe, as in `verge sub … | head`, is no error.
+                match print(&form, &message) {
+                    Ok(()) => {}
+                    Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+                        return Err(Failure::failed(format!("standard output: {error}")));
+                    }
+                    Err(_) if args.qos == QoS::AtMostOnce => break,
+                    Err(_) => return Ok(()),
                 }
             }
             Event::Disconnected { reason, server_reference } => {

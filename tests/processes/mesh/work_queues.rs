@@ -222,8 +222,10 @@ fn an_acknowledgement_for_an_earlier_connection_completes_nothing() {
     let site = Site::new();
     let node = site.node("one").started();
     declare(&node, json!({}));
-    let mut client = worker(&node, "late", "$queue/work");
-    (client.clean_start, client.withheld) = (false, Some(Vec::new()));
+    let mut client = Client::v5("late");
+    client.withheld = Some(Vec::new());
+    client.connect(node.mqtt);
+    client.subscribe("$queue/work", QoS::AtLeastOnce);
     publish(&node, 0..1);
     client.next();
     client.vanish();
@@ -235,6 +237,52 @@ fn an_acknowledgement_for_an_earlier_connection_completes_nothing() {
     assert_eq!(node.get("/api/v1/queues/work")["inflight"], 1);
     client.acknowledge(AckKind::Puback, ids[1]);
     shows(&node, "delivered", 1);
+}
+
+#[test]
+fn neither_an_api_call_nor_a_failed_output_completes_a_message() {
+    let site = Site::new();
+    let mut node = site.node("one");
+    node.args([
+        "--config",
+        &site.configure("one", "[[auto_subscribe]]\nfilter = '$share/work/jobs/#'\nqos = 1\n"),
+    ]);
+    node.start();
+    declare(&node, json!({}));
+    for _ in 0..9 {
+        node.post("/api/v1/publish", &json!({"topic": "jobs/1", "payload": "job", "qos": 1}));
+    }
+    shows(&node, "waiting", 9);
+
+    let node = site.node("two").started();
+    declare(&node, json!({}));
+    publish(&node, 0..9);
+    let mut sub = site.verge([
+        "sub",
+        "--url",
+        &format!("tcp://{}", node.mqtt),
+        "-t",
+        "$queue/work",
+        "-q",
+        "1",
+    ]);
+    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    assert!(!sub.stdout(full).status().unwrap().success());
+    shows(&node, "waiting", 9);
+}
+
+#[test]
+fn a_worker_gets_no_copies_after_its_queue_is_declared_with_another_filter() {
+    let site = Site::new();
+    let node = site.node("one").started();
+    node.ctl(["queues", "add", "work", "+/#"]);
+    let mut client = worker(&node, "worker", "$queue/work");
+    node.ctl(["queues", "delete", "work"]);
+    declare(&node, json!({}));
+    client.subscribe("$queue/work", QoS::AtLeastOnce);
+    until("the first group is left", || node.list("subscriptions").len() == 1);
+    publish(&node, 0..1);
+    shows(&node, "inflight", 1);
 }
 
 fn mesh(site: &Site) -> [Node; 3] {

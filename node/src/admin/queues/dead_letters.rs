@@ -158,8 +158,11 @@ async fn take(
     let (mut count, mut left) = taken.await?.ok_or_else(|| unknown(name))?;
     let mut call = Call::new(&Method::POST, format!("/api/v1/dead-letters/queues/{name}/{verb}"));
     call.body = serde_json::to_vec(choice).map_err(ApiError::invalid)?.into();
-    let (others, unanswered) =
-        if is_mesh { admin.gather::<QueueDeadLettersTaken>(&call).await } else { <_>::default() };
+    let (others, unanswered) = if is_mesh {
+        admin.gather_holders::<QueueDeadLettersTaken>(&call).await
+    } else {
+        <_>::default()
+    };
     for (_, it) in others {
         (count, left) = (count.saturating_add(it.count), left.saturating_add(it.left));
     }

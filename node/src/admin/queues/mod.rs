@@ -77,12 +77,31 @@ impl Admin {
             .ok_or_else(|| unknown(name))
     }
 
+    /// Also names the nodes that have shut down, since they may hold messages.
+    async fn gather_holders<T: serde::de::DeserializeOwned>(
+        &self,
+        call: &Call,
+    ) -> (Vec<(String, T)>, Vec<Unanswered>) {
+        let (answers, mut unanswered) = self.gather(call).await;
+        let mesh = self.mesh.load();
+        let stopped = mesh.members.iter().filter(|it| {
+            !it.is_self
+                && it.state == "left"
+                && it.role.as_deref() != Some(verge_model::Role::Cloud.as_str())
+        });
+        unanswered.extend(stopped.map(|it| Unanswered {
+            node_id: it.node_id.clone(),
+            reason: "it has shut down".into(),
+        }));
+        (answers, unanswered)
+    }
+
     async fn queues(&self, is_mesh: bool) -> Result<(Vec<QueueAnswer>, Vec<Unanswered>), ApiError> {
         let call =
             Call::new(&Method::GET, format!("/api/v1/queues?scope=node&limit={PAGE_ENTRIES_MAX}"));
         let own = self.queue_status().await?;
         let (others, unanswered) = match is_mesh && !own.is_empty() {
-            true => self.gather::<MeshPage<QueueAnswer>>(&call).await,
+            true => self.gather_holders::<MeshPage<QueueAnswer>>(&call).await,
             false => <_>::default(),
         };
         let answer = |status: &Status| {

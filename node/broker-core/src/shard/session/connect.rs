@@ -542,7 +542,9 @@ impl Shard {
         self.feed_streams(id);
         self.event_connected(id, no, now);
         self.resume_nearby(id, no, now);
-        self.auto_subscribe(id, no, now);
+        if !self.shared.extensions.auto_subscribe.is_empty() {
+            self.auto_subscribe(id, no, now);
+        }
         self.await_repeats(no, unrepeated, now);
         if self.authz.has_policy() {
             self.review(id, now);

@@ -11,8 +11,10 @@ use crate::shard::api::{ConnId, SessionNo};
 impl Shard {
     /// Gives a session the configured subscriptions it does not have. One that it has, from an
     /// earlier connection or its own SUBSCRIBE, stays as it is.
+    #[cold]
     pub(in crate::shard) fn auto_subscribe(&mut self, id: ConnId, no: SessionNo, now: Now) {
-        if self.shared.extensions.auto_subscribe.is_empty() {
+        // An API call would take a share group's messages and discard them.
+        if self.conns.get(&id).is_some_and(|it| it.is_of_api()) {
             return;
         }
         let Some(facts) = self.facts(id) else { return };

@@ -134,6 +134,9 @@ impl Shard {
                 code
             } else {
                 match self.asked(via.conn, request.filter) {
+                    Ok(filter) if !filter.as_str().starts_with('$') => {
+                        self.unsubscribe_one(no, tag, &filter, now)
+                    }
                     Ok(filter) => {
                         let filter = membership::to_unsubscribe(self, (via.conn, no), filter);
                         self.unsubscribe_one(no, tag, &filter, now)

@@ -36,6 +36,7 @@ pub(in crate::shard) fn to_subscribe(
 }
 
 /// The same for an UNSUBSCRIBE, also if the queue was deleted.
+#[cold]
 pub(in crate::shard) fn to_unsubscribe(
     shard: &Shard,
     (conn, no): (ConnId, SessionNo),
@@ -70,6 +71,7 @@ pub(in crate::shard) fn review(shard: &mut Shard, no: SessionNo, now: Now) {
     let conn = shard.sessions.get(&no).and_then(|it| it.conn);
     let Some(id) = conn.filter(|id| shard.session_of(*id).is_some()) else { return };
     adopt_early(shard, id, no, now);
+    leave_outdated(shard, no, now);
     let Shard { workers, sessions, conns, shared, turn, config, .. } = shard;
     let (Some(session), Some(conn)) = (sessions.get(&no), conns.get(&id)) else { return };
     let joined = session.wanted().filter_map(|it| shared.work.of_group(it.as_str()));
@@ -111,6 +113,11 @@ fn adopt_early(shard: &mut Shard, conn: ConnId, no: SessionNo, now: Now) {
         match check.unwrap_or(Check::Allow) {
             Check::Allow => {
                 if shard.add_subscription(no, StreamTag::CONTROL, &group, options, now).is_ok() {
+                    let subscription = crate::shard::api::logged(filter.as_str());
+                    tracing::warn!(
+                        subscription,
+                        "an earlier $queue subscription now joins a work queue"
+                    );
                     shard.leave_groups(no, &[filter], now);
                 }
             }
@@ -120,6 +127,19 @@ fn adopt_early(shard: &mut Shard, conn: ConnId, no: SessionNo, now: Now) {
             }
             Check::Deny => {}
         }
+    }
+}
+
+/// A worker of a queue leaves the group of a deleted one of that name, which would send it copies.
+fn leave_outdated(shard: &mut Shard, no: SessionNo, now: Now) {
+    let Some(session) = shard.sessions.get(&no) else { return };
+    let outdated = session.subscriptions.keys().filter_map(|group| {
+        let name = group.as_str().strip_prefix(GROUP_PREFIX)?.split('/').next()?;
+        let queue = shard.shared.work.named(name).filter(|it| it.queue_group != *group)?;
+        session.subscription_to(&queue.queue_group).map(|_| group.clone())
+    });
+    for group in outdated.collect::<Vec<_>>() {
+        shard.leave_groups(no, &[group], now);
     }
 }
 
