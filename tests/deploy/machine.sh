@@ -10,7 +10,7 @@ umask 022
 
 # Neither these nor their dependencies add a unit, an init script or a cron job to Debian's base system.
 # See to that before adding one; any other package belongs in deploy/unpack-servers.sh.
-harmless=(build-essential pkg-config cmake clang lld libclang-dev libssl-dev zlib1g-dev python3 python3-venv
+harmless=(curl build-essential pkg-config cmake clang lld libclang-dev libssl-dev zlib1g-dev python3 python3-venv
     python3-pip git nodejs npm shellcheck iproute2 openssl valgrind file tzdata libfontconfig1)
 
 script() {
