@@ -176,7 +176,7 @@ conformance: test-programs ## What the standard says, whole, over each transport
 	python3 tests/conformance/judges/judge.py $(abspath $(BIN)/verge) $(abspath $(TARGET)/judges)
 
 quick: ## The cores' tests, in seconds, without RocksDB.
-	$(CARGO) test -p verge-access -p verge-rules -p verge-v2x -p verge-functions -p verge-files -p verge-queues -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
+	$(CARGO) test -p verge-access -p verge-rules -p verge-v2x -p verge-functions -p verge-things -p verge-files -p verge-queues -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
 
 .PHONY: interop
 INTEROP := $(abspath $(TARGET))/interop
@@ -239,7 +239,10 @@ bench-abuse: build test-deps ## Clients that misbehave, one case at a time: the 
 	VERGE_ABUSE_ELSEWHERE=1 $(TEST) --test processes abuse::security_thousands -- --include-ignored --nocapture
 	VERGE_ABUSE_APART=1 $(TEST) --test processes abuse:: -- --include-ignored --nocapture --test-threads 1
 
-.PHONY: bench-files
+.PHONY: bench-files bench-shadows
+bench-shadows: build ## A million shadows: resident memory, and the rates of writing and reading them.
+	tests/interop/shadows_bench.py $(BIN)/verge
+
 bench-files: build ## Files for updates: bytes over the backhaul, the rate beside nginx, and memory.
 	@deploy/unpack-servers.sh $(TARGET) nginx
 	tests/interop/files_bench.py $(BIN)/verge $(TARGET)/servers/bin/nginx

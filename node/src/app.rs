@@ -9,6 +9,7 @@ mod security;
 mod settings;
 mod signals;
 mod store;
+mod things;
 mod threads;
 mod tuner;
 
@@ -221,6 +222,7 @@ impl Node {
         shared.places.set_node_range(config.v2x.node_range_m);
         stored_settings.iter().for_each(|it| shared.apply_queue_setting(it));
         let shared = Arc::new(shared);
+        let things = things::ThingThread::open(&config, &shared, &stored_settings)?;
         let trusted = (Arc::clone(&security.issuers), Arc::clone(&shared.grants));
         let fleet = Fleet::open(managed, &config, trusted, &stored_settings).map_err(of_fleet)?;
         let exporter =
@@ -339,6 +341,10 @@ impl Node {
 
         let ready = Arc::new(AtomicBool::new(false));
         let (admin_stop, admin_stopped) = watch::channel(false);
+        let spawn = |it: things::ThingThread| {
+            it.spawn((mailboxes.clone(), clock), alarm.clone(), admin_stopped.clone())
+        };
+        threads.things = things.map(spawn).transpose()?;
         let (want, wanted) = watch::channel(Wanted::default());
         let shard_count = shards.len();
         let room = Room::new(sockets_max);

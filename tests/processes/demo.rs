@@ -28,6 +28,11 @@ fn a_short_run_keeps_every_promise_though_a_node_is_killed_and_a_link_cut() {
         .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&run.stderr)));
     assert_eq!(report["passed"], true, "{report:#}");
     assert_eq!(report["run"]["vehicles"], 60, "{report:#}");
+    let update = &report["update"];
+    assert_eq!([&update["vehicles_updated"], &update["hashes_wrong"]], [60, 0], "{update}");
+    assert!(update["resumed_elsewhere"].as_u64() > Some(0), "{update}");
+    let limit = report["run"]["rsus"].as_u64().map(|it| it * 1_100_000);
+    assert!((Some(1_000_000)..limit).contains(&update["backhaul_bytes"].as_u64()), "{update}");
     assert!(report["faults"]["down_secs"].is_number(), "a node was killed: {report:#}");
     assert!(report["faults"]["datagrams_dropped"].as_u64() > Some(0), "{report:#}");
     assert!(report["intruder"]["attempts"].as_u64() > Some(20), "{report:#}");

@@ -24,6 +24,7 @@ mod relay;
 mod restored;
 mod stalls;
 mod storms;
+mod things;
 mod traffic;
 mod versions;
 mod work_queues;

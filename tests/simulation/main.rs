@@ -23,6 +23,7 @@ mod seeds;
 mod sent;
 mod settings;
 mod shrink;
+mod things;
 mod troubles;
 mod two_ways;
 mod warnings;

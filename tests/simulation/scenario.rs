@@ -89,7 +89,7 @@ pub(crate) fn add_scripted(
 }
 
 /// As [`run`], with a change to the world before its mesh forms.
-pub(crate) fn run_with(plan: &Plan, prepare: fn(&mut World)) -> World {
+pub(crate) fn run_with(plan: &Plan, prepare: impl FnOnce(&mut World)) -> World {
     let Plan { family, seed, nodes, sites, clients, acts } = plan;
     let (family, nodes) = (*family, *nodes);
     let mut world = World::new(*seed ^ 0x5bd1_e995, sites, family, Power::of(*seed));

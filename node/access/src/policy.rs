@@ -15,7 +15,7 @@ use verge_model::Principal;
 
 use crate::client::Client;
 use crate::context::NameSource;
-use crate::directory::Directory;
+use crate::directory::{Directory, User};
 use crate::flapping::Flapping;
 use crate::rule::{Action, Permission, Request};
 use crate::rule_set::{RuleSet, Verdict};
@@ -140,10 +140,19 @@ impl Policy {
     /// Whether a client has one of these roles, from its login, its built-in user or an ACL file.
     #[must_use]
     pub fn has_any_role(&self, client: &Client<'_>, wanted: &[String]) -> bool {
-        let user = self.directory.user_of(client);
-        let mut given = client.login.roles.iter().chain(user.iter().flat_map(|user| &user.roles));
-        given.any(|role| wanted.contains(role))
-            || self.roles_in_files(client).any(|role| wanted.contains(&role))
+        self.roles_of(client).iter().any(|role| wanted.contains(role))
+    }
+
+    /// The roles of a client.
+    #[must_use]
+    pub fn roles_of(&self, client: &Client<'_>) -> Vec<String> {
+        self.roles_as(client, self.directory.user_of(client).as_deref())
+    }
+
+    /// Whether a client may do anything.
+    #[must_use]
+    pub fn is_superuser(&self, client: &Client<'_>) -> bool {
+        is_superuser_as(client, self.directory.user_of(client).as_deref())
     }
 
     /// Decides a request.
@@ -157,15 +166,11 @@ impl Policy {
         request: &Request<'_>,
         answers: Option<&Answers>,
     ) -> Decision<'_> {
-        let (user, context) = (self.directory.user_of(client), client.login.context());
-        // A tenant chooses its own names.
-        let is_own = context.realm.is_none() || context.name == NameSource::Builtin;
-        if client.login.superuser || is_own && user.as_ref().is_some_and(|user| user.is_superuser) {
+        let user = self.directory.user_of(client);
+        if is_superuser_as(client, user.as_deref()) {
             return decided(Permission::Allow, "superuser", None);
         }
-        let mut roles = client.login.roles.clone();
-        roles.extend(user.iter().flat_map(|user| &user.roles).cloned());
-        roles.extend(self.roles_in_files(client));
+        let roles = self.roles_as(client, user.as_deref());
         let at = |qos| self.ask_sources(client, &roles, &Request { qos, ..*request }, answers);
         let is_denial = |it: &Decision<'_>| matches!(it, Decision::Decided(Permission::Deny, _));
         let first = at(request.qos);
@@ -207,6 +212,13 @@ impl Policy {
                         && rules.claimable_names(topic).map(Some).any(allows)
             })
         })
+    }
+
+    fn roles_as(&self, client: &Client<'_>, user: Option<&User>) -> Vec<String> {
+        let mut roles = client.login.roles.clone();
+        roles.extend(user.iter().flat_map(|user| &user.roles).cloned());
+        roles.extend(self.roles_in_files(client));
+        roles
     }
 
     fn files(&self) -> impl Iterator<Item = &RuleSet> {
@@ -284,6 +296,13 @@ impl Remote {
     }
 }
 
+fn is_superuser_as(client: &Client<'_>, user: Option<&User>) -> bool {
+    let context = client.login.context();
+    // A tenant chooses its own names.
+    let is_own = context.realm.is_none() || context.name == NameSource::Builtin;
+    client.login.superuser || is_own && user.is_some_and(|user| user.is_superuser)
+}
+
 fn of_verdict<'a>(verdict: Verdict, source: impl Into<Cow<'a, str>>) -> Decision<'a> {
     decided(verdict.permission, source, verdict.rule)
 }
@@ -319,7 +338,7 @@ impl fmt::Display for Origin<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::directory::User;
+
     use crate::hash::PasswordHash;
     use crate::{Login, Template, file};
 

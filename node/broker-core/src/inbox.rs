@@ -23,6 +23,8 @@ pub(crate) enum ToShard {
     /// A work queue was declared, changed or deleted.
     QueuesChanged,
     Offer(Box<verge_queues::Offer>),
+    Things(Box<verge_things::Commit>),
+    Answer(crate::things::Requester, verge_things::Answer),
 }
 
 /// Each kind of mail is bounded by the component that sends it.

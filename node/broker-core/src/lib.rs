@@ -52,6 +52,7 @@ mod silences;
 pub mod spans;
 mod spread;
 pub mod sys_topic;
+pub mod things;
 pub mod topic_policy;
 mod topics;
 pub mod warnings;

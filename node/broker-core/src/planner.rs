@@ -267,9 +267,14 @@ impl Planner {
             self.spread_retained(matches, message, extent, batch, &mut plan);
         }
         self.uplink(&topic.rules, message, now, batch, &mut plan);
-        if topic.interest == Interest::Stores && self.shared.work.is_on() {
-            let queues = self.shared.work.of_topic(message.topic.as_str());
-            self.collector.collect((message, &queues), (&self.shared, now), batch, &mut plan);
+        if topic.interest == Interest::Stores {
+            if self.shared.work.is_on() {
+                let queues = self.shared.work.of_topic(message.topic.as_str());
+                self.collector.collect((message, &queues), (&self.shared, now), batch, &mut plan);
+            }
+            if self.shared.things.is_on() {
+                self.collector.collect_request(message, (&self.shared, now), batch, &mut plan);
+            }
         }
         plan
     }

@@ -84,6 +84,8 @@ pub struct NodeShared {
     pub(crate) reloaded: Reloaded,
     pub(crate) inboxes: crate::inbox::Inboxes,
     pub(crate) work: crate::work_queues::WorkQueues,
+    /// Shadows and jobs.
+    pub things: crate::things::ThingService,
     /// The operator's commands for the shards.
     pub commands: crate::shard::api::Commands,
     /// Which nodes do not answer.
@@ -165,6 +167,7 @@ impl NodeShared {
             reloaded: Reloaded::default(),
             inboxes: <_>::default(),
             work: <_>::default(),
+            things: <_>::default(),
             commands: <_>::default(),
             silences: Silences::default(),
             doubt: DoubtLimit::new(DoubtLimit::DEFAULT),

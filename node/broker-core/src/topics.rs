@@ -112,6 +112,7 @@ impl Topics {
                 _ if shared.work.is_on() && !shared.work.of_topic(name).is_empty() => {
                     Interest::Stores
                 }
+                _ if shared.things.is_on() && is_request(name) => Interest::Stores,
                 Interest::None if v2x.reads(name) || v2x.signed.verifies(name) => Interest::Reads,
                 interest @ (Interest::None | Interest::Reads | Interest::Stores) => interest,
             };
@@ -159,6 +160,11 @@ fn place_of(name: &str) -> usize {
     let mut hasher = rustc_hash::FxBuildHasher.build_hasher();
     hasher.write(name.as_bytes());
     hasher.finish() as usize % PLACES
+}
+
+#[inline(never)]
+fn is_request(topic: &str) -> bool {
+    verge_things::Reserved::of(topic).is_some_and(|it| it.request().is_some())
 }
 
 #[cfg(test)]

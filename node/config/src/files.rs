@@ -62,12 +62,6 @@ impl FilesSection {
             None => all.next().filter(|first| all.all(|it| access(it) == access(first))),
         }
     }
-
-    /// Whether HTTPS asks for a client certificate.
-    #[must_use]
-    pub fn client_certificate(&self, config: &Config) -> ClientCertificate {
-        self.listener_in(config).map_or(config.tls.client_certificate, |it| asks(it, config))
-    }
 }
 
 impl Config {

@@ -30,6 +30,7 @@ pub mod sections;
 pub mod security;
 mod tables;
 pub mod text;
+pub mod things;
 mod typed;
 pub mod v2x;
 

@@ -74,6 +74,7 @@ pub fn defaults(role: Role, id: NodeId) -> Config {
         revocation: RevocationSection::default(),
         settings: SettingsSection::default(),
         fleet: <_>::default(),
+        things: <_>::default(),
         files: crate::files::FilesSection::sized(large),
         session: SessionSection {
             expiry_max: Text(SpanOrNever(Some(days(7)))),

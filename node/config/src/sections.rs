@@ -60,6 +60,9 @@ pub struct Config {
     /// Files for updates.
     #[serde(default)]
     pub files: super::files::FilesSection,
+    /// Shadows and jobs.
+    #[serde(default)]
+    pub things: super::things::ThingsSection,
     /// What sessions are granted.
     pub session: SessionSection,
     /// What waits for a session.

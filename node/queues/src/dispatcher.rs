@@ -7,7 +7,7 @@ use std::time::Duration;
 use verge_model::{Millis, NodeKey, UnixMillis};
 use verge_storage::record::MessageRecord;
 
-use crate::frame::{Demand, Item, Outcome, PAGE_MESSAGES_MAX, Staff};
+use crate::frame::{Demand, Failure, Item, Outcome, PAGE_MESSAGES_MAX, Staff};
 use crate::output::{Io, Output};
 use crate::row::Id;
 use crate::spec::Spec;
@@ -67,6 +67,8 @@ pub(crate) struct Dispatcher {
     /// Leased messages that wait for a worker, with the end of that wait.
     leased: VecDeque<(NodeKey, Item, Millis)>,
     failures: BTreeMap<Lease, WorkerId>,
+    /// Workers in a row that had messages and went without completing any. A new one may be the same again.
+    fruitless: u8,
     turns: u64,
     /// Since when a node has a message that needs an idle worker.
     needs_idle: BTreeMap<NodeKey, Millis>,
@@ -82,6 +84,9 @@ struct Worker {
     is_busy: bool,
     /// Failures since its last success.
     failures: u8,
+    has_completed: bool,
+    /// It cannot take some messages, for their size or topic, however many others it completes.
+    is_limited: bool,
     /// It is to become idle.
     is_emptying: bool,
     last_turn: u64,
@@ -95,16 +100,24 @@ impl Worker {
     }
 
     fn takes_retries(&self, has_sound: bool) -> bool {
-        self.failures < FAILING || !has_sound
+        self.is_sound() || !has_sound
+    }
+
+    fn is_sound(&self) -> bool {
+        self.failures < FAILING && !self.is_limited
     }
 }
 
 impl Dispatcher {
     /// Adds a worker, changes its window, or with `None` removes it.
     pub(crate) fn set_worker(&mut self, id: WorkerId, window: Option<usize>) {
-        match window {
-            Some(window) => self.workers.entry(id).or_default().window = window,
-            None => _ = self.workers.remove(&id),
+        if let Some(window) = window {
+            self.workers
+                .entry(id)
+                .or_insert(Worker { failures: self.fruitless, ..<_>::default() })
+                .window = window;
+        } else if self.workers.remove(&id).is_some_and(|it| it.last_turn > 0 && !it.has_completed) {
+            self.fruitless = self.fruitless.saturating_add(1);
         }
     }
 
@@ -116,6 +129,11 @@ impl Dispatcher {
         } else {
             worker.failures.saturating_add(has_failed.into())
         };
+        if outcome == Outcome::Done && !std::mem::replace(&mut worker.has_completed, true) {
+            self.fruitless = 0;
+        }
+        worker.is_limited |=
+            matches!(outcome, Outcome::Failed(Failure::TooLarge | Failure::Denied));
         worker.inflight = worker.inflight.saturating_sub(1);
         (worker.is_isolated, worker.is_busy) = (false, outcome == Outcome::Returned);
         if outcome != Outcome::Done {
@@ -250,7 +268,7 @@ impl Dispatcher {
     }
 
     pub(crate) fn staff(&self) -> Staff {
-        match self.workers.values().any(|it| it.failures < FAILING) {
+        match self.workers.values().any(Worker::is_sound) {
             true => Staff::Sound,
             false if self.workers.is_empty() => Staff::None,
             false => Staff::Failing,

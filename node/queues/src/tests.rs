@@ -131,6 +131,27 @@ fn a_backlog_moves_as_far_as_the_target_has_room_and_keeps_its_age() {
 }
 
 #[test]
+fn a_worker_that_keeps_reconnecting_or_has_a_size_limit_leaves_retries_to_a_busy_one() {
+    for reconnects in [true, false] {
+        let mut mesh = Mesh::new(|it| {
+            (it.attempts_max, it.retry_delay_ms) = (if reconnects { 5 } else { 2 }, 10)
+        });
+        mesh.join(1, 1);
+        mesh.publish(0, 0..2);
+        for _ in 0..10 {
+            mesh.join(0, 1);
+            mesh.wait(2_000);
+            if reconnects {
+                mesh.leave(0)
+            } else {
+                drop(mesh.answer(0, Outcome::Failed(Failure::TooLarge)))
+            }
+        }
+        assert_eq!(mesh.work(1), [0, 1]);
+    }
+}
+
+#[test]
 fn a_drained_node_keeps_neither_retries_nor_dead_letters() {
     let mut mesh = Mesh::new(|it| it.retry_delay_ms = 3_600_000);
     mesh.publish(0, 0..2);

@@ -238,7 +238,14 @@ async fn change(
 #[utoipa::path(delete, path = "/api/v1/files/{sha256}", tag = "files", params(("sha256" = String, Path)),
     responses((status = OK, body = Outcome)))]
 async fn delete(State(admin): Shared, Path(hash): Path<String>) -> Changed {
-    admin.unset(format!("{SETTING_PREFIX}{}", admin.manifest(&hash)?.0)).await
+    let id = admin.manifest(&hash)?.0.to_string();
+    match super::things::job_with_file(&admin.shared.things, &id) {
+        Some(job) => Err(ApiError::new(
+            StatusCode::CONFLICT,
+            format!("the job {job} needs this file: cancel it first"),
+        )),
+        None => admin.unset(format!("{SETTING_PREFIX}{id}")).await,
+    }
 }
 
 impl From<UploadError> for ApiError {

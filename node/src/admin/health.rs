@@ -61,6 +61,7 @@ impl Admin {
             }))
             .chain(security)
             .chain(self.rules.warnings())
+            .chain(super::things::warnings(&self.shared.things))
             .chain(self.listeners.files().into_iter().flat_map(|it| super::files::warnings(it)))
             .chain(super::queues::counts::warnings(&self.shared))
             .collect()

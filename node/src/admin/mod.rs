@@ -29,6 +29,7 @@ mod scrape;
 mod sessions;
 mod settings;
 pub mod storage;
+mod things;
 mod topics;
 mod v2x;
 pub mod views;
@@ -180,6 +181,7 @@ fn api() -> Api {
         .merge(dead_letters::routes())
         .merge(queues::routes())
         .merge(files::routes())
+        .merge(things::routes())
         .merge(warnings::routes())
         .merge(access::routes())
 }

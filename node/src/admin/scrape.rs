@@ -153,7 +153,7 @@ pub(super) async fn metrics(
     let certificates = metrics::certificates(&admin.listeners.expiries());
     let text = metrics::text(&counters, &gauges) + &certificates + &of_mesh;
     let text = text + &admin.functions.metrics() + &super::v2x::metrics(&admin);
-    let text = text + &realms(&admin.shared.realms);
+    let text = text + &realms(&admin.shared.realms) + &super::things::metrics(&admin.shared.things);
     let text =
         text + &admin.listeners.files().map(|it| super::files::metrics(it)).unwrap_or_default();
     let text = text + &super::queues::counts::metrics(&admin.queue_status().await?);

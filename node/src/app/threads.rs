@@ -14,6 +14,7 @@ const FAILED_START_WAIT: Duration = Duration::from_secs(5);
 pub(super) struct Threads {
     pub(super) shards: Vec<JoinHandle<()>>,
     pub(super) sys: Option<JoinHandle<()>>,
+    pub(super) things: Option<JoinHandle<()>>,
     pub(super) fleet: Option<JoinHandle<()>>,
     pub(super) disk: Option<JoinHandle<()>>,
     pub(super) memory: Option<JoinHandle<()>>,
@@ -25,10 +26,11 @@ pub(super) struct Threads {
 impl Drop for Threads {
     /// Of a node that did not start nothing goes on: the store is closed before the process may end.
     fn drop(&mut self) {
-        let Self { shards, sys, fleet, disk, memory, mesh, admin, writer } = self;
+        let Self { shards, sys, things, fleet, disk, memory, mesh, admin, writer } = self;
         let left = shards
             .drain(..)
             .chain(sys.take())
+            .chain(things.take())
             .chain(fleet.take())
             .chain(disk.take())
             .chain(memory.take())

@@ -8,7 +8,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, IoSliceMut, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -82,6 +82,15 @@ impl Directory {
         self.root.join(format!("{ORIGINAL_PREFIX}{id}"))
     }
 
+    /// An earlier release restores originals beside the store's files. They are moved from there.
+    pub(super) fn has_original(&self, id: Digest) -> io::Result<bool> {
+        let stray = self.data_dir.join(format!("{ORIGINAL_PREFIX}{id}"));
+        if stray.is_file() {
+            fs::create_dir_all(&self.root).and_then(|()| fs::rename(stray, self.original(id)))?;
+        }
+        Ok(self.original(id).is_file())
+    }
+
     /// Returns a handle of the original, if it was here.
     pub(crate) fn unlink_original(&self, id: Digest) -> io::Result<Option<File>> {
         let file = File::open(self.original(id)).ok();
@@ -137,7 +146,13 @@ impl Disk for &Directory {
     fn write(&mut self, chunk: Chunk, offset: Option<u64>, bytes: &[u8]) -> io::Result<()> {
         match offset {
             Some(at) => {
-                self.check_room(0, bytes.len() as u64).map_err(io::Error::other)?;
+                // Repairing a file without holes takes no room.
+                let is_allocated = |it: fs::Metadata| {
+                    (at + bytes.len() as u64..=it.blocks() * 512).contains(&it.len())
+                };
+                if !fs::metadata(self.original(chunk.0)).is_ok_and(is_allocated) {
+                    self.check_room(0, bytes.len() as u64).map_err(io::Error::other)?;
+                }
                 fs::create_dir_all(&self.root)?;
                 let file = File::options()
                     .write(true)

@@ -15,8 +15,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use verge_files::{CHUNK_BYTES, Digest, range};
+use verge_files::{CHUNK_BYTES, Digest, Manifest, range};
 use verge_model::Millis;
+use verge_service::admin::guard::FORWARDING_HEADERS;
 
 use super::FileService;
 use crate::access::PeerCertificate;
@@ -28,6 +29,8 @@ const TOPIC_PREFIX: &str = "$files/";
 const LOGIN_TTL: Duration = Duration::from_secs(30);
 /// How often a running download's permission is checked.
 const REVIEW_PERIOD: Duration = Duration::from_secs(5);
+/// How long a request for an unknown file waits for its setting.
+const SETTING_WAIT: Duration = Duration::from_secs(2);
 const OCTETS: &str = "application/octet-stream";
 
 /// A status and its text.
@@ -92,7 +95,7 @@ impl Connection {
             return Err((StatusCode::METHOD_NOT_ALLOWED, "expected GET or HEAD\n"));
         }
         let guest = self.guest(request).await.map_err(refused)?;
-        let manifest = self.files.view(|it| it.manifest(id)).ok_or_else(|| self.unknown())?;
+        let manifest = self.manifest(id).await.ok_or_else(|| self.unknown())?;
         let name = guest.unmounted(&manifest.name).ok_or(refused(Refusal::Forbidden))?;
         let topic = format!("{TOPIC_PREFIX}{name}");
         self.guests.may_read(&guest, &topic).await.map_err(refused)?;
@@ -125,6 +128,22 @@ impl Connection {
             Arc::new(self.guests.admit(self.peer, self.certificate.clone(), &credentials).await?);
         *self.login.lock() = Some((credentials, Arc::clone(&guest), now + LOGIN_TTL));
         Ok(guest)
+    }
+
+    /// A node that was away, or that a job has reached first, may be about to learn of the file.
+    async fn manifest(&self, id: Digest) -> Option<Arc<Manifest>> {
+        let FileService { issuers, shared, clock, .. } = &*self.files;
+        let until = issuers
+            .iter()
+            .any(|it| it.key() != shared.node)
+            .then(|| clock.now().mono + SETTING_WAIT);
+        loop {
+            let known = self.files.view(|it| it.manifest(id));
+            if known.is_some() || until < Some(clock.now().mono) {
+                return known;
+            }
+            tokio::time::sleep(SETTING_WAIT / 20).await;
+        }
     }
 
     /// Clients give up after a 404, and a node that is cut off cannot know whether the file exists.
@@ -196,7 +215,9 @@ fn plan(
         .header(header::ETAG, &tag)
         .header(header::ACCEPT_RANGES, "bytes")
         .header(header::CACHE_CONTROL, "private, no-transform");
-    if !text(header::IF_MATCH).is_none_or(names_it) {
+    if !text(header::IF_MATCH)
+        .is_none_or(|list| list.split(',').any(|it| ["*", &tag].contains(&it.trim())))
+    {
         return (head.status(StatusCode::PRECONDITION_FAILED), VecDeque::new());
     } else if text(header::IF_NONE_MATCH).is_some_and(names_it) {
         return (head.status(StatusCode::NOT_MODIFIED), VecDeque::new());
@@ -247,6 +268,7 @@ fn credentials(request: &Parts) -> Option<Credentials> {
     let text = |name| request.headers.get(name).map(HeaderValue::to_str).transpose().ok();
     let mut given =
         Credentials { client_id: text("x-client-id")?.map(Into::into), ..<_>::default() };
+    given.behind_proxy = FORWARDING_HEADERS.iter().any(|it| request.headers.contains_key(*it));
     let Some(authorization) = text("authorization")? else { return Some(given) };
     let (scheme, value) = authorization.split_once(' ')?;
     if scheme.eq_ignore_ascii_case("bearer") {

@@ -164,7 +164,7 @@ impl FileService {
         self.handle()?;
         let is_listed = manifest.prefetch.iter().any(|it| it == "*" || *it == self.region);
         let prefetches = self.is_regional || self.serves && is_listed;
-        let has_original = self.directory.original(id).is_file();
+        let has_original = self.directory.has_original(id)?;
         self.with_core(|core, _| core.declare(id, manifest, has_original, prefetches));
         Ok(())
     }

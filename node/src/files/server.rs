@@ -32,10 +32,12 @@ const HEAD_BYTES_MAX: usize = 32 << 10;
 /// The pause when the system gives no more sockets.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+type Tls = Option<(TlsAcceptor, Arc<Live>)>;
+
 /// The bound socket.
 pub(crate) struct FileServer {
     socket: std::net::TcpListener,
-    tls: Option<(TlsAcceptor, Arc<Live>)>,
+    live: Option<Arc<Live>>,
     connections_max: usize,
 }
 
@@ -51,33 +53,40 @@ impl FileServer {
         let bind = |addr| -> io::Result<Self> {
             let socket = std::net::TcpListener::bind(addr)?;
             socket.set_nonblocking(true)?;
-            // Whether a client needs a certificate is decided with each request.
-            let asks = config.files.client_certificate(config);
-            let secure = |live: &Arc<Live>| -> io::Result<_> {
-                let mut tls =
-                    live.tcp_config_asking(Box::new(move || asks)).map_err(io::Error::other)?;
-                tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-                Ok((Arc::new(tls).into(), Arc::clone(live)))
-            };
-            let tls = live.filter(|_| config.files.tls).map(secure).transpose()?;
-            Ok(Self { socket, tls, connections_max: config.files.connections_max })
+            let live = live.filter(|_| config.files.tls).cloned();
+            Ok(Self { socket, live, connections_max: config.files.connections_max })
         };
         config.files.listen.map(|addr| bind(addr).map_err(|it| BindError(addr, it))).transpose()
     }
 
     pub(crate) fn serve(self, files: &Arc<FileService>, guests: Guests) -> io::Result<()> {
-        let (runtime, scheme) =
-            (files.handle()?, if self.tls.is_some() { "https" } else { "http" });
+        let guests = Arc::new(guests);
+        let secure = |live: &Arc<Live>| -> io::Result<_> {
+            let guests = Arc::clone(&guests);
+            let mut tls = live
+                .tcp_config_asking(Box::new(move || guests.client_certificate()))
+                .map_err(io::Error::other)?;
+            tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+            Ok((Arc::new(tls).into(), Arc::clone(live)))
+        };
+        let tls = self.live.as_ref().map(secure).transpose()?;
+        let (runtime, scheme) = (files.handle()?, if tls.is_some() { "https" } else { "http" });
         let url = format!("{scheme}://{}", self.socket.local_addr()?);
         tracing::info!(url, "serving files");
         files.url.get_or_init(|| url);
         let _entered = runtime.enter();
         let socket = TcpListener::from_std(self.socket.try_clone()?)?;
-        runtime.spawn(self.accept(socket, Arc::clone(files), guests.into()));
+        runtime.spawn(self.accept(socket, tls, Arc::clone(files), guests));
         Ok(())
     }
 
-    async fn accept(self, socket: TcpListener, files: Arc<FileService>, guests: Arc<Guests>) {
+    async fn accept(
+        self,
+        socket: TcpListener,
+        tls: Tls,
+        files: Arc<FileService>,
+        guests: Arc<Guests>,
+    ) {
         let (places, mut shares) =
             (Arc::new(Semaphore::new(self.connections_max)), Shares::default());
         while let Ok(place) = Arc::clone(&places).acquire_owned().await {
@@ -91,7 +100,7 @@ impl FileServer {
                 tracing::warn!(%peer, "a download was refused: too many connections, or no memory");
                 continue;
             };
-            let (connection, tls) = (Connection::new(&files, &guests, peer), self.tls.clone());
+            let (connection, tls) = (Connection::new(&files, &guests, peer), tls.clone());
             tokio::spawn(async move {
                 if let Err(error) = run(stream, tls, connection).await {
                     tracing::debug!(%peer, %error, "a download's connection ended early");
@@ -126,11 +135,7 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-async fn run(
-    stream: TcpStream,
-    tls: Option<(TlsAcceptor, Arc<Live>)>,
-    mut connection: Connection,
-) -> io::Result<()> {
+async fn run(stream: TcpStream, tls: Tls, mut connection: Connection) -> io::Result<()> {
     stream.set_nodelay(true)?;
     // The kernel would otherwise buffer megabytes for each slow vehicle.
     socket2::SockRef::from(&stream).set_tcp_notsent_lowat(verge_files::CHUNK_BYTES as u32)?;

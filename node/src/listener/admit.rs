@@ -43,6 +43,9 @@ pub(super) async fn admit(
     let attempt =
         Attempt { behind_proxy: !is_own, allow_anonymous, certificate, ..listener.attempt(peer) };
     let connect = match decode(bytes, ProtocolVersion::V5, &doorman.limits) {
+        Ok(Some((Packet::Connect(it), _))) if doorman.shared.things.is_on() => {
+            Some(verge_broker_core::things::without_sdk_metrics(&it))
+        }
         Ok(Some((Packet::Connect(connect), _))) => Some(connect),
         Ok(_) | Err(_) => None,
     };

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use verge_access::context::{ClientIdBinding, NameSource};
 use verge_access::password::{PasswordCheck, PasswordVerdict, credentials, name};
 use verge_access::{Action, Client, Login, Request};
-use verge_config::sections::ClientCertificate;
+use verge_config::sections::{Anonymous, ClientCertificate};
 use verge_model::principal::realm_of_mountpoint;
 use verge_mqtt_proto::{Connect, ProtocolVersion, ReasonCode};
 
@@ -30,6 +30,8 @@ pub(crate) struct Credentials {
     pub(crate) client_id: Option<String>,
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Vec<u8>>,
+    /// The address is a proxy's.
+    pub(crate) behind_proxy: bool,
 }
 
 /// An authenticated client.
@@ -57,6 +59,13 @@ impl Guests {
         &self.doorman.access
     }
 
+    /// Whether a TLS handshake asks for a certificate now.
+    pub(crate) fn client_certificate(&self) -> ClientCertificate {
+        (self.listeners)()
+            .first()
+            .map_or(ClientCertificate::Required, |it| it.terms.load().client_certificate)
+    }
+
     /// One of the sockets that the node's clients share, until it is dropped.
     pub(crate) fn take_socket(&self) -> Option<impl Send + use<>> {
         let seat = Seats::default().take(1).filter(|_| !self.doorman.shared.memory.is_full())?;
@@ -78,7 +87,10 @@ impl Guests {
         if given.password.is_some() && !delay.is_zero() {
             tokio::time::sleep(delay.min(*connect_timeout / 2)).await;
         }
-        let attempt = Attempt { certificate, ..listener.attempt(peer) };
+        let mut attempt =
+            Attempt { certificate, behind_proxy: given.behind_proxy, ..listener.attempt(peer) };
+        attempt.allow_anonymous &=
+            !given.behind_proxy || listener.terms.load().anonymous != Anonymous::Loopback;
         self.authenticate(listener, attempt, given).await.map_err(|reason| {
             if reason == ReasonCode::BadUserNameOrPassword {
                 failures.note(peer.ip(), claimed, clock.now().mono);

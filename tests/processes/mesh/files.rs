@@ -125,10 +125,18 @@ fn a_backup_has_the_originals() {
     output_of(&mut site.verge(["restore", &backup, "--data-dir", &data]));
     node.start();
     assert!(curl(&[&url(&node, &hash)]).1 == content);
-    fs::write(format!("{data}/files/original-{hash}"), "rot").unwrap();
-    let second =
-        run(&mut site.verge(["backup", &(backup + "2"), "--admin", &node.admin.to_string()]));
-    assert!(!second.status.success() && String::from_utf8_lossy(&second.stderr).contains(&hash));
+    for damage in [|it: String| fs::write(it, "rot"), fs::remove_file] {
+        damage(format!("{data}/files/original-{hash}")).unwrap();
+        let second = run(&mut site.verge([
+            "backup",
+            &format!("{backup}2"),
+            "--admin",
+            &node.admin.to_string(),
+        ]));
+        assert!(
+            !second.status.success() && String::from_utf8_lossy(&second.stderr).contains(&hash)
+        );
+    }
 }
 
 #[test]
@@ -166,8 +174,41 @@ fn security_a_vehicle_downloads_by_https_what_its_password_or_certificate_permit
     assert_eq!(statuses(&["-u", "car:right"]), [200, 403]);
     assert_eq!(statuses(&["--cert", &cert, "--key", &key]), [403, 200]);
     assert_eq!([statuses(&[]), statuses(&["-u", "car:wrong"])], [[401; 2]; 2]);
+    site.configure("one", &toml.replace("optional", "required"));
+    node.ctl(["reload"]);
+    assert!(
+        !run(installed("curl").args(["--noproxy", "*", "--cacert", &ca, &urls[0]]))
+            .status
+            .success()
+    );
+    site.configure("one", &toml);
+    node.ctl(["reload"]);
+    node.post("/api/v1/bans", &json!({"as": "clientid", "who": "truck"}));
+    assert_eq!(statuses(&["--cert", &cert, "--key", &key]), [403; 2]);
     node.post("/api/v1/bans", &json!({"as": "username", "who": "car"}));
     assert_eq!(statuses(&["-u", "car:right"]), [403; 2]);
+}
+
+#[test]
+fn security_a_download_bypasses_no_listener_s_rule_and_no_proxy() {
+    let site = Site::new();
+    let (second, acl) = (format!("tcp://{}", crate::ports::free()), site.path("acl.toml"));
+    fs::write(&acl, format!("[[rules]]\npermission = 'deny'\naction = 'all'\nlistener = '{second}'\ntopic = '$files/secret'")).unwrap();
+    let mut node = site.node("one").with([
+        LISTEN,
+        "authz.no_match=allow",
+        &format!("authz.acl_file={}", acl.display()),
+    ]);
+    node.args(["--listen", &second]);
+    node.start();
+    let [open, secret] = ["open", "secret"].map(|name| url(&node, &add(&site, &node, name).0));
+    assert_eq!([curl(&[&open]).0, curl(&[&secret]).0], [200, 401]);
+    assert_eq!(curl(&["-H", "X-Forwarded-For: 192.0.2.1", &open]).0, 401);
+    let toml = format!(
+        "files.listen = '127.0.0.1:0'\nlisteners = [{{url = '{second}', proxy_protocol = true}}]"
+    );
+    let checked = run(&mut site.verge(["check", "--config", &site.configure("proxied", &toml)]));
+    assert!(String::from_utf8_lossy(&checked.stderr).contains("bypass the proxy"));
 }
 
 /// The regional node has no listener for files. `of_b` is a setting of the second unit.

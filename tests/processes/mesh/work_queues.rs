@@ -156,12 +156,25 @@ fn earlier_subscribers_join_a_new_queue_and_other_filters_keep_their_meaning() {
 }
 
 #[test]
+fn a_group_on_a_topic_with_the_queue_s_name_keeps_it_and_an_automatic_subscription_joins() {
+    let site = Site::new();
+    let node =
+        site.node("one").with(["auto_subscribe=[{filter='$queue/${clientid}', qos=1}]"]).started();
+    let mut old = [worker(&node, "old", "$queue/work")];
+    declare(&node, json!({}));
+    publish(&node, 0..3);
+    old[0].publish("work", "7", QoS::AtLeastOnce);
+    assert_eq!(work(&mut old, 1), [[7]]);
+    assert_eq!(work(&mut [worker(&node, "work", "other")], 3), [[0, 1, 2]]);
+}
+
+#[test]
 fn security_a_worker_needs_permission_for_the_declared_filter() {
     let site = Site::new();
     let acl = site.path("acl");
     std::fs::write(&acl, "topic readwrite work/#\n").unwrap();
     let node = site.node("one").with([&*format!("authz.acl_file={}", acl.display())]).started();
-    let mut early = worker(&node, "early", "$queue/work");
+    let mut early = worker(&node, "early", "$queue/work/jobs/#");
     declare(&node, json!({}));
     for filter in
         ["$queue/work", "$queue/work/jobs/#", "$share/work/jobs/#", "$share/$queue:work/jobs/#"]

@@ -228,6 +228,7 @@ impl World {
                     life: 0,
                     faults: node::Faults::default(),
                     files: None,
+                    things: None,
                 }
             })
             .collect();
@@ -386,7 +387,7 @@ impl World {
         self.rng.random_range(range)
     }
 
-    fn boot(&mut self, node: usize) {
+    pub(crate) fn boot(&mut self, node: usize) {
         if self.nodes[node].process.is_some() || self.nodes[node].is_lost {
             return;
         }

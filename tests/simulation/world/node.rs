@@ -99,6 +99,7 @@ pub(crate) struct Node {
     /// What is wrong with the machine it runs on.
     pub(crate) faults: Faults,
     pub(crate) files: Option<crate::files::Host>,
+    pub(crate) things: Option<crate::things::Host>,
 }
 
 /// What is wrong with a machine.
@@ -224,6 +225,7 @@ impl Node {
         let shared = Arc::new(shared.with_copies(self.copying));
         let settings = Setting::load_all(&*store).expect("memory can be read");
         settings.iter().for_each(|it| shared.apply_queue_setting(it));
+        self.things.iter_mut().for_each(|it| it.start(&shared, &settings));
         let restored = restore::load(&*store, &shared, self.shards).expect("memory can be read");
         assert_eq!(restored.damaged, 0, "no row of {} is damaged", self.id);
         let mesh_restored = Restored::load(&*store).expect("memory can be read");

@@ -354,7 +354,7 @@ impl World {
 
     fn turn_hub(&mut self, node: usize) {
         let now = self.clock(node);
-        let super::node::Node { process, files, life, role, .. } = &mut self.nodes[node];
+        let super::node::Node { process, files, things, life, role, .. } = &mut self.nodes[node];
         let Some(process) = process else { return };
         if process.hub.poll_timeout() <= now.mono {
             process.hub.handle_timeout(now);
@@ -385,6 +385,7 @@ impl World {
         while std::mem::take(&mut again) {
             files.iter_mut().for_each(|it| it.turn(process, (*life, *role), now.mono));
             while process.hub.poll_setting().is_some() {}
+            things.iter_mut().for_each(|it| it.turn(process, now));
             process.hub.end_turn(now);
             while let Some(output) = process.hub.poll_output() {
                 match output {

@@ -20,6 +20,8 @@ pub enum Channel {
     Queues = 0,
     /// Chunks of files.
     Files = 1,
+    /// Shadows and jobs.
+    Things = 2,
 }
 
 /// What happens on channels. Between `Up` and `Down`, each channel's frames arrive in order.
@@ -35,11 +37,11 @@ pub enum ChannelEvent {
 }
 
 impl Channel {
-    const ALL: [Self; 2] = [Self::Queues, Self::Files];
+    const ALL: [Self; 3] = [Self::Queues, Self::Files, Self::Things];
 
     fn lane(self) -> Lane {
         match self {
-            Self::Queues => Lane::Telemetry,
+            Self::Queues | Self::Things => Lane::Telemetry,
             Self::Files => Lane::Bulk,
         }
     }
@@ -49,6 +51,12 @@ impl MeshCore {
     /// Tells peers that this node polls channels. Call it before the first link is up.
     pub fn open_channels(&mut self) {
         self.features = self.features.with(Features::CHANNELS);
+    }
+
+    /// Whether the addresses to join are all this node's own.
+    #[must_use]
+    pub fn is_only_seed(&self) -> bool {
+        self.membership.is_only_seed
     }
 
     /// Sends a frame. It arrives, or the link ends.

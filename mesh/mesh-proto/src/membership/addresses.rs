@@ -30,6 +30,7 @@ impl Membership {
         }
         let wanted: BTreeSet<SocketAddr> =
             addresses.join.iter().copied().filter(|addr| *addr != own).collect();
+        self.is_only_seed = wanted.is_empty() && !addresses.join.is_empty();
         for addr in self.joins.keys().filter(|addr| !wanted.contains(*addr)) {
             self.dialer.drop_target(Target::Join(*addr));
         }

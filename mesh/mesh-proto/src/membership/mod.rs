@@ -94,6 +94,7 @@ pub(crate) struct Membership {
     patience: Patience,
     inquiries: Inquiries,
     joins: BTreeMap<SocketAddr, Join>,
+    pub(crate) is_only_seed: bool,
     quarantined: BTreeMap<NodeKey, Millis>,
     /// When this node last got its first link.
     came: Millis,
@@ -153,6 +154,7 @@ impl Membership {
             patience: Patience::new(config.forget_after),
             inquiries: Inquiries::default(),
             joins: BTreeMap::new(),
+            is_only_seed: config.join == [config.advertise],
             quarantined: BTreeMap::new(),
             came: now,
             announce_due: now + ANNOUNCE_PERIOD,

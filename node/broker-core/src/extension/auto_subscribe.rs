@@ -2,6 +2,7 @@
 
 use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::session::Subscription;
+use verge_mqtt_proto::topic::share::{QUEUE_PREFIX, SHARE_PREFIX};
 
 use super::template::{Facts, Template, TemplateError};
 
@@ -12,6 +13,7 @@ pub const AUTO_SUBSCRIPTIONS_MAX: usize = 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AutoSubscription {
     filter: Template,
+    is_queue: bool,
     /// Its options.
     pub subscription: Subscription,
 }
@@ -22,13 +24,18 @@ impl AutoSubscription {
     /// # Errors
     /// A place that nothing can be put into.
     pub fn new(filter: &str, subscription: Subscription) -> Result<Self, TemplateError> {
-        Ok(Self { filter: Template::parse(filter, None)?, subscription })
+        Ok(Self {
+            filter: Template::parse(filter, None)?,
+            is_queue: filter.starts_with(QUEUE_PREFIX),
+            subscription,
+        })
     }
 
     /// The filter for a client; `None` if something is not known of it, or what comes out is no
     /// filter.
     #[must_use]
     pub fn filter_for(&self, facts: &Facts<'_>) -> Option<TopicFilter> {
-        TopicFilter::parse(&self.filter.fill(facts, |_| None)?).ok()
+        let text = self.filter.fill(facts, |_| None)?;
+        TopicFilter::parse(&[if self.is_queue { SHARE_PREFIX } else { "" }, &text].concat()).ok()
     }
 }

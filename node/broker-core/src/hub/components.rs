@@ -5,10 +5,12 @@ use verge_mesh_proto::{Channel, ChannelEvent, MeshCore};
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::TopicFilter;
 
-use super::{Hub, HubOutput};
+use super::{Hub, HubOutput, things};
 use crate::inbox::{ToHub, ToShard};
 use crate::router::presence::Presence;
 use crate::shard::api::ShardIndex;
+
+const MEMBERS_PERIOD: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// Takes the events of links, and the frames of [`Channel::Files`].
 pub type ChannelSink = Box<dyn FnMut(&ChannelEvent, &MeshCore) + Send>;
@@ -22,13 +24,20 @@ impl Hub {
 
     /// The next replicated setting that has changed.
     pub fn poll_setting(&mut self) -> Option<Setting> {
-        self.core.poll_setting().inspect(|it| self.shared.apply_queue_setting(it))
+        self.core.poll_setting().inspect(|it| {
+            self.shared.apply_queue_setting(it);
+            self.shared.things.apply_setting(it);
+        })
     }
 
     /// When [`Self::step_components`] has work.
     #[inline]
     pub(super) fn components_due(&self) -> Millis {
-        if self.shared.inboxes.has_for_hub() { Millis(0) } else { self.work.due }
+        if self.shared.inboxes.has_for_hub() {
+            Millis(0)
+        } else {
+            self.work.due.min(self.members_due)
+        }
     }
 
     #[inline(never)]
@@ -43,12 +52,20 @@ impl Hub {
             self.step_queues(now);
         }
         self.drain(now);
+        if self.members_due <= now.mono {
+            self.members_due = now.mono + MEMBERS_PERIOD;
+            things::pass_members(&self.shared.things, &self.core);
+        }
     }
 
     #[inline(never)]
     pub(super) fn take_channel_event(&mut self, event: ChannelEvent, now: Now) {
         if !matches!(event, ChannelEvent::Frame(_, channel, _) if channel != Channel::Files) {
             self.files.iter_mut().for_each(|sink| sink(&event, &self.core));
+        }
+        things::pass_event(&self.shared.things, &mut self.core, &event);
+        if self.shared.things.is_on() && !matches!(event, ChannelEvent::Frame(..)) {
+            self.members_due = now.mono;
         }
         match event {
             ChannelEvent::Up(peer) => {

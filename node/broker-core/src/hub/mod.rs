@@ -24,6 +24,7 @@ pub(crate) mod restate;
 mod take_back;
 #[cfg(test)]
 mod tests;
+mod things;
 mod trail;
 mod warnings;
 
@@ -91,6 +92,8 @@ pub struct Hub {
     trails: Trails,
     work: queues::QueueDriver,
     files: Option<ChannelSink>,
+    /// When shadows and jobs are told of the members again.
+    members_due: Millis,
     /// Shards that have not passed the core's barrier, and this hub if it has not.
     barrier: u16,
     /// The batch whose end lets this hub pass.
@@ -146,6 +149,7 @@ impl Hub {
             deliveries: (0..config.shards).map(|_| Vec::new()).collect(),
             promise: config.promise,
             work: queues::QueueDriver::new(&shared),
+            members_due: Millis(if shared.things.is_on() { 0 } else { u64::MAX }),
             config,
             core,
             shared,

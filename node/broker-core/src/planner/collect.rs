@@ -1,4 +1,4 @@
-//! Stores messages in [work queues](crate::work_queues).
+//! Stores messages in [work queues](crate::work_queues), and requests for [shadows and jobs](crate::things).
 
 use std::sync::Arc;
 
@@ -7,16 +7,19 @@ use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
 use verge_queues::{Collected, Declared};
 use verge_storage::Batch;
+use verge_things::Request;
 
 use super::Plan;
 use crate::ledger::{DropReason, Opened, Settled};
 use crate::record::message_to_record;
 use crate::shared::NodeShared;
+use crate::things::Requester;
 
 #[derive(Debug, Default)]
 pub(crate) struct Collector {
     /// Those of the open batch.
     pub(crate) collected: Vec<Collected>,
+    pub(crate) requests: Vec<(MessageId, Request, Option<Requester>)>,
     admitted: Option<MessageId>,
 }
 
@@ -26,6 +29,25 @@ impl Collector {
         self.admitted = Some(message.id);
         let queues = shared.work.of_topic(message.topic.as_str());
         !queues.iter().any(|it| it.rejects(message.queue_bytes()))
+    }
+
+    #[inline(never)]
+    pub(crate) fn collect_request(
+        &mut self,
+        message: &Message,
+        (shared, now): (&NodeShared, Now),
+        batch: &mut Batch,
+        plan: &mut Plan,
+    ) {
+        let Some(mut request) =
+            Request::of_message(message.topic.as_str(), message.payload.clone(), now.wall)
+        else {
+            return;
+        };
+        plan.recipients += 1;
+        plan.stored |=
+            message.qos != QoS::AtMostOnce && request.store(shared.next_queue_seq(), batch);
+        self.requests.push((message.id, request, None));
     }
 
     #[inline(never)]

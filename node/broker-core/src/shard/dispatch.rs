@@ -31,9 +31,11 @@ use crate::shard::replication::sender::{CopyMail, CopySaid};
 use crate::shard::replication::wills::WillMail;
 use crate::shard::session::takeover::Taker;
 use crate::shard::subscribe::nearby;
+use crate::shard::things;
 use crate::shard::turn::Effect;
 use crate::shard::turn::timers::Timer;
 use crate::shard::workers::{self, membership, tell_hub};
+use crate::things::Input;
 use crate::work_queues::QueueMail;
 
 /// Most timers that fire in one turn. The sessions of a failed node time out together, by the ten
@@ -154,6 +156,8 @@ impl Shard {
     fn handle_inbox(&mut self, now: Now) {
         for mail in self.shared.inboxes.take_for(self.config.index) {
             match mail {
+                ToShard::Things(step) => things::commit(self, *step, now),
+                ToShard::Answer(to, answer) => things::answer(self, to, answer, now),
                 ToShard::QueuesChanged => membership::review_all(self, now),
                 ToShard::Offer(offer) => workers::send::take_offer(self, *offer, now),
             }
@@ -165,6 +169,9 @@ impl Shard {
     pub(in crate::shard) fn handle_event(&mut self, via: Via, event: Event<'_>, now: Now) -> bool {
         let id = via.conn;
         match event {
+            Event::Connect(connect) if self.shared.things.is_on() => {
+                things::connect(self, id, &connect, now)
+            }
             Event::Connect(connect) => self.handle_connect(id, &connect, now),
             Event::Publish(publish) => return self.handle_publish(via, &publish, now),
             Event::Subscribe(subscribe) => return self.handle_subscribe(via, &subscribe, now),
@@ -375,6 +382,8 @@ impl Shard {
             Effect::Barrier => self.answer_behind(Asker::Flush),
             Effect::Custody(custody) => custody.0(true),
             Effect::MadeUp => self.made_up(true, now),
+            Effect::ThingRequest(it) => things::submit(self, *it, true),
+            Effect::ThingStep(answers) => things::committed(self, answers, now),
             Effect::Collected(all) => {
                 tell_hub(QueueMail::Collected(all, true), &self.shared, &mut self.turn)
             }
@@ -452,6 +461,8 @@ impl Shard {
             Effect::Barrier => self.answer_behind(Asker::Flush),
             Effect::Custody(custody) => custody.0(false),
             Effect::MadeUp => self.made_up(false, now),
+            Effect::ThingRequest(it) => things::submit(self, *it, false),
+            Effect::ThingStep(_) => self.shared.things.push(Input::Committed(false)),
             Effect::Collected(all) => {
                 tell_hub(QueueMail::Collected(all, false), &self.shared, &mut self.turn)
             }

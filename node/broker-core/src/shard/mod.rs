@@ -35,6 +35,7 @@
 //! | `registry` | which node owns a session |
 //! | `handover` | moving a session between nodes |
 //! | `replication` | surviving the loss of a node |
+//! | `things` | requests and answers of shadows and jobs |
 //! | `workers` | the workers of work queues |
 //!
 //! Beside them, [`api`] defines the inputs, outputs and configuration, `dispatch` routes each input
@@ -71,6 +72,7 @@ mod session;
 mod subscribe;
 #[cfg(test)]
 mod tests;
+mod things;
 mod turn;
 mod workers;
 
@@ -296,6 +298,8 @@ pub struct Shard {
 
     // Owned by `workers`.
     workers: workers::Workers,
+    // Owned by `things`.
+    things: things::ThingClients,
 }
 
 impl Shard {
@@ -304,7 +308,7 @@ impl Shard {
     pub fn new(config: ShardConfig, shared: Arc<NodeShared>, seed: u64) -> Self {
         Self {
             planner: Planner::of_shard(&config, &shared),
-            authz: Authorizer::default(),
+            authz: Authorizer::new(&shared),
             tenants: Tenants::new(&shared),
             frames: Frames::default(),
             authors: Authors::default(),
@@ -355,6 +359,7 @@ impl Shard {
             delayed: Delayed::default(),
             late: BTreeMap::new(),
             workers: <_>::default(),
+            things: <_>::default(),
             filling: None,
             gathering: Gathering::default(),
             waiting: replication::forward_index::Waiting::default(),
@@ -434,6 +439,9 @@ impl Shard {
             self.turn.promise(verge_storage::Promise::Buffered);
             let collected = std::mem::take(&mut self.planner.collector.collected);
             self.turn.when_durable(turn::Effect::Collected(collected));
+        }
+        if !self.planner.collector.requests.is_empty() {
+            things::end_turn(self);
         }
         self.turn.close(&self.shared.copies, &self.shared.previews, now.mono);
         self.tally.flush(&self.shared);

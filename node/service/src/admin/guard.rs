@@ -68,7 +68,8 @@ const OPERATOR_PATHS: [&str; 8] = [
 ];
 
 /// The paths that send or show payloads. They need an operator, with any method.
-const MESSAGE_PATHS: [&str; 7] = [
+const MESSAGE_PATHS: [&str; 8] = [
+    "/things",
     "/api/v1/logs",
     FUNCTION_LOGS,
     "/api/v1/dead-letters",
@@ -344,7 +345,7 @@ pub fn is_forwarded(headers: &HeaderMap) -> bool {
 pub(crate) fn role_for(method: &Method, path: &str) -> AdminRole {
     if is_under(path, &ADMINISTRATOR_PATHS) {
         AdminRole::Administrator
-    } else if is_under(path, &MESSAGE_PATHS) {
+    } else if is_under(path, &MESSAGE_PATHS) || is_job_document(path) {
         AdminRole::Operator
     } else if matches!(*method, Method::GET | Method::HEAD)
         || matches!(path, "/api/v1/query" | "/api/v1/rule-test" | self::SERVERS_PATH)
@@ -361,9 +362,14 @@ pub(crate) fn role_for(method: &Method, path: &str) -> AdminRole {
 /// traffic, and reading a trace follows its recorded start.
 pub(crate) fn is_audited(method: &Method, path: &str) -> bool {
     let reads_trace = method == Method::GET
-        && (is_under(path, &["/api/v1/traces", "/api/v1/logs", FUNCTION_LOGS])
+        && (is_under(path, &["/api/v1/traces", "/api/v1/logs", FUNCTION_LOGS, "/things"])
+            || is_job_document(path)
             || is_under(path, &ADMINISTRATOR_PATHS));
     !reads_trace && !is_under(path, &["/api/v1/publish", "/api/v1/request"])
+}
+
+fn is_job_document(path: &str) -> bool {
+    path.strip_prefix("/api/v1/jobs/").is_some_and(|it| it.ends_with("/document"))
 }
 
 fn is_under(path: &str, roots: &[&str]) -> bool {

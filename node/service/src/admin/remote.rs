@@ -41,7 +41,9 @@ const SERVING_MAX: usize = 16;
 const QUERY_PATH: &str = "/api/v1/query";
 
 /// The lists that other nodes may read, below `/api/v1/`.
-const READS: [&str; 22] = [
+const READS: [&str; 24] = [
+    "jobs",
+    "things",
     "files",
     "queues",
     "audit",
@@ -67,7 +69,8 @@ const READS: [&str; 22] = [
 ];
 
 /// The routes that change settings, below `/api/v1/`.
-const SETTINGS: [&str; 10] = [
+const SETTINGS: [&str; 11] = [
+    "jobs",
     "files",
     "queues",
     "acl",

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use parking_lot::Mutex;
+use verge_mesh_proto::settings::Setting;
 use verge_model::UnixMillis;
 use verge_runtime::clock::rfc3339;
 use verge_storage::{Store, identity};
@@ -27,7 +28,7 @@ pub fn take(store: &RocksStore, target: &Path, now: UnixMillis) -> Result<Manife
     let Some(_turn) = TURN.try_lock() else { return Err(BackupError::Busy) };
     let partial = Partial::new(target)?;
     store.checkpoint(&partial.dir).map_err(target_error(target))?;
-    add_originals(&store.dir().join(super::FILES_DIR), &partial.dir)?;
+    add_originals(store, &partial.dir)?;
     let mut names = Vec::new();
     for file in fs::read_dir(&partial.dir).map_err(io_error(&partial.dir))? {
         let file = file.map_err(io_error(&partial.dir))?;
@@ -61,24 +62,36 @@ pub fn take(store: &RocksStore, target: &Path, now: UnixMillis) -> Result<Manife
 }
 
 /// Links or copies the originals of files. Cached chunks can be fetched again.
-fn add_originals(from: &Path, to: &Path) -> Result<(), BackupError> {
-    if !from.exists() {
-        return Ok(());
-    }
-    for entry in fs::read_dir(from).map_err(io_error(from))? {
-        let name = entry.map_err(io_error(from))?.file_name();
-        let (source, copy) = (from.join(&name), to.join(&name));
-        let id = name.to_str().and_then(|it| it.strip_prefix(super::ORIGINAL_PREFIX)?.parse().ok());
-        let Some(id): Option<verge_files::Digest> = id else { continue };
-        let checked = fs::File::open(&source)
-            .and_then(|it| id.is_hash_of_original(&it, it.metadata()?.len()));
-        if !checked.map_err(io_error(&source))? {
-            let cause = "the file is damaged: add it again, or delete it";
-            return Err(io_error(&source)(std::io::Error::other(cause)));
-        }
-        if fs::hard_link(&source, &copy).is_err() {
-            fs::copy(&source, &copy).map_err(io_error(&copy))?;
+fn add_originals(store: &RocksStore, to: &Path) -> Result<(), BackupError> {
+    for id in own_files(store)? {
+        let name = format!("{}{id}", super::ORIGINAL_PREFIX);
+        let (source, copy) = (store.dir().join(super::FILES_DIR).join(&name), to.join(&name));
+        let is_intact = fs::hard_link(&source, &copy)
+            .or_else(|_| fs::copy(&source, &copy).map(drop))
+            .and_then(|()| {
+                let file = fs::File::open(&copy)?;
+                id.is_hash_of_original(&file, file.metadata()?.len())
+            });
+        match is_intact {
+            Ok(true) => {}
+            Err(error) if source.exists() => return Err(io_error(&copy)(error)),
+            // It was deleted meanwhile.
+            Ok(false) | Err(_) if !own_files(store)?.contains(&id) => {}
+            Ok(false) | Err(_) => {
+                let cause = "the file is damaged or missing: add it again, or delete it";
+                return Err(io_error(&source)(std::io::Error::other(cause)));
+            }
         }
     }
     Ok(())
+}
+
+/// The files whose origin is this node.
+fn own_files(store: &RocksStore) -> Result<Vec<verge_files::Digest>, BackupError> {
+    let own = Setting::load_all(store)?.into_iter().filter_map(|it| {
+        let id = it.key.strip_prefix(verge_files::SETTING_PREFIX)?.parse().ok()?;
+        let manifest: verge_files::Manifest = serde_json::from_slice(&it.value?).ok()?;
+        (manifest.origin == store.identity().node_id).then_some(id)
+    });
+    Ok(own.collect())
 }

@@ -5,6 +5,7 @@ mod config;
 mod enrolment;
 mod files;
 mod queues;
+mod things;
 
 use clap::Subcommand;
 use serde_json::Value;
@@ -46,6 +47,10 @@ pub enum FleetCommand {
     Queues(queues::QueuesArgs),
     /// List, add or delete files for updates
     Files(files::FilesArgs),
+    /// List, read, change or delete the shadows of things
+    Shadows(things::ShadowsArgs),
+    /// List, create, cancel or delete jobs for things
+    Jobs(things::JobsArgs),
 }
 
 /// An answer, and its text for people.
@@ -100,6 +105,8 @@ pub(super) fn run(args: &CtlArgs, command: &FleetCommand, page: &str) -> Result<
         FleetCommand::JoinTokens(options) => enrolment::tokens(args, options, page)?,
         FleetCommand::Grants(options) => enrolment::grants(args, options, page)?,
         FleetCommand::Queues(options) => queues::run(args, options, page)?,
+        FleetCommand::Shadows(options) => things::shadows(args, options, page)?,
+        FleetCommand::Jobs(options) => things::jobs(args, options, page)?,
         FleetCommand::Files(options) => files::run(args, options, page)?,
         FleetCommand::Find { client } => clients::find(args, client)?,
         FleetCommand::Delete(options) => clients::delete(args, options)?,

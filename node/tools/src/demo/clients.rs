@@ -7,3 +7,4 @@ pub(crate) mod intruder;
 pub mod message;
 pub mod nearest;
 pub mod operator;
+mod updater;

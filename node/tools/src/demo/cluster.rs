@@ -100,6 +100,7 @@ pub struct Cluster {
     /// The authority of the TLS listeners' certificates.
     pub ca: PathBuf,
     clients: PathBuf,
+    file_servers: Vec<SocketAddr>,
     lake: PathBuf,
     programs: Programs,
     _ports: Ports,
@@ -143,14 +144,19 @@ impl Cluster {
         let args = draft.node_args(&edge, &place, &links, &dev_ca)?;
         let regional = draft.process(&programs.verge, &edge, args);
 
-        let (mut rsus, mut reaches) = (Vec::new(), Vec::new());
+        let (mut rsus, mut reaches, mut file_servers) = (Vec::new(), Vec::new(), Vec::new());
         for site in sites {
             let reach = draft.reach(site.id.as_str()).map_err(failed)?;
             let listen = draft.ports.take().map_err(failed)?;
             let advertise = relays.add(listen).await.map_err(failed)?;
             let links = Links { listen, advertise, join: Some(join) };
             let place = Place { role: Role::Rsu, position: site.position };
-            let args = draft.node_args(&reach, &place, &links, &dev_ca)?;
+            let mut args = draft.node_args(&reach, &place, &links, &dev_ca)?;
+            let files = draft.ports.take().map_err(failed)?;
+            args.extend(set("files.listen", &files.to_string()));
+            args.extend(set("files.tls", "true"));
+            args.extend(set("files.listener", &reach.tls.to_string()));
+            file_servers.push(files);
             rsus.push(draft.process(&programs.verge, &reach, args));
             reaches.push(reach);
         }
@@ -178,6 +184,7 @@ impl Cluster {
             relays,
             ca,
             clients,
+            file_servers,
             lake,
             programs,
             _ports,
@@ -192,6 +199,11 @@ impl Cluster {
             let path = self.lake.with_file_name(name);
             std::fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))
         })
+    }
+
+    /// Where the roadside units serve files.
+    pub(super) fn file_servers(&self) -> &[SocketAddr] {
+        &self.file_servers
     }
 
     /// The folder for the clients' certificates.
@@ -366,6 +378,7 @@ impl Draft<'_> {
         );
         args.extend(set("topics", &classes));
         args.extend(set("node.shards", "1"));
+        args.extend(set("things.enabled", "true"));
         args.extend(set("v2x.topics", &format!("{}/#", super::detector::ROOT)));
         // A vehicle falls back to any unit, however far.
         args.extend(set("v2x.node_range_m", &verge_model::scope::RADIUS_M_MAX.to_string()));

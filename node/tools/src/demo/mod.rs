@@ -25,6 +25,7 @@
 //! | accounting | [`world`], [`book`], [`moves`], [`tally`], [`histogram`] |
 //! | SQL rule | `windows` |
 //! | CAMs, DENMs and a function | `detector`, `hazards` |
+//! | the update | `rollout`, `updater` |
 //! | `--watch` | `watch` |
 //! | results | [`check`], [`report`], [`progress`] |
 
@@ -40,6 +41,7 @@ pub mod histogram;
 pub mod moves;
 pub mod progress;
 pub mod report;
+mod rollout;
 pub mod scenario;
 pub mod tally;
 pub mod trace;
@@ -70,6 +72,7 @@ use self::progress::Progress;
 use self::report::{
     Faults, Handovers, Intruder, NamedFlow, NamedTimes, Report, Run, Windows, number,
 };
+use self::rollout::{Outcome, Rollout};
 use self::scenario::Scenario;
 use self::trace::Trace;
 pub use self::trace::attach;
@@ -137,7 +140,7 @@ async fn demo(args: &DemoArgs) -> Result<bool, Failure> {
             .map_err(Failure::BrokeOff);
     }
     let outcome = play(args, (scenario, incidents), &mut cluster, &mut run).await;
-    let failed = !matches!(&outcome, Ok(report) if report.passed);
+    let failed = !matches!(&outcome, Ok(it) if it.report.passed);
     if args.keep || failed {
         let _ = writeln!(std::io::stderr(), "data and logs are in {}", dir.keep().display());
     }
@@ -149,7 +152,7 @@ async fn demo(args: &DemoArgs) -> Result<bool, Failure> {
     };
     // A reader that has gone has seen what it wanted.
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
-    Ok(report.passed)
+    Ok(!failed)
 }
 
 fn describe(args: &DemoArgs, scenario: &Scenario, trace: &str) -> Run {
@@ -172,7 +175,7 @@ async fn play(
     (scenario, incidents): (Scenario, Option<Vec<trace::Incident>>),
     cluster: &mut Cluster,
     run: &mut Run,
-) -> Result<Report, String> {
+) -> Result<Outcome, String> {
     let mut progress = Progress::new();
     let began = Instant::now();
     progress.tell(&format!(
@@ -191,6 +194,8 @@ async fn play(
         progress.tell("deploying the stopped-vehicle detector at the regional node");
         detector::deploy(world.edge.admin, world.sites.len() + 1, detector::STANDS_SECS).await?;
     }
+    progress.tell("adding an update and its job at the regional node");
+    let rollout = Rollout::begin(&world, cluster).await?;
     run.greeting_secs = began.elapsed().as_secs_f64();
 
     let began = Instant::now();
@@ -199,6 +204,7 @@ async fn play(
 
     let began = Instant::now();
     world.enter(Phase::Draining);
+    let update = rollout.finish(&world, args.drain()).await?;
     let owed = check::drain(&world, args.drain(), |owed| {
         progress.show(&format!("traffic is over; {} messages are pending", number(owed.total())));
     })
@@ -226,7 +232,11 @@ async fn play(
         complaints.extend(world.missing(NAMED_MAX));
     }
     complaints.extend(world.doubled(NAMED_MAX));
-    Ok(report(&world, run.clone(), faults, nodes, cloud, complaints).judged())
+    complaints.extend(update.complaint());
+    Ok(Outcome {
+        report: report(&world, run.clone(), faults, nodes, cloud, complaints).judged(),
+        update,
+    })
 }
 
 /// How a client without a certificate connects, and how each client of the run does.

@@ -246,6 +246,13 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_with(f, "")
+    }
+}
+
+impl Report {
+    /// The text, with further lines after those of the detector.
+    pub(super) fn write_with(&self, f: &mut fmt::Formatter<'_>, more: &str) -> fmt::Result {
         let run = &self.run;
         writeln!(
             f,
@@ -277,7 +284,7 @@ impl fmt::Display for Report {
         self.write_handovers(f)?;
         let (checked, wrong) = (number(self.windows.checked), self.windows.wrong);
         writeln!(f, "SQL rule: {checked} mean speeds checked against the trace, {wrong} wrong")?;
-        writeln!(f, "{}", self.hazards)?;
+        write!(f, "{}\n{more}", self.hazards)?;
         let Intruder { attempts, got_through } = self.intruder;
         writeln!(
             f,
@@ -296,9 +303,7 @@ impl fmt::Display for Report {
         writeln!(f, "FAILED:")?;
         self.complaints.iter().try_for_each(|complaint| writeln!(f, "  {complaint}"))
     }
-}
 
-impl Report {
     fn write_faults(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let faults = &self.faults;
         if let (Some(killed), Some(at), Some(down)) =

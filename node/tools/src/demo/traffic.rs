@@ -124,6 +124,9 @@ async fn perform(
         Step::Kill(site) => {
             let id = &world.sites[site].id;
             progress.tell(&format!("{now:.1} s: {id} is killed"));
+            if let Some(rollout) = world.rollout.get() {
+                rollout.count_backhaul(world, site).await?;
+            }
             world.set_up(site, false);
             cluster.kill(site).await;
             faults.killed = Some(id.clone());

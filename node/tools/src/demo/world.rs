@@ -93,6 +93,7 @@ pub struct World {
     credentials: Credentials,
     /// CAMs and the detector's warnings.
     pub(super) hazards: Mutex<Observations>,
+    pub(super) rollout: std::sync::OnceLock<super::rollout::Rollout>,
     /// Counts that have no receiver's book.
     pub counts: Counts,
     /// Locked for a few instructions at a time, like everything behind a lock here, and never
@@ -165,6 +166,7 @@ impl World {
             connect,
             credentials: Credentials::new(),
             hazards: Mutex::default(),
+            rollout: <_>::default(),
         }
     }
 

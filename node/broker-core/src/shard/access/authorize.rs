@@ -24,6 +24,8 @@ use crate::shard::access::origin::Origin;
 use crate::shard::api::ConnId;
 use crate::shard::connection::Conn;
 use crate::shared::NodeShared;
+use crate::things::ThingSettings;
+use crate::things::access::User;
 
 /// Characters of a client's text that a log line repeats.
 const LOGGED_CHARS_MAX: usize = 200;
@@ -89,9 +91,16 @@ pub(in crate::shard) struct Authorizer {
     denied: Vec<Entry>,
     /// Set while other nodes take only some topics from this one.
     confined: Option<Arc<NodeShared>>,
+    things: Option<Arc<ThingSettings>>,
 }
 
 impl Authorizer {
+    /// Shadows and jobs restrict clients under any policy.
+    pub(in crate::shard) fn new(shared: &NodeShared) -> Self {
+        let (things, is_active) = (shared.things.settings().cloned(), shared.things.is_on());
+        Self { things, is_active, generation: is_active.into(), ..Self::default() }
+    }
+
     #[inline]
     pub(in crate::shard) fn is_active(&self) -> bool {
         self.is_active
@@ -275,7 +284,22 @@ impl Authorizer {
         })
     }
 
+    /// `None` without shadows and jobs.
+    pub(in crate::shard) fn user_of_things<'a>(&'a self, conn: &'a Conn) -> Option<User<'a>> {
+        Some(User {
+            settings: self.things.as_ref()?,
+            client: self.client(conn)?,
+            mountpoint: conn.mountpoint().unwrap_or(""),
+            is_of_api: conn.is_of_api(),
+            policy: &self.policy,
+        })
+    }
+
     fn decide(&self, conn: &Conn, request: &Request<'_>) -> Option<Decision<'_>> {
+        if let Some(cause) = self.user_of_things(conn).and_then(|it| it.objection(request)) {
+            let origin = verge_access::policy::Origin { source: cause.into(), rule: None };
+            return Some(Decision::Decided(Permission::Deny, origin));
+        }
         if let Some(shared) = self.confined.as_ref().filter(|_| request.action == Action::Publish)
             && !shared.grants.may_publish(
                 shared.node,

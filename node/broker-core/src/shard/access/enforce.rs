@@ -347,6 +347,9 @@ impl Shard {
             self.discard_will(no);
         }
         self.leave_groups(no, &groups, now);
+        if self.shared.things.is_on() {
+            crate::shard::things::review(self, id);
+        }
     }
 
     fn objection(&self, id: ConnId, now: Now) -> Option<Objection> {

@@ -363,6 +363,9 @@ impl Shard {
             use crate::shard::workers::{End, connection_ended};
             connection_ended(self, id, if is_over { End::Left } else { End::Lost });
         }
+        if self.shared.things.is_on() {
+            crate::shard::things::review(self, id);
+        }
         self.turn.order.ended(id);
         self.publishers.ended(id);
         if !self.abandoned.is_empty() {

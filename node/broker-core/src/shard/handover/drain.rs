@@ -338,7 +338,9 @@ impl Shard {
     /// How far the shard is emptied.
     pub(in crate::shard) fn drain_view(&self) -> DrainView {
         let draining = self.drain.0.as_deref();
-        let has_work = self.drain.stops().is_some_and(|ends| self.shared.work.delays_drain(ends));
+        let delays =
+            |ends| self.shared.work.delays_drain(ends) || self.shared.things.delays_drain(ends);
+        let has_work = self.drain.stops().is_some_and(delays);
         DrainView {
             on: draining.is_some(),
             connected: self.conns.values().filter(|conn| conn.session().is_some()).count() as u64,
@@ -348,8 +350,8 @@ impl Shard {
             moved: draining.map_or(0, |draining| draining.moved),
             told: draining.map_or(0, |draining| draining.told),
             through: draining.is_some_and(Draining::is_through) && self.offers.len() == 0,
-            // Work queues also move to other regions.
-            alone: !self.shared.places.has_others() && !self.shared.work.delays_drain(true),
+            // Work queues and shadows also move to other regions.
+            alone: !self.shared.places.has_others() && !delays(true),
         }
     }
 }

@@ -62,6 +62,9 @@ impl Shard {
         plan: &mut Plan,
         now: Now,
     ) -> Vec<Plan> {
+        if let Some((conn, _)) = from.filter(|_| !self.planner.collector.requests.is_empty()) {
+            crate::shard::things::claim(self, conn, message);
+        }
         let active = self.shared.sql.active();
         let sender = from.and_then(|(id, dup)| {
             Some(Sender { client: self.authz.client(self.conns.get(&id)?)?, dup })
@@ -107,7 +110,12 @@ impl Shard {
         (plan, republished)
     }
 
-    pub(super) fn hand_out_republished(&mut self, plans: Vec<Plan>, source: Source, now: Now) {
+    pub(in crate::shard) fn hand_out_republished(
+        &mut self,
+        plans: Vec<Plan>,
+        source: Source,
+        now: Now,
+    ) {
         for plan in plans {
             self.send_transients(&plan);
             self.accept(plan, source, false, now);

@@ -24,7 +24,10 @@ impl Shard {
             if filter.is_none() {
                 extensions.counts.add(Counted::AutoSubscribeSkipped);
             }
-            Some((filter?, auto.subscription))
+            Some((
+                crate::shard::workers::membership::to_subscribe(self, id, filter?),
+                auto.subscription,
+            ))
         });
         let wanted: Vec<_> = wanted.collect();
         let mut retained = Vec::new();

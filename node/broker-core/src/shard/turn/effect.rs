@@ -81,6 +81,10 @@ pub(in crate::shard) enum Effect {
     Collected(Vec<verge_queues::Collected>),
     /// Review for which queues a session works.
     Worker(SessionNo),
+    /// Pass on a request for a shadow or job.
+    ThingRequest(Box<(verge_things::Request, Option<crate::things::Requester>)>),
+    /// Give the answers to such requests.
+    ThingStep(Vec<(u64, verge_things::Answer)>),
     /// Make up for more of what late routes want.
     MadeUp,
     /// These are stored whole again, if no more than so many batches have failed.
@@ -137,6 +141,8 @@ impl Effect {
             | Self::MadeUp
             | Self::Collected(_)
             | Self::Worker(_)
+            | Self::ThingRequest(_)
+            | Self::ThingStep(_)
             | Self::Custody(_)
             | Self::Restated { .. } => None,
         }

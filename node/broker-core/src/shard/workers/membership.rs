@@ -102,11 +102,18 @@ pub(in crate::shard) fn review(shard: &mut Shard, no: SessionNo, now: Now) {
     }
 }
 
-/// Moves subscriptions to `$queue/NAME` from before that queue was declared into it.
+/// Moves subscriptions to `$queue/NAME/FILTER` from before that queue was declared into it.
+///
+/// One to `$queue/NAME` may well mean the topic `NAME`, and keeps that meaning.
 fn adopt_early(shard: &mut Shard, conn: ConnId, no: SessionNo, now: Now) {
     let Some(session) = shard.sessions.get(&no) else { return };
     let early = session.subscriptions.iter().filter_map(|(filter, options)| {
-        Some((filter.clone(), queue_group(shard, conn, filter)?, *options))
+        let group = queue_group(shard, conn, filter)?;
+let asked = &filter.as_str()[PLAIN_PREFIX.len() + shard.mountpoint(conn).map_or(0, str::len)..];
+if !asked.contains('/') && session.subscription_to(&group).is_none() {
+tracing::warn!(queue = asked, "a $queue subscription is older than the work queue, and joins it only if it is repeated");
+return None; }
+Some((filter.clone(), group, *options))
     });
     for (filter, group, options) in early.collect::<Vec<_>>() {
         let check = shard.authz.is_active().then(|| shard.may_subscribe(conn, &group, options.qos));

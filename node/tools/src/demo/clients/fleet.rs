@@ -22,6 +22,7 @@ use verge_runtime::clock::wall;
 
 use super::intruder::FORGED_COMMAND;
 use super::message::{self, Cam, Command, Denm};
+use super::updater::Updater;
 use super::{courier, nearest};
 use crate::demo::book::{Book, Greeter};
 use crate::demo::detector;
@@ -58,6 +59,7 @@ pub async fn drive(world: Arc<World>, track: usize) {
         silent: BTreeMap::new(),
         failures: 0,
         phase: world.phase(),
+        updater: Updater::new(Arc::clone(&world), track),
         track,
         world,
     };
@@ -74,6 +76,7 @@ struct Driver {
     track: usize,
     character: Character,
     dice: Dice,
+    updater: Updater,
     /// How much later than its rows this vehicle reports.
     offset: Duration,
     phase: watch::Receiver<Phase>,
@@ -119,7 +122,9 @@ impl Driver {
         self.failures = 0;
         self.note_connected(site, &connection);
         world.counts.connected.fetch_add(1, Ordering::Relaxed);
+        self.updater.set_site(Some(site));
         let end = self.serve(&mut connection, site).await;
+        self.updater.set_site(None);
         world.counts.connected.fetch_sub(1, Ordering::Relaxed);
         match end {
             Ok(End::Leaves(Leave { goodbye, away })) => {
@@ -173,6 +178,8 @@ impl Driver {
                     | Event::Subscribed(..)
                     | Event::Unsubscribed(..) => {}
                 },
+                // One that the session has no room for is repeated.
+                request = self.updater.next() => drop(connection.publish(request)),
                 () = until(next_report) => {
                     self.send_cam(connection, since_us);
                     if self.report(connection, site) {
@@ -218,6 +225,8 @@ impl Driver {
         let denm = denm_filter(self.world.area(self.track));
         let mut filters =
             vec![(command.as_str(), QoS::ExactlyOnce), (denm.as_str(), QoS::AtLeastOnce)];
+        let of_updates = self.updater.filters();
+        filters.extend(of_updates.iter().map(|it| (it.as_str(), QoS::AtLeastOnce)));
         if self.world.hazards.lock().is_on {
             filters.push((detector::WARNINGS, QoS::AtLeastOnce));
         }
@@ -275,10 +284,12 @@ impl Driver {
         }
     }
 
-    fn take(&self, message: &Incoming, connected_since_us: u64) {
+    fn take(&mut self, message: &Incoming, connected_since_us: u64) {
         let world = &self.world;
         if message.payload == FORGED_COMMAND {
             count(&world.counts.intruder_successes);
+        } else if message.topic.starts_with("$aws/") {
+            self.updater.take(message);
         } else if message.topic.starts_with(detector::ROOT) {
             if let Ok(summary) = verge_v2x::summarize(&message.payload, wall().0) {
                 world.hazards.lock().received(self.track, &summary, wall().0);

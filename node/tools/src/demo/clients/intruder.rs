@@ -53,6 +53,8 @@ async fn visit(world: &World, node: &Reach, victim: &str) -> Result<(), NetError
         "#".to_owned(),
         topic.clone(),
         command_topic("+"),
+        "$aws/#".to_owned(),
+        format!("$aws/things/{victim}/#"),
         format!("$share/intruders/{topic}"),
         format!("$local/{TOPIC_ROOT}/cam/#"),
     ];

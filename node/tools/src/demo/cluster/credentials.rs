@@ -9,6 +9,7 @@ use verge_mesh::pki;
 use verge_model::wire::API_LISTENER;
 
 use crate::demo::detector::ROOT as ETSI;
+use crate::demo::rollout::FILE;
 use crate::demo::scenario::{TOPIC_ROOT, command_topic};
 use crate::demo::trace::{Site, Track};
 use crate::demo::windows::TOPIC as WINDOWS;
@@ -66,6 +67,17 @@ topics = ["{own_commands}", "{TOPIC_ROOT}/denm/#", "{ETSI}/denm/#"]
 permission = "allow"
 action = "publish"
 topics = ["{TOPIC_ROOT}/cam/${{username}}/#", "{ETSI}/cam/${{username}}"]
+
+# The node itself keeps each vehicle to its own shadow and jobs.
+[[rules]]
+permission = "allow"
+action = "all"
+topics = ["$aws/#"]
+
+[[rules]]
+permission = "allow"
+action = "subscribe"
+topics = ["$files/{FILE}"]
 
 [[rules]]
 role = "application"

@@ -1,0 +1,224 @@
+//! A shard's part in [shadows and jobs](crate::things): it reports connected things, paces their
+//! requests, commits the driver's steps and gives the answers.
+//!
+//! Owns the `Shard` field `things`. Called by `publish` with requests, by `dispatch` with mail and
+//! commits, and by `access` and `connection` when a client comes, changes or goes.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use verge_model::Now;
+use verge_mqtt_proto::message::Message;
+use verge_mqtt_proto::session::{Stored, StreamTag};
+use verge_mqtt_proto::{Connect, QoS, TopicName};
+use verge_rules::action::Publication;
+use verge_storage::Promise;
+use verge_things::{Answer, Commit, Request};
+
+use crate::inbox::ToShard;
+use crate::rules::run::{Outcome, Run};
+use crate::shard::Shard;
+use crate::shard::api::{ConnId, Delivery, Output, SessionNo};
+use crate::shard::publish::Source;
+use crate::shard::turn::Effect;
+use crate::things::{Input, Requester, Waiter, without_sdk_metrics};
+
+/// A client is not read while its unanswered requests, or those of all clients, cost this much.
+const CLIENT_BYTES_MAX: usize = 512 * 1024;
+const NODE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// What a request costs beside its payload.
+const REQUEST_BYTES: usize = 4 * 1024;
+/// The `clientid` of the node's messages in rules.
+const SENDER: &str = "$things";
+
+#[derive(Debug, Default)]
+pub(super) struct ThingClients {
+    /// The things and roles that the driver knows of each connection.
+    present: BTreeMap<ConnId, (SessionNo, Vec<String>, Vec<String>)>,
+    /// The cost of each connection's unanswered requests.
+    owed: BTreeMap<ConnId, usize>,
+}
+
+#[cold]
+pub(super) fn connect(shard: &mut Shard, id: ConnId, connect: &Connect<'_>, now: Now) {
+    shard.handle_connect(id, &without_sdk_metrics(connect), now);
+}
+
+/// A client has connected or gone, or the policy has changed.
+#[cold]
+pub(super) fn review(shard: &mut Shard, id: ConnId) {
+    let Shard { things, conns, authz, shared, .. } = shard;
+    let now = conns.get(&id).and_then(|conn| {
+        let user = authz.user_of_things(conn)?;
+        let own =
+            Vec::from_iter(user.things().into_iter().filter(|it| shared.is_granted_thing(it)));
+        Some((conn.session()?, own, user.policy.roles_of(&user.client)))
+    });
+    let before = things.present.remove(&id);
+    if before != now {
+        for (state, is_present) in [(&before, false), (&now, true)] {
+            let Some((no, own, roles)) = state else { continue };
+            own.iter().for_each(|it| {
+                shared.things.push(Input::Client(
+                    it.clone(),
+                    no.0,
+                    is_present.then(|| roles.clone()),
+                ))
+            });
+        }
+    }
+    things.present.extend(now.map(|it| (id, it)));
+}
+
+/// If the message that was just planned is a request, its client waits for the answer.
+#[cold]
+pub(super) fn claim(shard: &mut Shard, conn: ConnId, message: &Message) {
+    let Some((_, _, requester)) =
+        shard.planner.collector.requests.last_mut().filter(|it| it.0 == message.id)
+    else {
+        return;
+    };
+    let bytes = REQUEST_BYTES + message.payload.len();
+    *requester = Some(Requester { shard: shard.config.index, conn, bytes });
+    let owed = shard.things.owed.entry(conn).or_default();
+    *owed += bytes;
+    let is_full =
+        shard.shared.things.owed_bytes.fetch_add(bytes, Ordering::Relaxed) >= NODE_BYTES_MAX;
+    if let Some(conn) = shard.conns.get_mut(&conn).filter(|_| is_full || *owed >= CLIENT_BYTES_MAX)
+    {
+        conn.guard.get_or_insert_default().is_paused = true;
+    }
+}
+
+/// The turn's requests go to the driver once their rows are written.
+#[cold]
+pub(super) fn end_turn(shard: &mut Shard) {
+    for (_, request, requester) in shard.planner.collector.requests.drain(..) {
+        shard.turn.promise(if request.is_stored() { Promise::Buffered } else { Promise::Memory });
+        shard.turn.when_durable(Effect::ThingRequest((request, requester).into()));
+    }
+}
+
+/// The batch of a request has ended. If that failed, its client is refused and may send it again.
+#[cold]
+pub(super) fn submit(
+    shard: &mut Shard,
+    (request, requester): (Request, Option<Requester>),
+    is_stored: bool,
+) {
+    match is_stored || !request.is_stored() {
+        true => shard.shared.things.push(Input::Request(request, requester.map(Waiter::Client))),
+        false => requester.into_iter().for_each(|it| release(shard, it)),
+    }
+}
+
+/// Adds a step of the driver to the turn.
+#[cold]
+pub(super) fn commit(shard: &mut Shard, commit: Commit, now: Now) {
+    if shard.shutting_down {
+        // Acknowledged requests are stored, and are done after the next start.
+        return;
+    }
+    let Commit { batch, publications, answers, is_writable, .. } = commit;
+    let (active, has_rows) = (shard.shared.sql.active(), !batch.is_empty());
+    shard.turn.batch.extend(batch);
+    let qos = if is_writable { QoS::AtLeastOnce } else { QoS::AtMostOnce };
+    let mut all = Outcome { stored: has_rows, ..<_>::default() };
+    for verge_things::Publication { topic, payload, .. } in publications {
+        let Ok(topic) = TopicName::parse(&topic) else { continue };
+        let user_properties = <_>::default();
+        let publication = Publication {
+            topic,
+            payload,
+            qos,
+            retain: false,
+            expiry_secs: None,
+            user_properties,
+            skips_rules: false,
+        };
+        let mut run =
+            Run::new((&shard.shared, &active), &mut shard.planner, &mut shard.turn.batch, now);
+        run.outcome = all;
+        if let Err(cause) = run.publish(SENDER, publication, <_>::default()) {
+            tracing::warn!(%cause, "a message of shadows and jobs was dropped");
+        }
+        all = run.outcome;
+    }
+    if all.stored && is_writable {
+        shard.turn.promise(if has_rows { Promise::Synced } else { shard.config.promise });
+        shard.turn.when_durable(Effect::ThingStep(answers));
+        all.plans.iter_mut().for_each(|plan| plan.stored = true);
+    } else {
+        committed(shard, answers, now);
+    }
+    shard.hand_out_republished(all.plans, Source::Node, now);
+}
+
+#[cold]
+pub(super) fn committed(shard: &mut Shard, answers: Vec<(u64, Answer)>, now: Now) {
+    shard.shared.things.push(Input::Committed(true));
+    for (ticket, given) in answers {
+        match shard.shared.things.take_waiter(ticket) {
+            Some(Waiter::Client(it)) if it.shard == shard.config.index => {
+                answer(shard, it, given, now)
+            }
+            Some(Waiter::Client(it)) => {
+                let wake = shard.shared.inboxes.to_shard(it.shard, ToShard::Answer(it, given));
+                shard.turn.outputs.extend(wake.map(|mail| Output::Mail { to: it.shard, mail }));
+            }
+            Some(Waiter::Call(call)) => call(given),
+            None => {}
+        }
+    }
+}
+
+/// An answer about jobs goes to the requester alone, also without a subscription.
+#[cold]
+pub(super) fn answer(shard: &mut Shard, requester: Requester, answer: Answer, now: Now) {
+    release(shard, requester);
+    let topic = answer.topic.and_then(|it| TopicName::parse(&it).ok());
+    let session = shard.session_of(requester.conn).and_then(|no| shard.sessions.get(&no));
+    let Some((topic, session)) = topic.zip(session) else { return };
+    let matching =
+        session.subscriptions.iter().filter(|(filter, _)| filter.matches(topic.as_str()));
+    let subscription_ids = matching.filter_map(|(_, it)| it.id.map(u32::from)).collect();
+    let (qos, retain) = (QoS::AtMostOnce, false);
+    let message = Message {
+        id: shard.shared.next_message_id(),
+        publisher: "".into(),
+        stamp: shard.shared.stamp(now.wall),
+        expires_at: None,
+        class: shard.shared.rules.for_topic(topic.as_str()).class,
+        topic,
+        qos,
+        retain,
+        properties: <_>::default(),
+        payload: answer.payload,
+        row: None,
+    };
+    let (session, message, tag) = (session.no, message.into(), StreamTag::CONTROL);
+    let delivery = Delivery {
+        session,
+        seq: 0,
+        message,
+        qos,
+        retain,
+        subscription_ids,
+        tag,
+        stored: Stored::Nowhere,
+        share: None,
+    };
+    shard.send_now(&delivery, now);
+}
+
+fn release(shard: &mut Shard, Requester { conn, bytes, .. }: Requester) {
+    shard.shared.things.owed_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    let left = shard.things.owed.remove(&conn).unwrap_or(bytes) - bytes;
+    shard.things.owed.extend((left > 0).then_some((conn, left)));
+    // A packet that waits for an authorisation back end pauses its client again.
+    let guard = shard.conns.get_mut(&conn).and_then(|it| it.guard.as_mut());
+    if left < CLIENT_BYTES_MAX && guard.is_some_and(|it| std::mem::take(&mut it.is_paused)) {
+        shard.turn.outputs.push_back(Output::Feed(conn));
+        shard.feed_streams(conn);
+    }
+}

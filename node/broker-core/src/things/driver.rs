@@ -1,0 +1,129 @@
+//! Turns inputs into steps, and outputs into mail.
+
+use std::sync::Arc;
+
+use verge_mesh_proto::Channel;
+use verge_mesh_proto::grants::Violation;
+use verge_mesh_proto::settings::Setting;
+use verge_model::{Millis, NodeKey, Now};
+use verge_storage::StoreError;
+use verge_things::{Output, Things, update_topic};
+
+use super::{Input, Running, ThingSettings};
+use crate::inbox::ToShard;
+use crate::shard::api::{HubMail, Mail, ShardIndex};
+use crate::shared::NodeShared;
+
+/// Runs the shadows and jobs of a node.
+pub struct ThingDriver {
+    core: Things,
+    shared: Arc<NodeShared>,
+    next_ticket: u64,
+    /// Until then it is not known whether the node is a replica.
+    has_members: bool,
+}
+
+/// What a turn leaves to do.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct ThingMail {
+    /// Mail for the hub.
+    pub hub: Option<HubMail>,
+    /// Mail for the first shard.
+    pub shard: Option<Mail>,
+    /// When the next turn is due without an input.
+    pub due: Option<Millis>,
+}
+
+impl ThingDriver {
+    /// Turns shadows and jobs on, before any shard or hub is made. `run` is random, and `wake` asks for a turn.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn open(
+        shared: &Arc<NodeShared>,
+        (settings, stored): (ThingSettings, &[Setting]),
+        run: u64,
+        wake: impl Fn() + Send + Sync + 'static,
+    ) -> Result<Self, StoreError> {
+        let core = Things::open(shared.store_handle(), run, settings.documents_max)?;
+        shared
+            .things
+            .on
+            .get_or_init(|| Running { settings: settings.into(), wake: Box::new(wake) });
+        *shared.things.overview.lock() = core.overview().into();
+        stored.iter().for_each(|it| shared.things.apply_setting(it));
+        Ok(Self { core, shared: Arc::clone(shared), next_ticket: 0, has_members: false })
+    }
+
+    /// Takes all inputs and makes one step. It may wait for the disk.
+    pub fn turn(&mut self, now: Now) -> ThingMail {
+        let inputs = std::mem::take(&mut *self.shared.things.inputs.lock());
+        inputs.into_iter().for_each(|it| self.take(it, now.mono));
+        let Self { core, shared, has_members: true, .. } = self else {
+            return ThingMail::default();
+        };
+        let mut mail =
+            ThingMail { due: core.step(now, shared.storage.is_refusing()), ..<_>::default() };
+        *shared.things.overview.lock() = core.overview().into();
+        while let Some(output) = core.poll_output() {
+            match output {
+                Output::Send(to, frame) => {
+                    mail.hub = shared.send_on(to, Channel::Things, frame).or(mail.hub)
+                }
+                Output::Commit(it) => {
+                    mail.shard = shared.inboxes.to_shard(ShardIndex(0), ToShard::Things(it.into()))
+                }
+                _ => {}
+            }
+        }
+        mail
+    }
+
+    fn take(&mut self, input: Input, now: Millis) {
+        let Self { core, shared, next_ticket, has_members } = self;
+        match input {
+            Input::Request(mut request, waiter) => {
+                *next_ticket += 1;
+                request.ticket = waiter.is_some().then_some(*next_ticket);
+                shared.things.waiters.lock().extend(request.ticket.zip(waiter));
+                core.request(request, now);
+            }
+            Input::Client(thing, session, roles) => core.set_client(&thing, session, roles),
+            Input::Job(key, job) => core.set_job(key, job),
+            Input::Members(members) => {
+                *has_members = true;
+                core.set_members(members);
+            }
+            Input::Link(peer, Some(kind)) => core.handle_link_up(peer, kind, now),
+            Input::Link(peer, None) => core.handle_link_down(peer),
+            Input::Frame(peer, bytes) => {
+                if let Err(error) = core.handle_frame(peer, &bytes, |thing, is_own| {
+                    is_granted(shared, peer, thing, is_own)
+                }) {
+                    shared.counters.bad_frame(1);
+                    tracing::warn!(%peer, %error, "a frame of shadows and jobs was skipped");
+                }
+            }
+            Input::Committed(is_stored) => core.handle_commit(is_stored, now),
+            Input::Overview(answer) => answer(core.overview()),
+        }
+    }
+}
+
+/// A unit also offers copies from its cache. That is no violation, but they are not taken either.
+fn is_granted(shared: &NodeShared, peer: NodeKey, thing: &str, is_own: bool) -> bool {
+    let grants = &shared.grants;
+    match !grants.is_active()
+        || grants.is_regional(peer)
+        || grants.has_topic(peer, &update_topic(thing))
+    {
+        true => true,
+        false if is_own => !grants.refuses(
+            peer,
+            Violation::Message,
+            format_args!("it changed the thing {thing:?}"),
+        ),
+        false => !grants.is_enforced(),
+    }
+}

@@ -1,0 +1,159 @@
+//! Connects [shadows and jobs](verge_things) with shards, hub and admin API.
+//!
+//! A request is an ordinary message, which the planner also stores for the [`ThingDriver`]. That runs on
+//! a thread of its own. The first shard commits its rows in one batch with its messages and their rules.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `access` | which things a client may use |
+//! | `driver` | turns inputs into steps, and outputs into mail |
+
+pub(crate) mod access;
+mod driver;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use verge_mesh_proto::settings::Setting;
+use verge_model::NodeKey;
+use verge_things::view::Overview;
+use verge_things::{Answer, Job, Members, Request, SETTING_PREFIX, update_topic};
+
+pub use self::access::without_sdk_metrics;
+pub use self::driver::{ThingDriver, ThingMail};
+use crate::shard::api::{ConnId, ShardIndex};
+use crate::shared::NodeShared;
+
+/// The node's settings for shadows and jobs.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct ThingSettings {
+    /// Users that may use any thing.
+    pub backends: Vec<String>,
+    /// Roles that may.
+    pub backend_roles: Vec<String>,
+    /// A client's thing is its ClientId, although it chooses that.
+    pub trusts_client_id: bool,
+    /// The size of a unit's cache.
+    pub documents_max: u64,
+    /// The node is configured to join others.
+    pub has_seeds: bool,
+}
+
+/// The inputs of the driver, and who waits for its answers.
+#[derive(Default)]
+pub struct ThingService {
+    on: OnceLock<Running>,
+    /// The driver takes them also while it waits for the disk.
+    inputs: Mutex<Vec<Input>>,
+    waiters: Mutex<BTreeMap<u64, Waiter>>,
+    /// The cost of clients' unanswered requests.
+    pub(crate) owed_bytes: AtomicUsize,
+    overview: Mutex<Arc<Overview>>,
+}
+
+struct Running {
+    settings: Arc<ThingSettings>,
+    wake: Box<dyn Fn() + Send + Sync>,
+}
+
+pub(crate) enum Input {
+    Request(Request, Option<Waiter>),
+    /// A thing, the number of a session, and its roles unless it has gone.
+    Client(String, u64, Option<Vec<String>>),
+    Job(String, Option<Arc<Job>>),
+    Members(Members),
+    /// With whether the peer is regional and in this region, unless the link has ended.
+    Link(NodeKey, Option<(bool, bool)>),
+    Frame(NodeKey, Bytes),
+    Committed(bool),
+    Overview(Box<dyn FnOnce(Overview) + Send>),
+}
+
+pub(crate) enum Waiter {
+    Client(Requester),
+    Call(Box<dyn FnOnce(Answer) + Send>),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Requester {
+    pub(crate) shard: ShardIndex,
+    pub(crate) conn: ConnId,
+    pub(crate) bytes: usize,
+}
+
+impl ThingService {
+    /// Whether the node has shadows and jobs.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.on.get().is_some()
+    }
+
+    /// Makes a request. The caller bounds how many wait.
+    pub fn call(&self, request: Request, answer: impl FnOnce(Answer) + Send + 'static) {
+        self.push(Input::Request(request, Some(Waiter::Call(Box::new(answer)))));
+    }
+
+    /// The state after all earlier inputs.
+    pub fn overview(&self, answer: impl FnOnce(Overview) + Send + 'static) {
+        self.push(Input::Overview(Box::new(answer)));
+    }
+
+    /// The state after the driver's last turn.
+    pub fn last_overview(&self) -> Arc<Overview> {
+        Arc::clone(&self.overview.lock())
+    }
+
+    pub(crate) fn settings(&self) -> Option<&Arc<ThingSettings>> {
+        self.on.get().map(|it| &it.settings)
+    }
+
+    pub(crate) fn push(&self, input: Input) {
+        if let Some(running) = self.on.get() {
+            self.inputs.lock().push(input);
+            (running.wake)();
+        }
+    }
+
+    pub(crate) fn take_waiter(&self, ticket: u64) -> Option<Waiter> {
+        self.waiters.lock().remove(&ticket)
+    }
+
+    /// Whether a drain waits for changes that are only here. A shutdown does not if nobody takes them.
+    pub(crate) fn delays_drain(&self, ends: bool) -> bool {
+        let overview = self.last_overview();
+        let has_changes = overview.unsent > 0 || self.owed_bytes.load(Ordering::Relaxed) > 0;
+        has_changes && !(ends && (overview.replicas.is_empty() || overview.is_replica))
+    }
+
+    pub(crate) fn apply_setting(&self, setting: &Setting) {
+        let Some(key) = setting.key.strip_prefix(SETTING_PREFIX).filter(|_| self.is_on()) else {
+            return;
+        };
+        let parse = |json: &[u8]| -> Result<_, Box<dyn std::error::Error>> {
+            Ok(Arc::new(Job::new(key.into(), serde_json::from_slice(json)?)?))
+        };
+        match setting.value.as_deref().map(parse).transpose() {
+            Ok(job) => self.push(Input::Job(key.into(), job)),
+            Err(cause) => tracing::error!(job = key, %cause, "a job is not understood"),
+        }
+    }
+}
+
+impl NodeShared {
+    /// Whether other nodes take this one's changes of a thing.
+    #[must_use]
+    pub fn is_granted_thing(&self, thing: &str) -> bool {
+        !self.grants.is_enforced() || self.grants.may_publish(self.node, &update_topic(thing))
+    }
+}
+
+impl fmt::Debug for ThingService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ThingService")
+    }
+}

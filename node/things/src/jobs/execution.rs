@@ -1,0 +1,125 @@
+//! One thing's execution of one job, and how two copies of it merge.
+
+use std::collections::BTreeMap;
+use std::ops::{Index, IndexMut};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// The longest timeout: a week.
+pub(crate) const MINUTES_MAX: u32 = 10_080;
+
+/// The status of an execution.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[non_exhaustive]
+pub enum Status {
+    /// Offered.
+    #[default]
+    Queued,
+    /// Started by its thing.
+    InProgress,
+    /// Its job was cancelled or has stopped.
+    Canceled,
+    /// Its thing did not report in time.
+    TimedOut,
+    /// Reported by its thing, as are the following.
+    Rejected,
+    /// It did not work.
+    Failed,
+    /// It worked.
+    Succeeded,
+}
+
+/// How many executions have each status.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Tally([u64; Status::ALL.len()]);
+
+/// Times are in seconds since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Execution {
+    pub(crate) version: u32,
+    pub(crate) updated_at: u64,
+    pub(crate) status: Status,
+    pub(crate) queued_at: u64,
+    pub(crate) started_at: Option<u64>,
+    pub(crate) details: BTreeMap<String, String>,
+    /// The job's timer and the step timer: the version that set each, and its minutes.
+    pub(crate) timers: [Option<(u32, u32)>; 2],
+}
+
+impl Status {
+    /// Every status.
+    pub const ALL: [Self; 7] = [
+        Self::Queued,
+        Self::InProgress,
+        Self::Canceled,
+        Self::TimedOut,
+        Self::Rejected,
+        Self::Failed,
+        Self::Succeeded,
+    ];
+
+    /// In lower case, as in topics and metrics.
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        ["queued", "in_progress", "canceled", "timed_out", "rejected", "failed", "succeeded"]
+            [self as usize]
+    }
+
+    pub(crate) fn is_pending(self) -> bool {
+        self <= Self::InProgress
+    }
+}
+
+impl Execution {
+    /// The copy that has come further wins: what a thing has done beats a concurrent cancellation.
+    pub(crate) fn merge(&self, other: &Self) -> Self {
+        let progress = |it: &Self| (it.started_at.is_some(), it.status);
+        (progress(self), self).max((progress(other), other)).1.clone()
+    }
+
+    pub(crate) fn advance(&mut self, status: Status, secs: u64) {
+        (self.status, self.updated_at, self.version) =
+            (status, secs, self.version.saturating_add(1));
+        if !status.is_pending() {
+            self.timers = [None; 2];
+        }
+    }
+
+    pub(crate) fn summary(&self, id: &str) -> Value {
+        let mut summary = json!({
+            "jobId": id, "queuedAt": self.queued_at, "lastUpdatedAt": self.updated_at,
+            "versionNumber": self.version, "executionNumber": 1,
+        });
+        self.started_at.into_iter().for_each(|it| summary["startedAt"] = it.into());
+        summary
+    }
+
+    /// Adds `status` and `statusDetails`.
+    pub(crate) fn with_status(&self, mut fields: Value) -> Value {
+        fields["status"] = json!(self.status);
+        if !self.details.is_empty() {
+            fields["statusDetails"] = json!(self.details);
+        }
+        fields
+    }
+
+    pub(crate) fn state(&self) -> Value {
+        self.with_status(json!({"versionNumber": self.version}))
+    }
+}
+
+impl Index<Status> for Tally {
+    type Output = u64;
+
+    fn index(&self, status: Status) -> &u64 {
+        &self.0[status as usize]
+    }
+}
+
+impl IndexMut<Status> for Tally {
+    fn index_mut(&mut self, status: Status) -> &mut u64 {
+        &mut self.0[status as usize]
+    }
+}

@@ -1,0 +1,288 @@
+//! The executions of one thing: offers jobs, answers requests, and notifies it of changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::Deserialize as _;
+use serde_json::{Map, Value, json};
+use verge_storage::StoreError;
+
+use super::Jobs;
+use super::execution::{Execution, MINUTES_MAX, Status};
+use super::spec::Job;
+use crate::request::Rejection::{self, Invalid};
+use crate::table::{Document, Key, Table};
+use crate::topic::{NEXT, of_event, of_thing, split};
+
+/// Summaries in one `notify`.
+const NOTIFIED_MAX: usize = 10;
+const DETAILS_BYTES_MAX: usize = 8 * 1024;
+
+type Fields = Map<String, Value>;
+
+/// Changes take effect with [`Executions::save`].
+pub(crate) struct Executions<'a> {
+    thing: &'a str,
+    secs: u64,
+    /// By job id.
+    all: BTreeMap<String, Entry>,
+    /// The pending ids that the thing knows of.
+    told: Vec<String>,
+}
+
+struct Entry {
+    job: Arc<Job>,
+    execution: Execution,
+    is_changed: bool,
+}
+
+impl<'a> Executions<'a> {
+    pub(crate) fn load(thing: &'a str, jobs: &Jobs, table: &Table) -> Result<Self, StoreError> {
+        let mut this =
+            Self { thing, secs: table.now.0 / 1_000, all: BTreeMap::new(), told: Vec::new() };
+        for job in jobs.current() {
+            if let Some(execution) =
+                table.row(&this.key(job))?.and_then(|it| it.document.into_execution())
+            {
+                this.all.insert(
+                    job.id().into(),
+                    Entry { job: Arc::clone(job), execution, is_changed: false },
+                );
+            }
+        }
+        this.told = this.pending_ids();
+        Ok(this)
+    }
+
+    /// Queues the jobs that are new to the thing, and cancels what belongs to one that has ended.
+    pub(crate) fn review(&mut self, jobs: &Jobs, table: &Table, is_offered: impl Fn(&Job) -> bool) {
+        for job in jobs.current() {
+            let has_ended = table.head.has_ended(job);
+            match self.all.get(job.id()).map(|it| it.execution.status) {
+                None if !has_ended && is_offered(job) => {
+                    let execution = Execution {
+                        version: 1,
+                        queued_at: self.secs,
+                        updated_at: self.secs,
+                        ..<_>::default()
+                    };
+                    self.all.insert(
+                        job.id().into(),
+                        Entry { job: Arc::clone(job), execution, is_changed: true },
+                    );
+                }
+                Some(Status::Queued) if has_ended => self.end(&job.key, Status::Canceled),
+                Some(Status::InProgress) if job.spec.is_forced => {
+                    self.end(&job.key, Status::Canceled)
+                }
+                Some(_) | None => {}
+            }
+        }
+    }
+
+    pub(crate) fn end(&mut self, key: &str, status: Status) {
+        if let Some(entry) = self.all.values_mut().find(|it| it.job.key == key) {
+            entry.execution.advance(status, self.secs);
+            entry.is_changed = true;
+        }
+    }
+
+    /// Takes what the thing knows from before a merge, so that it is notified of the difference.
+    pub(crate) fn since(self, before: Self) -> Self {
+        Self { told: before.told, ..self }
+    }
+
+    /// The thing knows of a pending execution whose job was deleted.
+    pub(crate) fn note_removed(&mut self, key: &str, removed: &Execution) {
+        let is_first = self.pending().first().is_none_or(|it| order(removed, key) < it.order());
+        self.told.insert(usize::from(!is_first).min(self.told.len()), key.into());
+    }
+
+    /// Stores the changes, and returns the topics and bodies of their messages.
+    pub(crate) fn save(self, table: &mut Table) -> Result<Vec<(String, Value)>, StoreError> {
+        let mut news = Vec::new();
+        for Entry { job, execution, .. } in self.all.values().filter(|it| it.is_changed) {
+            table.change(&self.key(job), Document::Execution(execution.clone()))?;
+            if !execution.status.is_pending() {
+                let (name, operation) = (split(self.thing).1, execution.status.label());
+                let event = json!({
+                    "eventType": "JOB_EXECUTION", "eventId": format!("{}/{}/{operation}", job.key, self.thing),
+                    "operation": operation, "jobId": job.id(), "thingName": name,
+                });
+                news.push((
+                    of_event(self.thing, job.id(), operation),
+                    execution.with_status(event),
+                ));
+            }
+        }
+        let ids = self.pending_ids();
+        if ids.len() != self.told.len() || ids.iter().any(|it| !self.told.contains(it)) {
+            let lists = ["IN_PROGRESS", "QUEUED"].into_iter().zip(self.summaries(NOTIFIED_MAX));
+            let jobs = Value::from_iter(lists.filter(|it| !it.1.is_empty()));
+            news.push((of_thing(self.thing, "jobs/notify"), json!({"jobs": jobs})));
+        }
+        if ids.first() != self.told.first() {
+            news.push((
+                of_thing(self.thing, "jobs/notify-next"),
+                self.shown(self.pending().first().copied(), true),
+            ));
+        }
+        Ok(news)
+    }
+
+    pub(crate) fn list(&self) -> Value {
+        let [running, queued] = self.summaries(usize::MAX);
+        json!({"inProgressJobs": running, "queuedJobs": queued})
+    }
+
+    pub(crate) fn start_next(&mut self, fields: &Fields) -> Result<Value, Rejection> {
+        let Some(id) = self.pending_ids().into_iter().next() else { return Ok(json!({})) };
+        if let Some(entry) =
+            self.all.get_mut(&id).filter(|it| it.execution.status == Status::Queued)
+        {
+            entry.report(Status::InProgress, fields, self.secs)?;
+        }
+        Ok(self.shown(self.all.get(&id), true))
+    }
+
+    pub(crate) fn describe(&self, id: &str, fields: &Fields) -> Result<Value, Rejection> {
+        let has_document = flag(fields, "includeJobDocument")?.unwrap_or(true);
+        check_number(fields)?;
+        match self.all.get(id) {
+            _ if id == NEXT => Ok(self.shown(self.pending().first().copied(), has_document)),
+            Some(entry) if entry.execution.status.is_pending() => {
+                Ok(self.shown(Some(entry), has_document))
+            }
+            Some(_) => Err(Rejection::Terminal),
+            None => Err(Rejection::NoExecution),
+        }
+    }
+
+    pub(crate) fn report(&mut self, id: &str, fields: &Fields) -> Result<Value, Rejection> {
+        let given = fields
+            .get("status")
+            .filter(|it| it.is_string())
+            .ok_or(Invalid("Missing required field: status"))?;
+        let status = match Status::deserialize(given) {
+            Ok(
+                it @ (Status::InProgress | Status::Rejected | Status::Failed | Status::Succeeded),
+            ) => it,
+            Err(_) if given != "REMOVED" => return Err(Invalid("Invalid status")),
+            Ok(_) | Err(_) => return Err(Rejection::Transition(None)),
+        };
+        let wanted =
+            (flag(fields, "includeJobExecutionState")?, flag(fields, "includeJobDocument")?);
+        check_number(fields)?;
+        let entry = self.all.get_mut(id).ok_or(Rejection::NoExecution)?;
+        if !entry.execution.status.is_pending() {
+            return Err(Rejection::Transition(Some(entry.execution.state())));
+        }
+        if number(fields, "expectedVersion")?
+            .is_some_and(|it| it != i64::from(entry.execution.version))
+        {
+            return Err(Rejection::Version(Some(entry.execution.state())));
+        }
+        entry.report(status, fields, self.secs)?;
+        let state = (wanted.0 == Some(true)).then(|| ("executionState", entry.execution.state()));
+        let document =
+            (wanted.1 == Some(true)).then(|| ("jobDocument", json!(entry.job.spec.document)));
+        Ok(state.into_iter().chain(document).collect())
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Job, &Execution)> {
+        self.all.values().map(|it| (&*it.job, &it.execution))
+    }
+
+    fn key(&self, job: &Job) -> Key {
+        Key::Execution { job: job.key.clone(), thing: self.thing.into() }
+    }
+
+    fn pending(&self) -> Vec<&Entry> {
+        let mut pending =
+            Vec::from_iter(self.all.values().filter(|it| it.execution.status.is_pending()));
+        pending.sort_by_key(|it| it.order());
+        pending
+    }
+
+    fn pending_ids(&self) -> Vec<String> {
+        self.pending().iter().map(|it| it.job.id().into()).collect()
+    }
+
+    /// Those in progress, and the queued ones.
+    fn summaries(&self, max: usize) -> [Vec<Value>; 2] {
+        [Status::InProgress, Status::Queued].map(|status| {
+            let listed =
+                self.pending().into_iter().take(max).filter(|it| it.execution.status == status);
+            listed.map(|it| it.execution.summary(it.job.id())).collect()
+        })
+    }
+
+    fn shown(&self, entry: Option<&Entry>, has_document: bool) -> Value {
+        let Some(Entry { job, execution, .. }) = entry else { return json!({}) };
+        let mut shown = execution.with_status(execution.summary(job.id()));
+        shown["thingName"] = split(self.thing).1.into();
+        if has_document {
+            shown["jobDocument"] = json!(job.spec.document);
+        }
+        json!({"execution": shown})
+    }
+}
+
+impl Entry {
+    fn order(&self) -> (bool, Option<&str>) {
+        order(&self.execution, &self.job.key)
+    }
+
+    fn report(&mut self, status: Status, fields: &Fields, secs: u64) -> Result<(), Rejection> {
+        let mut next = self.execution.clone();
+        if let Some(details) = fields.get("statusDetails") {
+            next.details = <_>::deserialize(details)
+                .map_err(|_| Invalid("statusDetails must be a map of strings"))?;
+            if details.to_string().len() > DETAILS_BYTES_MAX {
+                return Err(Rejection::TooLarge);
+            }
+        }
+        match number(fields, "stepTimeoutInMinutes")?.map(|it| (it, u32::try_from(it))) {
+            None => {}
+            Some((-1, _)) => next.timers[1] = None,
+            Some((_, Ok(minutes @ 1..=MINUTES_MAX))) => {
+                next.timers[1] = Some((next.version, minutes))
+            }
+            Some(_) => return Err(Invalid("stepTimeoutInMinutes must be between 1 and 10080")),
+        }
+        next.timers[0] = self.job.spec.timeout_minutes.map(|it| (0, it));
+        next.started_at.get_or_insert(secs);
+        next.advance(status, secs);
+        (self.execution, self.is_changed) = (next, true);
+        Ok(())
+    }
+}
+
+/// Running jobs come first, then those that were created first. Generations have a fixed width.
+fn order<'a>(execution: &Execution, key: &'a str) -> (bool, Option<&'a str>) {
+    (execution.status == Status::Queued, key.rsplit('/').next())
+}
+
+/// A job runs once at each thing.
+fn check_number(fields: &Fields) -> Result<(), Rejection> {
+    number(fields, "executionNumber")?
+        .filter(|it| *it != 1)
+        .map_or(Ok(()), |_| Err(Rejection::NoExecution))
+}
+
+/// AWS's C libraries send numbers and flags as strings.
+fn number(fields: &Fields, key: &str) -> Result<Option<i64>, Rejection> {
+    let parse = |it: &Value| it.as_i64().or_else(|| it.as_str()?.parse().ok());
+    fields
+        .get(key)
+        .map(|it| parse(it).ok_or(Invalid("A version, number or timeout is not an integer")))
+        .transpose()
+}
+
+fn flag(fields: &Fields, key: &str) -> Result<Option<bool>, Rejection> {
+    let parse = |it: &Value| it.as_bool().or_else(|| it.as_str()?.parse().ok());
+    fields
+        .get(key)
+        .map(|it| parse(it).ok_or(Invalid("An include field is not a boolean")))
+        .transpose()
+}

@@ -1,0 +1,143 @@
+//! Merges the documents that peers send, and tells clients of what no request has told them.
+
+use std::time::Duration;
+
+use verge_model::NodeKey;
+use verge_storage::StoreError;
+
+use super::Things;
+use crate::frame::{Coverage, Page};
+use crate::jobs::requests::Executions;
+use crate::shadow::{self, Shadow};
+use crate::table::{CURSORS, Document, Key, numbered};
+use crate::topic::{is_name, of_shadow};
+
+/// Documents of one peer after which a step takes no further page of it.
+const DOCUMENTS_MAX: usize = 256;
+/// A change that took this long may have been made where its vehicle's subscription was not known.
+const LATE: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy)]
+struct Sender {
+    key: NodeKey,
+    run: Option<u64>,
+    is_replica: bool,
+}
+
+impl Things {
+    pub(super) fn merge_pages(&mut self) -> Result<(), StoreError> {
+        let senders = self.mesh.peers.iter().filter(|it| !it.1.pages.is_empty());
+        for key in Vec::from_iter(senders.map(|it| *it.0)) {
+            let Some(mut peer) = self.mesh.peers.remove(&key) else { continue };
+            let (sender, mut count) =
+                (Sender { key, run: peer.run(), is_replica: peer.is_replica }, 0);
+            let mut pages = peer.pages.iter().take_while(|it| {
+                let has_room = count < DOCUMENTS_MAX;
+                count += it.documents.len();
+                has_room
+            });
+            let result =
+                pages.try_for_each(|it| self.merge_page(it, sender).map(|()| peer.merged += 1));
+            self.mesh.peers.insert(key, peer);
+            result?;
+        }
+        Ok(())
+    }
+
+    fn merge_page(&mut self, page: &Page, sender: Sender) -> Result<(), StoreError> {
+        page.documents.iter().try_for_each(|(key, theirs)| self.merge(key, theirs, sender))?;
+        let best = if sender.is_replica { Coverage::Current } else { Coverage::Cached };
+        for (thing, coverage) in &page.things {
+            self.watches.handle_answer(thing, sender.key, best.min(*coverage));
+            self.step.fetched.push(thing.clone());
+        }
+        if let Some((cursor, _)) = page.feed {
+            self.table.set(numbered(CURSORS, sender.key.0), &cursor);
+        }
+        Ok(())
+    }
+
+    fn merge(&mut self, key: &Key, theirs: &Document, sender: Sender) -> Result<(), StoreError> {
+        let row = self.table.sound_row(key)?;
+        let own = row.as_ref().map(|it| &it.document);
+        let watch = self.watches.get(key.thing()).filter(|it| it.is_served());
+        let (is_served, is_resync) =
+            (watch.is_some(), watch.is_some_and(|it| it.awaits(sender.key)));
+        let now = self.table.now;
+        let is_late =
+            |millis: u64| is_resync || u128::from(now.0.saturating_sub(millis)) > LATE.as_millis();
+        let mut executions = None;
+        let both = match (key, theirs) {
+            (Key::Shadow { thing, name }, Document::Shadow(theirs))
+                if name.is_empty() || is_name(name) =>
+            {
+                let own = own.cloned().and_then(Document::into_shadow).unwrap_or_default();
+                let both = own.merge(theirs);
+                let tells = is_served && (both.is_merged() || is_late(both.updated_at().0));
+                self.publish_merge((thing, name), [&own, theirs, &both], tells);
+                Document::Shadow(both)
+            }
+            (Key::Execution { job, thing }, Document::Execution(theirs))
+                if !self.jobs.deleted.contains(job) && self.has_room_for(job) =>
+            {
+                if is_served && is_late(theirs.updated_at.saturating_mul(1_000)) {
+                    executions = Executions::load(thing, &self.jobs, &self.table).ok();
+                }
+                Document::Execution(
+                    own.cloned()
+                        .and_then(Document::into_execution)
+                        .unwrap_or_default()
+                        .merge(theirs),
+                )
+            }
+            _ => return Ok(()),
+        };
+        // A unit's feed has all that the replicas may lack.
+        let is_news = self.mesh.is_replica || !sender.is_replica || both != *theirs;
+        let is_lacking = sender.is_replica && is_news && row.as_ref().is_some_and(|it| it.seq == 0);
+        if own != Some(&both) || is_lacking {
+            let from = sender.run.filter(|_| both == *theirs);
+            self.table.put(key, row.as_ref(), both, from, is_news);
+            self.watches.review(key.thing());
+        }
+        if let Some(before) = executions {
+            let news = Executions::load(key.thing(), &self.jobs, &self.table)?
+                .since(before)
+                .save(&mut self.table)?;
+            self.publish(news, None);
+        }
+        Ok(())
+    }
+
+    /// Executions may come before their job's setting, but not for any number of jobs.
+    fn has_room_for(&self, job: &str) -> bool {
+        let tallies = &self.table.head.tallies;
+        let is_key =
+            job.split_once('/').is_some_and(|(id, generation)| is_name(id) && is_name(generation));
+        self.jobs.all.contains_key(job)
+            || tallies.contains_key(job)
+            || is_key && tallies.len() < 4 * crate::JOBS_MAX
+    }
+
+    fn publish_merge(
+        &mut self,
+        (thing, name): (&str, &str),
+        [own, theirs, both]: [&Shadow; 3],
+        tells_client: bool,
+    ) {
+        let topic = |rest| of_shadow(thing, name, rest);
+        if tells_client && both.version > own.version {
+            self.publish(
+                shadow::delta(&both.document()).map(|it| (topic("update/delta"), it)),
+                None,
+            );
+        }
+        if both.version > own.version.max(theirs.version) {
+            self.counts.merges += 1;
+            self.publish(
+                [(topic("update/documents"), shadow::documents(own, both.document()))],
+                None,
+            );
+        }
+    }
+}

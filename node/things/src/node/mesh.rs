@@ -1,0 +1,151 @@
+//! Which nodes are replicas: the regional ones, or all in a mesh that has none.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use verge_model::{Millis, NodeKey};
+
+use super::Output;
+use crate::frame::{Frame, Hello};
+use crate::peer::Peer;
+use crate::table::{CURSORS, Table, numbered};
+
+/// Replicas that a unit uses at a time.
+const HOMES: usize = 2;
+/// A peer that has not greeted after this long has no shadows and jobs.
+const HELLO_WAIT: Duration = Duration::from_secs(10);
+
+/// What the node knows of the mesh.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Members {
+    /// This node is regional.
+    pub is_regional: bool,
+    /// Another member is, up or down.
+    pub has_regional: bool,
+    /// One of those is not linked.
+    pub misses_regional: bool,
+    /// It knows a member, or has no mesh to join.
+    pub has_joined: bool,
+    /// A member that may be a replica is not linked.
+    pub misses_replica: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Mesh {
+    pub(super) node: NodeKey,
+    pub(super) members: Members,
+    pub(super) peers: BTreeMap<NodeKey, Peer>,
+    pub(super) is_replica: bool,
+    /// As a replica, it need not ask any other.
+    pub(super) is_current: bool,
+    /// A replica may be about to appear: the node has just started, or a peer has yet to greet.
+    pub(super) is_settling: bool,
+    /// The linked replicas that get this node's feed and watches.
+    pub(super) homes: Vec<NodeKey>,
+    /// How far any of them has stored the feed.
+    pub(super) stored: u64,
+    started_at: Option<Millis>,
+}
+
+impl Mesh {
+    pub(super) fn new(node: NodeKey) -> Self {
+        let (members, peers, homes) = <_>::default();
+        Self {
+            node,
+            members,
+            peers,
+            is_replica: false,
+            is_current: false,
+            is_settling: true,
+            homes,
+            stored: 0,
+            started_at: None,
+        }
+    }
+
+    /// Draws conclusions from the inputs, and tells peers. Returns whether watches are affected.
+    pub(super) fn review(
+        &mut self,
+        table: &mut Table,
+        is_writable: bool,
+        now: Millis,
+        outputs: &mut VecDeque<Output>,
+    ) -> bool {
+        let before = (self.is_current, self.is_settling, std::mem::take(&mut self.homes));
+        let Members { is_regional, has_regional, misses_regional, has_joined, misses_replica } =
+            self.members;
+        let knows_regional = is_regional || has_regional;
+        let is_flat = !knows_regional
+            && !self.peers.values().flat_map(|it| &it.hello).any(|it| it.knows_regional);
+        self.is_replica = is_regional || is_flat && has_joined;
+        self.choose_homes(is_flat);
+        let is_new = |it: &Peer| {
+            (is_flat || it.is_regional || is_regional && !table.head.is_filled)
+                && it.hello.is_none()
+                && now < it.linked_at + HELLO_WAIT
+        };
+        let is_starting = now < *self.started_at.get_or_insert(now) + HELLO_WAIT / 5;
+        self.is_settling = self.peers.values().any(is_new)
+            || is_starting && (misses_replica || !has_joined) && self.homes.is_empty();
+        let replicas = || self.peers.values().filter(|it| it.is_replica);
+        let has_caught_up = replicas().all(|it| it.is_caught_up);
+        let has_copied = replicas()
+            .any(|it| it.is_caught_up && it.hello.as_ref().is_some_and(|it| it.is_filled));
+        let is_any_missed =
+            self.peers.values().flat_map(|it| &it.hello).any(|it| it.misses_regional);
+        let is_founder =
+            has_joined && !is_any_missed && !misses_replica && !self.is_settling && has_caught_up;
+        if is_writable {
+            table.head.is_filled =
+                self.is_replica && (table.head.is_filled || has_copied || is_founder);
+        }
+        let is_behind = !is_writable && self.peers.values().any(|it| !it.pages.is_empty());
+        self.is_current = self.is_replica
+            && table.head.is_filled
+            && has_caught_up
+            && !self.is_settling
+            && !is_behind;
+        self.stored = replicas().map(|it| it.stored).max().unwrap_or(self.stored);
+        let (is_filled, stopped) = (table.head.is_filled, table.head.stopped.clone());
+        self.greet(
+            &Hello {
+                run: table.run,
+                knows_regional,
+                misses_regional,
+                is_replica: self.is_replica,
+                is_filled,
+                stopped,
+            },
+            table,
+            outputs,
+        );
+        before != (self.is_current, self.is_settling, self.homes.clone())
+    }
+
+    fn choose_homes(&mut self, is_flat: bool) {
+        for peer in self.peers.values_mut() {
+            peer.is_replica = (is_flat || peer.is_regional)
+                && peer.hello.as_ref().is_some_and(|it| it.is_replica);
+        }
+        self.homes = self.peers.iter().filter(|it| it.1.is_replica).map(|it| *it.0).collect();
+        self.homes.sort_by_key(|it| (!self.peers[it].is_near, it.0 ^ self.node.0));
+        if !self.is_replica {
+            self.homes.truncate(HOMES);
+        }
+    }
+
+    fn greet(&mut self, hello: &Hello, table: &Table, outputs: &mut VecDeque<Output>) {
+        for (key, peer) in &mut self.peers {
+            if peer.told.as_ref() != Some(hello) {
+                peer.told = Some(hello.clone());
+                outputs.push_back(Output::Send(*key, Frame::Hello(hello.clone()).encode()));
+            }
+            if self.is_replica && !std::mem::replace(&mut peer.is_followed, true) {
+                let cursor =
+                    table.get(&numbered(CURSORS, key.0)).ok().flatten().unwrap_or_default();
+                outputs.push_back(Output::Send(*key, Frame::Follow(cursor).encode()));
+            }
+        }
+    }
+}

@@ -1,0 +1,354 @@
+//! All things of a node. Inputs are only queued; a *step* works on them and yields one [`Commit`].
+//!
+//! The next step follows the outcome of that commit. So answers and frames tell only of what is durable,
+//! and a failed commit is undone by taking its inputs again.
+//!
+//! | file | responsibility |
+//! |---|---|
+//! | `mesh` | which nodes are replicas |
+//! | `watches` | the things in use here, and whether their documents are complete |
+//! | `serve` | answers requests |
+//! | `merge` | takes peers' pages |
+//! | `upkeep` | timeouts, failure rates, deleted jobs and the cache |
+
+mod merge;
+mod mesh;
+mod serve;
+mod upkeep;
+mod watches;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_json::Value;
+use verge_model::{Millis, NodeKey, Now};
+use verge_storage::{Batch, Store, StoreError};
+
+pub use self::mesh::Members;
+use self::mesh::Mesh;
+use self::upkeep::Upkeep;
+use self::watches::Watches;
+use crate::frame::{Coverage, Frame};
+use crate::jobs::Jobs;
+use crate::peer::{Peer, WINDOW};
+use crate::request::finish;
+use crate::table::{REQUESTS, Table};
+use crate::view::{Counts, JobState, Overview};
+use crate::{Answer, Job, Publication, Request};
+
+/// How long nothing is written after a commit has failed.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+
+/// The shadows and jobs of a node.
+pub struct Things {
+    table: Table,
+    jobs: Jobs,
+    mesh: Mesh,
+    watches: Watches,
+    upkeep: Upkeep,
+    counts: Counts,
+    /// Requests that were acknowledged before the start.
+    restored: Vec<Request>,
+    /// The rows of requests that were rejected while nothing could be written.
+    undeleted: Vec<Bytes>,
+    step: Step,
+    is_committing: bool,
+    is_writable: bool,
+    paused_until: Millis,
+    outputs: VecDeque<Output>,
+}
+
+/// What a step has caused, beside the changes in the table.
+#[derive(Default)]
+struct Step {
+    publications: Vec<Publication>,
+    bytes: usize,
+    answered: Vec<(Request, Answer)>,
+    /// The things that it served, and those whose documents it completed.
+    served: Vec<String>,
+    fetched: Vec<String>,
+}
+
+/// Rows and messages that must become durable together.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Commit {
+    /// To be synced.
+    pub batch: Batch,
+    /// To be delivered afterwards.
+    pub publications: Vec<Publication>,
+    /// Tickets and their answers, to be given before that.
+    pub answers: Vec<(u64, Answer)>,
+    /// If false, the messages must do without the disk.
+    pub is_writable: bool,
+}
+
+/// What the driver does.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Output {
+    /// Send a frame.
+    Send(NodeKey, Vec<u8>),
+    /// Store and publish, then call [`Things::handle_commit`].
+    Commit(Commit),
+}
+
+impl Things {
+    /// Opens what is stored. `run` is random, and a unit caches up to `documents_max`.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn open(store: Arc<dyn Store>, run: u64, documents_max: u64) -> Result<Self, StoreError> {
+        let table = Table::open(store, run)?;
+        let rows = table.under(REQUESTS)?.into_iter();
+        Ok(Self {
+            restored: rows.filter_map(|(key, value)| Request::restore(key, &value)).collect(),
+            mesh: Mesh::new(table.store.identity().node_id.key()),
+            table,
+            jobs: Jobs::default(),
+            watches: Watches::default(),
+            upkeep: Upkeep::new(documents_max),
+            counts: Counts::default(),
+            undeleted: Vec::new(),
+            step: Step::default(),
+            is_committing: false,
+            is_writable: true,
+            paused_until: Millis(0),
+            outputs: VecDeque::new(),
+        })
+    }
+
+    /// A job was created, changed or deleted.
+    pub fn set_job(&mut self, key: String, job: Option<Arc<Job>>) {
+        self.jobs.all.remove(&key);
+        self.jobs.deleted.remove(&key);
+        match job {
+            Some(job) => _ = self.jobs.all.insert(key, job),
+            None => _ = self.jobs.deleted.insert(key),
+        }
+        self.watches.review_all();
+    }
+
+    /// A thing's client is connected with these roles, or has gone.
+    pub fn set_client(&mut self, thing: &str, client: u64, roles: Option<Vec<String>>) {
+        self.watches.set_client(thing, client, roles);
+    }
+
+    /// Takes a request. The driver bounds how many wait.
+    pub fn request(&mut self, request: Request, now: Millis) {
+        self.watches.push(request, now);
+    }
+
+    /// The mesh has changed.
+    pub fn set_members(&mut self, members: Members) {
+        self.mesh.members = members;
+    }
+
+    /// A peer is linked; with whether it is regional, and in this region.
+    pub fn handle_link_up(&mut self, peer: NodeKey, kind: (bool, bool), now: Millis) {
+        self.handle_link_down(peer);
+        self.mesh.peers.insert(peer, Peer::new(now, kind));
+    }
+
+    /// Its link has ended.
+    pub fn handle_link_down(&mut self, peer: NodeKey) {
+        if self.mesh.peers.remove(&peer).is_some() {
+            self.watches.forget(peer);
+        }
+    }
+
+    /// Takes a frame. `is_granted` tells whether the peer may change a thing, given whether it
+    /// sends that in its own feed.
+    ///
+    /// # Errors
+    /// It is malformed, or beyond the window.
+    pub fn handle_frame(
+        &mut self,
+        from: NodeKey,
+        bytes: &[u8],
+        is_granted: impl Fn(&str, bool) -> bool,
+    ) -> Result<(), postcard::Error> {
+        let Some(peer) = self.mesh.peers.get_mut(&from) else { return Ok(()) };
+        match postcard::from_bytes(bytes)? {
+            Frame::Hello(hello) => {
+                if peer.hello.replace(hello).is_none() {
+                    self.watches.review_all();
+                }
+            }
+            Frame::Follow(cursor) => peer.handle_follow(self.table.head.known_at(cursor)),
+            Frame::Watch(things) => {
+                things.into_iter().for_each(|(thing, begins)| peer.handle_watch(thing, begins));
+                self.outputs.push_back(Output::Send(from, Frame::Watching.encode()));
+            }
+            Frame::Watching => peer.handle_watching(),
+            Frame::Page(_) if peer.pages.len() > WINDOW => {
+                return Err(postcard::Error::DeserializeBadEncoding);
+            }
+            Frame::Page(mut page) => {
+                let is_own = page.feed.is_some() && !peer.is_replica;
+                page.documents.retain(|(key, _)| {
+                    crate::is_thing(key.thing()) && is_granted(key.thing(), is_own)
+                });
+                page.things
+                    .iter_mut()
+                    .filter(|it| it.1 != Coverage::Partial && !is_granted(&it.0, false))
+                    .for_each(|it| it.1 = Coverage::Partial);
+                peer.pages.push_back(page);
+            }
+            Frame::Stored => peer.handle_stored(),
+        }
+        Ok(())
+    }
+
+    /// Works on the inputs, unless a commit is under way. Returns when to call it again without new ones.
+    pub fn step(&mut self, now: Now, is_disk_full: bool) -> Option<Millis> {
+        if self.is_committing {
+            return None;
+        }
+        let is_writable = !is_disk_full && self.paused_until <= now.mono;
+        let has_recovered = !std::mem::replace(&mut self.is_writable, is_writable) && is_writable;
+        self.table.now = now.wall;
+        if self.mesh.review(&mut self.table, is_writable, now.mono, &mut self.outputs)
+            || has_recovered
+        {
+            self.watches.review_all();
+        }
+        let has_sent = self.send_pages();
+        if is_writable && let Err(error) = self.write(now) {
+            tracing::error!(%error, "shadows and jobs could not be read");
+            self.paused_until = now.mono + FAILURE_PAUSE;
+        }
+        self.serve_due(now.mono);
+        for (key, peer) in &mut self.mesh.peers {
+            self.outputs
+                .extend(std::iter::from_fn(|| peer.next_watch()).map(|it| Output::Send(*key, it)));
+        }
+        let tickets = self
+            .step
+            .answered
+            .iter()
+            .filter_map(|(request, answer)| Some((request.ticket?, answer.clone())));
+        let (batch, answers) = (self.table.take_batch(), Vec::from_iter(tickets));
+        let publications = std::mem::take(&mut self.step.publications);
+        if !batch.is_empty() || !answers.is_empty() || !publications.is_empty() {
+            self.is_committing = true;
+            self.outputs.push_back(Output::Commit(Commit {
+                batch,
+                publications,
+                answers,
+                is_writable,
+            }));
+            return None;
+        }
+        let has_merged = self.mesh.peers.values().any(|it| it.merged > 0);
+        self.handle_commit(true, now.mono);
+        Some(if has_sent || has_merged {
+            now.mono
+        } else {
+            self.watches.due_at().min(now.mono + upkeep::PERIOD)
+        })
+    }
+
+    /// The last [`Commit`] is durable and its answers are given, or none of it has happened.
+    pub fn handle_commit(&mut self, is_stored: bool, now: Millis) {
+        let step = std::mem::take(&mut self.step);
+        for (key, peer) in &mut self.mesh.peers {
+            let merged = std::mem::take(&mut peer.merged);
+            if is_stored {
+                for page in peer.pages.drain(..merged) {
+                    peer.is_caught_up |= page.feed.is_some_and(|it| it.1);
+                    self.outputs.push_back(Output::Send(*key, Frame::Stored.encode()));
+                }
+                self.table.changed.iter().for_each(|(key, from)| peer.note_change(key, *from));
+            }
+        }
+        if is_stored {
+            step.answered.iter().for_each(|(request, answer)| self.counts.note(request, answer));
+            match self.is_writable {
+                true => (self.restored, self.undeleted) = <_>::default(),
+                false => self.undeleted.extend(step.answered.into_iter().filter_map(|it| it.0.row)),
+            }
+            step.served.iter().for_each(|it| self.watches.close_if_unused(it, &mut self.mesh));
+        } else {
+            self.paused_until = now + FAILURE_PAUSE;
+            self.watches.undo(step.answered.into_iter().map(|it| it.0), &step.fetched);
+        }
+        self.table.end_step(is_stored);
+        self.is_committing = false;
+    }
+
+    /// The next thing for the driver to do.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// The node's state, for the operator.
+    #[must_use]
+    pub fn overview(&self) -> Overview {
+        let (head, mesh) = (&self.table.head, &self.mesh);
+        Overview {
+            is_replica: mesh.is_replica,
+            is_complete: mesh.is_replica && head.is_filled,
+            is_settling: mesh.is_settling,
+            replicas: mesh.homes.clone(),
+            shadows: head.shadows,
+            documents: head.documents,
+            watched: self.watches.len(),
+            unsent: if mesh.is_replica && mesh.homes.is_empty() {
+                0
+            } else {
+                head.end().seq.saturating_sub(mesh.stored)
+            },
+            counts: self.counts.clone(),
+            jobs: self.jobs.current().map(|it| JobState::of(it, head)).collect(),
+        }
+    }
+
+    fn write(&mut self, now: Now) -> Result<(), StoreError> {
+        self.undeleted.iter().for_each(|it| self.table.unset(it.to_vec()));
+        // Before any merge, so that they are stamped as if the node had not stopped.
+        for request in self.restored.clone() {
+            let is_known = self.mesh.is_replica || self.table.has_copy(&request.thing);
+            self.answer(&request, is_known);
+        }
+        self.keep_up(now.mono)?;
+        self.merge_pages()
+    }
+
+    fn send_pages(&mut self) -> bool {
+        let Self {
+            mesh: Mesh { peers, homes, is_replica, is_current, .. },
+            table,
+            watches,
+            outputs,
+            ..
+        } = self;
+        let coverage = |thing: &str| match *is_current {
+            true => Coverage::Current,
+            false
+                if *is_replica && table.head.is_filled
+                    || watches.is_known(thing)
+                    || table.has_copy(thing) =>
+            {
+                Coverage::Cached
+            }
+            false => Coverage::Partial,
+        };
+        let before = outputs.len();
+        for (key, peer) in peers {
+            let page = peer.next_page(table, homes.contains(key), coverage);
+            outputs.extend(page.map(|it| Output::Send(*key, it)));
+        }
+        outputs.len() > before
+    }
+
+    fn publish(&mut self, news: impl IntoIterator<Item = (String, Value)>, token: Option<&str>) {
+        for (topic, body) in news {
+            let payload = finish(body, token, self.table.now);
+            self.step.bytes += payload.len();
+            self.step.publications.push(Publication { topic, payload });
+        }
+    }
+}

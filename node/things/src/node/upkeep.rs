@@ -1,0 +1,147 @@
+//! Work that no request causes: failure rates, timeouts, deleted jobs and a unit's cache.
+
+use std::time::Duration;
+
+use verge_model::Millis;
+use verge_storage::key::KeyRange;
+use verge_storage::{Family, StoreError};
+
+use super::Things;
+use crate::Status;
+use crate::jobs::requests::Executions;
+use crate::table::{COPIES, DEADLINES, DOCUMENTS, Key, decode, number_in};
+
+pub(super) const PERIOD: Duration = Duration::from_secs(1);
+/// Rows of each task in one step.
+const ROWS_MAX: usize = 256;
+
+#[derive(Debug)]
+pub(super) struct Upkeep {
+    documents_max: u64,
+    due: Millis,
+    /// Where the search for documents to evict goes on.
+    evicting: Option<KeyRange>,
+    /// The deleted job whose executions are being removed, and the rest of them.
+    removing: Option<(String, KeyRange)>,
+}
+
+impl Upkeep {
+    pub(super) fn new(documents_max: u64) -> Self {
+        Self { documents_max, due: Millis(0), evicting: None, removing: None }
+    }
+}
+
+impl Things {
+    pub(super) fn keep_up(&mut self, now: Millis) -> Result<(), StoreError> {
+        self.stop_failing_jobs();
+        self.remove_deleted()?;
+        // The deadlines are read from the store, so they must not have changed in this step.
+        if self.upkeep.due <= now && self.table.changed.is_empty() {
+            let has_more = if self.mesh.is_replica { self.time_out()? } else { self.evict()? };
+            self.upkeep.due = if has_more { now } else { now + PERIOD };
+        }
+        Ok(())
+    }
+
+    fn stop_failing_jobs(&mut self) {
+        let head = &mut self.table.head;
+        head.stopped.retain(|it| !self.jobs.deleted.contains(it));
+        for job in self.jobs.all.values().filter(|it| it.spec.stop_percent.is_some()) {
+            let fails = self.mesh.is_current
+                && head.tallies.get(&job.key).is_some_and(|it| job.fails_too_often(it));
+            let mut told =
+                self.mesh.homes.iter().filter_map(|it| self.mesh.peers.get(it)?.hello.as_ref());
+            if !head.has_ended(job) && (fails || told.any(|it| it.stopped.contains(&job.key))) {
+                tracing::warn!(
+                    job = job.id(),
+                    "a job has stopped because too many executions failed"
+                );
+                head.stopped.insert(job.key.clone());
+                self.watches.review_all();
+            }
+        }
+    }
+
+    fn remove_deleted(&mut self) -> Result<(), StoreError> {
+        let next = self
+            .upkeep
+            .removing
+            .take()
+            .filter(|it| self.jobs.deleted.contains(&it.0))
+            .or_else(|| {
+                let job =
+                    self.table.head.tallies.keys().find(|it| self.jobs.deleted.contains(*it))?;
+                Some((job.clone(), Key::executions_of(job)))
+            });
+        let Some((job, range)) = next else { return Ok(()) };
+        let page = self.table.store.scan(Family::Meta, &range, ROWS_MAX)?;
+        if page.rows.is_empty() && range == Key::executions_of(&job) {
+            self.table.head.tallies.remove(&job);
+        }
+        for key in page.rows.iter().filter_map(|it| Key::parse(&it.0)) {
+            let row = self.table.sound_row(&key)?;
+            self.table.remove(&key, row.as_ref());
+            let pending =
+                row.and_then(|it| it.document.into_execution()).filter(|it| it.status.is_pending());
+            if let Some(removed) = pending.filter(|_| self.watches.get(key.thing()).is_some()) {
+                self.change_jobs(key.thing(), |it| it.note_removed(&job, &removed))?;
+            }
+        }
+        self.upkeep.removing = page.rest.map(|it| (job, it));
+        Ok(())
+    }
+
+    fn time_out(&mut self) -> Result<bool, StoreError> {
+        if !self.mesh.is_current || self.table.head.tallies.is_empty() {
+            return Ok(false);
+        }
+        let mut rows =
+            self.table.store.scan(Family::Meta, &KeyRange::prefix(DEADLINES), ROWS_MAX)?.rows;
+        rows.retain(|it| number_in(&it.0) <= self.table.now.0);
+        for (entry, value) in &rows {
+            self.table.unset(entry.to_vec());
+            if let Ok(Key::Execution { job, thing }) = decode(entry, value) {
+                let is_forced = self.jobs.all.get(&job).is_some_and(|it| it.spec.is_forced);
+                self.change_jobs(&thing, |it| {
+                    it.end(&job, if is_forced { Status::Canceled } else { Status::TimedOut })
+                })?;
+            }
+        }
+        Ok(rows.len() == ROWS_MAX)
+    }
+
+    fn change_jobs(
+        &mut self,
+        thing: &str,
+        change: impl FnOnce(&mut Executions<'_>),
+    ) -> Result<(), StoreError> {
+        let mut all = Executions::load(thing, &self.jobs, &self.table)?;
+        change(&mut all);
+        let news = all.save(&mut self.table)?;
+        self.publish(news, None);
+        Ok(())
+    }
+
+    /// Evicts whole things in the order of their names, but none that is in use or that no replica has.
+    fn evict(&mut self) -> Result<bool, StoreError> {
+        let before = self.table.head.documents;
+        if before <= self.upkeep.documents_max {
+            return Ok(false);
+        }
+        let range = self.upkeep.evicting.take().unwrap_or_else(|| KeyRange::prefix(DOCUMENTS));
+        let excess = usize::try_from(before - self.upkeep.documents_max).unwrap_or(ROWS_MAX);
+        let page = self.table.store.scan(Family::Meta, &range, excess.min(ROWS_MAX))?;
+        self.upkeep.evicting = page.rest;
+        for found in page.rows.iter().filter_map(|it| Key::parse(&it.0)) {
+            let keys = self.table.keys_of(found.thing())?;
+            let rows = keys.iter().map(|it| self.table.row(it)).collect::<Result<Vec<_>, _>>()?;
+            if self.watches.get(found.thing()).is_none()
+                && rows.iter().flatten().all(|it| it.seq <= self.mesh.stored)
+            {
+                keys.iter().zip(rows).for_each(|(key, row)| self.table.remove(key, row.as_ref()));
+                self.table.unset([COPIES, found.thing().as_bytes()].concat());
+            }
+        }
+        Ok(self.table.head.documents < before)
+    }
+}

@@ -1,0 +1,259 @@
+//! The things that have a client or a request here, and whether their documents are complete.
+//!
+//! Requests wait for a replica's copy. If none answers, all linked nodes are asked, since the vehicle
+//! has just come from one of them. Silence never means that a thing has no documents.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use verge_model::{Millis, NodeKey};
+
+use super::mesh::Mesh;
+use crate::Request;
+use crate::frame::Coverage;
+use crate::peer::Queue;
+use crate::table::Table;
+
+/// After this long the other nodes are asked too.
+const REPLICA_WAIT: Duration = Duration::from_secs(1);
+/// After this long a cached copy is used.
+const FETCH_WAIT: Duration = Duration::from_millis(1_500);
+/// After this long a request for a thing without one is rejected.
+const REQUEST_WAIT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+pub(super) struct Watches {
+    all: BTreeMap<String, Watch>,
+    /// Things with an input come before those that are only reviewed.
+    due: Queue<String>,
+    unreviewed: Queue<String>,
+    wants_review: bool,
+    timers: BTreeSet<(Millis, String)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    /// With their roles.
+    clients: Vec<(u64, Vec<String>)>,
+    requests: VecDeque<Request>,
+    /// The peers that were asked, and their answers.
+    asked: Vec<(NodeKey, Option<Coverage>)>,
+    fetch: Fetch,
+    is_known: bool,
+    /// Its jobs have been offered since anything changed that they depend on.
+    pub(super) is_reviewed: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Fetch {
+    #[default]
+    Wanted,
+    Since(Millis),
+    Done,
+}
+
+impl Watches {
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn get(&self, thing: &str) -> Option<&Watch> {
+        self.all.get(thing)
+    }
+
+    pub(super) fn get_mut(&mut self, thing: &str) -> Option<&mut Watch> {
+        self.all.get_mut(thing)
+    }
+
+    pub(super) fn is_known(&self, thing: &str) -> bool {
+        self.get(thing).is_some_and(|it| it.is_known)
+    }
+
+    pub(super) fn set_client(&mut self, thing: &str, client: u64, roles: Option<Vec<String>>) {
+        let watch = self.touch(thing);
+        if watch.clients.extract_if(.., |it| it.0 == client).count() == 0 && roles.is_some() {
+            watch.fetch = Fetch::Wanted;
+        }
+        watch.clients.extend(roles.map(|it| (client, it)));
+        watch.is_reviewed = false;
+    }
+
+    pub(super) fn push(&mut self, request: Request, now: Millis) {
+        self.touch(&request.thing).requests.push_back(Request { queued_at: now, ..request });
+    }
+
+    pub(super) fn review_all(&mut self) {
+        self.wants_review = true;
+    }
+
+    pub(super) fn review(&mut self, thing: &str) {
+        if self.all.contains_key(thing) {
+            self.touch(thing).is_reviewed = false;
+        }
+    }
+
+    pub(super) fn forget(&mut self, peer: NodeKey) {
+        self.all.values_mut().for_each(|it| it.asked.retain(|it| it.0 != peer));
+        self.review_all();
+    }
+
+    pub(super) fn handle_answer(&mut self, thing: &str, peer: NodeKey, coverage: Coverage) {
+        let asked =
+            self.all.get_mut(thing).and_then(|it| it.asked.iter_mut().find(|it| it.0 == peer));
+        asked.into_iter().for_each(|it| it.1 = Some(coverage));
+        self.review(thing);
+    }
+
+    /// Takes back the requests and the copies of a step that was not stored.
+    pub(super) fn undo(
+        &mut self,
+        requests: impl DoubleEndedIterator<Item = Request>,
+        fetched: &[String],
+    ) {
+        requests.rev().for_each(|it| self.touch(&it.thing).requests.push_front(it));
+        for thing in fetched {
+            let watch = self.touch(thing);
+            (watch.fetch, watch.is_known) = (Fetch::Wanted, false);
+        }
+        self.review_all();
+    }
+
+    pub(super) fn close_if_unused(&mut self, thing: &str, mesh: &mut Mesh) {
+        let is_unused = self.get(thing).is_some_and(Watch::is_unused);
+        for (key, _) in
+            is_unused.then(|| self.all.remove(thing)).flatten().into_iter().flat_map(|it| it.asked)
+        {
+            mesh.peers.entry(key).and_modify(|it| _ = it.asks.insert(thing.into(), false));
+        }
+    }
+
+    pub(super) fn due_at(&self) -> Millis {
+        match self.wants_review || self.due.len() + self.unreviewed.len() > 0 {
+            true => Millis(0),
+            false => self.timers.first().map_or(Millis(u64::MAX), |it| it.0),
+        }
+    }
+
+    /// The next thing to serve; with `reviews` preferably one that is only reviewed.
+    pub(super) fn next_due(&mut self, reviews: bool, now: Millis) -> Option<String> {
+        if std::mem::take(&mut self.wants_review) {
+            for (thing, watch) in &mut self.all {
+                watch.is_reviewed = false;
+                self.unreviewed.push(thing.clone());
+            }
+        }
+        while self.timers.first().is_some_and(|it| it.0 <= now) {
+            self.timers.pop_first().into_iter().for_each(|it| self.due.push(it.1));
+        }
+        reviews
+            .then(|| self.unreviewed.pop())
+            .flatten()
+            .or_else(|| self.due.pop())
+            .or_else(|| self.unreviewed.pop())
+    }
+
+    /// Asks whom it must for a thing's documents. Returns whether they can be used, and a request that
+    /// need not wait any longer.
+    pub(super) fn advance(
+        &mut self,
+        thing: &str,
+        mesh: &mut Mesh,
+        table: &Table,
+        now: Millis,
+    ) -> (bool, Option<Request>) {
+        let Some(watch) = self.all.get_mut(thing).filter(|it| !it.is_unused()) else {
+            return (false, None);
+        };
+        let is_waiting = watch.fetch(thing, mesh, table, now);
+        let is_ready = watch.fetch == Fetch::Done;
+        let request =
+            watch.requests.pop_front_if(|it| !is_waiting || it.queued_at + REQUEST_WAIT <= now);
+        if request.is_some() && !watch.requests.is_empty() {
+            self.due.push(thing.into());
+        }
+        if let Fetch::Since(since) = watch.fetch {
+            let ends = watch.requests.front().map(|it| it.queued_at + REQUEST_WAIT);
+            let next = [since + REPLICA_WAIT, since + FETCH_WAIT]
+                .into_iter()
+                .chain(ends)
+                .filter(|it| *it > now)
+                .min();
+            self.timers.extend(next.map(|it| (it, thing.into())));
+        }
+        (is_ready, request)
+    }
+
+    fn touch(&mut self, thing: &str) -> &mut Watch {
+        self.due.push(thing.into());
+        self.all.entry(thing.into()).or_default()
+    }
+}
+
+impl Watch {
+    pub(super) fn has_client(&self) -> bool {
+        !self.clients.is_empty()
+    }
+
+    /// Whether a client here may have seen the documents as they are.
+    pub(super) fn is_served(&self) -> bool {
+        self.has_client() && self.fetch == Fetch::Done
+    }
+
+    pub(super) fn awaits(&self, peer: NodeKey) -> bool {
+        self.asked.contains(&(peer, None))
+    }
+
+    pub(super) fn roles(&self) -> Vec<String> {
+        self.clients.iter().flat_map(|it| it.1.clone()).collect()
+    }
+
+    fn is_unused(&self) -> bool {
+        !self.has_client() && self.requests.is_empty()
+    }
+
+    /// Returns whether an answer is still worth waiting for.
+    fn fetch(&mut self, thing: &str, mesh: &mut Mesh, table: &Table, now: Millis) -> bool {
+        let is_new = self.fetch == Fetch::Wanted;
+        if is_new {
+            self.fetch = Fetch::Since(now);
+        }
+        if is_new || mesh.is_current {
+            for (key, _) in self.asked.drain(..) {
+                mesh.peers.entry(key).and_modify(|it| _ = it.asks.insert(thing.into(), false));
+            }
+        }
+        if mesh.is_current {
+            (self.fetch, self.is_known) = (Fetch::Done, true);
+            return false;
+        }
+        let homes = mesh.homes.clone();
+        self.ask(thing, mesh, |key| homes.is_empty() || homes.contains(key));
+        let Fetch::Since(since) = self.fetch else { return false };
+        let best = self.asked.iter().filter_map(|it| it.1).max();
+        if best < Some(Coverage::Current)
+            && (since + REPLICA_WAIT <= now || !homes.iter().any(|it| self.awaits(*it)))
+        {
+            self.ask(thing, mesh, |_| true);
+        }
+        let is_open = mesh.is_settling || self.asked.iter().any(|it| it.1.is_none());
+        let has_copy = || mesh.is_replica && table.head.is_filled || table.has_copy(thing);
+        self.is_known = self.is_known || best >= Some(Coverage::Cached) || has_copy();
+        if best == Some(Coverage::Current)
+            || self.is_known && (!is_open || since + FETCH_WAIT <= now)
+        {
+            self.fetch = Fetch::Done;
+        }
+        is_open && self.fetch != Fetch::Done
+    }
+
+    fn ask(&mut self, thing: &str, mesh: &mut Mesh, is_wanted: impl Fn(&NodeKey) -> bool) {
+        for (key, peer) in
+            mesh.peers.iter_mut().filter(|it| it.1.hello.is_some() && is_wanted(it.0))
+        {
+            if self.asked.iter().all(|it| it.0 != *key) {
+                self.asked.push((*key, None));
+                peer.asks.insert(thing.into(), true);
+            }
+        }
+    }
+}

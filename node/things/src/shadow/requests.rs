@@ -1,0 +1,136 @@
+//! Reads, updates and deletes a shadow.
+
+use serde_json::{Map, Value, json};
+use verge_model::{NodeKey, UnixMillis};
+
+use super::tree::DEPTH_MAX;
+use super::{Shadow, delta, documents, metadata};
+use crate::request::Rejection::{self, Invalid};
+use crate::table::{Document, Key, Table};
+use crate::topic::{is_name, of_shadow, split};
+
+/// Of `state` as compact JSON.
+const STATE_BYTES_MAX: usize = 8 * 1024;
+/// Shadows of one thing, without and with the deleted ones.
+const SHADOWS_MAX: usize = 50;
+const NAMES_MAX: usize = 1_000;
+const INVALID_NODE: Rejection = Invalid("State contains an invalid node");
+
+/// One request for one shadow.
+pub(crate) struct Call<'a> {
+    pub(crate) table: &'a mut Table,
+    pub(crate) thing: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) node: NodeKey,
+    pub(crate) at: UnixMillis,
+}
+
+impl Call<'_> {
+    pub(crate) fn get(&self) -> Result<Value, Rejection> {
+        let mut document = self.existing()?.document();
+        if let Some(mut delta) = delta(&document) {
+            document["state"]["delta"] = delta["state"].take();
+        }
+        Ok(document)
+    }
+
+    /// Returns the answer, and adds the topics and bodies of the other messages to `news`.
+    pub(crate) fn update(
+        &mut self,
+        fields: &Map<String, Value>,
+        news: &mut Vec<(String, Value)>,
+    ) -> Result<Value, Rejection> {
+        let given = fields.get("state").ok_or(Invalid("Missing required node: state"))?;
+        let cleared = json!({"desired": null, "reported": null});
+        let state = if given.is_null() { &cleared } else { given };
+        check_state(state)?;
+        let before = self.stored()?;
+        check_version(fields, &before)?;
+        let mut after = before.clone();
+        after.update(state, self.node, self.at);
+        let current = after.document();
+        let bytes = current["state"].to_string().len();
+        // A merge can exceed the limit, and that shadow must stay usable.
+        if bytes > STATE_BYTES_MAX && bytes > before.state().to_string().len() {
+            return Err(Rejection::TooLarge);
+        }
+        if !before.exists() && !self.name.is_empty() {
+            self.check_room(before.version == 0)?;
+        }
+        let answer = json!({"state": given, "metadata": metadata(given, self.at.0 / 1_000), "version": after.version});
+        self.table.change(&self.key(), Document::Shadow(after))?;
+        let topic = |rest| of_shadow(self.thing, self.name, rest);
+        news.extend(delta(&current).map(|it| (topic("update/delta"), it)));
+        news.push((topic("update/documents"), documents(&before, current)));
+        Ok(answer)
+    }
+
+    pub(crate) fn delete(&mut self, fields: &Map<String, Value>) -> Result<Value, Rejection> {
+        let mut shadow = self.existing()?;
+        check_version(fields, &shadow)?;
+        shadow.delete(self.node, self.at);
+        let answer = json!({"version": shadow.version});
+        self.table.change(&self.key(), Document::Shadow(shadow))?;
+        Ok(answer)
+    }
+
+    fn key(&self) -> Key {
+        Key::Shadow { thing: self.thing.into(), name: self.name.into() }
+    }
+
+    fn stored(&self) -> Result<Shadow, Rejection> {
+        if !self.name.is_empty() && !is_name(self.name) {
+            return Err(Invalid("Invalid shadow name"));
+        }
+        Ok(self
+            .table
+            .row(&self.key())?
+            .and_then(|it| it.document.into_shadow())
+            .unwrap_or_default())
+    }
+
+    fn existing(&self) -> Result<Shadow, Rejection> {
+        let name = if self.name.is_empty() { split(self.thing).1 } else { self.name };
+        Some(self.stored()?).filter(Shadow::exists).ok_or_else(|| Rejection::NoShadow(name.into()))
+    }
+
+    fn check_room(&self, is_new_name: bool) -> Result<(), Rejection> {
+        let mut named = self.table.shadows_of(self.thing)?;
+        named.remove("");
+        let is_full = named.values().filter(|it| it.exists()).count() >= SHADOWS_MAX
+            || is_new_name && named.len() >= NAMES_MAX;
+        if is_full { Err(Invalid("The thing has too many named shadows")) } else { Ok(()) }
+    }
+}
+
+fn check_version(fields: &Map<String, Value>, shadow: &Shadow) -> Result<(), Rejection> {
+    match fields.get("version").map(Value::as_u64) {
+        Some(None) => Err(Invalid("Invalid version")),
+        Some(Some(version)) if version != u64::from(shadow.version) => {
+            Err(Rejection::Version(None))
+        }
+        Some(Some(_)) | None => Ok(()),
+    }
+}
+
+fn check_state(state: &Value) -> Result<(), Rejection> {
+    let sections = state.as_object().ok_or(Invalid("State node must be an object"))?;
+    sections.iter().try_for_each(|(key, value)| match key.as_str() {
+        "desired" | "reported" if value.is_object() || value.is_null() => check_value(value, 0),
+        "desired" => Err(Invalid("Desired node must be an object")),
+        "reported" => Err(Invalid("Reported node must be an object")),
+        _ => Err(INVALID_NODE),
+    })
+}
+
+fn check_value(value: &Value, depth: usize) -> Result<(), Rejection> {
+    match value {
+        Value::Object(_) | Value::Array(_) if depth == DEPTH_MAX => {
+            Err(Invalid("JSON contains too many levels of nesting; maximum is 8"))
+        }
+        Value::Array(all) if all.contains(&Value::Null) => Err(INVALID_NODE),
+        Value::Array(all) => all.iter().try_for_each(|it| check_value(it, depth + 1)),
+        Value::Object(all) => all.values().try_for_each(|it| check_value(it, depth + 1)),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Ok(()),
+    }
+}

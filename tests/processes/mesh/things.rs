@@ -1,0 +1,200 @@
+//! Shadows and jobs, with real nodes.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+use verge_mqtt_proto::{QoS, ReasonCode};
+
+use crate::client::Client;
+use crate::node::{Node, linked};
+use crate::programs::output_of;
+use crate::python::python_with;
+use crate::site::Site;
+use crate::time::until;
+
+const ON: &str = "things.enabled=true";
+const USERS: &str = "auth.chain=[{type='builtin'}]";
+const SHADOW: &str = "/things/car/shadow";
+
+#[test]
+fn aws_s_sdk_begins_a_job_at_one_unit_and_ends_it_at_the_next() {
+    let (site, python) = (Site::new(), python_with("awsiotsdk==1.31.0"));
+    let [head, a, b] = mesh(&site, USERS);
+    head.post("/api/v1/users", &json!({"user_id": "car", "password": "right", "roles": ["bus"]}));
+    until("the units know the user", || [&a, &b].iter().all(|it| it.list("users").len() == 1));
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/processes/mesh/aws_sdk.py");
+    let ports = [&a, &b].map(|it| it.mqtt.port().to_string());
+    output_of(Command::new(python).arg(script).args(ports).arg(head.admin.to_string()));
+    until("it has succeeded", || a.get("/api/v1/jobs/update")["executions"]["succeeded"] == 1);
+    assert_eq!(a.list("things").iter().map(|it| &it["has_delta"]).collect::<Vec<_>>(), [false]);
+}
+
+#[test]
+fn a_shadow_follows_its_vehicle_without_the_regional_node_and_merges_with_its_changes() {
+    let site = Site::new();
+    let [mut head, mut a, mut b] = mesh(&site, ON);
+    ask(&mut vehicle(&a, "car"), "shadow/update", &json!({"state": {"reported": {"a": 1}}}));
+    until("it has arrived", || a.metric("verge_things_unsent_changes", "") == 0);
+    head.kill();
+    assert_eq!(
+        ask(&mut vehicle(&b, "car"), "shadow/update", &json!({"state": {"reported": {"b": 1}}}))["version"],
+        2
+    );
+    assert_eq!(b.answer("/things/van/shadow").0, 500);
+    [&mut a, &mut b].into_iter().for_each(Node::kill);
+    head.start();
+    head.ctl([
+        "shadows",
+        "update",
+        "car",
+        "--desired",
+        r#"{"b": 2}"#,
+        "--reported",
+        r#"{"a": null}"#,
+    ]);
+    b.start();
+    until("both have merged", || [&head, &b].iter().all(|it| it.get(SHADOW)["version"] == 3));
+    assert_eq!(
+        b.get(SHADOW)["state"],
+        json!({"desired": {"b": 2}, "reported": {"b": 1}, "delta": {"b": 2}})
+    );
+}
+
+#[test]
+fn acknowledged_updates_survive_a_kill_feed_a_rule_once_and_are_in_a_backup() {
+    let site = Site::new();
+    let toml = r#"[[rules]]
+        id = "versions"
+        sql = 'SELECT payload.current.version AS v FROM "$aws/things/+/shadow/update/documents"'
+        actions = [{type = "republish", topic = "versions", payload = "${v}", qos = 1}]"#;
+    let mut node = site.node("one").with([ON, "node.shards=2"]);
+    node.args(["--config", &site.configure("one", toml)]);
+    node.start();
+    let [mut car, mut reader] = ["car", "reader"].map(Client::v5);
+    reader.connect(node.mqtt);
+    reader.subscribe("versions", QoS::AtLeastOnce);
+    reader.disconnect();
+    node.ctl(["jobs", "add", "j", "--things", "car", "--document", "{}"]);
+    car.connect(node.mqtt);
+    for n in 1..=400 {
+        let update = json!({"state": {"reported": {"n": n}}}).to_string();
+        car.publish("$aws/things/car/shadow/update", &update, QoS::AtLeastOnce);
+        car.work_until("the window has room", |it| it.unacknowledged() < 20);
+    }
+    car.settle();
+    node.kill();
+    node.start();
+    reader.connect(node.mqtt);
+    (1..=400).for_each(|n| assert_eq!(reader.next().text(), n.to_string()));
+    let [backup, data] = ["backup", "one.data"].map(|it| site.path(it).display().to_string());
+    output_of(&mut site.verge(["backup", &backup, "--admin", &node.admin.to_string()]));
+    node.kill();
+    std::fs::remove_dir_all(&data).unwrap();
+    output_of(&mut site.verge(["restore", &backup, "--data-dir", &data]));
+    node.start();
+    let shadow = node.get(SHADOW);
+    assert_eq!([&shadow["version"], &shadow["state"]["reported"]["n"]], [400, 400]);
+    assert!(node.ctl(["jobs", "executions", "j", "--status", "queued"]).contains("car"));
+}
+
+#[test]
+fn a_job_with_a_file_goes_to_its_share_and_stops_at_its_failure_rate() {
+    let site = Site::new();
+    let [head, a, b] = mesh(&site, ON);
+    let list = site.path("list").display().to_string();
+    std::fs::write(&list, "\u{feff}v0\r\nv1\r\nv2\r\nv3\r\n").unwrap();
+    let hash = head.ctl(["files", "add", &list]).trim().to_owned();
+    let mut cars =
+        [(&a, "v0"), (&b, "v1"), (&a, "v2"), (&b, "v3")].map(|(node, name)| vehicle(node, name));
+    head.ctl([
+        "jobs",
+        "add",
+        "j",
+        "--things",
+        &format!("@{list}"),
+        "--file",
+        &hash,
+        "--percent=25",
+        "--stop-percent=50",
+        "--stop-after=2",
+    ]);
+    let counts = |status: &str, count| {
+        until(status, || head.get("/api/v1/jobs/j")["executions"][status] == count)
+    };
+    counts("queued", 1);
+    assert!(head.ctl_refuses(["files", "delete", &hash]).contains("the job j"));
+    head.ctl(["jobs", "set", "j", "--percent", "100"]);
+    counts("queued", 4);
+    for (car, status) in cars.iter_mut().zip(["FAILED", "SUCCEEDED"]) {
+        assert_eq!(
+            ask(car, "jobs/start-next", &json!({}))["execution"]["jobDocument"]["file"]["sha256"],
+            hash
+        );
+        ask(car, "jobs/j/update", &json!({"status": status}));
+    }
+    counts("canceled", 2);
+    until("the units know", || {
+        cars.iter_mut().all(|it| ask(it, "jobs/get", &json!({}))["queuedJobs"] == json!([]))
+    });
+    assert!(head.answer("/readyz").1.contains("failure rate"));
+    let first = b.get("/api/v1/jobs/j/executions?limit=3");
+    assert_eq!([&first["next"], &b.list("jobs/j/executions?after=v2")[0]["thing"]], ["v2", "v3"]);
+}
+
+#[test]
+fn security_a_vehicle_reaches_only_its_own_thing_whatever_its_client_id() {
+    let site = Site::new();
+    let node = site.node("one").with([ON, USERS, "things.backends=office"]).started();
+    let [mut van, mut office] = ["van", "office"].map(|name| {
+        node.post("/api/v1/users", &json!({"user_id": name, "password": "right"}));
+        let mut client = Client::v5("car").with_user(name, "right");
+        client.connect(node.mqtt);
+        client.subscribe("$aws/#", QoS::AtLeastOnce);
+        client
+    });
+    for filter in
+        ["$aws/things/car/#", "$aws/things/+/jobs/notify", "$share/g/$aws/things/car/shadow/#"]
+    {
+        assert_eq!(van.subscribe(filter, QoS::AtLeastOnce), ReasonCode::NotAuthorized, "{filter}");
+    }
+    van.refused = Some(Vec::new());
+    for topic in [
+        "$aws/things/car/shadow/update",
+        "$delayed/1/$aws/things/car/jobs/get",
+        "$aws/things/van/shadow/update/delta",
+    ] {
+        van.publish(topic, r#"{"state": {}}"#, QoS::AtLeastOnce);
+    }
+    van.settle();
+    assert_eq!(van.refused, Some(vec![ReasonCode::NotAuthorized; 3]));
+    [SHADOW, "/things/van/shadow"]
+        .iter()
+        .for_each(|it| assert_eq!(node.post(it, &json!({"state": {}}))["version"], 1));
+    assert_eq!(
+        [van.next().topic, office.next().topic],
+        ["van", "car"].map(|it| format!("$aws/things/{it}/shadow/update/accepted"))
+    );
+}
+
+fn mesh(site: &Site, more: &str) -> [Node; 3] {
+    let settings = [ON, "settings.issuers=head", "node.shards=2", more];
+    let head = site.mesh_node("head", "regional", &[]).with(settings).started();
+    let [a, b] = ["a", "b"].map(|it| site.mesh_node(it, "rsu", &[&head]).with(settings).started());
+    linked(&[&head, &a, &b]);
+    [head, a, b]
+}
+
+fn vehicle(node: &Node, name: &str) -> Client {
+    let mut client = Client::v4(name).with_clean_start();
+    client.connect_patiently(node.mqtt);
+    client.subscribe(&format!("$aws/things/{name}/shadow/+/accepted"), QoS::AtLeastOnce);
+    client
+}
+
+fn ask(client: &mut Client, topic: &str, request: &Value) -> Value {
+    let topic = format!("$aws/things/{}/{topic}", client.id());
+    client.publish(&topic, &request.to_string(), QoS::AtLeastOnce);
+    let answer = client.next();
+    assert_eq!(answer.topic, topic + "/accepted", "{}", answer.text());
+    serde_json::from_slice(&answer.payload).expect("an answer is JSON")
+}
