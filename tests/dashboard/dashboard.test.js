@@ -11,6 +11,7 @@ import { functionsSuite } from './suites/functions.js';
 import { imitationSuite } from './suites/imitation.js';
 import { overviewSuite } from './suites/overview.js';
 import { queuesSuite } from './suites/queues.js';
+import { thingsSuite } from './suites/things.js';
 import { usabilitySuite } from './suites/usability.js';
 import { startBrowser, stopBrowser } from './support/browser.js';
 import { startMesh, stopMesh } from './support/mesh.js';
@@ -25,6 +26,7 @@ describe('dashboard', () => {
   describe('data', dataSuite);
   describe('functions', functionsSuite);
   describe('work queues', queuesSuite);
+  describe('shadows and jobs', thingsSuite);
   describe('usability', usabilitySuite);
   describe('an imitation of 200 nodes and 100,000 clients', imitationSuite);
   // These add members to the mesh, so they come last.

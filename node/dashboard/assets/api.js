@@ -82,7 +82,7 @@ export function segment(name) {
 }
 
 /**
- * @param {string} path Below `/api/v1/`.
+ * @param {string} path Below `/api/v1/`, unless it begins with `/`.
  * @param {Query} query
  * @param {AbortSignal} signal
  */
@@ -142,7 +142,8 @@ export async function send(
   const isRaw = body instanceof Blob;
   if (isRaw) headers.set('Content-Type', 'application/octet-stream');
   else if (body !== undefined) headers.set('Content-Type', 'application/json');
-  const response = await fetch(`api/v1/${path}${queryString(query)}`, {
+  const url = path.startsWith('/') ? `.${path}` : `api/v1/${path}`;
+  const response = await fetch(`${url}${queryString(query)}`, {
     method,
     headers,
     signal,

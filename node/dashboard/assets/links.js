@@ -43,3 +43,13 @@ export function nodeLink(id) {
 export function queueLink(name, label = name) {
   return h('a', { class: 'name', href: href('queue', { name }) }, label);
 }
+
+/** @param {string} name */
+export function thingLink(name) {
+  return h('a', { class: 'name', href: href('thing', { name }) }, name);
+}
+
+/** @param {string} id */
+export function jobLink(id) {
+  return h('a', { class: 'name', href: href('job', { id }) }, id);
+}

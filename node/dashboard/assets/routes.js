@@ -13,6 +13,8 @@ import { filesPage } from './pages/files.js';
 import { functionPage } from './pages/function.js';
 import { functionsPage } from './pages/functions.js';
 import { handoversPage } from './pages/handovers.js';
+import { jobPage } from './pages/job.js';
+import { jobsPage } from './pages/jobs.js';
 import { ledgerPage } from './pages/ledger.js';
 import { nodePage } from './pages/node.js';
 import { nodesPage } from './pages/nodes.js';
@@ -24,9 +26,11 @@ import { retainedPage } from './pages/retained.js';
 import { rulePage } from './pages/rule.js';
 import { rulesPage } from './pages/rules.js';
 import { sessionsPage } from './pages/sessions.js';
+import { shadowsPage } from './pages/shadows.js';
 import { sinksPage } from './pages/sinks.js';
 import { sqlPage } from './pages/sql.js';
 import { subscriptionsPage } from './pages/subscriptions.js';
+import { thingPage } from './pages/thing.js';
 import { usersPage } from './pages/users.js';
 import { warningsPage } from './pages/warnings.js';
 
@@ -83,6 +87,10 @@ export const ROUTES = {
     { path: 'function', title: 'Function', parent: 'functions', show: functionPage },
     { path: 'files', title: 'Files', icon: 'file', show: filesPage },
     { path: 'file', title: 'File', parent: 'files', show: filePage },
+    { path: 'shadows', title: 'Shadows', icon: 'copy', show: shadowsPage },
+    { path: 'thing', title: 'Thing', parent: 'shadows', show: thingPage },
+    { path: 'jobs', title: 'Jobs', icon: 'check', show: jobsPage },
+    { path: 'job', title: 'Job', parent: 'jobs', show: jobPage },
     { path: 'sinks', title: 'Sinks', icon: 'export', show: sinksPage },
     { path: 'dead-letters', title: 'Dead letters', parent: 'sinks', show: deadLettersPage },
     { path: 'sql', title: 'SQL', icon: 'database', show: sqlPage },

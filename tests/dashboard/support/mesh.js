@@ -96,7 +96,7 @@ export async function startMesh() {
   mesh.regional = await startNode('regional-1', {
     role: 'regional',
     position: '48.16,11.56',
-    admin: CREDENTIALS,
+    admin: `${CREDENTIALS}[things]\nenabled = true\ntrust_client_id = true`,
   });
   const seed = mesh.regional.meshAddress;
   const tiles = `map_tiles = "${mesh.outside}/tiles/{z}/{x}/{y}.svg"`;
@@ -175,9 +175,9 @@ async function kill(child) {
   if (child.kill('SIGKILL')) await once(child, 'exit');
 }
 
-/** Calls a node's API as an administrator. */
+/** Calls a node's API as an administrator. A path is below `/api/v1/`, unless it begins with `/`. */
 export async function api(node, method, path, body) {
-  const response = await fetch(`${node.url}api/v1/${path}`, {
+  const response = await fetch(new URL(path, `${node.url}api/v1/`), {
     method,
     headers: { Authorization: `Bearer ${KEYS.administrator}`, 'Content-Type': 'application/json' },
     body: JSON.stringify(body),

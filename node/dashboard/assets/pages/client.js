@@ -1,29 +1,19 @@
 // One client, wherever in the mesh it is.
 
 import { get, ifMissing, may, scopeOf, segment } from '../api.js';
-import { fill, h, patch } from '../dom.js';
+import { h, patch } from '../dom.js';
 import { NONE, count, dateTime, duration, position, protocol, sessionState } from '../format.js';
 import { nodeLink } from '../links.js';
 import { keyOfMove } from '../mesh.js';
-import { poll } from '../poll.js';
-import { button } from '../ui/forms.js';
+import { detailPage } from '../ui/detail.js';
 import { localTable } from '../ui/table.js';
-import {
-  badge,
-  card,
-  code,
-  empty,
-  errorSlot,
-  facts,
-  heading,
-  unansweredNotice,
-} from '../ui/widgets.js';
+import { badge, card, code, empty, facts } from '../ui/widgets.js';
 import { askBan, askKick, splitName } from './client-actions.js';
 import { askDeleteSession, askDeleteSubscription } from './deletions.js';
 import { MOVE_COLUMNS, movesOf } from './handovers.js';
 import { traceCard } from './trace.js';
 
-/** @import { Client, FoundSession, Handover, List, Page, Session, Subscription } from '../types.js' */
+/** @import { Client, FoundSession, Handover, List, Page, Subscription } from '../types.js' */
 /** @import { TableSpec } from '../ui/table.js' */
 /** @typedef {Awaited<ReturnType<typeof find>>} Found */
 
@@ -42,10 +32,10 @@ const SUBSCRIPTIONS = {
 };
 
 /** @param {Page} page */
-export function clientPage({ root, params, signal }) {
+export function clientPage(page) {
+  const { params, signal } = page;
   const id = params.get('id') ?? '';
-  const [state, gaps] = [h('span'), h('div', { class: 'slot' })];
-  const [connection, session] = [h('div', {}, empty('Loading…')), h('div', {}, empty('Loading…'))];
+  const [connection, session] = [h('div'), h('div')];
   const unsubscribe = {
     label: 'Delete',
     isDestructive: true,
@@ -57,60 +47,54 @@ export function clientPage({ root, params, signal }) {
     { label: 'Moves', key: keyOfMove, empty: 'No recent moves.', columns: MOVE_COLUMNS },
     ROWS,
   );
-  const errors = errorSlot(signal);
-  const kick = button('Kick', () => found?.client && askKick(found.client, reload), 'danger');
-  const ban = button(
-    'Ban',
-    () =>
-      errors.attempt(async () => {
-        const peerhost = found?.client?.peer.replace(/:\d+$/, '').replace(/[[\]]/g, '');
-        askBan({ ...(await splitName(found?.name ?? id, found?.node, signal)), peerhost }, reload);
-      }),
-    'danger',
-  );
-  const end = button('Delete session', () => owned && askDeleteSession(owned, reload), 'danger');
-  /** @type {Session | undefined} */
-  let owned;
-  /** @type {Found | undefined} */
-  let found;
 
-  kick.disabled = ban.disabled = end.disabled = true;
-  fill(
-    root,
-    heading([h('bdi', { class: 'name' }, id), state], null, may('operator') && [kick, ban, end]),
-    errors.element,
-    gaps,
-    h(
-      'div',
-      { class: 'columns' },
-      card('Connection', connection),
-      card('Session', session),
-      card('Subscriptions', subscriptions.element),
-    ),
-    card('Moves', moves.element),
-    may('operator') && traceCard(id, signal),
-  );
+  /** @param {Found} found */
+  async function ban({ name, node, client }) {
+    const peerhost = client?.peer.replace(/:\d+$/, '').replace(/[[\]]/g, '');
+    askBan({ ...(await splitName(name, node, signal)), peerhost }, reload);
+  }
 
-  const reload = poll(signal, POLL_MS, () =>
-    errors.attempt(async () => {
-      found = await find(id, signal);
-      kick.disabled = !found.client;
-      ban.disabled = false;
-      owned = found.session?.here.find((it) => it.state !== 'sealed');
-      end.disabled = !owned;
-      patch(
-        state,
-        found.client
-          ? badge('good', 'connected')
-          : badge('muted', found.session ? 'offline' : 'not found'),
-      );
-      patch(gaps, unansweredNotice(found.unanswered));
+  /** @type {() => void} */
+  const reload = detailPage(page, {
+    read: () => find(id, signal),
+    pollMs: POLL_MS,
+    name: id,
+    state: (it) =>
+      it.client ? badge('good', 'connected') : badge('muted', it.session ? 'offline' : 'not found'),
+    actions: may('operator') && [
+      {
+        label: 'Kick',
+        isDestructive: true,
+        when: (it) => Boolean(it.client),
+        run: (it) => it.client && askKick(it.client, reload),
+      },
+      { label: 'Ban', isDestructive: true, run: ban },
+      {
+        label: 'Delete session',
+        isDestructive: true,
+        when: (it) => Boolean(it.here),
+        run: (it) => it.here && askDeleteSession(it.here, reload),
+      },
+    ],
+    body: [
+      h(
+        'div',
+        { class: 'columns' },
+        card('Connection', connection),
+        card('Session', session),
+        card('Subscriptions', subscriptions.element),
+      ),
+      card('Moves', moves.element),
+    ],
+    show(found) {
       patch(connection, connectionFacts(found.client));
       patch(session, sessionFacts(found));
       subscriptions.show(found.subscriptions);
       moves.show(found.moves);
-    }),
-  );
+    },
+  });
+  // A trace also works when the client cannot be looked up.
+  if (may('operator')) page.root.append(traceCard(id, signal));
 }
 
 /**
@@ -153,7 +137,8 @@ async function find(id, signal) {
     [session, subscriptions] = [atOwner ?? registered, list.items.filter(isSame)];
   }
   const moves = movesOf(handovers.items.filter(isSame));
-  return { name, node, client, session, subscriptions, moves, unanswered };
+  const here = session?.here.find((it) => it.state !== 'sealed');
+  return { name, node, client, session, here, subscriptions, moves, unanswered };
 }
 
 /** @param {Client | undefined} client */
@@ -171,9 +156,8 @@ function connectionFacts(client) {
 }
 
 /** @param {Found} found */
-function sessionFacts({ session, node, client }) {
+function sessionFacts({ session, here, node, client }) {
   if (!session) return empty('The mesh keeps no session of this name.');
-  const here = session.here.find((it) => it.state !== 'sealed');
   const ownerState = session.owner?.state ?? 'alive';
   const expiry = here?.session_expiry_secs;
   return facts({

@@ -1,29 +1,17 @@
 // One file, and how much of it each node has.
 
-import { get, ifMissing, may, segment } from '../api.js';
-import { fill, h, patch } from '../dom.js';
-import { byName, bytes, dateTime } from '../format.js';
+import { get, may, segment } from '../api.js';
+import { h, patch } from '../dom.js';
+import { bytes, dateTime } from '../format.js';
 import { href, nodeLink } from '../links.js';
-import { poll } from '../poll.js';
-import { button } from '../ui/forms.js';
+import { detailPage, nodeRows } from '../ui/detail.js';
 import { localTable } from '../ui/table.js';
-import {
-  badge,
-  card,
-  code,
-  empty,
-  errorSlot,
-  facts,
-  heading,
-  unansweredNotice,
-} from '../ui/widgets.js';
+import { badge, card, code, facts } from '../ui/widgets.js';
 import { askDelete, askEdit } from './file-actions.js';
 import { completeAt, prefetchRegions } from './files.js';
 
 /** @import { FileCopy, MeshFile, Page } from '../types.js' */
 /** @import { TableSpec } from '../ui/table.js' */
-
-const POLL_MS = 3000;
 
 /** @type {TableSpec<FileCopy & { node: string }>} */
 const NODES = {
@@ -48,40 +36,28 @@ const NODES = {
 };
 
 /** @param {Page} page */
-export function filePage({ root, params, signal }) {
-  const sha256 = params.get('sha256') ?? '';
-  const errors = errorSlot(signal);
+export function filePage(page) {
+  const { params, signal } = page;
   const nodes = localTable(NODES);
-  const [title, about] = [h('bdi', { class: 'name' }, 'File'), h('div')];
-  const [actions, gaps] = [h('div', { class: 'actions' }), h('div', { class: 'slot' })];
-  const details = h(
-    'div',
-    { class: 'page', hidden: true },
-    card('Details', about),
-    card('Nodes', nodes.element),
-  );
-  /** @type {MeshFile | null} */
-  let file = null;
+  const about = h('div');
   const leave = () => (location.hash = href('files'));
-  const buttons = may('administrator') && [
-    button('Delete', () => file && askDelete(file, leave), 'danger'),
-    button('Edit', () => file && askEdit(file, reload)),
-  ];
-
-  async function load() {
-    file = await get(`files/${segment(sha256)}`, {}, signal).catch(ifMissing);
-    details.hidden = !file;
-    patch(actions, file && buttons);
-    patch(gaps, file ? unansweredNotice(file.unanswered) : empty('No file has this SHA-256.'));
-    if (!file) return;
-    patch(title, file.name);
-    patch(about, fileFacts(file));
-    const rows = Object.entries(file.nodes).map(([node, it]) => ({ node, ...it }));
-    nodes.show(rows.sort((a, b) => byName(a.node, b.node)));
-  }
-
-  const reload = poll(signal, POLL_MS, () => errors.attempt(load));
-  fill(root, heading(title, null, actions), errors.element, gaps, details);
+  /** @type {() => void} */
+  const reload = detailPage(page, {
+    /** @returns {Promise<MeshFile>} */
+    read: () => get(`files/${segment(params.get('sha256') ?? '')}`, {}, signal),
+    missing: 'No file has this SHA-256.',
+    name: 'File',
+    title: (it) => it.name,
+    actions: may('administrator') && [
+      { label: 'Delete', isDestructive: true, run: (it) => askDelete(it, leave) },
+      { label: 'Edit', run: (it) => askEdit(it, reload) },
+    ],
+    body: [card('Details', about), card('Nodes', nodes.element)],
+    show(file) {
+      patch(about, fileFacts(file));
+      nodes.show(nodeRows(file.nodes));
+    },
+  });
 }
 
 /** @param {MeshFile} file */

@@ -1,22 +1,12 @@
 // One work queue: its counts at each node, its limits and its dead letters.
 
-import { get, ifMissing, may, segment } from '../api.js';
-import { fill, h, patch } from '../dom.js';
-import { byName, bytes, count } from '../format.js';
+import { get, may, segment } from '../api.js';
+import { h, patch } from '../dom.js';
+import { bytes, count } from '../format.js';
 import { href, nodeLink } from '../links.js';
-import { poll } from '../poll.js';
-import { button } from '../ui/forms.js';
+import { detailPage, nodeRows } from '../ui/detail.js';
 import { localTable, numberColumn } from '../ui/table.js';
-import {
-  card,
-  code,
-  empty,
-  errorSlot,
-  facts,
-  heading,
-  stat,
-  unansweredNotice,
-} from '../ui/widgets.js';
+import { card, code, facts, stat } from '../ui/widgets.js';
 import { askDelete, askLimits } from './queue-actions.js';
 import { deadLettersCard } from './queue-dead-letters.js';
 import { COUNT_COLUMNS, oldest } from './queues.js';
@@ -25,7 +15,6 @@ import { COUNT_COLUMNS, oldest } from './queues.js';
 /** @import { Page } from '../types.js' */
 /** @import { TableSpec } from '../ui/table.js' */
 
-const POLL_MS = 3000;
 const ROWS = 10;
 
 /** @type {TableSpec<QueueCounts & { node: string }>} */
@@ -43,52 +32,39 @@ const NODES = {
 };
 
 /** @param {Page} page */
-export function queuePage({ root, params, signal }) {
+export function queuePage(page) {
+  const { params, signal } = page;
   const name = params.get('name') ?? '';
-  const errors = errorSlot(signal);
   const nodes = localTable(NODES, ROWS);
   const letters = deadLettersCard(name, signal, () => reload());
-  const [lead, limits, outcomes] = [h('span'), h('div'), h('div')];
-  const [actions, gaps, stats] = ['actions', 'slot', 'stats'].map((it) => h('div', { class: it }));
-  const details = h(
-    'div',
-    { class: 'page', hidden: true },
-    stats,
-    card('Nodes', nodes.element),
-    letters.element,
-    h(
-      'div',
-      { class: 'columns' },
-      card('Limits', limits),
-      card('Since each node’s start', outcomes),
-    ),
-  );
-  /** @type {Queue | null} */
-  let queue = null;
+  const [stats, limits, outcomes] = [h('div', { class: 'stats' }), h('div'), h('div')];
+  const about = [card('Limits', limits), card('Since each node’s start', outcomes)];
   const leave = () => (location.hash = href('queues'));
-  const buttons = may('administrator') && [
-    button('Delete', () => queue && askDelete(queue, leave), 'danger'),
-    button('Change limits', () => queue && askLimits(queue, reload)),
-  ];
-
-  async function load() {
-    queue = await get(`queues/${segment(name)}`, {}, signal).catch(ifMissing);
-    details.hidden = !queue;
-    patch(actions, queue && buttons);
-    patch(lead, queue && ['Collects ', code(queue.topic_filter), ' for ', code(`$queue/${name}`)]);
-    patch(gaps, queue ? unansweredNotice(queue.unanswered) : empty('No queue has this name.'));
-    if (!queue) return;
-    patch(stats, totals(queue));
-    patch(limits, limitFacts(queue));
-    patch(outcomes, outcomeFacts(queue));
-    const rows = Object.entries(queue.nodes).map(([node, it]) => ({ node, ...it }));
-    nodes.show(rows.sort((a, b) => byName(a.node, b.node)));
-    await letters.load(queue);
-  }
-
-  const reload = poll(signal, POLL_MS, () => errors.attempt(load));
-  const title = h('bdi', { class: 'name' }, name);
-  fill(root, heading(title, lead, actions), errors.element, gaps, details);
+  /** @type {() => void} */
+  const reload = detailPage(page, {
+    /** @returns {Promise<Queue>} */
+    read: () => get(`queues/${segment(name)}`, {}, signal),
+    missing: 'No queue has this name.',
+    name,
+    lead: (it) => ['Collects ', code(it.topic_filter), ' for ', code(`$queue/${name}`)],
+    actions: may('administrator') && [
+      { label: 'Delete', isDestructive: true, run: (it) => askDelete(it, leave) },
+      { label: 'Change limits', run: (it) => askLimits(it, reload) },
+    ],
+    body: [
+      stats,
+      card('Nodes', nodes.element),
+      letters.element,
+      h('div', { class: 'columns' }, about),
+    ],
+    async show(queue) {
+      patch(stats, totals(queue));
+      patch(limits, limitFacts(queue));
+      patch(outcomes, outcomeFacts(queue));
+      nodes.show(nodeRows(queue.nodes));
+      await letters.load(queue);
+    },
+  });
 }
 
 /** @param {Queue} queue */

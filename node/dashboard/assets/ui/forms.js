@@ -195,3 +195,17 @@ export function parseJson(label, text) {
     throw new Error(`${label}: this is not JSON. ${error}`, { cause: error });
   }
 }
+
+/**
+ * A JSON object that is sent on, and so must have no number that parsing rounds.
+ * @param {string} label
+ * @param {string} text
+ */
+export function parseDocument(label, text) {
+  parseJson(label, text);
+  if (!text.trim().startsWith('{')) throw new Error(`${label}: give a JSON object.`);
+  return JSON.parse(text, (key, value) => {
+    if (typeof value !== 'number' || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
+    throw new Error(`${label}: a browser would round the number in "${key}". Use verge ctl.`);
+  });
+}

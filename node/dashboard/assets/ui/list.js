@@ -2,12 +2,11 @@
 
 import { get, scopeOf } from '../api.js';
 import { h, patch } from '../dom.js';
-import { messageOf } from '../format.js';
 import { remember } from '../links.js';
 import { poll } from '../poll.js';
 import { field, iconButton, input, nodeSelect, submitButton } from './forms.js';
 import { PAGE_ROWS, pager, table } from './table.js';
-import { notice, unansweredNotice } from './widgets.js';
+import { errorNotice, notice, unansweredNotice } from './widgets.js';
 
 /** @import { Query } from '../api.js' */
 /** @import { List, Page } from '../types.js' */
@@ -100,7 +99,7 @@ export function remoteList({ params, signal }, spec) {
       if (turn !== latest) return;
       view.show([], '');
       pages.show(1, 0);
-      patch(problems, notice('bad', messageOf(error)));
+      patch(problems, errorNotice(error));
     }
     element.removeAttribute('aria-busy');
   }

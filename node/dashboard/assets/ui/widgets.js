@@ -1,5 +1,6 @@
 // Small pieces that pages share.
 
+import { ApiError } from '../api.js';
 import { h, patch } from '../dom.js';
 import { messageOf, plural } from '../format.js';
 
@@ -9,6 +10,7 @@ import { messageOf, plural } from '../format.js';
 
 const UNANSWERED_SHOWN = 3;
 const PREVIEW_CHARS = 160;
+const THINGS_OFF = 'Shadows and jobs are off at this node. Set things.enabled and restart it.';
 
 /**
  * @param {Child} title
@@ -127,6 +129,25 @@ export function block(text) {
 }
 
 /**
+ * A JSON value, indented.
+ * @param {unknown} value
+ */
+export function jsonBlock(value) {
+  return block(JSON.stringify(value, null, 2));
+}
+
+/**
+ * A feature that is off is no fault, and gets a hint.
+ * @param {unknown} error
+ */
+export function errorNotice(error) {
+  const text = messageOf(error);
+  const isOff =
+    error instanceof ApiError && error.status === 409 && text.endsWith('set things.enabled');
+  return isOff ? notice('info', THINGS_OFF) : notice('bad', text);
+}
+
+/**
  * A place for the error of a task, until the task next succeeds.
  * @param {AbortSignal} [signal] Errors after it is aborted are dropped.
  */
@@ -138,7 +159,7 @@ export function errorSlot(signal) {
       await task();
       patch(element);
     } catch (error) {
-      if (!signal?.aborted) patch(element, notice('bad', messageOf(error)));
+      if (!signal?.aborted) patch(element, errorNotice(error));
     }
   }
   return { element, attempt };
