@@ -389,7 +389,10 @@ impl Node {
             let all = Arc::downgrade(&listeners);
             let listeners =
                 Box::new(move || all.upgrade().map(|it| it.of_files()).unwrap_or_default());
-            server.serve(&files, Guests { doorman, passwords, listeners })?;
+            server.serve(
+                &files,
+                Guests { doorman, has_tls: config.files.tls, passwords, listeners },
+            )?;
         }
         let outbox = Outbox { store: Arc::clone(&store), writer: writer.clone() };
         rules.start(access_runtime.handle(), &outbox, &mailboxes.shards);

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -30,6 +31,7 @@ pub(crate) struct Host {
     /// The requests that each process has answered with 500.
     rejected: BTreeMap<u64, u64>,
     run: u64,
+    pub(crate) has_input: Arc<AtomicBool>,
 }
 
 impl Host {
@@ -37,13 +39,16 @@ impl Host {
         let mut settings = ThingSettings::default();
         (settings.trusts_client_id, settings.has_seeds, settings.documents_max) = (true, true, 4);
         self.run = shared.node.0 ^ u64::from(shared.incarnation);
+        let has_input = Arc::clone(&self.has_input);
+        let wake = move || has_input.store(true, Ordering::Relaxed);
         self.driver = Some(
-            ThingDriver::open(shared, (settings, stored), self.run, || ())
+            ThingDriver::open(shared, (settings, stored), self.run, wake)
                 .expect("memory can be read"),
         );
     }
 
     pub(crate) fn turn(&mut self, process: &mut Process, now: Now) {
+        self.has_input.store(false, Ordering::Relaxed);
         while let Some(mail) = self.driver.as_mut().map(|it| it.turn(now)) {
             process.shard_in[0].extend(mail.shard.map(ShardIn::Mail));
             if mail.due.is_none_or(|it| it > now.mono) {
@@ -98,10 +103,7 @@ fn check(family: Family, seed: u64) {
             // It takes a restart.
             (world.nodes[node].things, world.nodes[node].process) = (Some(Host::default()), None);
             world.boot(node);
-            world.plan(
-                world.now,
-                Act::Issue { node, key: "job/j/1".into(), value: job.clone().into() },
-            );
+            world.plan(world.now, Act::Issue { node, key: "job/j/1".into(), value: job.clone() });
         }
     });
     world.run_until(world.now + 5 * SECOND);

@@ -313,6 +313,7 @@ const LISTED: &[(&str, Kind, &str)] = &[
 const RELOADED: &[&str] = &[
     "listeners",
     "tls",
+    "files.listener",
     "auth.allow_anonymous",
     "auth.chain",
     "auth.flapping_connects_max",

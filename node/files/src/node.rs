@@ -43,6 +43,8 @@ pub struct Files {
     /// Wanted chunks by the peer that has asked for them.
     serving: BTreeMap<NodeKey, usize>,
     sources: Sources,
+    /// When a peer last sent a chunk.
+    fetched_at: Millis,
     outputs: VecDeque<Output>,
     counts: Counts,
     tick_at: Millis,
@@ -146,6 +148,7 @@ impl Files {
             wanted: BTreeMap::new(),
             serving: BTreeMap::new(),
             sources: Sources::default(),
+            fetched_at: Millis(0),
             outputs: VecDeque::new(),
             counts: Counts::default(),
             tick_at: Millis(0),
@@ -280,8 +283,9 @@ impl Files {
     pub fn status(&self) -> impl ExactSizeIterator<Item = Status> {
         self.files.iter().map(|(id, file)| {
             let all = file.manifest.stored_bytes();
-            let intact =
-                file.original.as_ref().map(|it| all.saturating_sub(it.len() as u64 * CHUNK_BYTES));
+            let intact = file.original.as_ref().map(|it| {
+                file.verified_bytes().unwrap_or(all.saturating_sub(it.len() as u64 * CHUNK_BYTES))
+            });
             let here = intact.unwrap_or_else(|| self.cache.bytes_of(*id));
             Status {
                 id: *id,

@@ -192,7 +192,11 @@ async fn add(
     }
     let expected = new.sha256.map(|it| it.parse()).transpose();
     let expected = expected.map_err(|it| ApiError::invalid(format!("sha256: {it}")))?;
-    let mut manifest = Manifest::new(new.name, admin.store.identity().node_id.clone(), wall());
+    // The newest file is prefetched first, whatever the clock has done.
+    let added_at = files.view(|it| {
+        it.status().map(|it| it.manifest.added_at + Duration::from_millis(1)).fold(wall(), Ord::max)
+    });
+    let mut manifest = Manifest::new(new.name, admin.store.identity().node_id.clone(), added_at);
     let regions = new.prefetch.iter().flat_map(|it| it.split_terminator(','));
     manifest.prefetch = regions.map(|it| it.trim().to_owned()).collect();
     admin.check_manifest(&manifest, &[])?;
@@ -242,7 +246,7 @@ async fn delete(State(admin): Shared, Path(hash): Path<String>) -> Changed {
     match super::things::job_with_file(&admin.shared.things, &id) {
         Some(job) => Err(ApiError::new(
             StatusCode::CONFLICT,
-            format!("the job {job} needs this file: cancel it first"),
+            format!("the job {job} needs this file: wait, or cancel it with force"),
         )),
         None => admin.unset(format!("{SETTING_PREFIX}{id}")).await,
     }

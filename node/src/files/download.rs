@@ -109,7 +109,9 @@ impl Connection {
             Body::empty()
         } else {
             // After the head, a failure can only end the connection.
-            download.chunk = Some(download.next_chunk().await.ok_or(UNREACHABLE)?);
+            if !is_resuming_swupdate(request) {
+                download.chunk = Some(download.next_chunk().await.ok_or(UNREACHABLE)?);
+            }
             Body::from_stream(futures_util::stream::try_unfold(download, Download::next))
         };
         head.body(body)
@@ -261,6 +263,12 @@ fn plan(
     };
     let length: u64 = pieces.iter().map(length).sum();
     (head.header(header::CONTENT_TYPE, kind).header(header::CONTENT_LENGTH, length), pieces.into())
+}
+
+/// SWUpdate resumes again after a connection ends, but abandons the update if that gets a 503.
+fn is_resuming_swupdate(Parts { headers, .. }: &Parts) -> bool {
+    headers.contains_key(header::RANGE)
+        && headers.get(header::USER_AGENT).is_some_and(|it| it == "libcurl-agent/1.0")
 }
 
 /// `None` if they are malformed.

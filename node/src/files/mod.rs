@@ -36,6 +36,8 @@ use crate::mailbox::hub::HubMailbox;
 
 /// How often timers and the free disk space are checked.
 const TICK: Duration = Duration::from_millis(250);
+/// Threads for connections. Most of their time goes into copying chunks.
+const SERVING_THREADS: usize = 2;
 /// Threads that read, write and verify chunks.
 const DISK_THREADS: usize = 4;
 
@@ -231,7 +233,7 @@ impl FileService {
         let mut threads = self.runtime.lock();
         if matches!(*threads, Threads::Unused) {
             let mut builder = Builder::new_multi_thread();
-            builder.worker_threads(if self.is_regional { 2 } else { 1 }).thread_name("files");
+            builder.worker_threads(SERVING_THREADS).thread_name("files");
             let runtime = builder.max_blocking_threads(DISK_THREADS).enable_all().build()?;
             runtime.spawn(tick(Arc::downgrade(self)));
             *threads = Threads::Running(runtime);

@@ -18,6 +18,7 @@ use crate::access::{Access, Attempt, PeerCertificate};
 
 pub(crate) struct Guests {
     pub(crate) doorman: Doorman,
+    pub(crate) has_tls: bool,
     pub(crate) passwords: Option<PasswordThreads>,
     /// The listeners whose access settings apply now. They authenticate alike, but a rule may name one.
     pub(crate) listeners: Box<dyn Fn() -> Vec<Arc<Listener>> + Send + Sync>,
@@ -140,8 +141,8 @@ impl Guests {
         given: &Credentials,
     ) -> Result<Guest, ReasonCode> {
         let terms = listener.terms.load_full();
-        let needs_certificate =
-            listener.live.is_some() && terms.client_certificate == ClientCertificate::Required;
+        let needs_certificate = (self.has_tls || listener.live.is_some())
+            && terms.client_certificate == ClientCertificate::Required;
         if needs_certificate && attempt.certificate.is_none() {
             return Err(ReasonCode::NotAuthorized);
         }

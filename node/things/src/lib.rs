@@ -20,11 +20,13 @@
 //! | `frame` | frames between nodes |
 //! | `peer` | what is sent to one peer, and its pace |
 //! | `node` | all things of a node: inputs, steps and outputs |
+//! | `outdated` | deltas and notifications that were overtaken |
 //! | `view` | lists and counts for the operator |
 
 mod frame;
 mod jobs;
 mod node;
+mod outdated;
 mod peer;
 mod request;
 mod shadow;
@@ -35,7 +37,8 @@ mod topic;
 pub mod view;
 
 pub use self::jobs::execution::Status;
-pub use self::jobs::spec::{JOBS_MAX, Job, SETTING_PREFIX, Spec, SpecError};
+pub use self::jobs::spec::{Amendment, JOBS_MAX, Job, SETTING_PREFIX, Spec, SpecError};
 pub use self::node::{Commit, Members, Output, Things};
+pub use self::outdated::LateOrder;
 pub use self::request::{Answer, Publication, Request};
-pub use self::topic::{Operation, Reserved, is_name, is_thing, update_topic};
+pub use self::topic::{Operation, Reserved, grant_topic, is_name, is_thing};

@@ -34,6 +34,8 @@ pub(crate) struct Peer {
     /// This node has asked for its feed, and has reached its end.
     pub(crate) is_followed: bool,
     pub(crate) is_caught_up: bool,
+    /// A document in its feed was beyond its grant. The next link asks for that again.
+    pub(crate) is_refused: bool,
     /// Its pages that are not stored yet, and how many of them the current step has merged.
     pub(crate) pages: VecDeque<Page>,
     pub(crate) merged: usize,

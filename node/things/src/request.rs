@@ -74,11 +74,13 @@ pub(crate) enum Rejection {
     Transition(Option<Value>),
     #[error("The job execution has reached a terminal state")]
     Terminal,
+    #[error("The job fails too often at this node, and waits for a regional node")]
+    Held,
     #[error("The payload exceeds the maximum size allowed")]
     TooLarge,
     #[error("Unsupported documented encoding; supported encoding is UTF-8")]
     Encoding,
-    #[error("Internal service failure: no node with a copy of this thing is in reach")]
+    #[error("Internal service failure: no node with a copy of this thing has answered")]
     Unreachable,
     #[error("Internal service failure: the disk is full or failing")]
     Disk,
@@ -145,6 +147,10 @@ impl Request {
             return Err(Rejection::TooLarge);
         }
         let text = str::from_utf8(self.json()).map_err(|_| Rejection::Encoding)?;
+        if text.contains("$serde_json::private::") {
+            // The parser would interpret such a key.
+            return Err(Rejection::Json);
+        }
         if text.is_empty() && !matches!(self.operation, Operation::Update(_)) {
             return Ok(Map::new());
         }
@@ -191,6 +197,7 @@ impl Rejection {
             Self::Version(_) => (409, "VersionMismatch"),
             Self::Transition(_) => (409, "InvalidStateTransition"),
             Self::Terminal => (410, "TerminalStateReached"),
+            Self::Held => (429, "RequestThrottled"),
             Self::TooLarge => (413, "InvalidRequest"),
             Self::Encoding => (415, "InvalidJson"),
             Self::Unreachable | Self::Disk => (500, "InternalError"),

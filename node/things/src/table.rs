@@ -11,15 +11,16 @@
 //! "thing/h"                    →  Head
 //! ```
 //!
-//! All are in the `meta` family. A value is the byte 1 and postcard.
+//! All are in the `meta` family. A value is the byte 1 and postcard. RocksDB does not cache `thing/r`.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use verge_model::UnixMillis;
+use verge_model::{Millis, Now, UnixMillis};
 use verge_storage::key::{KeyBuf, KeyRange};
 use verge_storage::{Batch, Family, Op, Store, StoreError};
 
@@ -54,11 +55,13 @@ pub(crate) enum Document {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Row {
+    /// False for a deleted shadow. It comes first, so that it can be read alone.
+    exists: bool,
     /// Its place in the feed; 0 if it is only cached.
     pub(crate) seq: u64,
     /// The run of the peer that sent exactly this.
     pub(crate) from: Option<u64>,
-    /// When its timers end by this node's clock, counted from when it learnt of each.
+    /// The [`Table::uptime`] at which its timers end, counted from when this node learnt of each.
     due: [Option<u64>; 2],
     pub(crate) document: Document,
 }
@@ -76,6 +79,7 @@ pub(crate) struct Head {
     runs: Vec<Cursor>,
     /// As a replica, it has had all documents at some time.
     pub(crate) is_filled: bool,
+    pub(crate) uptime: u64,
     pub(crate) documents: u64,
     pub(crate) shadows: u64,
     /// By the key of each job that has executions here.
@@ -88,6 +92,11 @@ pub(crate) struct Table {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) run: u64,
     pub(crate) now: UnixMillis,
+    /// The milliseconds for which the node has run, over all its starts. No clock can step it.
+    pub(crate) uptime: u64,
+    stepped_at: Option<Millis>,
+    /// What was read since this was last reset, as a measure of work.
+    pub(crate) read_bytes: Cell<usize>,
     pub(crate) head: Head,
     stored_head: Head,
     writes: BTreeMap<Vec<u8>, Option<Bytes>>,
@@ -195,6 +204,9 @@ impl Table {
             store,
             run,
             now: UnixMillis(0),
+            uptime: head.uptime,
+            stepped_at: None,
+            read_bytes: 0.into(),
             stored_head: head.clone(),
             head,
             writes,
@@ -202,9 +214,16 @@ impl Table {
         })
     }
 
+    pub(crate) fn begin_step(&mut self, now: Now) {
+        self.now = now.wall;
+        self.uptime +=
+            self.stepped_at.replace(now.mono).map_or(0, |it| now.mono.0.saturating_sub(it.0));
+    }
+
     pub(crate) fn get<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StoreError> {
         let value =
             self.writes.get(key).cloned().map_or_else(|| self.store.get(Family::Meta, key), Ok)?;
+        self.read_bytes.update(|it| it + value.as_ref().map_or(0, Bytes::len));
         value.map(|it| decode(key, &it)).transpose()
     }
 
@@ -252,9 +271,10 @@ impl Table {
         let due = [0, 1].map(|at| {
             let timer = document.timers()[at]?;
             let running = old.filter(|it| it.document.timers()[at] == Some(timer));
-            running.map_or(Some(self.now.0 + u64::from(timer.1) * 60_000), |it| it.due[at])
+            running.map_or(Some(self.uptime + u64::from(timer.1) * 60_000), |it| it.due[at])
         });
-        let row = Row { seq, from, due, document };
+        let exists = !matches!(&document, Document::Shadow(it) if !it.exists());
+        let row = Row { exists, seq, from, due, document };
         self.head.count(key, &row.document, 1);
         row.entries(key).for_each(|it| self.set(it, key));
         self.set(key.bytes(), &row);
@@ -284,15 +304,15 @@ impl Table {
             rows.remove(&key[..]);
             rows.extend(value.clone().map(|it| (key.clone().into(), it)));
         }
+        self.read_bytes.update(|it| it + rows.values().map(Bytes::len).sum::<usize>());
         Ok(rows)
     }
 
-    /// By name, with the deleted ones.
-    pub(crate) fn shadows_of(&self, thing: &str) -> Result<BTreeMap<String, Shadow>, StoreError> {
+    /// The names of a thing's shadows, and whether each exists.
+    pub(crate) fn shadows_of(&self, thing: &str) -> Result<BTreeMap<String, bool>, StoreError> {
         let prefix = Key::Shadow { thing: thing.into(), name: String::new() }.bytes();
         let named = self.under(&prefix)?.into_iter().map(|(key, value)| {
-            let shadow = decode::<Row>(&key, &value)?.document.into_shadow().unwrap_or_default();
-            Ok((String::from_utf8_lossy(&key[prefix.len()..]).into(), shadow))
+            Ok((String::from_utf8_lossy(&key[prefix.len()..]).into(), decode(&key, &value)?))
         });
         named.collect()
     }
@@ -315,6 +335,7 @@ impl Table {
     /// The changes of this step. Nothing may be read until [`Self::end_step`].
     pub(crate) fn take_batch(&mut self) -> Batch {
         if self.head != self.stored_head {
+            self.head.uptime = self.uptime;
             self.writes.insert(HEAD.into(), Some(encode(&self.head)));
         }
         let (mut batch, family) = (Batch::new(), Family::Meta);

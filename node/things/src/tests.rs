@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use verge_model::{Millis, NodeId, NodeKey, Now, UnixMillis};
 use verge_storage::{Batch, MemoryStore, Store as _};
 
-use crate::{Job, Members, Output, Request, Spec, Status, Things};
+use crate::{Amendment, Members, Output, Request, Spec, Status, Things};
 
 struct Node {
     key: NodeKey,
@@ -27,7 +27,7 @@ struct Mesh {
     now: u64,
     answer: Option<Value>,
     published: Vec<(usize, String, Value)>,
-    jobs: Vec<Arc<Job>>,
+    settings: Vec<(String, Option<Vec<u8>>)>,
 }
 
 impl Mesh {
@@ -43,7 +43,7 @@ impl Mesh {
         let id: NodeId = format!("n{index}").parse().expect("an id");
         let store = store.unwrap_or_else(|| MemoryStore::new(&id, 0).into());
         let mut things = Things::open(store.clone(), id.key().0 ^ self.now, 4).expect("it opens");
-        self.jobs.iter().for_each(|it| things.set_job(it.key.clone(), Some(it.clone())));
+        self.settings.iter().for_each(|it| things.apply_setting(&it.0, it.1.as_deref()));
         Node { key: id.key(), store, things, inbox: <_>::default(), is_paused: false, fails: false }
     }
 
@@ -160,9 +160,13 @@ impl Mesh {
     fn issue(&mut self, key: &str, spec: Option<Spec>) {
         let spec =
             spec.map(|it| Spec { role: Some("bus".into()), percent: 100, stop_after: 2, ..it });
-        let job = spec.map(|it| Arc::new(Job::new(key.into(), it).expect("a job")));
-        self.nodes.iter_mut().for_each(|it| it.things.set_job(key.into(), job.clone()));
-        self.jobs.extend(job);
+        self.set(key, spec);
+    }
+
+    fn set(&mut self, key: &str, value: Option<impl serde::Serialize>) {
+        let json = value.map(|it| serde_json::to_vec(&it).expect("JSON"));
+        self.nodes.iter_mut().for_each(|it| it.things.apply_setting(key, json.as_deref()));
+        self.settings.push((key.into(), json));
         self.wait(100);
     }
 
@@ -171,6 +175,15 @@ impl Mesh {
             .extract_if(.., |it| it.0 == node && it.1.ends_with(suffix))
             .map(|it| it.2)
             .collect()
+    }
+
+    /// At the second node.
+    fn renewal(&self, topic: &str, body: &Value, at: UnixMillis) -> Option<Request> {
+        let (node, order) = (
+            &self.nodes[1],
+            crate::LateOrder::of(&format!("$aws/things/car/{topic}"), at, self.time().wall)?,
+        );
+        order.renewal(body.to_string().as_bytes(), &*node.store, &node.things.overview().jobs)
     }
 
     fn count(&self, status: Status) -> u64 {
@@ -243,7 +256,11 @@ fn silence_and_an_empty_disk_never_mean_that_there_is_no_shadow() {
     (0..2).for_each(|it| mesh.nodes[it].is_paused = false);
     mesh.restart(0, false);
     assert_eq!(mesh.reported(0), 500);
+    mesh.split(&[1]);
+    mesh.connect(2, "van");
+    assert_eq!(mesh.ask(2, "van/shadow/get", "")["code"], 500);
     mesh.split(&[]);
+    assert_eq!(mesh.ask(2, "van/shadow/get", "")["code"], 404);
     mesh.split(&[0]);
     assert_eq!(mesh.reported(0), json!({"a": 1}));
 }
@@ -342,4 +359,100 @@ fn failures_and_timeouts_at_different_units_stop_a_job_for_good() {
     assert_eq!([Status::TimedOut, Status::Succeeded].map(|it| mesh.count(it)), [0, 1]);
     mesh.restart(2, true);
     assert_eq!(mesh.nodes[2].things.overview().jobs[0].status(), "STOPPED");
+}
+
+#[test]
+fn a_new_percentage_undoes_no_cancellation_or_deletion() {
+    let mut mesh = Mesh::new(0, 1);
+    mesh.set("a/1/cancel", Some(Amendment::Cancel));
+    ["a/1", "b/2"].into_iter().for_each(|it| mesh.issue(it, Some(Spec::default())));
+    mesh.issue("b/2", None);
+    ["a/1/percent", "b/2/percent"]
+        .into_iter()
+        .for_each(|it| mesh.set(it, Some(Amendment::Percent(100, 0))));
+    assert!(mesh.nodes[0].things.overview().jobs.iter().map(|it| it.status()).eq(["CANCELED"]));
+}
+
+#[test]
+fn a_result_counts_where_the_start_behind_a_cut_was_not_known() {
+    for amendment in [Amendment::Cancel, Amendment::Percent(0, 100)] {
+        let mut mesh = Mesh::new(1, 1);
+        mesh.connect(1, "car");
+        mesh.split(&[1]);
+        mesh.issue("j/1", Some(Spec::default()));
+        mesh.ask(1, "car/jobs/start-next", "");
+        mesh.set(&format!("j/1/{}", amendment.name()), Some(amendment));
+        mesh.connect(0, "car");
+        mesh.ask(0, "car/jobs/j/update", json!({"status": "SUCCEEDED"}));
+        mesh.split(&[]);
+        assert_eq!((mesh.count(Status::Succeeded), mesh.take(0, "succeeded").len()), (1, 1));
+    }
+}
+
+#[test]
+fn a_timer_that_was_extended_behind_a_cut_runs_on() {
+    let mut mesh = Mesh::new(1, 1);
+    mesh.issue("j/1", Some(Spec::default()));
+    mesh.connect(1, "car");
+    mesh.ask(1, "car/jobs/start-next", json!({"stepTimeoutInMinutes": 1}));
+    mesh.split(&[1]);
+    mesh.ask(1, "car/jobs/j/update", json!({"status": "IN_PROGRESS", "stepTimeoutInMinutes": 60}));
+    mesh.wait(62_000);
+    assert_eq!(mesh.count(Status::TimedOut), 1);
+    mesh.split(&[]);
+    assert_eq!(mesh.count(Status::InProgress), 1);
+}
+
+#[test]
+fn a_late_delta_with_a_value_that_has_lost_is_replaced() {
+    let mut mesh = Mesh::new(1, 1);
+    mesh.report(1, json!({"door": "locked", "0": 1}));
+    mesh.split(&[1]);
+    mesh.report(1, json!({"0": 2}));
+    let removed = Value::from_iter((0..1_000).map(|it| (it.to_string(), Value::Null)));
+    mesh.ask(
+        0,
+        "car/shadow/update",
+        json!({"state": {"desired": {"door": "open", "fan": 1}, "reported": removed}}),
+    );
+    let at = mesh.time().wall;
+    let delta = mesh.take(0, "delta").remove(0);
+    let renewal = |it: &Mesh| it.renewal("shadow/update/delta", &delta, at);
+    mesh.wait(3_000);
+    assert!(renewal(&mesh).is_none());
+    mesh.ask(1, "car/shadow/update", json!({"state": {"desired": {"door": "locked"}}}));
+    mesh.split(&[]);
+    let request = renewal(&mesh).unwrap();
+    mesh.nodes[1].things.request(request, Millis(mesh.now));
+    mesh.wait(100);
+    assert_eq!(mesh.take(1, "delta")[0]["state"], json!({"fan": 1}));
+    assert_eq!(mesh.reported(0), json!({"door": "locked"}));
+}
+
+#[test]
+fn a_late_notification_of_a_cancelled_job_is_replaced() {
+    let mut mesh = Mesh::new(1, 1);
+    mesh.connect(1, "car");
+    mesh.issue("j/1", Some(Spec::default()));
+    let (sent, at) = (
+        ["jobs/notify", "jobs/notify-next"].map(|it| (it, mesh.take(1, it).remove(0))),
+        mesh.time().wall,
+    );
+    mesh.wait(3_000);
+    assert!(sent.iter().all(|it| mesh.renewal(it.0, &it.1, at).is_none()));
+    mesh.set("j/1/cancel", Some(Amendment::Cancel));
+    assert!(sent.iter().all(|it| mesh.renewal(it.0, &it.1, at).is_some()));
+}
+
+#[test]
+fn a_unit_holds_a_failing_job_while_its_replica_stores_nothing() {
+    let mut mesh = Mesh::new(1, 1);
+    mesh.issue("j/1", Some(Spec { stop_percent: Some(50), ..Spec::default() }));
+    ["a", "b", "c"].into_iter().for_each(|it| mesh.connect(1, it));
+    mesh.nodes[0].fails = true;
+    for topic in ["a/jobs/j/update", "b/jobs/j/update"] {
+        mesh.ask(1, topic, json!({"status": "FAILED"}));
+    }
+    mesh.wait(1_000);
+    assert_eq!(mesh.ask(1, "c/jobs/start-next", "")["code"], "RequestThrottled");
 }

@@ -32,8 +32,12 @@ pub enum Operation {
     Update(String),
     /// Delete it.
     Delete(String),
+    /// Publish its delta again.
+    Delta(String),
     /// List the pending executions.
     Pending,
+    /// Publish them again.
+    Notify,
     /// Start the first of them.
     StartNext,
     /// Read the execution of a job.
@@ -91,7 +95,10 @@ impl<'a> Reserved<'a> {
 
 impl Operation {
     pub(crate) fn is_of_jobs(&self) -> bool {
-        !matches!(self, Self::Get(_) | Self::Update(_) | Self::Delete(_) | Self::Summary)
+        !matches!(
+            self,
+            Self::Get(_) | Self::Update(_) | Self::Delete(_) | Self::Delta(_) | Self::Summary
+        )
     }
 
     /// Whether it changes a document.
@@ -118,10 +125,10 @@ pub fn is_thing(thing: &str) -> bool {
         && !thing.contains(|it: char| it.is_control() || matches!(it, '+' | '#' | '$'))
 }
 
-/// The topic that a node's grant must have for it to change a thing.
+/// A topic that stands for all of a thing's. A node's grant must have it for the node to serve that thing.
 #[must_use]
-pub fn update_topic(thing: &str) -> String {
-    of_shadow(thing, "", "update")
+pub fn grant_topic(thing: &str) -> String {
+    of_thing(thing, "*/*/*/*/*")
 }
 
 /// A thing's mountpoint and name.

@@ -220,7 +220,7 @@ pub fn shadows(
 }
 
 /// The execution of an absent thing is cancelled only when that returns.
-fn effective(status: Status, (job, has_ended): (&Job, bool)) -> Status {
+pub(crate) fn effective(status: Status, (job, has_ended): (&Job, bool)) -> Status {
     let is_over =
         status == Status::Queued && has_ended || status.is_pending() && job.spec.is_forced;
     if is_over { Status::Canceled } else { status }

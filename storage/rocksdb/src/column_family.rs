@@ -137,6 +137,12 @@ fn options(table: &BlockBasedOptions, config: &Config, memtable_part: usize) -> 
     options
 }
 
+/// Whether a read from this key stays out of the cache. A fleet's shadows are each read seldom, and
+/// together would fill it and displace the blocks of queues.
+pub(crate) fn is_uncached(family: Family, key: &[u8]) -> bool {
+    family == Family::Meta && key.starts_with(b"thing/r")
+}
+
 /// Whether most rows are deleted soon after they were written.
 pub(crate) fn is_short_lived(family: Family) -> bool {
     match family {

@@ -14,6 +14,7 @@ use verge_storage::{
     Store, StoreError, Trouble,
 };
 
+use crate::column_family::is_uncached;
 use crate::group::Group;
 use crate::open::{Opening, family};
 use crate::reads::Reads;
@@ -132,6 +133,7 @@ impl RocksStore {
 /// The rows of `range`, from its start, as long as `rows` lasts.
 fn iterator<'db>(db: &'db DB, in_family: Family, range: &KeyRange) -> DBRawIterator<'db> {
     let mut options = ReadOptions::default();
+    options.fill_cache(!is_uncached(in_family, &range.start));
     if let Some(end) = &range.end {
         options.set_iterate_upper_bound(&end[..]);
     }
@@ -171,8 +173,10 @@ impl Store for RocksStore {
 
     fn get(&self, in_family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let db = self.db()?;
+        let mut options = ReadOptions::default();
+        options.fill_cache(!is_uncached(in_family, key));
         let value = db
-            .get_pinned_cf(family(&db, in_family), key)
+            .get_pinned_cf_opt(family(&db, in_family), key, &options)
             .map_err(|error| self.unread(error::read(&error, in_family, key)))?;
         let value = value.filter(|value| !references::is_gone(in_family, value));
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))

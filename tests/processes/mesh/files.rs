@@ -42,6 +42,8 @@ fn a_file_crosses_the_backhaul_once_resumes_at_the_next_unit_and_outlasts_its_or
     a.terminate();
     a.start();
     assert!(curl(&[&url(&a, &hash)]).1 == content);
+    let resumed = ["--noproxy", "*", "-A", "libcurl-agent/1.0", "-C", "9", &url(&a, &other)];
+    assert_eq!(run(installed("curl").args(resumed)).status.code(), Some(18), "a partial file");
     assert_eq!([other, "0".repeat(64)].map(|it| curl(&[&url(&a, &it)]).0), [503, 503]);
 }
 
@@ -137,6 +139,8 @@ fn a_backup_has_the_originals() {
             !second.status.success() && String::from_utf8_lossy(&second.stderr).contains(&hash)
         );
     }
+    assert_eq!(curl(&[&url(&node, &hash)]).0, 503);
+    assert!(node.list("files")[0]["nodes"]["one"].is_null());
 }
 
 #[test]

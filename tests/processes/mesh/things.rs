@@ -142,6 +142,23 @@ fn a_job_with_a_file_goes_to_its_share_and_stops_at_its_failure_rate() {
 }
 
 #[test]
+fn a_queued_delta_is_withheld_once_its_value_is_no_longer_desired() {
+    let site = Site::new();
+    let (node, mut car) = (site.node("one").with([ON]).started(), Client::v5("car"));
+    car.connect(node.mqtt);
+    car.subscribe("$aws/things/car/shadow/update/delta", QoS::AtLeastOnce);
+    car.disconnect();
+    let [at, _] = ["open", "shut"].map(|it| {
+        node.post(SHADOW, &json!({"state": {"desired": {"lock": it}}}))["timestamp"]
+            .as_u64()
+            .unwrap()
+    });
+    until("they are late", || node.get(SHADOW)["timestamp"].as_u64() > Some(at + 3));
+    car.connect(node.mqtt);
+    assert!(car.next().text().contains("shut"));
+}
+
+#[test]
 fn security_a_vehicle_reaches_only_its_own_thing_whatever_its_client_id() {
     let site = Site::new();
     let node = site.node("one").with([ON, USERS, "things.backends=office"]).started();

@@ -306,7 +306,11 @@ impl World {
             wakes.push((Thread::Shard(shard), !inbox.is_empty(), due));
         }
         let due = Some(process.hub.poll_timeout().0 * MS);
-        wakes.push((Thread::Hub, !process.hub_in.is_empty(), due));
+        let is_woken = self.nodes[node]
+            .things
+            .as_ref()
+            .is_some_and(|it| it.has_input.load(std::sync::atomic::Ordering::Relaxed));
+        wakes.push((Thread::Hub, is_woken || !process.hub_in.is_empty(), due));
         let writes = !process.writer.is_empty() && !process.writing;
         for (thread, mail, due) in wakes {
             if mail {

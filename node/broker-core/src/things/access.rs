@@ -73,7 +73,9 @@ impl User<'_> {
 #[cold]
 #[must_use]
 pub fn without_sdk_metrics<'a>(connect: &Connect<'a>) -> Connect<'a> {
-    let username = match connect.username.and_then(|it| it.split_once("?SDK=")) {
+    let username = match connect.username.and_then(|it| {
+        it.split_once("?SDK=").or(it.split_once("&SDK=").filter(|it| it.0.contains('?')))
+    }) {
         Some((name, _)) => Some(name).filter(|it| !it.is_empty()),
         None => connect.username,
     };

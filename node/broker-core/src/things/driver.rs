@@ -7,7 +7,7 @@ use verge_mesh_proto::grants::Violation;
 use verge_mesh_proto::settings::Setting;
 use verge_model::{Millis, NodeKey, Now};
 use verge_storage::StoreError;
-use verge_things::{Output, Things, update_topic};
+use verge_things::{Output, Things, grant_topic};
 
 use super::{Input, Running, ThingSettings};
 use crate::inbox::ToShard;
@@ -47,10 +47,7 @@ impl ThingDriver {
         wake: impl Fn() + Send + Sync + 'static,
     ) -> Result<Self, StoreError> {
         let core = Things::open(shared.store_handle(), run, settings.documents_max)?;
-        shared
-            .things
-            .on
-            .get_or_init(|| Running { settings: settings.into(), wake: Box::new(wake) });
+        shared.things.on.get_or_init(|| Running { settings, wake: Box::new(wake) });
         *shared.things.overview.lock() = core.overview().into();
         stored.iter().for_each(|it| shared.things.apply_setting(it));
         Ok(Self { core, shared: Arc::clone(shared), next_ticket: 0, has_members: false })
@@ -90,7 +87,7 @@ impl ThingDriver {
                 core.request(request, now);
             }
             Input::Client(thing, session, roles) => core.set_client(&thing, session, roles),
-            Input::Job(key, job) => core.set_job(key, job),
+            Input::Setting(key, json) => core.apply_setting(&key, json.as_deref()),
             Input::Members(members) => {
                 *has_members = true;
                 core.set_members(members);
@@ -116,7 +113,7 @@ fn is_granted(shared: &NodeShared, peer: NodeKey, thing: &str, is_own: bool) -> 
     let grants = &shared.grants;
     match !grants.is_active()
         || grants.is_regional(peer)
-        || grants.has_topic(peer, &update_topic(thing))
+        || grants.has_topic(peer, &grant_topic(thing))
     {
         true => true,
         false if is_own => !grants.refuses(

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use verge_mesh_proto::settings::Setting;
 use verge_model::NodeKey;
 use verge_things::view::Overview;
-use verge_things::{Answer, Job, Members, Request, SETTING_PREFIX, update_topic};
+use verge_things::{Answer, Members, Request, SETTING_PREFIX, grant_topic};
 
 pub use self::access::without_sdk_metrics;
 pub use self::driver::{ThingDriver, ThingMail};
@@ -57,7 +57,7 @@ pub struct ThingService {
 }
 
 struct Running {
-    settings: Arc<ThingSettings>,
+    settings: ThingSettings,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -65,7 +65,7 @@ pub(crate) enum Input {
     Request(Request, Option<Waiter>),
     /// A thing, the number of a session, and its roles unless it has gone.
     Client(String, u64, Option<Vec<String>>),
-    Job(String, Option<Arc<Job>>),
+    Setting(String, Option<Bytes>),
     Members(Members),
     /// With whether the peer is regional and in this region, unless the link has ended.
     Link(NodeKey, Option<(bool, bool)>),
@@ -108,7 +108,7 @@ impl ThingService {
         Arc::clone(&self.overview.lock())
     }
 
-    pub(crate) fn settings(&self) -> Option<&Arc<ThingSettings>> {
+    pub(crate) fn settings(&self) -> Option<&ThingSettings> {
         self.on.get().map(|it| &it.settings)
     }
 
@@ -131,24 +131,25 @@ impl ThingService {
     }
 
     pub(crate) fn apply_setting(&self, setting: &Setting) {
-        let Some(key) = setting.key.strip_prefix(SETTING_PREFIX).filter(|_| self.is_on()) else {
-            return;
-        };
-        let parse = |json: &[u8]| -> Result<_, Box<dyn std::error::Error>> {
-            Ok(Arc::new(Job::new(key.into(), serde_json::from_slice(json)?)?))
-        };
-        match setting.value.as_deref().map(parse).transpose() {
-            Ok(job) => self.push(Input::Job(key.into(), job)),
-            Err(cause) => tracing::error!(job = key, %cause, "a job is not understood"),
+        if let Some(key) = setting.key.strip_prefix(SETTING_PREFIX) {
+            self.push(Input::Setting(key.into(), setting.value.clone()));
         }
     }
 }
 
 impl NodeShared {
+    /// Whether this node's grant has a topic; for a request, all topics of its thing.
+    pub(crate) fn is_granted_topic(&self, topic: &str) -> bool {
+        let request =
+            self.things.settings().and_then(|_| verge_things::Reserved::of(topic)?.request());
+        self.grants.may_publish(self.node, topic)
+            && request.is_none_or(|it| self.is_granted_thing(&it.0))
+    }
+
     /// Whether other nodes take this one's changes of a thing.
     #[must_use]
     pub fn is_granted_thing(&self, thing: &str) -> bool {
-        !self.grants.is_enforced() || self.grants.may_publish(self.node, &update_topic(thing))
+        !self.grants.is_enforced() || self.grants.may_publish(self.node, &grant_topic(thing))
     }
 }
 

@@ -1,9 +1,10 @@
 //! Transcript tests of a client session: the server's packets and all the client's reactions.
 
 use verge_mqtt_proto::packet::suback::{ReasonCodes, Suback};
-use verge_mqtt_proto::{ConnackProperties, DecodeLimits, PacketType, decode};
+use verge_mqtt_proto::{Ack, Connack, ConnackProperties, DecodeLimits, PacketType, decode};
 
 use super::*;
+use crate::event::Incoming;
 
 const NOW: Millis = Millis(1_000);
 

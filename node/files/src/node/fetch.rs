@@ -15,7 +15,7 @@ use crate::sources::{ASKED_MAX, Choice};
 
 /// How long a chunk is tried that no linked node has, and at which interval.
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
-/// The longest wait for any chunk.
+/// The longest wait for a chunk; while others keep arriving over a busy link, ten times that.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Most peers that are asked for a chunk in one round.
 const TRIED_MAX: usize = 16;
@@ -110,7 +110,8 @@ impl Files {
                 continue;
             };
             let (what, own) = ((chunk, file.manifest.origin.key()), (self.node, !self.is_regional));
-            let goes_on = wanted.tried.len() < TRIED_MAX && now < since + WAIT_MAX;
+            let goes_on = wanted.tried.len() < TRIED_MAX
+                && now < self.fetched_at.clamp(since, since + 9 * WAIT_MAX) + WAIT_MAX;
             match if goes_on {
                 self.sources.choose(what, own, &wanted.tried, now)
             } else {
@@ -134,6 +135,7 @@ impl Files {
     }
 
     fn take_answer(&mut self, peer: NodeKey, chunk: Chunk, bytes: Bytes, now: Millis) {
+        self.fetched_at = if bytes.is_empty() { self.fetched_at } else { now };
         self.counts.fetched_bytes += bytes.len() as u64;
         self.files.entry(chunk.0).and_modify(|it| it.fetched_bytes += bytes.len() as u64);
         if self.sources.answered(peer, chunk, !bytes.is_empty(), now)

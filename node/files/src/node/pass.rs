@@ -33,6 +33,12 @@ impl File {
         self.pass.as_ref().filter(|_| cached < self.manifest.stored_bytes()).map(|it| it.resume_at)
     }
 
+    /// If a chunk is lost, the pass ends there, and only what precedes it is known to be intact.
+    pub(super) fn verified_bytes(&self) -> Option<u64> {
+        let first = self.missing?.min(self.pass.as_ref()?.next);
+        Some((u64::from(first) * crate::CHUNK_BYTES).min(self.manifest.bytes))
+    }
+
     pub(super) fn note_result(&mut self, number: u32, is_there: bool, now: Millis) {
         self.missing =
             if is_there { self.missing.filter(|it| *it != number) } else { Some(number) };

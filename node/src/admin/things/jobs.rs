@@ -16,14 +16,14 @@ use verge_runtime::clock::wall;
 use verge_service::admin::audit::Subject;
 use verge_service::admin::page::{ApiError, Page, PageQuery};
 use verge_things::view::{JobState, Overview};
-use verge_things::{JOBS_MAX, Job, SETTING_PREFIX, Spec, Status};
+use verge_things::{Amendment, JOBS_MAX, Job, SETTING_PREFIX, Spec, Status};
 
 use super::{ExecutionAnswer, Part, PartQuery, time};
 use crate::admin::settings::{Changed, Outcome};
 use crate::admin::{Admin, Api, Body, Shared};
 
-/// A change reads a job and writes it back, and must not undo a cancellation or deletion in between.
-static CHANGING: Mutex<()> = Mutex::const_new(());
+/// Keeps two requests from taking one id.
+static ADDING: Mutex<()> = Mutex::const_new(());
 
 type Saved = Result<(Extension<Subject>, Json<JobAnswer>), ApiError>;
 
@@ -175,7 +175,7 @@ async fn executions(
 /// Create a job
 #[utoipa::path(post, path = "/api/v1/jobs", tag = "jobs", request_body = NewJob, responses((status = OK, body = JobAnswer)))]
 async fn add(State(admin): Shared, Body(new): Body<NewJob>) -> Saved {
-    let (_turn, jobs) = (CHANGING.lock().await, admin.things_overview().await?.jobs);
+    let (_turn, jobs) = (ADDING.lock().await, admin.things_overview().await?.jobs);
     if jobs.iter().any(|it| it.job.id() == new.id) {
         return Err(conflict(format!("the job {} exists", new.id)));
     } else if jobs.len() >= JOBS_MAX {
@@ -201,8 +201,9 @@ async fn add(State(admin): Shared, Body(new): Body<NewJob>) -> Saved {
     }
     // Jobs run in this order, whatever the clock does.
     spec.created_at = jobs.iter().map(|it| it.job.spec.created_at + 1).fold(wall().0, u64::max);
-    save(&admin, format!("{}/{:012x}{:04x}", new.id, spec.created_at, rand::random::<u16>()), spec)
-        .await
+    let key = format!("{}/{:012x}{:04x}", new.id, spec.created_at, rand::random::<u16>());
+    let job = Job::new(key, spec).map_err(ApiError::invalid)?;
+    save(&admin, &job, "", &job.spec).await
 }
 
 /// Change the share of the things that get a job
@@ -213,41 +214,51 @@ async fn change(
     Path(id): Path<String>,
     Body(change): Body<JobChange>,
 ) -> Saved {
-    let (_turn, state) = (CHANGING.lock().await, named(admin.things_overview().await?, &id)?);
+    let state = named(admin.things_overview().await?, &id)?;
     if state.status() != "IN_PROGRESS" {
         return Err(conflict(format!("the job is {}: create another", state.status())));
     }
-    let mut spec = state.job.spec.clone();
-    spec.percent = change.percent;
-    save(&admin, state.job.key.clone(), spec).await
+    amend(&admin, &state.job, Amendment::Percent(change.percent, state.job.spec.widest_percent()))
+        .await
 }
 
 /// Offer a job no more, and cancel its queued executions
 #[utoipa::path(post, path = "/api/v1/jobs/{id}/cancel", tag = "jobs", params(("id" = String, Path), Force),
     responses((status = OK, body = JobAnswer)))]
 async fn cancel(State(admin): Shared, Path(id): Path<String>, Query(it): Query<Force>) -> Saved {
-    let (_turn, state) = (CHANGING.lock().await, named(admin.things_overview().await?, &id)?);
-    let mut spec = state.job.spec.clone();
-    (spec.is_canceled, spec.is_forced) = (true, spec.is_forced || it.force);
-    save(&admin, state.job.key.clone(), spec).await
+    let state = named(admin.things_overview().await?, &id)?;
+    if state.status() == "COMPLETED" {
+        return Err(conflict("the job is COMPLETED".into()));
+    }
+    amend(&admin, &state.job, if it.force { Amendment::Force } else { Amendment::Cancel }).await
 }
 
 /// Delete a job with its executions
 #[utoipa::path(delete, path = "/api/v1/jobs/{id}", tag = "jobs", params(("id" = String, Path), Force),
     responses((status = OK, body = Outcome)))]
 async fn delete(State(admin): Shared, Path(id): Path<String>, Query(it): Query<Force>) -> Changed {
-    let (_turn, state) = (CHANGING.lock().await, named(admin.things_overview().await?, &id)?);
+    let state = named(admin.things_overview().await?, &id)?;
     match state.count(Status::InProgress) {
         count @ 1.. if !it.force => {
             Err(conflict(format!("{count} executions are in progress: wait, or use force")))
         }
+        _ if !it.force && !admin.shared.things.last_overview().is_complete => Err(conflict(
+            "this node does not have all executions: check them, and use force".into(),
+        )),
         _ => admin.unset(format!("{SETTING_PREFIX}{}", state.job.key)).await,
     }
 }
 
-async fn save(admin: &Admin, key: String, spec: Spec) -> Saved {
-    let job = Job::new(key, spec).map_err(ApiError::invalid)?;
-    let (subject, _) = admin.set(format!("{SETTING_PREFIX}{}", job.key), &job.spec, None).await?;
+async fn amend(admin: &Admin, job: &Job, amendment: Amendment) -> Saved {
+    let mut spec = job.spec.clone();
+    amendment.apply(&mut spec);
+    let job = Job::new(job.key.clone(), spec).map_err(ApiError::invalid)?;
+    save(admin, &job, &format!("/{}", amendment.name()), &amendment).await
+}
+
+async fn save(admin: &Admin, job: &Job, suffix: &str, value: &impl Serialize) -> Saved {
+    let (subject, _) =
+        admin.set(format!("{SETTING_PREFIX}{}{suffix}", job.key), value, None).await?;
     Ok((subject, Json(JobAnswer::of(&named(admin.things_overview().await?, job.id())?))))
 }
 

@@ -127,10 +127,10 @@ impl Admin {
 /// The job in progress that names a file, if any.
 pub(super) fn job_with_file(things: &ThingService, hash: &str) -> Option<String> {
     let overview = things.last_overview();
-    let found = overview
-        .jobs
-        .iter()
-        .find(|it| it.status() == "IN_PROGRESS" && it.job.spec.file.as_deref() == Some(hash));
+    let found = overview.jobs.iter().find(|it| {
+        (it.status() == "IN_PROGRESS" || it.count(Status::InProgress) > 0)
+            && it.job.spec.file.as_deref() == Some(hash)
+    });
     found.map(|it| it.job.id().to_owned())
 }
 

@@ -46,6 +46,8 @@ pub(crate) struct Execution {
     pub(crate) details: BTreeMap<String, String>,
     /// The job's timer and the step timer: the version that set each, and its minutes.
     pub(crate) timers: [Option<(u32, u32)>; 2],
+    /// A result that came when it had ended here. It counts if it proves to have been running elsewhere.
+    pub(crate) refused: Option<Status>,
 }
 
 impl Status {
@@ -75,8 +77,22 @@ impl Status {
 impl Execution {
     /// The copy that has come further wins: what a thing has done beats a concurrent cancellation.
     pub(crate) fn merge(&self, other: &Self) -> Self {
-        let progress = |it: &Self| (it.started_at.is_some(), it.status);
-        (progress(self), self).max((progress(other), other)).1.clone()
+        let progress = |it: &Self| {
+            // A timeout ends only the version that it saw.
+            let is_timeout = it.status == Status::TimedOut;
+            (
+                it.started_at.is_some(),
+                if is_timeout { Status::InProgress } else { it.status },
+                it.version,
+                !is_timeout,
+            )
+        };
+        let further = (progress(self), self).max((progress(other), other)).1;
+        let mut both = Self { refused: self.refused.max(other.refused), ..further.clone() };
+        if let Some(result) = both.refused.filter(|_| both.status == Status::InProgress) {
+            both.advance(result, both.updated_at);
+        }
+        both
     }
 
     pub(crate) fn advance(&mut self, status: Status, secs: u64) {

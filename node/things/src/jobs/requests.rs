@@ -59,18 +59,7 @@ impl<'a> Executions<'a> {
         for job in jobs.current() {
             let has_ended = table.head.has_ended(job);
             match self.all.get(job.id()).map(|it| it.execution.status) {
-                None if !has_ended && is_offered(job) => {
-                    let execution = Execution {
-                        version: 1,
-                        queued_at: self.secs,
-                        updated_at: self.secs,
-                        ..<_>::default()
-                    };
-                    self.all.insert(
-                        job.id().into(),
-                        Entry { job: Arc::clone(job), execution, is_changed: true },
-                    );
-                }
+                None if !has_ended && is_offered(job) => self.offer(job, false),
                 Some(Status::Queued) if has_ended => self.end(&job.key, Status::Canceled),
                 Some(Status::InProgress) if job.spec.is_forced => {
                     self.end(&job.key, Status::Canceled)
@@ -78,6 +67,23 @@ impl<'a> Executions<'a> {
                 Some(_) | None => {}
             }
         }
+    }
+
+    /// Creates an execution, unless there is one.
+    pub(crate) fn offer(&mut self, job: &Arc<Job>, has_ended: bool) {
+        let status = if has_ended { Status::Canceled } else { Status::Queued };
+        let execution = Execution {
+            status,
+            version: 1,
+            queued_at: self.secs,
+            updated_at: self.secs,
+            ..<_>::default()
+        };
+        self.all.entry(job.id().into()).or_insert(Entry {
+            job: Arc::clone(job),
+            execution,
+            is_changed: true,
+        });
     }
 
     pub(crate) fn end(&mut self, key: &str, status: Status) {
@@ -92,6 +98,10 @@ impl<'a> Executions<'a> {
         Self { told: before.told, ..self }
     }
 
+    pub(crate) fn notify_again(&mut self) {
+        self.told = vec![String::new()];
+    }
+
     /// The thing knows of a pending execution whose job was deleted.
     pub(crate) fn note_removed(&mut self, key: &str, removed: &Execution) {
         let is_first = self.pending().first().is_none_or(|it| order(removed, key) < it.order());
@@ -103,17 +113,7 @@ impl<'a> Executions<'a> {
         let mut news = Vec::new();
         for Entry { job, execution, .. } in self.all.values().filter(|it| it.is_changed) {
             table.change(&self.key(job), Document::Execution(execution.clone()))?;
-            if !execution.status.is_pending() {
-                let (name, operation) = (split(self.thing).1, execution.status.label());
-                let event = json!({
-                    "eventType": "JOB_EXECUTION", "eventId": format!("{}/{}/{operation}", job.key, self.thing),
-                    "operation": operation, "jobId": job.id(), "thingName": name,
-                });
-                news.push((
-                    of_event(self.thing, job.id(), operation),
-                    execution.with_status(event),
-                ));
-            }
+            news.extend(event(&job.key, self.thing, execution));
         }
         let ids = self.pending_ids();
         if ids.len() != self.told.len() || ids.iter().any(|it| !self.told.contains(it)) {
@@ -135,11 +135,18 @@ impl<'a> Executions<'a> {
         json!({"inProgressJobs": running, "queuedJobs": queued})
     }
 
-    pub(crate) fn start_next(&mut self, fields: &Fields) -> Result<Value, Rejection> {
+    pub(crate) fn start_next(
+        &mut self,
+        fields: &Fields,
+        held: &[String],
+    ) -> Result<Value, Rejection> {
         let Some(id) = self.pending_ids().into_iter().next() else { return Ok(json!({})) };
         if let Some(entry) =
             self.all.get_mut(&id).filter(|it| it.execution.status == Status::Queued)
         {
+            if held.contains(&entry.job.key) {
+                return Err(Rejection::Held);
+            }
             entry.report(Status::InProgress, fields, self.secs)?;
         }
         Ok(self.shown(self.all.get(&id), true))
@@ -175,6 +182,13 @@ impl<'a> Executions<'a> {
         check_number(fields)?;
         let entry = self.all.get_mut(id).ok_or(Rejection::NoExecution)?;
         if !entry.execution.status.is_pending() {
+            let Execution { status: ended, refused, .. } = &mut entry.execution;
+            if matches!(ended, Status::Canceled | Status::TimedOut)
+                && !status.is_pending()
+                && refused.is_none()
+            {
+                (*refused, entry.is_changed) = (Some(status), true);
+            }
             return Err(Rejection::Transition(Some(entry.execution.state())));
         }
         if number(fields, "expectedVersion")?
@@ -256,6 +270,17 @@ impl Entry {
         (self.execution, self.is_changed) = (next, true);
         Ok(())
     }
+}
+
+/// The topic and body of the event for a finished execution.
+pub(crate) fn event(key: &str, thing: &str, execution: &Execution) -> Option<(String, Value)> {
+    let (id, operation) =
+        (super::id_of(key), Some(execution.status).filter(|it| !it.is_pending())?.label());
+    let event = json!({
+        "eventType": "JOB_EXECUTION", "eventId": format!("{key}/{thing}/{operation}"),
+        "operation": operation, "jobId": id, "thingName": split(thing).1,
+    });
+    Some((of_event(thing, id, operation), execution.with_status(event)))
 }
 
 /// Running jobs come first, then those that were created first. Generations have a fixed width.

@@ -33,6 +33,8 @@ pub struct Spec {
     pub mountpoint: String,
     /// The share of them to which it is offered.
     pub percent: u8,
+    /// The highest share before that.
+    pub earlier_percent: u8,
     /// It stops when this share of the finished executions has failed.
     pub stop_percent: Option<u8>,
     /// How many must have finished for that.
@@ -45,6 +47,19 @@ pub struct Spec {
     pub is_forced: bool,
     /// In milliseconds since 1970.
     pub created_at: u64,
+}
+
+/// A change of a job. Each kind is a setting of its own, `KEY/NAME`, so that none undoes a cancellation
+/// or deletion that another issuer has made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Amendment {
+    /// [`Spec::percent`] and [`Spec::earlier_percent`].
+    Percent(u8, u8),
+    /// [`Spec::is_canceled`].
+    Cancel,
+    /// That and [`Spec::is_forced`].
+    Force,
 }
 
 /// Why a job is refused.
@@ -66,6 +81,9 @@ pub enum SpecError {
     /// Its document.
     #[error("document: larger than {DOCUMENT_BYTES_MAX} bytes")]
     Document,
+    /// Something in it.
+    #[error("document: AWS's placeholders are not filled in; name a file instead")]
+    Placeholder,
     /// A number, with its key and range.
     #[error("{0}: between {1} and {2}")]
     Range(&'static str, u32, u32),
@@ -79,8 +97,8 @@ pub struct Job {
     pub key: String,
     /// Its definition.
     pub spec: Spec,
-    /// The highest [rank](rank) that it is offered to.
-    rank_max: Option<u64>,
+    /// The highest [rank](rank) that it is offered to, and that it ever was.
+    rank_max: [Option<u64>; 2],
 }
 
 impl Job {
@@ -94,16 +112,13 @@ impl Job {
             return Err(SpecError::Id);
         }
         spec.check()?;
-        let mut job = Self { key, spec, rank_max: None };
-        job.rank_max = match job.selected() {
-            Some(count) => {
-                let ranks =
-                    BTreeSet::from_iter(job.spec.things.iter().map(|it| rank(job.id(), it)));
-                ranks.into_iter().take(count).next_back()
-            }
-            None => ((u128::from(job.spec.percent) << 64) / 100).checked_sub(1).map(|it| it as u64),
-        };
-        Ok(job)
+        let ranks = BTreeSet::from_iter(spec.things.iter().map(|it| rank(id, it)));
+        let rank_max =
+            [spec.percent, spec.widest_percent()].map(|percent| match spec.share(percent) {
+                Some(count) => ranks.iter().copied().take(count).next_back(),
+                None => ((u128::from(percent) << 64) / 100).checked_sub(1).map(|it| it as u64),
+            });
+        Ok(Self { key, spec, rank_max })
     }
 
     /// What things and operators call it.
@@ -112,19 +127,21 @@ impl Job {
         super::id_of(&self.key)
     }
 
-    /// To how many things of its list it goes; `None` for a role.
-    #[must_use]
-    pub fn selected(&self) -> Option<usize> {
-        let Spec { role, things, percent, .. } = &self.spec;
-        role.is_none().then(|| (things.len() * usize::from(*percent)).div_ceil(100))
+    /// How many things of its list were ever selected; `None` for a role.
+    pub(crate) fn selected(&self) -> Option<usize> {
+        self.spec.share(self.spec.widest_percent())
     }
 
     pub(crate) fn is_for(&self, thing: &str, roles: &[String]) -> bool {
+        self.was_for(thing, roles) && Some(rank(self.id(), thing)) <= self.rank_max[0]
+    }
+
+    pub(crate) fn was_for(&self, thing: &str, roles: &[String]) -> bool {
         let is_target = match &self.spec.role {
             Some(role) => roles.contains(role) && split(thing).0 == self.spec.mountpoint,
             None => self.spec.things.contains(thing),
         };
-        is_target && Some(rank(self.id(), thing)) <= self.rank_max
+        is_target && Some(rank(self.id(), thing)) <= self.rank_max[1]
     }
 
     pub(crate) fn fails_too_often(&self, tally: &Tally) -> bool {
@@ -135,7 +152,38 @@ impl Job {
     }
 }
 
+impl Amendment {
+    /// The end of its setting's key.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Percent(..) => "percent",
+            Self::Cancel => "cancel",
+            Self::Force => "force",
+        }
+    }
+
+    /// Changes a definition.
+    pub fn apply(self, spec: &mut Spec) {
+        match self {
+            Self::Percent(now, earlier) => (spec.percent, spec.earlier_percent) = (now, earlier),
+            Self::Cancel => spec.is_canceled = true,
+            Self::Force => (spec.is_canceled, spec.is_forced) = (true, true),
+        }
+    }
+}
+
 impl Spec {
+    /// The highest share to which it has been offered.
+    #[must_use]
+    pub fn widest_percent(&self) -> u8 {
+        self.percent.max(self.earlier_percent)
+    }
+
+    fn share(&self, percent: u8) -> Option<usize> {
+        self.role.is_none().then(|| (self.things.len() * usize::from(percent)).div_ceil(100))
+    }
+
     fn check(&self) -> Result<(), SpecError> {
         let has_role = self.role.is_some();
         if has_role != self.things.is_empty()
@@ -144,7 +192,7 @@ impl Spec {
         {
             return Err(SpecError::Targets);
         }
-        if let Some(thing) = self.things.iter().find(|it| !is_thing(it)) {
+        if let Some(thing) = self.things.iter().find(|it| !is_thing(it) || it.starts_with("arn:")) {
             return Err(SpecError::Thing(format!("{thing:.140}")));
         }
         let is_mounted = has_role
@@ -153,13 +201,21 @@ impl Spec {
         if !self.mountpoint.is_empty() && !is_mounted {
             return Err(SpecError::Mountpoint);
         }
-        if !serde_json::to_vec(&self.document).is_ok_and(|it| it.len() <= DOCUMENT_BYTES_MAX) {
+        let text = serde_json::to_string(&self.document).unwrap_or_default();
+        if text.len() > DOCUMENT_BYTES_MAX {
             return Err(SpecError::Document);
+        } else if text.contains("${aws:iot:") {
+            return Err(SpecError::Placeholder);
         }
         let numbers = [
             ("percent", Some(self.percent.into()), 0, 100),
             ("stop_percent", self.stop_percent.map(u32::from), 1, 100),
-            ("stop_after", Some(self.stop_after), 1, 1_000_000),
+            (
+                "stop_after",
+                Some(self.stop_after),
+                1,
+                self.share(100).map_or(1_000_000, |it| it as u32),
+            ),
             ("timeout_minutes", self.timeout_minutes, 1, MINUTES_MAX),
         ];
         let wrong = numbers

@@ -1,44 +1,48 @@
 //! Merges the documents that peers send, and tells clients of what no request has told them.
 
-use std::time::Duration;
-
 use verge_model::NodeKey;
 use verge_storage::StoreError;
 
 use super::Things;
 use crate::frame::{Coverage, Page};
-use crate::jobs::requests::Executions;
+use crate::jobs::requests::{Executions, event};
+use crate::outdated::LATE;
 use crate::shadow::{self, Shadow};
 use crate::table::{CURSORS, Document, Key, numbered};
 use crate::topic::{is_name, of_shadow};
 
 /// Documents of one peer after which a step takes no further page of it.
 const DOCUMENTS_MAX: usize = 256;
-/// A change that took this long may have been made where its vehicle's subscription was not known.
-const LATE: Duration = Duration::from_secs(2);
+/// For so long after a client has connected or read a shadow, other regions may not know its subscription.
+const ROUTE_MILLIS: u64 = 5_000;
 
 #[derive(Clone, Copy)]
 struct Sender {
     key: NodeKey,
     run: Option<u64>,
     is_replica: bool,
+    is_refused: bool,
 }
 
 impl Things {
     pub(super) fn merge_pages(&mut self) -> Result<(), StoreError> {
         let senders = self.mesh.peers.iter().filter(|it| !it.1.pages.is_empty());
         for key in Vec::from_iter(senders.map(|it| *it.0)) {
-            let Some(mut peer) = self.mesh.peers.remove(&key) else { continue };
-            let (sender, mut count) =
-                (Sender { key, run: peer.run(), is_replica: peer.is_replica }, 0);
-            let mut pages = peer.pages.iter().take_while(|it| {
+            let Some(peer) = self.mesh.peers.get_mut(&key) else { continue };
+            let sender = Sender {
+                key,
+                run: peer.run(),
+                is_replica: peer.is_replica,
+                is_refused: peer.is_refused,
+            };
+            let (pages, mut count, mut merged) = (std::mem::take(&mut peer.pages), 0, 0);
+            let mut taken = pages.iter().take_while(|it| {
                 let has_room = count < DOCUMENTS_MAX;
                 count += it.documents.len();
                 has_room
             });
-            let result =
-                pages.try_for_each(|it| self.merge_page(it, sender).map(|()| peer.merged += 1));
-            self.mesh.peers.insert(key, peer);
+            let result = taken.try_for_each(|it| self.merge_page(it, sender).map(|()| merged += 1));
+            self.mesh.peers.entry(key).and_modify(|it| (it.pages, it.merged) = (pages, merged));
             result?;
         }
         Ok(())
@@ -51,7 +55,7 @@ impl Things {
             self.watches.handle_answer(thing, sender.key, best.min(*coverage));
             self.step.fetched.push(thing.clone());
         }
-        if let Some((cursor, _)) = page.feed {
+        if let Some((cursor, _)) = page.feed.filter(|_| !sender.is_refused) {
             self.table.set(numbered(CURSORS, sender.key.0), &cursor);
         }
         Ok(())
@@ -63,7 +67,9 @@ impl Things {
         let watch = self.watches.get(key.thing()).filter(|it| it.is_served());
         let (is_served, is_resync) =
             (watch.is_some(), watch.is_some_and(|it| it.awaits(sender.key)));
-        let now = self.table.now;
+        let (now, is_new) =
+            (self.table.now, watch.is_some_and(|it| self.table.uptime < it.read_at + ROUTE_MILLIS));
+        // A late change may have been made where its vehicle's subscription was not known.
         let is_late =
             |millis: u64| is_resync || u128::from(now.0.saturating_sub(millis)) > LATE.as_millis();
         let mut executions = None;
@@ -73,7 +79,16 @@ impl Things {
             {
                 let own = own.cloned().and_then(Document::into_shadow).unwrap_or_default();
                 let both = own.merge(theirs);
-                let tells = is_served && (both.is_merged() || is_late(both.updated_at().0));
+
+                let is_far = || {
+                    !self
+                        .mesh
+                        .peers
+                        .iter()
+                        .any(|(key, it)| it.is_near && theirs.is_updated_by(*key))
+                };
+                let tells = is_served
+                    && (both.is_merged() || is_new && is_far() || is_late(theirs.updated_at().0));
                 self.publish_merge((thing, name), [&own, theirs, &both], tells);
                 Document::Shadow(both)
             }
@@ -83,12 +98,12 @@ impl Things {
                 if is_served && is_late(theirs.updated_at.saturating_mul(1_000)) {
                     executions = Executions::load(thing, &self.jobs, &self.table).ok();
                 }
-                Document::Execution(
-                    own.cloned()
-                        .and_then(Document::into_execution)
-                        .unwrap_or_default()
-                        .merge(theirs),
-                )
+                let own = own.cloned().and_then(Document::into_execution).unwrap_or_default();
+                let both = own.merge(theirs);
+                if ![own.status, theirs.status].contains(&both.status) {
+                    self.publish(event(job, thing, &both), None);
+                }
+                Document::Execution(both)
             }
             _ => return Ok(()),
         };

@@ -12,6 +12,8 @@ use crate::table::{CURSORS, Table, numbered};
 
 /// Replicas that a unit uses at a time.
 const HOMES: usize = 2;
+/// How long they may take to confirm a change.
+const STORE_WAIT: Duration = Duration::from_secs(1);
 /// A peer that has not greeted after this long has no shadows and jobs.
 const HELLO_WAIT: Duration = Duration::from_secs(10);
 
@@ -45,6 +47,10 @@ pub(super) struct Mesh {
     pub(super) homes: Vec<NodeKey>,
     /// How far any of them has stored the feed.
     pub(super) stored: u64,
+    /// None of them stores its changes: they are cut off, paused or full.
+    pub(super) is_unheard: bool,
+    /// Since when changes wait without progress.
+    waits_since: Option<Millis>,
     started_at: Option<Millis>,
 }
 
@@ -60,6 +66,8 @@ impl Mesh {
             is_settling: true,
             homes,
             stored: 0,
+            is_unheard: true,
+            waits_since: None,
             started_at: None,
         }
     }
@@ -72,7 +80,8 @@ impl Mesh {
         now: Millis,
         outputs: &mut VecDeque<Output>,
     ) -> bool {
-        let before = (self.is_current, self.is_settling, std::mem::take(&mut self.homes));
+        let before =
+            (self.is_current, self.is_settling, self.is_unheard, std::mem::take(&mut self.homes));
         let Members { is_regional, has_regional, misses_regional, has_joined, misses_replica } =
             self.members;
         let knows_regional = is_regional || has_regional;
@@ -106,7 +115,7 @@ impl Mesh {
             && has_caught_up
             && !self.is_settling
             && !is_behind;
-        self.stored = replicas().map(|it| it.stored).max().unwrap_or(self.stored);
+        self.note_progress(table.head.end().seq, now);
         let (is_filled, stopped) = (table.head.is_filled, table.head.stopped.clone());
         self.greet(
             &Hello {
@@ -120,7 +129,22 @@ impl Mesh {
             table,
             outputs,
         );
-        before != (self.is_current, self.is_settling, self.homes.clone())
+        before != (self.is_current, self.is_settling, self.is_unheard, self.homes.clone())
+    }
+
+    fn note_progress(&mut self, end: u64, now: Millis) {
+        let stored = self
+            .peers
+            .values()
+            .filter(|it| it.is_replica)
+            .map(|it| it.stored)
+            .max()
+            .unwrap_or(self.stored);
+        self.waits_since = (stored < end)
+            .then(|| self.waits_since.filter(|_| stored == self.stored).unwrap_or(now));
+        self.is_unheard =
+            self.homes.is_empty() || self.waits_since.is_some_and(|it| it + STORE_WAIT <= now);
+        self.stored = stored;
     }
 
     fn choose_homes(&mut self, is_flat: bool) {

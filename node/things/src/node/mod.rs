@@ -36,7 +36,7 @@ use crate::peer::{Peer, WINDOW};
 use crate::request::finish;
 use crate::table::{REQUESTS, Table};
 use crate::view::{Counts, JobState, Overview};
-use crate::{Answer, Job, Publication, Request};
+use crate::{Answer, Publication, Request};
 
 /// How long nothing is written after a commit has failed.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
@@ -120,13 +120,10 @@ impl Things {
         })
     }
 
-    /// A job was created, changed or deleted.
-    pub fn set_job(&mut self, key: String, job: Option<Arc<Job>>) {
-        self.jobs.all.remove(&key);
-        self.jobs.deleted.remove(&key);
-        match job {
-            Some(job) => _ = self.jobs.all.insert(key, job),
-            None => _ = self.jobs.deleted.insert(key),
+    /// A setting below [`SETTING_PREFIX`](crate::SETTING_PREFIX) was made or removed.
+    pub fn apply_setting(&mut self, key: &str, json: Option<&[u8]>) {
+        if let Err(cause) = self.jobs.apply(key, json) {
+            tracing::error!(job = key, %cause, "a job is not understood");
         }
         self.watches.review_all();
     }
@@ -173,8 +170,10 @@ impl Things {
         let Some(peer) = self.mesh.peers.get_mut(&from) else { return Ok(()) };
         match postcard::from_bytes(bytes)? {
             Frame::Hello(hello) => {
-                if peer.hello.replace(hello).is_none() {
-                    self.watches.review_all();
+                let is_filled = hello.is_filled;
+                if peer.hello.replace(hello).is_none_or(|it| it.is_filled != is_filled) {
+                    // It may have better answers now.
+                    self.watches.forget(from);
                 }
             }
             Frame::Follow(cursor) => peer.handle_follow(self.table.head.known_at(cursor)),
@@ -188,6 +187,7 @@ impl Things {
             }
             Frame::Page(mut page) => {
                 let is_own = page.feed.is_some() && !peer.is_replica;
+                let count = page.documents.len();
                 page.documents.retain(|(key, _)| {
                     crate::is_thing(key.thing()) && is_granted(key.thing(), is_own)
                 });
@@ -195,6 +195,7 @@ impl Things {
                     .iter_mut()
                     .filter(|it| it.1 != Coverage::Partial && !is_granted(&it.0, false))
                     .for_each(|it| it.1 = Coverage::Partial);
+                peer.is_refused |= page.feed.is_some() && page.documents.len() < count;
                 peer.pages.push_back(page);
             }
             Frame::Stored => peer.handle_stored(),
@@ -209,7 +210,7 @@ impl Things {
         }
         let is_writable = !is_disk_full && self.paused_until <= now.mono;
         let has_recovered = !std::mem::replace(&mut self.is_writable, is_writable) && is_writable;
-        self.table.now = now.wall;
+        self.table.begin_step(now);
         if self.mesh.review(&mut self.table, is_writable, now.mono, &mut self.outputs)
             || has_recovered
         {

@@ -1,5 +1,7 @@
 //! Answers requests, and offers jobs to connected things.
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 use verge_model::Millis;
 use verge_storage::StoreError;
@@ -8,19 +10,20 @@ use super::Things;
 use crate::jobs::requests::Executions;
 use crate::request::{Rejection, finish};
 use crate::shadow::requests::Call;
-use crate::table::COPIES;
+use crate::table::{COPIES, Key};
 use crate::topic::of_shadow;
 use crate::view::{ExecutionRow, ShadowRow, Summary};
 use crate::{Answer, Job, Operation, Publication, Request};
 
-/// A step ends after this many turns or bytes of messages. Things take turns, one request at a time.
+/// A step ends after this many turns, or bytes read and published. Things take turns, one request at a time.
 const TURNS_MAX: usize = 256;
-const BYTES_MAX: usize = 1024 * 1024;
+const BYTES_MAX: usize = 512 * 1024;
 
 impl Things {
     pub(super) fn serve_due(&mut self, now: Millis) {
-        for turn in 0..TURNS_MAX {
-            let Some(thing) = self.watches.next_due(turn % 4 == 3, now) else { return };
+        self.table.read_bytes.set(0);
+        for _ in 0..TURNS_MAX {
+            let Some(thing) = self.watches.next_due(now) else { return };
             let (is_ready, request) =
                 self.watches.advance(&thing, &mut self.mesh, &self.table, now);
             if let Some(request) = request {
@@ -34,7 +37,7 @@ impl Things {
                 tracing::error!(thing, %error, "the jobs of a thing could not be read");
             }
             self.step.served.push(thing);
-            if self.step.bytes >= BYTES_MAX {
+            if self.step.bytes + self.table.read_bytes.get() >= BYTES_MAX {
                 return;
             }
         }
@@ -95,12 +98,32 @@ impl Things {
             Operation::Get(name) => Call { name, ..call }.get(),
             Operation::Update(name) => Call { name, ..call }.update(&fields, news),
             Operation::Delete(name) => Call { name, ..call }.delete(&fields),
+            Operation::Delta(name) => Call { name, ..call }.get().inspect(|it| {
+                news.extend(
+                    crate::shadow::delta(it).map(|it| (of_shadow(thing, name, "update/delta"), it)),
+                );
+            }),
+            Operation::Notify => Ok(self.with_jobs(thing, news, |it| it.notify_again())?.into()),
             Operation::Pending => Ok(self.with_jobs(thing, news, |it| it.list())?),
-            Operation::StartNext => self.with_jobs(thing, news, |it| it.start_next(&fields))?,
+            Operation::StartNext => {
+                let held = Vec::from_iter(
+                    self.jobs.current().filter(|it| self.is_held(it)).map(|it| it.key.clone()),
+                );
+                self.with_jobs(thing, news, |it| it.start_next(&fields, &held))?
+            }
             Operation::Describe(id) => {
                 self.with_jobs(thing, news, |it| it.describe(id, &fields))?
             }
-            Operation::Report(id) => self.with_jobs(thing, news, |it| it.report(id, &fields))?,
+            Operation::Report(id) => {
+                let roles = self.watches.get(thing).map(|it| it.roles()).unwrap_or_default();
+                let job = self.jobs.current().find(|it| it.id() == id && it.was_for(thing, &roles));
+                let job = job.map(|it| (Arc::clone(it), self.table.head.has_ended(it)));
+                self.with_jobs(thing, news, |it| {
+                    // A node that is cut off may have offered it before it was paused or ended.
+                    job.into_iter().for_each(|(job, has_ended)| it.offer(&job, has_ended));
+                    it.report(id, &fields)
+                })?
+            }
             Operation::Summary => Ok(self.summary(thing)?),
             Operation::Unknown => Err(Rejection::Topic),
         }
@@ -129,13 +152,8 @@ impl Things {
         call: impl FnOnce(&mut Executions<'_>) -> T,
     ) -> Result<T, StoreError> {
         let roles = self.watches.get(thing).map(|it| it.roles()).unwrap_or_default();
-        // No replica can stop a job for a unit that is cut off, so it goes by what it has seen itself.
-        let is_held = |job: &Job| {
-            self.mesh.homes.is_empty()
-                && self.table.head.tallies.get(&job.key).is_some_and(|it| job.fails_too_often(it))
-        };
         let mut all = Executions::load(thing, &self.jobs, &self.table)?;
-        all.review(&self.jobs, &self.table, |job| job.is_for(thing, &roles) && !is_held(job));
+        all.review(&self.jobs, &self.table, |job| job.is_for(thing, &roles) && !self.is_held(job));
         let result = call(&mut all);
         if self.is_writable {
             news.extend(all.save(&mut self.table)?);
@@ -143,10 +161,20 @@ impl Things {
         Ok(result)
     }
 
+    /// No replica can stop a job while it gets no results, so the node goes by those that it has.
+    fn is_held(&self, job: &Job) -> bool {
+        self.mesh.is_unheard
+            && self.table.head.tallies.get(&job.key).is_some_and(|it| job.fails_too_often(it))
+    }
+
     fn summary(&self, thing: &str) -> Result<Value, StoreError> {
-        let shadows = self.table.shadows_of(thing)?.into_iter();
-        let shadows =
-            Vec::from_iter(shadows.filter_map(|(name, it)| ShadowRow::of(thing.into(), name, &it)));
+        let mut shadows = Vec::new();
+        for name in self.table.shadows_of(thing)?.into_keys() {
+            let row = self.table.row(&Key::Shadow { thing: thing.into(), name: name.clone() })?;
+            shadows.extend(
+                row.and_then(|it| ShadowRow::of(thing.into(), name, &it.document.into_shadow()?)),
+            );
+        }
         let all = Executions::load(thing, &self.jobs, &self.table)?;
         let rows = all.iter().map(|(job, it)| {
             ExecutionRow::of((job, self.table.head.has_ended(job)), thing.into(), it.clone())

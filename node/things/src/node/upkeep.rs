@@ -14,6 +14,8 @@ use crate::table::{COPIES, DEADLINES, DOCUMENTS, Key, decode, number_in};
 pub(super) const PERIOD: Duration = Duration::from_secs(1);
 /// Rows of each task in one step.
 const ROWS_MAX: usize = 256;
+/// A restart stretches running timers by up to so many milliseconds.
+const UPTIME_STORED_EVERY: u64 = 10_000;
 
 #[derive(Debug)]
 pub(super) struct Upkeep {
@@ -97,7 +99,10 @@ impl Things {
         }
         let mut rows =
             self.table.store.scan(Family::Meta, &KeyRange::prefix(DEADLINES), ROWS_MAX)?.rows;
-        rows.retain(|it| number_in(&it.0) <= self.table.now.0);
+        if !rows.is_empty() && self.table.head.uptime + UPTIME_STORED_EVERY <= self.table.uptime {
+            self.table.head.uptime = self.table.uptime;
+        }
+        rows.retain(|it| number_in(&it.0) <= self.table.uptime);
         for (entry, value) in &rows {
             self.table.unset(entry.to_vec());
             if let Ok(Key::Execution { job, thing }) = decode(entry, value) {

@@ -9,10 +9,10 @@ use std::time::Duration;
 use verge_model::{Millis, NodeKey};
 
 use super::mesh::Mesh;
-use crate::Request;
 use crate::frame::Coverage;
 use crate::peer::Queue;
 use crate::table::Table;
+use crate::{Operation, Request};
 
 /// After this long the other nodes are asked too.
 const REPLICA_WAIT: Duration = Duration::from_secs(1);
@@ -28,6 +28,7 @@ pub(super) struct Watches {
     due: Queue<String>,
     unreviewed: Queue<String>,
     wants_review: bool,
+    turns: u8,
     timers: BTreeSet<(Millis, String)>,
 }
 
@@ -40,6 +41,8 @@ pub(super) struct Watch {
     asked: Vec<(NodeKey, Option<Coverage>)>,
     fetch: Fetch,
     is_known: bool,
+    /// The uptime at which a client last connected or read a shadow.
+    pub(super) read_at: u64,
     /// Its jobs have been offered since anything changed that they depend on.
     pub(super) is_reviewed: bool,
 }
@@ -79,7 +82,11 @@ impl Watches {
     }
 
     pub(super) fn push(&mut self, request: Request, now: Millis) {
-        self.touch(&request.thing).requests.push_back(Request { queued_at: now, ..request });
+        let waiting = &mut self.touch(&request.thing).requests;
+        let is_renewal = matches!(request.operation, Operation::Delta(_) | Operation::Notify);
+        if !is_renewal || waiting.iter().all(|it| it.operation != request.operation) {
+            waiting.push_back(Request { queued_at: now, ..request });
+        }
     }
 
     pub(super) fn review_all(&mut self) {
@@ -134,8 +141,8 @@ impl Watches {
         }
     }
 
-    /// The next thing to serve; with `reviews` preferably one that is only reviewed.
-    pub(super) fn next_due(&mut self, reviews: bool, now: Millis) -> Option<String> {
+    /// The next thing to serve. Those that are only reviewed get at least every fourth turn.
+    pub(super) fn next_due(&mut self, now: Millis) -> Option<String> {
         if std::mem::take(&mut self.wants_review) {
             for (thing, watch) in &mut self.all {
                 watch.is_reviewed = false;
@@ -145,7 +152,8 @@ impl Watches {
         while self.timers.first().is_some_and(|it| it.0 <= now) {
             self.timers.pop_first().into_iter().for_each(|it| self.due.push(it.1));
         }
-        reviews
+        self.turns = (self.turns + 1) % 4;
+        (self.turns == 0)
             .then(|| self.unreviewed.pop())
             .flatten()
             .or_else(|| self.due.pop())
@@ -168,6 +176,9 @@ impl Watches {
         let is_ready = watch.fetch == Fetch::Done;
         let request =
             watch.requests.pop_front_if(|it| !is_waiting || it.queued_at + REQUEST_WAIT <= now);
+        if request.as_ref().is_some_and(|it| matches!(it.operation, Operation::Get(_))) {
+            watch.read_at = table.uptime;
+        }
         if request.is_some() && !watch.requests.is_empty() {
             self.due.push(thing.into());
         }
@@ -215,7 +226,7 @@ impl Watch {
     fn fetch(&mut self, thing: &str, mesh: &mut Mesh, table: &Table, now: Millis) -> bool {
         let is_new = self.fetch == Fetch::Wanted;
         if is_new {
-            self.fetch = Fetch::Since(now);
+            (self.fetch, self.read_at) = (Fetch::Since(now), table.uptime);
         }
         if is_new || mesh.is_current {
             for (key, _) in self.asked.drain(..) {
@@ -243,7 +254,7 @@ impl Watch {
         {
             self.fetch = Fetch::Done;
         }
-        is_open && self.fetch != Fetch::Done
+        (is_open || !homes.is_empty()) && self.fetch != Fetch::Done
     }
 
     fn ask(&mut self, thing: &str, mesh: &mut Mesh, is_wanted: impl Fn(&NodeKey) -> bool) {

@@ -1,6 +1,6 @@
 //! A shadow, and how two copies of it merge.
 //!
-//! The latest write of each field wins. A write is stamped above all that its node knew of the shadow, so
+//! The latest write of each field wins. A write is stamped above those that it replaces, so
 //! clocks only order concurrent writes.
 
 pub(crate) mod requests;
@@ -20,6 +20,8 @@ pub(crate) struct Shadow {
     /// Its children are `desired` and `reported`, and its own write is the last deletion.
     root: Field,
     updated: Stamp,
+    /// The clock of the node that made the last update or deletion.
+    updated_at: u64,
     history: History,
     pub(crate) version: u32,
     /// The last version that came of concurrent updates.
@@ -37,26 +39,41 @@ impl Shadow {
     }
 
     pub(crate) fn updated_at(&self) -> UnixMillis {
-        UnixMillis(self.updated.millis)
+        UnixMillis(self.updated_at)
+    }
+
+    pub(crate) fn is_updated_by(&self, node: NodeKey) -> bool {
+        self.updated.node == node.0 as u32
+    }
+
+    pub(crate) fn desires(&self, fields: &Value) -> bool {
+        difference(fields, &self.state()["desired"], &Value::Null).is_none()
     }
 
     pub(crate) fn update(&mut self, state: &Value, node: NodeKey, at: UnixMillis) {
         let write = self.next_write(node, at);
-        self.root.apply(state, &write, &mut self.history);
+        let by_clock = Write { stamp: Stamp { millis: at.0, ..write.stamp }, ..write.clone() };
+        self.root.apply(state, &by_clock, &mut self.history);
+        self.updated_at = at.0;
         (self.updated, self.version) = (write.stamp, self.version.saturating_add(1));
         self.tidy();
     }
 
     pub(crate) fn delete(&mut self, node: NodeKey, at: UnixMillis) {
         let write = self.next_write(node, at);
+        self.updated_at = at.0;
         self.root.apply(&Value::Null, &write, &mut self.history);
         self.tidy();
     }
 
     /// The result has a higher version than each copy from which it differs.
     pub(crate) fn merge(&self, other: &Self) -> Self {
+        let last = |it: &Self| (it.updated.max(it.root.stamp()), it.updated_at);
+        let (updated, updated_at) =
+            (self.updated.max(other.updated), last(self).max(last(other)).1);
         let mut both = Self {
-            updated: self.updated.max(other.updated),
+            updated,
+            updated_at,
             history: self.history.merge(&other.history),
             merged: self.merged.max(other.merged),
             ..Self::default()
@@ -90,7 +107,12 @@ impl Shadow {
 
     fn next_write(&self, node: NodeKey, at: UnixMillis) -> Write {
         let millis = at.0.max(self.updated.max(self.root.stamp()).millis.saturating_add(1));
-        Write { stamp: Stamp { millis, node: node.0 as u32 }, secs: at.0 / 1_000, value: None }
+        Write {
+            stamp: Stamp { millis, node: node.0 as u32 },
+            version: self.version,
+            secs: at.0 / 1_000,
+            value: None,
+        }
     }
 
     fn tidy(&mut self) {
@@ -185,6 +207,16 @@ mod tests {
         report(&mut new, (1, 1), json!({"x": {"y": 1}}));
         report(&mut new, (1, 2), json!({"x": {"y": null}}));
         assert_eq!(old.merge(&new).state(), json!({}));
+    }
+
+    #[test]
+    fn a_field_from_the_future_decides_no_other() {
+        let mut a = Shadow::default();
+        report(&mut a, (1, 1 << 40), json!({"x": 1}));
+        let mut b = a.clone();
+        (10..13).for_each(|at| report(&mut a, (1, at), json!({"lock": "open"})));
+        report(&mut b, (2, 20), json!({"lock": "shut"}));
+        assert_eq!(a.merge(&b).state()["reported"]["lock"], "shut");
     }
 
     #[test]

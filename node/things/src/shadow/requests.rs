@@ -97,7 +97,7 @@ impl Call<'_> {
     fn check_room(&self, is_new_name: bool) -> Result<(), Rejection> {
         let mut named = self.table.shadows_of(self.thing)?;
         named.remove("");
-        let is_full = named.values().filter(|it| it.exists()).count() >= SHADOWS_MAX
+        let is_full = named.values().filter(|exists| **exists).count() >= SHADOWS_MAX
             || is_new_name && named.len() >= NAMES_MAX;
         if is_full { Err(Invalid("The thing has too many named shadows")) } else { Ok(()) }
     }

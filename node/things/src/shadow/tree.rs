@@ -19,6 +19,8 @@ pub(super) struct Stamp {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Write {
     pub(super) stamp: Stamp,
+    /// The shadow's version, which unlike stamps rises with each update at one node.
+    pub(super) version: u32,
     /// For `metadata`. The stamp may be ahead of the clock.
     pub(super) secs: u64,
     /// JSON, but no object; `None` for a tombstone.
@@ -30,8 +32,9 @@ pub(super) struct Write {
 pub(super) struct History {
     /// Those up to this stamp are.
     floor: Stamp,
-    /// For each node, its latest value that was replaced or removed here. All its earlier ones were known too.
-    seen: BTreeMap<u32, u64>,
+    /// For each node, the version of its latest value that was replaced or removed here. All its earlier
+    /// ones were known too.
+    seen: BTreeMap<u32, u32>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -43,22 +46,25 @@ pub(super) struct Field {
 impl History {
     pub(super) fn merge(&self, other: &Self) -> Self {
         let mut both = Self { floor: self.floor.max(other.floor), seen: self.seen.clone() };
-        other.seen.iter().for_each(|(&node, &millis)| both.see(Stamp { millis, node }));
+        other.seen.iter().for_each(|(node, version)| both.see(*node, *version));
         both
     }
 
-    fn see(&mut self, stamp: Stamp) {
-        let seen = self.seen.entry(stamp.node).or_default();
-        *seen = stamp.millis.max(*seen);
+    fn see(&mut self, node: u32, version: u32) {
+        let seen = self.seen.entry(node).or_default();
+        *seen = version.max(*seen);
     }
 
     fn note_lost(&mut self, write: Option<&Write>) {
-        write.iter().filter(|it| it.value.is_some()).for_each(|it| self.see(it.stamp));
+        write
+            .iter()
+            .filter(|it| it.value.is_some())
+            .for_each(|it| self.see(it.stamp.node, it.version));
     }
 
     /// Whether a write that this copy lacks was removed from it, and is not merely new to it.
-    fn has_removed(&self, stamp: Stamp) -> bool {
-        stamp <= self.floor && self.seen.get(&stamp.node).is_some_and(|it| stamp.millis <= *it)
+    fn has_removed(&self, Write { stamp, version, .. }: &Write) -> bool {
+        *stamp <= self.floor && self.seen.get(&stamp.node).is_some_and(|it| version <= it)
     }
 }
 
@@ -70,13 +76,17 @@ impl Field {
     /// Applies a part of an update. [`Self::prune`] must follow.
     pub(super) fn apply(&mut self, value: &Value, removal: &Write, history: &mut History) {
         history.note_lost(self.write.as_ref());
+        let hidden = if value.is_object() { self.stamp() } else { self.latest() };
+        let mut removal = removal.clone();
+        removal.stamp.millis =
+            removal.stamp.millis.max(hidden.max(history.floor).millis.saturating_add(1));
         let Some(fields) = value.as_object() else {
             let value = (!value.is_null()).then(|| value.to_string());
-            return self.write = Some(Write { value, ..removal.clone() });
+            return self.write = Some(Write { value, ..removal });
         };
         self.write.iter_mut().for_each(|it| it.value = None);
         for (key, value) in fields {
-            self.children.entry(key.clone()).or_default().apply(value, removal, history);
+            self.children.entry(key.clone()).or_default().apply(value, &removal, history);
         }
     }
 
@@ -85,10 +95,12 @@ impl Field {
         let [a, b] = copies;
         let mut writes = [(a.0, b), (b.0, a)].map(|(own, (other, its))| {
             own.write.as_ref().filter(|it| {
-                it.value.is_none() || it.stamp == other.stamp() || !its.has_removed(it.stamp)
+                it.value.is_none() || it.stamp == other.stamp() || !its.has_removed(it)
             })
         });
-        writes.sort_by_key(|it| it.map(|it| (it.stamp, it.value.is_none(), &it.value, it.secs)));
+        writes.sort_by_key(|it| {
+            it.map(|it| (it.stamp, it.value.is_none(), &it.value, it.secs, it.version))
+        });
         history.note_lost(writes[0].filter(|_| writes[0] != writes[1]));
         let (keys, none) =
             (BTreeSet::from_iter(a.0.children.keys().chain(b.0.children.keys())), Self::default());
@@ -111,14 +123,15 @@ impl Field {
         }
     }
 
-    /// Keeps as many of the newest tombstones below this field as fit.
+    /// Keeps the tombstones of the newest updates below this field, until they reach this size.
     pub(super) fn forget_tombstones(&mut self, bytes_max: usize, history: &mut History) {
         let mut sizes = BTreeMap::new();
         self.size_tombstones(0, &mut sizes);
         let mut total = 0;
         let first_lost = sizes.iter().rev().find(|(_, bytes)| {
+            let is_lost = total >= bytes_max || **bytes > 16 * bytes_max;
             total += **bytes;
-            total > bytes_max
+            is_lost
         });
         history.floor = first_lost.map_or(history.floor, |it| history.floor.max(*it.0));
         self.drop_tombstones(history.floor);
@@ -132,6 +145,10 @@ impl Field {
         let fields =
             self.children.iter().filter_map(|(key, it)| Some((key.clone(), it.render(leaf)?)));
         Some(Map::from_iter(fields)).filter(|it| !it.is_empty()).map(Value::from)
+    }
+
+    fn latest(&self) -> Stamp {
+        self.children.values().map(Self::latest).fold(self.stamp(), Stamp::max)
     }
 
     fn size_tombstones(&self, path_bytes: usize, sizes: &mut BTreeMap<Stamp, usize>) {

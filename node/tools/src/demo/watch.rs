@@ -83,7 +83,14 @@ async fn add_examples(scenario: &Scenario, regional: &Reach) -> Result<(), Strin
         let topic = format!("{denms}/operator");
         json!({"topic": topic, "lat": position.lat, "lon": position.lon, "cause": 3, "radius_m": 200, "validity_secs": 86_400})
     });
+    let shadow =
+        json!({"state": {"desired": {"heating": 21}, "reported": {"heating": 18}}}).to_string();
     let examples = [
+        ("publish", json!({"topic": "$aws/things/parked-car/shadow/update", "payload": shadow})),
+        (
+            "jobs",
+            json!({"id": "calibrate", "things": ["parked-car"], "document": {"sensor": "radar"}}),
+        ),
         ("publish", json!({"topic": "demo/speed-limit", "payload": "50", "retain": true})),
         ("users/traffic-centre", json!({"roles": ["observer"]})),
         (

@@ -24,7 +24,7 @@ use crate::shard::access::origin::Origin;
 use crate::shard::api::ConnId;
 use crate::shard::connection::Conn;
 use crate::shared::NodeShared;
-use crate::things::ThingSettings;
+use crate::things::Input;
 use crate::things::access::User;
 
 /// Characters of a client's text that a log line repeats.
@@ -91,13 +91,15 @@ pub(in crate::shard) struct Authorizer {
     denied: Vec<Entry>,
     /// Set while other nodes take only some topics from this one.
     confined: Option<Arc<NodeShared>>,
-    things: Option<Arc<ThingSettings>>,
+    /// Set at a node with shadows and jobs.
+    things: Option<Arc<NodeShared>>,
 }
 
 impl Authorizer {
     /// Shadows and jobs restrict clients under any policy.
-    pub(in crate::shard) fn new(shared: &NodeShared) -> Self {
-        let (things, is_active) = (shared.things.settings().cloned(), shared.things.is_on());
+    pub(in crate::shard) fn new(shared: &Arc<NodeShared>) -> Self {
+        let (things, is_active) =
+            (shared.things.is_on().then(|| Arc::clone(shared)), shared.things.is_on());
         Self { things, is_active, generation: is_active.into(), ..Self::default() }
     }
 
@@ -284,10 +286,28 @@ impl Authorizer {
         })
     }
 
+    /// Whether a message would tell a thing's own client to do what is no longer wanted. If so, a current
+    /// one is published in its place.
+    #[inline]
+    pub(in crate::shard) fn is_outdated(&self, conn: &Conn, message: &Message, now: Now) -> bool {
+        self.things.is_some() && self.renew(conn, message, now).is_some()
+    }
+
+    #[cold]
+    fn renew(&self, conn: &Conn, message: &Message, now: Now) -> Option<()> {
+        let order =
+            verge_things::LateOrder::of(message.topic.as_str(), message.stamp.wall(), now.wall)?;
+        let is_own = self.user_of_things(conn)?.things().contains(&order.thing);
+        let shared = self.things.as_ref().filter(|_| is_own)?;
+        let request =
+            order.renewal(&message.payload, shared.store(), &shared.things.last_overview().jobs);
+        request.map(|it| shared.things.push(Input::Request(it, None)))
+    }
+
     /// `None` without shadows and jobs.
     pub(in crate::shard) fn user_of_things<'a>(&'a self, conn: &'a Conn) -> Option<User<'a>> {
         Some(User {
-            settings: self.things.as_ref()?,
+            settings: self.things.as_ref()?.things.settings()?,
             client: self.client(conn)?,
             mountpoint: conn.mountpoint().unwrap_or(""),
             is_of_api: conn.is_of_api(),
@@ -301,10 +321,7 @@ impl Authorizer {
             return Some(Decision::Decided(Permission::Deny, origin));
         }
         if let Some(shared) = self.confined.as_ref().filter(|_| request.action == Action::Publish)
-            && !shared.grants.may_publish(
-                shared.node,
-                &[conn.mountpoint().unwrap_or(""), request.topic].concat(),
-            )
+            && !shared.is_granted_topic(&[conn.mountpoint().unwrap_or(""), request.topic].concat())
         {
             let origin =
                 verge_access::policy::Origin { source: "the node's grant".into(), rule: None };

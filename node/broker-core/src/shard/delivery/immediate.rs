@@ -27,7 +27,9 @@ impl Shard {
                 && unsendable(conn, &entry, now).is_none()
         };
         let Some(conn) = conns.get_mut(&id).filter(|conn| ready(conn)) else { return Some(entry) };
-        if authz.may_receive(conn, entry.message.topic.as_str(), entry.qos) != Check::Allow {
+        if authz.may_receive(conn, entry.message.topic.as_str(), entry.qos) != Check::Allow
+            || authz.is_outdated(conn, &entry.message, now)
+        {
             return Some(entry);
         }
         let (packet_id, inflight) = match session.outbound.assign(entry) {

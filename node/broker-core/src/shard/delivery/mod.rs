@@ -254,7 +254,7 @@ impl Shard {
             let start = conn.out_len();
             is_any_aside |= session.set_doubted_aside(config.node);
             if authz.is_active() {
-                match screen_next(authz, session, conn) {
+                match screen_next(authz, session, conn, now) {
                     Screened::Send => {}
                     Screened::Wait => break,
                     Screened::Released => {

@@ -54,6 +54,7 @@ pub(in crate::shard) fn screen_next(
     authz: &mut Authorizer,
     session: &mut Session,
     conn: &mut Conn,
+    now: Now,
 ) -> Screened {
     let outbound = &mut session.outbound;
     let again = outbound.next_again();
@@ -64,7 +65,9 @@ pub(in crate::shard) fn screen_next(
         None => outbound.front(),
     };
     let Some(entry) = entry else { return Screened::Send };
-    match authz.may_receive(conn, entry.message.topic.as_str(), entry.qos) {
+    let check = authz.may_receive(conn, entry.message.topic.as_str(), entry.qos);
+    match check {
+        Check::Allow if authz.is_outdated(conn, &entry.message, now) => {}
         Check::Allow => return Screened::Send,
         Check::Pending | Check::Unavailable => return Screened::Wait,
         Check::Deny => {}
@@ -80,7 +83,7 @@ pub(in crate::shard) fn screen_next(
     } else {
         Screened::Wait
     };
-    if !matches!(screened, Screened::Wait) {
+    if check == Check::Deny && !matches!(screened, Screened::Wait) {
         authz.count_denial(Action::Receive);
     }
     screened

@@ -187,12 +187,13 @@ impl Shard {
         for (class, count) in session.outbound.away() {
             self.shared.ledger.settle(settled, class, count as u64);
         }
-        let (loans, passed) = session.outbound.forget_passing();
-        for class in passed {
+        let (loans, passed) = session.outbound.if_made().map(|it| it.forget_passing()).unzip();
+        let loans = loans.unwrap_or_default();
+        for class in passed.into_iter().flatten() {
             self.shared.ledger.settle(settled, class, 1);
         }
         let rows = if is_long { session.outbound.all_away() } else { Vec::new() };
-        let mut left = session.outbound.drain();
+        let mut left = session.outbound.if_made().map(|it| it.drain()).unwrap_or_default();
         self.call_in(loans, &mut left, now);
         // A sealed log may have been read by the next owner.
         if !session.is_sealed() {

@@ -9,6 +9,7 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `connect` | CONNECT: creates, resumes or looks up a session |
+//! | `attach` | gives a session its connection, and sends CONNACK |
 //! | `abandoned` | a CONNECT whose socket is closed evicts nobody |
 //! | `takeover` | the final read of a connection that is being replaced |
 //! | `lifecycle` | the end of connections and sessions, Wills, timers |
@@ -19,6 +20,7 @@
 //! | `records` | the header, client and timer rows |
 
 mod abandoned;
+mod attach;
 pub(super) mod connect;
 pub(super) mod index;
 mod lifecycle;

@@ -125,6 +125,11 @@ impl Owed {
         }
     }
 
+    /// Unlike `deref_mut`, this allocates no queue for a session that has none.
+    pub(crate) fn if_made(&mut self) -> Option<&mut Outbound> {
+        self.outbound.as_deref_mut()
+    }
+
     /// Gives the box back, if nothing is owed any more.
     fn tidy(&mut self) {
         if self.outbound.as_deref().is_some_and(Outbound::is_empty) {

@@ -164,7 +164,7 @@ impl Shard {
                 if conn.out_len() >= high {
                     break;
                 }
-                match screen_next(authz, session, conn) {
+                match screen_next(authz, session, conn, now) {
                     Screened::Send => {}
                     Screened::Wait => break,
                     Screened::Released => {
