@@ -39,6 +39,6 @@ pub mod view;
 pub use self::jobs::execution::Status;
 pub use self::jobs::spec::{Amendment, JOBS_MAX, Job, SETTING_PREFIX, Spec, SpecError};
 pub use self::node::{Commit, Members, Output, Things};
-pub use self::outdated::LateOrder;
+pub use self::outdated::Order;
 pub use self::request::{Answer, Publication, Request};
 pub use self::topic::{Operation, Reserved, grant_topic, is_name, is_thing};

@@ -13,28 +13,31 @@ use crate::{Operation, Request, Reserved};
 /// A message or change that takes this long has been held up.
 pub(crate) const LATE: Duration = Duration::from_secs(2);
 
-/// A late message that tells a thing what to do.
+/// A message that tells a thing what to do.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct LateOrder {
+pub struct Order {
     /// With its mountpoint.
     pub thing: String,
+    /// It has been held up, or a clock is wrong.
+    pub is_late: bool,
     /// `None` for jobs.
     shadow: Option<String>,
     at: UnixMillis,
 }
 
-impl LateOrder {
+impl Order {
     /// `None` for any other message that was published `at` some time.
     #[must_use]
     pub fn of(topic: &str, at: UnixMillis, now: UnixMillis) -> Option<Self> {
-        let (parent, last) = topic.rsplit_once('/').filter(|_| now.since(at) > LATE)?;
+        let (parent, last) = topic.rsplit_once('/')?;
+        let is_late = now.since(at).max(at.since(now)) > LATE;
         match (last, Reserved::of(parent)?.request()?) {
             ("delta", (thing, Operation::Update(name))) => {
-                Some(Self { thing, shadow: Some(name), at })
+                Some(Self { thing, is_late, shadow: Some(name), at })
             }
-            ("notify" | "notify-next", (thing, Operation::Unknown)) => {
-                Some(Self { thing, shadow: None, at })
+            ("notify" | "notify-next", (thing, Operation::Unknown)) if is_late => {
+                Some(Self { thing, is_late, shadow: None, at })
             }
             _ => None,
         }
@@ -43,13 +46,19 @@ impl LateOrder {
     /// If it asks for what is no longer wanted: the request that publishes a current one in its place.
     #[must_use]
     pub fn renewal(self, payload: &[u8], store: &dyn Store, jobs: &[JobState]) -> Option<Request> {
-        let (Self { thing, shadow, at }, body) =
+        let (Self { thing, is_late, shadow, at }, body) =
             (self, serde_json::from_slice::<Value>(payload).ok()?);
         let operation = if let Some(name) = shadow {
             let own = stored(store, &Key::Shadow { thing: thing.clone(), name: name.clone() })?
                 .into_shadow()?;
-            let is_later =
-                own.updated_at() > at || Some(own.version.into()) > body["version"].as_u64();
+            let (is_newer, is_higher) =
+                (own.updated_at() > at, Some(own.version.into()) > body["version"].as_u64());
+            // A timely delta yields only to a concurrent change, since that of a later one follows it.
+            let is_later = if is_late {
+                is_newer || is_higher
+            } else {
+                is_newer && (!is_higher || own.is_merged())
+            };
             (is_later && !own.desires(&body["state"])).then_some(Operation::Delta(name))
         } else {
             let lists =

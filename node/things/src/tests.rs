@@ -181,7 +181,7 @@ impl Mesh {
     fn renewal(&self, topic: &str, body: &Value, at: UnixMillis) -> Option<Request> {
         let (node, order) = (
             &self.nodes[1],
-            crate::LateOrder::of(&format!("$aws/things/car/{topic}"), at, self.time().wall)?,
+            crate::Order::of(&format!("$aws/things/car/{topic}"), at, self.time().wall)?,
         );
         order.renewal(body.to_string().as_bytes(), &*node.store, &node.things.overview().jobs)
     }

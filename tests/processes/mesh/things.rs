@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use verge_mqtt_proto::{QoS, ReasonCode};
 
 use crate::client::Client;
-use crate::node::{Node, linked};
+use crate::node::{Node, linked, routed};
 use crate::programs::output_of;
 use crate::python::python_with;
 use crate::site::Site;
@@ -144,17 +144,19 @@ fn a_job_with_a_file_goes_to_its_share_and_stops_at_its_failure_rate() {
 #[test]
 fn a_queued_delta_is_withheld_once_its_value_is_no_longer_desired() {
     let site = Site::new();
-    let (node, mut car) = (site.node("one").with([ON]).started(), Client::v5("car"));
-    car.connect(node.mqtt);
+    let ([node, unit, _other], mut car) = (mesh(&site, ON), Client::v5("car"));
+    car.connect(unit.mqtt);
     car.subscribe("$aws/things/car/shadow/update/delta", QoS::AtLeastOnce);
     car.disconnect();
+    routed(&node, "$aws/things/car/shadow/update/delta", &unit);
+    until("the unit gets no more changes", || unit.metric("verge_things_watched", "") == 0);
     let [at, _] = ["open", "shut"].map(|it| {
         node.post(SHADOW, &json!({"state": {"desired": {"lock": it}}}))["timestamp"]
             .as_u64()
             .unwrap()
     });
     until("they are late", || node.get(SHADOW)["timestamp"].as_u64() > Some(at + 3));
-    car.connect(node.mqtt);
+    car.connect(unit.mqtt);
     assert!(car.next().text().contains("shut"));
 }
 
@@ -169,9 +171,12 @@ fn security_a_vehicle_reaches_only_its_own_thing_whatever_its_client_id() {
         client.subscribe("$aws/#", QoS::AtLeastOnce);
         client
     });
-    for filter in
-        ["$aws/things/car/#", "$aws/things/+/jobs/notify", "$share/g/$aws/things/car/shadow/#"]
-    {
+    for filter in [
+        "$aws/things/car/#",
+        "$queue/$aws/events/#",
+        "$aws/things/+/jobs/notify",
+        "$share/g/$aws/things/car/shadow/#",
+    ] {
         assert_eq!(van.subscribe(filter, QoS::AtLeastOnce), ReasonCode::NotAuthorized, "{filter}");
     }
     van.refused = Some(Vec::new());

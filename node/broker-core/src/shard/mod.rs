@@ -308,7 +308,7 @@ impl Shard {
     pub fn new(config: ShardConfig, shared: Arc<NodeShared>, seed: u64) -> Self {
         Self {
             planner: Planner::of_shard(&config, &shared),
-            authz: Authorizer::new(&shared),
+            authz: Authorizer::new(&shared, config.index),
             tenants: Tenants::new(&shared),
             frames: Frames::default(),
             authors: Authors::default(),

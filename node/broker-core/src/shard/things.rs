@@ -13,14 +13,17 @@ use verge_mqtt_proto::session::{Stored, StreamTag};
 use verge_mqtt_proto::{Connect, QoS, TopicName};
 use verge_rules::action::Publication;
 use verge_storage::Promise;
-use verge_things::{Answer, Commit, Request};
+use verge_things::{Answer, Commit, Operation, Order, Request};
 
 use crate::inbox::ToShard;
 use crate::rules::run::{Outcome, Run};
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, Delivery, Output, SessionNo};
+use crate::shard::access::authorize::{Authorizer, Check};
+use crate::shard::api::{ConnId, Delivery, Output, SessionNo, ShardIndex};
+use crate::shard::connection::Conn;
 use crate::shard::publish::Source;
 use crate::shard::turn::Effect;
+use crate::shared::NodeShared;
 use crate::things::{Input, Requester, Waiter, without_sdk_metrics};
 
 /// A client is not read while its unanswered requests, or those of all clients, cost this much.
@@ -176,6 +179,14 @@ pub(super) fn committed(shard: &mut Shard, answers: Vec<(u64, Answer)>, now: Now
 #[cold]
 pub(super) fn answer(shard: &mut Shard, requester: Requester, answer: Answer, now: Now) {
     release(shard, requester);
+    // Any answer follows the fetch.
+    let guard = shard.conns.get_mut(&requester.conn).and_then(|it| it.guard.as_mut());
+    let was_awaited = guard.is_some_and(|it| it.has_documents.replace(true) == Some(false));
+    shard
+        .session_of(requester.conn)
+        .filter(|_| was_awaited)
+        .into_iter()
+        .for_each(|no| shard.pump(no, now));
     let topic = answer.topic.and_then(|it| TopicName::parse(&it).ok());
     let session = shard.session_of(requester.conn).and_then(|no| shard.sessions.get(&no));
     let Some((topic, session)) = topic.zip(session) else { return };
@@ -209,6 +220,39 @@ pub(super) fn answer(shard: &mut Shard, requester: Requester, answer: Answer, no
         share: None,
     };
     shard.send_now(&delivery, now);
+}
+
+/// Checks a delta or job notification for a thing's own client; `None` lets it pass.
+///
+/// A late one waits until the thing's documents are fetched. If it is outdated, a current one is published.
+#[cold]
+pub(super) fn check_order(
+    (authz, shared, shard): (&Authorizer, &NodeShared, ShardIndex),
+    conn: &mut Conn,
+    (message, may_wait): (&Message, bool),
+    now: Now,
+) -> Option<Check> {
+    let order = Order::of(message.topic.as_str(), message.stamp.wall(), now.wall)?;
+    if !order.is_late && message.id.node == shared.node
+        || !authz.user_of_things(conn)?.things().contains(&order.thing)
+    {
+        return None;
+    }
+    let has_documents = &mut conn.guard.get_or_insert_default().has_documents;
+    if may_wait && order.is_late && *has_documents != Some(true) {
+        if has_documents.replace(false).is_none() {
+            let request = Request::new(order.thing, Operation::Summary, <_>::default(), now.wall);
+            shared.things.push(Input::Request(
+                request,
+                Some(Waiter::Client(Requester { shard, conn: conn.id, bytes: 0 })),
+            ));
+        }
+        return Some(Check::Pending);
+    }
+    let request =
+        order.renewal(&message.payload, shared.store(), &shared.things.last_overview().jobs)?;
+    shared.things.push(Input::Request(request, None));
+    Some(Check::Deny)
 }
 
 fn release(shard: &mut Shard, Requester { conn, bytes, .. }: Requester) {

@@ -43,7 +43,14 @@ impl User<'_> {
             return None;
         }
         let topic = [self.mountpoint, request.filter()].concat();
-        let reserved = Reserved::of(&topic)?;
+        let Some(reserved) = Reserved::of(&topic) else {
+            // It could not read other things' messages, but would take them from the group's other members.
+            let is_wide = request.action == Action::Share
+                && request.filter().starts_with("$aws/")
+                && topic.contains(['+', '#']);
+            return (is_wide && !self.is_backend())
+                .then_some("things: only things.backends may share this filter");
+        };
         if request.action == Action::Publish && reserved.request().is_none() {
             return Some("things: not a request topic of a valid thing");
         }

@@ -226,10 +226,10 @@ pub(super) fn jobs(args: &CtlArgs, options: &JobsArgs, page: &str) -> Result<Sho
 
 impl NewJob {
     fn body(&self) -> Result<Value, Failure> {
-        let lists = self.things.iter().map(|it| text_of(it)).collect::<Result<Vec<_>, _>>()?;
+        let lists = self.things.iter().map(|it| things_of(it)).collect::<Result<Vec<_>, _>>()?;
         Ok(json!({
             "id": self.id, "document": json_of("document", self.document.as_deref())?, "file": self.file,
-            "things": Vec::from_iter(lists.iter().flat_map(|it| names_in(it))), "role": self.role,
+            "things": lists.concat(), "role": self.role,
             "mountpoint": self.mountpoint.as_deref().unwrap_or_default(), "percent": self.percent,
             "stop_percent": self.stop_percent, "stop_after": self.stop_after, "timeout_minutes": self.timeout_minutes,
         }))
@@ -267,12 +267,31 @@ fn pretty(answer: Value) -> Shown {
     (answer, text)
 }
 
-fn names_in(list: &str) -> impl Iterator<Item = &str> {
+fn things_of(given: &str) -> Result<Vec<String>, Failure> {
+    if given.contains(['/', '.']) && std::path::Path::new(given).is_file() {
+        return Err(Failure::setup(format!("--things: write @{given} to read that file")));
+    }
+    let wrong = || {
+        Failure::setup(format!(
+            "--things {:?}: expected one name on each line, or a JSON list of names",
+            format!("{given:.200}")
+        ))
+    };
+    names_in(&text_of(given)?).ok_or_else(wrong)
+}
+
+/// `None` for a table with several columns, and for other JSON than a list of names.
+fn names_in(list: &str) -> Option<Vec<String>> {
+    if list.trim_start().starts_with(['[', '{']) {
+        return serde_json::from_str(list).ok();
+    }
+    let cells = |line: &str| {
+        let cells = line.split([',', ';', '\t']).map(|it| it.trim().trim_matches('"').to_owned());
+        Vec::from_iter(cells.filter(|it| !it.is_empty()))
+    };
     let lines = list.split(['\n', '\r']).filter_map(|it| it.split('#').next());
-    lines
-        .flat_map(|it| it.split([',', ';']))
-        .map(|it| it.trim().trim_matches('"'))
-        .filter(|it| !it.is_empty())
+    let rows = Vec::from_iter(lines.map(cells).filter(|it| !it.is_empty()));
+    (rows.len() == 1 || rows.iter().all(|it| it.len() == 1)).then(|| rows.concat())
 }
 
 fn json_of(option: &str, given: Option<&str>) -> Result<Option<Value>, Failure> {
@@ -302,6 +321,9 @@ fn text_of(given: &str) -> Result<String, Failure> {
 mod tests {
     #[test]
     fn a_list_may_have_comments_quotes_and_any_line_ends() {
-        assert!(super::names_in("# pilot\r\n\"a\";\r b , c # van\n\n").eq(["a", "b", "c"]));
+        for list in ["# pilot\r\n\"a\";\r b # van\n\n", "a, b", r#"["a", "b"]"#] {
+            assert_eq!(super::names_in(list).unwrap(), ["a", "b"]);
+        }
+        assert_eq!(super::names_in("name,model\na,van"), None);
     }
 }

@@ -13,8 +13,6 @@ use crate::topic::{is_name, of_shadow};
 
 /// Documents of one peer after which a step takes no further page of it.
 const DOCUMENTS_MAX: usize = 256;
-/// For so long after a client has connected or read a shadow, other regions may not know its subscription.
-const ROUTE_MILLIS: u64 = 5_000;
 
 #[derive(Clone, Copy)]
 struct Sender {
@@ -67,8 +65,7 @@ impl Things {
         let watch = self.watches.get(key.thing()).filter(|it| it.is_served());
         let (is_served, is_resync) =
             (watch.is_some(), watch.is_some_and(|it| it.awaits(sender.key)));
-        let (now, is_new) =
-            (self.table.now, watch.is_some_and(|it| self.table.uptime < it.read_at + ROUTE_MILLIS));
+        let now = self.table.now;
         // A late change may have been made where its vehicle's subscription was not known.
         let is_late =
             |millis: u64| is_resync || u128::from(now.0.saturating_sub(millis)) > LATE.as_millis();
@@ -88,7 +85,9 @@ impl Things {
                         .any(|(key, it)| it.is_near && theirs.is_updated_by(*key))
                 };
                 let tells = is_served
-                    && (both.is_merged() || is_new && is_far() || is_late(theirs.updated_at().0));
+                    && (both.is_merged()
+                        || watch.is_some_and(|it| it.may_miss(is_far(), &self.table))
+                        || is_late(theirs.updated_at().0));
                 self.publish_merge((thing, name), [&own, theirs, &both], tells);
                 Document::Shadow(both)
             }

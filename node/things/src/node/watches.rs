@@ -20,6 +20,10 @@ const REPLICA_WAIT: Duration = Duration::from_secs(1);
 const FETCH_WAIT: Duration = Duration::from_millis(1_500);
 /// After this long a request for a thing without one is rejected.
 const REQUEST_WAIT: Duration = Duration::from_secs(3);
+/// For so long other regions may not know a new subscription.
+const ROUTE_MILLIS: u64 = 5_000;
+/// The part of a fetch that is not the link's.
+const DISK_MILLIS: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Watches {
@@ -41,8 +45,10 @@ pub(super) struct Watch {
     asked: Vec<(NodeKey, Option<Coverage>)>,
     fetch: Fetch,
     is_known: bool,
-    /// The uptime at which a client last connected or read a shadow.
-    pub(super) read_at: u64,
+    /// The uptimes until which a client may miss a delta from this region, and from another.
+    unsure_until: [u64; 2],
+    /// How long the last fetch took, as a measure of the round trip.
+    fetch_millis: u64,
     /// Its jobs have been offered since anything changed that they depend on.
     pub(super) is_reviewed: bool,
 }
@@ -176,8 +182,13 @@ impl Watches {
         let is_ready = watch.fetch == Fetch::Done;
         let request =
             watch.requests.pop_front_if(|it| !is_waiting || it.queued_at + REQUEST_WAIT <= now);
-        if request.as_ref().is_some_and(|it| matches!(it.operation, Operation::Get(_))) {
-            watch.read_at = table.uptime;
+        match request.as_ref().map(|it| &it.operation) {
+            // Clients subscribe and then read. A change that is made meanwhile arrives within a round trip.
+            Some(Operation::Get(_)) => {
+                watch.doubt(2 * watch.fetch_millis.saturating_sub(DISK_MILLIS), table)
+            }
+            Some(Operation::Delta(_)) => watch.doubt(ROUTE_MILLIS, table),
+            Some(_) | None => {}
         }
         if request.is_some() && !watch.requests.is_empty() {
             self.due.push(thing.into());
@@ -218,6 +229,16 @@ impl Watch {
         self.clients.iter().flat_map(|it| it.1.clone()).collect()
     }
 
+    /// Whether a client may have missed the delta of a change that arrives now.
+    pub(super) fn may_miss(&self, is_far: bool, table: &Table) -> bool {
+        table.uptime < self.unsure_until[usize::from(is_far)]
+    }
+
+    fn doubt(&mut self, near_millis: u64, table: &Table) {
+        self.unsure_until =
+            [self.unsure_until[0].max(table.uptime + near_millis), table.uptime + ROUTE_MILLIS];
+    }
+
     fn is_unused(&self) -> bool {
         !self.has_client() && self.requests.is_empty()
     }
@@ -226,7 +247,8 @@ impl Watch {
     fn fetch(&mut self, thing: &str, mesh: &mut Mesh, table: &Table, now: Millis) -> bool {
         let is_new = self.fetch == Fetch::Wanted;
         if is_new {
-            (self.fetch, self.read_at) = (Fetch::Since(now), table.uptime);
+            self.fetch = Fetch::Since(now);
+            self.doubt(0, table);
         }
         if is_new || mesh.is_current {
             for (key, _) in self.asked.drain(..) {
@@ -252,7 +274,7 @@ impl Watch {
         if best == Some(Coverage::Current)
             || self.is_known && (!is_open || since + FETCH_WAIT <= now)
         {
-            self.fetch = Fetch::Done;
+            (self.fetch, self.fetch_millis) = (Fetch::Done, now.0 - since.0);
         }
         (is_open || !homes.is_empty()) && self.fetch != Fetch::Done
     }

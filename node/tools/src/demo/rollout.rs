@@ -93,7 +93,7 @@ impl Rollout {
             .map_err(|it| format!("the update was not added: {it}"))?;
         let job = json!({
             "id": JOB, "things": this.vehicles, "file": added["sha256"],
-            "document": {"version": VERSION}, "stop_percent": 20, "stop_after": 10,
+            "document": {"version": VERSION}, "stop_percent": 20, "stop_after": this.vehicles.len().min(10),
         });
         if !this.vehicles.is_empty() {
             http::send(world.edge.admin, "/api/v1/jobs", job, ANSWER_WITHIN).await?;

@@ -21,10 +21,10 @@ use super::guard::Guard;
 use crate::realms::Realms;
 use crate::rules::input::RULE_PRINCIPAL;
 use crate::shard::access::origin::Origin;
-use crate::shard::api::ConnId;
+use crate::shard::api::{ConnId, ShardIndex};
 use crate::shard::connection::Conn;
+use crate::shard::things;
 use crate::shared::NodeShared;
-use crate::things::Input;
 use crate::things::access::User;
 
 /// Characters of a client's text that a log line repeats.
@@ -92,14 +92,14 @@ pub(in crate::shard) struct Authorizer {
     /// Set while other nodes take only some topics from this one.
     confined: Option<Arc<NodeShared>>,
     /// Set at a node with shadows and jobs.
-    things: Option<Arc<NodeShared>>,
+    things: Option<(Arc<NodeShared>, ShardIndex)>,
 }
 
 impl Authorizer {
     /// Shadows and jobs restrict clients under any policy.
-    pub(in crate::shard) fn new(shared: &Arc<NodeShared>) -> Self {
+    pub(in crate::shard) fn new(shared: &Arc<NodeShared>, shard: ShardIndex) -> Self {
         let (things, is_active) =
-            (shared.things.is_on().then(|| Arc::clone(shared)), shared.things.is_on());
+            (shared.things.is_on().then(|| (Arc::clone(shared), shard)), shared.things.is_on());
         Self { things, is_active, generation: is_active.into(), ..Self::default() }
     }
 
@@ -286,28 +286,24 @@ impl Authorizer {
         })
     }
 
-    /// Whether a message would tell a thing's own client to do what is no longer wanted. If so, a current
-    /// one is published in its place.
+    /// Denies a message that would tell a thing's own client to do what is no longer wanted.
     #[inline]
-    pub(in crate::shard) fn is_outdated(&self, conn: &Conn, message: &Message, now: Now) -> bool {
-        self.things.is_some() && self.renew(conn, message, now).is_some()
-    }
-
-    #[cold]
-    fn renew(&self, conn: &Conn, message: &Message, now: Now) -> Option<()> {
-        let order =
-            verge_things::LateOrder::of(message.topic.as_str(), message.stamp.wall(), now.wall)?;
-        let is_own = self.user_of_things(conn)?.things().contains(&order.thing);
-        let shared = self.things.as_ref().filter(|_| is_own)?;
-        let request =
-            order.renewal(&message.payload, shared.store(), &shared.things.last_overview().jobs);
-        request.map(|it| shared.things.push(Input::Request(it, None)))
+    pub(in crate::shard) fn check_order(
+        &self,
+        conn: &mut Conn,
+        (message, may_wait): (&Message, bool),
+        now: Now,
+    ) -> Check {
+        let checked = self.things.as_ref().and_then(|(shared, shard)| {
+            things::check_order((self, shared, *shard), conn, (message, may_wait), now)
+        });
+        checked.unwrap_or(Check::Allow)
     }
 
     /// `None` without shadows and jobs.
     pub(in crate::shard) fn user_of_things<'a>(&'a self, conn: &'a Conn) -> Option<User<'a>> {
         Some(User {
-            settings: self.things.as_ref()?.things.settings()?,
+            settings: self.things.as_ref()?.0.things.settings()?,
             client: self.client(conn)?,
             mountpoint: conn.mountpoint().unwrap_or(""),
             is_of_api: conn.is_of_api(),

@@ -248,7 +248,7 @@ impl Shard {
         let conn = self.sessions.get(&delivery.session).and_then(|session| session.conn);
         let conn = conn.and_then(|id| self.conns.get_mut(&id));
         let Some(conn) = conn.filter(|conn| conn.session().is_some()) else { return false };
-        if self.authz.is_outdated(conn, &delivery.message, now) {
+        if self.authz.check_order(conn, (&delivery.message, false), now) == Check::Deny {
             return true;
         }
         let remote = conn.guard.as_ref().and_then(|guard| guard.remote.as_ref());

@@ -57,6 +57,8 @@ pub(in crate::shard) struct Guard {
     pub(super) is_file_user: bool,
     /// The client is not read until a back end answers.
     pub(in crate::shard) is_paused: bool,
+    /// Whether the fetch of its thing's documents has ended; `None` until a message has waited for that.
+    pub(in crate::shard) has_documents: Option<bool>,
     pub(super) verdicts: Option<Box<Verdicts>>,
     pub(super) remote: Option<Box<Remote>>,
 }

@@ -28,7 +28,7 @@ impl Shard {
         };
         let Some(conn) = conns.get_mut(&id).filter(|conn| ready(conn)) else { return Some(entry) };
         if authz.may_receive(conn, entry.message.topic.as_str(), entry.qos) != Check::Allow
-            || authz.is_outdated(conn, &entry.message, now)
+            || authz.check_order(conn, (&entry.message, true), now) != Check::Allow
         {
             return Some(entry);
         }

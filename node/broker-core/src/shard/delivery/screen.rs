@@ -66,8 +66,11 @@ pub(in crate::shard) fn screen_next(
     };
     let Some(entry) = entry else { return Screened::Send };
     let check = authz.may_receive(conn, entry.message.topic.as_str(), entry.qos);
-    match check {
-        Check::Allow if authz.is_outdated(conn, &entry.message, now) => {}
+    match if check == Check::Allow {
+        authz.check_order(conn, (&entry.message, true), now)
+    } else {
+        check
+    } {
         Check::Allow => return Screened::Send,
         Check::Pending | Check::Unavailable => return Screened::Wait,
         Check::Deny => {}
