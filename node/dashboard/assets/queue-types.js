@@ -5,7 +5,8 @@
 /**
  * @typedef {Record<
  *   'waiting' | 'inflight' | 'bytes' | 'oldest_secs' | 'dead_letters' | 'workers' | 'accepted' |
- *   'delivered' | 'failed' | 'expired' | 'dropped' | 'rejected' | 'dead_letters_dropped', number
+ *   'delivered' | 'failed' | 'expired' | 'dropped' | 'rejected' | 'dead_letters_dropped' |
+ *   'denied', number
  * >} QueueCounts
  */
 

@@ -10,8 +10,11 @@
 //!        │           └────── delayed ◀── refused ────┘                      │
 //!        └───────────────────────────── replay ─────────────────────────────┘
 //! ```
+//!
+//! What a worker may not read waits apart, as `denied` explains.
 
 mod dead;
+mod denied;
 mod upkeep;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -21,6 +24,7 @@ use std::time::Duration;
 
 use verge_model::{Millis, NodeKey, Now};
 
+use self::denied::Denied;
 use self::upkeep::Upkeep;
 use crate::declared::Declared;
 use crate::frame::{Demand, Failure, Item, Outcome, PAGE_BYTES, PAGE_MESSAGES_MAX, Page};
@@ -43,14 +47,29 @@ pub(crate) struct Backlog {
     leased: BTreeMap<Id, (Head, NodeKey)>,
     /// By the end of their delay, with the node at which they failed.
     delayed: BTreeMap<(Millis, Id), (Head, NodeKey)>,
-    /// For a while, only for other nodes than that one.
-    elsewhere: VecDeque<(Millis, Id, Head, NodeKey)>,
+    /// For a while, only for some nodes.
+    elsewhere: VecDeque<(Millis, Id, Head, Reserved)>,
+    denied: Denied,
     /// The size of all of the above.
     bytes: u64,
     dead: BTreeMap<Id, Head>,
-
     upkeep: Upkeep,
     counts: Counts,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Reserved {
+    For(NodeKey),
+    ForAllBut(NodeKey),
+}
+
+impl Reserved {
+    fn is_for(self, node: NodeKey) -> bool {
+        match self {
+            Self::For(it) => it == node,
+            Self::ForAllBut(it) => it != node,
+        }
+    }
 }
 
 impl Backlog {
@@ -65,9 +84,9 @@ impl Backlog {
             leased: BTreeMap::new(),
             delayed: BTreeMap::new(),
             elsewhere: VecDeque::new(),
+            denied: Denied::default(),
             bytes: 0,
             dead: BTreeMap::new(),
-
             counts: Counts::default(),
         }
     }
@@ -120,7 +139,7 @@ impl Backlog {
             match self.rows().message(id.seq, io.store) {
                 Ok(Some(message)) => {
                     bytes += u64::from(head.bytes);
-                    demand.retries -= usize::from(head.attempts > 0);
+                    demand.retries -= usize::from(head.is_retry());
                     demand.alone -= usize::from(head.is_suspect(&self.queue.spec));
                     self.leased.insert(id, (head, to));
                     items.push(Item { id, head, message });
@@ -152,6 +171,9 @@ impl Backlog {
             return;
         };
         self.leased.remove(&id);
+        if failure == Some(Failure::Denied) {
+            return self.deny(id, head, from, io.now.mono);
+        }
         let mut delay = 0;
         if failure.is_some() {
             (head.attempts, head.failure) = (head.attempts.saturating_add(1), failure);
@@ -181,13 +203,14 @@ impl Backlog {
 
     /// The queue was deleted.
     pub(crate) fn discard(self, io: &mut Io<'_>) {
-        let tried = self.leased.values().chain(self.delayed.values()).map(|(head, _)| head);
+        let tried = self.leased.values().chain(self.delayed.values());
+        let tried = tried.chain(self.denied.all.values()).map(|(head, _)| head);
         let all = self.waiting.values().chain(tried).chain(self.elsewhere.iter().map(|it| &it.2));
         all.for_each(|head| io.enter(Entry::Discarded, head));
     }
 
     pub(crate) fn has_any_for(&self, node: NodeKey) -> bool {
-        !self.waiting.is_empty() || self.elsewhere.iter().any(|it| it.3 != node)
+        !self.waiting.is_empty() || self.elsewhere.iter().any(|it| it.3.is_for(node))
     }
 
     /// Whether a message has waited for so many milliseconds.
@@ -201,12 +224,14 @@ impl Backlog {
 
     pub(crate) fn status(&self, workers: usize, now: Now) -> Status {
         let firsts = self.waiting.keys().take(1).chain(self.leased.keys().take(1));
+        let firsts = firsts.chain(self.denied.all.keys().take(1));
         let oldest = firsts.chain(self.delayed.keys().take(1).map(|(_, id)| id)).min();
         let age = oldest.map_or(0, |id| self.clock.time(now).saturating_sub(id.at));
         let (fill, inflight) = (&self.queue.fill, self.leased.len() as u64);
         Status {
             queue: Arc::clone(&self.queue),
             waiting: self.len() - inflight,
+            denied: self.queue.denied(),
             inflight,
             bytes: self.bytes,
             oldest_secs: u64::try_from(age / 1_000).unwrap_or(0),
@@ -225,29 +250,29 @@ impl Backlog {
     }
 
     fn len(&self) -> u64 {
-        (self.waiting.len() + self.leased.len() + self.delayed.len() + self.elsewhere.len()) as u64
+        let later = self.delayed.len() + self.elsewhere.len() + self.denied.all.len();
+        (self.waiting.len() + self.leased.len() + later) as u64
     }
 
     fn wait(&mut self, id: Id, head: Head) {
         self.upkeep.note_expiry(head.expiry(id));
         self.untried_from =
-            self.untried_from.into_iter().chain((head.attempts == 0).then_some(id)).min();
+            self.untried_from.into_iter().chain((!head.is_retry()).then_some(id)).min();
         self.waiting.insert(id, head);
     }
 
     fn next_for(&mut self, node: NodeKey, demand: Demand) -> Option<(Id, Head)> {
         let fits = |it: &Head| {
-            (it.attempts == 0 || demand.retries > 0)
+            (!it.is_retry() || demand.retries > 0)
                 && (demand.alone > 0 || !it.is_suspect(&self.queue.spec))
         };
-        if let Some(place) = self.elsewhere.iter().position(|it| it.3 != node && fits(&it.2)) {
+        if let Some(place) = self.elsewhere.iter().position(|it| it.3.is_for(node) && fits(&it.2)) {
             return self.elsewhere.remove(place).map(|(_, id, head, _)| (id, head));
         }
         let near = self.waiting.iter().take(PAGE_MESSAGES_MAX).find(|(_, it)| fits(it));
         let id = near.map(|(id, _)| *id).or_else(|| {
             let mut later = self.waiting.range(self.untried_from?..);
-            self.untried_from =
-                later.find(|(_, it)| it.attempts == 0 && fits(it)).map(|(id, _)| *id);
+            self.untried_from = later.find(|(_, it)| !it.is_retry() && fits(it)).map(|(id, _)| *id);
             self.untried_from
         });
         self.waiting.remove_entry(&id?)
@@ -255,7 +280,8 @@ impl Backlog {
 
     /// A late outcome counts too, which spares a duplicate after a partition.
     fn complete(&mut self, id: Id, end: Entry, io: &mut Io<'_>) {
-        match self.leased.remove(&id).map(|(head, _)| head).or_else(|| self.waiting.remove(&id)) {
+        let tried = self.leased.remove(&id).or_else(|| self.denied.all.remove(&id));
+        match tried.map(|(head, _)| head).or_else(|| self.waiting.remove(&id)) {
             Some(head) => self.remove(id, &head, end, io),
             None => self.delete_dead(id, io),
         }
@@ -270,6 +296,7 @@ impl Backlog {
     fn close(&mut self, head: &Head, end: Entry, io: &mut Io<'_>) {
         self.bytes -= u64::from(head.bytes);
         self.queue.fill.remove(head);
+        self.forget_denial(head, matches!(end, Entry::Delivered | Entry::Moved));
         self.counts.delivered += u64::from(end == Entry::Delivered);
         self.counts.expired += u64::from(matches!(end, Entry::Expired | Entry::TooOld));
         self.counts.dropped +=

@@ -37,6 +37,7 @@ pub(crate) struct Fill {
     bytes: AtomicU64,
     pub(crate) rejected: AtomicU64,
     pub(crate) dropped: AtomicU64,
+    pub(crate) denied: AtomicU64,
 }
 
 /// A message whose rows are in a batch. Pass it on when that has ended.
@@ -106,6 +107,12 @@ impl Declared {
     #[must_use]
     pub fn dead_letters(&self) -> u64 {
         self.dead.get().0
+    }
+
+    /// Its messages at this node that wait for a worker that may read them.
+    #[must_use]
+    pub fn denied(&self) -> u64 {
+        self.fill.denied.load(Relaxed)
     }
 
     fn takes(&self, head: &Head) -> bool {

@@ -66,7 +66,8 @@ pub(crate) struct Dispatcher {
     reserved: BTreeMap<NodeKey, (Demand, Millis)>,
     /// Leased messages that wait for a worker, with the end of that wait.
     leased: VecDeque<(NodeKey, Item, Millis)>,
-    failures: BTreeMap<Lease, WorkerId>,
+    /// The worker that had a message last, and whether it may not read it.
+    failures: BTreeMap<Lease, (WorkerId, bool)>,
     /// Workers in a row that had messages and went without completing any. A new one may be the same again.
     fruitless: u8,
     turns: u64,
@@ -137,7 +138,7 @@ impl Dispatcher {
         worker.inflight = worker.inflight.saturating_sub(1);
         (worker.is_isolated, worker.is_busy) = (false, outcome == Outcome::Returned);
         if outcome != Outcome::Done {
-            self.failures.insert(lease, id);
+            self.failures.insert(lease, (id, outcome == Outcome::Failed(Failure::Denied)));
         }
         if self.failures.len() > FAILURES_MAX {
             self.failures.pop_first();
@@ -235,10 +236,15 @@ impl Dispatcher {
             let (lease, is_suspect) = (Lease { id: *id, holder: *holder }, head.is_suspect(spec));
             let failed = self.failures.get(&lease).copied();
             let able = (self.workers.iter_mut())
-                .filter(|(_, it)| head.attempts == 0 || it.takes_retries(self.has_sound))
+                .filter(|(_, it)| !head.is_retry() || it.takes_retries(self.has_sound))
                 .filter(|(_, it)| if is_suspect { it.inflight == 0 } else { it.room() > 0 });
-            let best =
-                able.min_by_key(|(id, it)| (Some(**id) == failed, it.inflight, it.last_turn));
+            let best = match failed {
+                // One after another, so that it reaches the one that may read it.
+                Some((last, true)) => able.min_by_key(|(id, _)| (**id <= last, **id)),
+                Some((_, false)) | None => able.min_by_key(|(id, it)| {
+                    (Some((**id, false)) == failed, it.inflight, it.last_turn)
+                }),
+            };
             let Some((&id, worker)) = best else {
                 place += 1;
                 continue;

@@ -113,7 +113,7 @@ pub enum Failure {
     WorkerLost,
     /// It did not answer in time.
     Timeout,
-    /// It may not read the topic.
+    /// It may not read the topic. This costs no attempt.
     Denied,
     /// The message exceeds its Maximum Packet Size.
     TooLarge,

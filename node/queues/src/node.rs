@@ -303,7 +303,6 @@ impl Queues {
             self.settle(name, lease, Outcome::Returned, io);
         }
         let queue = self.queues.get_mut(name)?;
-        queue.backlog.keep_up(nodes > 1, io);
         let (staff, has_workers) = (queue.dispatcher.staff(), queue.dispatcher.workers() > 0);
         if std::mem::replace(&mut queue.staff, staff) != staff {
             for peer in &self.peers {
@@ -311,8 +310,12 @@ impl Queues {
                 io.send(*peer, name, &Frame::Watch(staff));
             }
         }
-        let mut others = self.watchers.get(name).into_iter().flat_map(BTreeMap::values);
-        queue.dispatcher.has_sound = staff == Staff::Sound || others.any(|it| it.0 == Staff::Sound);
+        let others = self.watchers.get(name).into_iter().flatten().map(|(peer, it)| (*peer, it.0));
+        let staffs = others.chain([(self.node, staff)]);
+        queue.dispatcher.has_sound = staffs.clone().any(|it| it.1 == Staff::Sound);
+        let best = if queue.dispatcher.has_sound { Staff::Sound } else { Staff::Failing };
+        let takers = Vec::from_iter(staffs.filter(|it| it.1 == best).map(|it| it.0));
+        queue.backlog.keep_up((nodes > 1, &takers), io);
         let has_more = (0..PULLS_MAX).all(|_| queue.dispatch(self.node, nodes, io));
         queue.transfer.step(&mut queue.backlog, (&self.targets, has_workers), io);
         for (peer, (_, is_told)) in self.watchers.get_mut(name).into_iter().flatten() {

@@ -43,6 +43,9 @@ pub(crate) struct Head {
     pub(crate) class: Class,
     /// See [`Spec::generation`](crate::Spec::generation).
     pub(crate) generation: u32,
+    /// It was tried, and then went to a worker that may not read it. Only its backlog knows.
+    #[serde(skip)]
+    pub(crate) is_denied: bool,
 }
 
 /// The wall clock without its steps since the start, which would shorten or stretch retention.
@@ -68,7 +71,12 @@ impl Head {
             is_dead: false,
             class: message.class,
             generation,
+            is_denied: false,
         }
+    }
+
+    pub(crate) fn is_retry(&self) -> bool {
+        self.failure.is_some()
     }
 
     /// A worker that crashes costs all its messages an attempt. The last attempt of such a message is

@@ -18,6 +18,8 @@ pub struct Status {
     pub queue: Arc<Declared>,
     /// Messages that no worker has.
     pub waiting: u64,
+    /// Messages that wait for a worker that may read them.
+    pub denied: u64,
     /// Messages of this node that are leased.
     pub inflight: u64,
     /// The size of both.

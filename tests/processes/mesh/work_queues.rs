@@ -189,6 +189,32 @@ fn security_a_worker_needs_permission_for_the_declared_filter() {
 }
 
 #[test]
+fn security_a_vehicle_on_its_whole_mountpoint_costs_other_things_messages_nothing() {
+    let site = Site::new();
+    let (mqtt, on) =
+        (crate::ports::free(), "things = {enabled = true, backends = ['acme/office']}");
+    let toml = format!("{on}\nlisteners = [{{url = 'tcp://{mqtt}', mountpoint = 'acme/'}}]");
+    let node = site.configured("one", mqtt, &toml).started();
+    node.ctl(["queues", "add", "work", "acme/#", "--attempts-max", "1", "--retry-delay", "10ms"]);
+    let _van = worker(&node, "van", "$queue/work");
+    for _ in 0..10 {
+        node.post("/things/acme%2Fcar/shadow", &json!({"state": {"reported": {"a": 1}}}));
+    }
+    shows(&node, "denied", 20);
+    assert!(node.answer("/readyz").1.contains("its workers may not read: 20"));
+    let mut office = Client::v5("office").with_user("office", "");
+    office.connect(mqtt);
+    office.subscribe("$queue/work", QoS::AtLeastOnce);
+    (0..20).for_each(|_| assert!(office.next().topic.starts_with("$aws/things/car/")));
+    until("all are done", || {
+        office.work(millis(10));
+        let queue = node.get("/api/v1/queues/work");
+        ["delivered", "denied", "failed", "dead_letters"].map(|it| &queue[it]) == [20, 0, 0, 0]
+    });
+    node.balances();
+}
+
+#[test]
 fn a_node_that_does_not_know_the_queue_feeds_it_and_a_drain_moves_it() {
     let site = Site::new();
     let head = site.mesh_node("head", "regional", &[]).with([ISSUERS]).started();

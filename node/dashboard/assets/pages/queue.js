@@ -70,7 +70,11 @@ export function queuePage(page) {
 /** @param {Queue} queue */
 function totals(queue) {
   return [
-    stat('Waiting', count(queue.waiting), 'for a worker'),
+    queue.denied
+      ? stat('Waiting', count(queue.waiting), `${count(queue.denied)} denied to workers`, {
+          tone: 'warn',
+        })
+      : stat('Waiting', count(queue.waiting), 'for a worker'),
     stat('In flight', count(queue.inflight), 'at workers'),
     stat('Oldest', oldest(queue), 'message'),
     stat('Workers', count(queue.workers), 'connected'),

@@ -76,7 +76,7 @@ impl Backlog {
             tracing::warn!(queue = &*self.queue.name, reason, "a message became a dead letter");
         }
         self.close(&head, Entry::Dead, io);
-        head.is_dead = true;
+        (head.is_dead, head.is_denied) = (true, false);
         let id = Id { at: self.clock.time(io.now), ..id };
         self.store_head(id, &head, io);
         self.queue.dead.add(&head);

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use verge_model::Millis;
+use verge_model::{Millis, NodeKey};
 use verge_storage::Family;
 use verge_storage::key::KeyRange;
 
-use super::{Backlog, READ_RETRY};
+use super::{Backlog, READ_RETRY, Reserved};
 use crate::output::{Entry, Io};
 use crate::row::{Head, Id, Rows};
 use crate::spec::Overflow;
@@ -53,16 +53,14 @@ impl Upkeep {
 }
 
 impl Backlog {
-    /// One step. `is_shared`: several nodes have workers.
-    pub(crate) fn keep_up(&mut self, is_shared: bool, io: &mut Io<'_>) {
+    /// One step. `is_shared`: several nodes have workers. Those at `takers` get retries.
+    pub(crate) fn keep_up(&mut self, (is_shared, takers): (bool, &[NodeKey]), io: &mut Io<'_>) {
         let now = io.now.mono;
         self.load(io);
+        self.offer_denied(takers, now);
         while let Some(first) = self.delayed.first_entry().filter(|it| it.key().0 <= now) {
             let ((_, id), (head, node)) = first.remove_entry();
-            match is_shared && self.elsewhere.len() < ELSEWHERE.1 {
-                true => self.elsewhere.push_back((now + ELSEWHERE.0, id, head, node)),
-                false => self.wait(id, head),
-            }
+            self.wait_reserved(id, head, is_shared.then_some(Reserved::ForAllBut(node)), now);
         }
         while let Some((_, id, head, _)) = self.elsewhere.pop_front_if(|it| it.0 <= now) {
             self.wait(id, head);
@@ -76,6 +74,9 @@ impl Backlog {
         for ((_, id), (head, _)) in std::mem::take(&mut self.delayed) {
             self.wait(id, head);
         }
+        for (id, (head, _)) in std::mem::take(&mut self.denied.all) {
+            self.wait(id, head);
+        }
     }
 
     /// When the next step is due, beside one a second.
@@ -85,8 +86,22 @@ impl Backlog {
             self.upkeep.is_loading().then_some(self.upkeep.read_at),
             self.delayed.first_key_value().map(|((due, _), _)| *due),
             self.elsewhere.front().map(|it| it.0),
+            self.denied.poll_timeout(),
         ];
         due.into_iter().flatten().min()
+    }
+
+    pub(super) fn wait_reserved(
+        &mut self,
+        id: Id,
+        head: Head,
+        only: Option<Reserved>,
+        now: Millis,
+    ) {
+        match only.filter(|_| self.elsewhere.len() < ELSEWHERE.1) {
+            Some(only) => self.elsewhere.push_back((now + ELSEWHERE.0, id, head, only)),
+            None => self.wait(id, head),
+        }
     }
 
     pub(super) fn overdue(&self, id: Id, head: &Head, time: i64) -> Option<Entry> {
@@ -139,6 +154,15 @@ impl Backlog {
             spec.policy == Overflow::DropOldest && spec.is_exceeded_by((self.len(), self.bytes));
         let first = self.waiting.first_key_value().map(|(id, head)| (*id, *head));
         let is_older = |id: Id| displaces && first.is_none_or(|it| id < it.0);
+        let denied = self.denied.all.first_key_value().map(|(id, (head, _))| (*id, *head));
+        if let Some((id, head)) = denied
+            && let Some(end) =
+                self.overdue(id, &head, time).or(is_older(id).then_some(Entry::Displaced))
+        {
+            self.denied.all.remove(&id);
+            self.remove(id, &head, end, io);
+            return true;
+        }
         if let Some(retry) = self.delayed.first_entry().filter(|it| is_older(it.key().1)) {
             let ((_, id), (head, _)) = retry.remove_entry();
             self.remove(id, &head, Entry::Displaced, io);

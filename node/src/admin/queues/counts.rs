@@ -14,6 +14,9 @@ const ALARM_PERCENT: u64 = 90;
 pub(super) struct QueueCounts {
     /// Messages that no worker has.
     waiting: u64,
+    /// Those that wait for a worker that may read them.
+    #[serde(default)]
+    denied: u64,
     inflight: u64,
     /// The size of both.
     bytes: u64,
@@ -35,6 +38,7 @@ impl QueueCounts {
         self.oldest_secs = self.oldest_secs.max(other.oldest_secs);
         for (sum, more) in [
             (&mut self.waiting, other.waiting),
+            (&mut self.denied, other.denied),
             (&mut self.inflight, other.inflight),
             (&mut self.bytes, other.bytes),
             (&mut self.dead_letters, other.dead_letters),
@@ -56,6 +60,7 @@ impl From<&Status> for QueueCounts {
     fn from(it: &Status) -> Self {
         Self {
             waiting: it.waiting,
+            denied: it.denied,
             inflight: it.inflight,
             bytes: it.bytes,
             oldest_secs: it.oldest_secs,
@@ -78,6 +83,7 @@ pub(in crate::admin) fn metrics(all: &[Status]) -> String {
         let (queue, counts) = (("queue", &*it.queue.name), it.counts);
         for (name, help, value) in [
             ("waiting_messages", "Messages that no worker has", it.waiting),
+            ("denied_messages", "Messages that wait for a worker that may read them", it.denied),
             ("inflight_messages", "Messages of this node that workers have", it.inflight),
             ("bytes", "Bytes of waiting and in-flight messages", it.bytes),
             ("oldest_seconds", "Age of the oldest message", it.oldest_secs),
@@ -111,7 +117,11 @@ pub(in crate::admin) fn warnings(shared: &NodeShared) -> impl Iterator<Item = St
         let (name, percent, dead) = (&it.name, it.percent_full(), it.dead_letters());
         let full =
             (percent >= ALARM_PERCENT).then(|| format!("work queue {name} is {percent}% full"));
+        let denied = Some(it.denied()).filter(|count| *count > 0).map(|count| {
+            format!("work queue {name} has messages that its workers may not read: {count}")
+        });
         full.into_iter()
+            .chain(denied)
             .chain((dead > 0).then(|| format!("work queue {name} has dead letters: {dead}")))
     })
 }
