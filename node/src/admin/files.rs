@@ -201,13 +201,14 @@ async fn add(
     manifest.prefetch = regions.map(|it| it.trim().to_owned()).collect();
     admin.check_manifest(&manifest, &[])?;
 
-    let mut upload = files.directory.upload(body.size_hint().lower())?;
+    let mut upload = files.upload(body.size_hint().lower())?;
     let (mut parts, cut) =
         (body.into_data_stream(), || ApiError::invalid("the upload was interrupted"));
     while let Some(part) =
         tokio::time::timeout(UPLOAD_SILENCE, parts.next()).await.map_err(|_| cut())?
     {
         let part = part.map_err(|_| cut())?;
+        files.make_room(part.len()).await;
         upload = blocking(move || upload.write(&part)).await??;
     }
     let service = Arc::clone(files);

@@ -10,6 +10,7 @@ use std::fs::{self, File};
 use std::io::{self, IoSliceMut, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use rustix::io::{ReadWriteFlags, preadv2};
@@ -35,6 +36,7 @@ pub(crate) struct Upload {
     file: NamedTempFile,
     indexer: Indexer,
     bytes: u64,
+    _running: Arc<()>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -97,13 +99,23 @@ impl Directory {
         file.map(|it| fs::remove_file(self.original(id)).map(|()| it)).transpose()
     }
 
-    /// Begins to add a file that has at least so many bytes.
-    pub(crate) fn upload(&self, bytes: u64) -> Result<Upload, UploadError> {
-        self.check_room(bytes, bytes)?;
+    /// Begins to add a file that has at least so many bytes, for which the `cached` ones can be evicted.
+    pub(super) fn upload(
+        &self,
+        (bytes, cached): (u64, u64),
+        running: Arc<()>,
+    ) -> Result<Upload, UploadError> {
+        self.check_room(bytes, bytes.cast_signed().saturating_sub_unsigned(cached))?;
         let uploads = self.root.join("uploads");
         fs::create_dir_all(&uploads)?;
         let file = NamedTempFile::new_in(uploads)?;
-        Ok(Upload { directory: self.clone(), file, indexer: Indexer::default(), bytes: 0 })
+        Ok(Upload {
+            directory: self.clone(),
+            file,
+            indexer: Indexer::default(),
+            bytes: 0,
+            _running: running,
+        })
     }
 
     /// Whether the page cache has a chunk's last byte, and so probably all of it.
@@ -117,11 +129,11 @@ impl Directory {
         File::open(offset.map_or_else(|| self.cached(chunk), |_| self.original(chunk.0)))
     }
 
-    fn check_room(&self, total: u64, more: u64) -> Result<(), UploadError> {
+    fn check_room(&self, total: u64, more: i64) -> Result<(), UploadError> {
         if total > FILE_BYTES_MAX {
             return Err(ManifestError::Size.into());
         }
-        if self.room() < more.cast_signed() { Err(UploadError::NoRoom) } else { Ok(()) }
+        if self.room() < more { Err(UploadError::NoRoom) } else { Ok(()) }
     }
 
     fn cache(&self, id: Digest) -> PathBuf {
@@ -151,7 +163,7 @@ impl Disk for &Directory {
                     (at + bytes.len() as u64..=it.blocks() * 512).contains(&it.len())
                 };
                 if !fs::metadata(self.original(chunk.0)).is_ok_and(is_allocated) {
-                    self.check_room(0, bytes.len() as u64).map_err(io::Error::other)?;
+                    self.check_room(0, bytes.len() as i64).map_err(io::Error::other)?;
                 }
                 fs::create_dir_all(&self.root)?;
                 let file = File::options()
@@ -176,7 +188,7 @@ impl Disk for &Directory {
 impl Upload {
     pub(crate) fn write(mut self, bytes: &[u8]) -> Result<Self, UploadError> {
         self.bytes += bytes.len() as u64;
-        self.directory.check_room(self.bytes, bytes.len() as u64)?;
+        self.directory.check_room(self.bytes, bytes.len() as i64)?;
         self.indexer.update(bytes);
         self.file.write_all(bytes)?;
         Ok(self)

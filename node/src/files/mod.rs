@@ -7,10 +7,12 @@
 //! | `disk` | originals and cached chunks in the data directory |
 //! | `server` | accepts HTTP connections |
 //! | `download` | answers a request |
+//! | `stall` | tells when a connection takes no data |
 
 pub(crate) mod disk;
 mod download;
 pub(crate) mod server;
+mod stall;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,7 +33,7 @@ use verge_mesh_proto::{Channel, ChannelEvent};
 use verge_model::{Millis, NodeId, Role};
 use verge_runtime::clock::Clock;
 
-use self::disk::Directory;
+use self::disk::{Directory, Upload, UploadError};
 use crate::mailbox::hub::HubMailbox;
 
 /// How often timers and the free disk space are checked.
@@ -40,6 +42,9 @@ const TICK: Duration = Duration::from_millis(250);
 const SERVING_THREADS: usize = 2;
 /// Threads that read, write and verify chunks.
 const DISK_THREADS: usize = 4;
+/// What the cache leaves free while a file is added, and how long that waits for an eviction.
+const UPLOAD_ROOM: i64 = 8 << 20;
+const EVICTION_WAIT: Duration = Duration::from_secs(5);
 
 pub(crate) struct FileService {
     /// Held only for calls without I/O.
@@ -47,6 +52,8 @@ pub(crate) struct FileService {
     requests: Mutex<BTreeMap<u64, oneshot::Sender<Option<Bytes>>>>,
     next_ticket: AtomicU64,
     pub(crate) directory: Directory,
+    /// Each running upload has a clone.
+    uploads: Arc<()>,
     pub(crate) served_bytes: AtomicU64,
     /// By HTTP status.
     pub(crate) responses: Mutex<BTreeMap<u16, u64>>,
@@ -80,6 +87,7 @@ impl FileService {
             requests: <_>::default(),
             next_ticket: <_>::default(),
             directory: Directory::new(config),
+            uploads: <_>::default(),
             served_bytes: <_>::default(),
             responses: <_>::default(),
             url: OnceLock::new(),
@@ -138,6 +146,21 @@ impl FileService {
 
     pub(crate) fn view<T>(&self, look: impl FnOnce(&Files) -> T) -> T {
         look(&self.core.lock())
+    }
+
+    /// Begins to add a file that has at least so many bytes. The cache gives way to it.
+    pub(crate) fn upload(&self, bytes: u64) -> Result<Upload, UploadError> {
+        let cached = self.view(|it| it.counts().cache_bytes);
+        self.directory.upload((bytes, cached), Arc::clone(&self.uploads))
+    }
+
+    /// Waits until the cache has made room for the next part of an upload, if it can.
+    pub(crate) async fn make_room(self: &Arc<Self>, bytes: usize) {
+        let until = self.clock.now().mono + EVICTION_WAIT;
+        while self.directory.room() < bytes as i64 && self.clock.now().mono < until {
+            self.fit_cache();
+            tokio::time::sleep(TICK / 25).await;
+        }
     }
 
     /// Ends downloads and threads.
@@ -225,7 +248,9 @@ impl FileService {
 
     fn fit_cache(self: &Arc<Self>) {
         let used = self.view(|it| it.counts().cache_bytes);
-        let limit = used.saturating_add_signed(self.directory.room()).min(self.cache_bytes_max);
+        let kept = if Arc::strong_count(&self.uploads) > 1 { UPLOAD_ROOM } else { 0 };
+        let room = self.directory.room().saturating_sub(kept);
+        let limit = used.saturating_add_signed(room).min(self.cache_bytes_max);
         self.with_core(|core, _| core.set_limit(limit));
     }
 

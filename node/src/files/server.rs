@@ -11,7 +11,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -19,14 +19,15 @@ use verge_config::Config;
 
 use super::FileService;
 use super::download::Connection;
+use super::stall::{self, Stall, Watched};
 use crate::access::PeerCertificate;
 use crate::listener::guest::Guests;
 use crate::tls::live::Live;
 
 /// The time for a handshake or a request's head, which also ends an idle connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// A client that takes no data for this long has driven away.
-const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// A client that takes no data for this long is gone, even if its place is not needed.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// The largest head of a request. It also keeps a connection from buffering a second chunk.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 /// The pause when the system gives no more sockets.
@@ -87,25 +88,31 @@ impl FileServer {
         files: Arc<FileService>,
         guests: Arc<Guests>,
     ) {
-        let (places, mut shares) =
-            (Arc::new(Semaphore::new(self.connections_max)), Shares::default());
+        let max = self.connections_max;
+        let (places, mut shares) = (Arc::new(Semaphore::new(max)), Shares::default());
         while let Ok(place) = Arc::clone(&places).acquire_owned().await {
             let Ok((stream, peer)) = socket.accept().await else {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
             let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-            let Some(held) = shares.take(peer.ip(), self.connections_max).zip(guests.take_socket())
-            else {
+            let Some(held) = shares.take(peer.ip(), max).zip(guests.take_socket()) else {
                 tracing::warn!(%peer, "a download was refused: too many connections, or no memory");
                 continue;
             };
             let (connection, tls) = (Connection::new(&files, &guests, peer), tls.clone());
+            let places = Arc::clone(&places);
             tokio::spawn(async move {
-                if let Err(error) = run(stream, tls, connection).await {
+                let ((share, socket), stall) = (held, Stall::default());
+                let is_needed = || places.available_permits() == 0 || is_used_up(&share, max);
+                let ended = tokio::select! {
+                    ended = run(Watched(stream, stall.clone()), tls, connection) => ended,
+                    () = gives_way(&stall, is_needed) => Err(io::ErrorKind::TimedOut.into()),
+                };
+                if let Err(error) = ended {
                     tracing::debug!(%peer, %error, "a download's connection ended early");
                 }
-                drop((place, held));
+                drop((place, socket));
             });
         }
     }
@@ -131,15 +138,26 @@ impl Shares {
     }
 }
 
+fn is_used_up(share: &Arc<()>, all: usize) -> bool {
+    Arc::strong_count(share) >= all.div_ceil(2)
+}
+
+/// Ends when a connection has stalled and its place is needed.
+async fn gives_way(stall: &Stall, is_needed: impl Fn() -> bool) {
+    while !(stall.check() && is_needed()) {
+        sleep(stall::CHECK_PERIOD).await;
+    }
+}
+
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-async fn run(stream: TcpStream, tls: Tls, mut connection: Connection) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+async fn run(stream: Watched, tls: Tls, mut connection: Connection) -> io::Result<()> {
+    stream.0.set_nodelay(true)?;
     // The kernel would otherwise buffer megabytes for each slow vehicle.
-    socket2::SockRef::from(&stream).set_tcp_notsent_lowat(verge_files::CHUNK_BYTES as u32)?;
-    socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(STALL_TIMEOUT))?;
+    socket2::SockRef::from(&stream.0).set_tcp_notsent_lowat(verge_files::CHUNK_BYTES as u32)?;
+    socket2::SockRef::from(&stream.0).set_tcp_user_timeout(Some(STALL_TIMEOUT))?;
     let (stream, certificate): (Box<dyn Stream>, Option<PeerCertificate>) = match tls {
         None => (Box::new(stream), None),
         Some((acceptor, live)) => {

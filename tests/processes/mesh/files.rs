@@ -1,6 +1,8 @@
 //! Files for updates, with curl against real nodes.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::os::unix::fs::FileExt as _;
 
 use rand::rngs::StdRng;
@@ -8,10 +10,11 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
 use crate::certificates::Certificates;
+use crate::faults::full::Mount;
 use crate::node::{Node, linked};
 use crate::programs::{installed, output_of, run};
 use crate::site::Site;
-use crate::time::until;
+use crate::time::{millis, pause, until};
 
 const LISTEN: &str = "files.listen=127.0.0.1:0";
 const ISSUERS: &str = "settings.issuers=head";
@@ -116,13 +119,34 @@ fn the_cache_keeps_its_bound_and_stays_above_the_store_s_reserve() {
 }
 
 #[test]
-fn a_backup_has_the_originals() {
+fn the_cache_gives_way_to_an_upload() {
+    let site = Site::new();
+    let Some(_disk) = Mount::tmpfs(&site, "second", 64) else { return };
+    let settings = ["settings.issuers=head,second", "storage.reserve_bytes=8MiB"];
+    let head = site.mesh_node("head", "regional", &[]).with(settings).started();
+    let second = site.mesh_node("second", "regional", &[&head]).with(settings).started();
+    linked(&[&head, &second]);
+    let [first, fitting, excessive] = [28, 27, 64].map(|megabytes: usize| {
+        let path = site.path(&megabytes.to_string()).display().to_string();
+        fs::write(&path, vec![7; megabytes << 20]).unwrap();
+        path
+    });
+    head.ctl(["files", "add", &first]);
+    until("it is cached", || second.metric("verge_files_cache_bytes", "") >= 28 << 20);
+    second.ctl(["files", "add", &fitting]);
+    assert!(second.ctl_refuses(["files", "add", &excessive]).contains("too little disk space"));
+    assert_eq!(second.status("/readyz"), Some(200));
+}
+
+#[test]
+fn a_backup_has_copies_of_the_originals() {
     let site = Site::new();
     let mut node = site.node("one").with([LISTEN]).started();
     let (hash, content) = add(&site, &node, "update.bin");
     let [backup, data] = ["backup", "one.data"].map(|it| site.path(it).display().to_string());
     output_of(&mut site.verge(["backup", &backup, "--admin", &node.admin.to_string()]));
     node.kill();
+    fs::write(format!("{data}/files/original-{hash}"), "rot").unwrap();
     fs::remove_dir_all(&data).unwrap();
     output_of(&mut site.verge(["restore", &backup, "--data-dir", &data]));
     node.start();
@@ -141,6 +165,29 @@ fn a_backup_has_the_originals() {
     }
     assert_eq!(curl(&[&url(&node, &hash)]).0, 503);
     assert!(node.list("files")[0]["nodes"]["one"].is_null());
+}
+
+#[test]
+#[ignore = "slow: make soak"]
+fn a_reader_that_pauses_keeps_its_connection_until_the_place_is_needed() {
+    let site = Site::new();
+    let nodes = [("roomy", 16), ("full", 1)].map(|(name, places)| {
+        site.node(name).with([LISTEN, &format!("files.connections_max={places}")]).started()
+    });
+    let paused = nodes.each_ref().map(|node| {
+        let (hash, content) = add(&site, node, "update.bin");
+        let at = url(node, &hash);
+        let mut socket = TcpStream::connect(at.split('/').nth(2).unwrap()).unwrap();
+        write!(socket, "GET /files/{hash} HTTP/1.0\r\n\r\n").unwrap();
+        (socket, at, content)
+    });
+    pause(millis(45_000));
+    let are_whole = paused.map(|(mut socket, at, content)| {
+        assert!(curl(&["--max-time", "5", &at]).1 == content);
+        let mut answer = Vec::new();
+        socket.read_to_end(&mut answer).is_ok() && answer.ends_with(&content)
+    });
+    assert_eq!(are_whole, [true, false]);
 }
 
 #[test]

@@ -1,14 +1,14 @@
 //! Taking a backup of a running node.
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use parking_lot::Mutex;
 use verge_mesh_proto::settings::Setting;
 use verge_model::UnixMillis;
 use verge_runtime::clock::rfc3339;
 use verge_storage::{Store, identity};
-use verge_storage_rocksdb::RocksStore;
+use verge_storage_rocksdb::{DiskUse, RocksStore};
 
 use super::manifest::{FileEntry, MANIFEST, Manifest};
 use super::{BackupError, Partial, io_error, target_error};
@@ -61,17 +61,15 @@ pub fn take(store: &RocksStore, target: &Path, now: UnixMillis) -> Result<Manife
     Ok(manifest)
 }
 
-/// Links or copies the originals of files. Cached chunks can be fetched again.
+/// Adds the originals of files. Cached chunks can be fetched again.
 fn add_originals(store: &RocksStore, to: &Path) -> Result<(), BackupError> {
     for id in own_files(store)? {
         let name = format!("{}{id}", super::ORIGINAL_PREFIX);
         let (source, copy) = (store.dir().join(super::FILES_DIR).join(&name), to.join(&name));
-        let is_intact = fs::hard_link(&source, &copy)
-            .or_else(|_| fs::copy(&source, &copy).map(drop))
-            .and_then(|()| {
-                let file = fs::File::open(&copy)?;
-                id.is_hash_of_original(&file, file.metadata()?.len())
-            });
+        let is_intact = copy_original(&source, &copy, store.disk_use()).and_then(|()| {
+            let file = fs::File::open(&copy)?;
+            id.is_hash_of_original(&file, file.metadata()?.len())
+        });
         match is_intact {
             Ok(true) => {}
             Err(error) if source.exists() => return Err(io_error(&copy)(error)),
@@ -79,11 +77,21 @@ fn add_originals(store: &RocksStore, to: &Path) -> Result<(), BackupError> {
             Ok(false) | Err(_) if !own_files(store)?.contains(&id) => {}
             Ok(false) | Err(_) => {
                 let cause = "the file is damaged or missing: add it again, or delete it";
-                return Err(io_error(&source)(std::io::Error::other(cause)));
+                return Err(io_error(&source)(io::Error::other(cause)));
             }
         }
     }
     Ok(())
+}
+
+/// A link would share later damage with its original. It must do where a copy would take the store's room.
+fn copy_original(source: &Path, copy: &Path, disk: DiskUse) -> io::Result<()> {
+    let needed = fs::metadata(source)?.len().saturating_add(disk.reserve_bytes.saturating_mul(2));
+    if disk.free_bytes < needed && fs::hard_link(source, copy).is_ok() {
+        tracing::warn!(file = %copy.display(), "the disk has no room for a copy, so the backup has a hard link");
+        return Ok(());
+    }
+    fs::copy(source, copy).map(drop)
 }
 
 /// The files whose origin is this node.
@@ -94,4 +102,26 @@ fn own_files(store: &RocksStore) -> Result<Vec<verge_files::Digest>, BackupError
         (manifest.origin == store.identity().node_id).then_some(id)
     });
     Ok(own.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_original_is_linked_only_if_its_copy_would_take_the_store_s_room() {
+        for (free_bytes, after_damage) in [(205, "whole"), (204, "rot")] {
+            let dir = tempfile::tempdir().unwrap();
+            let [source, copy] = ["source", "copy"].map(|it| dir.path().join(it));
+            fs::write(&source, "whole").unwrap();
+            copy_original(
+                &source,
+                &copy,
+                DiskUse { free_bytes, reserve_bytes: 100, ..<_>::default() },
+            )
+            .unwrap();
+            fs::write(&source, "rot").unwrap();
+            assert_eq!(fs::read_to_string(&copy).unwrap(), after_damage);
+        }
+    }
 }
