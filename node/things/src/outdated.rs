@@ -8,7 +8,7 @@ use verge_storage::{Family, Store};
 
 use crate::table::{Document, Key, Row, decode};
 use crate::view::{JobState, effective};
-use crate::{Operation, Request, Reserved};
+use crate::{Job, Operation, Request, Reserved};
 
 /// A message or change that takes this long has been held up.
 pub(crate) const LATE: Duration = Duration::from_secs(2);
@@ -63,12 +63,15 @@ impl Order {
         } else {
             let lists =
                 ["IN_PROGRESS", "QUEUED"].into_iter().filter_map(|it| body["jobs"][it].as_array());
-            let mut ids =
+            let ids =
                 lists.flatten().chain([&body["execution"]]).filter_map(|it| it["jobId"].as_str());
+            let ids = Vec::from_iter(ids);
+            let own = |job: &Job| {
+                let key = Key::Execution { job: job.key.clone(), thing: thing.clone() };
+                stored(store, &key).and_then(Document::into_execution)
+            };
             let is_over = |JobState { job, is_stopped, .. }: &JobState| {
-                let own =
-                    stored(store, &Key::Execution { job: job.key.clone(), thing: thing.clone() });
-                let status = own.and_then(Document::into_execution).unwrap_or_default().status;
+                let status = own(job).unwrap_or_default().status;
                 !effective(status, (job, *is_stopped || job.spec.is_canceled)).is_pending()
             };
             let is_unlike = |it: &JobState| {
@@ -76,12 +79,14 @@ impl Order {
                     .as_object()
                     .is_some_and(|sent| *sent != it.job.spec.document)
             };
-            ids.any(|id| {
+            let names_old = ids.iter().any(|id| {
                 jobs.iter()
-                    .find(|it| it.job.id() == id)
+                    .find(|it| it.job.id() == *id)
                     .is_none_or(|it| is_over(it) || is_unlike(it))
-            })
-            .then_some(Operation::Notify)
+            });
+            let denies_new =
+                ids.is_empty() && jobs.iter().any(|it| own(&it.job).is_some() && !is_over(it));
+            (names_old || denies_new).then_some(Operation::Notify)
         };
         Some(Request::new(thing, operation?, <_>::default(), at))
     }

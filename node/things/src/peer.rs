@@ -91,6 +91,10 @@ impl Peer {
         self.hello.as_ref().map(|it| it.run)
     }
 
+    pub(crate) fn watches(&self, thing: &str) -> bool {
+        self.watched.contains(thing)
+    }
+
     pub(crate) fn handle_follow(&mut self, seq: u64) {
         (self.feed, self.stored) = (Some((seq, false)), seq);
     }

@@ -1,5 +1,8 @@
 //! Requests and their answers.
 
+use std::fmt::Debug;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -21,7 +24,10 @@ const TOKEN_BYTES_MAX: usize = 1_024;
 pub struct Request {
     /// Names it in [`Commit::answers`](crate::Commit::answers). Nobody waits for one without.
     pub ticket: Option<u64>,
-    pub(crate) thing: String,
+    /// With its mountpoint.
+    pub thing: String,
+    /// What the driver counts it against, until it is done and dropped.
+    pub charge: Option<Arc<dyn Debug + Send + Sync>>,
     pub(crate) operation: Operation,
     /// `None` by HTTP.
     pub(crate) topic: Option<String>,
@@ -82,6 +88,10 @@ pub(crate) enum Rejection {
     Encoding,
     #[error("Internal service failure: no node with a copy of this thing has answered")]
     Unreachable,
+    #[error(
+        "Internal service failure: too many deleted shadows of this thing wait for another node"
+    )]
+    Deletions,
     #[error("Internal service failure: the disk is full or failing")]
     Disk,
 }
@@ -98,6 +108,7 @@ impl Request {
         Self {
             ticket: None,
             thing,
+            charge: None,
             operation,
             topic: None,
             payload,
@@ -127,6 +138,12 @@ impl Request {
             self.row = Some(key.into());
         }
         is_stored
+    }
+
+    /// The size of its payload.
+    #[must_use]
+    pub fn payload_bytes(&self) -> usize {
+        self.payload.len()
     }
 
     /// Whether [`Self::store`] has stored it.
@@ -200,7 +217,7 @@ impl Rejection {
             Self::Held => (429, "RequestThrottled"),
             Self::TooLarge => (413, "InvalidRequest"),
             Self::Encoding => (415, "InvalidJson"),
-            Self::Unreachable | Self::Disk => (500, "InternalError"),
+            Self::Unreachable | Self::Deletions | Self::Disk => (500, "InternalError"),
         };
         let code = if is_of_jobs { json!(code) } else { json!(status) };
         let mut body = json!({"code": code, "message": self.to_string()});

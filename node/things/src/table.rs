@@ -143,6 +143,10 @@ impl Document {
         if let Self::Execution(it) = self { Some(it) } else { None }
     }
 
+    pub(crate) fn written_at(&self) -> Option<u64> {
+        if let Self::Shadow(it) = self { Some(it.written_at()) } else { None }
+    }
+
     fn timers(&self) -> [Option<(u32, u32)>; 2] {
         if let Self::Execution(it) = self { it.timers } else { [None; 2] }
     }

@@ -23,6 +23,9 @@ struct Node {
 struct Mesh {
     nodes: Vec<Node>,
     regionals: usize,
+    /// The node that is in another region, and the thing that no unit may change.
+    far: Option<usize>,
+    ungranted: Option<&'static str>,
     links: BTreeSet<(usize, usize)>,
     now: u64,
     answer: Option<Value>,
@@ -32,7 +35,11 @@ struct Mesh {
 
 impl Mesh {
     fn new(regionals: usize, units: usize) -> Self {
-        let mut mesh = Self { regionals, ..Self::default() };
+        Self::default().with(regionals, units)
+    }
+
+    fn with(self, regionals: usize, units: usize) -> Self {
+        let mut mesh = Self { regionals, ..self };
         mesh.nodes = (0..regionals + units).map(|it| mesh.start(it, None)).collect();
         mesh.split(&[]);
         mesh.wait(3_000);
@@ -63,9 +70,15 @@ impl Mesh {
             for (b, key) in keys.iter().enumerate().filter(|it| it.0 != a) {
                 let is_linked = side.contains(&a) == side.contains(&b);
                 members.has_regional |= b < self.regionals;
-                members.misses_replica |= !is_linked && b < self.regionals;
+                members.misses_regional |= !is_linked && b < self.regionals;
+                members.misses_replica = members.misses_regional;
+                let is_near = ![Some(a), Some(b)].contains(&self.far);
                 if is_linked && self.links.insert((a, b)) {
-                    node.things.handle_link_up(*key, (b < self.regionals, true), Millis(self.now));
+                    node.things.handle_link_up(
+                        *key,
+                        (b < self.regionals, is_near),
+                        Millis(self.now),
+                    );
                 } else if !is_linked && self.links.remove(&(a, b)) {
                     node.things.handle_link_down(*key);
                     node.inbox.retain(|it| it.0 != *key);
@@ -86,7 +99,9 @@ impl Mesh {
             let (now, mut frames) = (self.time(), Vec::new());
             for (index, node) in self.nodes.iter_mut().enumerate().filter(|it| !it.1.is_paused) {
                 for (from, frame) in node.inbox.drain(..) {
-                    node.things.handle_frame(from, &frame, |_, _| true).expect("a frame");
+                    let is_granted =
+                        |thing: &str, _| index >= self.regionals || Some(thing) != self.ungranted;
+                    node.things.handle_frame(from, &frame, is_granted).expect("a frame");
                 }
                 node.things.step(now, false);
                 while let Some(output) = node.things.poll_output() {
@@ -144,6 +159,20 @@ impl Mesh {
 
     fn report(&mut self, node: usize, fields: Value) -> Value {
         self.ask(node, "car/shadow/update", json!({"state": {"reported": fields}}))
+    }
+
+    /// Creates and deletes named shadows. Returns how many were accepted.
+    fn use_names(&mut self, node: usize, names: std::ops::Range<u32>) -> usize {
+        self.published.clear();
+        for name in names {
+            for (verb, body) in [("update", r#"{"state": {}}"#), ("delete", "")] {
+                let request = self.request(&format!("car/shadow/name/{name}/{verb}"), body);
+                self.nodes[node].things.request(request, Millis(self.now));
+            }
+            self.wait(10);
+        }
+        self.wait(500);
+        self.take(node, "delete/accepted").len()
     }
 
     /// The reported state, or the error code.
@@ -455,4 +484,114 @@ fn a_unit_holds_a_failing_job_while_its_replica_stores_nothing() {
     }
     mesh.wait(1_000);
     assert_eq!(mesh.ask(1, "c/jobs/start-next", "")["code"], "RequestThrottled");
+}
+
+#[test]
+fn an_offline_thing_is_told_once_of_a_deleted_job() {
+    for regionals in 0..3 {
+        let mut mesh = Mesh::new(regionals, 3 - regionals);
+        ["offline", "online"].into_iter().for_each(|it| mesh.connect(2, it));
+        mesh.issue("j/1", Some(Spec::default()));
+        mesh.nodes[2].things.set_client("offline", 1, None);
+        mesh.wait(100);
+        mesh.published.clear();
+        mesh.issue("j/1", None);
+        let told = |thing: &str| {
+            let topic = format!("$aws/things/{thing}/jobs/notify-next");
+            let all = mesh.published.iter().filter(|it| it.1 == topic);
+            Vec::from_iter(all.map(|it| it.2.get("execution").is_some()))
+        };
+        assert_eq!(told("offline"), [false]);
+        assert!(regionals == 0 || told("online") == [false]);
+    }
+}
+
+#[test]
+fn a_late_notification_without_jobs_is_replaced_if_one_is_pending() {
+    let mut mesh = Mesh::new(1, 1);
+    let at = mesh.time().wall;
+    mesh.connect(1, "car");
+    mesh.wait(3_000);
+    assert!(mesh.renewal("jobs/notify-next", &json!({}), at).is_none());
+    mesh.issue("j/1", Some(Spec::default()));
+    assert!(mesh.renewal("jobs/notify-next", &json!({}), at).is_some());
+}
+
+#[test]
+fn a_thing_can_use_new_shadow_names_for_ever_and_no_cache_brings_an_old_one_back() {
+    let mut mesh = Mesh::new(3, 2);
+    let (state, old, kept) =
+        (json!({"state": {"reported": {"a": 1}}}), "car/shadow/name/old", "car/shadow/name/kept");
+    mesh.ask(4, &format!("{old}/update"), &state);
+    mesh.ask(4, &format!("{kept}/update"), &state);
+    mesh.connect(3, "car");
+    mesh.ask(3, &format!("{old}/delete"), "");
+    assert_eq!(mesh.use_names(3, 0..300), 300);
+    for node in 0..4 {
+        let documents = mesh.nodes[node].things.overview().documents;
+        assert!((101..120).contains(&documents), "{node}: {documents}");
+    }
+    for node in [4, 0, 1, 2] {
+        assert_eq!(mesh.ask(node, &format!("{old}/get"), "")["code"], 404);
+        assert_eq!(mesh.ask(node, &format!("{kept}/get"), "")["version"], 1);
+    }
+    assert_eq!(mesh.ask(4, "car/shadow/name/299/update", &state)["version"], 2);
+}
+
+#[test]
+fn a_deletion_is_not_forgotten_before_the_regional_nodes_have_it() {
+    for node in [0, 2] {
+        let mut mesh = Mesh::new(2, 1);
+        mesh.connect(node, "car");
+        mesh.ask(node, "car/shadow/name/old/update", json!({"state": {}}));
+        mesh.split(&[node]);
+        mesh.ask(node, "car/shadow/name/old/delete", "");
+        assert_eq!(mesh.use_names(node, 0..200), 199);
+        mesh.split(&[]);
+        mesh.wait(1_000);
+        assert_eq!(mesh.ask(1, "car/shadow/name/old/get", "")["code"], 404);
+        assert_eq!(mesh.use_names(node, 200..201), 1);
+    }
+}
+
+#[test]
+fn a_vehicle_with_costly_requests_delays_another_by_one_step() {
+    let mut mesh = Mesh::new(0, 1);
+    let fields = Value::from_iter((0..700).map(|it| (it.to_string(), 1)));
+    mesh.report(0, fields);
+    mesh.published.clear();
+    let requests = std::iter::repeat_n("car/shadow/get", 128).chain(["van/shadow/get"]);
+    for request in Vec::from_iter(requests.map(|it| mesh.request(it, ""))) {
+        mesh.nodes[0].things.request(request, Millis(mesh.now));
+    }
+    mesh.wait(10);
+    assert_eq!(mesh.take(0, "van/shadow/get/rejected").len(), 1);
+    let bytes: usize = mesh.take(0, "accepted").iter().map(|it| it.to_string().len()).sum();
+    assert!((1..600_000).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn a_change_from_another_region_is_repeated_as_a_delta_while_a_subscription_spreads() {
+    let mut mesh = Mesh { far: Some(0), ..Mesh::default() }.with(2, 1);
+    mesh.connect(2, "car");
+    for (node, wait, deltas) in [(1, 0, 0), (0, 0, 1), (0, 5_000, 0)] {
+        mesh.wait(wait);
+        mesh.ask(node, "car/shadow/update", json!({"state": {"desired": {"a": mesh.now}}}));
+        assert_eq!(mesh.take(2, "delta").len(), deltas, "node {node} after {wait} ms");
+    }
+}
+
+#[test]
+fn security_a_change_beyond_a_grant_is_taken_only_once_it_is_granted() {
+    let mut mesh = Mesh::new(1, 1);
+    mesh.ungranted = Some("car");
+    mesh.connect(1, "car");
+    mesh.report(1, json!({"a": 1}));
+    mesh.ask(1, "van/shadow/update", json!({"state": {}}));
+    assert_eq!(mesh.reported(0), 404);
+    assert_eq!(mesh.ask(0, "van/shadow/get", "")["version"], 1);
+    mesh.ungranted = None;
+    mesh.split(&[1]);
+    mesh.split(&[]);
+    assert_eq!(mesh.reported(0), json!({"a": 1}));
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use verge_mqtt_proto::{QoS, ReasonCode};
 
-use crate::client::Client;
+use crate::client::{Client, NoConnection, Testament};
 use crate::node::{Node, linked, routed};
 use crate::programs::output_of;
 use crate::python::python_with;
@@ -158,6 +158,130 @@ fn a_queued_delta_is_withheld_once_its_value_is_no_longer_desired() {
     until("they are late", || node.get(SHADOW)["timestamp"].as_u64() > Some(at + 3));
     car.connect(unit.mqtt);
     assert!(car.next().text().contains("shut"));
+}
+
+#[test]
+fn the_session_of_an_offline_vehicle_is_told_of_a_deleted_job() {
+    let site = Site::new();
+    let ([head, unit, _other], mut car) = (mesh(&site, ON), Client::v5("car"));
+    car.connect_patiently(unit.mqtt);
+    car.subscribe("$aws/things/car/jobs/notify-next", QoS::AtLeastOnce);
+    routed(&head, "$aws/things/car/jobs/notify-next", &unit);
+    head.ctl(["jobs", "add", "j", "--things", "car", "--document", "{}"]);
+    assert!(car.next().text().contains("jobId"));
+    car.disconnect();
+    until("the unit has passed it on", || {
+        ["watched", "unsent_changes"].map(|it| unit.metric(&format!("verge_things_{it}"), ""))
+            == [0; 2]
+    });
+    head.ctl(["jobs", "delete", "j", "--force"]);
+    car.connect(unit.mqtt);
+    assert!(!car.next().text().contains("execution"));
+}
+
+#[test]
+fn a_thing_outlives_a_thousand_deleted_shadows() {
+    let site = Site::new();
+    let (node, mut car) = (site.node("one").with([ON]).started(), Client::v5("car"));
+    car.connect(node.mqtt);
+    car.subscribe("$aws/things/car/shadow/name/+/delete/+", QoS::AtLeastOnce);
+    for trip in 0..1_100 {
+        for (verb, body) in [("update", r#"{"state": {}}"#), ("delete", "")] {
+            car.publish(
+                &format!("$aws/things/car/shadow/name/{trip}/{verb}"),
+                body,
+                QoS::AtMostOnce,
+            );
+        }
+    }
+    (0..1_100).for_each(|_| assert!(car.next().topic.ends_with("accepted")));
+    until("the oldest are forgotten", || node.metric("verge_things_documents", "") < 1_064);
+}
+
+#[test]
+fn wills_and_delayed_requests_wait_for_room_while_the_regional_node_is_silent() {
+    let site = Site::new();
+    let [head, unit, other] = mesh(&site, ON);
+    let (mut car, mut van) = (vehicle(&other, "car"), vehicle(&unit, "van"));
+    let update = |n: u32| json!({"state": {"reported": {"n": n}}}).to_string();
+    car.disconnect();
+    let with_will = |name: &str| {
+        let mut client = Client::v5(name).with_clean_start();
+        let topic = format!("$aws/things/{name}/shadow/get");
+        client.testament = Some(Testament { topic, text: String::new(), delay_secs: 0 });
+        client.try_connect(unit.mqtt).map(|_| client)
+    };
+    let mut sender = Client::v5("other-id").with_user("car", "").with_clean_start();
+    sender.connect_patiently(unit.mqtt);
+    for n in 0..1_000 {
+        sender.publish("$delayed/2/$aws/things/car/shadow/update", &update(n), QoS::AtLeastOnce);
+        sender.work_until("the window has room", |it| it.unacknowledged() < 20);
+    }
+    sender.settle();
+    sender.disconnect();
+    head.signal("STOP");
+    until("the thing has no room", || {
+        matches!(
+            with_will("car").map(|mut it| it.disconnect()),
+            Err(NoConnection::Refused(ReasonCode::ServerBusy))
+        )
+    });
+    assert!(with_will("bus").is_ok());
+    van.publish("$delayed/1/$aws/things/van/shadow/update", &update(0), QoS::AtLeastOnce);
+    assert_eq!(van.next().topic, "$aws/things/van/shadow/update/accepted");
+    head.signal("CONT");
+    until("all are done", || head.answer(SHADOW).1.contains(r#""version":1000"#));
+    assert_eq!(head.get(SHADOW)["state"]["reported"]["n"], 999);
+}
+
+#[test]
+fn security_a_rule_cannot_republish_to_a_thing_under_a_mountpoint() {
+    let site = Site::new();
+    let toml = r#"[[rules]]
+        id = "echo"
+        sql = 'SELECT payload.to AS reply, payload FROM "ask"'
+        actions = [{type = "republish", topic = "${reply}", payload = "${payload}", qos = 1}]"#;
+    let mut node = site.node("one").with([ON]);
+    node.args(["--config", &site.configure("one", toml)]);
+    node.start();
+    let mut van = Client::v5("van");
+    van.connect(node.mqtt);
+    van.subscribe("answer", QoS::AtLeastOnce);
+    for to in ["acme/$aws/things/car/shadow/update", "answer"] {
+        van.publish("ask", &json!({"to": to, "state": {}}).to_string(), QoS::AtLeastOnce);
+    }
+    assert_eq!(van.next().topic, "answer");
+    assert_eq!(node.answer("/things/acme%2Fcar/shadow").0, 404);
+}
+
+#[test]
+fn security_a_unit_serves_only_the_things_of_its_grant() {
+    let site = Site::new();
+    let settings = [ON, "settings.issuers=head"];
+    let head = site.mesh_node("head", "regional", &[]).with(settings).started();
+    head.ctl(["config", "set", "fleet.grants=enforce"]);
+    for node in ["honest", "thief"] {
+        // A grant of only some of a thing's topics does not do.
+        let topics = ["$aws/things/van/#", "$aws/things/car/shadow/update"];
+        head.ctl(["grants", "set", node, "--publish", topics[0], "--publish", topics[1]]);
+    }
+    let [honest, thief] = [("honest", true), ("thief", false)].map(|(name, obeys)| {
+        let accepts = format!("fleet.accept_config={obeys}");
+        site.mesh_node(name, "rsu", &[&head]).with(settings).with([&*accepts]).started()
+    });
+    linked(&[&head, &honest, &thief]);
+    let state = json!({"state": {}});
+    until("it refuses", || honest.send("GET", SHADOW, &Value::Null) == 403);
+    let mut car = Client::v5("car");
+    car.refused = Some(Vec::new());
+    car.connect_patiently(honest.mqtt);
+    car.publish("$aws/things/car/shadow/update", &state.to_string(), QoS::AtLeastOnce);
+    car.settle();
+    assert_eq!(car.refused, Some(vec![ReasonCode::NotAuthorized]));
+    [SHADOW, "/things/van/shadow"].iter().for_each(|it| drop(thief.post(it, &state)));
+    until("the granted one has come", || head.answer("/things/van/shadow").0 == 200);
+    assert_eq!(head.answer(SHADOW).0, 404);
+    assert!(head.metric("verge_mesh_grant_violations_total", "message") > 0);
 }
 
 #[test]

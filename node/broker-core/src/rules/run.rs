@@ -14,6 +14,7 @@ use verge_rules::{Destination, Effect, Event, Input, Map, Rule, Value};
 use verge_storage::key::KeyBuf;
 use verge_storage::record::OutboxRecord;
 use verge_storage::{Batch, Family, Op, Promise};
+use verge_things::Reserved;
 use verge_v2x::Verdict;
 
 use super::input::{Events, MessageInput, RULE_PRINCIPAL, Sender, extend};
@@ -328,6 +329,12 @@ impl<'a> Run<'a> {
 
     fn carry_out(&mut self, rule: &str, effect: Effect) -> Result<(), String> {
         match effect {
+            // A topic from a client's payload would reach any thing under a mountpoint.
+            Effect::Publish(it)
+                if self.shared.things.is_on() && Reserved::of(it.topic.as_str()).is_some() =>
+            {
+                return Err("topic: it belongs to shadows and jobs".into());
+            }
             Effect::Publish(publication) => {
                 self.publish(rule, publication, <_>::default()).map_err(|it| it.to_string())?
             }

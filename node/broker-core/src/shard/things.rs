@@ -5,6 +5,7 @@
 //! commits, and by `access` and `connection` when a client comes, changes or goes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use verge_model::Now;
@@ -16,6 +17,7 @@ use verge_storage::Promise;
 use verge_things::{Answer, Commit, Operation, Order, Request};
 
 use crate::inbox::ToShard;
+use crate::rules::Custody;
 use crate::rules::run::{Outcome, Run};
 use crate::shard::Shard;
 use crate::shard::access::authorize::{Authorizer, Check};
@@ -24,13 +26,10 @@ use crate::shard::connection::Conn;
 use crate::shard::publish::Source;
 use crate::shard::turn::Effect;
 use crate::shared::NodeShared;
-use crate::things::{Input, Requester, Waiter, without_sdk_metrics};
+use crate::things::{
+    CLIENT_BYTES_MAX, Input, NODE_BYTES_MAX, REQUEST_BYTES, Requester, Waiter, without_sdk_metrics,
+};
 
-/// A client is not read while its unanswered requests, or those of all clients, cost this much.
-const CLIENT_BYTES_MAX: usize = 512 * 1024;
-const NODE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// What a request costs beside its payload.
-const REQUEST_BYTES: usize = 4 * 1024;
 /// The `clientid` of the node's messages in rules.
 const SENDER: &str = "$things";
 
@@ -93,10 +92,23 @@ pub(super) fn claim(shard: &mut Shard, conn: ConnId, message: &Message) {
     }
 }
 
+/// A bridge has its answer to a request only when the thing has room, which bounds what it sends.
+#[cold]
+pub(super) fn pace(shared: &Arc<NodeShared>, thing: String, custody: Custody) -> Custody {
+    let shared = Arc::clone(shared);
+    Custody(Box::new(move |is_stored| match is_stored {
+        true => shared.things.unattended.when_room(&thing, || custody.0(true)),
+        false => custody.0(false),
+    }))
+}
+
 /// The turn's requests go to the driver once their rows are written.
 #[cold]
 pub(super) fn end_turn(shard: &mut Shard) {
-    for (_, request, requester) in shard.planner.collector.requests.drain(..) {
+    for (_, mut request, requester) in shard.planner.collector.requests.drain(..) {
+        if requester.is_none() {
+            shard.shared.things.unattended.charge(&mut request);
+        }
         shard.turn.promise(if request.is_stored() { Promise::Buffered } else { Promise::Memory });
         shard.turn.when_durable(Effect::ThingRequest((request, requester).into()));
     }

@@ -7,9 +7,11 @@
 //! |---|---|
 //! | `access` | which things a client may use |
 //! | `driver` | turns inputs into steps, and outputs into mail |
+//! | `unattended` | bounds the requests that no client waits for |
 
 pub(crate) mod access;
 mod driver;
+mod unattended;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,12 +23,20 @@ use parking_lot::Mutex;
 use verge_mesh_proto::settings::Setting;
 use verge_model::NodeKey;
 use verge_things::view::Overview;
-use verge_things::{Answer, Members, Request, SETTING_PREFIX, grant_topic};
+use verge_things::{Answer, Members, Request, Reserved, SETTING_PREFIX, grant_topic};
 
 pub use self::access::without_sdk_metrics;
 pub use self::driver::{ThingDriver, ThingMail};
+pub(crate) use self::unattended::Unattended;
 use crate::shard::api::{ConnId, ShardIndex};
 use crate::shared::NodeShared;
+
+/// What the unanswered requests of a client, and those of all clients, may cost. The same holds once more
+/// for those of a thing, and of all things, that no client waits for.
+pub(crate) const CLIENT_BYTES_MAX: usize = 512 * 1024;
+pub(crate) const NODE_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// What a request costs beside its payload.
+pub(crate) const REQUEST_BYTES: usize = 4 * 1024;
 
 /// The node's settings for shadows and jobs.
 #[derive(Debug, Clone, Default)]
@@ -53,6 +63,7 @@ pub struct ThingService {
     waiters: Mutex<BTreeMap<u64, Waiter>>,
     /// The cost of clients' unanswered requests.
     pub(crate) owed_bytes: AtomicUsize,
+    pub(crate) unattended: Unattended,
     overview: Mutex<Arc<Overview>>,
 }
 
@@ -112,6 +123,11 @@ impl ThingService {
         self.on.get().map(|it| &it.settings)
     }
 
+    /// The thing for which a message on this topic is a request.
+    pub(crate) fn requested_by(&self, topic: &str) -> Option<String> {
+        Some(self.settings().and_then(|_| Reserved::of(topic)?.request())?.0)
+    }
+
     pub(crate) fn push(&self, input: Input) {
         if let Some(running) = self.on.get() {
             self.inputs.lock().push(input);
@@ -126,7 +142,9 @@ impl ThingService {
     /// Whether a drain waits for changes that are only here. A shutdown does not if nobody takes them.
     pub(crate) fn delays_drain(&self, ends: bool) -> bool {
         let overview = self.last_overview();
-        let has_changes = overview.unsent > 0 || self.owed_bytes.load(Ordering::Relaxed) > 0;
+        let has_changes = overview.unsent > 0
+            || self.owed_bytes.load(Ordering::Relaxed) > 0
+            || !self.unattended.is_empty();
         has_changes && !(ends && (overview.replicas.is_empty() || overview.is_replica))
     }
 
@@ -140,10 +158,8 @@ impl ThingService {
 impl NodeShared {
     /// Whether this node's grant has a topic; for a request, all topics of its thing.
     pub(crate) fn is_granted_topic(&self, topic: &str) -> bool {
-        let request =
-            self.things.settings().and_then(|_| verge_things::Reserved::of(topic)?.request());
         self.grants.may_publish(self.node, topic)
-            && request.is_none_or(|it| self.is_granted_thing(&it.0))
+            && self.things.requested_by(topic).is_none_or(|it| self.is_granted_thing(&it))
     }
 
     /// Whether other nodes take this one's changes of a thing.

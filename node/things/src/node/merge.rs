@@ -1,5 +1,7 @@
 //! Merges the documents that peers send, and tells clients of what no request has told them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use verge_model::NodeKey;
 use verge_storage::StoreError;
 
@@ -7,7 +9,7 @@ use super::Things;
 use crate::frame::{Coverage, Page};
 use crate::jobs::requests::{Executions, event};
 use crate::outdated::LATE;
-use crate::shadow::{self, Shadow};
+use crate::shadow::{self, Shadow, deleted};
 use crate::table::{CURSORS, Document, Key, numbered};
 use crate::topic::{is_name, of_shadow};
 
@@ -22,8 +24,12 @@ struct Sender {
     is_refused: bool,
 }
 
+/// The things of which a step has merged deleted shadows, with the names that were not known here.
+type Deletions = BTreeMap<String, BTreeSet<String>>;
+
 impl Things {
     pub(super) fn merge_pages(&mut self) -> Result<(), StoreError> {
+        let mut deletions = Deletions::new();
         let senders = self.mesh.peers.iter().filter(|it| !it.1.pages.is_empty());
         for key in Vec::from_iter(senders.map(|it| *it.0)) {
             let Some(peer) = self.mesh.peers.get_mut(&key) else { continue };
@@ -39,22 +45,71 @@ impl Things {
                 count += it.documents.len();
                 has_room
             });
-            let result = taken.try_for_each(|it| self.merge_page(it, sender).map(|()| merged += 1));
+            let result = taken.try_for_each(|it| {
+                self.merge_page(it, sender, &mut deletions).map(|()| merged += 1)
+            });
             self.mesh.peers.entry(key).and_modify(|it| (it.pages, it.merged) = (pages, merged));
             result?;
+        }
+        for (thing, unknown) in deletions {
+            let passed_on = self.mesh.passed_on();
+            match deleted::forget(&mut self.table, &thing, passed_on, |it| unknown.contains(it)) {
+                // A damaged row must not stop the merging of other things.
+                Ok(()) | Err(StoreError::Corrupt { .. }) => {}
+                Err(error) => return Err(error),
+            }
         }
         Ok(())
     }
 
-    fn merge_page(&mut self, page: &Page, sender: Sender) -> Result<(), StoreError> {
-        page.documents.iter().try_for_each(|(key, theirs)| self.merge(key, theirs, sender))?;
+    fn merge_page(
+        &mut self,
+        page: &Page,
+        sender: Sender,
+        deletions: &mut Deletions,
+    ) -> Result<(), StoreError> {
+        for (key, theirs) in &page.documents {
+            self.note_named(key, theirs, sender, deletions)?;
+            self.merge(key, theirs, sender)?;
+        }
         let best = if sender.is_replica { Coverage::Current } else { Coverage::Cached };
         for (thing, coverage) in &page.things {
+            let watch = self.watches.get(thing).filter(|it| it.awaits(sender.key));
+            if let Some(listing) = watch.and_then(|it| it.listing.as_ref())
+                && best.min(*coverage) == Coverage::Current
+                && let Err(error) = listing.drop_others(&mut self.table, thing)
+            {
+                tracing::error!(thing, %error, "the shadows of a thing could not be read");
+            }
             self.watches.handle_answer(thing, sender.key, best.min(*coverage));
             self.step.fetched.push(thing.clone());
         }
         if let Some((cursor, _)) = page.feed.filter(|_| !sender.is_refused) {
             self.table.set(numbered(CURSORS, sender.key.0), &cursor);
+        }
+        Ok(())
+    }
+
+    fn note_named(
+        &mut self,
+        key: &Key,
+        theirs: &Document,
+        sender: Sender,
+        deletions: &mut Deletions,
+    ) -> Result<(), StoreError> {
+        let (Key::Shadow { thing, name }, Document::Shadow(theirs)) = (key, theirs) else {
+            return Ok(());
+        };
+        if name.is_empty() {
+            return Ok(());
+        }
+        let listing = self.watches.get_mut(thing).and_then(|it| it.listing.as_mut());
+        if let Some(listing) = listing.filter(|_| sender.is_replica) {
+            listing.add(name, theirs.exists());
+        }
+        if !theirs.exists() {
+            let is_unknown = self.table.sound_row(key)?.is_none();
+            deletions.entry(thing.clone()).or_default().extend(is_unknown.then(|| name.clone()));
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use verge_model::{Millis, NodeKey};
+use verge_model::{ClientKey, Millis, NodeKey};
 
 use super::Output;
 use crate::frame::{Frame, Hello};
@@ -130,6 +130,26 @@ impl Mesh {
             outputs,
         );
         before != (self.is_current, self.is_settling, self.is_unheard, self.homes.clone())
+    }
+
+    /// How far the feed is with every node that needs it from this one.
+    pub(super) fn passed_on(&self) -> u64 {
+        let replicas = self.peers.values().filter(|it| it.is_replica);
+        let Members { is_regional, misses_regional, misses_replica, .. } = self.members;
+        match self.is_replica {
+            false => self.stored,
+            true if self.is_settling || misses_regional || misses_replica && !is_regional => 0,
+            true => replicas.map(|it| it.stored).min().unwrap_or(u64::MAX),
+        }
+    }
+
+    /// Whether this node tells a thing of a change that every replica makes. A unit that watches the
+    /// thing does so itself. Otherwise it is one of the linked replicas, the nearest by hash.
+    pub(super) fn notifies(&self, thing: &str) -> bool {
+        let hash = ClientKey { principal: "".into(), client_id: thing.into() }.stable_hash();
+        self.is_replica
+            && self.homes.iter().all(|it| it.0 ^ hash > self.node.0 ^ hash)
+            && !self.peers.values().any(|it| it.watches(thing))
     }
 
     fn note_progress(&mut self, end: u64, now: Millis) {

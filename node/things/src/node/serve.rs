@@ -93,6 +93,7 @@ impl Things {
             name: "",
             node: self.mesh.node,
             at: request.received_at,
+            passed_on: self.mesh.passed_on(),
         };
         match operation {
             Operation::Get(name) => Call { name, ..call }.get(),

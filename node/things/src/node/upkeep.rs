@@ -65,6 +65,10 @@ impl Things {
     }
 
     fn remove_deleted(&mut self) -> Result<(), StoreError> {
+        if self.mesh.is_replica && self.table.head.is_filled && !self.mesh.is_current {
+            // Its notifications would list outdated executions.
+            return Ok(());
+        }
         let next = self
             .upkeep
             .removing
@@ -85,7 +89,10 @@ impl Things {
             self.table.remove(&key, row.as_ref());
             let pending =
                 row.and_then(|it| it.document.into_execution()).filter(|it| it.status.is_pending());
-            if let Some(removed) = pending.filter(|_| self.watches.get(key.thing()).is_some()) {
+            // The session of an offline thing keeps the notification.
+            let notifies =
+                self.watches.get(key.thing()).is_some() || self.mesh.notifies(key.thing());
+            if let Some(removed) = pending.filter(|_| notifies) {
                 self.change_jobs(key.thing(), |it| it.note_removed(&job, &removed))?;
             }
         }

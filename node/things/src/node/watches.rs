@@ -11,6 +11,7 @@ use verge_model::{Millis, NodeKey};
 use super::mesh::Mesh;
 use crate::frame::Coverage;
 use crate::peer::Queue;
+use crate::shadow::deleted::Listing;
 use crate::table::Table;
 use crate::{Operation, Request};
 
@@ -43,6 +44,8 @@ pub(super) struct Watch {
     requests: VecDeque<Request>,
     /// The peers that were asked, and their answers.
     asked: Vec<(NodeKey, Option<Coverage>)>,
+    /// What a unit's fetch has brought, until it is done.
+    pub(super) listing: Option<Box<Listing>>,
     fetch: Fetch,
     is_known: bool,
     /// The uptimes until which a client may miss a delta from this region, and from another.
@@ -248,6 +251,8 @@ impl Watch {
         let is_new = self.fetch == Fetch::Wanted;
         if is_new {
             self.fetch = Fetch::Since(now);
+            let stored = mesh.homes.iter().filter_map(|it| Some(mesh.peers.get(it)?.stored)).min();
+            self.listing = stored.filter(|_| !mesh.is_replica).map(|it| Listing::new(it).into());
             self.doubt(0, table);
         }
         if is_new || mesh.is_current {
@@ -274,7 +279,7 @@ impl Watch {
         if best == Some(Coverage::Current)
             || self.is_known && (!is_open || since + FETCH_WAIT <= now)
         {
-            (self.fetch, self.fetch_millis) = (Fetch::Done, now.0 - since.0);
+            (self.fetch, self.fetch_millis, self.listing) = (Fetch::Done, now.0 - since.0, None);
         }
         (is_open || !homes.is_empty()) && self.fetch != Fetch::Done
     }

@@ -3,6 +3,7 @@
 //! The latest write of each field wins. A write is stamped above those that it replaces, so
 //! clocks only order concurrent writes.
 
+pub(crate) mod deleted;
 pub(crate) mod requests;
 mod tree;
 
@@ -40,6 +41,11 @@ impl Shadow {
 
     pub(crate) fn updated_at(&self) -> UnixMillis {
         UnixMillis(self.updated_at)
+    }
+
+    /// The stamp of its last update or deletion, in milliseconds.
+    pub(crate) fn written_at(&self) -> u64 {
+        self.updated.max(self.root.stamp()).millis
     }
 
     pub(crate) fn is_updated_by(&self, node: NodeKey) -> bool {
@@ -106,7 +112,7 @@ impl Shadow {
     }
 
     fn next_write(&self, node: NodeKey, at: UnixMillis) -> Write {
-        let millis = at.0.max(self.updated.max(self.root.stamp()).millis.saturating_add(1));
+        let millis = at.0.max(self.written_at().saturating_add(1));
         Write {
             stamp: Stamp { millis, node: node.0 as u32 },
             version: self.version,

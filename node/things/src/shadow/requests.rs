@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 use verge_model::{NodeKey, UnixMillis};
 
+use super::deleted::{self, DELETED_MAX, FORGET_AT};
 use super::tree::DEPTH_MAX;
 use super::{Shadow, delta, documents, metadata};
 use crate::request::Rejection::{self, Invalid};
@@ -11,9 +12,10 @@ use crate::topic::{is_name, of_shadow, split};
 
 /// Of `state` as compact JSON.
 const STATE_BYTES_MAX: usize = 8 * 1024;
-/// Shadows of one thing, without and with the deleted ones.
+/// Named shadows of one thing.
 const SHADOWS_MAX: usize = 50;
-const NAMES_MAX: usize = 1_000;
+/// The same with the deleted ones, which only a node that cannot pass deletions on reaches.
+const NAMES_MAX: usize = 2 * DELETED_MAX;
 const INVALID_NODE: Rejection = Invalid("State contains an invalid node");
 
 /// One request for one shadow.
@@ -23,6 +25,8 @@ pub(crate) struct Call<'a> {
     pub(crate) name: &'a str,
     pub(crate) node: NodeKey,
     pub(crate) at: UnixMillis,
+    /// How far other nodes have stored this one's feed.
+    pub(crate) passed_on: u64,
 }
 
 impl Call<'_> {
@@ -94,12 +98,17 @@ impl Call<'_> {
         Some(self.stored()?).filter(Shadow::exists).ok_or_else(|| Rejection::NoShadow(name.into()))
     }
 
-    fn check_room(&self, is_new_name: bool) -> Result<(), Rejection> {
+    fn check_room(&mut self, is_new_name: bool) -> Result<(), Rejection> {
         let mut named = self.table.shadows_of(self.thing)?;
+        if is_new_name && named.values().filter(|exists| !**exists).count() >= FORGET_AT {
+            deleted::forget(self.table, self.thing, self.passed_on, |_| false)?;
+            named = self.table.shadows_of(self.thing)?;
+        }
         named.remove("");
-        let is_full = named.values().filter(|exists| **exists).count() >= SHADOWS_MAX
-            || is_new_name && named.len() >= NAMES_MAX;
-        if is_full { Err(Invalid("The thing has too many named shadows")) } else { Ok(()) }
+        if named.values().filter(|exists| **exists).count() >= SHADOWS_MAX {
+            return Err(Invalid("The thing has too many named shadows"));
+        }
+        if is_new_name && named.len() >= NAMES_MAX { Err(Rejection::Deletions) } else { Ok(()) }
     }
 }
 

@@ -122,6 +122,11 @@ impl Shard {
                     return;
                 }
             }
+            let things = &self.shared.things;
+            let thing = pending.will.as_ref().and_then(|it| things.requested_by(it.topic.as_str()));
+            if thing.is_some_and(|it| !things.unattended.has_room(&it)) {
+                return self.refuse_connect(id, ReasonCode::ServerBusy, now);
+            }
         }
         self.place_in_realm(pending, now);
     }

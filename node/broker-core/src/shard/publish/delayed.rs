@@ -10,7 +10,7 @@
 //! once even across a crash. A QoS 0 message has no row: it waits in memory and is lost when the
 //! process ends. Delayed messages stay on the node that accepted them, even if their client moves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ use crate::shard::api::{DelayedView, ShardIndex};
 use crate::shard::turn::deadline::Due;
 use crate::shard::turn::timers::{Timer, Timers};
 use crate::shared::NodeShared;
+use crate::things::ThingService;
 
 /// Messages published in one turn; more that are due at once wait for the next, so that other
 /// clients are served in between.
@@ -36,6 +37,9 @@ const PUBLISHED_PER_TURN_MAX: usize = 256;
 
 /// How long after a publication that could not be stored it is tried again.
 const RETRY: Duration = Duration::from_secs(5);
+
+/// How often requests for shadows and jobs look for room.
+const HELD_PERIOD: Duration = Duration::from_millis(20);
 
 /// A message that waits.
 #[derive(Debug)]
@@ -75,6 +79,8 @@ impl DelayedMessage {
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Delayed {
     waiting: BTreeMap<(Millis, MessageId), DelayedMessage>,
+    /// Requests for shadows and jobs that are due, by the thing for whose room they wait.
+    held: BTreeMap<String, VecDeque<DelayedMessage>>,
     armed: Due,
 }
 
@@ -168,15 +174,43 @@ impl Delayed {
     }
 
     /// The timer fired: removes the messages that this turn publishes.
-    pub(super) fn take_due(&mut self, now: Millis, timers: &mut Timers) -> Vec<DelayedMessage> {
+    pub(super) fn take_due(
+        &mut self,
+        now: Millis,
+        things: &ThingService,
+        timers: &mut Timers,
+    ) -> Vec<DelayedMessage> {
         let next = || {
             let first = self.waiting.first_entry().filter(|first| first.key().0 <= now)?;
             Some(first.remove())
         };
-        let due = std::iter::from_fn(next).take(PUBLISHED_PER_TURN_MAX).collect();
+        let mut due = Vec::new();
+        for delayed in std::iter::from_fn(next).take(PUBLISHED_PER_TURN_MAX) {
+            match things.requested_by(delayed.message.topic.as_str()) {
+                Some(thing) => self.held.entry(thing).or_default().push_back(delayed),
+                None => due.push(delayed),
+            }
+        }
         self.armed = Due::NEVER;
+        if !self.held.is_empty() {
+            due.extend(self.take_held(things));
+            timers.rearm(&mut self.armed, now + HELD_PERIOD, Timer::Delayed);
+        }
         self.arm(timers);
         due
+    }
+
+    fn take_held(&mut self, things: &ThingService) -> Vec<DelayedMessage> {
+        let max = if things.unattended.is_full() { 0 } else { PUBLISHED_PER_TURN_MAX };
+        let able = self.held.iter_mut().filter(|it| things.unattended.has_room(it.0)).take(max);
+        let able = Vec::from_iter(able);
+        let (share, mut taken, mut emptied) = (max / able.len().max(1), Vec::new(), Vec::new());
+        for (thing, held) in able {
+            taken.extend(held.drain(..share.min(held.len())));
+            emptied.extend(held.is_empty().then(|| thing.clone()));
+        }
+        emptied.iter().for_each(|it| drop(self.held.remove(it)));
+        taken
     }
 
     /// The messages that wait, for the administrator, in the order in which they are due.
@@ -191,7 +225,7 @@ impl Delayed {
             accepted_at: delayed.message.stamp.wall(),
             due_at: delayed.due_at,
         };
-        self.waiting.values().map(view).collect()
+        self.held.values().flatten().chain(self.waiting.values()).map(view).collect()
     }
 
     fn arm(&mut self, timers: &mut Timers) {

@@ -137,7 +137,7 @@ impl Shard {
 
     /// Publishes the messages that are due.
     pub(in crate::shard) fn delayed_timeout(&mut self, now: Now) {
-        for delayed in self.delayed.take_due(now.mono, &mut self.timers) {
+        for delayed in self.delayed.take_due(now.mono, &self.shared.things, &mut self.timers) {
             self.publish_delayed(delayed, now);
         }
     }

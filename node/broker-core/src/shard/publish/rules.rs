@@ -147,6 +147,10 @@ impl Shard {
         if !self.shared.sql.active().admits(&publication) {
             return custody.0(true);
         }
+        let custody = match self.shared.things.requested_by(publication.topic.as_str()) {
+            Some(thing) => crate::shard::things::pace(&self.shared, thing, custody),
+            None => custody,
+        };
         let stored = self.with_run(now, |run| {
             run.source = Some(source.clone());
             run.verified = verdict.map(|it| (publication.payload.clone(), it));
