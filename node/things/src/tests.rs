@@ -595,3 +595,22 @@ fn security_a_change_beyond_a_grant_is_taken_only_once_it_is_granted() {
     mesh.split(&[]);
     assert_eq!(mesh.reported(0), json!({"a": 1}));
 }
+
+#[test]
+fn an_offline_thing_is_told_of_a_deleted_job_that_it_got_behind_a_cut() {
+    for first in [0, 1] {
+        let mut mesh = Mesh::new(1, 1);
+        mesh.connect(1, "car");
+        mesh.split(&[1]);
+        mesh.issue("j/1", Some(Spec::default()));
+        mesh.nodes[1].things.set_client("car", 1, None);
+        mesh.wait(100);
+        mesh.published.clear();
+        mesh.nodes[first].things.apply_setting("j/1", None);
+        mesh.wait(100);
+        mesh.split(&[]);
+        mesh.issue("j/1", None);
+        let told = [0, 1].map(|it| mesh.take(it, "notify-next")).concat();
+        assert!(told.len() == 1 && told[0].get("execution").is_none(), "{first}: {told:?}");
+    }
+}

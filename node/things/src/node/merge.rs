@@ -159,6 +159,17 @@ impl Things {
                 }
                 Document::Execution(both)
             }
+            // A unit has offered it behind a cut, and its thing has gone offline since.
+            (Key::Execution { job, thing }, Document::Execution(theirs))
+                if self.jobs.deleted.contains(job)
+                    && theirs.status.is_pending()
+                    && self.mesh.is_current
+                    && !sender.is_replica
+                    && own.is_none()
+                    && !self.mesh.is_watched(thing) =>
+            {
+                return self.change_jobs(thing, |it| it.note_removed(job, theirs));
+            }
             _ => return Ok(()),
         };
         // A unit's feed has all that the replicas may lack.

@@ -149,7 +149,11 @@ impl Mesh {
         let hash = ClientKey { principal: "".into(), client_id: thing.into() }.stable_hash();
         self.is_replica
             && self.homes.iter().all(|it| it.0 ^ hash > self.node.0 ^ hash)
-            && !self.peers.values().any(|it| it.watches(thing))
+            && !self.is_watched(thing)
+    }
+
+    pub(super) fn is_watched(&self, thing: &str) -> bool {
+        self.peers.values().any(|it| it.watches(thing))
     }
 
     fn note_progress(&mut self, end: u64, now: Millis) {

@@ -87,11 +87,14 @@ impl Things {
         for key in page.rows.iter().filter_map(|it| Key::parse(&it.0)) {
             let row = self.table.sound_row(&key)?;
             self.table.remove(&key, row.as_ref());
+            let is_only_here =
+                !self.mesh.is_replica && row.as_ref().is_some_and(|it| it.seq > self.mesh.stored);
             let pending =
                 row.and_then(|it| it.document.into_execution()).filter(|it| it.status.is_pending());
             // The session of an offline thing keeps the notification.
-            let notifies =
-                self.watches.get(key.thing()).is_some() || self.mesh.notifies(key.thing());
+            let notifies = is_only_here
+                || self.watches.get(key.thing()).is_some()
+                || self.mesh.notifies(key.thing());
             if let Some(removed) = pending.filter(|_| notifies) {
                 self.change_jobs(key.thing(), |it| it.note_removed(&job, &removed))?;
             }
@@ -122,7 +125,7 @@ impl Things {
         Ok(rows.len() == ROWS_MAX)
     }
 
-    fn change_jobs(
+    pub(super) fn change_jobs(
         &mut self,
         thing: &str,
         change: impl FnOnce(&mut Executions<'_>),
