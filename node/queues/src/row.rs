@@ -43,7 +43,7 @@ pub(crate) struct Head {
     pub(crate) class: Class,
     /// See [`Spec::generation`](crate::Spec::generation).
     pub(crate) generation: u32,
-    /// It was tried, and then went to a worker that may not read it. Only its backlog knows.
+    /// It waits for a worker that may read it. This is neither stored nor sent to other nodes.
     #[serde(skip)]
     pub(crate) is_denied: bool,
 }

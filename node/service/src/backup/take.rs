@@ -84,7 +84,8 @@ fn add_originals(store: &RocksStore, to: &Path) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// A link would share later damage with its original. It must do where a copy would take the store's room.
+/// Prefers a copy, because a hard link shares later damage with its original. Links only if a copy would
+/// take the store's reserve.
 fn copy_original(source: &Path, copy: &Path, disk: DiskUse) -> io::Result<()> {
     let needed = fs::metadata(source)?.len().saturating_add(disk.reserve_bytes.saturating_mul(2));
     if disk.free_bytes < needed && fs::hard_link(source, copy).is_ok() {
