@@ -176,7 +176,7 @@ conformance: test-programs ## What the standard says, whole, over each transport
 	python3 tests/conformance/judges/judge.py $(abspath $(BIN)/verge) $(abspath $(TARGET)/judges)
 
 quick: ## The cores' tests, in seconds, without RocksDB.
-	$(CARGO) test -p verge-access -p verge-rules -p verge-v2x -p verge-functions -p verge-things -p verge-files -p verge-queues -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-core
+	$(CARGO) test -p verge-access -p verge-rules -p verge-v2x -p verge-functions -p verge-things -p verge-files -p verge-queues -p verge-model -p verge-mqtt-proto -p verge-storage -p verge-mesh-proto -p verge-broker-types -p verge-warnings -p verge-broker-core
 
 .PHONY: interop
 INTEROP := $(abspath $(TARGET))/interop
@@ -294,6 +294,7 @@ lint: deps ## Format check and lints, also of the builds without optional featur
 	@$(STEP) "format" 0 $(CARGO) fmt --all --check
 	@$(STEP) "scripts" 0 .ci/lint-scripts.sh $(TOOLS)
 	@$(STEP) "crates" 300 tests/deploy/crates.py
+	@$(STEP) "CI's copy" 60 tests/deploy/ci_copy.py
 	@$(STEP) "clippy" 0 $(CLIPPY) --workspace --all-targets -- -D warnings
 	@$(STEP) "clippy, make run" 0 $(CLIPPY) $(DEMO_PACKAGES) -- -D warnings
 	@$(STEP) "clippy, roadside" 0 $(CLIPPY) -p verge --no-default-features -- -D warnings

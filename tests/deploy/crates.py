@@ -46,6 +46,10 @@ class Crates(unittest.TestCase):
         cores = [f"-p={name}" for name in LAYERS[LAYERS.index("verge-broker-core") :]]
         self.assertEqual(names(*cores) & {"tokio", "quinn", "rocksdb"}, set())
 
+    def test_an_edit_in_the_broker_does_not_rebuild_the_cloud_tier(self):
+        used = {name for name, _ in tree("-p=verge-cloud", "-p=verge-lake", "-p=verge-sinks", "-p=verge-tools")}
+        self.assertEqual(used & {"verge-broker-core", "verge-queues", "verge-functions"}, set())
+
     def test_the_modules_of_the_node_form_no_cycle(self):
         graph = graphlib.TopologicalSorter()
         for file in (ROOT / "node/src").rglob("*.rs"):

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+pub use verge_broker_types::report::Metric;
 use verge_model::Class;
 use verge_mqtt_proto::QoS;
 
@@ -49,20 +50,6 @@ impl Qos0Drop {
             Self::LinkFull => "link_full",
         }
     }
-}
-
-/// A number for operators, in the shape of a Prometheus counter. The name lacks the product's
-/// prefix.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Metric {
-    /// `<area>_<noun>_<unit>`, ending in `_total`.
-    pub name: &'static str,
-    /// One sentence without its full stop.
-    pub help: &'static str,
-    /// Label names and values.
-    pub labels: Vec<(&'static str, &'static str)>,
-    /// The count.
-    pub value: u64,
 }
 
 /// Counters since this process began, shared by all threads of a node.

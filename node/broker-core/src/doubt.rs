@@ -13,8 +13,8 @@ pub struct DoubtLimit {
 }
 
 impl DoubtLimit {
-    /// The default of `handover.doubt_max`: longer than a reboot, or a gap in a cellular backhaul.
-    pub const DEFAULT: Duration = Duration::from_secs(300);
+    /// The default of `handover.doubt_max`.
+    pub const DEFAULT: Duration = verge_broker_types::options::DOUBT_MAX;
 
     pub(crate) fn new(limit: Duration) -> Self {
         Self { limit, released: AtomicU64::new(0) }

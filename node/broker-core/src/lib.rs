@@ -24,13 +24,11 @@ mod debts;
 pub mod doubt;
 pub mod drops;
 pub mod extension;
-pub mod histogram;
 pub mod hub;
 mod inbox;
 pub mod late;
 pub mod ledger;
 mod liveness;
-pub mod memory;
 pub mod meter;
 mod origin_check;
 mod own_clock;
@@ -49,7 +47,6 @@ pub mod rules;
 pub mod shard;
 pub mod shared;
 mod silences;
-pub mod spans;
 mod spread;
 pub mod sys_topic;
 pub mod things;
@@ -60,5 +57,6 @@ pub mod wills;
 mod work_queues;
 
 pub use verge_access::password as authn;
+pub use verge_broker_types::{histogram, memory, spans};
 
 pub use crate::{rules as sql, topic_policy as rule};

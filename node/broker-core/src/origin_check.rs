@@ -7,10 +7,10 @@
 use verge_mesh_proto::grants::Violation;
 use verge_model::{NodeKey, Now};
 use verge_mqtt_proto::message::Message;
+use verge_warnings::record::{Record, Subject};
 
 use crate::router::ForwardTargets;
 use crate::shared::NodeShared;
-use crate::warnings::record::{Record, Subject};
 
 /// How much of a forwarded message is accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+pub use verge_broker_types::message::RELEVANCE;
+pub(crate) use verge_broker_types::message::property;
 pub use verge_model::wire::POSITION;
 use verge_model::{Circle, NodeKey, Point};
 use verge_mqtt_proto::message::Message;
@@ -19,10 +21,6 @@ pub use self::nearby::NODE_RANGE_M;
 use self::nearby::Nearby;
 pub(crate) use self::next::ANY_LISTENER;
 pub use self::next::Next;
-
-/// The user property that makes a message a warning: it concerns all within so many metres of its
-/// position. A node sets it on a DENM.
-pub const RELEVANCE: &str = "verge-relevance";
 
 /// Where a node is.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -128,13 +126,6 @@ pub(crate) fn warning_area(message: &Message) -> Option<Circle> {
 /// What a message says of where it was published.
 fn said_in(message: &Message) -> Option<Point> {
     property(message, POSITION)?.parse().ok()
-}
-
-/// The value of the first user property of this name.
-#[inline]
-pub(crate) fn property<'a>(message: &'a Message, name: &str) -> Option<&'a str> {
-    let mut all = message.properties.user_properties.iter();
-    all.find(|(it, _)| **it == *name).map(|(_, value)| &**value)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+pub use verge_broker_types::options::RealmQuota;
 use verge_model::Incarnation;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, KeyRange, Op, Store, StoreError};
@@ -15,33 +15,6 @@ const ALL_IN_REALMS: &[u8] = b"sessions-have-realms";
 
 /// The key of a row in `meta`: the first incarnation that knew realms, on a store with older sessions.
 const REALMS_SINCE: &[u8] = b"realms-since";
-
-/// `[[realms]]`: what each realm of a name may use at one node. 0 is unlimited.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct RealmQuota {
-    /// A realm. With a trailing `*`, each realm that begins so.
-    pub name: String,
-    /// Connections.
-    pub connections_max: usize,
-    /// Sessions, with or without a connection.
-    pub sessions_max: usize,
-    /// Bytes in the queues of those sessions.
-    pub queued_bytes_max: usize,
-    /// Retained messages that its clients published.
-    pub retained_max: usize,
-}
-
-impl RealmQuota {
-    /// The first quota that names a realm. A mountpoint may be written with its `/`.
-    pub(crate) fn of<'a>(quotas: &'a [Self], realm: &str) -> Option<&'a Self> {
-        quotas.iter().find(|quota| match quota.name.strip_suffix('*') {
-            Some(start) => realm.starts_with(start),
-            None => verge_model::principal::realm_of_mountpoint(&quota.name) == realm,
-        })
-    }
-}
 
 /// What one realm with a quota uses.
 #[derive(Debug)]
@@ -228,10 +201,10 @@ mod tests {
 
     #[test]
     fn each_realm_of_a_pattern_has_its_own_seats() {
-        let quota = |name: &str, connections_max| RealmQuota {
-            name: name.into(),
-            connections_max,
-            ..<_>::default()
+        let quota = |name: &str, connections_max| {
+            let mut quota = RealmQuota::default();
+            (quota.name, quota.connections_max) = (name.into(), connections_max);
+            quota
         };
         let realms = Realms::with(&[quota("t/big/", 2), quota("t/*", 1)]);
         let seat = |realm, replaces| Seat::take(realms.usage(Some(realm)).unwrap(), replaces);

@@ -281,7 +281,7 @@ impl NodeShared {
         self.reloaded.queues_or(self.extensions.queues)
     }
 
-    pub(crate) fn warnings(&self) -> &crate::warnings::Warnings {
+    pub(crate) fn warnings(&self) -> &verge_warnings::Warnings {
         &self.extensions.v2x.warnings
     }
 

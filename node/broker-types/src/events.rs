@@ -17,7 +17,7 @@ pub enum EventKind {
     Subscribed,
     /// A session has a subscription less.
     Unsubscribed,
-    /// A session did not get a message. Not an event of its own: see [`crate::drops`].
+    /// A session did not get a message. Not an event of its own: see the broker's `drops`.
     Dropped,
 }
 
@@ -133,7 +133,8 @@ impl EventPayload<'_> {
     }
 
     /// The same, with the client's realm.
-    pub(crate) fn to_json_in(&self, realm: Option<&str>) -> Vec<u8> {
+    #[doc(hidden)]
+    pub fn to_json_in(&self, realm: Option<&str>) -> Vec<u8> {
         #[derive(Serialize)]
         struct InRealm<'a> {
             #[serde(flatten)]

@@ -136,7 +136,8 @@ impl Spans {
 
     /// Records that `node` has planned a message.
     #[cold]
-    pub(crate) fn planned(&self, message: &Message, node: NodeKey, end: UnixMillis) {
+    #[doc(hidden)]
+    pub fn planned(&self, message: &Message, node: NodeKey, end: UnixMillis) {
         let Some(mut parent) = TraceParent::of(message) else { return };
         let id_at = |node: NodeKey| {
             let place = u64::from(message.id.incarnation) << 40 ^ message.id.seq;

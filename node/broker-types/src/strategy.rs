@@ -112,20 +112,6 @@ impl SharedSettings {
     }
 }
 
-/// SplitMix64's finaliser: neighbours become strangers.
-pub(super) fn mixed(number: u64) -> u64 {
-    let mut mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
-}
-
-/// A hash that is the same on every node: FNV-1a, mixed.
-pub(super) fn text_hash(text: &str) -> u64 {
-    let fnv = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    mixed(text.bytes().fold(0xcbf2_9ce4_8422_2325, fnv))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

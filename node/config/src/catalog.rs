@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use verge_broker_core::rules::Validation;
+use verge_broker_types::rules::Validation;
 use verge_mqtt_proto::TopicFilter;
 use verge_rules::{Destination, Rule, RuleSet, RuleSpec, Schemas};
 use verge_runtime::files;

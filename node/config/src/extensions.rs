@@ -1,16 +1,15 @@
 //! The sections for MQTT extensions and for behaviour that the standard leaves to the server.
 
 use serde::{Deserialize, Serialize};
-use verge_broker_core::extension::auto_subscribe::AUTO_SUBSCRIPTIONS_MAX;
-use verge_broker_core::extension::events::EventKind;
-use verge_broker_core::extension::session_rule::SESSION_RULES_MAX;
-use verge_broker_core::extension::template::Facts;
-use verge_broker_core::extension::topic_metrics::TOPIC_METRICS_MAX;
-use verge_broker_core::extension::{
-    AutoSubscription, QueuePolicy, RewriteAction, RewriteRule, Rewrites, SessionRule, SessionRules,
-};
-use verge_broker_core::router::strategy::GROUP_STRATEGIES_MAX;
-use verge_broker_core::router::{Redeliver, ShareStrategy};
+use verge_broker_types::auto_subscribe::{AUTO_SUBSCRIPTIONS_MAX, AutoSubscription};
+use verge_broker_types::events::EventKind;
+use verge_broker_types::queue::QueuePolicy;
+use verge_broker_types::rewrite::{RewriteAction, RewriteRule, Rewrites};
+use verge_broker_types::session_rule::{SESSION_RULES_MAX, SessionRule, SessionRules};
+use verge_broker_types::strategy::GROUP_STRATEGIES_MAX;
+use verge_broker_types::strategy::{Redeliver, ShareStrategy};
+use verge_broker_types::template::Facts;
+use verge_broker_types::topic_metrics::TOPIC_METRICS_MAX;
 use verge_mqtt_proto::session::Subscription;
 use verge_mqtt_proto::{QoS, RetainHandling, TopicFilter, TopicName};
 use verge_storage::Promise;

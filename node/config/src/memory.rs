@@ -4,7 +4,7 @@
 //! they could exceed the limit, the node would refuse all clients permanently. Their shares
 //! therefore add up to less than the limit.
 
-use verge_broker_core::memory::Memory;
+use verge_broker_types::memory::Memory;
 use verge_runtime::memory::of_machine;
 
 const MIB: u64 = 1 << 20;

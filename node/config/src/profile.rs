@@ -3,9 +3,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use verge_broker_core::extension::QueuePolicy;
-use verge_broker_core::router::{Redeliver, ShareStrategy};
-use verge_broker_core::shard::api::{TakeoverWill, Unreachable};
+use verge_broker_types::options::{TakeoverWill, Unreachable};
+use verge_broker_types::queue::QueuePolicy;
+use verge_broker_types::strategy::{Redeliver, ShareStrategy};
 use verge_model::limits::MQTT_STRING_BYTES_MAX;
 use verge_model::wire::Scheme;
 use verge_model::{NodeId, Role};

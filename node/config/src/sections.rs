@@ -8,10 +8,10 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use verge_broker_core::copies::Copying;
-use verge_broker_core::extension::QueuePolicy;
-use verge_broker_core::shard::api::{TakeoverWill, Unreachable};
-use verge_broker_core::topic_policy::Scope;
+use verge_broker_types::options::Copying;
+use verge_broker_types::options::{TakeoverWill, Unreachable};
+use verge_broker_types::queue::QueuePolicy;
+use verge_broker_types::scope::Scope;
 use verge_model::wire::Scheme;
 use verge_model::{Class, LatLon, NodeId, Role};
 use verge_rules::RuleSpec;
@@ -47,7 +47,7 @@ pub struct Config {
     pub authz: AuthzSection,
     /// The quotas of realms; the first that matches decides.
     #[serde(default)]
-    pub realms: Vec<verge_broker_core::realms::RealmQuota>,
+    pub realms: Vec<verge_broker_types::options::RealmQuota>,
     /// How revoked certificates are found.
     #[serde(default)]
     pub revocation: RevocationSection,
@@ -324,7 +324,7 @@ pub struct HandoverSection {
 }
 
 pub(crate) fn doubt_max() -> Text<Span> {
-    Text(Span(verge_broker_core::doubt::DoubtLimit::DEFAULT))
+    Text(Span(verge_broker_types::options::DOUBT_MAX))
 }
 
 /// `[steering]`

@@ -111,7 +111,7 @@ pub(crate) fn complete(list: &str, entry: Value) -> Result<Value, serde_json::Er
         "auth.chain" | "authz.sources" => through::<BackendSection>(entry),
         "admin.api_keys" => through::<ApiKeySection>(entry),
         "admin.operators" => through::<OperatorSection>(entry),
-        "realms" => through::<verge_broker_core::realms::RealmQuota>(entry),
+        "realms" => through::<verge_broker_types::options::RealmQuota>(entry),
         "rules" => through::<RuleSpec>(entry),
         "schemas" => through::<SchemaSection>(entry),
         "validations" => through::<ValidationSection>(entry),

@@ -6,12 +6,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use verge_access::Template;
 use verge_access::template::Part;
-use verge_broker_core::extension::V2x;
-use verge_broker_core::extension::v2x::SignedTopics;
-use verge_broker_core::places::NODE_RANGE_M;
-use verge_broker_core::warnings::Settings;
+use verge_broker_types::options::NODE_RANGE_M;
 use verge_model::scope::RADIUS_M_MAX;
 use verge_mqtt_proto::TopicFilter;
+use verge_warnings::Settings;
+use verge_warnings::v2x::{SignedTopics, V2x};
 
 use super::text::{Span, Text};
 use super::{Config, ConfigError};

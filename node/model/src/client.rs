@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::Principal;
+use crate::internal::hash::fnv1a;
 
 /// "The Client Identifier (ClientID) identifies the Client to the Server. Each Client connecting to
 /// the Server has a unique ClientID." [MQTT-3.1.3-2]
@@ -73,9 +74,7 @@ impl ClientKey {
     }
 
     fn hash_with(&self, principal: &str) -> u64 {
-        let add = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        let mut hash = add(principal.bytes().fold(0xcbf2_9ce4_8422_2325, add), 0);
-        hash = self.client_id.bytes().fold(hash, add);
+        let mut hash = fnv1a(principal.bytes().chain([0]).chain(self.client_id.bytes()));
         // The finaliser of MurmurHash3.
         hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
         hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);

@@ -10,6 +10,8 @@ pub mod clock_skips;
 pub mod feature;
 pub mod geo;
 pub mod hlc;
+#[doc(hidden)]
+pub mod internal;
 pub mod limits;
 pub mod message_id;
 pub mod mutation;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::internal::hash::fnv1a;
 use crate::limits::NODE_ID_BYTES_MAX;
 
 /// The name of a node: 1 to 63 characters of `A-Z a-z 0-9 . _ -`, beginning with a letter or digit.
@@ -50,11 +51,7 @@ impl NodeId {
 impl NodeKey {
     /// FNV-1a, 64 bit: stable over versions and machines, and the input is short.
     pub(crate) fn of_text(text: &str) -> Self {
-        let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-        for byte in text.bytes() {
-            hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        }
-        Self(hash)
+        Self(fnv1a(text.bytes()))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_broker_types::message::message_to_record;
 use verge_model::{Circle, ClientId, Point, Reach, UnixMillis};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -15,8 +16,7 @@ use super::record::{
 };
 use super::table::DAY;
 use super::{Change, Event, Standing, Warnings, sites};
-use crate::record::message_to_record;
-use crate::shared::NodeShared;
+use crate::Host;
 
 /// An end is active for at least this long, so that it counts against its publisher's quota.
 const END_MIN: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ pub(super) const YEAR: Duration = Duration::from_secs(366 * 86_400);
 
 /// What a publisher may do beyond others.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Privilege {
+pub enum Privilege {
     #[default]
     None,
     /// It has one of `warnings.roles`.
@@ -46,14 +46,14 @@ pub(crate) enum Privilege {
 
 /// Who answers for a message. For that of a rule, it is the publisher of the rule's input.
 #[derive(Debug, Clone)]
-pub(crate) struct Publisher {
-    pub(crate) author: ClientId,
-    pub(crate) signer: Option<Signer>,
-    pub(crate) privilege: Privilege,
+pub struct Publisher {
+    pub author: ClientId,
+    pub signer: Option<Signer>,
+    pub privilege: Privilege,
 }
 
 impl Publisher {
-    pub(crate) fn of(message: &Message) -> Self {
+    pub fn of(message: &Message) -> Self {
         Self { author: Arc::clone(&message.publisher), signer: None, privilege: Privilege::None }
     }
 
@@ -90,7 +90,7 @@ impl Publisher {
 
 /// Why a V2X message is not published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     #[error("warnings.per_principal_max or warnings.stored_max is reached")]
     Quota,
     #[error("what it changes belongs to another signer or to the operator")]
@@ -105,12 +105,12 @@ pub(crate) enum Refusal {
 
 /// What a payload says of a record.
 #[derive(Debug)]
-pub(crate) struct Draft {
+pub struct Draft {
     pub(super) id: Id,
-    pub(crate) key: Key,
+    pub key: Key,
     pub(super) rank: Rank,
     pub(super) content: u64,
-    pub(crate) area: Option<Circle>,
+    pub area: Option<Circle>,
     /// That area, with those of the versions that it replaces.
     pub(crate) concerned: Option<Circle>,
     pub(super) valid_until: Option<UnixMillis>,
@@ -118,7 +118,7 @@ pub(crate) struct Draft {
 }
 
 impl Subject {
-    pub(crate) fn of(kind: Kind) -> Option<Self> {
+    pub fn of(kind: Kind) -> Option<Self> {
         match kind {
             Kind::Denm => Some(Self::Warning),
             Kind::Ivim => Some(Self::Sign),
@@ -136,7 +136,7 @@ impl Subject {
 
 impl Draft {
     /// When a DENM is no longer worth delivering. One that ends a warning always is.
-    pub(crate) fn expiry(&self, now: UnixMillis) -> Option<UnixMillis> {
+    pub fn expiry(&self, now: UnixMillis) -> Option<UnixMillis> {
         self.valid_until.filter(|until| !self.rank.is_end && now < *until)
     }
 
@@ -165,7 +165,8 @@ impl Draft {
 
 impl Warnings {
     /// `None` for a message that names nothing to be stored.
-    pub(crate) fn draft(
+    #[doc(hidden)]
+    pub fn draft(
         &self,
         namespace: Namespace,
         decoded: &Decoded,
@@ -211,7 +212,8 @@ impl Warnings {
     }
 
     /// What [`Self::accept`] will say of a site, for a caller that has to retain it first.
-    pub(crate) fn permits(
+    #[doc(hidden)]
+    pub fn permits(
         &self,
         draft: &Draft,
         publisher: &Publisher,
@@ -225,11 +227,12 @@ impl Warnings {
     }
 
     /// Merges a publication at this node. `None` if it is only delivered.
-    pub(crate) fn accept(
+    #[doc(hidden)]
+    pub fn accept(
         &self,
         (draft, message, reach): (&Draft, &Message, Reach),
         publisher: &Publisher,
-        shared: &NodeShared,
+        host: &dyn Host,
         now: UnixMillis,
         batch: &mut Batch,
     ) -> Result<Option<Change>, Refusal> {
@@ -242,9 +245,7 @@ impl Warnings {
         version.authority =
             publisher.authority(draft, known, now).inspect_err(|_| self.note(Event::NotOwner))?;
         let mut areas = draft.area.into_iter().chain(known.and_then(|it| it.current.area));
-        let is_granted =
-            |area: Circle| shared.grants.may_warn(shared.node, area.centre().degrees());
-        if is_warning && shared.grants.is_enforced() && !areas.all(is_granted) {
+        if is_warning && !areas.all(|area| host.may_warn(area)) {
             return Err(Refusal::OutsideArea);
         }
         let claims = Claims::of(claim(&version, known, now));
@@ -300,9 +301,8 @@ impl Warnings {
             // The first one may have been refused after all, for its batch.
             table.write(id, batch);
         }
-        let was_served = known
-            .and_then(|it| it.current.area)
-            .is_some_and(|it| shared.places.serves(shared.node, it));
+        let was_served =
+            known.and_then(|it| it.current.area).is_some_and(|it| host.serves(host.node(), it));
         if is_changed && is_warning && !is_end && !was_served {
             table.hint(id);
         }
@@ -315,7 +315,8 @@ impl Warnings {
     }
 
     /// The area of what is stored under a key.
-    pub(crate) fn area_of(&self, key: &Key) -> Option<Circle> {
+    #[doc(hidden)]
+    pub fn area_of(&self, key: &Key) -> Option<Circle> {
         self.table.read().record(key.id())?.current.area
     }
 

@@ -12,7 +12,7 @@ const CLAIMS_MAX: usize = 16;
 
 /// On whose word a version rests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Authority {
+pub enum Authority {
     /// The admin API.
     Operator,
     /// A client with one of `warnings.roles`.
@@ -23,9 +23,9 @@ pub(crate) enum Authority {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Claim {
-    pub(crate) since: UnixMillis,
-    pub(crate) by: Authority,
-    pub(crate) until: UnixMillis,
+    pub since: UnixMillis,
+    pub by: Authority,
+    pub until: UnixMillis,
 }
 
 impl Claim {

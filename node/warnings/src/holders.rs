@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustc_hash::{FxBuildHasher, FxHashMap};
 use serde::{Deserialize, Serialize};
+use verge_broker_types::ids::SessionNo;
 use verge_mesh_proto::handover::HandoverFrame;
 use verge_model::{MessageId, Now, UnixMillis};
 
 use super::record::{Authority, Id, Record, Tag, encode};
-use crate::shard::api::SessionNo;
 
 /// Most records of one session.
 const MARKS_MAX: usize = 256;
@@ -31,14 +31,14 @@ const CLOCK_SLACK: Duration = Duration::from_secs(60);
 
 /// The last version of a record that a session was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Mark {
-    pub(crate) id: Id,
+pub struct Mark {
+    pub id: Id,
     /// `None` for a version that is outdated or was dropped.
-    pub(crate) tag: Option<Tag>,
+    pub tag: Option<Tag>,
     /// Whether it went into a stored queue in which it cannot expire, and so arrives.
     pub(crate) is_queued: bool,
     /// Whose the version is, and until when.
-    pub(crate) owner: (Authority, UnixMillis),
+    pub owner: (Authority, UnixMillis),
     /// Until when an end matters to the session.
     until: UnixMillis,
     is_end: bool,
@@ -46,12 +46,12 @@ pub(crate) struct Mark {
     payload: u32,
     /// The [name](name_of) of the publication, if this node announced it ahead of its forwarded copy.
     #[serde(skip)]
-    pub(crate) announced: Option<u32>,
+    pub announced: Option<u32>,
 }
 
 impl Mark {
     /// For the current version of a record.
-    pub(crate) fn of(id: Id, record: &Record, is_queued: bool) -> Self {
+    pub fn of(id: Id, record: &Record, is_queued: bool) -> Self {
         let current = &record.current;
         let owner = (
             current.authority,
@@ -70,17 +70,17 @@ impl Mark {
     }
 
     /// For a publication of any version.
-    pub(crate) fn sent_as(self, tag: Option<Tag>, payload: &[u8]) -> Self {
+    pub fn sent_as(self, tag: Option<Tag>, payload: &[u8]) -> Self {
         Self { tag, is_end: self.is_end && tag == self.tag, payload: hash_of(payload), ..self }
     }
 
-    pub(crate) fn announcing(self, publication: MessageId) -> Self {
+    pub fn announcing(self, publication: MessageId) -> Self {
         Self { announced: Some(name_of(publication)), ..self }
     }
 
     /// Whether the session holds a protected version of which this node knows nothing, so that the
     /// record here may be forged.
-    pub(crate) fn rejects(&self, record: &Record, now: UnixMillis) -> bool {
+    pub fn rejects(&self, record: &Record, now: UnixMillis) -> bool {
         let (owner, until) = self.owner;
         now < until
             && !matches!(record.current.authority, Authority::Operator | Authority::Role)
@@ -88,7 +88,7 @@ impl Mark {
     }
 }
 
-pub(crate) fn name_of(id: MessageId) -> u32 {
+pub fn name_of(id: MessageId) -> u32 {
     (id.node.0 ^ id.seq) as u32
 }
 
@@ -99,7 +99,7 @@ fn hash_of(payload: &[u8]) -> u32 {
 /// When marks were last lost, by the monotonic clock. It is negative if that was at another node,
 /// before this process began.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Gap(i64);
+pub struct Gap(i64);
 
 impl Gap {
     fn of_age(millis: u64, now: Now) -> Self {
@@ -111,7 +111,7 @@ impl Gap {
     }
 
     /// Whether a session without a mark may hold a version that outlasts the record's current one.
-    pub(crate) fn hides(self, record: &Record, now: Now) -> bool {
+    pub fn hides(self, record: &Record, now: Now) -> bool {
         record.is_cut_short() && record.raised.is_none_or(|it| self.may_follow(it, now))
     }
 
@@ -142,7 +142,7 @@ impl Held {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Holders {
+pub struct Holders {
     recent: FxHashMap<SessionNo, Held>,
     older: FxHashMap<SessionNo, Held>,
     recent_cost: usize,
@@ -175,20 +175,20 @@ impl Holders {
         })
     }
 
-    pub(crate) fn of(&self, no: SessionNo) -> impl DoubleEndedIterator<Item = Mark> {
+    pub fn of(&self, no: SessionNo) -> impl DoubleEndedIterator<Item = Mark> {
         self.held(no).into_iter().flat_map(|it| &it.marks).copied()
     }
 
-    pub(crate) fn get(&self, no: SessionNo, id: Id) -> Option<Mark> {
+    pub fn get(&self, no: SessionNo, id: Id) -> Option<Mark> {
         self.of(no).rfind(|it| it.id == id)
     }
 
-    pub(crate) fn gap(&self, no: SessionNo) -> Option<Gap> {
+    pub fn gap(&self, no: SessionNo) -> Option<Gap> {
         let (below, gap) = self.forgotten;
         self.held(no).map_or((no.0 < below).then_some(gap), |it| it.gap)
     }
 
-    pub(crate) fn note(&mut self, no: SessionNo, mark: Mark, now: Now) {
+    pub fn note(&mut self, no: SessionNo, mark: Mark, now: Now) {
         let held = self.held_mut(no, now);
         let before = held.marks.len();
         match held.marks.iter().rposition(|it| it.id == mark.id) {
@@ -201,19 +201,19 @@ impl Holders {
     }
 
     /// A node that has served the session does not tell what it sent.
-    pub(crate) fn note_gap(&mut self, no: SessionNo, now: Now) {
+    pub fn note_gap(&mut self, no: SessionNo, now: Now) {
         self.held_mut(no, now).gap = Some(Gap::of_age(0, now));
     }
 
     /// A batch has failed, so no delivery is certain.
-    pub(crate) fn doubt(&mut self) {
+    pub fn doubt(&mut self) {
         let all = self.recent.values_mut().chain(self.older.values_mut());
         all.flat_map(|it| &mut it.marks)
             .for_each(|it| (it.is_queued, it.announced) = (false, None));
     }
 
     /// A message has not reached its session. Returns whether a record may be due again.
-    pub(crate) fn note_dropped(&mut self, no: SessionNo, payload: &[u8], now: Now) -> bool {
+    pub fn note_dropped(&mut self, no: SessionNo, payload: &[u8], now: Now) -> bool {
         let (held, payload) = (self.held_mut(no, now), hash_of(payload));
         if let Some(it) = held.marks.iter_mut().rfind(|it| it.payload == payload) {
             *it = Mark { tag: None, is_queued: false, is_end: false, announced: None, ..*it };
@@ -226,13 +226,13 @@ impl Holders {
     }
 
     /// Appends a session's marks to the frame of its header, where earlier releases do not read.
-    pub(crate) fn attach(&self, no: SessionNo, frame: &[u8], now: Now) -> Bytes {
+    pub fn attach(&self, no: SessionNo, frame: &[u8], now: Now) -> Bytes {
         let held = (Vec::from_iter(self.of(no)), self.gap(no).map(|it| it.age(now)));
         [frame, &encode(&held)].concat().into()
     }
 
     /// Adds the marks and the gap of such a frame. Returns whether anything is new.
-    pub(crate) fn import(&mut self, no: SessionNo, frame: &[u8], now: Now) -> bool {
+    pub fn import(&mut self, no: SessionNo, frame: &[u8], now: Now) -> bool {
         let parts = postcard::from_bytes::<(u8, HandoverFrame, (Vec<Mark>, Option<u64>))>(frame);
         let (mut marks, age) = parts.map_or((Vec::new(), Some(0)), |(.., held)| held);
         let gap = age.map(|it| Gap::of_age(it, now)).filter(|it| self.gap(no) < Some(*it));

@@ -7,14 +7,14 @@
 //! | stamp | the reference time, unless that is in the future |
 //! | extent, expiry | the area, and the end of the validity |
 
+use verge_broker_types::message::message_to_record;
+use verge_broker_types::message::property;
 use verge_model::{Circle, Extent, Hlc, Reach, UnixMillis};
 use verge_mqtt_proto::TopicName;
 use verge_mqtt_proto::message::Message;
 
 use super::record::{Account, Authority, Key, Rank, Record, Version};
-use crate::places::property;
-use crate::record::message_to_record;
-use crate::shared::NodeShared;
+use crate::Host;
 
 /// The start of their topics.
 pub(crate) const PREFIX: &str = "$warnings/";
@@ -22,7 +22,7 @@ pub(crate) const PREFIX: &str = "$warnings/";
 const HEAD: &str = "verge-warning";
 
 /// The record of such a message.
-pub(crate) fn import(copy: &Message, extent: Extent, shared: &NodeShared) -> Option<Record> {
+pub fn import(copy: &Message, extent: Extent, host: &dyn Host) -> Option<Record> {
     let mut numbers = copy.topic.as_str().strip_prefix(PREFIX)?.rsplit('/');
     let (sequence, station) = (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
     let mut head = property(copy, HEAD)?.splitn(3, ' ');
@@ -44,18 +44,18 @@ pub(crate) fn import(copy: &Message, extent: Extent, shared: &NodeShared) -> Opt
         accepted: copy.stamp.wall(),
         content: 0,
         area: Some(zone.unwrap_or(Circle::around(extent.position?, 0)).widened(metres)),
-        reach: shared.rules.for_topic(topic).scope.into(),
+        reach: host.reach_of(topic),
         valid_until: copy.expires_at?,
         account: Account::of(&copy.publisher),
         intersections: Vec::new(),
         message: message_to_record(&message),
     };
-    let namespace = shared.extensions.v2x.namespace(topic, &copy.publisher);
+    let namespace = host.v2x().namespace(topic, &copy.publisher);
     Some(Record::new(Key::of_action(namespace, station, sequence), version))
 }
 
 /// Such a message for a warning.
-pub(crate) fn export(record: &Record, now: UnixMillis) -> Option<(Message, Extent)> {
+pub fn export(record: &Record, now: UnixMillis) -> Option<(Message, Extent)> {
     let Version { rank, area, message, .. } = &record.current;
     let (topic, area, is_ended) =
         (&*message.topic, area.or(record.covered)?, !record.is_in_force(now));

@@ -13,22 +13,29 @@
 //! | `replay`, `holders` | what a session is due, and what it has had |
 //! | `restore`, `legacy` | stored rows, and the retained messages of commit `8e8271c` |
 //! | `view` | warnings for the admin API |
+//! | `v2x` | which topics are decoded and verified |
+//! | `host` | what all of these need to know of their node |
+//!
+//! This crate is internal: its paths can change in any release. `verge-broker-core` re-exports
+//! what is public.
 
-pub(crate) mod accept;
+#![expect(missing_docs, reason = "most items are public only for the broker")]
+
+pub mod accept;
 mod claims;
-pub(crate) mod holders;
+pub mod holders;
+mod host;
 mod index;
-pub(crate) mod legacy;
+pub mod legacy;
 mod quota;
-pub(crate) mod record;
-pub(crate) mod repair;
-pub(crate) mod replay;
-pub(crate) mod restore;
+pub mod record;
+pub mod repair;
+pub mod replay;
+pub mod restore;
 mod settings;
-pub(crate) mod sites;
+pub mod sites;
 mod table;
-#[cfg(test)]
-mod tests;
+pub mod v2x;
 mod view;
 
 use std::sync::Arc;
@@ -41,11 +48,11 @@ use verge_storage::Batch;
 
 use self::accept::{Draft, YEAR};
 use self::holders::Holders;
+pub use self::host::{Host, Retained};
 use self::record::{Authority, Id, Rank, Record, Subject, Version};
 pub use self::settings::Settings;
 use self::table::Table;
 pub use self::view::WarningView;
-use crate::shared::NodeShared;
 
 /// Most records that expire in one turn of the hub.
 const EXPIRED_AT_ONCE: usize = 2_048;
@@ -53,15 +60,17 @@ const EXPIRED_AT_ONCE: usize = 2_048;
 /// The records of a node, shared by its threads.
 #[derive(Debug, Default)]
 pub struct Warnings {
-    pub(crate) settings: Settings,
+    #[doc(hidden)]
+    pub settings: Settings,
     table: RwLock<Table>,
-    pub(crate) holders: Mutex<Holders>,
+    #[doc(hidden)]
+    pub holders: Mutex<Holders>,
     counts: [AtomicU64; Event::NAMES.len()],
 }
 
 /// What is counted.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Event {
+pub enum Event {
     Stored,
     Cancelled,
     Expired,
@@ -91,7 +100,7 @@ impl Event {
 
 /// How a message relates to the record of its warning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub enum Standing {
     /// It is the current version, or a repetition of it.
     Current,
     /// A later version is known.
@@ -118,23 +127,23 @@ impl Standing {
 
 /// A record before and after a message, or a record of another node.
 #[derive(Debug)]
-pub(crate) struct Change {
-    pub(crate) id: Id,
-    pub(crate) before: Option<Arc<Record>>,
-    pub(crate) after: Arc<Record>,
-    pub(crate) standing: Standing,
+pub struct Change {
+    pub id: Id,
+    pub before: Option<Arc<Record>>,
+    pub after: Arc<Record>,
+    pub standing: Standing,
     /// What other nodes need, if this node has accepted the message.
-    pub(crate) delta: Option<Record>,
+    pub delta: Option<Record>,
 }
 
 impl Change {
     /// Whether subscribers have another version to learn.
-    pub(crate) fn is_news(&self) -> bool {
+    pub fn is_news(&self) -> bool {
         self.before.as_ref().is_none_or(|it| it.current.tag() != self.after.current.tag())
     }
 
     /// Whether a known end turns out to concern more sessions, or for longer.
-    pub(crate) fn reaches_further(&self) -> bool {
+    pub fn reaches_further(&self) -> bool {
         let after = &self.after;
         let is_less = |it: &Arc<Record>| after.raised < it.raised || it.until < after.until;
         after.is_cut_short() && self.before.as_ref().is_some_and(is_less)
@@ -142,7 +151,8 @@ impl Change {
 }
 
 impl Warnings {
-    pub(crate) fn new(settings: Settings) -> Self {
+    #[doc(hidden)]
+    pub fn new(settings: Settings) -> Self {
         Self { settings, ..Self::default() }
     }
 
@@ -167,7 +177,8 @@ impl Warnings {
         self.counts[event as usize].load(Ordering::Relaxed)
     }
 
-    pub(crate) fn note(&self, event: Event) {
+    #[doc(hidden)]
+    pub fn note(&self, event: Event) {
         self.counts[event as usize].fetch_add(1, Ordering::Relaxed);
     }
 
@@ -177,12 +188,8 @@ impl Warnings {
     }
 
     /// Merges the record of another node. `None` if there is no room.
-    pub(crate) fn learn(
-        &self,
-        record: Record,
-        now: UnixMillis,
-        batch: &mut Batch,
-    ) -> Option<Change> {
+    #[doc(hidden)]
+    pub fn learn(&self, record: Record, now: UnixMillis, batch: &mut Batch) -> Option<Change> {
         let (id, &Version { rank, valid_until, authority, accepted, .. }) =
             (record.key.id(), &record.current);
         let mut table = self.table.write();
@@ -207,15 +214,16 @@ impl Warnings {
     }
 
     /// Compares a DENM that another node has forwarded without a record.
-    pub(crate) fn compare(
+    #[doc(hidden)]
+    pub fn compare(
         &self,
         (draft, message): (&Draft, &Message),
-        shared: &NodeShared,
+        host: &dyn Host,
         now: UnixMillis,
     ) -> Option<Change> {
         let record = self.table.read().record(draft.id)?;
         let is_owned =
-            record.excludes(Authority::Anyone, now) && record.concerns(shared.node, shared);
+            record.excludes(Authority::Anyone, now) && record.concerns(host.node(), host);
         let is_known = |it: &Version| {
             it.message.publisher == message.publisher
                 || verge_v2x::unframed(&it.message.payload) == verge_v2x::unframed(&message.payload)
@@ -243,16 +251,16 @@ impl Warnings {
     }
 
     /// Retires what has expired. A step of the clock expires nothing, and a site lasts while it is retained.
-    pub(crate) fn expire(&self, shared: &NodeShared, now: Now, batch: &mut Batch) {
-        shared.own_clock.observe(now);
+    #[doc(hidden)]
+    pub fn expire(&self, host: &dyn Host, now: Now, batch: &mut Batch) {
         let renewed = |record: &Record| {
-            if now.wall < shared.own_clock.adjust(record.until) {
-                return Some(record.clone().retimed(|it| shared.own_clock.adjust(it)));
+            if now.wall < host.adjust(record.until) {
+                return Some(record.clone().retimed(|it| host.adjust(it)));
             }
             let message = &record.current.message;
             (message.expires_at.is_none()
                 && record.key.subject != Subject::Sign
-                && record.is_retained(shared) == Some(true))
+                && record.is_retained(host) == Some(true))
             .then(|| record.clone().retimed(|_| now.wall + record.key.subject.lifetime()))
         };
         self.table.write().expire(now.wall, EXPIRED_AT_ONCE, renewed, batch);
@@ -261,28 +269,28 @@ impl Warnings {
 
 impl Record {
     /// Whether a node's vehicles can have been in its area.
-    pub(crate) fn concerns(&self, node: NodeKey, shared: &NodeShared) -> bool {
-        self.covered.is_some_and(|area| shared.places.serves(node, area))
+    pub fn concerns(&self, node: NodeKey, host: &dyn Host) -> bool {
+        self.covered.is_some_and(|area| host.serves(node, area))
     }
 
     /// Whether the scope of its topic includes another node.
-    pub(crate) fn may_reach(&self, node: NodeKey, shared: &NodeShared) -> bool {
+    pub fn may_reach(&self, node: NodeKey, host: &dyn Host) -> bool {
         match self.current.reach {
             Reach::Mesh => true,
-            Reach::Region => shared.places.in_region(node),
+            Reach::Region => host.in_region(node),
             Reach::Node => false,
-            Reach::Radius(metres) => (self.current.area.zip(shared.places.position_of(node)))
-                .is_some_and(|(area, at)| {
+            Reach::Radius(metres) => {
+                (self.current.area.zip(host.position_of(node))).is_some_and(|(area, at)| {
                     verge_model::Circle::around(area.centre(), metres).holds(at)
-                }),
+                })
+            }
         }
     }
 
     /// With the times of a peer by this node's clock.
-    pub(crate) fn translated(self, peer: NodeKey, shared: &NodeShared, now: Now) -> Self {
+    pub fn translated(self, peer: NodeKey, host: &dyn Host, now: Now) -> Self {
         self.retimed(|time| {
-            let mut here = Some(time);
-            shared.peer_clocks.translate(&mut here, peer, now);
+            let here = host.translate(time, peer, now);
             // A peer that has started in 1970 has stored times from when its clock was right.
             here.filter(|it| *it < now.wall + 2 * YEAR).unwrap_or(time)
         })
@@ -290,9 +298,9 @@ impl Record {
 
     /// For a site that was published with RETAIN: true while it is the topic's retained message, and
     /// false once that is removed.
-    fn is_retained(&self, shared: &NodeShared) -> Option<bool> {
+    fn is_retained(&self, host: &dyn Host) -> Option<bool> {
         let message = Some(&self.current.message).filter(|it| it.retain)?;
-        let kept = shared.retained.get(&message.topic).filter(|it| it.stamp >= message.stamp)?;
+        let kept = host.retained(&message.topic).filter(|it| it.stamp >= message.stamp)?;
         kept.message.map_or(Some(false), |it| (it.payload == message.payload).then_some(true))
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use verge_model::Principal;
+use verge_model::internal::RULE_PRINCIPAL;
 
 use super::record::{Account, Record, Version, hash};
-use crate::rules::input::RULE_PRINCIPAL;
 
 /// A message counts once for each started unit of its size.
 const UNIT_BYTES: usize = 2_048;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use verge_model::{Circle, Point, Reach, UnixMillis};
 use verge_storage::record::MessageRecord;
 
-pub(crate) use super::claims::Authority;
+pub use super::claims::Authority;
 use super::claims::Claims;
 
 /// Most authorities of one record.
@@ -28,14 +28,14 @@ const TOPICS_BYTES_MAX: usize = 4 << 10;
 const VALIDITY_STEP: Duration = Duration::from_secs(1);
 
 /// The hash of a [`Key`].
-pub(crate) type Id = u64;
+pub type Id = u64;
 
 /// Tells apart the versions of a record that differ for a vehicle.
-pub(crate) type Tag = u32;
+pub type Tag = u32;
 
 /// What a record is about, in the order in which a vehicle is sent them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Subject {
+pub enum Subject {
     /// A DENM.
     Warning,
     /// An IVIM.
@@ -55,19 +55,19 @@ impl Subject {
 
 /// Within which an action id is unique.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Namespace {
+pub struct Namespace {
     /// The realm that the publisher's authentication names. A mountpoint is part of `prefix`.
-    pub(crate) realm: Option<Box<str>>,
+    pub realm: Option<Box<str>>,
     /// The first levels of the topic.
-    pub(crate) prefix: Box<str>,
+    pub prefix: Box<str>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Key {
+pub struct Key {
     pub(crate) namespace: Namespace,
-    pub(crate) subject: Subject,
+    pub subject: Subject,
     /// An action id, or the id of a site.
-    pub(crate) number: u64,
+    pub number: u64,
 }
 
 impl Key {
@@ -79,20 +79,20 @@ impl Key {
         }
     }
 
-    pub(crate) fn action(&self) -> (u32, u16) {
+    pub fn action(&self) -> (u32, u16) {
         ((self.number >> 16) as u32, self.number as u16)
     }
 
-    pub(crate) fn id(&self) -> Id {
+    pub fn id(&self) -> Id {
         hash(self)
     }
 }
 
 /// Orders versions. At equal times the end wins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Rank {
+pub struct Rank {
     /// The reference time of a DENM, or the time stamp of an IVIM.
-    pub(crate) time: u64,
+    pub time: u64,
     pub(crate) is_end: bool,
     /// For a site: when a node accepted it.
     pub(crate) renewed: u64,
@@ -100,39 +100,39 @@ pub(crate) struct Rank {
 
 impl Rank {
     /// That of a DENM of this rank.
-    pub(crate) fn tag(self) -> Tag {
+    pub fn tag(self) -> Tag {
         (self.time << 1) as Tag | Tag::from(self.is_end)
     }
 }
 
 /// Whose quota a version counts against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Account {
-    pub(crate) hash: u64,
-    pub(crate) is_anonymous: bool,
+pub struct Account {
+    pub hash: u64,
+    pub is_anonymous: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Version {
+pub struct Version {
     pub(crate) authority: Authority,
-    pub(crate) rank: Rank,
+    pub rank: Rank,
     /// When it was accepted, or repeated after a claim had excluded it.
-    pub(crate) accepted: UnixMillis,
+    pub accepted: UnixMillis,
     /// The hash of a site's message.
     pub(crate) content: u64,
     /// An end need not have one.
-    pub(crate) area: Option<Circle>,
-    pub(crate) reach: Reach,
+    pub area: Option<Circle>,
+    pub reach: Reach,
     /// By this node's clock.
     pub(crate) valid_until: UnixMillis,
     pub(crate) account: Account,
     /// Those of a MAPEM, which give a SPATEM its position.
     pub(crate) intersections: Vec<(u64, Point)>,
-    pub(crate) message: MessageRecord,
+    pub message: MessageRecord,
 }
 
 impl Version {
-    pub(crate) fn tag(&self) -> Tag {
+    pub fn tag(&self) -> Tag {
         self.rank.tag().wrapping_add(self.content as Tag)
     }
 
@@ -151,26 +151,26 @@ impl Version {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Record {
-    pub(crate) key: Key,
-    pub(crate) current: Version,
+pub struct Record {
+    pub key: Key,
+    pub current: Version,
     /// The latest versions of other authorities.
     others: Vec<Version>,
     pub(crate) claims: Claims,
     /// The time and payload that `current` had before [`Self::withdraw_updates`].
     as_published: Option<(u64, Bytes)>,
     /// Where a vehicle may have got any version.
-    pub(crate) covered: Option<Circle>,
+    pub covered: Option<Circle>,
     /// Since when, if any version but an end is known.
-    pub(crate) raised: Option<UnixMillis>,
+    pub raised: Option<UnixMillis>,
     /// Until when it may still hold one, by this node's clock.
-    pub(crate) until: UnixMillis,
+    pub until: UnixMillis,
     /// Under which topics, each with the version that was last published there, and its authority.
     topics: Vec<(Arc<str>, Tag, Authority)>,
 }
 
 impl Record {
-    pub(crate) fn new(key: Key, version: Version) -> Self {
+    pub fn new(key: Key, version: Version) -> Self {
         let topics = vec![(Arc::clone(&version.message.topic), version.tag(), version.authority)];
         let (covered, until) = (version.area, version.valid_until);
         let (others, claims, as_published) = <_>::default();
@@ -180,7 +180,7 @@ impl Record {
         Self { key, current: version, others, claims, as_published, covered, raised, until, topics }
     }
 
-    pub(crate) fn versions(&self) -> impl Iterator<Item = &Version> + Clone {
+    pub fn versions(&self) -> impl Iterator<Item = &Version> + Clone {
         [&self.current].into_iter().chain(&self.others)
     }
 
@@ -192,7 +192,7 @@ impl Record {
         all
     }
 
-    pub(crate) fn merged(&self, other: Self) -> Self {
+    pub fn merged(&self, other: Self) -> Self {
         let mut all = self.registers();
         for version in other.registers() {
             match all.iter_mut().find(|it| it.authority == version.authority) {
@@ -254,12 +254,12 @@ impl Record {
         self.claims.exclude(authority, now)
     }
 
-    pub(crate) fn is_in_force(&self, now: UnixMillis) -> bool {
+    pub fn is_in_force(&self, now: UnixMillis) -> bool {
         !self.current.rank.is_end && now < self.current.valid_until
     }
 
     /// Whether the current version ends or shortens an earlier one, and so goes to every node.
-    pub(crate) fn is_cut_short(&self) -> bool {
+    pub fn is_cut_short(&self) -> bool {
         self.current.rank.is_end
             || self.key.subject.has_ends() && self.current.valid_until + VALIDITY_STEP < self.until
     }
@@ -270,7 +270,7 @@ impl Record {
 
     /// The topics of the current version. An end also has those of what it ends, but an unsigned one
     /// none that may require a signature.
-    pub(crate) fn topics(&self) -> impl Iterator<Item = &Arc<str>> {
+    pub fn topics(&self) -> impl Iterator<Item = &Arc<str>> {
         let Version { message, rank, authority, .. } = &self.current;
         let has = |(topic, tag, by): &&(Arc<str>, Tag, Authority)| {
             *topic != message.topic
@@ -281,7 +281,7 @@ impl Record {
     }
 
     /// Equal for two records that need no repair. It leaves out times by a node's own clock.
-    pub(crate) fn digest(&self) -> u64 {
+    pub fn digest(&self) -> u64 {
         let versions =
             self.versions().map(|it| (it.authority, it.rank, it.accepted, it.message.id));
         hash(&(Vec::from_iter(versions), &self.claims, self.raised))
@@ -299,7 +299,7 @@ impl Record {
 }
 
 /// The first circle, widened until it holds the second.
-pub(crate) fn cover(first: Option<Circle>, second: Option<Circle>) -> Option<Circle> {
+pub fn cover(first: Option<Circle>, second: Option<Circle>) -> Option<Circle> {
     first.into_iter().chain(second).reduce(|first, second| {
         let apart = first.centre().degrees().distance_m(second.centre().degrees()).ceil() as u32;
         Circle::around(first.centre(), first.metres().max(second.metres().saturating_add(apart)))
@@ -312,6 +312,6 @@ pub(super) fn hash(value: &impl Serialize) -> u64 {
     hash.as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
-pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+pub fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(value).expect("records hold nothing that postcard cannot encode")
 }

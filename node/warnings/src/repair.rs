@@ -22,7 +22,7 @@ use verge_storage::Batch;
 use super::record::{Id, Record, Subject};
 use super::table::units;
 use super::{Change, Event};
-use crate::shared::NodeShared;
+use crate::Host;
 
 /// How often records expire and changes are offered.
 const TICK: Duration = Duration::from_millis(250);
@@ -41,7 +41,7 @@ const PAGE_UNITS: usize = 32;
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Frame {
+pub enum Frame {
     /// With each digest, whether the peer is to fetch a record that it does not know.
     Offer(Vec<(Id, u64, bool)>),
     Want(Vec<Id>),
@@ -51,7 +51,7 @@ pub(crate) enum Frame {
 }
 
 #[derive(Debug)]
-pub(crate) enum Output {
+pub enum Output {
     Send(NodeKey, Frame),
     /// A warning for a node of an earlier release, and whether it has changed since their link came up.
     Legacy(NodeKey, Arc<Record>, bool),
@@ -70,9 +70,9 @@ struct Peer {
 
 /// The hub's side of all exchanges.
 #[derive(Debug, Default)]
-pub(crate) struct Repair {
-    pub(crate) due: Millis,
-    pub(crate) outputs: VecDeque<Output>,
+pub struct Repair {
+    pub due: Millis,
+    pub outputs: VecDeque<Output>,
     peers: BTreeMap<NodeKey, Peer>,
     /// The peer whose turn is next.
     next: usize,
@@ -83,24 +83,18 @@ pub(crate) struct Repair {
 }
 
 impl Repair {
-    pub(crate) fn link_up(
-        &mut self,
-        peer: NodeKey,
-        is_legacy: bool,
-        shared: &NodeShared,
-        now: Now,
-    ) {
-        let legacy_from = is_legacy.then(|| shared.warnings().table.read().head);
+    pub fn link_up(&mut self, peer: NodeKey, is_legacy: bool, host: &dyn Host, now: Now) {
+        let legacy_from = is_legacy.then(|| host.warnings().table.read().head);
         self.peers.insert(peer, Peer { legacy_from, ..Peer::default() });
-        self.proceed(peer, shared, now);
+        self.proceed(peer, host, now);
     }
 
-    pub(crate) fn link_down(&mut self, peer: NodeKey) {
+    pub fn link_down(&mut self, peer: NodeKey) {
         self.peers.remove(&peer);
     }
 
-    pub(crate) fn tick(&mut self, shared: &NodeShared, now: Now) {
-        let (warnings, peers) = (shared.warnings(), Vec::from_iter(self.peers.keys().copied()));
+    pub fn tick(&mut self, host: &dyn Host, now: Now) {
+        let (warnings, peers) = (host.warnings(), Vec::from_iter(self.peers.keys().copied()));
         self.due = now.mono + TICK;
         self.heads.push_front(warnings.table.read().head);
         self.heads.truncate(TICKS_BEHIND + 1);
@@ -114,7 +108,7 @@ impl Repair {
         for _ in &peers {
             let before = self.outputs.len();
             self.next = (self.next + 1) % peers.len();
-            examined += self.proceed(peers[self.next], shared, now);
+            examined += self.proceed(peers[self.next], host, now);
             served += usize::from(self.outputs.len() > before);
             if served >= TICK_MAX.0 || examined >= TICK_MAX.1 {
                 break;
@@ -122,15 +116,15 @@ impl Repair {
         }
     }
 
-    pub(crate) fn handle_frame(
+    pub fn handle_frame(
         &mut self,
         from: NodeKey,
         frame: Frame,
-        shared: &NodeShared,
+        host: &dyn Host,
         now: Now,
         batch: &mut Batch,
     ) {
-        let (Some(peer), warnings) = (self.peers.get_mut(&from), shared.warnings()) else { return };
+        let (Some(peer), warnings) = (self.peers.get_mut(&from), host.warnings()) else { return };
         match frame {
             Frame::Offer(offered) => {
                 let table = warnings.table.read();
@@ -151,12 +145,12 @@ impl Repair {
             }
             Frame::Records(records) => {
                 for record in records {
-                    if !crate::origin_check::accepts_record(shared, from, &record) {
+                    if !host.accepts_record(from, &record) {
                         continue;
                     }
                     let theirs = record.digest();
                     let Some(change) =
-                        warnings.learn(record.translated(from, shared, now), now.wall, batch)
+                        warnings.learn(record.translated(from, host, now), now.wall, batch)
                     else {
                         continue;
                     };
@@ -172,25 +166,25 @@ impl Repair {
             }
             Frame::Restart => peer.cursor = 0,
         }
-        self.proceed(from, shared, now);
+        self.proceed(from, host, now);
     }
 
     /// Sends a peer its next frame. Returns how many records were examined.
-    fn proceed(&mut self, to: NodeKey, shared: &NodeShared, now: Now) -> usize {
+    fn proceed(&mut self, to: NodeKey, host: &dyn Host, now: Now) -> usize {
         let Some(peer) = self.peers.get_mut(&to) else { return 0 };
         if peer.awaited_since.take_if(|since| *since + ANSWER_WAIT <= now.mono).is_some() {
             peer.cursor = 0;
         }
-        let table = shared.warnings().table.read();
+        let table = host.warnings().table.read();
         let is_idle = peer.cursor == table.head && peer.wanted.is_empty();
-        if is_idle || peer.awaited_since.is_some() || !shared.peers().contains(&to) {
+        if is_idle || peer.awaited_since.is_some() || !host.is_peer(to) {
             return 0;
         }
         let (mut page, mut size) = (Vec::new(), 0);
         while size < PAGE_UNITS
             && let Some(id) = peer.wanted.pop_first()
         {
-            let record = table.record(id).filter(|it| it.may_reach(to, shared));
+            let record = table.record(id).filter(|it| it.may_reach(to, host));
             size += record.as_deref().map_or(0, units);
             page.extend(record.as_deref().cloned());
         }
@@ -207,15 +201,12 @@ impl Repair {
             (peer.cursor, examined) = (seq, examined + 1);
             let (record, is_hint) = (&entry.record, seq != entry.seq);
             // An end goes everywhere, but only the nodes of its area offer it to all.
-            let is_concerned = record.concerns(to, shared)
-                || record.is_cut_short() && record.concerns(shared.node, shared);
+            let is_concerned = record.concerns(to, host)
+                || record.is_cut_short() && record.concerns(host.node(), host);
             // A node that stores everything is offered every earlier version, and needs no hints.
-            let is_offered = if is_hint {
-                !is_concerned && !shared.places.serves_all(shared.node)
-            } else {
-                is_concerned
-            };
-            if is_offered && record.may_reach(to, shared) {
+            let is_offered =
+                if is_hint { !is_concerned && !host.serves_all() } else { is_concerned };
+            if is_offered && record.may_reach(to, host) {
                 offer.push((id, entry.digest, is_concerned));
                 if let Some(from) = peer
                     .legacy_from

@@ -4,6 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use verge_broker_types::filter::{Prefixed, Within};
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::message::message_from_record;
 use verge_model::{Circle, Now, Point, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::topic::matching::matches;
@@ -14,15 +17,11 @@ use super::holders::Mark;
 use super::record::{Id, Record, Subject};
 use super::table::Entry;
 use super::{Event, Warnings};
-use crate::extension::v2x::with_area;
-use crate::record::message_from_record;
-use crate::router::narrow::Narrow;
-use crate::router::parts::FilterParts;
-use crate::shard::api::SessionNo;
-use crate::shared::NodeShared;
+use crate::Host;
+use crate::v2x::with_area;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Occasion {
+pub enum Occasion {
     Subscribed,
     Resumed,
     /// The session's marks have changed: by a handover, a gap or a dropped message.
@@ -35,8 +34,8 @@ pub(crate) enum Occasion {
 }
 
 /// Searches for the subscriptions of one session.
-pub(crate) struct Search<'a> {
-    shared: &'a NodeShared,
+pub struct Search<'a> {
+    host: &'a dyn Host,
     session: SessionNo,
     occasion: Occasion,
     now: Now,
@@ -45,23 +44,18 @@ pub(crate) struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    pub(crate) fn new(
-        shared: &'a NodeShared,
-        session: SessionNo,
-        occasion: Occasion,
-        now: Now,
-    ) -> Self {
-        Self { shared, session, occasion, now, found: BTreeSet::new() }
+    pub fn new(host: &'a dyn Host, session: SessionNo, occasion: Occasion, now: Now) -> Self {
+        Self { host, session, occasion, now, found: BTreeSet::new() }
     }
 
     /// The records for one more subscription, the first to be sent last. Without `wants_stored` it
     /// gets only changes of what it was sent.
-    pub(crate) fn due(&mut self, filter: &TopicFilter, wants_stored: bool) -> Vec<Id> {
-        let (shared, parts) = (self.shared, FilterParts::of(filter.as_str()));
-        if !shared.extensions.v2x.may_read(parts.filter) {
+    pub fn due(&mut self, filter: &TopicFilter, wants_stored: bool) -> Vec<Id> {
+        let (host, parts) = (self.host, Prefixed::of(filter.as_str()));
+        if !host.v2x().may_read(parts.filter) {
             return Vec::new();
         }
-        let (table, at) = (shared.warnings().table.read(), shared.places.of_follower(self.session));
+        let (table, at) = (host.warnings().table.read(), host.position_of_session(self.session));
         let mut due = BTreeMap::new();
         let mut take = |id: Id, entry: &Entry| {
             if entry.record.topics().any(|it| matches(parts.filter, it))
@@ -71,25 +65,25 @@ impl<'a> Search<'a> {
             }
         };
         let visit = |(id, entry): (Id, &Entry)| {
-            if self.is_due(id, &entry.record, parts.narrow, at) {
+            if self.is_due(id, &entry.record, parts.within, at) {
                 take(id, entry);
             }
         };
-        match (parts.narrow, at) {
+        match (parts.within, at) {
             _ if !wants_stored || self.occasion == Occasion::Corrected => {}
-            (Narrow::Near(_), None) => {}
-            (Narrow::Near(metres), Some(at)) => {
+            (Within::Near(_), None) => {}
+            (Within::Near(metres), Some(at)) => {
                 table.around(Circle::around(at, metres)).for_each(visit)
             }
-            (Narrow::Circle(circle), _) => table.around(circle).for_each(visit),
-            (Narrow::Anywhere | Narrow::Node | Narrow::Region, _) => table.active().for_each(visit),
+            (Within::Circle(circle), _) => table.around(circle).for_each(visit),
+            (Within::Anywhere | Within::Node | Within::Region, _) => table.active().for_each(visit),
         }
         // Until its first position, no announcement reaches a `$near` subscription.
         if matches!(
             self.occasion,
             Occasion::Resumed | Occasion::Corrected | Occasion::Moved { from: None, .. }
         ) {
-            let holders = shared.warnings().holders.lock();
+            let holders = host.warnings().holders.lock();
             let (marks, gap) =
                 (Vec::from_iter(holders.of(self.session)), holders.gap(self.session));
             drop(holders);
@@ -109,7 +103,7 @@ impl<'a> Search<'a> {
                     true => {
                         is_other
                             && record.key.subject == Subject::Warning
-                            && record.concerns(shared.node, shared)
+                            && record.concerns(host.node(), host)
                     }
                     false => {
                         self.now.wall < record.until
@@ -125,7 +119,7 @@ impl<'a> Search<'a> {
         due.into_values().collect()
     }
 
-    fn is_due(&self, id: Id, record: &Record, narrow: Narrow, at: Option<Point>) -> bool {
+    fn is_due(&self, id: Id, record: &Record, within: Within, at: Option<Point>) -> bool {
         let (from, has_resumed) = match self.occasion {
             Occasion::Subscribed => (None, false),
             Occasion::Resumed | Occasion::Corrected => (None, true),
@@ -133,10 +127,9 @@ impl<'a> Search<'a> {
         };
         let is_in_force = record.is_in_force(self.now.wall);
         let enters = |area: Option<Circle>| {
-            area.is_some_and(|it| self.enters(record, it, narrow, (from, at)))
+            area.is_some_and(|it| self.enters(record, it, within, (from, at)))
         };
-        let may_hold_another = || match self.shared.warnings().holders.lock().get(self.session, id)
-        {
+        let may_hold_another = || match self.host.warnings().holders.lock().get(self.session, id) {
             Some(mark) => mark.tag != Some(record.current.tag()) || has_resumed && !mark.is_queued,
             None => has_resumed,
         };
@@ -151,41 +144,37 @@ impl<'a> Search<'a> {
         &self,
         record: &Record,
         area: Circle,
-        narrow: Narrow,
+        within: Within,
         (from, at): (Option<Point>, Option<Point>),
     ) -> bool {
-        let (shared, origin) = (self.shared, record.current.message.id.node);
-        let is_served = || origin == shared.node || shared.places.serves(shared.node, area);
-        match narrow {
-            Narrow::Near(metres) => {
+        let (host, origin) = (self.host, record.current.message.id.node);
+        let is_served = || origin == host.node() || host.serves(host.node(), area);
+        match within {
+            Within::Near(metres) => {
                 let holds = |at: Option<Point>| at.is_some_and(|at| area.widened(metres).holds(at));
                 // A SUBSCRIBE gets a retained message as such, if it is near that one's position.
                 let comes_as_retained = || {
-                    let kept = shared.retained.get(&record.current.message.topic);
-                    let point = kept.and_then(|it| {
-                        shared.places.area_of_message(it.message.as_deref()?, it.extent.position)
-                    });
+                    let point = host.retained_area(&record.current.message.topic);
                     self.occasion == Occasion::Subscribed
                         && point.zip(at).is_some_and(|(it, at)| it.widened(metres).holds(at))
                 };
                 holds(at)
                     && !holds(from)
-                    && record.is_retained(shared).is_none_or(|it| it && !comes_as_retained())
+                    && record.is_retained(host).is_none_or(|it| it && !comes_as_retained())
             }
             _ if record.key.subject != Subject::Warning => false,
-            Narrow::Circle(circle) => circle.touches(&area),
-            Narrow::Anywhere => is_served(),
-            Narrow::Region => {
-                is_served() && (origin == shared.node || shared.places.in_region(origin))
-            }
-            Narrow::Node => origin == shared.node,
+            Within::Circle(circle) => circle.touches(&area),
+            Within::Anywhere => is_served(),
+            Within::Region => is_served() && (origin == host.node() || host.in_region(origin)),
+            Within::Node => origin == host.node(),
         }
     }
 }
 
 impl Warnings {
     /// Two lists of due records as one, which is no longer than the table.
-    pub(crate) fn joined(&self, mut earlier: Vec<Id>, later: &[Id]) -> Vec<Id> {
+    #[doc(hidden)]
+    pub fn joined(&self, mut earlier: Vec<Id>, later: &[Id]) -> Vec<Id> {
         let (table, again) = (self.table.read(), BTreeSet::from_iter(later));
         earlier.retain(|id| !again.contains(id) && table.get(*id).is_some());
         earlier.extend(later);
@@ -193,7 +182,8 @@ impl Warnings {
     }
 
     /// The current version of a record that was due. `is_stored`: the subscription has a stored queue.
-    pub(crate) fn replay(
+    #[doc(hidden)]
+    pub fn replay(
         &self,
         id: Id,
         filter: &TopicFilter,
@@ -201,7 +191,7 @@ impl Warnings {
         now: Now,
     ) -> Option<Arc<Message>> {
         let record = self.table.read().record(id).filter(|it| now.wall < it.until)?;
-        let filter = FilterParts::of(filter.as_str()).filter;
+        let filter = Prefixed::of(filter.as_str()).filter;
         let message = record.message(record.topics().find(|it| matches(filter, it))?, now.wall)?;
         let is_queued = is_stored && message.qos != QoS::AtMostOnce;
         let mut holders = self.holders.lock();
@@ -218,7 +208,7 @@ impl Warnings {
 
 impl Record {
     /// The current version under one of its topics. It is no retained message of that topic.
-    pub(crate) fn message(&self, topic: &Arc<str>, now: UnixMillis) -> Option<Message> {
+    pub fn message(&self, topic: &Arc<str>, now: UnixMillis) -> Option<Message> {
         let expires_at = self.is_in_force(now).then_some(self.current.valid_until);
         let record = MessageRecord {
             topic: Arc::clone(topic),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use verge_model::Extent;
 use verge_mqtt_proto::message::Message;
 use verge_storage::{Batch, Family, KeyRange, Store, StoreError};
 
@@ -9,26 +10,25 @@ use super::holders::Holders;
 use super::legacy;
 use super::record::{Record, Subject};
 use super::table::{ROW_PREFIX, ROW_VERSION, delete_row};
-use crate::retained::RetainedValue;
-use crate::shared::NodeShared;
+use crate::Host;
 
 const ROWS_A_SCAN: usize = 1_024;
 
 /// Reads the records' rows, and takes over what retained messages hold.
-pub(crate) struct Restore<'a> {
-    shared: &'a NodeShared,
+pub struct Restore<'a> {
+    host: &'a dyn Host,
     batch: Batch,
     sites: Vec<(Subject, Arc<Message>)>,
 }
 
 impl<'a> Restore<'a> {
     /// Also returns how many rows are damaged.
-    pub(crate) fn begin<S: Store + ?Sized>(
+    pub fn begin<S: Store + ?Sized>(
         store: &S,
-        shared: &'a NodeShared,
+        host: &'a dyn Host,
     ) -> Result<(Self, u64), StoreError> {
-        *shared.warnings().holders.lock() = Holders::new(shared.first_queue_seq());
-        let (mut table, mut batch) = (shared.warnings().table.write(), Batch::new());
+        *host.warnings().holders.lock() = Holders::new(host.first_queue_seq());
+        let (mut table, mut batch) = (host.warnings().table.write(), Batch::new());
         let (mut range, mut stray, mut damaged) =
             (Some(KeyRange::prefix(ROW_PREFIX)), Vec::new(), 0);
         while let Some(next) = range {
@@ -54,23 +54,21 @@ impl<'a> Restore<'a> {
             delete_row(seq, &mut batch);
         }
         let is_own = |it: &Record| {
-            it.key.subject == Subject::Warning && it.current.message.id.node == shared.node
+            it.key.subject == Subject::Warning && it.current.message.id.node == host.node()
         };
         for id in
             Vec::from_iter(table.active().filter(|(_, it)| is_own(&it.record)).map(|(id, _)| id))
         {
             table.hint(id);
         }
-        Ok((Self { shared, batch, sites: Vec::new() }, damaged))
+        Ok((Self { host, batch, sites: Vec::new() }, damaged))
     }
 
     /// Looks at a retained value. Returns true if it has become a record, and is retained no more.
-    pub(crate) fn takes(&mut self, topic: &str, value: &RetainedValue) -> bool {
-        let (v2x, Some(message)) = (&self.shared.extensions.v2x, &value.message) else {
-            return false;
-        };
+    pub fn takes(&mut self, topic: &str, message: &Arc<Message>, extent: Extent) -> bool {
+        let v2x = self.host.v2x();
         if v2x.reserves(topic)
-            && let Some(record) = legacy::import(message, value.extent, self.shared)
+            && let Some(record) = legacy::import(message, extent, self.host)
         {
             v2x.warnings.table.write().merge(record.key.id(), record, &mut self.batch);
             self.batch.delete_retained(topic);
@@ -83,15 +81,14 @@ impl<'a> Restore<'a> {
         false
     }
 
-    pub(crate) fn finish<S: Store + ?Sized>(mut self, store: &S) {
-        let shared = self.shared;
+    pub fn finish<S: Store + ?Sized>(mut self, store: &S) {
+        let host = self.host;
         // A SPATEM needs its MAPEM.
         self.sites.sort_by_key(|(subject, _)| *subject);
         for (_, message) in &self.sites {
-            let (then, reach) =
-                (message.stamp.wall(), shared.rules.for_topic(message.topic.as_str()).scope.into());
-            let Some(draft) = shared.extensions.v2x.draft_of(message, then) else { continue };
-            let mut table = shared.warnings().table.write();
+            let (then, reach) = (message.stamp.wall(), host.reach_of(message.topic.as_str()));
+            let Some(draft) = host.v2x().draft_of(message, then) else { continue };
+            let mut table = host.warnings().table.write();
             if draft.area.is_some() && table.get(draft.id).is_none() {
                 let version = draft.version(message, &message.publisher, reach, then);
                 table.merge(draft.id, Record::new(draft.key, version), &mut self.batch);

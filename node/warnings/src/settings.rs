@@ -60,7 +60,8 @@ impl Default for Settings {
 impl Settings {
     /// Whether such a message is stored if it comes on a V2X topic. Only the first level that names
     /// a type counts, because a vehicle chooses those below its own `cam`.
-    pub(crate) fn names(&self, topic: &str, subject: Subject) -> bool {
+    #[doc(hidden)]
+    pub fn names(&self, topic: &str, subject: Subject) -> bool {
         let filters = if subject == Subject::Warning { &self.topics } else { &self.site_topics };
         match filters.is_empty() {
             true => topic.split('/').find_map(type_of) == Some(Some(subject)),

@@ -7,7 +7,7 @@ use verge_v2x::{Decoded, Site};
 use super::accept::Draft;
 use super::record::{Authority, Key, Namespace, Rank, Subject, Version, cover, hash};
 use super::table::{DAY, Table};
-use crate::extension::V2x;
+use crate::v2x::V2x;
 
 /// Towns number their intersections alike, so an id is unique only within a cell of this size.
 const CELL_DEGREES: f64 = 0.047;
@@ -33,7 +33,7 @@ fn cell_of(at: Point) -> [i32; 2] {
 
 impl Draft {
     /// Its publisher says where it is. A SPATEM far from its MAPEM is of another town's intersection.
-    pub(crate) fn publish_at(&mut self, at: Point) {
+    pub fn publish_at(&mut self, at: Point) {
         let is_near = self.area.is_some_and(|it| it.widened(SENDER_WITHIN_M).holds(at));
         if self.key.subject == Subject::Signal && !is_near {
             self.key.number = hash(&(self.key.number, cell_of(at)));
@@ -124,7 +124,7 @@ pub(super) fn rank(
 }
 
 /// Whether a retained message is a MAPEM or IVIM that was replaced, or an IVIM that is over.
-pub(crate) fn is_outdated(v2x: &V2x, message: &Message, now: UnixMillis) -> bool {
+pub fn is_outdated(v2x: &V2x, message: &Message, now: UnixMillis) -> bool {
     let is_site =
         [Subject::Sign, Subject::Map].iter().any(|it| v2x.stores(message.topic.as_str(), *it));
     let Some(draft) = is_site.then(|| v2x.draft_of(message, now)).flatten() else { return false };

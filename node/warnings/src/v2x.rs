@@ -1,12 +1,16 @@
 //! Reads ETSI messages on the configured topics, so that they are routed by their own positions.
 //!
 //! A message counts as published at its position, and a CAM also locates its publisher. A DENM
-//! becomes a [warning](crate::warnings), and gets its area as user properties, which every node routes by.
+//! becomes a [warning](crate), and gets its area as user properties, which every node routes by.
 
 mod signed;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use verge_broker_types::filter::overlap;
+use verge_broker_types::ids::SessionNo;
+use verge_broker_types::message::RELEVANCE;
+use verge_broker_types::report::logged;
 use verge_model::wire::POSITION;
 use verge_model::{Circle, Now, Point, UnixMillis};
 use verge_mqtt_proto::message::Message;
@@ -14,12 +18,9 @@ use verge_mqtt_proto::{OwnedPublishProperties, TopicFilter};
 use verge_v2x::{Decoded, Kind};
 
 pub use self::signed::{SignedTopics, Verification};
-use crate::places::RELEVANCE;
-use crate::shard::api::{SessionNo, logged};
-use crate::topic_policy::overlap;
-use crate::warnings::accept::Draft;
-use crate::warnings::record::{Key, Namespace, Subject};
-use crate::warnings::{Event, Settings, Warnings, legacy};
+use crate::accept::Draft;
+use crate::record::{Key, Namespace, Subject};
+use crate::{Event, Settings, Warnings, legacy};
 
 /// The V2X settings, state and counts of a node.
 #[derive(Debug, Default)]
@@ -53,13 +54,13 @@ pub enum Counted {
 
 /// What the payload of a message means for its routing.
 #[derive(Debug)]
-pub(crate) struct Reading {
+pub struct Reading {
     /// Whom it concerns. For a message that is not stored, only its position.
-    pub(crate) area: Option<Circle>,
+    pub area: Option<Circle>,
     position: Option<Point>,
     kind: Kind,
     /// What is stored of it.
-    pub(crate) draft: Option<Box<Draft>>,
+    pub draft: Option<Box<Draft>>,
 }
 
 impl V2x {
@@ -102,12 +103,14 @@ impl V2x {
     }
 
     #[inline]
-    pub(crate) fn is_on(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_on(&self) -> bool {
         !self.filters.is_empty()
     }
 
     #[inline]
-    pub(crate) fn reads(&self, topic: &str) -> bool {
+    #[doc(hidden)]
+    pub fn reads(&self, topic: &str) -> bool {
         self.filters.iter().any(|filter| filter.matches(topic))
     }
 
@@ -116,18 +119,21 @@ impl V2x {
         self.filters.iter().any(|it| overlap(it.as_str(), filter))
     }
 
-    pub(crate) fn stores(&self, topic: &str, subject: Subject) -> bool {
+    #[doc(hidden)]
+    pub fn stores(&self, topic: &str, subject: Subject) -> bool {
         self.reads(topic) && self.warnings.settings.names(topic, subject)
     }
 
     /// A session will not get a message. Returns whether it may be due a record for that.
-    pub(crate) fn note_dropped(&self, no: SessionNo, message: &Message, now: Now) -> bool {
+    #[doc(hidden)]
+    pub fn note_dropped(&self, no: SessionNo, message: &Message, now: Now) -> bool {
         [Subject::Warning, Subject::Sign].iter().any(|it| self.stores(message.topic.as_str(), *it))
             && self.warnings.holders.lock().note_dropped(no, &message.payload, now)
     }
 
     /// Whether a topic or filter is one under which earlier releases forward warnings.
-    pub(crate) fn reserves(&self, topic: &str) -> bool {
+    #[doc(hidden)]
+    pub fn reserves(&self, topic: &str) -> bool {
         self.is_on() && topic.starts_with(legacy::PREFIX)
     }
 
@@ -138,7 +144,8 @@ impl V2x {
 
     /// Reads a publication on one of the topics. `None` if it is routed like any other.
     #[inline(never)]
-    pub(crate) fn read(
+    #[doc(hidden)]
+    pub fn read(
         &self,
         topic: &str,
         payload: &[u8],
@@ -170,7 +177,8 @@ impl V2x {
     }
 
     /// What a message says that was accepted earlier or elsewhere.
-    pub(crate) fn draft_of(&self, message: &Message, now: UnixMillis) -> Option<Draft> {
+    #[doc(hidden)]
+    pub fn draft_of(&self, message: &Message, now: UnixMillis) -> Option<Draft> {
         let decoded = verge_v2x::decode(&message.payload, now.0).ok()?;
         self.draft(message.topic.as_str(), &message.publisher, &decoded, now)
     }
@@ -189,16 +197,16 @@ impl V2x {
 
 impl Reading {
     /// The position of the publisher, if the message is a CAM.
-    pub(crate) fn own_position(&self) -> Option<Point> {
+    pub fn own_position(&self) -> Option<Point> {
         self.position.filter(|_| self.kind == Kind::Cam)
     }
 
-    pub(crate) fn is_warning(&self) -> bool {
+    pub fn is_warning(&self) -> bool {
         self.kind == Kind::Denm && self.draft.is_some()
     }
 
     /// Its publisher says where it is published. A warning keeps its own area.
-    pub(crate) fn publish_at(&mut self, at: Point) {
+    pub fn publish_at(&mut self, at: Point) {
         if !self.is_warning() {
             (self.area, self.position) = (Some(Circle::around(at, 0)), Some(at));
             self.draft.iter_mut().for_each(|it| it.publish_at(at));
@@ -206,7 +214,7 @@ impl Reading {
     }
 
     /// Gives a warning its area and its expiry. Returns the position of any other message.
-    pub(crate) fn apply_to(&self, message: &mut Message) -> Option<Point> {
+    pub fn apply_to(&self, message: &mut Message) -> Option<Point> {
         let Some(draft) = self.draft.as_ref().filter(|_| self.is_warning()) else {
             return self.position;
         };

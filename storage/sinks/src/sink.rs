@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use verge_broker_core::spans::TraceParent;
+use verge_broker_types::spans::TraceParent;
 use verge_config::dataflow::SinkSection;
 use verge_connect::sql::with_parameters;
 use verge_rules::delivery::Faults;

@@ -1,6 +1,7 @@
 //! Compares a store with the reference store over a long history of mixed operations.
 
 use bytes::Bytes;
+use verge_model::internal::hash::{SPLIT_MIX_STEP, avalanche};
 use verge_model::{Class, NodeKey};
 
 use super::{Place, node, open};
@@ -30,11 +31,8 @@ struct Chance(u64);
 
 impl Chance {
     fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
+        self.0 = self.0.wrapping_add(SPLIT_MIX_STEP);
+        avalanche(self.0) % bound
     }
 
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {

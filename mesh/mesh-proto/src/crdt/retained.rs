@@ -20,6 +20,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use verge_model::internal::hash::{avalanche, fnv1a};
 use verge_model::{Hlc, NodeKey, UnixMillis};
 
 use crate::limits::REPAIR_FRAME_BYTES;
@@ -126,7 +127,7 @@ impl RetainedFrame {
 /// Where a topic stands among digests: the same on every node.
 #[must_use]
 pub fn topic_hash(topic: &str) -> u64 {
-    mix(fnv(topic.as_bytes()))
+    avalanche(fnv(topic.as_bytes()))
 }
 
 /// The first and the last hash of a bucket.
@@ -160,7 +161,7 @@ impl Default for Digests {
 impl Digests {
     /// Adds a value that is not in, or takes out one that is.
     pub fn toggle(&mut self, hash: u64, version: Version) {
-        let digest = mix(hash ^ mix(version.stamp.0 ^ mix(version.node.0)));
+        let digest = avalanche(hash ^ avalanche(version.stamp.0 ^ avalanche(version.node.0)));
         let [group, bucket, ..] = hash.to_be_bytes();
         self.root ^= digest;
         let group = &mut self.groups[usize::from(group)];
@@ -190,15 +191,7 @@ impl Digests {
 }
 
 fn fnv(bytes: &[u8]) -> u64 {
-    let step = |out: u64, byte: &u8| (out ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
-}
-
-/// The finalizer of SplitMix64: every bit depends on every other.
-fn mix(mut x: u64) -> u64 {
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
+    fnv1a(bytes.iter().copied())
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ mod ways;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use verge_model::internal::hash::fnv1a_step;
 use verge_model::{Incarnation, Millis, NodeKey, Role};
 
 use self::beyond::Beyond;
@@ -50,10 +51,10 @@ pub const BEYOND: NodeKey = region_key("/beyond");
 pub const fn region_key(region: &str) -> NodeKey {
     let (text, mut at, mut hash) = (region.as_bytes(), 0, 0x6c62_272e_07bb_0142_u64);
     while at < text.len() {
-        hash = (hash ^ text[at] as u64).wrapping_mul(0x0000_0100_0000_01b3);
+        hash = fnv1a_step(hash, text[at]);
         at += 1;
     }
-    NodeKey((hash ^ b'/' as u64).wrapping_mul(0x0000_0100_0000_01b3))
+    NodeKey(fnv1a_step(hash, b'/'))
 }
 
 /// What a regional node is asked for.

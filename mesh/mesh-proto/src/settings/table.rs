@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
+use verge_model::internal::hash::{avalanche, fnv1a};
 
 use super::setting::Setting;
 
@@ -114,9 +115,5 @@ fn bucket_of(key: &str) -> u8 {
 
 /// FNV-1a with the finaliser of SplitMix64. Nodes compare these hashes, so it must never change.
 fn hash(bytes: &[u8]) -> u64 {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-    let hash = bytes.iter().fold(0xcbf2_9ce4_8422_2325, step);
-    let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    hash ^ (hash >> 31)
+    avalanche(fnv1a(bytes.iter().copied()))
 }

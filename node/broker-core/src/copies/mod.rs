@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+pub use verge_broker_types::options::Copying;
 use verge_model::{Class, NodeKey};
 use verge_storage::key::{CopiedLog, Key as _, KeyRange, MetaKey};
 use verge_storage::{Batch, Family, LogKey, Op, Store, StoreError};
@@ -27,18 +28,6 @@ use self::record::CopyWriter;
 /// Disks, and nodes that were asked about, that are remembered: some for each node of the largest region. With more,
 /// all are forgotten, and the store is asked again.
 const DISKS_MAX: usize = 4_096;
-
-/// How well this node's sessions are kept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Copying {
-    /// Here.
-    #[default]
-    Alone,
-    /// At another node as well, as soon as it goes.
-    Available,
-    /// The same, and nothing is acknowledged before it is there.
-    Strict,
-}
 
 /// Where copies of this node's sessions go; read once a turn by every thread.
 #[derive(Debug, Default)]

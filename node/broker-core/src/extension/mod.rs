@@ -13,17 +13,18 @@
 //!
 //! An unused extension costs one branch.
 
-pub mod auto_subscribe;
 pub mod counts;
 pub mod delayed;
-pub mod events;
 pub mod exclusive;
-pub mod queue;
-pub mod rewrite;
-pub mod session_rule;
-pub mod template;
-pub mod topic_metrics;
-pub mod v2x;
+
+/// Routing of ETSI messages by their own positions.
+pub mod v2x {
+    pub use verge_warnings::v2x::{Counted, SignedTopics, V2x, Verification};
+}
+
+pub use verge_broker_types::{
+    auto_subscribe, events, queue, rewrite, session_rule, template, topic_metrics,
+};
 
 pub use self::auto_subscribe::AutoSubscription;
 pub use self::counts::ExtensionCounts;

@@ -83,7 +83,7 @@ pub struct Hub {
     /// Who asked the core, by the number the core was given.
     asked: BTreeMap<u64, Asker>,
     repair: Repair,
-    warnings: crate::warnings::repair::Repair,
+    warnings: verge_warnings::repair::Repair,
     deferred: Deferred,
     overtaken: Overtaken,
     taken_back: TakenBack,

@@ -2,30 +2,31 @@
 
 use verge_model::{Class, Extent, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
+use verge_warnings::record::{Record, Subject, encode};
+use verge_warnings::repair::Output;
+use verge_warnings::{Change, legacy};
 
 use super::Hub;
 use crate::origin_check::accepts_record;
 use crate::planner::Plan;
 use crate::record::{ForwardRecord, message_to_record};
 use crate::router::ForwardTargets;
-use crate::warnings::record::{Record, Subject, encode};
-use crate::warnings::repair::Output;
-use crate::warnings::{Change, legacy};
 
 impl Hub {
     pub(super) fn warnings_linked(&mut self, peer: NodeKey, now: Now) {
         if self.shared.extensions.v2x.is_on()
             && self.core.info(peer).is_some_and(|it| it.serves_clients())
         {
-            self.warnings.link_up(peer, !self.core.repairs_warnings(peer), &self.shared, now);
+            self.warnings.link_up(peer, !self.core.repairs_warnings(peer), &*self.shared, now);
             self.drain_warnings(now);
         }
     }
 
     pub(super) fn warnings_timeout(&mut self, now: Now) {
         if self.shared.extensions.v2x.is_on() && self.warnings.due <= now.mono {
-            self.shared.warnings().expire(&self.shared, now, &mut self.batch);
-            self.warnings.tick(&self.shared, now);
+            self.shared.own_clock.observe(now);
+            self.shared.warnings().expire(&*self.shared, now, &mut self.batch);
+            self.warnings.tick(&*self.shared, now);
             self.drain_warnings(now);
         }
     }
@@ -33,7 +34,7 @@ impl Hub {
     pub(super) fn handle_warnings(&mut self, peer: NodeKey, bytes: &[u8], now: Now) {
         match postcard::from_bytes(bytes) {
             Ok(frame) => {
-                self.warnings.handle_frame(peer, frame, &self.shared, now, &mut self.batch)
+                self.warnings.handle_frame(peer, frame, &*self.shared, now, &mut self.batch)
             }
             Err(error) => {
                 self.shared.counters.bad_frame(1);
@@ -87,7 +88,7 @@ impl Hub {
                 && !v2x.signed.requires(topic, &copy.payload, false)
                 && accepts_record(&self.shared, from, it)
         };
-        let record = legacy::import(copy, extent, &self.shared).filter(is_allowed);
+        let record = legacy::import(copy, extent, &*self.shared).filter(is_allowed);
         if let Some(change) =
             record.and_then(|it| v2x.warnings.learn(it, now.wall, &mut self.batch))
         {

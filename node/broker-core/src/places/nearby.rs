@@ -5,13 +5,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::RwLock;
 use rustc_hash::FxHashMap;
+pub use verge_broker_types::options::NODE_RANGE_M;
 use verge_model::{Circle, NodeKey, Point};
 
 use super::Places;
 use crate::shard::api::{ConnId, SessionNo};
-
-/// How far from a roadside unit its vehicles can be, in metres, unless that is configured.
-pub const NODE_RANGE_M: u32 = 2_000;
 
 /// A subscriber's circle moves in steps of this many metres.
 const STEP_M: u32 = 5;

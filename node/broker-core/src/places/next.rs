@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use verge_model::internal::hash::avalanche;
 use verge_model::{ClientKey, LatLon, NodeKey, Point};
 
 use super::{Known, Place, Places};
@@ -48,7 +49,7 @@ impl Places {
         });
         let rank = |distance: Option<f64>| distance.unwrap_or(f64::INFINITY);
         let best = found.min_by(|(a, one, _), (b, other, _)| {
-            let share = |node: &NodeKey| spread(hash ^ node.0);
+            let share = |node: &NodeKey| avalanche(hash ^ node.0);
             rank(*a).total_cmp(&rank(*b)).then_with(|| share(one).cmp(&share(other)))
         });
         let (distance_m, node, reference) = best?;
@@ -84,13 +85,6 @@ impl Place {
         };
         self.doors.iter().find_map(of)
     }
-}
-
-/// SplitMix64's last step: near numbers are far apart.
-fn spread(number: u64) -> u64 {
-    let mixed = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    mixed ^ (mixed >> 31)
 }
 
 #[cfg(test)]

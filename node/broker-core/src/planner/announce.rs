@@ -19,6 +19,9 @@ use verge_mqtt_proto::session::Stored;
 use verge_mqtt_proto::topic::matching::matches;
 use verge_storage::Batch;
 use verge_storage::key::LANE_OWN;
+use verge_warnings::holders::{Mark, name_of};
+use verge_warnings::record::{Record, Subject, cover};
+use verge_warnings::{Change, Standing};
 
 use super::retained::PLAIN;
 use super::{Plan, Planner};
@@ -27,9 +30,6 @@ use crate::router::narrow::Whence;
 use crate::router::parts::FilterParts;
 use crate::router::{Audience, Origin};
 use crate::shard::api::{Delivery, SessionNo, ShardIndex};
-use crate::warnings::holders::{Mark, name_of};
-use crate::warnings::record::{Record, Subject, cover};
-use crate::warnings::{Change, Standing};
 
 /// Who is sent the current version, unless its mark has it.
 #[derive(Clone, Copy)]

@@ -8,14 +8,14 @@ use parking_lot::Mutex;
 use verge_model::{Circle, Extent, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
+use verge_warnings::accept::{Draft, Privilege, Publisher, Refusal};
+use verge_warnings::record::{Record, encode};
 
 use super::{Plan, Planner};
 use crate::places::warning_area;
 use crate::record::{ForwardRecord, message_to_record};
 use crate::router::ForwardTargets;
 use crate::topics::Topic;
-use crate::warnings::accept::{Draft, Privilege, Publisher, Refusal};
-use crate::warnings::record::{Record, encode};
 
 /// The new version that each forwarded copy of a message carries.
 #[derive(Debug)]
@@ -96,7 +96,7 @@ impl Planner {
         let accepted = shared.warnings().accept(
             (draft, message, extent.reach),
             publisher,
-            &shared,
+            &*shared,
             now.wall,
             &mut rows,
         );

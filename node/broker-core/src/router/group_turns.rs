@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use verge_model::internal::hash::split_mix;
+
 use super::matches::Match;
-use super::strategy::mixed;
 use crate::pressure::Pressure;
 
 /// The connected members of a group of this node, and its count of turns.
@@ -52,7 +53,7 @@ impl GroupTurns {
 
 /// The number of a turn that chance decides.
 pub(super) fn chance(seed: u64, turn: u32) -> u32 {
-    (mixed(seed ^ u64::from(turn)) >> 32) as u32
+    (split_mix(seed ^ u64::from(turn)) >> 32) as u32
 }
 
 impl PartialEq for GroupTurns {

@@ -35,7 +35,6 @@ pub mod presence;
 pub mod remote;
 pub mod shared;
 mod soles;
-pub mod strategy;
 pub mod subscribers;
 pub mod trie;
 
@@ -51,6 +50,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use smallvec::SmallVec;
+pub use verge_broker_types::strategy;
 use verge_mesh_proto::RouteHead;
 use verge_model::{ClientId, NodeKey};
 use verge_mqtt_proto::TopicFilter;

@@ -2,27 +2,15 @@
 
 use std::sync::Arc;
 
-use verge_model::scope::RADIUS_M_MAX;
+pub use verge_broker_types::filter::{
+    EXCLUSIVE_PREFIX, GEO_PREFIX, LOCAL_PREFIX, NEAR_PREFIX, REGION_PREFIX,
+};
+use verge_broker_types::filter::{Prefixed, Within};
 use verge_mqtt_proto::TopicFilter;
-use verge_mqtt_proto::topic::share::{SHARE_PREFIX, Share};
+use verge_mqtt_proto::topic::share::SHARE_PREFIX;
 
 use super::narrow::Narrow;
 use super::presence::MARKER_FILTER;
-
-/// Before a filter for what is published at this node only.
-pub const LOCAL_PREFIX: &str = "$local/";
-
-/// Before a filter for what is published in this node's region only.
-pub const REGION_PREFIX: &str = "$region/";
-
-/// Before a circle and a filter, for what is published there only.
-pub const GEO_PREFIX: &str = "$geo/";
-
-/// Before a distance and a filter, for what is published that near to the subscriber.
-pub const NEAR_PREFIX: &str = "$near/";
-
-/// Before a filter with one subscriber at a time.
-pub const EXCLUSIVE_PREFIX: &str = "$exclusive/";
 
 /// A valid filter, taken apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,13 +34,14 @@ impl<'a> FilterParts<'a> {
     /// Takes `text` apart. What is no valid prefix belongs to the filter.
     #[must_use]
     pub fn of(text: &'a str) -> Self {
-        let share = Share::parse(text).ok().flatten();
-        let rest = share.map_or(text, |share| share.filter);
-        let sole = text.strip_prefix(EXCLUSIVE_PREFIX).filter(|filter| !filter.is_empty());
-        let rest = sole.unwrap_or(rest);
-        let (shared, exclusive) = (share.is_some(), sole.is_some());
-        let (narrow, filter) = narrowed(rest).unwrap_or((Narrow::Anywhere, rest));
-        let prefix = &rest[..rest.len() - filter.len()];
+        let Prefixed { shared, exclusive, within, prefix, filter } = Prefixed::of(text);
+        let narrow = match within {
+            Within::Anywhere => Narrow::Anywhere,
+            Within::Node => Narrow::Node,
+            Within::Region => Narrow::Region,
+            Within::Circle(circle) => Narrow::Circle(circle),
+            Within::Near(metres) => Narrow::Near(metres),
+        };
         Self { text, shared, narrow, prefix, exclusive, filter }
     }
 
@@ -100,25 +89,6 @@ impl<'a> FilterParts<'a> {
             Some(whole.clone())
         }
     }
-}
-
-/// From where, and what; `None` if there is no such prefix, or not a whole one.
-fn narrowed(text: &str) -> Option<(Narrow, &str)> {
-    if !text.starts_with('$') {
-        return None;
-    }
-    let found = if let Some(filter) = text.strip_prefix(LOCAL_PREFIX) {
-        (Narrow::Node, filter)
-    } else if let Some(filter) = text.strip_prefix(REGION_PREFIX) {
-        (Narrow::Region, filter)
-    } else if let Some(rest) = text.strip_prefix(NEAR_PREFIX) {
-        let (metres, filter) = rest.split_once('/')?;
-        (Narrow::Near(metres.parse().ok().filter(|metres| *metres <= RADIUS_M_MAX)?), filter)
-    } else {
-        let (circle, filter) = text.strip_prefix(GEO_PREFIX)?.split_once('/')?;
-        (Narrow::Circle(circle.parse().ok()?), filter)
-    };
-    Some(found).filter(|(_, filter)| !filter.is_empty())
 }
 
 /// Whether a valid filter has a wildcard: `+` and `#` stand nowhere else in it [MQTT-4.7.1-1].

@@ -24,6 +24,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use smallvec::SmallVec;
+use verge_model::internal::hash::{fnv1a, split_mix};
 use verge_model::{ClientId, NodeKey};
 use verge_mqtt_proto::TopicFilter;
 
@@ -33,7 +34,7 @@ use super::matches::Match;
 use super::narrow::{Narrow, Whence};
 use super::presence::Presence;
 use super::remote::{RemoteNodes, Standing};
-use super::strategy::{ShareStrategy, SharedSettings, mixed, text_hash};
+use super::strategy::{ShareStrategy, SharedSettings};
 use super::subscribers::{Subscribers, Who, who};
 use crate::pressure::Pressure;
 use crate::refusals::Tried;
@@ -400,7 +401,7 @@ impl Group {
     }
 
     fn heaviest(&self, tier: Tier, members: usize, ask: &Ask<'_>, key: u64) -> Option<Chosen<'_>> {
-        let weight = |node: &NodeKey| mixed(key ^ mixed(node.0));
+        let weight = |node: &NodeKey| split_mix(key ^ split_mix(node.0));
         let here = (members > 0).then_some(ask.settings.node);
         let node = self.nodes_of(tier, ask).chain(here).max_by_key(weight)?;
         if here != Some(node) {
@@ -409,7 +410,7 @@ impl Group {
         let list = self.members.as_slice().iter();
         let list = list.filter(|member| Some(member.online) == tier.members);
         let name = |member: &Subscriber| member.client.as_deref().map_or(0, |name| text_hash(name));
-        let weight = |member: &&Subscriber| (mixed(key ^ name(member)), who(member));
+        let weight = |member: &&Subscriber| (split_mix(key ^ name(member)), who(member));
         list.max_by_key(weight).map(Chosen::Member)
     }
 
@@ -448,3 +449,8 @@ fn with_room<'a>(
 #[cfg(test)]
 #[path = "shared_tests.rs"]
 mod tests;
+
+/// A hash that is the same on every node.
+fn text_hash(text: &str) -> u64 {
+    split_mix(fnv1a(text.bytes()))
+}

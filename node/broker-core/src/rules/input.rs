@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use verge_access::Client;
+use verge_model::internal::RULE_PRINCIPAL;
 use verge_model::{ClientKey, Principal, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{OwnedPublishProperties, QoS};
@@ -9,9 +10,6 @@ use verge_rules::{Event, Input, Map, Value};
 use verge_v2x::Verdict;
 
 use crate::shared::NodeShared;
-
-/// The principal of messages that rules publish. No client can authenticate under it.
-pub(crate) const RULE_PRINCIPAL: &str = "\u{1}rule";
 
 /// Most events that one turn of a shard gives to rules.
 const EVENTS_MAX: usize = 100_000;

@@ -14,17 +14,15 @@ pub(crate) mod run;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::RwLock;
+pub use verge_broker_types::rules::{RowSource, Validation};
 use verge_functions::Function;
-use verge_mqtt_proto::TopicFilter;
 use verge_rules::action::Publication;
-use verge_rules::schema::MessageType;
 use verge_rules::{Destination, Effect, Event, RuleSet};
 
 use crate::shared::NodeShared;
-use crate::spans::TraceParent;
 
 /// The events for which every message must take the planner's path.
 const MESSAGE_EVENTS: u32 = Event::Delivered.bit()
@@ -54,19 +52,6 @@ impl Active {
     fn event_bits(&self) -> u32 {
         self.functions.iter().fold(self.rules.event_bits(), |bits, it| bits | it.event_bits())
     }
-}
-
-/// Requires a type of the payloads of some topics.
-#[derive(Debug)]
-pub struct Validation {
-    /// Its name in metrics and events.
-    pub name: String,
-    /// The topics.
-    pub filter: TopicFilter,
-    /// The type.
-    pub message_type: MessageType,
-    /// Messages that it refused.
-    pub refused: AtomicU64,
 }
 
 /// A message that another system delivers into this node.
@@ -99,28 +84,6 @@ pub struct Custody(pub Box<dyn FnOnce(bool) + Send>);
 impl fmt::Debug for Custody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Custody")
-    }
-}
-
-/// The rule that made an outbox row, and the trace of its message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RowSource<'a> {
-    /// The rule's id.
-    pub rule: &'a str,
-    /// The `traceparent`.
-    pub trace: Option<TraceParent>,
-}
-
-impl<'a> RowSource<'a> {
-    /// Reads the `client_id` of a row's record: `RULE`, or `RULE TRACEPARENT`.
-    #[must_use]
-    pub fn parse(text: &'a str) -> Self {
-        let (rule, trace) = text.split_once(' ').unwrap_or((text, ""));
-        Self { rule, trace: TraceParent::parse(trace) }
-    }
-
-    fn text(self) -> Arc<str> {
-        self.trace.map_or_else(|| self.rule.into(), |trace| format!("{} {trace}", self.rule).into())
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use verge_functions::{Call, Count, Function, StateChanges, Trigger};
+use verge_model::internal::RULE_PRINCIPAL;
 use verge_model::{Now, client_id_of};
 use verge_mqtt_proto::OwnedPublishProperties;
 use verge_mqtt_proto::message::Message;
@@ -16,13 +17,13 @@ use verge_storage::record::OutboxRecord;
 use verge_storage::{Batch, Family, Op, Promise};
 use verge_things::Reserved;
 use verge_v2x::Verdict;
+use verge_warnings::accept::{Publisher, Refusal};
 
-use super::input::{Events, MessageInput, RULE_PRINCIPAL, Sender, extend};
+use super::input::{Events, MessageInput, Sender, extend};
 use super::{Active, RowSource, Validation};
 use crate::planner::{Plan, Planner};
 use crate::shared::NodeShared;
 use crate::spans::{TRACEPARENT, TraceParent};
-use crate::warnings::accept::{Publisher, Refusal};
 
 /// Most rules that one message passes through, each publishing for the next.
 const CHAIN_MAX: usize = 8;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use verge_access::password::{PasswordCheck, PasswordVerdict};
 use verge_access::policy::{Policy, Question};
+pub use verge_broker_types::ids::{SessionNo, ShardIndex};
 use verge_mesh_proto::crdt::sessions::RegistryEntry;
 use verge_mesh_proto::{RouteHead, SessionName, TrailFrame};
 pub use verge_model::wire::{API_LISTENER, TOKEN};
@@ -49,34 +50,6 @@ pub struct ConnId(pub u64);
 impl From<ConnId> for u64 {
     fn from(id: ConnId) -> Self {
         id.0
-    }
-}
-
-/// A shard of this node, from 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct ShardIndex(pub u16);
-
-impl ShardIndex {
-    /// The shard that serves a client, of `count` shards.
-    #[must_use]
-    pub fn of(client: &ClientKey, count: u16) -> Self {
-        Self::of_hash(client.shard_hash(), count)
-    }
-
-    /// The same, by the client's [hash](ClientKey::shard_hash).
-    #[must_use]
-    pub fn of_hash(client_hash: u64, count: u16) -> Self {
-        Self((client_hash % u64::from(count)) as u16)
-    }
-}
-
-/// A session of this node. Numbers are given once and never re-used in a data directory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct SessionNo(pub u64);
-
-impl From<SessionNo> for u64 {
-    fn from(no: SessionNo) -> Self {
-        no.0
     }
 }
 

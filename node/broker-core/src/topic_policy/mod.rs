@@ -4,18 +4,18 @@
 //! Rules are tried in the order they are written. Each field is taken from the first matching rule
 //! that sets it, so a rule for one topic can precede a catch-all rule and override a single field.
 
-mod scope;
 mod well_known;
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::RwLock;
+use verge_broker_types::filter::overlap;
+pub use verge_broker_types::scope::Scope;
 use verge_model::Class;
 use verge_model::Mutation;
 use verge_mqtt_proto::TopicFilter;
 use verge_storage::promise::Promise;
 
-pub use self::scope::Scope;
 use crate::extension::queue::QueuePolicy;
 use crate::router::parts::FilterParts;
 use crate::router::trie::LevelTrie;
@@ -223,18 +223,6 @@ impl TopicRules {
     #[must_use]
     pub fn rules(&self) -> &[TopicRule] {
         &self.rules
-    }
-}
-
-/// Whether there may be a topic that two filters both match.
-pub(crate) fn overlap(one: &str, other: &str) -> bool {
-    let (mut one, mut other) = (one.split('/'), other.split('/'));
-    loop {
-        match (one.next(), other.next()) {
-            (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
-            (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
-            (Some(_) | None, _) => return false,
-        }
     }
 }
 

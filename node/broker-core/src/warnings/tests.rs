@@ -1,13 +1,15 @@
 //! One node's table. The simulation and `tests/v2x` have meshes.
 
+use std::sync::Arc;
+
 use proptest::prelude::*;
 use verge_model::{Class, Hlc, LatLon, Millis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{QoS, TopicFilter, TopicName};
 use verge_storage::record::RetainedRecord;
-use verge_storage::{Family, KeyRange, MemoryStore, Store as _};
+use verge_storage::{Batch, Family, KeyRange, MemoryStore, Store as _};
+use verge_warnings::accept::{Privilege, Publisher, Refusal};
 
-use super::accept::{Privilege, Publisher, Refusal};
 use super::*;
 use crate::extension::{Extensions, V2x};
 use crate::record::message_to_record;
@@ -49,7 +51,8 @@ impl Node {
     }
 
     fn on(key: u64, store: Arc<MemoryStore>) -> Self {
-        let settings = Settings { per_principal_max: 2, stored_max: 8, ..Settings::default() };
+        let mut settings = Settings::default();
+        (settings.per_principal_max, settings.stored_max) = (2, 8);
         let v2x =
             V2x::new(vec![TopicFilter::parse("+/v2x/#").unwrap()], 500).with_warnings(settings);
         let shared = NodeShared::new(NodeKey(key), 1, <_>::default())
@@ -129,6 +132,7 @@ impl Node {
             mono: Millis(self.now.mono.0 + secs * 1_000),
             wall: UnixMillis(self.now.wall.0 + secs * 1_000),
         };
+        self.shared.own_clock.observe(self.now);
         self.commit(|batch| self.shared.warnings().expire(&self.shared, self.now, batch));
     }
 
@@ -143,7 +147,7 @@ impl Node {
     }
 
     fn rows(&self) -> usize {
-        self.store.scan(Family::Meta, &KeyRange::prefix(table::ROW_PREFIX), 100).unwrap().rows.len()
+        self.store.scan(Family::Meta, &KeyRange::prefix(b"warning/"), 100).unwrap().rows.len()
     }
 }
 

@@ -11,6 +11,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use verge_lake::delta::DeltaSink;
 use verge_lake::lake::LakeError;
+use verge_model::internal::hash::fnv1a;
 
 const DIRECTORY: &str = "_replays";
 
@@ -42,8 +43,7 @@ impl Entry {
 
     /// FNV-1a, which is the same in every build.
     pub(crate) fn hash(&self) -> String {
-        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-        format!("{:016x}", self.ids().flat_map(str::bytes).fold(0xcbf2_9ce4_8422_2325, mix))
+        format!("{:016x}", fnv1a(self.ids().flat_map(str::bytes)))
     }
 }
 

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
-use verge_broker_core::spans::Spans;
+use verge_broker_types::spans::Spans;
 use verge_config::dataflow::{SinkKind, SinkSection};
 use verge_lake::delta::DeltaSink;
 use verge_mesh_proto::uplink::{Frame, SINK_PREFIX};

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use verge_broker_core::rules::RowSource;
-use verge_broker_core::spans::{Span, Spans, Step};
+use verge_broker_types::rules::RowSource;
+use verge_broker_types::spans::{Span, Spans, Step};
 use verge_config::dataflow::SinkSection;
 use verge_lake::delta::DeltaSink;
 use verge_lake::ingest::StreamRows;

@@ -11,8 +11,8 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use rustix::time::{ClockId, clock_gettime};
-use verge_broker_core::counters::Metric;
-use verge_broker_core::histogram::{BOUNDS_MILLIS, HistogramView};
+use verge_broker_types::histogram::{BOUNDS_MILLIS, HistogramView};
+use verge_broker_types::report::Metric;
 use verge_mesh::pem::expiry::Expiry;
 use verge_storage_rocksdb::Courtesy;
 

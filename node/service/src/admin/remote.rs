@@ -19,7 +19,7 @@ use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use verge_broker_core::shard::api::logged;
+use verge_broker_types::report::logged;
 use verge_config::Config;
 use verge_config::security::AdminRole;
 use verge_model::{NodeId, NodeKey};

@@ -23,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
-use verge_broker_core::shard::api::logged;
+use verge_broker_types::report::logged;
 use verge_config::Config;
 use verge_config::security::AdminRole;
 use verge_runtime::clock::{rfc3339, wall};

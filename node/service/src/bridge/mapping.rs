@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use verge_broker_core::router::parts::FilterParts;
+use verge_broker_types::filter::Prefixed;
 use verge_config::dataflow::{BridgeSection, Remap};
 use verge_model::UnixMillis;
 use verge_mqtt_proto::{OwnedPublishProperties, QoS, TopicName, matches};
@@ -106,7 +106,7 @@ impl Mapping {
         (message, qos): (Message, QoS),
     ) -> Result<(Publication, OwnedPublishProperties), MappingError> {
         let Message { topic, payload, retain, expiry_secs, mut properties } = message;
-        if !self.filters.iter().any(|filter| matches(FilterParts::of(filter).filter, &topic)) {
+        if !self.filters.iter().any(|filter| matches(Prefixed::of(filter).filter, &topic)) {
             return Err(MappingError::NoFilter);
         }
         let (remote, local) = match self.remap.iter().find(|it| matches(&it.filter, &topic)) {

@@ -1,10 +1,10 @@
-//! Exports [spans](verge_broker_core::spans) to a collector, by OTLP over HTTP.
+//! Exports [spans](verge_broker_types::spans) to a collector, by OTLP over HTTP.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use verge_broker_core::spans::{Span, Spans};
+use verge_broker_types::spans::{Span, Spans};
 use verge_config::Config;
 use verge_connect::web;
 use verge_model::feature::MissingFeature;
@@ -79,7 +79,7 @@ fn encode((program, node): &(&str, String), spans: Vec<Span>) -> Vec<u8> {
     use opentelemetry_proto::tonic::resource::v1::Resource;
     use opentelemetry_proto::tonic::trace::v1::{self as otlp, span::SpanKind};
     use prost::Message as _;
-    use verge_broker_core::spans::Step;
+    use verge_broker_types::spans::Step;
 
     let attribute = |key: &str, text: &str| KeyValue {
         key: key.to_owned(),

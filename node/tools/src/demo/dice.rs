@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rand::{Rng as _, SeedableRng as _};
 use rand_xoshiro::SplitMix64;
+use verge_model::internal::hash::{FNV_OFFSET, fnv1a_step};
 
 /// A sequence of pseudo-random numbers.
 #[derive(Debug, Clone)]
@@ -17,10 +18,7 @@ impl Dice {
     #[must_use]
     pub fn new(seed: u64, purpose: &str, index: u64) -> Self {
         // FNV-1a over the name keeps the purposes apart, the mixing of `draw` does the rest.
-        let mut state = 0xcbf2_9ce4_8422_2325_u64 ^ seed.rotate_left(32) ^ index;
-        for byte in purpose.bytes() {
-            state = (state ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        }
+        let state = purpose.bytes().fold(FNV_OFFSET ^ seed.rotate_left(32) ^ index, fnv1a_step);
         let mut dice = Self(SplitMix64::seed_from_u64(state));
         dice.draw();
         dice

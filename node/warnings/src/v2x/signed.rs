@@ -5,10 +5,9 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use verge_broker_types::ids::ShardIndex;
 use verge_mqtt_proto::TopicFilter;
 use verge_v2x::{Unverified, Verdict};
-
-use crate::shard::api::ShardIndex;
 
 /// A payload that waits for its verdict.
 #[derive(Debug)]
@@ -57,28 +56,33 @@ impl SignedTopics {
             .map(|(name, it)| (name, it.load(Ordering::Relaxed)))
     }
 
-    pub(crate) fn count(&self, verdict: Verdict) {
+    #[doc(hidden)]
+    pub fn count(&self, verdict: Verdict) {
         verdict
             .map_or_else(|cause| &self.unverified[cause as usize], |_| &self.valid)
             .fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_on(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_on(&self) -> bool {
         !self.filters.is_empty()
     }
 
-    pub(crate) fn verifies(&self, topic: &str) -> bool {
+    #[doc(hidden)]
+    pub fn verifies(&self, topic: &str) -> bool {
         self.filters.iter().any(|(it, _)| it.matches(topic))
     }
 
     /// An empty retained message only removes one, and needs no signature.
-    pub(crate) fn requires(&self, topic: &str, payload: &[u8], retain: bool) -> bool {
+    #[doc(hidden)]
+    pub fn requires(&self, topic: &str, payload: &[u8], retain: bool) -> bool {
         self.filters.iter().any(|(it, requires)| *requires && it.matches(topic))
             && !(retain && payload.is_empty())
     }
 
     /// Queues a payload. If the queue is full, the verdict is set at once.
-    pub(crate) fn submit(&self, payload: Bytes, shard: ShardIndex) -> Arc<Verification> {
+    #[doc(hidden)]
+    pub fn submit(&self, payload: Bytes, shard: ShardIndex) -> Arc<Verification> {
         let job = Arc::new(Verification { payload, verdict: OnceLock::new(), shard });
         if self.queue.get().is_none_or(|queue| queue.try_send(Arc::clone(&job)).is_err()) {
             job.verdict.get_or_init(|| Err(Unverified::Overloaded));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rdkafka::message::{Header, OwnedHeaders};
-use verge_broker_core::spans::TRACEPARENT;
+use verge_broker_types::spans::TRACEPARENT;
 use verge_config::dataflow::SinkSection;
 use verge_rules::template::Part;
 use verge_rules::{Template, Value};

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use verge_model::ClientKey;
+use verge_model::internal::hash::fnv1a;
 
 use super::homes::mix;
 pub(crate) use super::rows::TableRow;
@@ -54,11 +55,7 @@ pub(crate) fn hashes_of(group: u8, bucket: u8) -> (u64, u64) {
 
 /// FNV-1a of the entry, mixed with the client's hash: the same on every node.
 fn digest(hash: u64, entry: &[u8]) -> u64 {
-    let mut out = 0xcbf2_9ce4_8422_2325_u64;
-    for byte in entry {
-        out = (out ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    }
-    mix(out ^ mix(hash))
+    mix(fnv1a(entry.iter().copied()) ^ mix(hash))
 }
 
 impl Default for Table {

@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 use verge_access::context::NameSource;
 use verge_access::policy::Question;
-use verge_access::redact::without_token;
 use verge_access::{Action, Client, Decision, Login, Permission, Policy, Request};
+pub use verge_broker_types::report::logged;
+use verge_model::internal::RULE_PRINCIPAL;
 use verge_model::{Now, Principal};
 use verge_mqtt_proto::QoS;
 use verge_mqtt_proto::message::Message;
@@ -19,16 +20,12 @@ use verge_mqtt_proto::session::Entry;
 
 use super::guard::Guard;
 use crate::realms::Realms;
-use crate::rules::input::RULE_PRINCIPAL;
 use crate::shard::access::origin::Origin;
 use crate::shard::api::{ConnId, ShardIndex};
 use crate::shard::connection::Conn;
 use crate::shard::things;
 use crate::shared::NodeShared;
 use crate::things::access::User;
-
-/// Characters of a client's text that a log line repeats.
-const LOGGED_CHARS_MAX: usize = 200;
 
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -396,11 +393,4 @@ impl Conn {
         let Some(prefix) = self.mountpoint() else { return Some(topic) };
         topic.strip_prefix(prefix).filter(|rest| !rest.is_empty())
     }
-}
-
-/// The start of a client's text, for a log line. A token is left out.
-#[must_use]
-pub fn logged(text: &str) -> &str {
-    let text = without_token(text);
-    text.char_indices().nth(LOGGED_CHARS_MAX).map_or(text, |(end, _)| &text[..end])
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use verge_access::password::Authn;
+pub use verge_broker_types::options::TakeoverWill;
 use verge_model::limits::MQTT_STRING_BYTES_MAX;
 use verge_mqtt_proto::{ConnackProperties, Connect, ReasonCode, TopicFilter};
 
@@ -53,18 +53,6 @@ pub struct Terms {
     pub unreachable: Unreachable,
     /// What becomes of the Will of a connection that another node takes over.
     pub takeover_will: TakeoverWill,
-}
-
-/// What becomes of the Will of a connection that another node takes over.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum TakeoverWill {
-    /// It is not published: the client is alive and has only moved.
-    #[default]
-    Suppress,
-    /// It is published, as after a takeover within one node [MQTT-3.1.2-8]. The client's publications
-    /// at its new node wait for it.
-    Publish,
 }
 
 impl Default for Terms {

@@ -214,7 +214,7 @@ fn load_retained<S: Store + ?Sized>(
     shared: &NodeShared,
     restored: &mut Restored,
 ) -> Result<(), StoreError> {
-    let (mut warnings, bad) = crate::warnings::restore::Restore::begin(store, shared)?;
+    let (mut warnings, bad) = verge_warnings::restore::Restore::begin(store, shared)?;
     (0..bad).for_each(|_| damaged(&"an invalid warning", &mut restored.damaged));
     for row in store.retained_all() {
         let Some((key, record)) = readable(row, &mut restored.damaged)? else { continue };
@@ -231,7 +231,8 @@ fn load_retained<S: Store + ?Sized>(
         };
         let (stamp, node, extent) = (record.stamp, record.node, record.extent);
         let value = RetainedValue { stamp, node, message, extent };
-        if !warnings.takes(topic.as_str(), &value) {
+        if !value.message.as_ref().is_some_and(|kept| warnings.takes(topic.as_str(), kept, extent))
+        {
             shared.retained.restore(&topic, value);
         }
     }

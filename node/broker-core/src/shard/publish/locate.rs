@@ -5,13 +5,13 @@ use verge_model::Now;
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::{InboundPublish, ReasonCode};
 use verge_v2x::Verdict;
+use verge_warnings::accept::{Privilege, Publisher, Refusal};
+use verge_warnings::v2x::Reading;
 
-use crate::extension::v2x::Reading;
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, SessionNo, logged};
 use crate::shard::connection::streams::api::Via;
 use crate::topics::Topic;
-use crate::warnings::accept::{Privilege, Publisher, Refusal};
 
 impl Shard {
     /// Notes where the client of a PUBLISH is. If a V2X payload decides the message's routing,

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use verge_model::Now;
 use verge_mqtt_proto::{InboundPublish, ReasonCode};
 use verge_v2x::{Unverified, Verdict};
+use verge_warnings::v2x::Verification;
 
-use crate::extension::v2x::Verification;
 use crate::rules::Ingress;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;

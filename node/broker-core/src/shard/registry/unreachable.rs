@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+pub use verge_broker_types::options::Unreachable;
 use verge_model::{Claim, ClientKey, NodeKey, Now};
 use verge_mqtt_proto::ReasonCode;
 
@@ -23,19 +23,6 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(2);
 
 /// How often a waiting CONNECT checks whether the owner has fallen silent.
 const SILENCE_CHECK: Duration = Duration::from_millis(50);
-
-/// What becomes of such a CONNECT when it has waited for as long as it may.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Unreachable {
-    /// It is served with the subscriptions that the session's homes know.
-    #[default]
-    Wait,
-    /// It is told that no session is present, and has no subscriptions.
-    NewSession,
-    /// It is refused with "Server unavailable" (0x88).
-    Refuse,
-}
 
 impl Shard {
     /// The registry has named the owner of a session that a CONNECT waits for. If that node is silent, the

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use verge_mesh_proto::SessionName;
 use verge_mesh_proto::crdt::sessions::{FragmentState, RegistryEntry};
+use verge_model::internal::hash::{SPLIT_MIX_STEP, avalanche};
 use verge_model::wire::TOKEN;
 use verge_model::{Claim, ClientKey, Millis, Now};
 use verge_mqtt_proto::session::{StreamTag, Will};
@@ -150,11 +151,8 @@ impl Shard {
     pub(in crate::shard) fn assign_client_id(&mut self, principal: &Arc<str>) -> Arc<str> {
         loop {
             // SplitMix64: the ids need to be distinct and not guessable by counting.
-            self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mut mixed = self.seed;
-            mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            let client_id: Arc<str> = format!("verge-{:016x}", mixed ^ (mixed >> 31)).into();
+            self.seed = self.seed.wrapping_add(SPLIT_MIX_STEP);
+            let client_id: Arc<str> = format!("verge-{:016x}", avalanche(self.seed)).into();
             let key =
                 ClientKey { principal: Arc::clone(principal), client_id: Arc::clone(&client_id) };
             let here =

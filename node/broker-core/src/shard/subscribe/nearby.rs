@@ -7,6 +7,7 @@ use verge_model::{Circle, ClientKey, Millis, Now, Point};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{StreamTag, Subscription};
 use verge_mqtt_proto::{RetainHandling, TopicFilter};
+use verge_warnings::replay::{Occasion, Search};
 
 use crate::retained::RetainedValue;
 use crate::router::narrow::{Narrow, Whence};
@@ -15,7 +16,6 @@ use crate::shard::Shard;
 use crate::shard::api::{ConnId, SessionNo};
 use crate::shard::turn::timers::{Timer, Timers};
 use crate::shared::NodeShared;
-use crate::warnings::replay::{Occasion, Search};
 
 /// Whether a scope admits a retained value of some area, for a subscriber at a position.
 pub(super) fn admits(
@@ -133,7 +133,7 @@ impl Shard {
         };
         let mut all = Vec::from_iter(all.filter(wants));
         all.sort_by_key(|(_, (_, options))| Reverse(options.qos));
-        let mut search = Search::new(&self.shared, no, occasion, now);
+        let mut search = Search::new(&*self.shared, no, occasion, now);
         let due = all.into_iter().filter_map(|(tag, (filter, options))| {
             let records = search.due(filter, options.retain_handling != RetainHandling::DoNotSend);
             (!records.is_empty()).then(|| ((filter.clone(), tag), *options, records))

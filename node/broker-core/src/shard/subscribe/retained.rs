@@ -21,6 +21,8 @@ use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Stored, StreamTag, Subscription};
 use verge_mqtt_proto::{QoS, TopicFilter};
 use verge_storage::key::LANE_OWN;
+use verge_warnings::record::Id;
+use verge_warnings::replay::{Occasion, Search};
 
 use super::nearby;
 use crate::debts::{delete_delivery, put_delivery};
@@ -30,8 +32,6 @@ use crate::router::parts::FilterParts;
 use crate::shard::api::{ConnId, Delivery, Output, SessionNo};
 use crate::shard::turn::Effect;
 use crate::shard::{Shard, Timer};
-use crate::warnings::record::Id;
-use crate::warnings::replay::{Occasion, Search};
 
 /// Retained messages sent at once for a SUBSCRIBE, whatever its filters. A client that was owed so many
 /// is not read from for a moment.
@@ -167,7 +167,7 @@ impl Shard {
                 if self.shared.extensions.v2x.is_on() { subscriptions.len() } else { 0 }
             ];
         if !records.is_empty() {
-            let mut search = Search::new(&self.shared, no, Occasion::Subscribed, now);
+            let mut search = Search::new(&*self.shared, no, Occasion::Subscribed, now);
             let mut by_qos = Vec::from_iter(subscriptions.iter().zip(&mut records));
             by_qos.sort_by_key(|((_, it), _)| std::cmp::Reverse(it.qos));
             by_qos
@@ -410,7 +410,7 @@ impl Shard {
         let mut page = self.shared.retained.page(parts.filter, after, now.wall, limit, wanted);
         if matches!(parts.narrow, Narrow::Near(_)) {
             let v2x = &self.shared.extensions.v2x;
-            page.messages.retain(|it| !crate::warnings::sites::is_outdated(v2x, it, now.wall));
+            page.messages.retain(|it| !verge_warnings::sites::is_outdated(v2x, it, now.wall));
         }
         page
     }

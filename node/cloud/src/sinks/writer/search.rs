@@ -1,6 +1,6 @@
 //! Finds the rows at fault in a write that has failed, and stores them as dead letters.
 
-use verge_broker_core::rules::RowSource;
+use verge_broker_types::rules::RowSource;
 use verge_lake::ingest::StreamRows;
 use verge_rules::delivery::{DeadLetter, Outcome, Rehearsal, Sieve};
 use verge_sinks::sink::{Failure, Row, within};
