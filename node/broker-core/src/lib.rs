@@ -17,6 +17,7 @@
 //! delivery, for all shards, to the batch of the shard or hub that accepted the message, so that an
 //! acknowledgement never covers more than is durable.
 
+mod admission;
 pub mod arrivals;
 pub mod copies;
 pub mod counters;

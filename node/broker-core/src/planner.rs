@@ -29,6 +29,7 @@ use verge_storage::key::LANE_OWN;
 use verge_storage::record::{MessageRecord, OutboxRecord};
 
 use self::retained::SentEarly;
+use crate::admission::Admitted;
 use crate::debts::{put_delivery, put_message};
 use crate::late::recent::Recent;
 use crate::places::Places;
@@ -296,7 +297,13 @@ impl Planner {
 
     /// Plans a message of the node itself, for subscribers of this node. If it is to be retained it
     /// is kept in memory only.
-    pub(crate) fn plan_own(&mut self, message: &Arc<Message>, now: Now, batch: &mut Batch) -> Plan {
+    pub(crate) fn plan_own(
+        &mut self,
+        _: Admitted,
+        message: &Arc<Message>,
+        now: Now,
+        batch: &mut Batch,
+    ) -> Plan {
         let mut plan = Plan::default();
         let (topic, publisher) = (message.topic.as_str(), &message.publisher);
         if message.retain {

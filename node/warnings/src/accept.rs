@@ -95,8 +95,6 @@ pub enum Refusal {
     Quota,
     #[error("what it changes belongs to another signer or to the operator")]
     NotOwner,
-    #[error("the topic requires a signature")]
-    Unsigned,
     #[error("the topic of a warning has at most {TOPIC_BYTES_MAX} bytes")]
     LongTopic,
     #[error("the warning is outside the area of this node's grant")]

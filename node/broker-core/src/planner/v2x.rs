@@ -8,10 +8,11 @@ use parking_lot::Mutex;
 use verge_model::{Circle, Extent, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
 use verge_storage::Batch;
-use verge_warnings::accept::{Draft, Privilege, Publisher, Refusal};
+use verge_warnings::accept::{Draft, Publisher, Refusal};
 use verge_warnings::record::{Record, encode};
 
 use super::{Plan, Planner};
+use crate::admission::Admitted;
 use crate::places::warning_area;
 use crate::record::{ForwardRecord, message_to_record};
 use crate::router::ForwardTargets;
@@ -44,6 +45,7 @@ impl Planner {
     /// Plans a message without a PUBLISH: that of a rule, bridge or function, a Will or a delayed one.
     pub(crate) fn plan_republished(
         &mut self,
+        _: Admitted,
         mut message: Arc<Message>,
         publisher: Option<&Publisher>,
         now: Now,
@@ -51,11 +53,6 @@ impl Planner {
     ) -> Result<(Arc<Message>, Plan), Refusal> {
         let shared = Arc::clone(&self.shared);
         let (v2x, name) = (&shared.extensions.v2x, message.topic.as_str());
-        if v2x.signed.requires(name, &message.payload, message.retain)
-            && publisher.is_none_or(|it| it.signer.is_none() && it.privilege != Privilege::Api)
-        {
-            return Err(Refusal::Unsigned);
-        }
         let reading = v2x
             .reads(name)
             .then(|| v2x.read(name, &message.payload, &message.publisher, now.wall))

@@ -22,6 +22,7 @@ use verge_functions::Function;
 use verge_rules::action::Publication;
 use verge_rules::{Destination, Effect, Event, RuleSet};
 
+use crate::admission::Refusal;
 use crate::shared::NodeShared;
 
 /// The events for which every message must take the planner's path.
@@ -105,6 +106,9 @@ impl Engine {
     /// Set while spans are recorded, which the fast paths would not do.
     const TRACED: u32 = 1 << 30;
 
+    /// Set while there is any validation.
+    const VALIDATES: u32 = 1 << 29;
+
     /// Puts rules and validations in force at all shards of the node with this name.
     pub fn replace(
         shared: &NodeShared,
@@ -131,6 +135,7 @@ impl Engine {
             && active.functions.is_empty();
         let bits = active.event_bits() | if is_empty { 0 } else { Self::ANY };
         let bits = bits | if shared.spans.is_on() { Self::TRACED } else { 0 };
+        let bits = bits | if active.validations.is_empty() { 0 } else { Self::VALIDATES };
         shared.sql.bits.store(bits, Ordering::Relaxed);
         drop(guard);
         // Shards cache each topic's interest with its recipients.
@@ -140,6 +145,31 @@ impl Engine {
     #[inline]
     pub(crate) fn is_active(&self) -> bool {
         self.bits.load(Ordering::Relaxed) != 0
+    }
+
+    #[inline]
+    pub(crate) fn has_validations(&self) -> bool {
+        self.bits.load(Ordering::Relaxed) & Self::VALIDATES != 0
+    }
+
+    /// Checks a payload against every validation of its topic. A failure is counted.
+    #[inline(never)]
+    pub(crate) fn validate(
+        &self,
+        topic: &str,
+        payload: &[u8],
+        retain: bool,
+    ) -> Result<(), Refusal> {
+        // An empty retained message removes one, and has no content to validate.
+        let (active, has_content) = (self.active(), !(retain && payload.is_empty()));
+        let fails = |validation: &&Validation| {
+            has_content
+                && validation.filter.matches(topic)
+                && validation.message_type.validate(payload).is_err()
+        };
+        let Some(failed) = active.validations.iter().find(fails) else { return Ok(()) };
+        failed.refused.fetch_add(1, Ordering::Relaxed);
+        Err(Refusal::Invalid { validation: failed.name.as_str().into() })
     }
 
     /// Whether a rule selects an event.

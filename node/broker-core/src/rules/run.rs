@@ -1,8 +1,6 @@
 //! Evaluates rules for one input, and plans their effects into the turn's batch.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use verge_functions::{Call, Count, Function, StateChanges, Trigger};
@@ -11,16 +9,16 @@ use verge_model::{Now, client_id_of};
 use verge_mqtt_proto::OwnedPublishProperties;
 use verge_mqtt_proto::message::Message;
 use verge_rules::action::Publication;
-use verge_rules::{Destination, Effect, Event, Input, Map, Rule, Value};
+use verge_rules::{Destination, Effect, Event, Map, Rule, Value};
 use verge_storage::key::KeyBuf;
 use verge_storage::record::OutboxRecord;
 use verge_storage::{Batch, Family, Op, Promise};
-use verge_things::Reserved;
 use verge_v2x::Verdict;
-use verge_warnings::accept::{Publisher, Refusal};
+use verge_warnings::accept::{Privilege, Publisher};
 
-use super::input::{Events, MessageInput, Sender, extend};
-use super::{Active, RowSource, Validation};
+use super::input::{MessageInput, Sender, extend};
+use super::{Active, RowSource};
+use crate::admission::{self, Applicant, Draft, Origin, Refusal, Signature, admit};
 use crate::planner::{Plan, Planner};
 use crate::shared::NodeShared;
 use crate::spans::{TRACEPARENT, TraceParent};
@@ -74,31 +72,18 @@ pub(crate) struct Run<'a> {
     pub(crate) outcome: Outcome,
 }
 
-impl Active {
-    /// Whether a message passes every validation of its topic. A failure is counted.
-    pub(crate) fn validates(&self, input: &MessageInput<'_>, events: &mut Events) -> bool {
-        let Message { topic, payload, retain, .. } = input.message;
-        let Some(failed) = self.refusal(topic.as_str(), payload, *retain) else { return true };
-        if self.event_bits() & Event::ValidationFailed.bit() != 0 {
-            let mut fields = input.all();
-            extend(&mut fields, [("validation", failed.name.as_str().into())]);
-            events.push(Event::ValidationFailed, fields);
+impl Applicant for Run<'_> {
+    fn shared(&self) -> &NodeShared {
+        self.shared
+    }
+
+    fn signature(&mut self, publication: &admission::Publication<'_>) -> Signature {
+        match &self.publisher {
+            Some(publisher) if publisher.privilege == Privilege::Api => Signature::Waived,
+            Some(_) | None => {
+                self.verdict_of(publication.payload).map_or(Signature::Unknown, Signature::Verified)
+            }
         }
-        false
-    }
-
-    /// The same for a message from a bridge, which raises no event.
-    pub(crate) fn admits(&self, Publication { topic, payload, retain, .. }: &Publication) -> bool {
-        self.refusal(topic.as_str(), payload, *retain).is_none()
-    }
-
-    fn refusal(&self, topic: &str, payload: &[u8], retain: bool) -> Option<&Validation> {
-        // An empty retained message removes one, and has no content to validate.
-        let has_content = !(retain && payload.is_empty());
-        let mut all = self.validations.iter().filter(|it| has_content && it.filter.matches(topic));
-        let failed = all.find(|it| it.message_type.validate(payload).is_err())?;
-        failed.refused.fetch_add(1, Ordering::Relaxed);
-        Some(failed)
     }
 }
 
@@ -135,7 +120,7 @@ impl<'a> Run<'a> {
         if self.chain.is_empty() && !self.active.functions.is_empty() {
             self.client_id.replace_range(.., &client_id_of(&message.publisher));
         }
-        let verdict = self.verdict_of(message);
+        let verdict = self.verdict_of(&message.payload);
         let input =
             MessageInput { message, sender, verdict, node: &self.active.node, now: self.now.wall };
         let outer = std::mem::replace(&mut self.trace, TraceParent::of(message));
@@ -191,14 +176,9 @@ impl<'a> Run<'a> {
         self.callers = callers;
         self.callers.push(Arc::clone(function.name()));
         for effect in effects {
-            let outcome = match &effect {
-                _ if self.is_disk_full => Err("the disk is full".to_owned()),
-                Effect::Publish(it) if !self.active.admits(it) => {
-                    Err("a validation refused its message".to_owned())
-                }
-                Effect::Publish(_) | Effect::Append(..) | Effect::Log(_) | Effect::Call(..) => {
-                    self.carry_out(function.name(), effect)
-                }
+            let outcome = match self.is_disk_full {
+                true => Err("the disk is full".to_owned()),
+                false => self.carry_out(Origin::Function, function.name(), effect),
             };
             if let Err(cause) = outcome {
                 function.activity().note_error(Count::Denied, &cause, self.now.wall.0);
@@ -255,17 +235,17 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Plans a message of `sender`, which is a rule, bridge or function, and runs the rules that select it.
+    /// Admits and plans a message of the rule, bridge or function `sender`, and runs the rules that select it.
     pub(crate) fn publish(
         &mut self,
+        origin: Origin,
         sender: &str,
         publication: Publication,
         others: OwnedPublishProperties,
     ) -> Result<(), Refusal> {
         let Publication { topic, payload, qos, retain, expiry_secs, user_properties, skips_rules } =
             publication;
-        let (shared, wall) = (self.shared, self.now.wall);
-        let rules = shared.rules.for_topic(topic.as_str());
+        let rules = self.shared.rules.for_topic(topic.as_str());
         let has_trace = user_properties.iter().any(|(name, _)| name == TRACEPARENT);
         let trace =
             self.trace.filter(|_| !has_trace).map(|it| (TRACEPARENT.into(), it.to_string().into()));
@@ -274,24 +254,24 @@ impl<'a> Run<'a> {
             .map(|(name, value)| (name.into(), value.into()))
             .chain(trace);
         let properties = OwnedPublishProperties { user_properties: pairs.collect(), ..others };
-        let message = Message {
-            id: shared.next_message_id(),
+        let draft = Draft {
+            id: None,
             publisher: [sender, RULE_PRINCIPAL].join("\0").into(),
-            stamp: shared.stamp_for(&topic, retain, self.now),
-            expires_at: expiry_secs.map(|secs| wall + Duration::from_secs(secs.into())),
             topic,
+            payload,
             qos,
             retain,
-            class: rules.class,
+            expiry_secs,
             properties: properties.into(),
-            payload,
-            row: None,
         };
+        let admitted = admit(&mut draft.publication(origin), self)?;
+        let message = draft.into_message(self.shared, self.now);
         let mut publisher = self.publisher.clone();
-        if let Some(Ok(signer)) = self.verdict_of(&message) {
+        if let Some(Ok(signer)) = self.verdict_of(&message.payload) {
             publisher.get_or_insert_with(|| Publisher::of(&message)).signer = Some(signer);
         }
         let (message, plan) = self.planner.plan_republished(
+            admitted,
             message.into(),
             publisher.as_ref(),
             self.now,
@@ -306,8 +286,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    fn verdict_of(&self, message: &Message) -> Option<Verdict> {
-        self.verified.as_ref().filter(|(payload, _)| *payload == message.payload).map(|(_, it)| *it)
+    fn verdict_of(&self, payload: &[u8]) -> Option<Verdict> {
+        self.verified.as_ref().filter(|(input, _)| input == payload).map(|(_, verdict)| *verdict)
     }
 
     fn apply(&mut self, rule: &'a Rule, effects: Vec<Effect>) {
@@ -321,24 +301,18 @@ impl<'a> Run<'a> {
                     "a chain of more than {CHAIN_MAX} rules or {CHAINED_EFFECTS_MAX} actions"
                 ))
             } else {
-                self.carry_out(&rule.spec().id, effect)
+                self.carry_out(Origin::Rule, &rule.spec().id, effect)
             };
             rule.note_action(outcome, self.now.wall.0);
         }
         self.chain.pop();
     }
 
-    fn carry_out(&mut self, rule: &str, effect: Effect) -> Result<(), String> {
+    fn carry_out(&mut self, origin: Origin, rule: &str, effect: Effect) -> Result<(), String> {
         match effect {
-            // A topic from a client's payload would reach any thing under a mountpoint.
-            Effect::Publish(it)
-                if self.shared.things.is_on() && Reserved::of(it.topic.as_str()).is_some() =>
-            {
-                return Err("topic: it belongs to shadows and jobs".into());
-            }
-            Effect::Publish(publication) => {
-                self.publish(rule, publication, <_>::default()).map_err(|it| it.to_string())?
-            }
+            Effect::Publish(publication) => self
+                .publish(origin, rule, publication, <_>::default())
+                .map_err(|it| it.to_string())?,
             Effect::Log(row) => tracing::info!(rule, row, "rule output"),
             Effect::Call(name, row) => {
                 let function = self.active.functions.iter().find(|it| *it.name() == name);

@@ -8,6 +8,7 @@ use verge_model::{ClientKey, Now};
 use verge_mqtt_proto::session::{OutboundLimits, StreamTag};
 use verge_mqtt_proto::{ReasonCode, TopicFilter, TopicName};
 
+use crate::admission::Origin;
 use crate::ledger::{DropReason, Settled};
 use crate::shard::Shard;
 use crate::shard::access::publish_limits::Meter;
@@ -64,7 +65,8 @@ fn run(shard: &mut Shard, command: Command, now: Now) -> Option<()> {
         }
         Command::RemoveRetained(topic) => {
             shard.shared.retained.matches(topic.as_str(), now.wall, 1).pop()?;
-            shard.publish_own_to(
+            shard.publish_own(
+                Origin::Operator,
                 NodeMessage { topic, payload: <_>::default(), retain: true },
                 true,
                 now,

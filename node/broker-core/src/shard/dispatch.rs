@@ -18,6 +18,7 @@ use verge_mqtt_proto::session::Stored;
 use verge_mqtt_proto::{AckKind, Event, ReasonCode};
 use verge_storage::StoreError;
 
+use crate::admission::Origin;
 use crate::inbox::ToShard;
 use crate::pressure::Slow;
 use crate::shard::Shard;
@@ -130,7 +131,7 @@ impl Shard {
             Mail::Relieved(no) => self.relieved(no),
             Mail::Publish(messages) => {
                 for message in messages {
-                    self.publish_own(message, now);
+                    self.publish_own(Origin::System, message, false, now);
                 }
             }
             Mail::Outputs(outputs) => self.take_outputs(*outputs, now),

@@ -16,6 +16,7 @@ use verge_rules::action::Publication;
 use verge_storage::Promise;
 use verge_things::{Answer, Commit, Operation, Order, Request};
 
+use crate::admission::{Draft, Origin, admit};
 use crate::inbox::ToShard;
 use crate::rules::Custody;
 use crate::rules::run::{Outcome, Run};
@@ -154,7 +155,7 @@ pub(super) fn commit(shard: &mut Shard, commit: Commit, now: Now) {
         let mut run =
             Run::new((&shard.shared, &active), &mut shard.planner, &mut shard.turn.batch, now);
         run.outcome = all;
-        if let Err(cause) = run.publish(SENDER, publication, <_>::default()) {
+        if let Err(cause) = run.publish(Origin::Things, SENDER, publication, <_>::default()) {
             tracing::warn!(%cause, "a message of shadows and jobs was dropped");
         }
         all = run.outcome;
@@ -199,27 +200,22 @@ pub(super) fn answer(shard: &mut Shard, requester: Requester, answer: Answer, no
         .filter(|_| was_awaited)
         .into_iter()
         .for_each(|no| shard.pump(no, now));
-    let topic = answer.topic.and_then(|it| TopicName::parse(&it).ok());
-    let session = shard.session_of(requester.conn).and_then(|no| shard.sessions.get(&no));
-    let Some((topic, session)) = topic.zip(session) else { return };
+    if let Some(topic) = answer.topic.and_then(|topic| TopicName::parse(&topic).ok()) {
+        send_answer(shard, requester.conn, Draft::of_node(topic, answer.payload), now);
+    }
+}
+
+pub(super) fn send_answer(shard: &mut Shard, to: ConnId, draft: Draft, now: Now) {
+    if let Err(cause) = admit(&mut draft.publication(Origin::JobAnswer), &mut &*shard.shared) {
+        return tracing::warn!(%cause, "an answer about jobs was dropped");
+    }
+    let Some(session) = shard.session_of(to).and_then(|no| shard.sessions.get(&no)) else { return };
     let matching =
-        session.subscriptions.iter().filter(|(filter, _)| filter.matches(topic.as_str()));
-    let subscription_ids = matching.filter_map(|(_, it)| it.id.map(u32::from)).collect();
-    let (qos, retain) = (QoS::AtMostOnce, false);
-    let message = Message {
-        id: shard.shared.next_message_id(),
-        publisher: "".into(),
-        stamp: shard.shared.stamp(now.wall),
-        expires_at: None,
-        class: shard.shared.rules.for_topic(topic.as_str()).class,
-        topic,
-        qos,
-        retain,
-        properties: <_>::default(),
-        payload: answer.payload,
-        row: None,
-    };
-    let (session, message, tag) = (session.no, message.into(), StreamTag::CONTROL);
+        session.subscriptions.iter().filter(|(filter, _)| filter.matches(draft.topic.as_str()));
+    let subscription_ids = matching.filter_map(|(_, options)| options.id.map(u32::from)).collect();
+    let Draft { qos, retain, .. } = draft;
+    let message = draft.into_message(&shard.shared, now).into();
+    let (session, tag) = (session.no, StreamTag::CONTROL);
     let delivery = Delivery {
         session,
         seq: 0,

@@ -64,11 +64,13 @@ impl SignedTopics {
     }
 
     #[doc(hidden)]
+    #[inline]
     pub fn is_on(&self) -> bool {
         !self.filters.is_empty()
     }
 
     #[doc(hidden)]
+    #[inline]
     pub fn verifies(&self, topic: &str) -> bool {
         self.filters.iter().any(|(it, _)| it.matches(topic))
     }

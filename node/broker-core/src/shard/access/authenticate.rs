@@ -130,10 +130,10 @@ impl Shard {
             deadline: None,
         };
         match proof {
-            Proof::None => return self.admit(pending, now),
+            Proof::None => return self.admit_client(pending, now),
             Proof::Password(check) => {
                 if authn.is_some_and(|authn| authn.was_right(&check, now.mono)) {
-                    return self.admit(pending, now);
+                    return self.admit_client(pending, now);
                 }
                 state.waiting = Some(Box::new(pending));
                 self.turn.outputs.push_back(Output::CheckPassword { conn: id, check });
@@ -165,7 +165,7 @@ impl Shard {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         let Some(pending) = conn.auth.take().and_then(|state| state.waiting) else { return };
         match verdict {
-            PasswordVerdict::Right => self.admit(*pending, now),
+            PasswordVerdict::Right => self.admit_client(*pending, now),
             PasswordVerdict::Wrong => {
                 self.shared.counters.authentication_failed("password");
                 self.note_failed_login(id, now);
@@ -189,7 +189,7 @@ impl Shard {
                     (Ok(answer), Some(pending)) => {
                         state.answer = Some(answer);
                         conn.phase = Phase::Waiting;
-                        self.admit(*pending, now);
+                        self.admit_client(*pending, now);
                     }
                     (Ok(_), None) => {}
                     (Err(error), _) => {

@@ -20,7 +20,7 @@ use verge_mqtt_proto::session::Entry;
 
 use super::guard::Guard;
 use crate::realms::Realms;
-use crate::shard::access::origin::Origin;
+use crate::shard::access::provenance::Provenance;
 use crate::shard::api::{ConnId, ShardIndex};
 use crate::shard::connection::Conn;
 use crate::shard::things;
@@ -178,15 +178,16 @@ impl Authorizer {
 
     /// What later bans can name of a connection; nothing where there can be no bans.
     #[cold]
-    pub(in crate::shard) fn origin(&self, conn: Option<&Conn>) -> Origin {
+    pub(in crate::shard) fn origin(&self, conn: Option<&Conn>) -> Provenance {
         let client = conn.filter(|_| self.has_policy()).and_then(|conn| self.client(conn));
-        client.as_ref().map(Origin::of).unwrap_or_default()
+        client.as_ref().map(Provenance::of).unwrap_or_default()
     }
 
     /// Whether the author of a Will or a delayed message is banned by now, which is counted.
     pub(in crate::shard) fn bans(
         &self,
-        (author, origin): (&str, &Origin),
+        author: &str,
+        origin: &Provenance,
         topic: &str,
         realms: &Realms,
         now: Now,

@@ -12,9 +12,11 @@ use verge_model::{Millis, Now, UnixMillis};
 use verge_mqtt_proto::session::Will;
 use verge_mqtt_proto::{InboundPublish, QoS, ReasonCode, Subscribe, TopicFilter, TopicName};
 
+use super::applicant::Connected;
 use super::authorize::{Check, logged};
 use super::guard::{Admission, Guard};
-use crate::extension::delayed::{DELAYED_PREFIX, is_reserved};
+use crate::admission::{Origin, Publication, Refusal, admit};
+use crate::extension::delayed::DELAYED_PREFIX;
 use crate::router::parts::FilterParts;
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, Delivery, Output, SessionNo};
@@ -45,7 +47,7 @@ impl Shard {
     }
 
     /// Admits an authenticated client, unless it is banned or has no valid mountpoint.
-    pub(super) fn admit(&mut self, pending: PendingConnect, now: Now) {
+    pub(super) fn admit_client(&mut self, pending: PendingConnect, now: Now) {
         let Some(conn) = self.conns.get_mut(&pending.conn) else { return };
         let mut template = None;
         if let Some(guard) = &mut conn.guard
@@ -65,16 +67,12 @@ impl Shard {
                 });
             }
         }
-        let will_bytes = pending.will.as_ref().map_or(0, |will| will.payload.len());
         let refusal = |reason, cause| Some((reason, reason, cause));
         let objection = match mountpoint {
             Some(None) => refusal(
                 ReasonCode::NotAuthorized,
                 "a value for the mountpoint is missing or has /, + or #",
             ),
-            _ if conn.exceeds_payload_max(will_bytes) => {
-                refusal(ReasonCode::PacketTooLarge, "the Will's payload is too large")
-            }
             Some(Some(_)) | None => self.objection(pending.conn, now),
         };
         let flaps = || {
@@ -86,9 +84,7 @@ impl Shard {
             ))
         };
         if let Some((reason, _, cause)) = objection.or_else(flaps) {
-            tracing::info!(client_id = logged(&pending.client.client_id), cause, "client refused");
-            self.shared.counters.connect_refused(reason.name());
-            return self.disconnect_saying(pending.conn, reason, cause, now);
+            return refuse_client(self, &pending, reason, cause, now);
         }
         self.admit_will(pending, now);
     }
@@ -96,30 +92,43 @@ impl Shard {
     /// Discards a Will that its client may not publish, as Mosquitto and EMQX do.
     fn admit_will(&mut self, mut pending: PendingConnect, now: Now) {
         let id = pending.conn;
-        let Some(conn) = self.conns.get_mut(&id) else { return };
-        if let Some(will) = pending.will.as_deref_mut().filter(|_| self.authz.is_active()) {
-            let (delay, topic) = split_delay(will.topic.as_str());
-            match self.authz.check(conn, &publication(topic, will.qos, will.retain)) {
-                Check::Allow => {
-                    let mounted = conn.mountpoint().filter(|_| !is_reserved(topic));
-                    match mounted.map(|prefix| TopicName::parse(&format!("{delay}{prefix}{topic}")))
+        if let Some(will) = pending.will.as_deref_mut() {
+            let (delay, named) = split_delay(will.topic.as_str());
+            let mut declared = Publication {
+                origin: Origin::DeclaredWill,
+                named,
+                mounted: None,
+                payload: &will.payload,
+                qos: will.qos,
+                retain: will.retain,
+            };
+            let mut client =
+                Connected { shard: self, via: Via::control(id), has_limits: true, now };
+            match admit(&mut declared, &mut client) {
+                Ok(_) => {
+                    match declared.mounted.map(|topic| TopicName::parse(&format!("{delay}{topic}")))
                     {
                         Some(Ok(topic)) => will.topic = topic,
                         Some(Err(_)) => pending.will = None,
                         None => {}
                     }
                 }
-                Check::Deny => {
-                    self.authz.count_denial(Action::Publish);
-                    pending.will = None;
+                Err(Refusal::TooLarge) => {
+                    let cause = "the Will's payload is too large";
+                    return refuse_client(self, &pending, ReasonCode::PacketTooLarge, cause, now);
                 }
-                Check::Unavailable => {
+                Err(Refusal::Unavailable) => {
                     return self.refuse_connect(id, ReasonCode::ServerUnavailable, now);
                 }
-                Check::Pending => {
+                Err(Refusal::Undecided) => {
+                    let Some(conn) = self.conns.get_mut(&id) else { return };
                     let remote = conn.guard.get_or_insert_default().remote.get_or_insert_default();
                     remote.connect = Some(Box::new(pending));
                     return;
+                }
+                Err(_) => {
+                    self.authz.count_denial(Action::Publish);
+                    pending.will = None;
                 }
             }
             let things = &self.shared.things;
@@ -138,11 +147,7 @@ impl Shard {
         publish: &InboundPublish<'_>,
     ) -> bool {
         self.with_guard(id, Guard::begin_packet);
-        let topic = publish.topic.to_name();
-        let topic = match self.facts(id) {
-            Some(facts) => self.rewritten_topic(topic, &facts),
-            None => topic,
-        };
+        let topic = self.rewritten_topic(id, publish.topic.to_name());
         let check = self.may_publish(id, split_delay(topic.as_str()).1, publish);
         check == Check::Pending && self.with_guard(id, Guard::pause)
     }
@@ -157,33 +162,6 @@ impl Shard {
     ) -> Check {
         let request = publication(topic, publish.qos, publish.retain);
         self.conns.get_mut(&id).map_or(Check::Deny, |conn| self.authz.check(conn, &request))
-    }
-
-    /// Refuses a PUBLISH that was not allowed.
-    ///
-    /// MQTT 3.1.1 can only acknowledge it or close. After a back end's failure the shard closes,
-    /// so that the client sends the message again.
-    pub(in crate::shard) fn deny_publish(
-        &mut self,
-        (via, no): (Via, SessionNo),
-        publish: &InboundPublish<'_>,
-        check: Check,
-        now: Now,
-    ) {
-        self.authz.count_denial(Action::Publish);
-        self.raise_authorised(via.conn, Action::Publish, publish.topic.as_str(), false);
-        let is_v3 = self.conns.get(&via.conn).is_some_and(|conn| !conn.version().is_v5());
-        let closes = match check {
-            Check::Deny | Check::Allow => self.authz.policy().disconnects,
-            Check::Pending | Check::Unavailable => is_v3 && publish.qos != QoS::AtMostOnce,
-        };
-        if !closes {
-            return self.refuse_publish(via, no, publish, ReasonCode::NotAuthorized, now);
-        }
-        if let Some(packet_id) = publish.packet_id.filter(|_| publish.qos == QoS::ExactlyOnce) {
-            self.forget_received(via, packet_id);
-        }
-        self.disconnect_saying(via.conn, ReasonCode::NotAuthorized, "publishing was denied", now);
     }
 
     /// Checks a SUBSCRIBE before any of its filters takes effect. `Some` ends its handling, and
@@ -433,17 +411,13 @@ impl Conn {
         (max > 0).then_some(max as usize)
     }
 
-    pub(super) fn exceeds_payload_max(&self, bytes: usize) -> bool {
-        self.payload_bytes_max().is_some_and(|max| bytes > max)
-    }
-
     fn has_expired(&self, now: Now) -> bool {
         let login = self.guard.as_ref().and_then(|guard| guard.login.as_ref());
         login.and_then(|login| login.expires_at).is_some_and(|at| at <= now.wall.0)
     }
 }
 
-fn publication(topic: &str, qos: QoS, retain: bool) -> Request<'_> {
+pub(super) fn publication(topic: &str, qos: QoS, retain: bool) -> Request<'_> {
     Request { action: Action::Publish, topic, qos: qos.bits(), retain }
 }
 
@@ -483,4 +457,16 @@ fn will_of<'a>(conn: &Conn, will: &'a Will) -> Option<Request<'a>> {
 fn split_delay(topic: &str) -> (&str, &str) {
     let rest = topic.strip_prefix(DELAYED_PREFIX).and_then(|rest| rest.split_once('/'));
     topic.split_at(topic.len() - rest.map_or(topic, |(_, rest)| rest).len())
+}
+
+fn refuse_client(
+    shard: &mut Shard,
+    pending: &PendingConnect,
+    reason: ReasonCode,
+    cause: &str,
+    now: Now,
+) {
+    tracing::info!(client_id = logged(&pending.client.client_id), cause, "client refused");
+    shard.shared.counters.connect_refused(reason.name());
+    shard.disconnect_saying(pending.conn, reason, cause, now);
 }

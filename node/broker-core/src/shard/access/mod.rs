@@ -6,23 +6,25 @@
 //!
 //! | file | responsibility |
 //! |---|---|
+//! | `applicant` | what [admission](crate::admission) asks about a client |
 //! | `authenticate` | certificates, passwords and SCRAM |
 //! | `authorize` | decides requests under the policy |
 //! | `capabilities` | limits and features granted to clients |
 //! | `enforce` | admits, refuses, pauses and disconnects clients |
 //! | `guard` | the login and cached decisions of one connection |
-//! | `origin` | what bans can name of the author of a Will or a delayed message |
+//! | `provenance` | what bans can name of the author of a Will or a delayed message |
 //! | `publish_limits` | checks a PUBLISH against them, and refuses it |
 //! | `quota` | the quotas of realms |
 //! | `resolve_topic` | prefixes and rewrites of topics and filters |
 //! | `session_key` | the realm and the ClientId of a CONNECT |
 
+pub(super) mod applicant;
 pub(super) mod authenticate;
 pub(super) mod authorize;
 pub mod capabilities;
 mod enforce;
 pub(super) mod guard;
-pub(super) mod origin;
+pub(super) mod provenance;
 pub(super) mod publish_limits;
 pub(super) mod quota;
 pub(super) mod resolve_topic;

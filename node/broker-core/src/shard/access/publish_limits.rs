@@ -48,9 +48,9 @@ impl Meter {
 }
 
 impl Shard {
-    /// Whether to take a PUBLISH; if not, its client was told.
+    /// Whether a PUBLISH keeps to its connection's rates and capabilities; if not, its client was told.
     #[inline(always)]
-    pub(in crate::shard) fn admits(
+    pub(in crate::shard) fn is_within_capabilities(
         &mut self,
         via: Via,
         publish: &InboundPublish<'_>,
@@ -58,7 +58,7 @@ impl Shard {
     ) -> bool {
         let id = via.conn;
         let Some(conn) = self.conns.get(&id) else { return false };
-        if conn.meter.is_some() && !self.is_within_limits(via, publish, now) {
+        if conn.meter.is_some() && !self.is_within_rates(id, publish, now) {
             return false;
         }
         if publish.retain && !self.config.terms.retain_available {
@@ -77,28 +77,8 @@ impl Shard {
         true
     }
 
-    /// Checks a PUBLISH against the limits of its client, its listener and its realm.
-    #[inline(never)]
-    fn is_within_limits(&mut self, via: Via, publish: &InboundPublish<'_>, now: Now) -> bool {
-        let Some(conn) = self.conns.get(&via.conn) else { return false };
-        if conn.exceeds_payload_max(publish.payload.len()) {
-            let words = "the payload is larger than the listener accepts";
-            self.disconnect_saying(via.conn, ReasonCode::PacketTooLarge, words, now);
-            return false;
-        }
-        // A repeated QoS 2 PUBLISH may have been accepted, and is then answered as before.
-        let session = conn.session().and_then(|no| self.sessions.get(&no));
-        let is_new = |id: &PacketId| !publish.dup || !session.is_some_and(|it| it.knows_id(*id));
-        if let Some((usage, id)) = conn.usage().cloned().zip(publish.packet_id.filter(is_new))
-            && self.is_beyond_queue_quota(&usage, now)
-        {
-            self.refuse_in_order(via, publish.qos, id, now);
-            return false;
-        }
-        self.is_within_rates(via.conn, publish, now)
-    }
-
     /// Takes a PUBLISH from its client's rates, and disconnects a client that exceeds one.
+    #[inline(never)]
     fn is_within_rates(&mut self, id: ConnId, publish: &InboundPublish<'_>, now: Now) -> bool {
         let meter = self.conns.get_mut(&id).and_then(|conn| conn.meter.as_deref_mut());
         let Some(meter) = meter else { return true };
@@ -226,7 +206,7 @@ fn take(bucket: &mut Option<Bucket>, count: u64, now: Now) -> bool {
 
 impl Shard {
     /// A refused QoS 2 PUBLISH is new when it comes again.
-    pub(super) fn forget_received(&mut self, via: Via, packet_id: PacketId) {
+    pub(in crate::shard) fn forget_received(&mut self, via: Via, packet_id: PacketId) {
         let no = self.session_of(via.conn);
         if let Some(session) = no.and_then(|no| self.sessions.get_mut(&no)) {
             session.forget_received(via.stream, packet_id);

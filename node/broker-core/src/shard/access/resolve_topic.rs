@@ -1,32 +1,41 @@
 //! Resolves the topics and filters that a client names: parses prefixes and applies rewrites.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use verge_model::Now;
 use verge_mqtt_proto::topic::TopicError;
 use verge_mqtt_proto::topic::share::{QUEUE_PREFIX, SHARE_PREFIX};
-use verge_mqtt_proto::{InboundPublish, ReasonCode, TopicFilter, TopicName};
+use verge_mqtt_proto::{TopicFilter, TopicName};
 
 use crate::extension::counts::Counted;
-use crate::extension::delayed::{DELAYED_PREFIX, DelayedTopic, is_reserved};
+use crate::extension::delayed::{DELAYED_PREFIX, DelayedTopic};
 use crate::extension::rewrite::Rewritten;
 use crate::extension::template::Facts;
 use crate::router::parts::{EXCLUSIVE_PREFIX, FilterParts};
 use crate::shard::Shard;
-use crate::shard::access::authorize::Check;
 use crate::shard::api::ConnId;
+use crate::shared::NodeShared;
 
-/// What a PUBLISH names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::shard) enum Named {
-    /// A topic.
-    Topic(TopicName),
-    /// A topic, later.
-    Later(DelayedTopic),
-    /// Nothing that a client may publish to.
-    Refused(ReasonCode),
-    /// A topic that the policy does not allow this client.
-    Denied(Check),
+/// The topic that a PUBLISH or Will names, and its delay.
+#[derive(Debug)]
+pub(in crate::shard) struct Named {
+    pub(in crate::shard) topic: TopicName,
+    pub(in crate::shard) delay: Option<Duration>,
+}
+
+impl Named {
+    /// `None` for a malformed `$delayed/` topic, which is counted.
+    pub(in crate::shard) fn parse(topic: TopicName, shared: &NodeShared, now: Now) -> Option<Self> {
+        let Some(rest) = topic.as_str().strip_prefix(DELAYED_PREFIX) else {
+            return Some(Self { topic, delay: None });
+        };
+        let Some(DelayedTopic { topic, delay }) = DelayedTopic::parse(rest, now.wall) else {
+            shared.extensions.counts.add(Counted::DelayedMalformed);
+            return None;
+        };
+        Some(Self { topic, delay: Some(delay) })
+    }
 }
 
 impl Shard {
@@ -93,40 +102,9 @@ impl Shard {
         new
     }
 
-    /// Where a client's PUBLISH goes: rewrites, authorises and mounts its topic, in this order.
-    pub(in crate::shard) fn named(
-        &mut self,
-        id: ConnId,
-        publish: &InboundPublish<'_>,
-        now: Now,
-    ) -> Named {
-        let topic = match self.facts(id) {
-            Some(facts) => self.rewritten_topic(publish.topic.to_name(), &facts),
-            None => publish.topic.to_name(),
-        };
-        let mut named = self.allowed(topic, now);
-        if let Named::Topic(topic) | Named::Later(DelayedTopic { topic, .. }) = &mut named
-            && self.authz.is_active()
-        {
-            let check = self.may_publish(id, topic.as_str(), publish);
-            if check != Check::Allow {
-                return Named::Denied(check);
-            }
-            match self.mountpoint(id).map(|prefix| TopicName::parse(&format!("{prefix}{topic}"))) {
-                Some(Ok(mounted)) => *topic = mounted,
-                Some(Err(_)) => return Named::Refused(ReasonCode::TopicNameInvalid),
-                None => {}
-            }
-        }
-        named
-    }
-
     /// What a topic becomes by the rules.
-    pub(in crate::shard) fn rewritten_topic(
-        &self,
-        topic: TopicName,
-        facts: &Facts<'_>,
-    ) -> TopicName {
+    pub(in crate::shard) fn rewritten_topic(&self, id: ConnId, topic: TopicName) -> TopicName {
+        let Some(facts) = &self.facts(id) else { return topic };
         let extensions = &self.shared.extensions;
         let new = match extensions.rewrites.publish(topic.as_str(), facts) {
             Rewritten::Kept => return topic,
@@ -137,31 +115,6 @@ impl Shard {
             extensions.counts.add(Counted::RewriteFailed);
             topic
         })
-    }
-
-    /// Whether, and when, a client may publish to a topic.
-    pub(in crate::shard) fn allowed(&self, topic: TopicName, now: Now) -> Named {
-        let counts = &self.shared.extensions.counts;
-        let v2x = &self.shared.extensions.v2x;
-        if is_reserved(topic.as_str()) || v2x.reserves(topic.as_str()) {
-            // "Server implementations MAY use Topic Names that start with a leading $ character for
-            // other purposes." (4.7.2)
-            counts.add(Counted::SysRefused);
-            return Named::Refused(ReasonCode::NotAuthorized);
-        }
-        let Some(rest) = topic.as_str().strip_prefix(DELAYED_PREFIX) else {
-            return Named::Topic(topic);
-        };
-        match DelayedTopic::parse(rest, now.wall) {
-            Some(later) if v2x.reserves(later.topic.as_str()) => {
-                Named::Refused(ReasonCode::NotAuthorized)
-            }
-            Some(later) => Named::Later(later),
-            None => {
-                counts.add(Counted::DelayedMalformed);
-                Named::Refused(ReasonCode::TopicNameInvalid)
-            }
-        }
     }
 
     /// What is known of a connection's client.

@@ -13,6 +13,7 @@ use crate::shard::connection::streams::api::Via;
 use crate::shard::handover::doubt::{Origin, Resume};
 use crate::shard::handover::held_packets::{HeldPackets, Packet};
 use crate::shard::handover::publish_barrier::decode_aside;
+use crate::shard::publish::Intake;
 use crate::shard::session::Session;
 
 /// By how much the time of another node may be misjudged after translation.
@@ -265,9 +266,15 @@ impl Shard {
                 }
                 let waits = self.holds_publish(via, no, &publish, now).is_some()
                     || self.wait_for_trail(via, no, &publish, now) == Some(true);
-                if !waits && self.admits(via, &publish, now) {
+                if !waits && self.is_within_capabilities(via, &publish, now) {
                     let pressed = self.shared.router.pressure().is_any();
-                    self.take_publish(via, no, &publish, (pressed, None), now);
+                    self.take_publish(
+                        via,
+                        no,
+                        &publish,
+                        Intake { pressed, known: None, has_limits: true },
+                        now,
+                    );
                 }
             }
         }

@@ -25,6 +25,7 @@ use verge_mqtt_proto::{
 use crate::hub::WILL_HOPS;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::streams::api::{StreamEnd, Via};
+use crate::shard::publish::Intake;
 use crate::shard::turn::Effect;
 use crate::shard::{Shard, Timer};
 use crate::topic_policy::Scope;
@@ -194,7 +195,7 @@ impl Shard {
         let Some(packet) = encode_within(publish, room) else {
             return self.hold_for_trail(via.conn, no, now).then_some(false);
         };
-        if self.admits(via, publish, now)
+        if self.is_within_capabilities(via, publish, now)
             && let Some(trail) = self.trails.0.get_mut(&no)
         {
             trail.aside_bytes += packet.len() + size_of::<(Via, Aside)>();
@@ -258,7 +259,13 @@ impl Shard {
                 Aside::Publish(packet) => {
                     let pressed = self.shared.router.pressure().is_any();
                     if let Some(publish) = decode_aside(&packet) {
-                        self.take_publish(via, no, &publish, (pressed, None), now);
+                        self.take_publish(
+                            via,
+                            no,
+                            &publish,
+                            Intake { pressed, known: None, has_limits: true },
+                            now,
+                        );
                     }
                 }
                 Aside::Finished => {

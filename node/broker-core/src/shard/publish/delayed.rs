@@ -24,7 +24,7 @@ use crate::extension::Extensions;
 use crate::extension::counts::Counted;
 use crate::realms::Charge;
 use crate::record::{BadRecord, message_from_record, message_to_record};
-use crate::shard::access::origin::Origin;
+use crate::shard::access::provenance::Provenance;
 use crate::shard::api::{DelayedView, ShardIndex};
 use crate::shard::turn::deadline::Due;
 use crate::shard::turn::timers::{Timer, Timers};
@@ -55,7 +55,7 @@ pub(in crate::shard) struct DelayedMessage {
     /// Whether a row stands for it.
     pub(super) stored: bool,
     /// Its connection. That of a stored message has a row too.
-    pub(super) origin: Origin,
+    pub(super) origin: Provenance,
     /// Its share of its realm's `queued_bytes_max`.
     pub(super) charge: Option<Charge>,
 }
@@ -121,7 +121,7 @@ impl Delayed {
             due_at,
             due,
             stored,
-            origin: Origin::default(),
+            origin: Provenance::default(),
             charge: None,
         })
     }
@@ -161,7 +161,7 @@ impl Delayed {
         shared.extensions.delayed.take_stored(message.queue_bytes());
         let usage = shared.realms.usage_of_author(&message.publisher);
         let delayed = DelayedMessage {
-            origin: Origin::load(message.id, shared.store()),
+            origin: Provenance::load(message.id, shared.store()),
             charge: usage.map(|usage| Charge::new(usage, message.queue_bytes())),
             message,
             expiry_secs: record.message_expiry_secs,

@@ -7,21 +7,29 @@ use std::time::Duration;
 use bytes::Bytes;
 use verge_model::Now;
 use verge_mqtt_proto::message::Message;
-use verge_mqtt_proto::{InboundPublish, KeptProperties, QoS, ReasonCode};
+use verge_mqtt_proto::{InboundPublish, QoS, ReasonCode, TopicName};
 
+use crate::admission::{Admitted, Draft, Origin, Refusal, admit};
 use crate::extension::counts::Counted;
-use crate::extension::delayed::DelayedTopic;
 use crate::planner::Plan;
-use crate::realms::Charge;
+use crate::realms::{Charge, Usage};
 use crate::record::BadRecord;
 use crate::shard::Shard;
-use crate::shard::access::origin::Origin;
-use crate::shard::api::{ConnId, SessionNo};
+use crate::shard::access::applicant::Connected;
+use crate::shard::access::provenance::Provenance;
+use crate::shard::api::SessionNo;
 use crate::shard::connection::streams::api::Via;
-use crate::shard::publish::Source;
 use crate::shard::publish::delayed::{Delayed, DelayedMessage, RestoredDelayed};
-use crate::shard::session::will::SessionWill;
+use crate::shard::publish::{Source, publication_of, refusal};
 use crate::shard::turn::Effect;
+
+/// How long a message waits, and who answers for it meanwhile.
+pub(super) struct Deferral {
+    pub(super) delay: Duration,
+    pub(super) provenance: Provenance,
+    /// The realm of its connection. Without one, that of its author is charged.
+    pub(super) usage: Option<Arc<Usage>>,
+}
 
 impl Shard {
     /// Takes back a delayed message from the store, before the shard runs.
@@ -42,29 +50,32 @@ impl Shard {
         via: Via,
         no: SessionNo,
         publish: &InboundPublish<'_>,
-        later: DelayedTopic,
+        topic: TopicName,
+        delay: Duration,
         now: Now,
     ) {
-        let Some(session) = self.sessions.get(&no) else { return };
-        let rules = self.shared.rules.for_topic(later.topic.as_str());
-        let message = Message {
-            id: self.shared.next_message_id(),
-            publisher: self.authors.of(session).clone(),
-            stamp: self.shared.stamp(now.wall),
-            expires_at: None,
-            topic: later.topic,
-            qos: publish.qos,
-            retain: publish.retain,
-            class: rules.class,
-            properties: publish.properties.as_deref().map(KeptProperties::from).unwrap_or_default(),
-            payload: Bytes::copy_from_slice(publish.payload),
-            row: None,
+        let mut publication = publication_of(Origin::DelayedClient, topic.as_str(), publish);
+        let mut client = Connected { shard: self, via, has_limits: true, now };
+        let admitted = match admit(&mut publication, &mut client) {
+            Ok(admitted) => admitted,
+            Err(Refusal::Quota) if publish.qos == QoS::AtMostOnce => {
+                return self.shared.extensions.counts.add(Counted::DelayedFull);
+            }
+            Err(cause) => {
+                return refusal::answer(self, via, publish, publication.topic(), cause, now);
+            }
         };
-        let properties = publish.properties.as_deref();
-        let expiry = properties.and_then(|properties| properties.message_expiry_interval);
-        let promise = rules.promise.or(self.conns.get(&via.conn).map(|conn| conn.listener.promise));
-        let from = (self.authz.origin(self.conns.get(&via.conn)), Some(via.conn));
-        let Some(stored) = self.take_later(message, from, expiry, later.delay, now) else {
+        if publish.qos != QoS::AtMostOnce && self.shared.storage.is_refusing() {
+            return self.refuse_unstored(via, publish, now);
+        }
+        let topic = publication.mounted.unwrap_or(topic);
+        let Some(draft) = self.draft_of(no, publish, topic) else { return };
+        let conn = self.conns.get(&via.conn);
+        let promise = self.shared.rules.for_topic(draft.topic.as_str()).promise;
+        let promise = promise.or(conn.map(|conn| conn.listener.promise));
+        let usage = conn.and_then(|conn| conn.usage().cloned());
+        let deferral = Deferral { delay, provenance: self.authz.origin(conn), usage };
+        let Some(stored) = self.take_later(admitted, draft, deferral, now) else {
             return self.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now);
         };
         if let Some(promise) = promise.filter(|_| stored) {
@@ -74,56 +85,45 @@ impl Shard {
         self.answer_publish(via, no, publish, plan, (ReasonCode::Success, promise), now);
     }
 
-    /// A Will to be published later still.
-    pub(super) fn publish_will_later(
+    /// A copy of a PUBLISH under its resolved topic; `None` if its session has ended.
+    pub(super) fn draft_of(
         &mut self,
-        publisher: Arc<str>,
-        will: &SessionWill,
-        later: DelayedTopic,
-        now: Now,
-    ) {
-        let message = Message {
-            id: self.shared.next_message_id(),
-            publisher,
-            stamp: self.shared.stamp(now.wall),
-            expires_at: None,
-            class: self.shared.rules.for_topic(later.topic.as_str()).class,
-            topic: later.topic,
-            qos: will.qos,
-            retain: will.retain,
-            properties: will.properties.clone().into(),
-            payload: will.payload.clone(),
-            row: None,
-        };
-        let from = (will.origin.clone(), None);
-        if self.take_later(message, from, will.message_expiry_secs, later.delay, now) == Some(true)
-        {
-            self.turn.promise(self.storage_promise());
-        }
+        no: SessionNo,
+        publish: &InboundPublish<'_>,
+        topic: TopicName,
+    ) -> Option<Draft> {
+        Some(Draft {
+            id: None,
+            publisher: self.authors.of(self.sessions.get(&no)?).clone(),
+            topic,
+            payload: Bytes::copy_from_slice(publish.payload),
+            qos: publish.qos,
+            retain: publish.retain,
+            expiry_secs: publish
+                .properties
+                .as_deref()
+                .and_then(|sent| sent.message_expiry_interval),
+            properties: super::kept_of(publish),
+        })
     }
 
     /// Stores or schedules a message. Returns whether it has a row, or `None` if there is no room.
-    fn take_later(
+    pub(super) fn take_later(
         &mut self,
-        message: Message,
-        (origin, from): (Origin, Option<ConnId>),
-        expiry_secs: Option<u32>,
-        delay: Duration,
+        _: Admitted,
+        draft: Draft,
+        Deferral { delay, provenance, usage }: Deferral,
         now: Now,
     ) -> Option<bool> {
-        let conn = from.and_then(|id| self.conns.get(&id));
-        let usage = conn.and_then(|conn| conn.usage().cloned());
-        let usage = usage.or_else(|| self.shared.realms.usage_of_author(&message.publisher));
-        // A PUBLISH that can be refused has passed this check already.
-        let is_unchecked = from.is_none() || message.qos == QoS::AtMostOnce;
-        if is_unchecked && usage.as_ref().is_some_and(|it| self.is_beyond_queue_quota(it, now)) {
-            self.shared.extensions.counts.add(Counted::DelayedFull);
-            return None;
-        }
+        let usage = usage.or_else(|| self.shared.realms.usage_of_author(&draft.publisher));
+        // Its expiry, and its rank among retained messages, count from when it is published.
+        let Draft { retain, expiry_secs, .. } = draft;
+        let waiting = Draft { retain: false, expiry_secs: None, ..draft };
+        let message = Message { retain, ..waiting.into_message(&self.shared, now) };
         let mut delayed =
             Delayed::reserve(message, expiry_secs, delay, &self.shared.extensions, now)?;
         delayed.charge = usage.map(|usage| Charge::new(usage, delayed.bytes()));
-        delayed.origin = origin;
+        delayed.origin = provenance;
         let stored = delayed.stored;
         if stored {
             delayed.origin.put(delayed.message.id, &mut self.turn.batch);
@@ -145,33 +145,15 @@ impl Shard {
     fn publish_delayed(&mut self, delayed: DelayedMessage, now: Now) {
         let accepted = &delayed.message;
         let rules = self.shared.rules.for_topic(accepted.topic.as_str());
-        let expiry = delayed.expiry_secs.map(|secs| Duration::from_secs(u64::from(secs)));
-        let message = Arc::new(Message {
-            id: accepted.id,
-            publisher: accepted.publisher.clone(),
-            // Of retained messages the last published counts, not the last accepted.
-            stamp: self.shared.stamp_for(&accepted.topic, accepted.retain, now),
-            expires_at: expiry.map(|expiry| now.wall + expiry),
-            topic: accepted.topic.clone(),
-            qos: accepted.qos,
-            retain: accepted.retain,
-            class: rules.class,
-            properties: accepted.properties.clone(),
-            payload: accepted.payload.clone(),
-            row: None,
-        });
-        let (plan, republished) = match self.authz.bans(
-            (&message.publisher, &delayed.origin),
-            message.topic.as_str(),
-            &self.shared.realms,
-            now,
-        ) {
-            true => <_>::default(),
-            false => self.plan_with_rules(&message, now),
-        };
+        let Message { id, publisher, topic, payload, qos, retain, properties, .. } =
+            Message::clone(accepted);
+        let expiry_secs = delayed.expiry_secs;
+        let draft =
+            Draft { id: Some(id), publisher, topic, payload, qos, retain, expiry_secs, properties };
+        let (plan, republished) = self.plan_due(Origin::Delayed, draft, &delayed.origin, now);
         if delayed.stored {
             self.turn.batch.delete(&delayed.key());
-            delayed.origin.delete(message.id, &mut self.turn.batch);
+            delayed.origin.delete(id, &mut self.turn.batch);
         }
         if delayed.stored || plan.stored {
             self.turn.promise(rules.promise.unwrap_or(self.config.promise));

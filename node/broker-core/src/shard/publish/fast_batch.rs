@@ -14,6 +14,7 @@ use verge_mqtt_proto::{
 };
 use verge_storage::key::LANE_OWN;
 
+use crate::admission::Policy;
 use crate::extension::events::EventKind;
 use crate::router::Match;
 use crate::shard::Shard;
@@ -38,7 +39,7 @@ impl Shard {
         let publisher =
             conn.session().filter(|_| conn.streams.is_none() && conn.meter.is_none())?;
         let burst = conn.machine.peek_burst(input).filter(|burst| self.is_plain(id, burst))?;
-        if self.authz.is_active() && !self.may_burst(id, &burst) {
+        if !self.may_burst(id, &burst) {
             return None;
         }
         // The first message to a topic finds out who gets it.
@@ -63,19 +64,37 @@ impl Shard {
             && !self.shared.router.pressure().is_any()
             && burst.qos <= self.config.qos_max
             && burst.topic.len() <= TOPIC_BYTES_MAX
-            && !burst.topic.starts_with('$')
             && !extensions.rewrites.of_publish()
             && !extensions.topic_metrics.is_active()
             && (burst.qos == QoS::AtMostOnce || !may_wait())
     }
 
-    /// Whether the client may publish the burst, to the topic as it is written.
+    /// Whether [admission](crate::admission) would pass every message of the burst unchanged.
     fn may_burst(&mut self, id: ConnId, burst: &Burst<'_>) -> bool {
         let (topic, qos) = (burst.topic, burst.qos.bits());
         let request = Request { action: Action::Publish, topic, qos, retain: false };
-        let conn = self.conns.get_mut(&id).filter(|conn| conn.mountpoint().is_none());
-        !self.authz.has_remote()
-            && conn.is_some_and(|conn| self.authz.check(conn, &request) == Check::Allow)
+        let passed = Policy::try_each(
+            #[inline(always)]
+            |policy| {
+                let passes = match policy {
+                    // A connection with such a limit has a meter, and so no bursts.
+                    Policy::Size | Policy::Quota => true,
+                    // Such a topic is not `Topic::is_local_only`, and so has no bursts.
+                    Policy::Signature | Policy::Schema => true,
+                    // These do not apply to `Origin::Client`.
+                    Policy::Ban | Policy::ThingTopic | Policy::Grant => true,
+                    Policy::ReservedTopic => !topic.starts_with('$'),
+                    Policy::Mountpoint => self.mountpoint(id).is_none(),
+                    Policy::Permission if !self.authz.is_active() => true,
+                    Policy::Permission => {
+                        let conn = self.conns.get_mut(&id).filter(|_| !self.authz.has_remote());
+                        conn.is_some_and(|conn| self.authz.check(conn, &request) == Check::Allow)
+                    }
+                };
+                if passes { Ok(()) } else { Err(policy) }
+            },
+        );
+        passed.is_ok()
     }
 
     /// How many messages of it all who may get one can be sent now.

@@ -2,15 +2,14 @@
 //! what that publisher may do to warnings.
 
 use verge_model::Now;
+use verge_mqtt_proto::InboundPublish;
 use verge_mqtt_proto::message::Message;
-use verge_mqtt_proto::{InboundPublish, ReasonCode};
 use verge_v2x::Verdict;
-use verge_warnings::accept::{Privilege, Publisher, Refusal};
+use verge_warnings::accept::{Privilege, Publisher};
 use verge_warnings::v2x::Reading;
 
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, SessionNo, logged};
-use crate::shard::connection::streams::api::Via;
+use crate::shard::api::{ConnId, SessionNo};
 use crate::topics::Topic;
 
 impl Shard {
@@ -64,29 +63,8 @@ impl Shard {
     }
 
     /// Of the admin API's routes, only those for warnings log in as a superuser.
-    pub(super) fn is_of_operator(&self, id: ConnId) -> bool {
+    pub(in crate::shard) fn is_of_operator(&self, id: ConnId) -> bool {
         let conn = self.conns.get(&id).filter(|it| it.is_of_api());
         conn.and_then(|it| self.authz.client(it)).is_some_and(|it| it.login.superuser)
-    }
-
-    #[cold]
-    pub(super) fn refuse_warning(
-        &mut self,
-        (via, no): (Via, SessionNo),
-        publish: &InboundPublish<'_>,
-        cause: Refusal,
-        now: Now,
-    ) {
-        let client_id = self.sessions.get(&no).map(|it| logged(&it.client.client_id));
-        tracing::warn!(client_id, topic = logged(publish.topic.as_str()), %cause, "a V2X message was refused");
-        match (cause, publish.packet_id) {
-            (Refusal::Quota, Some(packet_id)) => {
-                self.refuse_in_order(via, publish.qos, packet_id, now)
-            }
-            (Refusal::LongTopic, _) => {
-                self.refuse_publish(via, no, publish, ReasonCode::TopicNameInvalid, now)
-            }
-            _ => self.refuse_publish(via, no, publish, ReasonCode::NotAuthorized, now),
-        }
     }
 }

@@ -20,6 +20,7 @@
 //! | `late_routes` | backfills messages for routes that arrived late |
 //! | `locate` | finds the position of a message and of its publisher |
 //! | `publisher_id` | identifies a message's publisher for No Local |
+//! | `refusal` | answers a PUBLISH that was not admitted |
 //! | `rules` | gives messages and events to SQL rules |
 //! | `signatures` | lets a publication wait for the verification of its signature |
 //! | `system_events` | the node's own status and event messages |
@@ -36,6 +37,7 @@ pub(super) mod fast_qos0;
 pub(super) mod late_routes;
 mod locate;
 pub(super) mod publisher_id;
+mod refusal;
 mod rules;
 pub(super) mod signatures;
 mod system_events;
@@ -53,10 +55,11 @@ use verge_mqtt_proto::{
 };
 use verge_storage::Promise;
 
+use crate::admission::{Origin, Publication, Refusal, admit};
 use crate::planner::Plan;
 use crate::rules::Interest;
 use crate::shard::Shard;
-use crate::shard::access::authorize::Check;
+use crate::shard::access::applicant::Connected;
 use crate::shard::access::resolve_topic::Named;
 use crate::shard::api::{ConnId, HubMail, Output, SessionNo};
 use crate::shard::connection::streams::api::Via;
@@ -74,6 +77,16 @@ pub(in crate::shard) enum Source {
     Client(ConnId),
     /// A Will, a message that was delayed, or one of the node itself.
     Node,
+}
+
+/// What is known of a PUBLISH before its admission.
+pub(in crate::shard) struct Intake {
+    /// Whether some queue is nearly full.
+    pub(in crate::shard) pressed: bool,
+    /// Its recipients, if they were looked up.
+    pub(in crate::shard) known: Option<Box<Topic>>,
+    /// See [`Connected::has_limits`].
+    pub(in crate::shard) has_limits: bool,
 }
 
 impl Shard {
@@ -130,19 +143,20 @@ impl Shard {
                 }
             }
         }
-        if self.admits(via, publish, now) {
-            self.take_publish(via, no, publish, (pressed, known), now);
+        let has_limits = self.conns.get(&via.conn).is_some_and(|conn| conn.meter.is_some());
+        if self.is_within_capabilities(via, publish, now) {
+            self.take_publish(via, no, publish, Intake { pressed, known, has_limits }, now);
         }
         true
     }
 
-    /// Takes a PUBLISH that its client's limits admit.
+    /// Admits, plans and acknowledges a PUBLISH.
     pub(in crate::shard) fn take_publish(
         &mut self,
         via: Via,
         no: SessionNo,
         publish: &InboundPublish<'_>,
-        (pressed, mut known): (bool, Option<Box<Topic>>),
+        Intake { pressed, mut known, has_limits }: Intake,
         now: Now,
     ) {
         self.tally.received(publish.qos);
@@ -151,46 +165,40 @@ impl Shard {
         }
         let mut named = None;
         if self.is_named_otherwise(via.conn, publish) {
-            match self.named(via.conn, publish, now) {
-                Named::Topic(topic) => named = Some(topic),
-                Named::Later(_)
-                    if publish.qos != QoS::AtMostOnce && self.shared.storage.is_refusing() =>
-                {
-                    return self.refuse_unstored(via, publish, now);
+            let topic = self.rewritten_topic(via.conn, publish.topic.to_name());
+            match Named::parse(topic, &self.shared, now) {
+                Some(Named { topic, delay: None }) => named = Some(topic),
+                Some(Named { topic, delay: Some(delay) }) => {
+                    return self.publish_later(via, no, publish, topic, delay, now);
                 }
-                Named::Later(later)
-                    if self.shared.extensions.v2x.signed.requires(
-                        later.topic.as_str(),
-                        publish.payload,
-                        publish.retain,
-                    ) =>
-                {
-                    return self.refuse_publish(via, no, publish, ReasonCode::NotAuthorized, now);
+                None => {
+                    return self.refuse_publish(
+                        via,
+                        no,
+                        publish,
+                        ReasonCode::TopicNameInvalid,
+                        now,
+                    );
                 }
-                Named::Later(later) => return self.publish_later(via, no, publish, later, now),
-                Named::Refused(reason) => {
-                    return self.refuse_publish(via, no, publish, reason, now);
-                }
-                Named::Denied(check) => return self.deny_publish((via, no), publish, check, now),
             }
-        } else if self.authz.is_active() {
-            let check = self.may_publish(via.conn, publish.topic.as_str(), publish);
-            if check != Check::Allow {
-                return self.deny_publish((via, no), publish, check, now);
-            }
-        }
-        let metrics = &self.shared.extensions.topic_metrics;
-        let counted = metrics.is_active();
-        if counted {
-            let topic = named.as_ref().map_or(publish.topic.as_str(), TopicName::as_str);
-            metrics.received(topic, publish.qos, publish.payload.len());
         }
         let name = named.as_ref().map_or(publish.topic.as_str(), TopicName::as_str);
-        let (mut reading, mut verdict) = (None, None);
-        if self.verifications.is_some() {
-            let Ok(taken) = self.take_verdict((via, no), name, publish, now) else { return };
-            verdict = taken;
+        let mut publication = publication_of(Origin::Client, name, publish);
+        let admitted =
+            admit(&mut publication, &mut Connected { shard: self, via, has_limits, now });
+        let (name, metrics) = (publication.topic(), &self.shared.extensions.topic_metrics);
+        let counted = metrics.is_active();
+        // A message that is refused for its payload has still reached its topic.
+        if counted
+            && matches!(admitted, Ok(_) | Err(Refusal::Unsigned(_) | Refusal::Invalid { .. }))
+        {
+            metrics.received(name, publish.qos, publish.payload.len());
         }
+        let verdict = match admitted {
+            Ok(admitted) => admitted.verdict(),
+            Err(cause) => return refusal::answer(self, via, publish, name, cause, now),
+        };
+        let mut reading = None;
         if publish.properties.is_some() || self.shared.extensions.v2x.is_on() {
             (reading, known) = match self.locate((via.conn, no), name, publish, now) {
                 Some((reading, topic)) => (Some(reading), Some(topic)),
@@ -250,10 +258,9 @@ impl Shard {
         let position = reading.as_ref().and_then(|reading| reading.apply_to(&mut message));
         let message = Arc::new(message);
         let from = Some((via.conn, publish.dup));
-        if has_rules && let Some(reason) = self.why_refused(&message, (via.conn, publish.dup), now)
-        {
+        if has_rules && self.is_work_queue_full(&message, via.conn) {
             self.planner.keep(topic);
-            return self.refuse_publish(via, no, publish, reason, now);
+            return self.refuse_publish(via, no, publish, ReasonCode::QuotaExceeded, now);
         }
         let mut extent = self.extent_of(via.conn, publish, &topic);
         extent.position = position.or(extent.position);
@@ -265,7 +272,7 @@ impl Shard {
                     now.wall,
                 )
             {
-                return self.refuse_warning((via, no), publish, cause, now);
+                return refusal::answer(self, via, publish, name, cause.into(), now);
             }
             self.turn.retained(&topic.matches, searched);
             if let Some(conn) = self.conns.get_mut(&via.conn) {
@@ -297,7 +304,9 @@ impl Shard {
                     &mut self.turn.batch,
                 ) {
                     Ok(plan) => plan,
-                    Err(cause) => return self.refuse_warning((via, no), publish, cause, now),
+                    Err(cause) => {
+                        return refusal::answer(self, via, publish, name, cause.into(), now);
+                    }
                 }
             }
         };
@@ -583,4 +592,14 @@ pub(in crate::shard) fn expiry_of(publish: &InboundPublish<'_>, now: Now) -> Opt
 #[inline]
 fn kept_of(publish: &InboundPublish<'_>) -> KeptProperties {
     publish.properties.as_deref().map(KeptProperties::from).unwrap_or_default()
+}
+
+#[inline(always)]
+fn publication_of<'a>(
+    origin: Origin,
+    named: &'a str,
+    publish: &InboundPublish<'a>,
+) -> Publication<'a> {
+    let &InboundPublish { payload, qos, retain, .. } = publish;
+    Publication { origin, named, mounted: None, payload, qos, retain }
 }

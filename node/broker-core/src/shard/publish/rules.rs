@@ -9,47 +9,47 @@ use verge_mqtt_proto::{CloseCause, QoS, ReasonCode, TopicFilter};
 use verge_rules::{Event, Input, Value};
 use verge_v2x::Verdict;
 
+use crate::admission::{Draft, Origin, Refusal, admit};
 use crate::planner::Plan;
 use crate::rules::input::{MessageInput, Sender, client_fields, extend};
 use crate::rules::run::{Outcome, Run};
 use crate::rules::{Ingress, Outputs};
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, logged};
-use crate::shard::publish::Source;
+use crate::shard::access::applicant::Absent;
+use crate::shard::access::provenance::Provenance;
+use crate::shard::api::ConnId;
+use crate::shard::publish::{Source, refusal};
 use crate::shard::turn::Effect;
 
 impl Shard {
-    /// Why a client's message is refused: for a schema, or by a full work queue if the client can be told.
-    pub(super) fn why_refused(
-        &mut self,
-        message: &Message,
-        from: (ConnId, bool),
-        now: Now,
-    ) -> Option<ReasonCode> {
-        if !self.is_valid(message, Some(from), now) {
-            return Some(ReasonCode::PayloadFormatInvalid);
-        }
-        let is_full = self.shared.work.is_on()
+    /// Whether a full work queue refuses a message, which it does only if the client can be told.
+    pub(super) fn is_work_queue_full(&mut self, message: &Message, from: ConnId) -> bool {
+        self.shared.work.is_on()
             && message.qos != QoS::AtMostOnce
-            && self.conns.get(&from.0).is_some_and(|conn| conn.version().is_v5())
-            && !self.planner.collector.admits(message, &self.shared);
-        is_full.then_some(ReasonCode::QuotaExceeded)
+            && self.conns.get(&from).is_some_and(|conn| conn.version().is_v5())
+            && !self.planner.collector.admits(message, &self.shared)
     }
 
-    /// Whether a message fits the schemas of its topic. `from` is its connection and DUP flag.
-    pub(super) fn is_valid(
+    /// Records that a validation has refused a message. `from` is its connection and DUP flag.
+    pub(super) fn raise_invalid(
         &mut self,
-        message: &Message,
+        draft: Draft,
+        validation: &str,
         from: Option<(ConnId, bool)>,
         now: Now,
-    ) -> bool {
-        let active = self.shared.sql.active();
+    ) {
+        if !self.shared.sql.wants(Event::ValidationFailed) {
+            return;
+        }
+        let (active, message) = (self.shared.sql.active(), &draft.into_message(&self.shared, now));
         let sender = from.and_then(|(id, dup)| {
             Some(Sender { client: self.authz.client(self.conns.get(&id)?)?, dup })
         });
-        let input =
-            MessageInput { message, sender, verdict: None, node: &active.node, now: now.wall };
-        active.validates(&input, &mut self.tally.events)
+        let mut fields =
+            MessageInput { message, sender, verdict: None, node: &active.node, now: now.wall }
+                .all();
+        extend(&mut fields, [("validation", validation.into())]);
+        self.tally.events.push(Event::ValidationFailed, fields);
     }
 
     /// Runs the rules of a message that has been planned. Its acknowledgement then waits for
@@ -88,24 +88,35 @@ impl Shard {
         plans
     }
 
-    /// Plans a Will or a delayed message, with its rules. An invalid one gets an empty plan.
-    pub(super) fn plan_with_rules(
+    /// Admits and plans a Will or a delayed message, with its rules. A refused one gets an empty plan.
+    pub(super) fn plan_due(
         &mut self,
-        message: &Arc<Message>,
+        origin: Origin,
+        draft: Draft,
+        provenance: &Provenance,
         now: Now,
     ) -> (Plan, Vec<Plan>) {
-        let has_rules = self.shared.sql.is_active();
-        if has_rules && !self.is_valid(message, None, now) {
-            return Default::default();
-        }
+        let mut author = Absent { shard: self, author: &draft.publisher, provenance, now };
+        let admitted = match admit(&mut draft.publication(origin), &mut author) {
+            Ok(admitted) => admitted,
+            Err(refusal) => {
+                refusal::log_dropped(draft.topic.as_str(), &refusal);
+                if let Refusal::Invalid { validation } = refusal {
+                    self.raise_invalid(draft, &validation, None, now);
+                }
+                return Default::default();
+            }
+        };
+        let (message, batch) =
+            (Arc::new(draft.into_message(&self.shared, now)), &mut self.turn.batch);
         let planned =
-            self.planner.plan_republished(Arc::clone(message), None, now, &mut self.turn.batch);
-        let refused = |cause: &_| tracing::warn!(topic = logged(message.topic.as_str()), %cause, "a Will or delayed message was dropped");
-        let Ok((_, mut plan)) = planned.inspect_err(refused) else { return Default::default() };
-        let republished = if has_rules {
-            self.run_rules(message, None, None, &mut plan, now)
-        } else {
-            Vec::new()
+            self.planner.plan_republished(admitted, Arc::clone(&message), None, now, batch);
+        let dropped =
+            |cause| refusal::log_dropped(message.topic.as_str(), &Refusal::Warning(cause));
+        let Ok((_, mut plan)) = planned.map_err(dropped) else { return Default::default() };
+        let republished = match self.shared.sql.is_active() {
+            true => self.run_rules(&message, None, None, &mut plan, now),
+            false => Vec::new(),
         };
         (plan, republished)
     }
@@ -138,14 +149,11 @@ impl Shard {
         self.with_run(now, |run| run.close_windows());
     }
 
-    /// Publishes a message from a bridge. One that fails a validation is counted and dropped.
+    /// Publishes a message from a bridge. One that is refused is acknowledged, so that it blocks no other.
     pub(super) fn take_ingress(&mut self, ingress: Ingress, verdict: Option<Verdict>, now: Now) {
         let Ingress { source, publication, properties, custody } = ingress;
         if self.shutting_down || self.shared.storage.is_refusing() {
             return custody.0(false);
-        }
-        if !self.shared.sql.active().admits(&publication) {
-            return custody.0(true);
         }
         let custody = match self.shared.things.requested_by(publication.topic.as_str()) {
             Some(thing) => crate::shard::things::pace(&self.shared, thing, custody),
@@ -154,9 +162,10 @@ impl Shard {
         let stored = self.with_run(now, |run| {
             run.source = Some(source.clone());
             run.verified = verdict.map(|it| (publication.payload.clone(), it));
-            if let Err(cause) = run.publish(source.text(), publication, properties) {
-                tracing::warn!(source = &**source.text(), %cause, "a bridged message was dropped");
-            }
+match run.publish(Origin::Bridge, source.text(), publication, properties) {
+Ok(()) | Err(Refusal::Invalid { .. }) => {}
+Err(cause) => tracing::warn!(source = &**source.text(), %cause, "a bridged message was dropped"),
+}
         });
         if stored { self.turn.when_durable(Effect::Custody(custody)) } else { custody.0(true) }
     }
@@ -173,7 +182,7 @@ impl Shard {
     }
 
     /// Runs rules outside a PUBLISH. Returns whether they added rows to the batch.
-    fn with_run(&mut self, now: Now, work: impl FnOnce(&mut Run<'_>)) -> bool {
+    pub(in crate::shard) fn with_run(&mut self, now: Now, work: impl FnOnce(&mut Run<'_>)) -> bool {
         let active = self.shared.sql.active();
         let mut run =
             Run::new((&self.shared, &active), &mut self.planner, &mut self.turn.batch, now);

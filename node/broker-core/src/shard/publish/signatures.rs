@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use verge_model::Now;
-use verge_mqtt_proto::{InboundPublish, ReasonCode};
+use verge_mqtt_proto::InboundPublish;
 use verge_v2x::{Unverified, Verdict};
 use verge_warnings::v2x::Verification;
 
 use crate::rules::Ingress;
 use crate::shard::Shard;
 use crate::shard::access::authorize::Check;
-use crate::shard::api::{ConnId, SessionNo, StreamNo, logged};
+use crate::shard::api::{ConnId, SessionNo, StreamNo};
 use crate::shard::connection::streams::api::Via;
 
 /// Most bytes of a connection's verified payloads that are kept: what a handover sets aside.
@@ -58,7 +58,7 @@ impl Verifications {
         }
     }
 
-    fn take(&mut self, via: Via, payload: &[u8]) -> Option<Verdict> {
+    pub(in crate::shard) fn take(&mut self, via: Via, payload: &[u8]) -> Option<Verdict> {
         let conn = self.conns.get_mut(&via.conn)?;
         let fits = |job: &Arc<Verification>| job.payload == payload && job.verdict.get().is_some();
         let job = match conn.next.get(&via.stream).is_some_and(fits) {
@@ -113,60 +113,14 @@ impl Shard {
 
     /// Whether a PUBLISH may go to a topic whose signatures are verified.
     fn is_verified(&mut self, id: ConnId, publish: &InboundPublish<'_>) -> bool {
-        let rewritten =
-            self.facts(id).map(|facts| self.rewritten_topic(publish.topic.to_name(), &facts));
-        let topic = rewritten.as_ref().map_or(publish.topic.as_str(), |it| it.as_str());
+        let rewritten = self.rewritten_topic(id, publish.topic.to_name());
+        let topic = rewritten.as_str();
         self.shared
             .extensions
             .v2x
             .signed
             .verifies(&[self.mountpoint(id).unwrap_or_default(), topic].concat())
             && (!self.authz.is_active() || self.may_publish(id, topic, publish) == Check::Allow)
-    }
-
-    /// The verdict of a PUBLISH to `topic`, if that has one. An error if the PUBLISH was refused.
-    #[inline(never)]
-    pub(super) fn take_verdict(
-        &mut self,
-        (via, no): (Via, SessionNo),
-        topic: &str,
-        publish: &InboundPublish<'_>,
-        now: Now,
-    ) -> Result<Option<Verdict>, Unverified> {
-        let signed = &self.shared.extensions.v2x.signed;
-        if !signed.verifies(topic) || self.is_of_operator(via.conn) {
-            return Ok(None);
-        }
-        let verdict = self.verifications.as_mut().and_then(|it| it.take(via, publish.payload));
-        let verdict = verdict.unwrap_or(Err(Unverified::Overloaded));
-        signed.count(verdict);
-        let is_refused = |cause: &Unverified| {
-            *cause == Unverified::Overloaded
-                || signed.requires(topic, publish.payload, publish.retain)
-        };
-        let Some(cause) = verdict.err().filter(is_refused) else { return Ok(Some(verdict)) };
-        let client_id = self.sessions.get(&no).map(|it| logged(&it.client.client_id));
-        tracing::warn!(
-            client_id,
-            topic = logged(topic),
-            verdict = cause.name(),
-            "a message was refused for its signature"
-        );
-        self.raise(verge_rules::Event::ValidationFailed, via.conn, || {
-            let signature = crate::rules::input::signature(verdict);
-            let payload = Bytes::copy_from_slice(publish.payload).into();
-            [
-                ("validation", "signature".into()),
-                ("topic", topic.into()),
-                ("payload", payload),
-                ("signature", signature),
-            ]
-        });
-        match publish.packet_id.filter(|_| cause == Unverified::Overloaded) {
-            Some(packet_id) => self.refuse_in_order(via, publish.qos, packet_id, now),
-            None => self.refuse_publish(via, no, publish, ReasonCode::NotAuthorized, now),
-        }
-        Err(cause)
     }
 
     /// Takes a message of a bridge. It does not pass one that is being verified.

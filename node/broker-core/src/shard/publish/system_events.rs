@@ -8,45 +8,36 @@ use std::sync::Arc;
 use bytes::Bytes;
 use verge_model::{Class, Now};
 use verge_mqtt_proto::message::Message;
-use verge_mqtt_proto::{KeptProperties, QoS, ReasonCode, TopicFilter, TopicName};
+use verge_mqtt_proto::{QoS, ReasonCode, TopicFilter, TopicName};
 use verge_rules::Event;
 
+use crate::admission::{Draft, Origin, admit};
 use crate::extension::counts::Counted;
 use crate::extension::events::{EventKind, EventPayload};
-use crate::router::Origin;
+use crate::router;
 use crate::shard::Shard;
 use crate::shard::api::{ConnId, NodeMessage, SessionNo};
 use crate::shard::publish::Source;
 
 impl Shard {
-    /// Publishes a message of the node.
-    pub(in crate::shard) fn publish_own(&mut self, message: NodeMessage, now: Now) {
-        self.publish_own_to(message, false, now);
-    }
-
-    pub(in crate::shard) fn publish_own_to(
+    /// Publishes a message of the node or its operator.
+    pub(in crate::shard) fn publish_own(
         &mut self,
-        message: NodeMessage,
+        origin: Origin,
+        NodeMessage { topic, payload, retain }: NodeMessage,
         reach_mesh: bool,
         now: Now,
     ) {
-        let NodeMessage { topic, payload, retain } = message;
-        let message = Arc::new(Message {
-            id: self.shared.next_message_id(),
-            publisher: "".into(),
-            stamp: self.shared.stamp_for(&topic, retain, now),
-            expires_at: None,
-            topic,
-            qos: QoS::AtMostOnce,
-            retain,
-            class: Class::Telemetry,
-            properties: KeptProperties::default(),
-            payload,
-            row: None,
-        });
+        let draft = Draft { retain, ..Draft::of_node(topic, payload) };
+        let admitted = match admit(&mut draft.publication(origin), &mut &*self.shared) {
+            Ok(admitted) => admitted,
+            Err(cause) => return tracing::warn!(%cause, "a message of the node was dropped"),
+        };
+        let message =
+            Arc::new(Message { class: Class::Telemetry, ..draft.into_message(&self.shared, now) });
         let plan = match reach_mesh {
-            true => self.planner.plan(&message, Origin::Here, now, &mut self.turn.batch),
-            false => self.planner.plan_own(&message, now, &mut self.turn.batch),
+            true => self.planner.plan(&message, router::Origin::Here, now, &mut self.turn.batch),
+            false => self.planner.plan_own(admitted, &message, now, &mut self.turn.batch),
         };
         self.send_transients(&plan);
         if plan.stored {
@@ -154,6 +145,11 @@ impl Shard {
         let Some(topic) = topic else { return extensions.counts.add(Counted::EventsDropped) };
         extensions.counts.add(Counted::EventsPublished);
         let (payload, reach_mesh) = (Bytes::from(payload), extensions.events.reach_mesh);
-        self.publish_own_to(NodeMessage { topic, payload, retain: false }, reach_mesh, now);
+        self.publish_own(
+            Origin::System,
+            NodeMessage { topic, payload, retain: false },
+            reach_mesh,
+            now,
+        );
     }
 }

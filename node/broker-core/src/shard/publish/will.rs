@@ -1,71 +1,63 @@
 //! Publishes a Will that is due.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use verge_model::{Now, client_id_of};
-use verge_mqtt_proto::message::Message;
+use verge_model::Now;
 
 use super::Source;
+use crate::admission::{Draft, Origin, Refusal, admit};
+use crate::extension::counts::Counted;
 use crate::shard::Shard;
+use crate::shard::access::applicant::Absent;
 use crate::shard::access::resolve_topic::Named;
+use crate::shard::publish::delayed_publish::Deferral;
 use crate::shard::session::will::SessionWill;
 
 impl Shard {
-    /// Publishes a Will, unless its author is banned.
     pub(in crate::shard) fn publish_will(
         &mut self,
         publisher: Arc<str>,
         will: &SessionWill,
         now: Now,
     ) {
-        if !self.is_first(will, now)
-            || self.authz.bans(
-                (&publisher, &will.origin),
-                will.topic.as_str(),
-                &self.shared.realms,
-                now,
-            )
-        {
+        if !self.is_first(will, now) {
             return;
         }
-        if will.topic.as_str().starts_with('$') {
-            match self.allowed(will.topic.clone(), now) {
-                Named::Topic(_) => {}
-                Named::Denied(_) => return,
-                Named::Later(later) => {
-                    return self.publish_will_later(publisher, will, later, now);
-                }
-                Named::Refused(reason) => {
-                    return tracing::debug!(
-                        client_id = &*client_id_of(&publisher),
-                        reason = reason.name(),
-                        "a Will was not published"
-                    );
-                }
-            }
-        }
-        let rules = self.shared.rules.for_topic(will.topic.as_str());
-        let expiry = will.message_expiry_secs;
-        let message = Arc::new(Message {
-            id: will.id.unwrap_or_else(|| self.shared.next_message_id()),
+        let Some(Named { topic, delay }) = Named::parse(will.topic.clone(), &self.shared, now)
+        else {
+            return;
+        };
+        let promise = self.shared.rules.for_topic(topic.as_str()).promise;
+        let draft = Draft {
+            id: will.id.filter(|_| delay.is_none()),
             publisher,
-            stamp: self.shared.stamp_for(&will.topic, will.retain, now),
-            expires_at: expiry.map(|secs| now.wall + Duration::from_secs(u64::from(secs))),
-            topic: will.topic.clone(),
+            topic,
+            payload: will.payload.clone(),
             qos: will.qos,
             retain: will.retain,
-            class: rules.class,
+            expiry_secs: will.message_expiry_secs,
             properties: will.properties.clone().into(),
-            payload: will.payload.clone(),
-            row: None,
-        });
-        let (plan, republished) = self.plan_with_rules(&message, now);
-        if plan.stored {
-            self.turn.promise(rules.promise.unwrap_or_default());
+        };
+        let Some(delay) = delay else {
+            let (plan, republished) = self.plan_due(Origin::Will, draft, &will.origin, now);
+            if plan.stored {
+                self.turn.promise(promise.unwrap_or_default());
+            }
+            self.send_transients(&plan);
+            self.accept(plan, Source::Node, false, now);
+            return self.hand_out_republished(republished, Source::Node, now);
+        };
+        let mut author =
+            Absent { shard: self, author: &draft.publisher, provenance: &will.origin, now };
+        match admit(&mut draft.publication(Origin::DelayedWill), &mut author) {
+            Ok(admitted) => {
+                let deferral = Deferral { delay, provenance: will.origin.clone(), usage: None };
+                if self.take_later(admitted, draft, deferral, now) == Some(true) {
+                    self.turn.promise(self.storage_promise());
+                }
+            }
+            Err(Refusal::Quota) => self.shared.extensions.counts.add(Counted::DelayedFull),
+            Err(refusal) => super::refusal::log_dropped(draft.topic.as_str(), &refusal),
         }
-        self.send_transients(&plan);
-        self.accept(plan, Source::Node, false, now);
-        self.hand_out_republished(republished, Source::Node, now);
     }
 }

@@ -128,9 +128,9 @@ impl Shard {
         }
         self.promise_by_rule(id);
         if self.shared.extensions.rewrites.of_publish()
-            && let (Some(will), Some(facts)) = (&mut pending.will, self.facts(id))
+            && let Some(will) = &mut pending.will
         {
-            will.topic = self.rewritten_topic(will.topic.clone(), &facts);
+            will.topic = self.rewritten_topic(id, will.topic.clone());
         }
         self.prove(pending, proof, now);
     }

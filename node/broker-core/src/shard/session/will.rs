@@ -1,4 +1,4 @@
-//! A session's Will with its [`Origin`], so that a ban stops it at whichever node publishes it.
+//! A session's Will with its [`Provenance`], so that a ban stops it at whichever node publishes it.
 
 use std::ops::Deref;
 
@@ -7,12 +7,12 @@ use verge_mqtt_proto::session::Will;
 use verge_storage::record::WillRecord;
 
 use crate::record::{BadRecord, will_and_origin_from_record, will_to_record};
-use crate::shard::access::origin::Origin;
+use crate::shard::access::provenance::Provenance;
 
 #[derive(Debug)]
 pub(in crate::shard) struct SessionWill {
     pub(in crate::shard) message: Will,
-    pub(in crate::shard) origin: Origin,
+    pub(in crate::shard) origin: Provenance,
 }
 
 impl SessionWill {
@@ -29,7 +29,7 @@ impl SessionWill {
 
     pub(in crate::shard) fn from_record(record: &WillRecord) -> Result<Self, BadRecord> {
         let (message, origin) = will_and_origin_from_record(record)?;
-        Ok(Self { message, origin: Origin::from_bytes(origin) })
+        Ok(Self { message, origin: Provenance::from_bytes(origin) })
     }
 }
 
@@ -61,7 +61,8 @@ mod tests {
                     message_expiry_secs: Some(5),
                     properties: <_>::default(),
                 };
-                let will = SessionWill { message, origin: Origin::from_bytes(&vec![1; length]) };
+                let will =
+                    SessionWill { message, origin: Provenance::from_bytes(&vec![1; length]) };
                 let read = SessionWill::from_record(&will.to_record()).unwrap();
                 assert_eq!((read.message, read.origin), (will.message, will.origin));
             }

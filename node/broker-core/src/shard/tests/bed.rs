@@ -226,6 +226,13 @@ impl Bed {
     }
 
     pub(super) fn connect(&mut self, who: &Who) -> Client {
+        let client = self.dial(who);
+        self.send(client, who.bytes());
+        client
+    }
+
+    /// A connection that has not sent its CONNECT.
+    pub(super) fn dial(&mut self, who: &Who) -> Client {
         let shards = u16::try_from(self.shards.len()).unwrap();
         let shard = ShardIndex::of(&ClientKey::anonymous(who.id()), shards);
         let client = Client { conn: ConnId(self.next_conn), version: who.version };
@@ -247,7 +254,6 @@ impl Bed {
         };
         let now = self.clock();
         self.shards[usize::from(shard.0)].handle_open(client.conn, info, now);
-        self.send(client, who.bytes());
         client
     }
 

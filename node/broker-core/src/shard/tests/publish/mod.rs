@@ -1,6 +1,7 @@
 //! Tests of the `publish` subsystem.
 
-pub(super) mod delayed;
+pub(super) mod admission;
+mod delayed;
 mod early;
 pub(super) mod fanout;
 pub(super) mod fast_acked;

@@ -12,7 +12,7 @@ use verge_storage::{Batch, Family, Op, Store};
 
 /// [`Facts`] in postcard's encoding. It is empty for a message from an earlier release.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::shard) struct Origin(Box<[u8]>);
+pub(in crate::shard) struct Provenance(Box<[u8]>);
 
 #[derive(Serialize, Deserialize)]
 struct Facts<'a> {
@@ -24,7 +24,7 @@ struct Facts<'a> {
     fingerprint: Option<[u8; 32]>,
 }
 
-impl Origin {
+impl Provenance {
     pub(in crate::shard) fn of(client: &Client<'_>) -> Self {
         let certificate = client.login.certificate.as_ref();
         let facts = Facts {
@@ -110,11 +110,11 @@ mod tests {
             listener: "",
             login: Login::none(),
         };
-        let (origin, mut batch) = (Origin::of(&client), Batch::new());
+        let (origin, mut batch) = (Provenance::of(&client), Batch::new());
         let ids = [1, 2].map(|byte| MessageId::from_bytes([byte; MessageId::BYTES]));
         ids.iter().for_each(|id| origin.put(*id, &mut batch));
         origin.delete(ids[1], &mut batch);
         store.commit(&[batch], false).unwrap();
-        assert_eq!(ids.map(|id| Origin::load(id, &store)), [origin, Origin::default()]);
+        assert_eq!(ids.map(|id| Provenance::load(id, &store)), [origin, Provenance::default()]);
     }
 }
