@@ -27,6 +27,7 @@ use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{Mail, ShardIndex};
 use verge_broker_core::shared::NodeShared;
 use verge_broker_core::topic_policy::RuleError;
+use verge_config::internal::Configuration;
 use verge_config::{Config, ConfigError};
 use verge_mesh::Links;
 use verge_mesh_proto::MeshCore;
@@ -125,7 +126,7 @@ pub enum StartError {
 
 /// A node that serves.
 pub struct Node {
-    config: Config,
+    config: Configuration,
     listeners: Arc<Listeners>,
     mesh_addr: Option<SocketAddr>,
     admin_addr: SocketAddr,
@@ -163,17 +164,22 @@ impl Node {
     /// # Errors
     /// What is in the way, in one line.
     pub fn start(config: Config, source: Source, give_back: fn()) -> Result<Self, StartError> {
-        Self::start_managed(Arc::new(Managed::fixed(&config)), config, source, give_back)
+        Self::start_managed(
+            Arc::new(Managed::fixed(&config)),
+            config.into(),
+            crate::reload::with_defaults(source),
+            give_back,
+        )
     }
 
     /// Starts a node that also takes configuration from the mesh.
     pub(crate) fn start_managed(
         managed: Arc<Managed>,
-        config: Config,
-        source: Source,
+        config: Configuration,
+        source: crate::reload::Reread,
         give_back: fn(),
     ) -> Result<Self, StartError> {
-        let config = resolve_own(config)?;
+        let config = Configuration { config: resolve_own(config.config)?, ..config };
         let clock = Clock::start();
         let open_files_max = descriptors::prepare(config.sockets_max());
         let id = &config.node.id;
@@ -224,7 +230,8 @@ impl Node {
         let shared = Arc::new(shared);
         let things = things::ThingThread::open(&config, &shared, &stored_settings)?;
         let trusted = (Arc::clone(&security.issuers), Arc::clone(&shared.grants));
-        let fleet = Fleet::open(managed, &config, trusted, &stored_settings).map_err(of_fleet)?;
+        let fleet =
+            Fleet::open_with(managed, &config, trusted, &stored_settings).map_err(of_fleet)?;
         let exporter =
             Exporter::open(&config, "verge", &shared.spans).map_err(StartError::Access)?;
         let rules = Rules::open(&config, Arc::clone(&shared), &stored_settings);
@@ -376,7 +383,7 @@ impl Node {
             fleet: Arc::clone(&fleet),
         };
         let doorman = doors.doorman.clone();
-        let listeners = Listeners::start(config.clone(), source, doors, listeners, live);
+        let listeners = Listeners::start_with(config.clone(), source, doors, listeners, live);
         let listeners = Arc::new(
             listeners
                 .with_fleet(Arc::clone(&fleet), tuned.tuner())

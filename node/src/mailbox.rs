@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use parking_lot::{Mutex, MutexGuard};
+use verge_broker_core::internal::ToShard;
 
 /// Mail for the hub that waits to be read; a turn reads all of it, so this is what may arrive during
 /// the longest turn.
@@ -30,11 +31,27 @@ pub trait Weigh {
     fn weight(&self) -> usize;
 }
 
-/// A mailbox for mail `M` and completions `C`.
+/// Mail of a released type, or of the program's own. A mailbox keeps both in one order.
 #[derive(Debug)]
-pub struct Mailbox<M, C> {
+pub(crate) enum Piece<M, Own> {
+    Released(M),
+    Own(Own),
+}
+
+impl<M: Weigh, Own: Weigh> Weigh for Piece<M, Own> {
+    fn weight(&self) -> usize {
+        match self {
+            Self::Released(mail) => mail.weight(),
+            Self::Own(mail) => mail.weight(),
+        }
+    }
+}
+
+/// A mailbox for mail `M` and completions `C`. `Own` is internal.
+#[derive(Debug)]
+pub struct Mailbox<M, C, Own = ToShard> {
     // Held while queues are swapped or appended to, never while mail is handled.
-    inner: Arc<Mutex<Inner<M, C>>>,
+    inner: Arc<Mutex<Inner<Piece<M, Own>, C>>>,
     /// What may wait in it, by weight; the last piece may pass it.
     max: usize,
 }
@@ -51,6 +68,27 @@ impl<M: Weigh, C> Mailbox<M, C> {
     /// An empty mailbox for mail of this weight. Clones are the same one.
     #[must_use]
     pub fn new(max: usize) -> Self {
+        Self::with_room(max)
+    }
+
+    /// Takes all mail `M` and all completions, into queues that are empty. What comes later wakes the reader's task.
+    pub fn take(
+        &self,
+        cx: &mut Context<'_>,
+        mail: &mut VecDeque<M>,
+        completions: &mut VecDeque<C>,
+    ) {
+        let mut pieces = VecDeque::new();
+        self.take_pieces(cx, &mut pieces, completions);
+        mail.extend(pieces.into_iter().filter_map(|piece| match piece {
+            Piece::Released(mail) => Some(mail),
+            Piece::Own(_) => None,
+        }));
+    }
+}
+
+impl<M: Weigh, C, Own: Weigh> Mailbox<M, C, Own> {
+    pub(crate) fn with_room(max: usize) -> Self {
         let inner =
             Inner { mail: VecDeque::new(), weight: 0, completions: VecDeque::new(), reader: None };
         Self { inner: Arc::new(Mutex::new(inner)), max }
@@ -60,12 +98,23 @@ impl<M: Weigh, C> Mailbox<M, C> {
     /// found none.
     #[inline]
     pub fn put_all(&self, mail: &mut VecDeque<M>) {
+        self.fill(mail, Piece::Released);
+    }
+
+    /// The same for mail of both kinds.
+    #[inline]
+    pub(crate) fn put_pieces(&self, mail: &mut VecDeque<Piece<M, Own>>) {
+        self.fill(mail, |piece| piece);
+    }
+
+    #[inline]
+    fn fill<T>(&self, mail: &mut VecDeque<T>, wrap: impl Fn(T) -> Piece<M, Own>) {
         if mail.is_empty() {
             return;
         }
         let mut inner = self.inner.lock();
         while inner.weight < self.max
-            && let Some(piece) = mail.pop_front()
+            && let Some(piece) = mail.pop_front().map(&wrap)
         {
             inner.weight += piece.weight();
             inner.mail.push_back(piece);
@@ -76,6 +125,15 @@ impl<M: Weigh, C> Mailbox<M, C> {
     /// Puts one piece of mail, whether or not there is room: for the few that are sent by the
     /// process itself.
     pub fn put(&self, mail: M) {
+        self.put_piece(Piece::Released(mail));
+    }
+
+    /// The same for the program's own mail, which its sender bounds.
+    pub(crate) fn send(&self, mail: Own) {
+        self.put_piece(Piece::Own(mail));
+    }
+
+    fn put_piece(&self, mail: Piece<M, Own>) {
         let mut inner = self.inner.lock();
         inner.weight += mail.weight();
         inner.mail.push_back(mail);
@@ -113,10 +171,10 @@ impl<M: Weigh, C> Mailbox<M, C> {
     }
 
     /// Takes everything, into queues that are empty. What comes later wakes the reader's task.
-    pub fn take(
+    pub(crate) fn take_pieces(
         &self,
         cx: &mut Context<'_>,
-        mail: &mut VecDeque<M>,
+        mail: &mut VecDeque<Piece<M, Own>>,
         completions: &mut VecDeque<C>,
     ) {
         debug_assert!(mail.is_empty() && completions.is_empty());
@@ -140,7 +198,7 @@ fn wake<M, C>(mut inner: MutexGuard<'_, Inner<M, C>>) {
     }
 }
 
-impl<M, C> Clone for Mailbox<M, C> {
+impl<M, C, Own> Clone for Mailbox<M, C, Own> {
     fn clone(&self) -> Self {
         Self { inner: Arc::clone(&self.inner), max: self.max }
     }

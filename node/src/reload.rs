@@ -14,6 +14,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use verge_broker_core::shard::api::ShardIndex;
+use verge_config::internal::Configuration;
 use verge_config::{Config, ConfigError};
 use verge_mesh::Links;
 use verge_mesh::pem::expiry::{self, Expiry};
@@ -35,10 +36,17 @@ pub(crate) const OPENINGS_MAX: usize = 256;
 /// Reads the configuration again, from where it was read at the start.
 pub type Source = Box<dyn Fn() -> Result<Config, ConfigError> + Send + Sync>;
 
+/// The same with the added keys.
+pub(crate) type Reread = Box<dyn Fn() -> Result<Configuration, ConfigError> + Send + Sync>;
+
+pub(crate) fn with_defaults(source: Source) -> Reread {
+    Box::new(move || source().map(Configuration::from))
+}
+
 /// Checks the configuration that is about to be in effect, given its changed keys. Returns what gives
 /// its log level, limits and topic rules to the node's parts.
 pub(crate) type Tuner =
-    Box<dyn Fn(&Config, &[String]) -> Result<Box<dyn FnOnce()>, ConfigError> + Send>;
+    Box<dyn Fn(&Configuration, &[String]) -> Result<Box<dyn FnOnce()>, ConfigError> + Send>;
 
 /// What a reload did.
 #[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, utoipa::ToSchema)]
@@ -77,7 +85,7 @@ pub struct Doors {
 /// The listeners of a node.
 pub struct Listeners {
     doors: Doors,
-    source: Source,
+    source: Reread,
     fleet: Option<Arc<Fleet>>,
     files: Option<Arc<FileService>>,
     /// A lock, since the admin API and a signal may ask at once. Nobody else waits for it.
@@ -86,7 +94,7 @@ pub struct Listeners {
 
 struct State {
     /// As it is in effect.
-    config: Config,
+    config: Configuration,
     live: Option<Arc<Live>>,
     serving: Vec<Serving>,
     /// Where the mesh's certificates are used, if there is a mesh.
@@ -111,6 +119,18 @@ impl Listeners {
     pub fn start(
         config: Config,
         source: Source,
+        doors: Doors,
+        opened: Vec<Listener>,
+        live: Option<Arc<Live>>,
+    ) -> Self {
+        Self::start_with(config.into(), with_defaults(source), doors, opened, live)
+    }
+
+    /// Serves what was opened for `config`.
+    #[must_use]
+    pub(crate) fn start_with(
+        config: Configuration,
+        source: Reread,
         doors: Doors,
         opened: Vec<Listener>,
         live: Option<Arc<Live>>,
@@ -163,7 +183,7 @@ impl Listeners {
     }
 
     /// The configuration in effect.
-    pub(crate) fn config(&self) -> Config {
+    pub(crate) fn config(&self) -> Configuration {
         self.state.lock().config.clone()
     }
 
@@ -277,7 +297,7 @@ impl Listeners {
 
     pub(crate) fn apply(
         &self,
-        wanted: Result<Config, ConfigError>,
+        wanted: Result<Configuration, ConfigError>,
     ) -> Result<Reloaded, ReloadError> {
         let outcome = wanted.map_err(ReloadError::from).and_then(|wanted| {
             let mut state = self.state.lock();
@@ -316,11 +336,12 @@ impl State {
         self.live.as_deref().filter(|_| has_tls).map(Live::expiries).unwrap_or_default()
     }
 
-    fn reload(&mut self, wanted: Config, doors: &Doors) -> Result<Reloaded, ReloadError> {
-        let (taken, waiting): (Vec<String>, Vec<String>) =
-            verge_config::differences(&self.config, &wanted)
-                .into_iter()
-                .partition(|key| verge_config::is_reloaded(key));
+    fn reload(&mut self, wanted: Configuration, doors: &Doors) -> Result<Reloaded, ReloadError> {
+        let (taken, waiting): (Vec<String>, Vec<String>) = self
+            .config
+            .differences(&wanted)
+            .into_iter()
+            .partition(|key| verge_config::is_reloaded(key));
         let mut done = Reloaded {
             changed: Vec::new(),
             waiting: waiting.iter().map(|key| format!("{key}: from the next start on")).collect(),
@@ -328,7 +349,7 @@ impl State {
 
         // Everything that may be wrong, before anything changes.
         let mut next = self.config.clone();
-        taken.iter().for_each(|key| verge_config::take_over(&mut next, &wanted, key));
+        taken.iter().for_each(|key| next.take_over(&wanted, key));
         let tune = self.tuner.as_ref().map(|tuner| tuner(&next, &taken)).transpose()?;
         let has_tls = wanted.uses_tls();
         let material = has_tls.then(|| Material::load(&wanted.tls)).transpose();

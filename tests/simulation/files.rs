@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use verge_broker_core::hub::ChannelSink;
+use verge_broker_core::internal::ToHub;
 use verge_files::{CHUNK_BYTES, Digest, Files, Indexer, Manifest, MemoryDisk, Output};
 use verge_mesh_proto::{Channel, ChannelEvent};
 use verge_model::{Millis, NodeKey, Role, UnixMillis};
@@ -13,6 +14,7 @@ use verge_model::{Millis, NodeKey, Role, UnixMillis};
 use crate::family::Family;
 use crate::plan::Plan;
 use crate::scenario;
+use crate::world::node::HubIn;
 use crate::world::node::Process;
 use crate::world::{SECOND, World};
 
@@ -53,7 +55,7 @@ pub(crate) fn sink(inputs: &Inputs) -> ChannelSink {
 }
 
 impl Host {
-    pub(crate) fn turn(&mut self, process: &Process, (life, role): (u64, Role), now: Millis) {
+    pub(crate) fn turn(&mut self, process: &mut Process, (life, role): (u64, Role), now: Millis) {
         let ((id, _, content), node) = (self.file.clone(), process.shared.node);
         let mut core = self
             .core
@@ -72,7 +74,9 @@ impl Host {
         }
         while let Some(output) = core.poll_output() {
             match output {
-                Output::Send(to, frame) => _ = process.shared.send_on(to, Channel::Files, frame),
+                Output::Send(to, frame) => {
+                    process.hub_in.push_back(HubIn::Mail(ToHub::Send(to, Channel::Files, frame)))
+                }
                 Output::Run(job) => {
                     job.run(&mut self.disk).into_iter().for_each(|it| core.handle_done(it, now))
                 }

@@ -49,8 +49,9 @@ impl Host {
 
     pub(crate) fn turn(&mut self, process: &mut Process, now: Now) {
         self.has_input.store(false, Ordering::Relaxed);
-        while let Some(mail) = self.driver.as_mut().map(|it| it.turn(now)) {
-            process.shard_in[0].extend(mail.shard.map(ShardIn::Mail));
+        while let Some(mail) = self.driver.as_mut().map(|it| it.step(now)) {
+            process.shard_in[0].extend(mail.shard.into_iter().map(ShardIn::Own));
+            mail.hub.into_iter().for_each(|mail| process.hub.receive(mail, now));
             if mail.due.is_none_or(|it| it > now.mono) {
                 break;
             }

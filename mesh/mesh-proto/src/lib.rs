@@ -28,6 +28,8 @@ pub mod crdt;
 pub mod forward;
 pub mod grants;
 pub mod handover;
+#[doc(hidden)]
+pub mod internal;
 pub mod membership;
 pub mod output;
 pub mod regions;

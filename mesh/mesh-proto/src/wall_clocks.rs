@@ -13,8 +13,7 @@ use bytes::Bytes;
 use verge_model::clock_skips::ClockSkips;
 use verge_model::{Incarnation, Millis, NodeKey, Now};
 
-/// The frame's kind. Earlier versions pass over it.
-const KIND: u8 = 36;
+use crate::wire::LinkFrame;
 
 /// A node tells of a change of its wall clock, against its monotonic one, beyond so many milliseconds.
 const STEP_MIN: u64 = 250;
@@ -27,14 +26,8 @@ const READING_MAX: u64 = 1 << 48;
 
 /// Both clocks of a node at one moment, and what its wall clock has skipped.
 fn encode(now: Now, skips: &ClockSkips) -> Bytes {
-    postcard::to_extend(&(now.mono.0, now.wall.0, skips), vec![KIND])
-        .expect("numbers can be written into memory that grows")
-        .into()
-}
-
-/// Whether a frame is a reading.
-pub(crate) fn is_reading(frame: &[u8]) -> bool {
-    frame.first() == Some(&KIND)
+    let body = postcard::to_stdvec(&(now.mono.0, now.wall.0, skips));
+    LinkFrame::WallClock(body.expect("numbers can be written into memory that grows")).encode()
 }
 
 /// The wall clocks of this node and of its peers, each as its distance from a monotonic clock.
@@ -90,11 +83,10 @@ impl WallClocks {
         &mut self,
         node: NodeKey,
         life: (Incarnation, u64),
-        frame: &[u8],
+        body: &[u8],
         now: Millis,
     ) {
-        let Ok(((mono, wall, skips), _later_fields)) = postcard::take_from_bytes(&frame[1..])
-        else {
+        let Ok(((mono, wall, skips), _later_fields)) = postcard::take_from_bytes(body) else {
             return;
         };
         let (mono, wall) = (signed(mono), signed(wall));
@@ -142,7 +134,7 @@ mod tests {
 
     /// The peer's wall clock when this node's monotonic one read 0.
     fn hear(clocks: &mut WallClocks, life: u32, reading: Now, now: u64) -> i64 {
-        clocks.take(PEER, (life, 7), &encode(reading, &ClockSkips::default()), Millis(now));
+        clocks.take(PEER, (life, 7), &encode(reading, &ClockSkips::default())[1..], Millis(now));
         clocks.poll_changed().expect("a change").1
     }
 
@@ -170,7 +162,7 @@ mod tests {
     fn security_readings_out_of_range_or_malformed_do_no_harm() {
         let mut clocks = WallClocks::default();
         assert_eq!(hear(&mut clocks, 1, at(u64::MAX, u64::MAX), 0), READING_MAX.cast_signed());
-        clocks.take(PEER, (1, 7), &[KIND], Millis(0));
+        clocks.take(PEER, (1, 7), &[], Millis(0));
         assert_eq!(clocks.poll_changed(), None);
     }
 }

@@ -8,7 +8,7 @@
 //! ```text
 //!  connections ──▶ Shard ──mail──▶ Shard ──▶ connections
 //!                   │  ▲
-//!             HubMail  Mail           NodeShared: Router, Retained, Ledger, rules
+//!               ToHub  ToShard        NodeShared: Router, Retained, Ledger, rules
 //!                   ▼  │
 //!  links ─────────▶ Hub (MeshCore) ──────────▶ links
 //! ```
@@ -26,10 +26,12 @@ pub mod doubt;
 pub mod drops;
 pub mod extension;
 pub mod hub;
-mod inbox;
+#[doc(hidden)]
+pub mod internal;
 pub mod late;
 pub mod ledger;
 mod liveness;
+mod mail;
 pub mod meter;
 mod origin_check;
 mod own_clock;
@@ -38,10 +40,11 @@ mod peer_clocks;
 pub mod places;
 pub mod planner;
 pub mod pressure;
+mod queue_settings;
 pub mod realms;
 pub mod record;
 mod refusals;
-mod reloaded;
+mod released;
 pub mod retained;
 pub mod router;
 pub mod rules;

@@ -10,6 +10,7 @@ use verge_broker_types::message::{bad, qos};
 pub(crate) use verge_broker_types::message::{properties_to_bytes, queue_bytes_of};
 use verge_mesh_proto::RouteHead;
 use verge_mesh_proto::crdt::sessions::SubscriptionEntry;
+use verge_mesh_proto::internal::trailer::{self, Field};
 use verge_model::{Class, ClientId, ClientKey, Extent, Hlc, MessageId, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_mqtt_proto::session::{Subscription, Will};
@@ -245,15 +246,15 @@ impl ForwardRecord {
         if !self.extent.is_plain() {
             let extent = postcard::to_stdvec(&self.extent);
             let extent = extent.expect("an extent holds nothing that postcard cannot encode");
-            put_section(EXTENT, &extent, &mut out);
+            trailer::put(EXTENT, &extent, &mut out);
         }
         if self.crosses {
-            put_section(CROSSES, &[], &mut out);
+            trailer::put(CROSSES, &[], &mut out);
         }
         if let Some(head) = &self.routes {
             let mut room = [0; ROUTES_BYTES_MAX];
             let head = postcard::to_slice(head, &mut room);
-            put_section(ROUTES, head.expect("there is room for two numbers"), &mut out);
+            trailer::put(ROUTES, head.expect("there is room for two numbers"), &mut out);
         }
         out.into()
     }
@@ -284,8 +285,8 @@ impl ForwardRecord {
     /// The record's bytes with the record of a V2X message. Repair brings one that is too large.
     pub(crate) fn encode_with_warning(&self, warning: &[u8]) -> Bytes {
         let mut out = Vec::from(self.encode());
-        if warning.len() <= u16::MAX.into() {
-            put_section(WARNING, warning, &mut out);
+        if warning.len() <= trailer::VALUE_BYTES_MAX {
+            trailer::put(WARNING, warning, &mut out);
         }
         out.into()
     }
@@ -304,48 +305,30 @@ impl ForwardRecord {
         };
         let ((_, publisher, _), rest) =
             postcard::take_from_bytes::<(Before<'_>, &[u8], After<'_>)>(body).ok()?;
-        let mut sections =
-            std::iter::successors(take_section(rest), |(.., after)| take_section(after));
-        Some((publisher, sections.find(|(tag, ..)| *tag == wanted).map(|(_, it, _)| it)))
+        let found = trailer::fields(rest).find(|field| field.tag == wanted);
+        Some((publisher, found.map(|field| field.value)))
     }
 
     fn decode_body(body: &[u8]) -> Result<Self, BadRecord> {
         const NAME: &str = "forward";
-        let (mut record, mut rest): (Self, _) =
+        let (mut record, rest): (Self, _) =
             postcard::take_from_bytes(body).map_err(|error| bad(NAME, error))?;
-        while let Some((tag, section, after)) = take_section(rest) {
+        for Field { tag, value } in trailer::fields(rest) {
             match tag {
                 EXTENT => {
-                    let extent = postcard::from_bytes(section);
+                    let extent = postcard::from_bytes(value);
                     record.extent = extent.map_err(|error| bad(NAME, error))?;
                 }
                 CROSSES => record.crosses = true,
                 ROUTES => {
-                    let head = postcard::from_bytes(section);
+                    let head = postcard::from_bytes(value);
                     record.routes = Some(head.map_err(|error| bad(NAME, error))?);
                 }
                 _ => {}
             }
-            rest = after;
         }
         Ok(record)
     }
-}
-
-/// Adds what a reader that does not know `tag` passes over.
-fn put_section(tag: u8, section: &[u8], out: &mut Vec<u8>) {
-    let len = u16::try_from(section.len()).expect("sections are some bytes");
-    out.push(tag);
-    out.extend_from_slice(&len.to_be_bytes());
-    out.extend_from_slice(section);
-}
-
-/// The first section, and what follows it; `None` if there is no whole one.
-fn take_section(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (&tag, rest) = bytes.split_first()?;
-    let (len, rest) = rest.split_first_chunk()?;
-    let (section, after) = rest.split_at_checked(usize::from(u16::from_be_bytes(*len)))?;
-    Some((tag, section, after))
 }
 
 /// The message of a record that came from another node, to be stored under `row`.
@@ -402,7 +385,7 @@ mod tests {
             assert_eq!(ForwardRecord::decode(&later), Ok(told));
         }
         let mut broken = plain.encode().to_vec();
-        put_section(EXTENT, &[9], &mut broken);
+        trailer::put(EXTENT, &[9], &mut broken);
         assert!(ForwardRecord::decode(&broken).is_err());
     }
 }

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
@@ -28,9 +29,9 @@ use crate::own_clock::OwnClock;
 use crate::parked::ParkedCounts;
 use crate::peer_clocks::PeerClocks;
 use crate::places::Places;
+use crate::queue_settings::LiveQueueSettings;
 use crate::realms::Realms;
 use crate::refusals::Refusals;
-use crate::reloaded::Reloaded;
 use crate::retained::{Retained, RetainedLimits};
 use crate::router::{Router, SharedSettings};
 use crate::rules::Engine;
@@ -81,8 +82,9 @@ pub struct NodeShared {
     pub(crate) refusals: Refusals,
     /// What each node of the mesh may do.
     pub grants: Arc<verge_mesh_proto::grants::Grants>,
-    pub(crate) reloaded: Reloaded,
-    pub(crate) inboxes: crate::inbox::Inboxes,
+    /// Made from `extensions.queues` when it is first used.
+    queues: OnceLock<LiveQueueSettings>,
+    pub(crate) relay: crate::released::Relay,
     pub(crate) work: crate::work_queues::WorkQueues,
     /// Shadows and jobs.
     pub things: crate::things::ThingService,
@@ -93,7 +95,6 @@ pub struct NodeShared {
     /// How long QoS 2 messages wait for a silent node.
     pub doubt: DoubtLimit,
     pub(crate) peer_clocks: PeerClocks,
-    pub(crate) previews: crate::shard::MailedPreviews,
     pub(crate) own_clock: Arc<OwnClock>,
     /// Class, scope, promise and uplink by topic.
     pub rules: TopicRules,
@@ -164,15 +165,14 @@ impl NodeShared {
             failed_logins: Failures::default(),
             refusals: Refusals::default(),
             grants: Arc::default(),
-            reloaded: Reloaded::default(),
-            inboxes: <_>::default(),
+            queues: OnceLock::new(),
+            relay: <_>::default(),
             work: <_>::default(),
             things: <_>::default(),
             commands: <_>::default(),
             silences: Silences::default(),
             doubt: DoubtLimit::new(DoubtLimit::DEFAULT),
             peer_clocks: PeerClocks::default(),
-            previews: <_>::default(),
             rules,
             sql: Engine::default(),
             spans: Arc::default(),
@@ -269,16 +269,15 @@ impl NodeShared {
         self.router.changed();
     }
 
-    /// Replaces the queues' policy and age limit, and the limits of unsent bytes per connection and per shard.
-    /// Each shard must be [configured](crate::shard::api::Command::Configure) afterwards.
-    pub fn set_queue_limits(&self, queues: QueueSettings, outputs: (usize, usize)) {
-        self.reloaded.set_queues(queues, self.extensions.queues);
-        *self.reloaded.outputs.write() = Some(outputs);
-    }
-
     #[inline]
     pub(crate) fn queues(&self) -> QueueSettings {
-        self.reloaded.queues_or(self.extensions.queues)
+        self.queues.get_or_init(|| LiveQueueSettings::new(self.extensions.queues)).get()
+    }
+
+    /// Replaces them. Configure each shard afterwards.
+    #[doc(hidden)]
+    pub fn set_queues(&self, queues: QueueSettings) {
+        self.queues.get_or_init(|| LiveQueueSettings::new(queues)).set(queues);
     }
 
     pub(crate) fn warnings(&self) -> &verge_warnings::Warnings {

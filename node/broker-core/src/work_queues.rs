@@ -12,29 +12,38 @@ use verge_mqtt_proto::TopicFilter;
 use verge_mqtt_proto::session::Held;
 use verge_queues::{Collected, Declared, Io, Lease, Outcome, Queues, SETTING_PREFIX, WorkerId};
 
-use crate::inbox::ToHub;
-use crate::shard::api::HubMail;
 use crate::shared::NodeShared;
 
 type Call = Box<dyn FnOnce(&mut Queues, &mut Io<'_>) + Send>;
 
 /// An input of the hub's queues.
-pub(crate) enum QueueMail {
-    /// A name, with its declaration before and now.
-    Declared(Arc<str>, [Option<Arc<Declared>>; 2]),
-    /// With whether their batch was stored.
+pub enum QueueMail {
+    /// Messages that a shard has collected, and whether their batch was stored.
     Collected(Vec<Collected>, bool),
+    /// The window of a queue's worker; `None` if it has left.
     Worker(Arc<str>, WorkerId, Option<usize>),
+    /// What a queue's worker has done with a message.
     Outcome(Arc<str>, WorkerId, Lease, Outcome),
     /// Whether the node is drained, and if so whether it stops afterwards.
     Drain(Option<bool>),
+    /// A request of the admin API.
     Call(Call),
+}
+
+/// A queue before and after a change of its setting.
+#[derive(Debug)]
+pub(crate) struct Declaration {
+    pub(crate) name: Arc<str>,
+    pub(crate) before: Option<Arc<Declared>>,
+    pub(crate) after: Option<Arc<Declared>>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct WorkQueues {
     all: RwLock<BTreeMap<Arc<str>, Arc<Declared>>>,
     is_on: AtomicBool,
+    /// Those that the hub has yet to apply. The stored ones come before it exists.
+    pub(crate) declarations: Mutex<Vec<Declaration>>,
     /// What the hub's backlogs hold, for the ledger.
     pub(crate) held: Mutex<Held>,
     /// Whether they hold anything, and whether no other node would take it in a drain.
@@ -95,9 +104,12 @@ impl NodeShared {
             self.router.set_collected(group, false);
         }
         let mut all = self.work.all.write();
-        // Sent under the lock, so that it precedes the first message. The hub is awake or not yet running.
-        let mail = QueueMail::Declared(name.into(), [before, after.clone()]);
-        let _ = self.inboxes.to_hub(ToHub::Queues(mail));
+        // Added under the lock, so that the hub finds it before the first message.
+        self.work.declarations.lock().push(Declaration {
+            name: name.into(),
+            before,
+            after: after.clone(),
+        });
         all.remove(name);
         all.extend(after.iter().map(|it| (Arc::clone(&it.name), Arc::clone(it))));
         self.work.is_on.store(!all.is_empty(), Ordering::Relaxed);
@@ -113,14 +125,5 @@ impl NodeShared {
     #[must_use]
     pub fn work_queues(&self) -> Vec<Arc<Declared>> {
         self.work.all.read().values().cloned().collect()
-    }
-
-    /// Has the hub call a function with its work queues. Send it the mail that this returns.
-    #[must_use]
-    pub fn with_work_queues(
-        &self,
-        call: impl FnOnce(&mut Queues, &mut Io<'_>) + Send + 'static,
-    ) -> Option<HubMail> {
-        self.inboxes.to_hub(ToHub::Queues(QueueMail::Call(Box::new(call))))
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use verge_config::Config;
+use verge_config::internal::Configuration;
 use verge_lake::commit;
 use verge_lake::delta::DeltaSink;
 use verge_lake::lake::Lake;
@@ -57,7 +58,7 @@ pub struct App {
     node_id: NodeId,
     mesh: SocketAddr,
     admin: SocketAddr,
-    config: Config,
+    config: Configuration,
     uplinks: Uplinks,
     ready: watch::Sender<bool>,
     writer: JoinHandle<()>,
@@ -85,8 +86,17 @@ impl App {
     /// # Errors
     /// As [`Self::start`].
     pub async fn start_managed(managed: Arc<Managed>, config: Config) -> Result<Self, String> {
+        Self::start_with(managed, config.into()).await
+    }
+
+    /// The same with the added keys.
+    #[doc(hidden)]
+    pub async fn start_with(managed: Arc<Managed>, config: Configuration) -> Result<Self, String> {
         let started_with = config.clone();
-        let config = resolve_own(config).map_err(|e| e.to_string())?;
+        let config = Configuration {
+            config: resolve_own(config.config).map_err(|e| e.to_string())?,
+            ..config
+        };
         let clock = Clock::start();
         // Nodes share a socket; each upload and query has files of its own.
         descriptors::prepare(0);

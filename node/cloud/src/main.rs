@@ -19,6 +19,7 @@ use verge_cloud::reload::Reloader;
 use verge_cloud::sinks;
 #[cfg(feature = "kafka")]
 use verge_cloud::sources::check as check_source;
+use verge_config::internal::Configuration;
 use verge_lake::delta::DeltaSink;
 use verge_lake::lake::Lake;
 use verge_lake::log;
@@ -66,7 +67,7 @@ fn main() -> ExitCode {
     let all = matches(command(), COMMIT, FEATURES);
     let (_, more) = all.subcommand().expect("a subcommand is required");
     let done = match parsed::<Cli>(&all).command {
-        Command::Run(args) => Managed::run(args.sources(parsed(more)), run),
+        Command::Run(args) => Managed::supervise(args.sources(parsed(more)), run),
         Command::Query(args) => on_large_stack(move || ask(&args)),
         Command::Check(args) => check(args, parsed(more)),
         Command::Manual(manual) => manual.run(command()),
@@ -75,7 +76,7 @@ fn main() -> ExitCode {
     done.map_or_else(|failure| failure.report("verge-cloud"), |()| ExitCode::SUCCESS)
 }
 
-fn run(managed: &Arc<Managed>, config: verge_config::Config) -> Result<(), Failure> {
+fn run(managed: &Arc<Managed>, config: Configuration) -> Result<(), Failure> {
     let mut section = config.log.clone();
     section.level = log::with_quiet_libraries(&section.level);
     telemetry::init(&section).map_err(Failure::setup)?;
@@ -85,7 +86,7 @@ fn run(managed: &Arc<Managed>, config: verge_config::Config) -> Result<(), Failu
         let stop = stop_on_signal(Arc::clone(managed)).map_err(Failure::failed)?;
         // Registered before the start, which can take long, so that SIGHUP never ends the process.
         let hangups = signal(SignalKind::hangup()).map_err(Failure::failed)?;
-        let app = App::start_managed(Arc::clone(managed), config).await.map_err(Failure::setup)?;
+        let app = App::start_with(Arc::clone(managed), config).await.map_err(Failure::setup)?;
         tokio::spawn(reload_on_signal(hangups, Arc::clone(managed), app.reloader()));
         let mut stdout = io::stdout().lock();
         // A supervisor that does not read is no reason to end.
@@ -189,10 +190,8 @@ async fn reload_on_signal(mut hangups: Signal, managed: Arc<Managed>, reloader: 
     while hangups.recv().await.is_some() {
         let (managed, reloader) = (Arc::clone(&managed), reloader.clone());
         // The outcome, or a panic, is in the log.
-        let _ = tokio::task::spawn_blocking(move || {
-            reloader.reload(managed.load().map(|it| it.config))
-        })
-        .await;
+        let _ = tokio::task::spawn_blocking(move || reloader.reconfigure(managed.configuration()))
+            .await;
     }
 }
 

@@ -1,24 +1,28 @@
 //! Compares the running configuration with a new one during a reload.
 
-use super::load::{at, at_mut, keys, tree};
-use super::sections::Config;
+use super::load::{at, at_mut, keys};
+use crate::configuration::Configuration;
+pub use crate::released::differences;
+pub use crate::released::take_over;
 
-/// The keys at which they differ.
-#[must_use]
-pub fn differences(one: &Config, other: &Config) -> Vec<String> {
-    let (one, other) = (tree(one), tree(other));
-    let mut all = keys(&one);
-    all.retain(|key| at(&one, key) != at(&other, key));
-    all
-}
+impl Configuration {
+    /// The keys at which they differ.
+    #[must_use]
+    pub fn differences(&self, other: &Self) -> Vec<String> {
+        let (one, other) = (self.tree(), other.tree());
+        let mut all = keys(&one);
+        all.retain(|key| at(&one, key) != at(&other, key));
+        all
+    }
 
-/// Gives `config` the value that `from` has at `key`.
-pub fn take_over(config: &mut Config, from: &Config, key: &str) {
-    let (mut merged, from) = (tree(config), tree(from));
-    let Some(value) = at(&from, key) else { return };
-    *at_mut(&mut merged, key) = value.clone();
-    if let Ok(merged) = serde_json::from_value(merged) {
-        *config = merged;
+    /// Gives `config` the value that `from` has at `key`.
+    pub fn take_over(&mut self, from: &Self, key: &str) {
+        let (mut merged, from) = (self.tree(), from.tree());
+        let Some(value) = at(&from, key) else { return };
+        *at_mut(&mut merged, key) = value.clone();
+        if let Ok(merged) = Self::from_tree(merged, self.sources.clone()) {
+            *self = merged;
+        }
     }
 }
 
@@ -27,6 +31,7 @@ mod tests {
     use verge_model::Role;
 
     use super::*;
+    use crate::Config;
     use crate::Loader;
 
     fn with(settings: &[&str]) -> Config {

@@ -8,48 +8,53 @@ use super::keys::{KEYS, Kind, has_field, meaning};
 use super::load::{self, Loaded};
 use super::sections::Config;
 use super::security::{BackendKind, backend_keys};
+use crate::configuration::Configuration;
+pub use crate::released::explain;
 
 /// What is printed in place of a value that may be a secret.
 const HIDDEN: &str = "(hidden)";
 
-/// The whole configuration as text: valid TOML, with a comment on each line.
-#[must_use]
-pub fn explain(loaded: &Loaded) -> String {
-    let tree = load::tree(&loaded.config);
-    let mut out = summary(&loaded.config);
-    let mut open = String::new();
-    // The keys of a list's entries are not in the tree.
-    let top_level = KEYS.iter().filter(|(key, ..)| load::at(&tree, key).is_some());
-    let (lists, values): (Vec<_>, Vec<_>) =
-        top_level.partition(|(_, kind, _)| *kind == Kind::Tables);
-    let width = 46;
-    for (key, ..) in values {
-        let (section, name) = key.split_once('.').unwrap_or((key.as_str(), ""));
-        if section != open {
-            section.clone_into(&mut open);
-            let _ = writeln!(out, "\n[{section}]");
+impl Configuration {
+    /// The whole configuration as text: valid TOML, with a comment on each line.
+    #[must_use]
+    pub fn explain(&self) -> String {
+        let tree = self.tree();
+        let mut out = summary(&self.config);
+        let mut open = String::new();
+        // The keys of a list's entries are not in the tree.
+        let top_level = KEYS.iter().filter(|(key, ..)| load::at(&tree, key).is_some());
+        let (lists, values): (Vec<_>, Vec<_>) =
+            top_level.partition(|(_, kind, _)| *kind == Kind::Tables);
+        let width = 46;
+        for (key, ..) in values {
+            let (section, name) = key.split_once('.').unwrap_or((key.as_str(), ""));
+            if section != open {
+                section.clone_into(&mut open);
+                let _ = writeln!(out, "\n[{section}]");
+            }
+            let value = load::at(&tree, key).cloned().unwrap_or_default();
+            let line = match value.is_null() {
+                true => format!("# {name} is not set"),
+                false => format!("{name} = {value}"),
+            };
+            let place = self.sources.get(key).map(|place| format!(" (from {place})"));
+            let _ = writeln!(out, "{line:width$} # {}{}", meaning(key), place.unwrap_or_default());
         }
-        let value = load::at(&tree, key).cloned().unwrap_or_default();
-        let line = match value.is_null() {
-            true => format!("# {name} is not set"),
-            false => format!("{name} = {value}"),
-        };
-        let place = loaded.sources.get(key).map(|place| format!(" (from {place})"));
-        let _ = writeln!(out, "{line:width$} # {}{}", meaning(key), place.unwrap_or_default());
-    }
-    for (key, ..) in lists {
-        for item in load::at(&tree, key).and_then(|list| list.as_array()).into_iter().flatten() {
-            let _ = writeln!(out, "\n[[{key}]] # {}", meaning(key));
-            for (name, value) in item.as_object().into_iter().flatten() {
-                if value.is_null() || !applies(key, item, name) {
-                    continue;
+        for (key, ..) in lists {
+            for item in load::at(&tree, key).and_then(|list| list.as_array()).into_iter().flatten()
+            {
+                let _ = writeln!(out, "\n[[{key}]] # {}", meaning(key));
+                for (name, value) in item.as_object().into_iter().flatten() {
+                    if value.is_null() || !applies(key, item, name) {
+                        continue;
+                    }
+                    let line = format!("{name} = {}", toml_of(name, value));
+                    let _ = writeln!(out, "{line:width$} # {}", meaning(&format!("{key}.{name}")));
                 }
-                let line = format!("{name} = {}", toml_of(name, value));
-                let _ = writeln!(out, "{line:width$} # {}", meaning(&format!("{key}.{name}")));
             }
         }
+        out
     }
-    out
 }
 
 /// Whether a field of an entry means anything for the entry's type.

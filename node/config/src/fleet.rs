@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::check::wrong;
+use crate::configuration::Configuration;
+pub use crate::released::comparable;
+pub use crate::released::named_files;
 use crate::text::{Span, Text};
 use crate::{Config, ConfigError, load};
 
@@ -120,22 +123,24 @@ pub(crate) fn check(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// The configuration as text that is equal for nodes that are configured alike.
-#[must_use]
-pub fn comparable(config: &Config) -> String {
-    let mut tree = load::tree(config);
-    for key in INDIVIDUAL_KEYS {
-        *load::at_mut(&mut tree, key) = Value::Null;
+impl Configuration {
+    /// The configuration as text that is equal for nodes that are configured alike.
+    #[must_use]
+    pub fn comparable(&self) -> String {
+        let mut tree = self.tree();
+        for key in INDIVIDUAL_KEYS {
+            *load::at_mut(&mut tree, key) = Value::Null;
+        }
+        tree.to_string().replace(&*self.node.data_dir.join("fleet").to_string_lossy(), "")
     }
-    tree.to_string().replace(&*config.node.data_dir.join("fleet").to_string_lossy(), "")
-}
 
-/// Every file that the configuration names to be read, with its key.
-#[must_use]
-pub fn named_files(config: &Config) -> Vec<(String, PathBuf)> {
-    let mut found = Vec::new();
-    collect_files("", ("", &load::tree(config)), &mut found);
-    found
+    /// Every file that the configuration names to be read, with its key.
+    #[must_use]
+    pub fn named_files(&self) -> Vec<(String, PathBuf)> {
+        let mut found = Vec::new();
+        collect_files("", ("", &self.tree()), &mut found);
+        found
+    }
 }
 
 /// `key` is as the table of keys has it, and `place` has indexes too.

@@ -178,6 +178,8 @@ const LISTED: &[(&str, Kind, &str)] = &[
     ("session.publish_bytes_rate_max", Size, "maximum bytes per second from a client; 0 is unlimited"),
     ("queue.messages_max", Count, "maximum messages queued per session"),
     ("queue.bytes_max", Size, "maximum bytes queued per session"),
+    #[cfg(test)]
+    ("queue.example_max", Count, "an added key, for tests"),
     ("queue.policy", POLICY, "a full queue drops the new message, drops the oldest of the lowest class, or rejects with 0x97"),
     ("queue.age_max", Duration, "maximum age of a queued message since it was accepted, or never"),
     ("queue.output_bytes_high", Size, "unsent bytes per connection at which delivery from its queue pauses"),

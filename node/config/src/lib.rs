@@ -4,14 +4,16 @@
 //! overrides it, `--set section.key=VALUE` and the other options override both. An unknown key is
 //! an error that names the nearest known one; every error is one line.
 //!
-//! To add a key, give it a field in [`sections`], a default in [`profile`] and a row in `keys`.
+//! To add a key, give it a field and a default in `added`, and a row in `keys`.
 //! The row selects the spellings that `typed` accepts, and supplies the explanation for
 //! `verge check` and for the reference in the manual.
 
+mod added;
 mod addresses;
 pub mod catalog;
 pub mod check;
 pub mod compare;
+mod configuration;
 pub mod dataflow;
 pub mod endpoint;
 pub mod error;
@@ -26,6 +28,7 @@ pub mod memory;
 pub mod profile;
 #[cfg(test)]
 mod reference;
+mod released;
 pub mod sections;
 pub mod security;
 mod tables;
@@ -33,6 +36,13 @@ pub mod text;
 pub mod things;
 mod typed;
 pub mod v2x;
+
+/// What only Verge's own crates use. It can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::added::Added;
+    pub use crate::configuration::Configuration;
+}
 
 pub use check::check;
 pub use compare::{differences, take_over};

@@ -9,6 +9,7 @@ use std::path::Path;
 use serde_json::{Map, Value};
 use verge_model::{NodeId, Role};
 
+use super::configuration::Configuration;
 use super::error::{ConfigError, Source};
 use super::keys::{Kind, kind};
 use super::sections::Config;
@@ -184,10 +185,11 @@ impl Loader {
     /// # Errors
     /// The first setting that names no key, or whose value does not fit, or sections that do not
     /// go together.
-    pub fn finish(self, default_role: Role) -> Result<Loaded, ConfigError> {
+    #[doc(hidden)]
+    pub fn resolve(&self, default_role: Role) -> Result<Configuration, ConfigError> {
         let probe = tree(&profile::defaults(default_role, profile::default_node_id()));
         let mut settings = Vec::with_capacity(self.settings.len());
-        for setting in self.settings {
+        for setting in self.settings.iter().cloned() {
             settings.push(checked(setting, &probe)?);
         }
         // Values are merged over the profile of the role that was settled on.
@@ -201,9 +203,8 @@ impl Loader {
             *at_mut(&mut merged, &key) = value;
             sources.insert(key, place);
         }
-        let config: Config = serde_json::from_value(merged)
-            .map_err(|error| ConfigError::Conflict(format!("configuration: {error}")))?;
-        Ok(Loaded { config, sources })
+        Configuration::from_tree(merged, sources)
+            .map_err(|error| ConfigError::Conflict(format!("configuration: {error}")))
     }
 }
 
@@ -244,7 +245,7 @@ fn checked(setting: Setting, defaults: &Value) -> Result<Setting, ConfigError> {
     let alone = |value: Value| {
         let mut probe = defaults.clone();
         *at_mut(&mut probe, &key) = value;
-        serde_json::from_value::<Config>(probe).map(drop)
+        Configuration::from_tree(probe, BTreeMap::new()).map(drop)
     };
     let value = typed::normalise(&key, kind, value);
     if let Err(error) = alone(value.clone()) {
@@ -305,9 +306,9 @@ pub(crate) fn keys(tree: &Value) -> Vec<String> {
     out
 }
 
-/// A configuration as a tree, with `null` for what is not set.
+/// The keys of `config`, and the added ones with their defaults.
 pub(crate) fn tree(config: &Config) -> Value {
-    serde_json::to_value(config).expect("a configuration has text keys only")
+    Configuration::from(config.clone()).tree()
 }
 
 pub(crate) fn at<'a>(tree: &'a Value, key: &str) -> Option<&'a Value> {

@@ -44,7 +44,7 @@ fn reference() -> String {
     };
     let header = "| Key | Default | Reload | Meaning |\n|---|---|---|---|";
     let (mut out, mut open) = (String::new(), "");
-    for (key, kind, meaning) in KEYS.iter() {
+    for (key, kind, meaning) in KEYS.iter().filter(|(key, ..)| key != "queue.example_max") {
         let (key, kind) = (key.as_str(), *kind);
         if kind == Kind::Tables {
             open = key;

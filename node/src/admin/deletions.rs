@@ -9,6 +9,7 @@ use axum::extract::{Path, Query as UrlQuery, State};
 use axum::http::StatusCode;
 use serde::Deserialize;
 use utoipa::IntoParams;
+use verge_broker_core::internal::ToShard;
 use verge_broker_core::shard::api::{Answer, Command, Query, ShardIndex};
 use verge_model::ClientKey;
 use verge_mqtt_proto::{TopicFilter, TopicName};
@@ -134,11 +135,11 @@ async fn run(
             "without admin.api_keys this route answers on loopback only",
         ));
     }
-    let found = Arc::<AtomicUsize>::default();
-    admin.shared.commands.push(shard, command, Arc::clone(&found));
-    admin.ask(Query::Drain).await?;
-    match found.load(Ordering::Relaxed) {
-        0 => Err(ApiError::new(StatusCode::NOT_FOUND, format!("there is no {what}"))),
-        _ => removed(what),
+    let (answer, is_found) = tokio::sync::oneshot::channel();
+    let mail = ToShard::Command(command.into(), Box::new(|is_found| _ = answer.send(is_found)));
+    admin.mailboxes.shards[usize::from(shard.0)].send(mail);
+    match super::answer_of(is_found).await? {
+        false => Err(ApiError::new(StatusCode::NOT_FOUND, format!("there is no {what}"))),
+        true => removed(what),
     }
 }

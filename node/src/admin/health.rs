@@ -125,7 +125,7 @@ pub(super) async fn reload(State(admin): Shared) -> Result<Json<ReloadAnswer>, A
     let since_start = admin
         .listeners
         .fleet()
-        .map(|it| it.changed_since_start(&admin.listeners.config()))
+        .map(|it| it.changes_in(&admin.listeners.config()))
         .unwrap_or_default();
     // A shard reads its mail in order, so it has the new policy when it answers.
     admin.ask(Query::Drain).await.map(|_| Json(ReloadAnswer { reloaded, since_start }))

@@ -212,20 +212,6 @@ impl Admin {
         tokio::time::timeout(ANSWER_TIMEOUT, all).await.ok().flatten().ok_or_else(busy)
     }
 
-    /// Wakes the hub for a call, and waits for its answer.
-    async fn hub_answer<T>(
-        &self,
-        wake: Option<HubMail>,
-        answer: oneshot::Receiver<T>,
-    ) -> Result<T, ApiError> {
-        self.mailboxes.hub.wake_with(wake);
-        tokio::time::timeout(ANSWER_TIMEOUT, answer)
-            .await
-            .ok()
-            .and_then(Result::ok)
-            .ok_or_else(busy)
-    }
-
     /// Every shard's list of one kind, sorted, as a page.
     async fn list<V, T: From<V> + Ord>(
         &self,
@@ -284,4 +270,9 @@ where
             Err(refusal) => Err(ApiError::new(refusal.status(), refusal.body_text())),
         }
     }
+}
+
+/// Waits for the answer of a shard or the hub.
+async fn answer_of<T>(answer: oneshot::Receiver<T>) -> Result<T, ApiError> {
+    tokio::time::timeout(ANSWER_TIMEOUT, answer).await.ok().and_then(Result::ok).ok_or_else(busy)
 }

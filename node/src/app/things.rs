@@ -7,6 +7,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use tokio::sync::watch;
+use verge_broker_core::internal::ThingTurn;
 use verge_broker_core::shared::NodeShared;
 use verge_broker_core::things::{ThingDriver, ThingMail, ThingSettings};
 use verge_config::Config;
@@ -54,9 +55,9 @@ impl ThingThread {
         Builder::new().name("things".into()).spawn(move || {
             let _alarm = alarm;
             while stop.has_changed().is_ok() && !*stop.borrow() {
-                let ThingMail { hub, shard, due, .. } = driver.turn(clock.now());
-                mailboxes.hub.wake_with(hub);
-                shard.into_iter().for_each(|it| mailboxes.shards[0].put(ShardMail(it)));
+                let ThingTurn { hub, shard, due } = driver.step(clock.now());
+                hub.into_iter().for_each(|mail| mailboxes.hub.send(mail));
+                shard.into_iter().for_each(|mail| mailboxes.shards[0].send(mail));
                 let _ = woken.recv_timeout(
                     due.map_or(WAIT_MAX, |it| it.since(clock.now().mono).min(WAIT_MAX)),
                 );

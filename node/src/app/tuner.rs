@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use verge_access::password::Authn;
+use verge_broker_core::internal::{OutputLimits, ToShard};
 use verge_broker_core::shard::api::{Command, Mail, Query, ShardIndex};
 use verge_broker_core::shared::NodeShared;
+use verge_config::internal::Configuration;
 use verge_config::{Config, ConfigError};
 use verge_service::fleet::Fleet;
 use verge_service::telemetry::Level;
@@ -36,21 +38,21 @@ impl Parts {
                 if has_limits {
                     parts.set_limits(&config);
                 }
-                parts.fleet.configure(&config);
+                parts.fleet.reconfigure(&config);
             }))
         })
     }
 
-    fn set_limits(&self, config: &Config) {
+    fn set_limits(&self, config: &Configuration) {
         self.shared.retained.set_limits(settings::retained(config));
         let outputs = settings::outputs(config, self.mailboxes.shards.len());
-        self.shared.set_queue_limits(extensions::queues(config), (outputs.one, outputs.total));
+        let outputs = OutputLimits { one: outputs.one, total: outputs.total };
+        self.shared.set_queues(extensions::queues(config));
         let count =
             u16::try_from(self.mailboxes.shards.len()).expect("shards are counted in 16 bits");
         for (index, mailbox) in (0..count).map(ShardIndex).zip(self.mailboxes.shards.iter()) {
             let limits = settings::shard(config, index, count, self.users.clone());
-            self.shared.commands.push(index, Command::Configure(limits.into()), Arc::default());
-            mailbox.put(ShardMail(Mail::Query(Query::Drain, Box::new(drop))));
+            mailbox.send(ToShard::Configure(limits.into(), outputs));
         }
     }
 }

@@ -24,6 +24,12 @@ pub(super) struct CheckArgs {
     strict: bool,
 }
 
+impl CheckArgs {
+    pub(super) fn of(file: PathBuf) -> Self {
+        Self { file: Some(file), config: None, strict: false }
+    }
+}
+
 /// A file without the environment.
 pub(super) struct FileOnly(pub(super) PathBuf);
 
@@ -51,13 +57,13 @@ impl Local for FileOnly {
 /// # Errors
 /// What is wrong with the file.
 pub fn check(file: &Path) -> Result<(), Failure> {
-    run(&CheckArgs { file: Some(file.to_owned()), config: None, strict: false })
+    run(&CheckArgs::of(file.to_owned()))
 }
 
 pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
     let file = args.file.clone().or(args.config.clone()).unwrap_or_default();
     let (loaded, mut problems) =
-        Managed::inspect(FileOnly(file.clone()), crate::preflight::problems)
+        Managed::examine(FileOnly(file.clone()), |config| crate::preflight::problems(config))
             .map_err(Failure::setup)?;
     if let Some((key, missing)) = missing_feature(&loaded.config, FEATURES) {
         return Err(Failure::setup(format!("{}: {key}: {missing}", file.display())));
@@ -70,7 +76,7 @@ pub(super) fn run(args: &CheckArgs) -> Result<(), Failure> {
     }
     problems.iter_mut().for_each(|it| *it = format!("{}: {it}", file.display()));
     if !args.strict || problems.is_empty() {
-        print_ignoring_closed_pipe(&verge_config::explain(&loaded));
+        print_ignoring_closed_pipe(&loaded.explain());
     }
     report_problems(&problems, args.strict)
 }

@@ -18,6 +18,7 @@ mod mesh;
 pub mod passwd;
 pub mod pki;
 mod program;
+mod released;
 pub mod rules;
 pub mod run;
 pub mod storage;
@@ -37,6 +38,7 @@ use verge_tools::{bench, demo};
 
 pub use self::check::check;
 pub use self::program::main;
+pub use self::released::{Cli, Command};
 
 /// The cargo features, and whether this build has each.
 pub const FEATURES: &[(&str, bool)] = &[
@@ -52,57 +54,6 @@ pub const FEATURES: &[(&str, bool)] = &[
     ("redis", cfg!(feature = "redis")),
     ("signatures", cfg!(feature = "signatures")),
 ];
-
-/// An MQTT broker for connected vehicles that runs alone or as a mesh with session handover.
-#[derive(Debug, Parser)]
-#[command(name = "verge", version, propagate_version = true)]
-pub struct Cli {
-    /// What to do.
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-/// The commands of `verge`.
-#[derive(Debug, Subcommand)]
-pub enum Command {
-    /// Run a node
-    Run(run::RunArgs),
-    /// Replay vehicle traffic against a local mesh and report on every message
-    Demo(demo::DemoArgs),
-    /// Validate a configuration file and print its settings
-    Check {
-        /// The configuration file
-        file: PathBuf,
-    },
-    /// Convert the configuration of another broker
-    #[command(subcommand)]
-    Import(import::ImportCommand),
-    /// Create trial certificates for mesh nodes, servers and clients
-    #[command(subcommand)]
-    Pki(pki::PkiCommand),
-    /// Add, change or delete a user in the file for auth.users_file
-    Passwd(passwd::PasswdArgs),
-    /// Try an SQL rule without a node
-    #[command(subcommand)]
-    Rules(rules::RulesCommand),
-    /// Deploy, list and test WebAssembly functions
-    Fn(functions::FnArgs),
-    /// Query or control a running node
-    Ctl(ctl::CtlArgs),
-    /// Back up a node's data while it runs
-    Backup(ctl::BackupArgs),
-    /// Restore a backup into a new data directory
-    Restore(storage::RestoreArgs),
-    /// Benchmark Verge and other brokers with the same workloads
-    Bench(Box<bench::BenchArgs>),
-    /// Publish a message
-    Pub(verge_tools::command::PubArgs),
-    /// Subscribe and print received messages
-    Sub(verge_tools::command::SubArgs),
-    /// Completions and manual pages
-    #[command(flatten)]
-    Manual(manual::ManualCommand),
-}
 
 /// The first key with which a node of these features would not start.
 fn missing_feature(config: &Config, features: &[(&str, bool)]) -> Option<(String, MissingFeature)> {
@@ -135,7 +86,7 @@ pub fn wait_for(command: impl Future<Output = ExitCode>) -> ExitCode {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
+    use clap::{CommandFactory, Parser};
 
     use super::*;
 
@@ -153,6 +104,7 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         Cli::command().debug_assert();
+        program::Command::command().debug_assert();
     }
 
     #[test]
@@ -186,7 +138,10 @@ mod tests {
             "bench null --listen 127.0.0.1:0",
         ] {
             let words = std::iter::once("verge").chain(line.split_whitespace());
-            assert!(Cli::try_parse_from(words.clone()).is_ok(), "{line}");
+            let released =
+                program::Command::from(Cli::try_parse_from(words.clone()).unwrap().command);
+            let own = program::Command::try_parse_from(words).unwrap();
+            assert_eq!(format!("{released:?}"), format!("{own:?}"));
         }
         for line in ["", "run --nonsense", "ctl", "ctl kick", "pki issue node"] {
             let words = std::iter::once("verge").chain(line.split_whitespace());

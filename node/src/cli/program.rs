@@ -1,64 +1,103 @@
-//! Parses the arguments and runs the command. It adds what the released [`Cli`] cannot gain.
+//! Parses the arguments and runs the command.
 
 use std::process::ExitCode;
 
-use clap::{Arg, ArgAction, ArgMatches, Args as _, CommandFactory as _};
+use clap::{Arg, ArgAction, CommandFactory as _, Parser, Subcommand};
 use verge_runtime::command::Failure;
 use verge_service::fleet::TokenArgs;
-use verge_service::version::{matches, parsed, with_args};
+use verge_service::version::{matches, parsed};
 use verge_tools::{bench, command as client, demo};
 
 use super::check::CheckArgs;
 use super::{
-    Cli, Command, FEATURES, check, ctl, functions, import, init, passwd, pki, rules, run, storage,
+    FEATURES, check, ctl, functions, import, init, manual, passwd, pki, rules, run, storage,
     wait_for,
 };
+
+/// An MQTT broker for connected vehicles that runs alone or as a mesh with session handover.
+#[derive(Debug, Parser)]
+#[command(name = "verge", version, propagate_version = true)]
+pub(super) enum Command {
+    Init(init::InitArgs),
+    /// Run a node
+    Run {
+        #[command(flatten)]
+        args: run::RunArgs,
+        #[command(flatten)]
+        token: TokenArgs,
+    },
+    /// Replay vehicle traffic against a local mesh and report on every message
+    Demo(demo::DemoArgs),
+    Check(CheckArgs),
+    /// Convert the configuration of another broker
+    #[command(subcommand)]
+    Import(import::ImportCommand),
+    /// Create trial certificates for mesh nodes, servers and clients
+    #[command(subcommand)]
+    Pki(Pki),
+    /// Add, change or delete a user in the file for auth.users_file
+    Passwd(passwd::PasswdArgs),
+    /// Try an SQL rule without a node
+    #[command(subcommand)]
+    Rules(rules::RulesCommand),
+    /// Deploy, list and test WebAssembly functions
+    Fn(functions::FnArgs),
+    /// Query or control a running node
+    Ctl(ctl::CtlArgs),
+    /// Back up a node's data while it runs
+    Backup(ctl::BackupArgs),
+    /// Restore a backup into a new data directory
+    Restore(storage::RestoreArgs),
+    /// Benchmark Verge and other brokers with the same workloads
+    Bench(Box<bench::BenchArgs>),
+    /// Publish a message
+    Pub(client::PubArgs),
+    /// Subscribe and print received messages
+    Sub(client::SubArgs),
+    /// Completions and manual pages
+    #[command(flatten)]
+    Manual(manual::ManualCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Pki {
+    #[command(flatten)]
+    Released(pki::PkiCommand),
+    Crl(pki::CrlArgs),
+}
 
 /// The `verge` program. `give_back` makes its allocator return freed pages to the system.
 #[must_use]
 pub fn main(commit: &str, give_back: fn()) -> ExitCode {
-    dispatch(&matches(command(), commit, FEATURES), give_back)
+    dispatch(parsed(&matches(command(), commit, FEATURES)), give_back)
         .unwrap_or_else(|it| it.report("verge"))
 }
 
-fn dispatch(all: &ArgMatches, give_back: fn()) -> Result<ExitCode, Failure> {
-    let (name, args) = all.subcommand().expect("a subcommand is required");
-    let outcome = match (name, args.subcommand()) {
-        ("init", _) => init::run(&parsed(args)),
-        ("check", _) => check::run(&parsed(args)),
-        ("pki", Some(("crl", args))) => pki::renew_crl(&parsed(args)),
-        _ => match parsed::<Cli>(all).command {
-            Command::Run(run) => run::run(run::Sources(run, parsed(args)), give_back),
-            Command::Check { file } => check(&file),
-            Command::Import(command) => import::run(&command),
-            Command::Pki(command) => pki::run(&command),
-            Command::Passwd(args) => passwd::run(&args),
-            Command::Rules(command) => rules::run(&command),
-            Command::Fn(args) => functions::run(&args),
-            Command::Ctl(args) => ctl::run(&args),
-            Command::Backup(args) => ctl::run_backup(args),
-            Command::Restore(args) => storage::run_restore(&args),
-            Command::Manual(manual) => manual.run(command()),
-            Command::Bench(args) => bench::run(&args),
-            Command::Demo(args) => return Ok(wait_for(demo::run(args))),
-            Command::Pub(args) => return Ok(wait_for(client::run_pub(args))),
-            Command::Sub(args) => return Ok(wait_for(client::run_sub(args))),
-        },
+fn dispatch(given: Command, give_back: fn()) -> Result<ExitCode, Failure> {
+    let outcome = match given {
+        Command::Init(args) => init::run(&args),
+        Command::Run { args, token } => run::run(run::Sources(args, token), give_back),
+        Command::Check(args) => check::run(&args),
+        Command::Import(command) => import::run(&command),
+        Command::Pki(Pki::Released(command)) => pki::run(&command),
+        Command::Pki(Pki::Crl(args)) => pki::renew_crl(&args),
+        Command::Passwd(args) => passwd::run(&args),
+        Command::Rules(command) => rules::run(&command),
+        Command::Fn(args) => functions::run(&args),
+        Command::Ctl(args) => ctl::run(&args),
+        Command::Backup(args) => ctl::run_backup(args),
+        Command::Restore(args) => storage::run_restore(&args),
+        Command::Manual(manual) => manual.run(command()),
+        Command::Bench(args) => bench::run(&args),
+        Command::Demo(args) => return Ok(wait_for(demo::run(args))),
+        Command::Pub(args) => return Ok(wait_for(client::run_pub(args))),
+        Command::Sub(args) => return Ok(wait_for(client::run_sub(args))),
     };
     outcome.map(|()| ExitCode::SUCCESS)
 }
 
 fn command() -> clap::Command {
-    Cli::command()
-        .subcommand(init::InitArgs::augment_args(clap::Command::new("init")).display_order(0))
-        .mut_subcommand("run", with_args::<TokenArgs>)
-        .mut_subcommand("check", |it| {
-            CheckArgs::augment_args(clap::Command::new("check"))
-                .display_order(it.get_display_order())
-        })
-        .mut_subcommand("pki", |it| {
-            it.subcommand(pki::CrlArgs::augment_args(clap::Command::new("crl")))
-        })
+    Command::command()
         .mut_subcommand("pub", refusing_host)
         .mut_subcommand("sub", refusing_host)
         .mut_subcommand("ctl", with_global_heading)

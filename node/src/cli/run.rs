@@ -98,10 +98,10 @@ impl Local for Sources {
 
 /// The life of a node.
 pub(super) fn run(sources: Sources, give_back: fn()) -> Result<(), Failure> {
-    Managed::run(sources, |managed, config| {
+    Managed::supervise(sources, |managed, config| {
         telemetry::init(&config.log).map_err(Failure::setup)?;
         let again = Arc::clone(managed);
-        let source = Box::new(move || Ok(again.load()?.config));
+        let source = Box::new(move || again.configuration());
         match Node::start_managed(Arc::clone(managed), config, source, give_back)
             .map_err(Failure::setup)?
             .serve()

@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 use verge_broker_core::hub::ChannelSink;
+use verge_broker_core::internal::ToHub;
 use verge_broker_core::shared::NodeShared;
 use verge_config::Config;
 use verge_files::{Chunk, Digest, Files, Job, Manifest, Output, SETTING_PREFIX};
@@ -231,9 +232,7 @@ impl FileService {
 
     fn act(self: &Arc<Self>, output: Output) {
         match output {
-            Output::Send(peer, frame) => {
-                self.hub.wake_with(self.shared.send_on(peer, Channel::Files, frame))
-            }
+            Output::Send(peer, frame) => self.hub.send(ToHub::Send(peer, Channel::Files, frame)),
             Output::Answer(ticket, bytes) => {
                 // Its client may have gone.
                 let _ = self.requests.lock().remove(&ticket).map(|it| it.send(bytes));

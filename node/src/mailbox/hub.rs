@@ -7,6 +7,7 @@ use std::task::Context;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use verge_broker_core::internal::ToHub;
 use verge_broker_core::shard::api::{HubMail, Ticket};
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{RegistryEntry, Service};
@@ -14,7 +15,7 @@ use verge_model::{ClientKey, NodeId, NodeKey};
 use verge_service::admin::remote::Inbox;
 use verge_storage::{LogKey, StoreError};
 
-use super::{HUB_MAIL_MAX, Mailbox, Weigh};
+use super::{HUB_MAIL_MAX, Mailbox, Piece, Weigh};
 
 /// A piece of mail for the mesh thread.
 pub enum HubItem {
@@ -40,6 +41,14 @@ impl Weigh for HubItem {
     }
 }
 
+impl Weigh for ToHub {
+    fn weight(&self) -> usize {
+        1
+    }
+}
+
+pub(crate) type HubPiece = Piece<HubItem, ToHub>;
+
 /// What the homes of a session know of it.
 #[derive(Debug)]
 pub struct Found {
@@ -64,11 +73,11 @@ pub enum HubDone {
 
 /// The mesh thread's mailbox.
 #[derive(Clone)]
-pub struct HubMailbox(Mailbox<HubItem, HubDone>, Arc<OnceLock<Inbox>>, Arc<Lingering>);
+pub struct HubMailbox(Mailbox<HubItem, HubDone, ToHub>, Arc<OnceLock<Inbox>>, Arc<Lingering>);
 
 impl Default for HubMailbox {
     fn default() -> Self {
-        Self(Mailbox::new(HUB_MAIL_MAX), Arc::default(), Arc::default())
+        Self(Mailbox::with_room(HUB_MAIL_MAX), Arc::default(), Arc::default())
     }
 }
 
@@ -133,8 +142,12 @@ impl HubMailbox {
         self.0.put(HubItem::Stop);
     }
 
-    pub(crate) fn wake_with(&self, mail: Option<HubMail>) {
-        mail.into_iter().for_each(|it| self.0.put(HubItem::Mail(it)));
+    pub(crate) fn send(&self, mail: ToHub) {
+        self.0.send(mail);
+    }
+
+    pub(crate) fn put_pieces(&self, mail: &mut VecDeque<HubPiece>) {
+        self.0.put_pieces(mail);
     }
 
     pub(crate) fn pass_admin(&self, from: &NodeId, frame: Bytes) {
@@ -148,10 +161,10 @@ impl HubMailbox {
     pub(crate) fn take(
         &self,
         cx: &mut Context<'_>,
-        mail: &mut VecDeque<HubItem>,
+        mail: &mut VecDeque<HubPiece>,
         done: &mut VecDeque<HubDone>,
     ) {
-        self.0.take(cx, mail, done);
+        self.0.take_pieces(cx, mail, done);
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use verge_broker_core::internal::ToShard;
 use verge_broker_core::shard::api::{Mail, Ticket};
 use verge_storage::StoreError;
 
 use super::hub::HubMailbox;
-use super::{Mailbox, Weigh};
+use super::{Mailbox, Piece, Weigh};
 
 /// A piece of mail for a shard.
 pub struct ShardMail(pub Mail);
@@ -16,6 +17,14 @@ impl Weigh for ShardMail {
         self.0.weight()
     }
 }
+
+impl Weigh for ToShard {
+    fn weight(&self) -> usize {
+        ToShard::weight(self)
+    }
+}
+
+pub(crate) type ShardPiece = Piece<ShardMail, ToShard>;
 
 /// A commit that came back to its shard.
 pub type Completion = (Ticket, Result<(), StoreError>);

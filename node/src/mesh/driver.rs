@@ -17,6 +17,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Sleep;
 use verge_broker_core::hub::{Hub, HubOutput};
+use verge_broker_core::internal::HubAction;
 use verge_broker_core::shard::api::Ticket;
 use verge_broker_core::shared::NodeShared;
 use verge_mesh::{LinkEvent, LinkEvents, LinkKind, LinkStats, Links};
@@ -34,7 +35,8 @@ use super::SettingsSink;
 use super::silence::SilenceWatch;
 use super::to_shards::ToShards;
 use super::view::{MeshView, Seen};
-use crate::mailbox::hub::{Found, HubDone, HubItem};
+use crate::mailbox::Piece;
+use crate::mailbox::hub::{Found, HubDone, HubItem, HubPiece};
 use crate::mailbox::shard::Mailboxes;
 use crate::uplink::{RowsRead, Uplink, UplinkOutput};
 
@@ -98,7 +100,7 @@ pub(super) struct Driver {
     view_rests_until: Millis,
     /// When retained messages are looked after.
     tidy_due: Millis,
-    mail: VecDeque<HubItem>,
+    mail: VecDeque<HubPiece>,
     done: VecDeque<HubDone>,
     /// Since when there was mail whenever it was looked for.
     mail_since: Option<Millis>,
@@ -280,27 +282,34 @@ impl Driver {
         }
     }
 
+    fn take_item(&mut self, item: HubItem, now: Now) {
+        match item {
+            HubItem::Mail(mail) => self.hub.handle_mail(mail, now),
+            HubItem::Find(client, answer) => self.find(client, answer, now),
+            HubItem::Admin(to, frame) => self.hub.send_admin(to, frame, now),
+            HubItem::Serve(service) => self.hub.set_service(service, now),
+            HubItem::Forget(node, done) => {
+                // Who asked may have gone.
+                let _ = done.send(self.hub.forget_node(node, now));
+                self.view_due = now.mono;
+            }
+            HubItem::Issue(settings, done) => {
+                self.hub.issue_settings(settings, now);
+                self.apply_settings();
+                let _ = done.send(());
+            }
+            HubItem::Stop => self.stopping = true,
+        }
+    }
+
     fn take_mail(&mut self, now: Now) {
         for done in std::mem::take(&mut self.done) {
             self.handle_done(done, now);
         }
         for count in 1.. {
             match self.mail.pop_front() {
-                Some(HubItem::Mail(mail)) => self.hub.handle_mail(mail, now),
-                Some(HubItem::Find(client, answer)) => self.find(client, answer, now),
-                Some(HubItem::Admin(to, frame)) => self.hub.send_admin(to, frame, now),
-                Some(HubItem::Serve(service)) => self.hub.set_service(service, now),
-                Some(HubItem::Forget(node, done)) => {
-                    // Who asked may have gone.
-                    let _ = done.send(self.hub.forget_node(node, now));
-                    self.view_due = now.mono;
-                }
-                Some(HubItem::Issue(settings, done)) => {
-                    self.hub.issue_settings(settings, now);
-                    self.apply_settings();
-                    let _ = done.send(());
-                }
-                Some(HubItem::Stop) => self.stopping = true,
+                Some(Piece::Own(mail)) => self.hub.receive(mail, now),
+                Some(Piece::Released(item)) => self.take_item(item, now),
                 // What a burst needed is not kept.
                 None => return self.mail = VecDeque::new(),
             }
@@ -371,8 +380,11 @@ impl Driver {
         loop {
             self.hub.end_turn(now);
             let mut again = false;
-            while let Some(output) = self.hub.poll_output() {
-                again |= self.act(output, now);
+            while let Some(action) = self.hub.poll_action() {
+                match action {
+                    HubAction::Released(output) => again |= self.act(output, now),
+                    HubAction::Mail(to, mail) => self.to_shards.send(to, mail),
+                }
             }
             while let Some(output) = self.uplink.poll_output() {
                 again = true;

@@ -32,6 +32,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 use verge_access::password::{PasswordCheck, PasswordVerdict};
+use verge_broker_core::internal::{OutputLimits, ShardAction, ToHub, ToShard};
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{ConnId, Mail, Output, ShardIndex, Ticket};
 use verge_model::{Millis, Now};
@@ -60,7 +61,10 @@ use crate::access::Access;
 use crate::access::users::PasswordThreads;
 use crate::listener::transport::Transport;
 use crate::listener::{self, Arrival};
+use crate::mailbox::Piece;
 use crate::mailbox::hub::HubItem;
+use crate::mailbox::hub::HubPiece;
+use crate::mailbox::shard::ShardPiece;
 use crate::mailbox::shard::{Completion, Mailboxes, ShardMail};
 
 /// Rounds of one turn: what outputs cause is done in the same turn, within reason.
@@ -122,12 +126,12 @@ pub(super) struct Driver {
     pub(super) courtesy: Courtesy,
     /// A turn follows what is done now, so that nobody needs to ask for one.
     turn_is_next: bool,
-    mail: VecDeque<ShardMail>,
+    mail: VecDeque<ShardPiece>,
     completions: VecDeque<Completion>,
-    own_mail: VecDeque<Mail>,
+    own_mail: VecDeque<ToShard>,
     /// Mail of this turn, and what found no room, by shard.
-    mail_out: Vec<VecDeque<ShardMail>>,
-    hub_out: VecDeque<HubItem>,
+    mail_out: Vec<VecDeque<ShardPiece>>,
+    hub_out: VecDeque<HubPiece>,
     pub(super) gathering: Gathering,
     /// A commit the writer refused. Outputs after it wait, since mail must not overtake it.
     pub(super) refused: Option<(Ticket, Batch, Promise)>,
@@ -359,19 +363,33 @@ impl Driver {
 
     fn take_mail(&mut self, cx: &mut Context<'_>, now: Now) {
         let mailbox = &self.mailboxes.shards[usize::from(self.index.0)];
-        mailbox.take(cx, &mut self.mail, &mut self.completions);
+        mailbox.take_pieces(cx, &mut self.mail, &mut self.completions);
         for mail in self.own_mail.drain(..) {
-            self.core.handle_mail(mail, now);
+            self.core.receive(mail, now);
         }
         // The ledger must not show as completed what has not even been given to the writer.
-        if self.mail.iter().any(|ShardMail(mail)| matches!(mail, Mail::Query(..))) {
-            // A query follows each reload.
+        if self
+            .mail
+            .iter()
+            .any(|piece| matches!(piece, Piece::Released(ShardMail(Mail::Query(..)))))
+        {
+            // An embedding program sends a query after it has set limits.
             if let Some((one, total)) = self.core.reloaded_outputs() {
                 self.outputs = Outputs { one, total };
             }
             self.writer.release_all();
         }
-        for ShardMail(mail) in self.mail.drain(..) {
+        for piece in self.mail.drain(..) {
+            let mail = match piece {
+                Piece::Released(ShardMail(mail)) => mail,
+                Piece::Own(mail) => {
+                    if let ToShard::Configure(_, OutputLimits { one, total }) = mail {
+                        self.outputs = Outputs { one, total };
+                    }
+                    self.core.receive(mail, now);
+                    continue;
+                }
+            };
             if matches!(mail, Mail::Shutdown) {
                 self.stopping = true;
                 self.connections.hurry();
@@ -460,18 +478,31 @@ impl Driver {
             self.submit(ticket, batch, promise);
         }
         while self.refused.is_none()
-            && let Some(output) = self.core.poll_output()
+            && let Some(action) = self.core.poll_action()
         {
+            let output = match action {
+                ShardAction::Released(output) => output,
+                ShardAction::Mail(to, mail) => {
+                    self.mail_out[usize::from(to.0)].push_back(Piece::Own(mail));
+                    continue;
+                }
+                ShardAction::Hub(mail) => {
+                    self.hub_out.push_back(Piece::Own(mail));
+                    continue;
+                }
+            };
             match output {
                 Output::Commit { ticket, batch, promise } => {
                     self.under_way.begin(&batch);
                     self.submit(ticket, batch, promise);
                 }
-                Output::Mail { to, mail } if to == self.index => self.own_mail.push_back(mail),
-                Output::Mail { to, mail } => {
-                    self.mail_out[usize::from(to.0)].push_back(ShardMail(mail));
+                Output::Mail { to, mail } if to == self.index => {
+                    self.own_mail.push_back(ToShard::Released(mail))
                 }
-                Output::Hub(mail) => self.hub_out.push_back(HubItem::Mail(mail)),
+                Output::Mail { to, mail } => {
+                    self.mail_out[usize::from(to.0)].push_back(Piece::Released(ShardMail(mail)));
+                }
+                Output::Hub(mail) => self.hub_out.push_back(Piece::Own(ToHub::Released(mail))),
                 Output::Storing(conn) => self.put_behind_writer(conn),
                 Output::Feed(conn) => self.unfed.push_back(conn),
                 Output::HearOut { conn, client } => {
@@ -514,9 +545,9 @@ impl Driver {
 
     fn send_mail(&mut self) {
         for (mailbox, mail) in self.mailboxes.shards.iter().zip(&mut self.mail_out) {
-            mailbox.put_all(mail);
+            mailbox.put_pieces(mail);
         }
-        self.mailboxes.hub.put_all(&mut self.hub_out);
+        self.mailboxes.hub.put_pieces(&mut self.hub_out);
     }
 
     /// When the turn is due if nothing happens before.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use verge_broker_core::copies::Copying;
 use verge_broker_core::hub::{Hub, HubConfig};
+use verge_broker_core::internal::{ToHub, ToShard};
 use verge_broker_core::shard::api::{
     Answer, ConnId, HubMail, Mail, Query, ShardConfig, ShardIndex, SteeringTerms, TakeoverWill,
     Terms, Ticket,
@@ -137,6 +138,7 @@ pub(crate) enum ShardIn {
     Heard(ClientKey),
     /// Mail.
     Mail(Mail),
+    Own(ToShard),
     /// A commit.
     Committed(Ticket),
 }
@@ -144,7 +146,7 @@ pub(crate) enum ShardIn {
 /// What the hub's thread is woken by.
 pub(crate) enum HubIn {
     /// Mail.
-    Mail(HubMail),
+    Mail(ToHub),
     /// A link stands.
     LinkUp(NodeId, LinkKind, SocketAddr),
     /// A greeting.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use rand::RngExt as _;
 use verge_broker_core::hub::HubOutput;
+use verge_broker_core::internal::{HubAction, ShardAction, ToHub};
 use verge_broker_core::shard::api::{ConnId, ConnectionInfo, HubMail, Mail, Output, Ticket};
 use verge_mesh_proto::handover::{Body, HandoverFrame};
 use verge_mesh_proto::wire::may_be_left_out;
@@ -176,6 +177,7 @@ impl World {
                 }
                 ShardIn::Heard(client) => core.handle_heard(&client, now),
                 ShardIn::Mail(mail) => core.handle_mail(mail, now),
+                ShardIn::Own(mail) => core.receive(mail, now),
                 ShardIn::Committed(ticket) => {
                     process.honesty.committed(shard, ticket);
                     core.handle_commit(ticket, Ok(()), now);
@@ -195,7 +197,7 @@ impl World {
             again |= core.has_more();
             core.end_turn(now);
             let mut fed = Vec::new();
-            while let Some(output) = process.shards[shard].poll_output() {
+            while let Some(output) = process.poll_shard(shard) {
                 match output {
                     Output::Commit { ticket, batch, promise } => {
                         process.honesty.turn_ended(shard, Some((ticket, &batch)));
@@ -207,7 +209,7 @@ impl World {
                     Output::Hub(mail) => {
                         untrue.extend(process.mail_lies(&mail));
                         notes.extend(said(&mail));
-                        process.hub_in.push_back(HubIn::Mail(mail));
+                        process.hub_in.push_back(HubIn::Mail(ToHub::Released(mail)));
                     }
                     Output::Feed(conn) => fed.push(conn),
                     Output::Storing(_) => {}
@@ -366,7 +368,7 @@ impl World {
         for input in std::mem::take(&mut process.hub_in) {
             let hub = &mut process.hub;
             match input {
-                HubIn::Mail(mail) => hub.handle_mail(mail, now),
+                HubIn::Mail(mail) => hub.receive(mail, now),
                 HubIn::LinkUp(peer, kind, addr) => hub.handle_link_up(&peer, kind, addr, now),
                 HubIn::Hello(peer, kind, frame) => hub.handle_hello(&peer, kind, frame, now),
                 HubIn::DialAnswered(peer, addr) => hub.handle_dial_answered(&peer, addr, now),
@@ -391,7 +393,7 @@ impl World {
             while process.hub.poll_setting().is_some() {}
             things.iter_mut().for_each(|it| it.turn(process, now));
             process.hub.end_turn(now);
-            while let Some(output) = process.hub.poll_output() {
+            while let Some(output) = process.poll_hub() {
                 match output {
                     HubOutput::Commit { ticket, batch, promise } => {
                         process.writer.push_back((Thread::Hub, ticket, batch, promise));
@@ -547,6 +549,30 @@ impl World {
 }
 
 impl super::node::Process {
+    /// Carries a shard's internal mail, up to its next output.
+    fn poll_shard(&mut self, shard: usize) -> Option<Output> {
+        loop {
+            match self.shards[shard].poll_action()? {
+                ShardAction::Released(output) => return Some(output),
+                ShardAction::Mail(to, mail) => {
+                    self.shard_in[usize::from(to.0)].push_back(ShardIn::Own(mail))
+                }
+                ShardAction::Hub(mail) => self.hub_in.push_back(HubIn::Mail(mail)),
+            }
+        }
+    }
+
+    fn poll_hub(&mut self) -> Option<HubOutput> {
+        loop {
+            match self.hub.poll_action()? {
+                HubAction::Released(output) => return Some(output),
+                HubAction::Mail(to, mail) => {
+                    self.shard_in[usize::from(to.0)].push_back(ShardIn::Own(mail))
+                }
+            }
+        }
+    }
+
     /// Offers a shard the bytes it has not consumed.
     fn feed(&mut self, shard: usize, conn: ConnId, now: Now) {
         let Some(unread) = self.unread.get_mut(&conn) else { return };

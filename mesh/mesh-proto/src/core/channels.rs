@@ -1,6 +1,4 @@
 //! Carries the frames of components that have protocols of their own, on the bulk link.
-//!
-//! A frame is [`KIND`], the channel's number and its body.
 
 use bytes::Bytes;
 use verge_model::NodeKey;
@@ -8,9 +6,7 @@ use verge_model::NodeKey;
 use super::MeshCore;
 use crate::output::{Lane, LinkKind};
 use crate::wire::Features;
-
-/// Earlier versions pass over it.
-pub(super) const KIND: u8 = 48;
+use crate::wire::LinkFrame;
 
 /// A component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +57,11 @@ impl MeshCore {
 
     /// Sends a frame. It arrives, or the link ends.
     pub fn send_on(&mut self, to: NodeKey, channel: Channel, body: &[u8]) {
-        self.fx.send_encoded(to, channel.lane(), [&[KIND, channel as u8], body].concat().into());
+        self.fx.send_encoded(
+            to,
+            channel.lane(),
+            LinkFrame::Channel { number: channel as u8, body }.encode(),
+        );
     }
 
     /// The next event.
@@ -70,10 +70,10 @@ impl MeshCore {
         self.channels.pop_front()
     }
 
-    pub(super) fn take_on_channel(&mut self, peer: NodeKey, frame: &Bytes) {
-        match frame.get(1).and_then(|it| Channel::ALL.get(usize::from(*it))) {
+    pub(super) fn take_on_channel(&mut self, peer: NodeKey, number: u8, body: Bytes) {
+        match Channel::ALL.get(usize::from(number)) {
             Some(channel) if self.has_channels(peer) => {
-                self.channels.push_back(ChannelEvent::Frame(peer, *channel, frame.slice(2..)));
+                self.channels.push_back(ChannelEvent::Frame(peer, *channel, body));
             }
             Some(_) | None => self.counters.frames_unknown += 1,
         }

@@ -8,7 +8,7 @@ use verge_model::{MessageId, NodeKey, Now};
 use super::MeshCore;
 use crate::config::NodeInfo;
 use crate::output::{Lane, LinkKind, Output};
-use crate::wall_clocks;
+use crate::wire::LinkFrame;
 use crate::wire::{Frame, WillsFrame};
 
 impl MeshCore {
@@ -20,21 +20,17 @@ impl MeshCore {
         }
         self.counters.frames += 1;
         self.receivers.tell_time(now.mono);
-        if wall_clocks::is_reading(&frame) {
-            let life = self.greeted.get(&peer).map(|info| (info.incarnation, info.log_id));
-            return self.wall_clocks.take(peer, life.unwrap_or_default(), &frame, now.mono);
-        }
-        if frame.first() == Some(&super::warnings::KIND) {
-            return self.warnings = Some((peer, frame.slice(1..)));
-        }
-        if frame.first() == Some(&super::channels::KIND) {
-            return self.take_on_channel(peer, &frame);
-        }
-        if frame.first() == Some(&super::grants::KIND) {
-            return self.take_grant(peer, &frame[1..], now);
-        }
-        let taken = match Frame::decode(frame) {
-            Ok(Some(frame)) => self.take(peer, frame, now),
+        let taken = match LinkFrame::decode(frame) {
+            Ok(Some(LinkFrame::Released(frame))) => self.take(peer, frame, now),
+            Ok(Some(LinkFrame::WallClock(body))) => {
+                let life = self.greeted.get(&peer).map(|info| (info.incarnation, info.log_id));
+                return self.wall_clocks.take(peer, life.unwrap_or_default(), &body, now.mono);
+            }
+            Ok(Some(LinkFrame::Warnings(body))) => return self.warnings = Some((peer, body)),
+            Ok(Some(LinkFrame::Grant(body))) => return self.take_grant(peer, &body, now),
+            Ok(Some(LinkFrame::Channel { number, body })) => {
+                return self.take_on_channel(peer, number, body);
+            }
             Ok(None) => {
                 self.counters.frames_unknown += 1;
                 Ok(())

@@ -11,11 +11,9 @@ use verge_model::{Millis, NodeKey, Now, Role};
 use super::MeshCore;
 use crate::grants::{GRANT_PREFIX, Grants, Violation};
 use crate::output::{Lane, LinkKind, Output};
+use crate::wire::LinkFrame;
 use crate::wire::{Departure, WillsFrame};
 use crate::{MemberState, NodeInfo};
-
-/// The first byte of a frame whose body is its sender's grant, as a setting.
-pub(super) const KIND: u8 = 42;
 
 /// How long after a regional node's return the Wills of its absence may still arrive.
 const OUTAGE_AFTERMATH: std::time::Duration = std::time::Duration::from_secs(60);
@@ -50,7 +48,8 @@ impl MeshCore {
             return;
         }
         let own = self.settings.get(&format!("{GRANT_PREFIX}{}", self.own.node_id));
-        let own = own.and_then(|it| postcard::to_extend(it, vec![KIND]).ok()).map(Bytes::from);
+        let own =
+            own.and_then(|grant| Some(LinkFrame::Grant(postcard::to_stdvec(grant).ok()?).encode()));
         let is_new = std::mem::replace(&mut self.reviewed.own, own) != self.reviewed.own;
         let verdicts = self.greeted.iter().map(|(peer, info)| (*peer, self.grants().review(info)));
         for (peer, verdict) in verdicts.collect::<Vec<_>>() {

@@ -6,9 +6,7 @@ use verge_model::NodeKey;
 use super::MeshCore;
 use crate::output::Lane;
 use crate::wire::Features;
-
-/// The frame's kind. Earlier versions pass over it.
-pub(super) const KIND: u8 = 41;
+use crate::wire::LinkFrame;
 
 impl MeshCore {
     /// Whether a peer has said that it reads these frames.
@@ -19,7 +17,7 @@ impl MeshCore {
 
     /// Sends one. It arrives, or the link ends.
     pub fn send_warnings(&mut self, to: NodeKey, body: &[u8]) {
-        self.fx.send_encoded(to, Lane::Control, [&[KIND], body].concat().into());
+        self.fx.send_encoded(to, Lane::Control, LinkFrame::Warnings(body).encode());
     }
 
     /// The one that [`Self::handle_frame`] has just taken, with its sender.

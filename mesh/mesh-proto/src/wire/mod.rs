@@ -2,11 +2,13 @@
 //!
 //! Bodies are postcard, except where a body is another protocol's bytes or a message: those follow
 //! raw, so that they are not copied twice. A frame of unknown kind is skipped and counted, and bytes
-//! after a known body are ignored: a later version may add both.
+//! after a known body are ignored: a later version may add both. New kinds are variants of
+//! `LinkFrame`, and new fields go into an `internal::trailer`.
 
 mod departure;
 mod frame;
 mod hello;
+mod link_frame;
 mod registry;
 mod relayed;
 mod service;
@@ -22,6 +24,7 @@ pub use frame::{
 };
 pub(crate) use hello::Features;
 pub use hello::{Hello, Received, RouteHead};
+pub(crate) use link_frame::LinkFrame;
 pub use registry::{
     Beginning, BucketDigests, BucketKeys, BucketTags, GroupDigests, LookupAsk, LookupReply,
     RegistryAck, RegistryForget, RegistryItem, RegistryPut, RepairEntries, RepairWants,

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use verge_access::policy::{Policy, Source};
+use verge_broker_core::internal::{ShardAction, ToShard};
 use verge_broker_core::shard::Shard;
 use verge_broker_core::shard::api::{
     ConnId, ConnectionInfo, Mail, Output, ShardConfig, ShardIndex, Terms,
@@ -42,7 +43,7 @@ pub(crate) struct Client {
 pub(crate) struct Rig {
     shards: Vec<Shard>,
     shared: Arc<NodeShared>,
-    mail: VecDeque<(ShardIndex, Mail)>,
+    mail: VecDeque<(ShardIndex, ToShard)>,
     now: Now,
     next_conn: u64,
     /// PUBLISH packets above QoS 0 that clients have not answered.
@@ -199,7 +200,7 @@ impl Rig {
                 again |= self.turn(index);
             }
             while let Some((to, mail)) = self.mail.pop_front() {
-                self.shards[usize::from(to.0)].handle_mail(mail, self.now);
+                self.shards[usize::from(to.0)].receive(mail, self.now);
                 again = true;
             }
             if !again {
@@ -219,11 +220,19 @@ impl Rig {
             shard.handle_more(now);
         }
         shard.end_turn(now);
-        while let Some(output) = shard.poll_output() {
+        while let Some(action) = shard.poll_action() {
             again = true;
+            let output = match action {
+                ShardAction::Released(output) => output,
+                ShardAction::Mail(to, mail) => {
+                    self.mail.push_back((to, mail));
+                    continue;
+                }
+                ShardAction::Hub(_) => continue,
+            };
             match output {
                 Output::Commit { ticket, .. } => shard.handle_commit(ticket, Ok(()), now),
-                Output::Mail { to, mail } => self.mail.push_back((to, mail)),
+                Output::Mail { to, mail } => self.mail.push_back((to, ToShard::Released(mail))),
                 Output::ReadQueue(read) => {
                     shard.handle_mail(Mail::QueueRead(read.perform()), now);
                 }

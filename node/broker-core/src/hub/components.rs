@@ -1,12 +1,12 @@
-//! Routes [inbox](crate::inbox) mail, channel events and settings to the components that the hub drives.
+//! Routes channel events and settings to the components that the hub drives.
 
 use verge_mesh_proto::settings::Setting;
 use verge_mesh_proto::{Channel, ChannelEvent, MeshCore};
 use verge_model::{Millis, Now};
 use verge_mqtt_proto::TopicFilter;
 
-use super::{Hub, HubOutput, things};
-use crate::inbox::{ToHub, ToShard};
+use super::{Hub, things};
+use crate::mail::{HubAction, ToShard};
 use crate::router::presence::Presence;
 use crate::shard::api::ShardIndex;
 
@@ -26,6 +26,7 @@ impl Hub {
     pub fn poll_setting(&mut self) -> Option<Setting> {
         self.core.poll_setting().inspect(|it| {
             self.shared.apply_queue_setting(it);
+            self.work.due = Millis(0);
             self.shared.things.apply_setting(it);
         })
     }
@@ -33,21 +34,11 @@ impl Hub {
     /// When [`Self::step_components`] has work.
     #[inline]
     pub(super) fn components_due(&self) -> Millis {
-        if self.shared.inboxes.has_for_hub() {
-            Millis(0)
-        } else {
-            self.work.due.min(self.members_due)
-        }
+        self.work.due.min(self.members_due)
     }
 
     #[inline(never)]
     pub(super) fn step_components(&mut self, now: Now) {
-        for mail in self.shared.inboxes.take_for_hub() {
-            match mail {
-                ToHub::Queues(mail) => self.take_queue_mail(mail, now),
-                ToHub::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
-            }
-        }
         if self.work.due <= now.mono {
             self.step_queues(now);
         }
@@ -82,8 +73,7 @@ impl Hub {
     }
 
     pub(super) fn post(&mut self, to: ShardIndex, mail: ToShard) {
-        let wake = self.shared.inboxes.to_shard(to, mail);
-        self.outputs.extend(wake.map(|mail| HubOutput::Mail { to, mail }));
+        self.outputs.push_back(HubAction::Mail(to, mail));
     }
 
     /// Tells peers whether this node wants a route now.

@@ -54,6 +54,7 @@ use self::trail::Trails;
 pub(crate) use self::trail::WILL_HOPS;
 use crate::copies::Elsewhere;
 use crate::ledger::Qos0Drop;
+use crate::mail::{Actions, HubAction, ToHub};
 use crate::planner::{Deliveries, Planner};
 use crate::shard::api::{Delivery, HubMail, Mail, ShardIndex, Ticket, WillSaid};
 use crate::shared::NodeShared;
@@ -71,7 +72,7 @@ pub struct HubConfig {
 pub struct Hub {
     config: HubConfig,
     core: MeshCore,
-    shared: Arc<NodeShared>,
+    pub(crate) shared: Arc<NodeShared>,
     planner: Planner,
     batch: Batch,
     /// What the rows in the batch ask for.
@@ -99,7 +100,7 @@ pub struct Hub {
     /// The batch whose end lets this hub pass.
     own_barrier: Option<Ticket>,
     deliveries: Vec<Vec<Delivery>>,
-    outputs: VecDeque<HubOutput>,
+    outputs: Actions<HubAction>,
 }
 
 /// A place in a log of another node: its log id, class and sequence.
@@ -170,7 +171,7 @@ impl Hub {
             files: None,
             barrier: 0,
             own_barrier: None,
-            outputs: VecDeque::new(),
+            outputs: Actions::new(),
         };
         this.core.open_channels();
         this.shared.wills.restore(this.core.published_wills());
@@ -290,9 +291,19 @@ impl Hub {
         self.drain(now);
     }
 
-    /// Mail from a shard.
-    pub fn handle_mail(&mut self, mail: HubMail, now: Now) {
+    /// Mail from a shard or a component's thread.
+    #[doc(hidden)]
+    pub fn receive(&mut self, mail: ToHub, now: Now) {
         self.core.watch_wall_clock(now);
+        match mail {
+            ToHub::Released(mail) => self.receive_released(mail, now),
+            ToHub::Queues(mail) => self.take_queue_mail(mail, now),
+            ToHub::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
+        }
+        self.drain(now);
+    }
+
+    fn receive_released(&mut self, mail: HubMail, now: Now) {
         match mail {
             // The edges of two shards may come in either order; what holds now is in the router.
             HubMail::AddRoute(filter) | HubMail::RemoveRoute(filter) => {
@@ -339,7 +350,6 @@ impl Hub {
                 self.send_transient(to, class, record);
             }
         }
-        self.drain(now);
     }
 
     /// A batch is durable at its promise, or was not stored.
@@ -524,7 +534,8 @@ impl Hub {
     }
 
     /// The next thing for the driver to do, in order.
-    pub fn poll_output(&mut self) -> Option<HubOutput> {
+    #[doc(hidden)]
+    pub fn poll_action(&mut self) -> Option<HubAction> {
         self.outputs.pop_front()
     }
 

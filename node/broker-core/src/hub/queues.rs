@@ -12,8 +12,8 @@ use verge_storage::Promise;
 use verge_storage::record::MessageRecord;
 
 use super::Hub;
-use crate::inbox::ToShard;
 use crate::ledger::{DropReason, Opened, Settled};
+use crate::mail::ToShard;
 use crate::origin_check::{self, Accepted};
 use crate::planner::Plan;
 use crate::record::message_from_record;
@@ -21,7 +21,7 @@ use crate::router::ForwardTargets;
 use crate::shard::api::ShardIndex;
 use crate::shard::shard_of_worker;
 use crate::shared::NodeShared;
-use crate::work_queues::{QueueMail, groups_of};
+use crate::work_queues::{Declaration, QueueMail, groups_of};
 
 /// How long a choice of the nodes that take backlogs holds.
 const TARGETS_PERIOD: Duration = Duration::from_secs(1);
@@ -45,25 +45,32 @@ pub(super) enum QueueRows {
 impl QueueDriver {
     pub(super) fn new(shared: &NodeShared) -> Self {
         let queues = Queues::new(shared.node, shared.first_queue_seq());
-        Self { queues, due: Millis(u64::MAX), targets_due: Millis(0), drain: None }
+        Self { queues, due: Millis(0), targets_due: Millis(0), drain: None }
     }
 }
 
 impl Hub {
-    pub(super) fn take_queue_mail(&mut self, mail: QueueMail, now: Now) {
-        if let QueueMail::Declared(_, both) = &mail {
-            for group in both.iter().flatten().flat_map(|it| groups_of(it)) {
+    fn declare_queues(&mut self, now: Now) {
+        let declarations = std::mem::take(&mut *self.shared.work.declarations.lock());
+        for Declaration { name, before, after } in declarations {
+            for group in before.iter().chain(&after).flat_map(|queue| groups_of(queue)) {
                 self.announce_route(group, now);
             }
             (0..self.config.shards)
-                .for_each(|it| self.post(ShardIndex(it), ToShard::QueuesChanged));
+                .for_each(|shard| self.post(ShardIndex(shard), ToShard::QueuesChanged));
+            self.with_queues(now, |queues, _, io| match after {
+                Some(queue) => queues.declare(queue, io),
+                None => queues.delete(&name, io),
+            });
         }
+    }
+
+    pub(super) fn take_queue_mail(&mut self, mail: QueueMail, now: Now) {
+        self.declare_queues(now);
         if let QueueMail::Drain(drain) = mail {
             (self.work.drain, self.work.targets_due) = (drain, now.mono);
         }
         self.with_queues(now, |queues, _, io| match mail {
-            QueueMail::Declared(_, [_, Some(queue)]) => queues.declare(queue, io),
-            QueueMail::Declared(name, [_, None]) => queues.delete(&name, io),
             QueueMail::Collected(all, is_stored) => {
                 all.iter().for_each(|it| queues.handle_collected(it, is_stored, io));
             }
@@ -133,6 +140,7 @@ impl Hub {
     }
 
     pub(super) fn step_queues(&mut self, now: Now) {
+        self.declare_queues(now);
         let QueueDriver { queues, targets_due, drain, .. } = &mut self.work;
         if *targets_due <= now.mono && self.shared.work.is_on() {
             *targets_due = now.mono + TARGETS_PERIOD;

@@ -146,7 +146,7 @@ impl Planner {
     fn arrives(&self, delivery: &Delivery) -> bool {
         delivery.stored.is_stored()
             && delivery.message.expires_at.is_none()
-            && self.shared.extensions.queues.age_max.is_none()
+            && self.shared.queues().age_max.is_none()
     }
 
     fn send_current(

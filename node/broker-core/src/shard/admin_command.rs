@@ -1,9 +1,5 @@
 //! The operator's commands that change a shard: its limits, and deletions.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
-use parking_lot::Mutex;
 use verge_model::{ClientKey, Now};
 use verge_mqtt_proto::session::{OutboundLimits, StreamTag};
 use verge_mqtt_proto::{ReasonCode, TopicFilter, TopicName};
@@ -12,7 +8,7 @@ use crate::admission::Origin;
 use crate::ledger::{DropReason, Settled};
 use crate::shard::Shard;
 use crate::shard::access::publish_limits::Meter;
-use crate::shard::api::{NodeMessage, ShardConfig, ShardIndex};
+use crate::shard::api::{NodeMessage, ShardConfig};
 
 /// A change.
 #[derive(Debug)]
@@ -28,26 +24,8 @@ pub enum Command {
     RemoveRetained(TopicName),
 }
 
-/// Commands that wait. A shard runs its own before it answers the next query, which is their receipt.
-#[derive(Debug, Default)]
-pub struct Commands(Mutex<Vec<(ShardIndex, Command, Arc<AtomicUsize>)>>);
-
-impl Commands {
-    /// Adds a command. `found` rises if there was something to change.
-    pub fn push(&self, shard: ShardIndex, command: Command, found: Arc<AtomicUsize>) {
-        self.0.lock().push((shard, command, found));
-    }
-}
-
-pub(super) fn run_all(shard: &mut Shard, now: Now) {
-    let index = shard.config.index;
-    let own: Vec<_> = shard.shared.commands.0.lock().extract_if(.., |it| it.0 == index).collect();
-    for (_, command, found) in own {
-        found.fetch_add(run(shard, command, now).is_some().into(), Ordering::Relaxed);
-    }
-}
-
-fn run(shard: &mut Shard, command: Command, now: Now) -> Option<()> {
+/// `None` if there was nothing to change.
+pub(super) fn run(shard: &mut Shard, command: Command, now: Now) -> Option<()> {
     match command {
         Command::Configure(config) => configure(shard, *config, now),
         Command::EndSession(client) => {

@@ -21,13 +21,14 @@ use verge_mqtt_proto::topic::name::TopicName;
 use verge_storage::Batch;
 use verge_storage::promise::Promise;
 
+pub use crate::released::Commands;
 pub use crate::shard::access::authorize::{Inquiry, logged};
 pub use crate::shard::access::capabilities::{TakeoverWill, Terms};
 pub use crate::shard::access::guard::Admission;
 pub use crate::shard::admin::{
     Answer, ClientView, DelayedView, HolderView, Query, SessionView, ShardCounts, SubscriptionView,
 };
-pub use crate::shard::admin_command::{Command, Commands};
+pub use crate::shard::admin_command::Command;
 pub use crate::shard::admin_filter::ClientFilter;
 pub use crate::shard::connection::streams::api::{StreamCode, StreamEnd, StreamKind, StreamNo};
 pub use crate::shard::connection::vectored_output::{Pieces, Unwritten};
@@ -95,6 +96,12 @@ pub struct Delivery {
 }
 
 impl Delivery {
+    /// How much of a mailbox it takes.
+    pub(crate) fn weight(&self) -> usize {
+        const MESSAGE_BYTES: usize = 2 * 1024;
+        1 + self.message.queue_bytes() / MESSAGE_BYTES
+    }
+
     /// The message's name in the session ([`name_in_session`]).
     pub(crate) fn name(&self) -> MessageId {
         name_in_session(&self.message, self.share.as_deref())
@@ -238,10 +245,8 @@ impl Mail {
     /// How much of a mailbox it takes: one for each message, more for large ones.
     #[must_use]
     pub fn weight(&self) -> usize {
-        const MESSAGE_BYTES: usize = 2 * 1024;
         if let Self::Deliver(deliveries) = self {
-            let bytes = |delivery: &Delivery| delivery.message.queue_bytes();
-            deliveries.iter().map(|delivery| 1 + bytes(delivery) / MESSAGE_BYTES).sum()
+            deliveries.iter().map(Delivery::weight).sum()
         } else {
             1
         }

@@ -2,7 +2,7 @@
 //!
 //! | input | comes from | routed by |
 //! |---|---|---|
-//! | [`Mail`] | other shards, the hub, the admin API | [`Shard::handle_mail`] |
+//! | [`ToShard`] | other shards, the hub, the admin API | [`Shard::receive`] |
 //! | [`Event`] | a client's packet | `handle_event` |
 //! | [`Timer`] | the clock | [`Shard::handle_timeout`] |
 //! | [`Job`] | work left from earlier turns | [`Shard::handle_more`] |
@@ -19,10 +19,11 @@ use verge_mqtt_proto::{AckKind, Event, ReasonCode};
 use verge_storage::StoreError;
 
 use crate::admission::Origin;
-use crate::inbox::ToShard;
+use crate::mail::ToShard;
 use crate::pressure::Slow;
 use crate::shard::Shard;
-use crate::shard::api::{HubMail, Mail, Output, SessionNo, Ticket};
+use crate::shard::admin_command;
+use crate::shard::api::{Command, HubMail, Mail, Output, SessionNo, Ticket};
 use crate::shard::connection::streams::api::Via;
 use crate::shard::handover::pull_window::Answer;
 use crate::shard::publish::delayed::Delayed;
@@ -86,15 +87,34 @@ const LATE: std::time::Duration = std::time::Duration::from_millis(250);
 
 impl Shard {
     /// Mail from another shard, the hub or the administrator.
-    pub fn handle_mail(&mut self, mail: Mail, now: Now) {
+    #[doc(hidden)]
+    pub fn receive(&mut self, mail: ToShard, now: Now) {
         match mail {
-            Mail::Deliver(deliveries) if deliveries.is_empty() => self.handle_inbox(now),
+            ToShard::Released(mail) => self.receive_released(mail, now),
+            ToShard::Previews(previews) => {
+                self.shared.liveness.note(now.mono);
+                early::take_previews(self, previews, now);
+            }
+            ToShard::QueuesChanged => membership::review_all(self, now),
+            ToShard::Offer(offer) => workers::send::take_offer(self, *offer, now),
+            ToShard::Things(step) => things::commit(self, *step, now),
+            ToShard::Answer(to, answer) => things::answer(self, to, *answer, now),
+            ToShard::Command(command, done) => {
+                let is_found = admin_command::run(self, *command, now).is_some();
+                self.tally.flush(&self.shared);
+                done(is_found);
+            }
+            ToShard::Configure(config, _) => {
+                _ = admin_command::run(self, Command::Configure(config), now)
+            }
+        }
+    }
+
+    fn receive_released(&mut self, mail: Mail, now: Now) {
+        match mail {
             Mail::Deliver(deliveries) => {
                 self.shared.liveness.note(now.mono);
-                match self.shared.previews.take(&deliveries) {
-                    Some(of) => early::take_previews(self, deliveries, of, now),
-                    None => self.take_mailed(deliveries, now),
-                }
+                self.take_mailed(deliveries, now);
             }
             Mail::Handover { from, frame } => self.handle_handover(from, &frame, now),
             Mail::LookupHint { ticket, entry } => {
@@ -139,29 +159,16 @@ impl Shard {
             Mail::Event(event, fields) => self.tally.events.push(event, fields),
             Mail::CloseWindows => self.close_windows(now),
             Mail::Query(query, reply) => {
-                super::admin_command::run_all(self, now);
                 self.tally.flush(&self.shared);
                 reply(self.answer(&query, now));
             }
             Mail::Kick(client) => self.kick(&client, now),
             Mail::Drain(plan) => {
-                tell_hub(QueueMail::Drain(plan.map(|it| it.ends)), &self.shared, &mut self.turn);
+                tell_hub(QueueMail::Drain(plan.map(|it| it.ends)), &mut self.turn);
                 self.set_drain(plan, now);
             }
             Mail::Forgotten(node) => self.peer_forgotten(node, now),
             Mail::Shutdown => self.shut_down(now),
-        }
-    }
-
-    #[cold]
-    fn handle_inbox(&mut self, now: Now) {
-        for mail in self.shared.inboxes.take_for(self.config.index) {
-            match mail {
-                ToShard::Things(step) => things::commit(self, *step, now),
-                ToShard::Answer(to, answer) => things::answer(self, to, answer, now),
-                ToShard::QueuesChanged => membership::review_all(self, now),
-                ToShard::Offer(offer) => workers::send::take_offer(self, *offer, now),
-            }
         }
     }
 
@@ -385,9 +392,7 @@ impl Shard {
             Effect::MadeUp => self.made_up(true, now),
             Effect::ThingRequest(it) => things::submit(self, *it, true),
             Effect::ThingStep(answers) => things::committed(self, answers, now),
-            Effect::Collected(all) => {
-                tell_hub(QueueMail::Collected(all, true), &self.shared, &mut self.turn)
-            }
+            Effect::Collected(all) => tell_hub(QueueMail::Collected(all, true), &mut self.turn),
             Effect::Worker(no) => membership::review(self, no, now),
             Effect::HeaderStored { session, fragment } => {
                 self.header_stored(session, fragment, now);
@@ -464,9 +469,7 @@ impl Shard {
             Effect::MadeUp => self.made_up(false, now),
             Effect::ThingRequest(it) => things::submit(self, *it, false),
             Effect::ThingStep(_) => self.shared.things.push(Input::Committed(false)),
-            Effect::Collected(all) => {
-                tell_hub(QueueMail::Collected(all, false), &self.shared, &mut self.turn)
-            }
+            Effect::Collected(all) => tell_hub(QueueMail::Collected(all, false), &mut self.turn),
             Effect::Worker(no) => membership::review(self, no, now),
             Effect::Passed(buddy) => self.answer_behind(Asker::Copies(buddy)),
             // What was to be said of them is said again.

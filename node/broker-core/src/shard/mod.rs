@@ -112,7 +112,7 @@ use self::offline::scan::Scan;
 pub use self::offline::startup as restore;
 use self::offline::wall_clock::WallClock;
 use self::publish::delayed::Delayed;
-pub(crate) use self::publish::early::MailedPreviews;
+pub(crate) use self::publish::early::Preview;
 use self::publish::fanout::Fanout;
 use self::publish::fast_qos0::Frames;
 use self::publish::late_routes::Backfill;
@@ -137,6 +137,7 @@ use self::turn::scheduler::Pace;
 use self::turn::timers::{Timer, Timers};
 pub(crate) use self::workers::shard_of_worker;
 use crate::extension::events::EventBudget;
+use crate::mail::ShardAction;
 use crate::planner::Planner;
 use crate::shared::NodeShared;
 use crate::spread::Numbers;
@@ -145,9 +146,9 @@ use crate::spread::Numbers;
 pub struct Shard {
     // Owned by the root.
     /// This shard's settings.
-    config: ShardConfig,
+    pub(crate) config: ShardConfig,
     /// State shared by all threads: router, retained messages, ledger, counters.
-    shared: Arc<NodeShared>,
+    pub(crate) shared: Arc<NodeShared>,
 
     // Owned by `turn`.
     /// The open batch, its effects, and the outputs for the driver.
@@ -317,7 +318,7 @@ impl Shard {
             turn: Turn::new(&config, shared.incarnation),
             holds: Holds::of(&config, &shared),
             pull_window: PullWindow::new(config.count.into()),
-            expiry: Expiry::new(shared.extensions.queues.age_max),
+            expiry: Expiry::new(shared.queues().age_max),
             verifications: shared.extensions.v2x.signed.is_on().then(Box::default),
             config,
             shared,
@@ -443,7 +444,7 @@ impl Shard {
         if !self.planner.collector.requests.is_empty() {
             things::end_turn(self);
         }
-        self.turn.close(&self.shared.copies, &self.shared.previews, now.mono);
+        self.turn.close(&self.shared.copies, now.mono);
         self.tally.flush(&self.shared);
     }
 
@@ -463,7 +464,8 @@ impl Shard {
 
     /// The next thing for the driver to do, in order.
     #[inline]
-    pub fn poll_output(&mut self) -> Option<Output> {
+    #[doc(hidden)]
+    pub fn poll_action(&mut self) -> Option<ShardAction> {
         self.turn.outputs.pop_front()
     }
 
@@ -490,12 +492,6 @@ impl Shard {
     /// above it is told of room as always ([`Shard::handle_writable`]).
     pub fn set_output_bytes_high(&mut self, bytes: usize) {
         self.config.output_bytes_high = bytes;
-    }
-
-    /// The limits of outputs that were [set](NodeShared::set_queue_limits) since the start.
-    #[must_use]
-    pub fn reloaded_outputs(&self) -> Option<(usize, usize)> {
-        *self.shared.reloaded.outputs.read()
     }
 
     /// Whether every batch handed out has come back, and what was planned is with its sessions.

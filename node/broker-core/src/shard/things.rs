@@ -17,7 +17,7 @@ use verge_storage::Promise;
 use verge_things::{Answer, Commit, Operation, Order, Request};
 
 use crate::admission::{Draft, Origin, admit};
-use crate::inbox::ToShard;
+use crate::mail::{ShardAction, ToShard};
 use crate::rules::Custody;
 use crate::rules::run::{Outcome, Run};
 use crate::shard::Shard;
@@ -179,8 +179,8 @@ pub(super) fn committed(shard: &mut Shard, answers: Vec<(u64, Answer)>, now: Now
                 answer(shard, it, given, now)
             }
             Some(Waiter::Client(it)) => {
-                let wake = shard.shared.inboxes.to_shard(it.shard, ToShard::Answer(it, given));
-                shard.turn.outputs.extend(wake.map(|mail| Output::Mail { to: it.shard, mail }));
+                let mail = ToShard::Answer(it, given.into());
+                shard.turn.outputs.push_back(ShardAction::Mail(it.shard, mail));
             }
             Some(Waiter::Call(call)) => call(given),
             None => {}

@@ -10,14 +10,22 @@ use verge_storage::StoreError;
 use verge_things::{Output, Things, grant_topic};
 
 use super::{Input, Running, ThingSettings};
-use crate::inbox::ToShard;
-use crate::shard::api::{HubMail, Mail, ShardIndex};
+use crate::mail::{ToHub, ToShard};
+use crate::shard::api::{ConnId, ShardIndex};
 use crate::shared::NodeShared;
+
+/// The client that waits for an answer.
+#[derive(Debug, Clone, Copy)]
+pub struct Requester {
+    pub(crate) shard: ShardIndex,
+    pub(crate) conn: ConnId,
+    pub(crate) bytes: usize,
+}
 
 /// Runs the shadows and jobs of a node.
 pub struct ThingDriver {
     core: Things,
-    shared: Arc<NodeShared>,
+    pub(crate) shared: Arc<NodeShared>,
     next_ticket: u64,
     /// Until then it is not known whether the node is a replica.
     has_members: bool,
@@ -25,12 +33,11 @@ pub struct ThingDriver {
 
 /// What a turn leaves to do.
 #[derive(Default)]
-#[non_exhaustive]
-pub struct ThingMail {
+pub struct ThingTurn {
     /// Mail for the hub.
-    pub hub: Option<HubMail>,
+    pub hub: Vec<ToHub>,
     /// Mail for the first shard.
-    pub shard: Option<Mail>,
+    pub shard: Vec<ToShard>,
     /// When the next turn is due without an input.
     pub due: Option<Millis>,
 }
@@ -54,23 +61,20 @@ impl ThingDriver {
     }
 
     /// Takes all inputs and makes one step. It may wait for the disk.
-    pub fn turn(&mut self, now: Now) -> ThingMail {
+    #[doc(hidden)]
+    pub fn step(&mut self, now: Now) -> ThingTurn {
         let inputs = std::mem::take(&mut *self.shared.things.inputs.lock());
         inputs.into_iter().for_each(|it| self.take(it, now.mono));
         let Self { core, shared, has_members: true, .. } = self else {
-            return ThingMail::default();
+            return ThingTurn::default();
         };
         let mut mail =
-            ThingMail { due: core.step(now, shared.storage.is_refusing()), ..<_>::default() };
+            ThingTurn { due: core.step(now, shared.storage.is_refusing()), ..<_>::default() };
         *shared.things.overview.lock() = core.overview().into();
         while let Some(output) = core.poll_output() {
             match output {
-                Output::Send(to, frame) => {
-                    mail.hub = shared.send_on(to, Channel::Things, frame).or(mail.hub)
-                }
-                Output::Commit(it) => {
-                    mail.shard = shared.inboxes.to_shard(ShardIndex(0), ToShard::Things(it.into()))
-                }
+                Output::Send(to, frame) => mail.hub.push(ToHub::Send(to, Channel::Things, frame)),
+                Output::Commit(step) => mail.shard.push(ToShard::Things(step.into())),
                 _ => {}
             }
         }

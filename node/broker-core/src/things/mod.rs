@@ -10,7 +10,7 @@
 //! | `unattended` | bounds the requests that no client waits for |
 
 pub(crate) mod access;
-mod driver;
+pub(crate) mod driver;
 mod unattended;
 
 use std::collections::BTreeMap;
@@ -26,9 +26,10 @@ use verge_things::view::Overview;
 use verge_things::{Answer, Members, Request, Reserved, SETTING_PREFIX, grant_topic};
 
 pub use self::access::without_sdk_metrics;
-pub use self::driver::{ThingDriver, ThingMail};
+pub(crate) use self::driver::Requester;
+pub use self::driver::ThingDriver;
 pub(crate) use self::unattended::Unattended;
-use crate::shard::api::{ConnId, ShardIndex};
+pub use crate::released::ThingMail;
 use crate::shared::NodeShared;
 
 /// What the unanswered requests of a client, and those of all clients, may cost. The same holds once more
@@ -88,13 +89,6 @@ pub(crate) enum Input {
 pub(crate) enum Waiter {
     Client(Requester),
     Call(Box<dyn FnOnce(Answer) + Send>),
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Requester {
-    pub(crate) shard: ShardIndex,
-    pub(crate) conn: ConnId,
-    pub(crate) bytes: usize,
 }
 
 impl ThingService {

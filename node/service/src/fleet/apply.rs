@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 use utoipa::ToSchema;
 use verge_config::fleet::GrantMode;
+use verge_config::internal::Configuration;
 use verge_config::load::MESH;
 use verge_config::{Config, Loaded};
 use verge_mesh_proto::grants::Excess;
@@ -44,8 +45,8 @@ pub struct Preview {
 /// The way from the active layer to the wanted one.
 struct Plan {
     wanted: Wanted,
-    before: Config,
-    after: Loaded,
+    before: Configuration,
+    after: Configuration,
     reloads: Vec<String>,
     restarts: Vec<String>,
 }
@@ -276,10 +277,10 @@ impl Fleet {
             layer = plan.wanted.without(&plan.restarts, active);
             if plan.restarts.is_empty() {
                 plan.check(host)?;
-                host.reload(plan.after.config)?;
+                host.reconfigure(plan.after)?;
             } else {
                 // It may depend on what waits, and then waits too.
-                let reload = |it: Loaded| host.reload(it.config).is_ok();
+                let reload = |wanted| host.reconfigure(wanted).is_ok();
                 if layer != *active && !managed.load_with(&layer).is_ok_and(reload) {
                     layer = active.clone();
                 }
@@ -301,16 +302,13 @@ impl Fleet {
         wanted.write_files(&self.managed.dir)?;
         let after = self.managed.load_with(&wanted.layer)?;
         // The change may be the cure for a file that has gone.
-        let before = self
-            .managed
-            .load_with(active)
-            .map_or_else(|_| self.started_with.clone(), |it| it.config);
+        let before = self.managed.load_with(active).unwrap_or_else(|_| self.started_with.clone());
         // Peers learn a node's listeners at its start.
         let urls = |config: &Config| {
             config.listeners.iter().map(|it| it.url.0.to_string()).collect::<Vec<_>>()
         };
         let has_moved = urls(&before) != urls(&after.config) && before.node.role != Role::Cloud;
-        let changed = verge_config::differences(&before, &after.config).into_iter();
+        let changed = before.differences(&after).into_iter();
         let (reloads, restarts) =
             changed.partition(|key| is_live(key) && !(key == "listeners" && has_moved));
         Ok(Plan { wanted, before, after, reloads, restarts })

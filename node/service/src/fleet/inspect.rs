@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::Read as _;
 
+use verge_config::internal::Configuration;
 use verge_config::{Config, Loaded};
 use verge_mesh_proto::grants::Grant;
 use verge_runtime::command::Failure;
@@ -16,10 +17,11 @@ impl Managed {
     ///
     /// # Errors
     /// A key or value is wrong.
-    pub fn inspect(
+    #[doc(hidden)]
+    pub fn examine(
         local: impl Local,
-        problems: fn(&Config) -> Vec<String>,
-    ) -> Result<(Loaded, Vec<String>), FleetError> {
+        problems: impl Fn(&Configuration) -> Vec<String>,
+    ) -> Result<(Configuration, Vec<String>), FleetError> {
         let (mut this, Loaded { config, .. }) = Self::open(Box::new(local))?;
         let enrolment = &mut this.state.get_mut().enrolment;
         let token_file = config.fleet.join_token_file.filter(|_| enrolment.is_none());
@@ -29,8 +31,8 @@ impl Managed {
             *enrolment =
                 Some(Enrolment { node: config.node.id, token, addresses, grant, defaults });
         }
-        let loaded = this.load()?;
-        let mut problems = problems(&loaded.config);
+        let loaded = this.configuration()?;
+        let mut problems = problems(&loaded);
         if let Some(file) = token_file {
             // Enrolment brings those files.
             problems.retain(|it| !it.contains(&*this.dir.path("").to_string_lossy()));

@@ -16,6 +16,7 @@ use std::thread::Builder;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use verge_config::internal::Configuration;
 use verge_config::{Config, ConfigError, Loaded, Loader};
 use verge_mesh_proto::settings::Setting;
 use verge_model::Role;
@@ -83,14 +84,16 @@ impl Managed {
     ///
     /// # Errors
     /// Enrolment is refused, or `serve` fails with a configuration that is not on trial.
-    pub fn run(
+    #[doc(hidden)]
+    pub fn supervise(
         local: impl Local,
-        serve: impl FnOnce(&Arc<Self>, Config) -> Result<(), Failure>,
+        serve: impl FnOnce(&Arc<Self>, Configuration) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         // After an upgrade, the running program's file has no name any more.
         let program = std::env::current_exe().unwrap_or_default();
         let this = Self::boot(Box::new(local), program.clone()).map_err(Failure::setup)?;
-        let outcome = this.load().map_err(Failure::setup).and_then(|it| serve(&this, it.config));
+        let outcome =
+            this.configuration().map_err(Failure::setup).and_then(|config| serve(&this, config));
         let is_on_trial = this.state.lock().trial.as_ref().is_some_and(|it| it.has_begun);
         match &outcome {
             Err(failure) if is_on_trial && this.accepts => this.go_back(failure.line.clone()),
@@ -115,7 +118,8 @@ impl Managed {
     ///
     /// # Errors
     /// The first thing that is wrong.
-    pub fn load(&self) -> Result<Loaded, ConfigError> {
+    #[doc(hidden)]
+    pub fn configuration(&self) -> Result<Configuration, ConfigError> {
         let mut loaded = self.load_with(&self.active.lock())?;
         // A unit whose area has moved needs a link to learn its new position.
         let area = self.state.lock().enrolment.as_ref().and_then(|it| it.grant.area);
@@ -185,7 +189,7 @@ impl Managed {
         self.dir.update(STATE, &mut *self.state.lock(), change)
     }
 
-    pub(super) fn load_with(&self, layer: &Layer) -> Result<Loaded, ConfigError> {
+    pub(super) fn load_with(&self, layer: &Layer) -> Result<Configuration, ConfigError> {
         let local = self
             .local
             .as_ref()
@@ -217,7 +221,9 @@ impl Managed {
         for (key, value) in &layer.values {
             loader.replicated(key, &value.replace(FILE_MARK, &path(FILE_PREFIX)));
         }
-        local.finish(loader)
+        let whole = loader.resolve(local.role());
+        let Loaded { config, sources } = local.finish(loader)?;
+        Ok(Configuration { config, sources, added: whole?.added })
     }
 
     /// Also returns what the local sources say, unchecked.

@@ -24,6 +24,7 @@ mod inspect;
 mod issuer;
 mod layer;
 mod managed;
+mod released;
 pub mod revisions;
 mod rollout;
 pub mod routes;
@@ -43,6 +44,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use verge_config::Config;
 use verge_config::fleet::GrantMode;
+use verge_config::internal::Configuration;
 use verge_mesh::Links;
 use verge_mesh_proto::grants::{DRAINED_PREFIX, GRANT_PREFIX, Grant, Grants};
 use verge_mesh_proto::settings::{REVOKED_NODE_PREFIX, Setting};
@@ -80,6 +82,12 @@ pub trait Host: Send + Sync + 'static {
     /// # Errors
     /// It cannot be used, and nothing has changed.
     fn reload(&self, wanted: Config) -> Result<(), Cause>;
+
+    /// The same with the added keys.
+    #[doc(hidden)]
+    fn reconfigure(&self, wanted: Configuration) -> Result<(), Cause> {
+        self.reload(wanted.config)
+    }
 
     /// Reads the certificates and keys of one section again: `mesh`, `tls` or `admin`.
     ///
@@ -119,7 +127,7 @@ pub trait Host: Send + Sync + 'static {
 pub struct Fleet {
     managed: Arc<Managed>,
     /// The configuration at the start, for the keys that need a restart.
-    started_with: Config,
+    started_with: Configuration,
     started_at: Instant,
     authority: Arc<Issuers>,
     grants: Arc<Grants>,
@@ -138,9 +146,10 @@ impl Fleet {
     ///
     /// # Errors
     /// This issuer's CA or tokens cannot be read.
-    pub fn open(
+    #[doc(hidden)]
+    pub fn open_with(
         managed: Arc<Managed>,
-        config: &Config,
+        config: &Configuration,
         (authority, grants): (Arc<Issuers>, Arc<Grants>),
         stored: &[Setting],
     ) -> Result<Arc<Self>, FleetError> {
@@ -158,7 +167,7 @@ impl Fleet {
             revoked: Notify::new(),
             stop: watch::Sender::new(false),
         };
-        this.configure(config);
+        this.reconfigure(config);
         stored.iter().for_each(|setting| this.grants.apply(setting));
         this.apply(stored);
         Ok(Arc::new(this))
@@ -210,7 +219,8 @@ impl Fleet {
     }
 
     /// Follows a reload.
-    pub fn configure(&self, config: &Config) {
+    #[doc(hidden)]
+    pub fn reconfigure(&self, config: &Configuration) {
         self.grants.configure(self.issuers(), config.fleet.grants == GrantMode::Enforce);
         self.health.lock().configure(config);
     }
@@ -276,8 +286,9 @@ impl Fleet {
     }
 
     /// The keys in which a configuration differs from that of the start.
-    pub fn changed_since_start(&self, config: &Config) -> Vec<String> {
-        verge_config::differences(&self.started_with, config)
+    #[doc(hidden)]
+    pub fn changes_in(&self, config: &Configuration) -> Vec<String> {
+        self.started_with.differences(config)
     }
 
     /// Whether the store lacks revisions that are in force here, as after a restore.

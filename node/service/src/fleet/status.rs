@@ -8,6 +8,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use verge_config::Config;
+use verge_config::internal::Configuration;
 use verge_mesh::enrol::fingerprint;
 use verge_mesh::pem::expiry::Expiry;
 use verge_mesh::pki::Lifetime;
@@ -139,11 +140,10 @@ impl Alarm {
 }
 
 impl Health {
-    pub(super) fn configure(&mut self, config: &Config) {
+    pub(super) fn configure(&mut self, config: &Configuration) {
         self.restarts_max = config.fleet.restarts_max.into();
         self.certificate_files = certificates::files_of(config);
-        self.config_hash =
-            fingerprint(verge_config::fleet::comparable(config).as_bytes())[..12].to_owned();
+        self.config_hash = fingerprint(config.comparable().as_bytes())[..12].to_owned();
     }
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use utoipa_axum::routes;
 use verge_broker_core::topic_policy::UPLINK_STREAM;
 use verge_config::Config;
+use verge_config::internal::Configuration;
 use verge_mesh_proto::settings::Setting;
 use verge_model::NodeId;
 use verge_service::access::settings::Change;
@@ -64,10 +65,14 @@ fn conflict(why: impl ToString) -> ApiError {
 
 impl Host for Admin {
     fn config(&self) -> Config {
-        self.listeners.config()
+        self.listeners.config().config
     }
 
     fn reload(&self, wanted: Config) -> Result<(), Cause> {
+        self.reconfigure(wanted.into())
+    }
+
+    fn reconfigure(&self, wanted: Configuration) -> Result<(), Cause> {
         Ok(self.listeners.apply(Ok(wanted)).map(drop)?)
     }
 

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, oneshot};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
+use verge_broker_core::internal::{QueueMail, ToHub};
 use verge_queues::{Declared, Io, QUEUES_MAX, Queues, SETTING_PREFIX, Spec, Status, check_name};
 use verge_service::admin::audit::Subject;
 use verge_service::admin::guard::Caller;
@@ -65,8 +66,9 @@ impl Admin {
         call: impl FnOnce(&mut Queues, &mut Io<'_>) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         let (answer, waiting) = oneshot::channel();
-        let wake = self.shared.with_work_queues(|queues, io| drop(answer.send(call(queues, io))));
-        self.hub_answer(wake, waiting).await
+        let mail = QueueMail::Call(Box::new(|queues, io| drop(answer.send(call(queues, io)))));
+        self.mailboxes.hub.send(ToHub::Queues(mail));
+        super::answer_of(waiting).await
     }
 
     fn queue(&self, name: &str) -> Result<Arc<Declared>, ApiError> {

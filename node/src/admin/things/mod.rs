@@ -94,7 +94,7 @@ impl Admin {
     async fn things_overview(&self) -> Result<Overview, ApiError> {
         let (done, answer) = oneshot::channel();
         self.things()?.overview(|it| _ = done.send(it));
-        self.hub_answer(None, answer).await
+        crate::admin::answer_of(answer).await
     }
 
     /// Answers with `own` if this node has all documents, and else asks a replica.

@@ -158,7 +158,7 @@ async fn call(
     things.call(verge_things::Request::new(thing, operation, body, wall()), move |it| {
         drop((done.send(it), place))
     });
-    admin.hub_answer(None, answer).await
+    crate::admin::answer_of(answer).await
 }
 
 /// An error has AWS's fields and exception, and `error` like all others of this API.

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 use verge_model::Now;
 use verge_mqtt_proto::QoS;
 
@@ -25,8 +25,8 @@ const PREVIEWS_MAX: usize = 1_024;
 
 /// A delivery from another shard whose batch is not committed yet.
 #[derive(Debug)]
-pub(in crate::shard) struct Preview {
-    pub(in crate::shard) delivery: Delivery,
+pub struct Preview {
+    pub(crate) delivery: Delivery,
     of: Previews,
 }
 
@@ -34,24 +34,6 @@ impl Preview {
     /// The bytes of its message, as queues count them.
     pub(in crate::shard) fn bytes(&self) -> usize {
         self.delivery.message.queue_bytes()
-    }
-}
-
-/// Marks each `Mail::Deliver` under way that holds previews, by its first delivery. The released
-/// enum `Mail` cannot gain a variant.
-#[derive(Debug, Default)]
-pub(crate) struct MailedPreviews(Mutex<FxHashMap<(SessionNo, u64), Vec<Previews>>>);
-
-impl MailedPreviews {
-    pub(in crate::shard) fn mark(&self, previews: Vec<Preview>) -> Vec<Delivery> {
-        let (mail, of): (Vec<_>, _) = previews.into_iter().map(|it| (it.delivery, it.of)).unzip();
-        self.0.lock().extend(mail.first().map(|it| ((it.session, it.seq), of)));
-        mail
-    }
-
-    pub(in crate::shard) fn take(&self, mail: &[Delivery]) -> Option<Vec<Previews>> {
-        let first = mail.first().filter(|it| it.qos == QoS::AtLeastOnce)?;
-        self.0.lock().remove(&(first.session, first.seq))
     }
 }
 
@@ -156,14 +138,9 @@ pub(super) fn hand_out(shard: &mut Shard, publisher: ConnId, deliveries: Deliver
 }
 
 /// Takes the previews that their sessions can send at once.
-pub(in crate::shard) fn take_previews(
-    shard: &mut Shard,
-    deliveries: Vec<Delivery>,
-    of: Vec<Previews>,
-    now: Now,
-) {
+pub(in crate::shard) fn take_previews(shard: &mut Shard, previews: Vec<Preview>, now: Now) {
     let mut last = None;
-    for (delivery, of) in deliveries.into_iter().zip(of) {
+    for Preview { delivery, of } in previews {
         if last.replace(delivery.message.id) != Some(delivery.message.id) {
             shard.turn.end_cause();
         }

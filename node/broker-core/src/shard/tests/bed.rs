@@ -15,6 +15,7 @@ use verge_storage::{Batch, MemoryStore, Promise, Store, StoreError};
 use super::client::{Client, Who, read, read_words};
 use crate::copies::Copying;
 use crate::ledger::LedgerSnapshot;
+use crate::mail::{ShardAction, ToShard};
 use crate::planner::Planner;
 use crate::record::{message_from_afar, message_to_record};
 use crate::router::{ForwardTargets, Origin};
@@ -41,7 +42,7 @@ pub(super) struct Bed {
     /// Whether batches are committed as soon as they are handed out.
     pub(super) commits: bool,
     pub(super) uncommitted: VecDeque<(usize, Ticket, Batch, Promise)>,
-    mail: VecDeque<(ShardIndex, Mail)>,
+    mail: VecDeque<(ShardIndex, ToShard)>,
     /// Whether pages of queues come when [`Bed::pages_come`] says so, and those that were read.
     pub(super) pages_wait: bool,
     pages: Vec<(usize, QueuePage)>,
@@ -308,7 +309,7 @@ impl Bed {
         targets: &ForwardTargets,
     ) {
         let deliveries = self.plan_forward(seq, topic, payload, targets);
-        self.mail.extend(deliveries);
+        self.mail.extend(deliveries.into_iter().map(|(to, mail)| (to, ToShard::Released(mail))));
         self.settle();
     }
 
@@ -456,7 +457,7 @@ impl Bed {
             }
             while let Some((to, mail)) = self.mail.pop_front() {
                 let now = self.clock();
-                self.shards[usize::from(to.0)].handle_mail(mail, now);
+                self.shards[usize::from(to.0)].receive(mail, now);
                 again = true;
             }
             if !again {
@@ -477,8 +478,17 @@ impl Bed {
         self.shards[index].handle_more(now);
         let mut again = self.shards[index].has_more();
         self.shards[index].end_turn(now);
-        while let Some(output) = self.shards[index].poll_output() {
+        while let Some(action) = self.shards[index].poll_action() {
             again = true;
+            let output = match action {
+                ShardAction::Released(output) => output,
+                ShardAction::Mail(to, mail) => {
+                    self.mail.push_back((to, mail));
+                    continue;
+                }
+                // The bed has no work queues.
+                ShardAction::Hub(_) => continue,
+            };
             match output {
                 Output::Commit { ticket, batch, promise } => {
                     if self.commits {
@@ -487,7 +497,7 @@ impl Bed {
                         self.uncommitted.push_back((index, ticket, batch, promise));
                     }
                 }
-                Output::Mail { to, mail } => self.mail.push_back((to, mail)),
+                Output::Mail { to, mail } => self.mail.push_back((to, ToShard::Released(mail))),
                 Output::Hub(mail) => self.hub.push_back((index, mail)),
                 Output::Feed(conn) => self.feed(conn),
                 Output::Storing(_) => {}
@@ -503,7 +513,10 @@ impl Bed {
                     let authn = self.terms.authn.as_ref().unwrap();
                     let verdict = authn.check_password(&check, now.mono);
                     let to = ShardIndex(u16::try_from(index).unwrap());
-                    self.mail.push_back((to, Mail::PasswordChecked { conn, verdict }));
+                    self.mail.push_back((
+                        to,
+                        ToShard::Released(Mail::PasswordChecked { conn, verdict }),
+                    ));
                 }
                 Output::ReadQueue(read) if self.pages_wait => {
                     self.pages.push((index, read.perform()));

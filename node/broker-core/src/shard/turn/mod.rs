@@ -43,6 +43,7 @@ pub(in crate::shard) use self::effect::Effect;
 use self::patience::Patience;
 use self::uncommitted::Uncommitted;
 use crate::copies::{Copies, Elsewhere};
+use crate::mail::{Actions, ShardAction, ToShard};
 use crate::router::Matches;
 use crate::shard::api::{
     ConnId, Delivery, Mail, Output, ShardConfig, ShardIndex, SoFar, StreamNo, Ticket,
@@ -50,7 +51,7 @@ use crate::shard::api::{
 use crate::shard::connection::Conn;
 use crate::shard::connection::streams::api::Via;
 use crate::shard::delivery::persist_ids::Marks;
-use crate::shard::publish::early::{MailedPreviews, Preview};
+use crate::shard::publish::early::Preview;
 use crate::shard::session::Session;
 use crate::shard::session::records::Life;
 use crate::shard::turn::dirty_outputs::Dirty;
@@ -176,7 +177,7 @@ pub(in crate::shard) struct Turn {
     message_bytes: usize,
     /// Streams with bytes that are for the next turn, since this one is full.
     next: Vec<Via>,
-    pub(in crate::shard) outputs: VecDeque<Output>,
+    pub(in crate::shard) outputs: Actions<ShardAction>,
     pub(in crate::shard) dirty: Dirty<ConnId>,
     pub(in crate::shard) dirty_streams: Dirty<Via>,
     /// Handover frames of this node to itself.
@@ -216,7 +217,7 @@ impl Turn {
             mailed_max: (config.queue_messages_max / MAILED_PART).clamp(1, MAILED_MAX),
             message_bytes: (config.queue_bytes_max / config.queue_messages_max.max(1)).max(1),
             next: Vec::new(),
-            outputs: VecDeque::new(),
+            outputs: Actions::new(),
             dirty: Dirty::new(),
             dirty_streams: Dirty::new(),
             loopback: VecDeque::new(),
@@ -453,26 +454,21 @@ impl Turn {
     }
 
     #[inline(never)]
-    fn close_mail(&mut self, mailed: &MailedPreviews) {
+    fn close_mail(&mut self) {
         for (index, (deliveries, previews)) in (0..).zip(&mut self.deliveries) {
             if !deliveries.is_empty() {
                 let mail = Mail::Deliver(std::mem::take(deliveries));
                 self.outputs.push_back(Output::Mail { to: ShardIndex(index), mail });
             }
             if !previews.is_empty() {
-                let mail = Mail::Deliver(mailed.mark(std::mem::take(previews)));
-                self.outputs.push_back(Output::Mail { to: ShardIndex(index), mail });
+                let mail = ToShard::Previews(std::mem::take(previews));
+                self.outputs.push_back(ShardAction::Mail(ShardIndex(index), mail));
             }
         }
     }
 
     /// Closes the batch, then the mail.
-    pub(in crate::shard) fn close(
-        &mut self,
-        copies: &Copies,
-        mailed: &MailedPreviews,
-        now: Millis,
-    ) {
+    pub(in crate::shard) fn close(&mut self, copies: &Copies, now: Millis) {
         self.end_cause();
         if !self.batch.is_empty() || !self.effects.is_empty() || self.patience.is_urgent {
             let ticket = Ticket(self.next_ticket);
@@ -493,7 +489,7 @@ impl Turn {
             self.outputs.extend(self.storing.drain(..).map(Output::Storing));
         }
         if self.mailed > 0 {
-            self.close_mail(mailed);
+            self.close_mail();
         }
         (self.mailed, self.settled, self.searched, self.backlog) = (0, 0, 0, 0);
         self.unwanted = 0;

@@ -94,7 +94,7 @@ pub(in crate::shard) fn review(shard: &mut Shard, no: SessionNo, now: Now) {
     let window = usize::from(conn.machine.client_receive_maximum().min(config.inflight_max));
     client.workers.retain(|number, Worker { queue, sent, .. }| {
         let window = workers.conns.get(number).map(|_| window.min(queue.spec.prefetch as usize));
-        tell_hub(QueueMail::Worker(Arc::clone(&queue.name), *number, window), shared, turn);
+        tell_hub(QueueMail::Worker(Arc::clone(&queue.name), *number, window), turn);
         window.is_some() || !sent.is_empty() || client.offers.iter().any(|it| it.0 == *number)
     });
     if !client.workers.is_empty() {

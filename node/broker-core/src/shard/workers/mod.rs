@@ -23,12 +23,11 @@ use verge_mqtt_proto::PacketId;
 use verge_mqtt_proto::message::Message;
 use verge_queues::{Declared, Failure, Lease, Outcome, WorkerId};
 
-use crate::inbox::ToHub;
+use crate::mail::{ShardAction, ToHub};
 use crate::shard::Shard;
-use crate::shard::api::{ConnId, Output, SessionNo, ShardIndex};
+use crate::shard::api::{ConnId, SessionNo, ShardIndex};
 use crate::shard::turn::Turn;
 use crate::shard::turn::deadline::Due;
-use crate::shared::NodeShared;
 use crate::work_queues::QueueMail;
 
 /// The connections of this shard that work for a queue, or still owe one an answer.
@@ -119,8 +118,8 @@ impl Worker {
     }
 }
 
-pub(super) fn tell_hub(mail: QueueMail, shared: &NodeShared, turn: &mut Turn) {
-    turn.outputs.extend(shared.inboxes.to_hub(ToHub::Queues(mail)).map(Output::Hub));
+pub(super) fn tell_hub(mail: QueueMail, turn: &mut Turn) {
+    turn.outputs.push_back(ShardAction::Hub(ToHub::Queues(mail)));
 }
 
 /// Takes a PUBACK; false if it is not for a queue's message.
@@ -137,7 +136,7 @@ pub(super) fn handle_puback(
     if let Some(session) = shard.sessions.get_mut(&no) {
         session.outbound.unpass(packet_id);
     }
-    tell_hub(mail, &shard.shared, &mut shard.turn);
+    tell_hub(mail, &mut shard.turn);
     shard.turn.intake.was_due();
     shard.pump(no, now);
     shard.note_drained(no, now);
@@ -149,11 +148,11 @@ pub(super) fn handle_puback(
 #[cold]
 pub(super) fn connection_ended(shard: &mut Shard, conn: ConnId, end: End) {
     let is_sent_away = shard.shutting_down || shard.drain.stops().is_some();
-    let Shard { workers, sessions, shared, turn, .. } = shard;
+    let Shard { workers, sessions, turn, .. } = shard;
     let Some(client) = workers.clients.remove(&conn) else { return };
     for (&id, worker) in &client.workers {
         workers.conns.remove(&id);
-        tell_hub(QueueMail::Worker(Arc::clone(&worker.queue.name), id, None), shared, turn);
+        tell_hub(QueueMail::Worker(Arc::clone(&worker.queue.name), id, None), turn);
         for (place, &(packet_id, lease, _)) in worker.sent.iter().enumerate() {
             if let Some(session) = sessions.get_mut(&client.session) {
                 session.outbound.unpass(packet_id);
@@ -165,10 +164,10 @@ pub(super) fn connection_ended(shard: &mut Shard, conn: ConnId, end: End) {
                 }
                 (End::Lost | End::Left | End::Overdue(_), _) => Outcome::Returned,
             };
-            tell_hub(worker.outcome(id, lease, outcome), shared, turn);
+            tell_hub(worker.outcome(id, lease, outcome), turn);
         }
         for (_, lease, ..) in client.offers.iter().filter(|it| it.0 == id) {
-            tell_hub(worker.outcome(id, *lease, Outcome::Returned), shared, turn);
+            tell_hub(worker.outcome(id, *lease, Outcome::Returned), turn);
         }
     }
 }

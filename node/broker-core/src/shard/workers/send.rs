@@ -43,7 +43,7 @@ pub(in crate::shard) fn take_offer(shard: &mut Shard, offer: Offer, now: Now) {
         (None, Ok(_)) => Outcome::Returned,
         (_, Err(_)) => Outcome::Dead(Failure::Invalid),
     };
-    tell_hub(QueueMail::Outcome(queue, worker, lease, outcome), &shard.shared, &mut shard.turn);
+    tell_hub(QueueMail::Outcome(queue, worker, lease, outcome), &mut shard.turn);
 }
 
 #[cold]
@@ -82,7 +82,7 @@ pub(super) fn send_offers(shard: &mut Shard, conn: ConnId, now: Now) {
             }
         };
         if let Some(outcome) = outcome {
-            tell_hub(worker.outcome(*id, *lease, outcome), &shard.shared, &mut shard.turn);
+            tell_hub(worker.outcome(*id, *lease, outcome), &mut shard.turn);
         }
         client.offers.pop_front();
     }

@@ -1,0 +1,77 @@
+//! Every frame of an established link. New kinds go here, because the released [`Frame`] gains none.
+
+use bytes::Bytes;
+
+use super::{Frame, WireError};
+
+// These continue the kinds of `frame.rs`. A node that does not know one skips the frame.
+const WALL_CLOCK: u8 = 36;
+const WARNINGS: u8 = 41;
+const GRANT: u8 = 42;
+const CHANNEL: u8 = 48;
+
+/// A frame, with its body as `B` if another module encodes that.
+#[derive(Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost every frame an allocation")]
+pub(crate) enum LinkFrame<B = Bytes> {
+    Released(Frame),
+    /// A reading of the sender's clocks.
+    WallClock(B),
+    /// The repair of V2X warnings.
+    Warnings(B),
+    /// The sender's grant, as a setting.
+    Grant(B),
+    /// A frame of the [`Channel`](crate::Channel) with this number.
+    Channel {
+        number: u8,
+        body: B,
+    },
+}
+
+impl<B: AsRef<[u8]>> LinkFrame<B> {
+    pub(crate) fn encode(&self) -> Bytes {
+        let (head, body): (&[u8], _) = match self {
+            Self::Released(frame) => return frame.encode(),
+            Self::WallClock(body) => (&[WALL_CLOCK], body),
+            Self::Warnings(body) => (&[WARNINGS], body),
+            Self::Grant(body) => (&[GRANT], body),
+            Self::Channel { number, body } => (&[CHANNEL, *number], body),
+        };
+        [head, body.as_ref()].concat().into()
+    }
+}
+
+impl LinkFrame {
+    /// `None` for a kind that only a later release knows.
+    #[inline]
+    pub(crate) fn decode(bytes: Bytes) -> Result<Option<Self>, WireError> {
+        Ok(match *bytes {
+            [WALL_CLOCK, ..] => Some(Self::WallClock(bytes.slice(1..))),
+            [WARNINGS, ..] => Some(Self::Warnings(bytes.slice(1..))),
+            [GRANT, ..] => Some(Self::Grant(bytes.slice(1..))),
+            [CHANNEL, number, ..] => Some(Self::Channel { number, body: bytes.slice(2..) }),
+            _ => Frame::decode(bytes)?.map(Self::Released),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_keep_their_released_bytes() {
+        let body = || Bytes::from_static(&[7]);
+        for (frame, bytes) in [
+            (LinkFrame::Released(Frame::Clock(7)), &[32, 7][..]),
+            (LinkFrame::WallClock(body()), &[36, 7]),
+            (LinkFrame::Warnings(body()), &[41, 7]),
+            (LinkFrame::Grant(body()), &[42, 7]),
+            (LinkFrame::Channel { number: 2, body: body() }, &[48, 2, 7]),
+        ] {
+            assert_eq!(frame.encode(), bytes);
+            assert_eq!(LinkFrame::decode(bytes.into()), Ok(Some(frame)));
+        }
+        assert_eq!(LinkFrame::decode(Bytes::from_static(&[CHANNEL])), Ok(None));
+    }
+}

@@ -1,0 +1,153 @@
+//! What shards and the hub receive, and what they ask of their drivers.
+//!
+//! New mail is a variant of [`ToShard`] or [`ToHub`]. The released enums are one variant of each,
+//! and [`released`](crate::released) serves drivers that know only those.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use verge_mesh_proto::Channel;
+use verge_model::NodeKey;
+
+use crate::hub::HubOutput;
+use crate::shard::Preview;
+use crate::shard::api::{Command, HubMail, Mail, Output, ShardConfig, ShardIndex};
+use crate::things::Requester;
+use crate::work_queues::QueueMail;
+
+/// Mail for a shard.
+pub enum ToShard {
+    /// One of the released kinds.
+    Released(Mail),
+    /// Deliveries from another shard whose batch is not committed yet.
+    Previews(Vec<Preview>),
+    /// A work queue was declared, changed or deleted.
+    QueuesChanged,
+    /// A work queue's message for a worker.
+    Offer(Box<verge_queues::Offer>),
+    /// A step of shadows and jobs, for the first shard.
+    Things(Box<verge_things::Commit>),
+    /// The answer to a client's request about shadows or jobs.
+    Answer(Requester, Box<verge_things::Answer>),
+    /// A command of the operator. The closure is told whether there was something to change.
+    Command(Box<Command>, Box<dyn FnOnce(bool) + Send>),
+    /// Reloaded limits, for the shard and for its driver.
+    Configure(Box<ShardConfig>, OutputLimits),
+}
+
+impl ToShard {
+    /// How much of a mailbox it takes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        match self {
+            Self::Released(mail) => mail.weight(),
+            Self::Previews(previews) => {
+                previews.iter().map(|preview| preview.delivery.weight()).sum()
+            }
+            Self::QueuesChanged
+            | Self::Offer(_)
+            | Self::Things(_)
+            | Self::Answer(..)
+            | Self::Command(..)
+            | Self::Configure(..) => 1,
+        }
+    }
+}
+
+impl fmt::Debug for ToShard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ToShard")
+    }
+}
+
+/// Most unsent bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct OutputLimits {
+    /// Of one connection.
+    pub one: usize,
+    /// Of all connections of a shard.
+    pub total: usize,
+}
+
+/// Mail for the hub.
+pub enum ToHub {
+    /// One of the released kinds.
+    Released(HubMail),
+    /// For the work queues.
+    Queues(QueueMail),
+    /// A frame for a peer, from a component that runs on another thread.
+    Send(NodeKey, Channel, Vec<u8>),
+}
+
+impl fmt::Debug for ToHub {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ToHub")
+    }
+}
+
+/// What a driver does for a shard, in this order.
+#[derive(Debug)]
+pub enum ShardAction {
+    /// One of the released kinds.
+    Released(Output),
+    /// Put mail into a shard's mailbox.
+    Mail(ShardIndex, ToShard),
+    /// Put mail into the hub's mailbox.
+    Hub(ToHub),
+}
+
+impl From<Output> for ShardAction {
+    #[inline]
+    fn from(output: Output) -> Self {
+        Self::Released(output)
+    }
+}
+
+/// What a driver does for the hub, in this order.
+pub enum HubAction {
+    /// One of the released kinds.
+    Released(HubOutput),
+    /// Put mail into a shard's mailbox.
+    Mail(ShardIndex, ToShard),
+}
+
+impl From<HubOutput> for HubAction {
+    #[inline]
+    fn from(output: HubOutput) -> Self {
+        Self::Released(output)
+    }
+}
+
+/// The actions that wait for a driver.
+#[derive(Debug)]
+pub(crate) struct Actions<A>(VecDeque<A>);
+
+impl<A> Actions<A> {
+    pub(crate) fn new() -> Self {
+        Self(VecDeque::new())
+    }
+
+    #[inline]
+    pub(crate) fn push_back(&mut self, action: impl Into<A>) {
+        self.0.push_back(action.into());
+    }
+
+    pub(crate) fn extend(&mut self, actions: impl IntoIterator<Item: Into<A>>) {
+        self.0.extend(actions.into_iter().map(Into::into));
+    }
+
+    #[inline]
+    pub(crate) fn pop_front(&mut self) -> Option<A> {
+        self.0.pop_front()
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &A> {
+        self.0.iter()
+    }
+}
