@@ -295,7 +295,7 @@ impl Node {
             (Arc::clone(&shared), mailboxes.hub.clone(), clock),
             &stored_settings,
         );
-        let file_sink = files.sink();
+        let file_host = Arc::clone(&files);
         let mesh = MeshSetup {
             links,
             hub: {
@@ -318,7 +318,7 @@ impl Node {
                     let told = config.mesh.is_on().then(|| shared.router.routes());
                     let told = told.into_iter().flatten().map(|filter| filter.shared_text());
                     core.add_routes(told, clock.now());
-                    Hub::new(settings::hub(&config, count), core, shared).with_files(file_sink)
+                    Hub::new(settings::hub(&config, count), core, shared).with_file_host(file_host)
                 })
             },
             shared: Arc::clone(&shared),

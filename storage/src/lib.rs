@@ -24,6 +24,8 @@ pub mod error;
 pub mod family;
 pub mod health;
 pub mod identity;
+#[doc(hidden)]
+pub mod internal;
 pub mod key;
 pub mod log;
 pub mod memory;

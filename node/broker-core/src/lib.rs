@@ -19,6 +19,7 @@
 
 mod admission;
 pub mod arrivals;
+mod components;
 pub mod copies;
 pub mod counters;
 mod debts;

@@ -5,7 +5,7 @@
 //! unread messages of shared subscriptions, and Wills while no regional node can publish them.
 
 use verge_mesh_proto::grants::Violation;
-use verge_model::{NodeKey, Now};
+use verge_model::{NodeKey, Now, UnixMillis};
 use verge_mqtt_proto::message::Message;
 use verge_warnings::record::{Record, Subject};
 
@@ -29,11 +29,6 @@ pub(crate) fn forwarded(
     now: Now,
 ) -> Accepted {
     let (grants, topic, is_own) = (&shared.grants, message.topic.as_str(), message.id.node == from);
-    let at = || {
-        let v2x = Some(&shared.extensions.v2x).filter(|it| it.stores(topic, Subject::Warning))?;
-        let draft = v2x.draft_of(message, now.wall).filter(|it| it.key.subject == Subject::Warning);
-        Some(draft?.area?.centre().degrees())
-    };
     let what = match () {
         () if !is_own && grants.is_regional(from) => return Accepted::All,
         () if !is_own && !targets.plain && !targets.groups.is_empty() => {
@@ -46,14 +41,34 @@ pub(crate) fn forwarded(
         {
             return Accepted::All;
         }
-        () if !grants.has_topic(from, topic) => "it published",
-        () if !grants.covers(from, at) => "it raised a warning outside its area",
-        () => return Accepted::All,
+        () if accepts_own(shared, from, message, now.wall) => return Accepted::All,
+        () => return Accepted::Nothing,
     };
-    match grants.refuses(from, Violation::Message, format_args!("{what} on {topic:?}")) {
-        true => Accepted::Nothing,
-        false => Accepted::All,
+    if refuses(shared, from, what, topic) { Accepted::Nothing } else { Accepted::All }
+}
+
+/// Whether a message is taken for which its sender answers.
+pub(crate) fn accepts_own(
+    shared: &NodeShared,
+    from: NodeKey,
+    message: &Message,
+    now: UnixMillis,
+) -> bool {
+    let topic = message.topic.as_str();
+    let at = || {
+        let v2x = Some(&shared.extensions.v2x).filter(|it| it.stores(topic, Subject::Warning))?;
+        let draft = v2x.draft_of(message, now).filter(|it| it.key.subject == Subject::Warning);
+        Some(draft?.area?.centre().degrees())
+    };
+    if !shared.grants.has_topic(from, topic) {
+        return !refuses(shared, from, "it published", topic);
     }
+    shared.grants.covers(from, at)
+        || !refuses(shared, from, "it raised a warning outside its area", topic)
+}
+
+fn refuses(shared: &NodeShared, from: NodeKey, what: &str, topic: &str) -> bool {
+    shared.grants.refuses(from, Violation::Message, format_args!("{what} on {topic:?}"))
 }
 
 /// Whether a retained value is taken in a repair.

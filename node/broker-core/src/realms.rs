@@ -7,14 +7,15 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 pub use verge_broker_types::options::RealmQuota;
 use verge_model::Incarnation;
+use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, KeyRange, Op, Store, StoreError};
 
 /// The key of a row in `meta`. While it is there, no session from before realms exists in the mesh.
-const ALL_IN_REALMS: &[u8] = b"sessions-have-realms";
+const ALL_IN_REALMS: &[u8] = meta::ALL_IN_REALMS.prefix;
 
 /// The key of a row in `meta`: the first incarnation that knew realms, on a store with older sessions.
-const REALMS_SINCE: &[u8] = b"realms-since";
+const REALMS_SINCE: &[u8] = meta::REALMS_SINCE.prefix;
 
 /// What one realm with a quota uses.
 #[derive(Debug)]

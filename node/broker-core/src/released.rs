@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use verge_mesh_proto::Channel;
+use verge_mesh_proto::{Channel, ChannelEvent, MeshCore};
 use verge_model::{Millis, NodeKey, Now};
 use verge_mqtt_proto::TopicFilter;
 use verge_queues::{Io, Queues};
@@ -98,7 +98,17 @@ impl Shard {
     }
 }
 
+/// Takes the events of links, and the frames of [`Channel::Files`].
+pub type ChannelSink = Box<dyn FnMut(&ChannelEvent, &MeshCore) + Send>;
+
 impl Hub {
+    /// The same hub, which passes the frames of files on.
+    #[must_use]
+    pub fn with_files(mut self, sink: ChannelSink) -> Self {
+        self.file_sink = Some(sink);
+        self
+    }
+
     /// Mail from a shard.
     pub fn handle_mail(&mut self, mail: HubMail, now: Now) {
         if matches!(&mail, HubMail::RemoveRoute(route) if route.as_str() == NOTICE) {

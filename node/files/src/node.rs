@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use verge_model::internal::component;
 use verge_model::{Millis, NodeKey};
 
 use self::fetch::Frame;
@@ -297,6 +298,19 @@ impl Files {
                     && file.pass.as_ref().is_some_and(|it| it.lacks_room || it.is_unwritable),
             }
         })
+    }
+
+    /// Originals are held, since any cache may drop its copy. A file that does not fit is not waited for.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn component_status(&self) -> component::Status {
+        let is_fetching = |(file, status): (&File, Status)| {
+            file.pass.is_some() && status.percent < 100 && !status.lacks_room
+        };
+        component::Status {
+            held: self.files.values().filter(|file| file.original.is_some()).count() as u64,
+            is_caught_up: !self.files.values().zip(self.status()).any(is_fetching),
+        }
     }
 
     /// The counts.

@@ -1,5 +1,6 @@
 //! What only Verge's own crates use. It can change in any release.
 
+pub mod component;
 pub mod hash;
 
 /// The principal of messages that rules publish. No client can authenticate under it.

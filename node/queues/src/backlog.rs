@@ -218,8 +218,17 @@ impl Backlog {
         self.waiting.first_key_value().is_some_and(|(id, _)| id.at <= self.clock.time(now) - age)
     }
 
+    /// Its messages and dead letters.
+    pub(crate) fn held(&self) -> u64 {
+        self.len() + self.dead.len() as u64
+    }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        self.upkeep.is_loading()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        self.len() == 0 && self.dead.is_empty() && !self.upkeep.is_loading()
+        self.held() == 0 && !self.is_loading()
     }
 
     pub(crate) fn status(&self, workers: usize, now: Now) -> Status {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use verge_model::internal::component;
 use verge_model::{Class, Millis, NodeKey};
 use verge_storage::Family;
 use verge_storage::record::MessageRecord;
@@ -283,6 +284,17 @@ impl Queues {
     #[must_use]
     pub fn status(&self, io: &Io<'_>) -> Vec<Status> {
         self.queues.values().map(|it| it.backlog.status(it.dispatcher.workers(), io.now)).collect()
+    }
+
+    /// Each message and dead letter is held by one node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn component_status(&self) -> component::Status {
+        let backlogs = || self.queues.values().map(|queue| &queue.backlog);
+        component::Status {
+            held: backlogs().map(Backlog::held).sum(),
+            is_caught_up: !backlogs().any(Backlog::is_loading),
+        }
     }
 
     /// Whether this node holds neither a message nor a dead letter.

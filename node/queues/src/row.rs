@@ -9,6 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 use verge_model::{Class, Now, UnixMillis};
+use verge_storage::internal::meta;
 use verge_storage::key::{KeyBuf, KeyRange};
 use verge_storage::record::{MessageRecord, Record as _};
 use verge_storage::{Batch, Family, Op, Store, StoreError};
@@ -169,7 +170,7 @@ impl Rows<'_> {
     }
 
     fn prefix(self) -> KeyBuf {
-        b"work/".iter().copied().chain(self.0.bytes()).chain(*b"/").collect()
+        meta::WORK_QUEUES.prefix.iter().copied().chain(self.0.bytes()).chain(*b"/").collect()
     }
 
     fn key(self, kind: u8, seq: u64) -> KeyBuf {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use verge_config::Config;
 use verge_mesh_proto::settings::Setting;
 use verge_service::backup::manifest::MANIFEST;
+use verge_storage::internal::meta;
 use verge_storage::key::{Key as _, MetaKey};
 use verge_storage::{Batch, Family, Op, Store, StoreError};
 use verge_storage_rocksdb::RocksStore;
@@ -23,7 +24,7 @@ pub(super) fn open(config: &Config) -> Result<RocksStore, StartError> {
         && RocksStore::has_only_meta(&settings::store(config))?
     {
         let store = open(found)?;
-        if Setting::load_all(&store)?.is_empty() && store.logs()?.is_empty() {
+        if !meta::has_data(&store)? && store.logs()?.is_empty() {
             let (mut batch, value) = (Batch::new(), Bytes::from(id.to_string()));
             batch.push(Op::Put { family: Family::Meta, key: MetaKey::Node.encode(), value });
             store.commit(&[batch], true)?;

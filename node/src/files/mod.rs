@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 use verge_broker_core::hub::ChannelSink;
-use verge_broker_core::internal::ToHub;
+use verge_broker_core::internal::{FileHost, ToHub};
 use verge_broker_core::shared::NodeShared;
 use verge_config::Config;
 use verge_files::{Chunk, Digest, Files, Job, Manifest, Output, SETTING_PREFIX};
@@ -121,28 +121,6 @@ impl FileService {
                 tracing::error!(file = %id, %cause, "a file's setting was not applied");
             }
         }
-    }
-
-    /// Takes what peers send. It runs on the mesh thread.
-    pub(crate) fn sink(self: &Arc<Self>) -> ChannelSink {
-        let this = Arc::clone(self);
-        Box::new(move |event, mesh| {
-            this.with_core(|core, now| match event {
-                ChannelEvent::Up(peer) => {
-                    let kind = mesh
-                        .info(*peer)
-                        .map(|it| (it.role == Role::Regional, it.region == this.region));
-                    core.handle_link_up(*peer, kind.unwrap_or_default(), now);
-                }
-                ChannelEvent::Down(peer) => core.handle_link_down(*peer, now),
-                ChannelEvent::Frame(peer, _, bytes) => {
-                    if let Err(error) = core.handle_frame(*peer, bytes, now) {
-                        tracing::warn!(%peer, %error, "a frame of files was skipped");
-                    }
-                }
-                _ => {}
-            });
-        })
     }
 
     pub(crate) fn view<T>(&self, look: impl FnOnce(&Files) -> T) -> T {
@@ -268,6 +246,12 @@ impl FileService {
                 Err(io::Error::other("the node is shutting down"))
             }
         }
+    }
+}
+
+impl FileHost for FileService {
+    fn call(self: Arc<Self>, call: &mut dyn FnMut(&mut Files)) {
+        self.with_core(|core, _| call(core));
     }
 }
 

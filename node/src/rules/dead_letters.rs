@@ -6,12 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use verge_rules::Destination;
+use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, KeyRange, LogKey, Op, Store, StoreError};
 
 /// The start of the key of a row in `meta`. The destination, a slash and the row's number follow. Its value is
 /// the length of the reason, the reason, and the row of the outbox.
-const PREFIX: &[u8] = b"dead/";
+const PREFIX: &[u8] = meta::DEAD_LETTERS.prefix;
 
 /// Most letters of one destination, and their bytes. Beyond either the oldest are dropped.
 const LETTERS_MAX: usize = 100_000;

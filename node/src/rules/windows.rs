@@ -1,5 +1,6 @@
 //! Keeps the open windows of rules over an orderly restart.
 
+use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, KeyRange, Op, Store, StoreError};
 
@@ -7,7 +8,7 @@ use super::Rules;
 
 /// The start of the key of a row in `meta`. The rule's id follows. The row is the length of its statement,
 /// that statement, and its windows.
-const PREFIX: &[u8] = b"windows/";
+const PREFIX: &[u8] = meta::WINDOWS.prefix;
 
 impl Rules {
     /// Stores the open windows. No shard may run any more.

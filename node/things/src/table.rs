@@ -21,6 +21,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use verge_model::{Millis, Now, UnixMillis};
+use verge_storage::internal::meta;
 use verge_storage::key::{KeyBuf, KeyRange};
 use verge_storage::{Batch, Family, Op, Store, StoreError};
 
@@ -28,14 +29,14 @@ use crate::Job;
 use crate::jobs::execution::{Execution, Tally};
 use crate::shadow::Shadow;
 
-pub(crate) const DOCUMENTS: &[u8] = b"thing/r";
+pub(crate) const DOCUMENTS: &[u8] = meta::THING_DOCUMENTS.prefix;
 pub(crate) const SHADOWS: &[u8] = b"thing/rs";
 const EXECUTIONS: &[u8] = b"thing/rx";
 pub(crate) const CHANGES: &[u8] = b"thing/c";
 pub(crate) const DEADLINES: &[u8] = b"thing/d";
 pub(crate) const COPIES: &[u8] = b"thing/k";
 pub(crate) const CURSORS: &[u8] = b"thing/p";
-pub(crate) const REQUESTS: &[u8] = b"thing/q";
+pub(crate) const REQUESTS: &[u8] = meta::THING_REQUESTS.prefix;
 const HEAD: &[u8] = b"thing/h";
 const VERSION: u8 = 1;
 /// A peer whose cursor is of an older run gets the whole feed again.

@@ -7,7 +7,6 @@ use verge_model::{Circle, Hlc, NodeKey, Now, Point, Reach, UnixMillis};
 use verge_mqtt_proto::message::Message;
 
 use crate::Warnings;
-use crate::record::Record;
 use crate::v2x::V2x;
 
 /// The node: its place in the mesh, its grants, clocks and retained messages.
@@ -38,8 +37,6 @@ pub trait Host {
     fn retained_area(&self, topic: &str) -> Option<Circle>;
     /// Whether this node's grant covers a warning.
     fn may_warn(&self, area: Circle) -> bool;
-    /// Whether a peer's grant covers a record.
-    fn accepts_record(&self, from: NodeKey, record: &Record) -> bool;
     /// A stored time, corrected for steps of this node's clock.
     fn adjust(&self, time: UnixMillis) -> UnixMillis;
     /// A peer's time by this node's clock.

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use verge_model::internal::component::Status;
 use verge_model::{Millis, NodeKey, Now};
 use verge_storage::Batch;
 
@@ -64,8 +65,16 @@ struct Peer {
     cursor: u64,
     wanted: BTreeSet<Id>,
     awaited_since: Option<Millis>,
+    /// The records that it has offered, and that have not come yet.
+    asked: BTreeSet<Id>,
     /// For a node of an earlier release: the last change before the link came up.
     legacy_from: Option<u64>,
+}
+
+impl Peer {
+    fn is_busy(&self) -> bool {
+        self.awaited_since.is_some() || !self.wanted.is_empty()
+    }
 }
 
 /// The hub's side of all exchanges.
@@ -80,6 +89,8 @@ pub struct Repair {
     heads: VecDeque<u64>,
     /// The count of [`Event::NoRoom`] at the last [`Frame::Restart`].
     refused: u64,
+    /// The last change for which the exchanges with all linked peers have ended.
+    spread: u64,
 }
 
 impl Repair {
@@ -89,6 +100,17 @@ impl Repair {
         self.proceed(peer, host, now);
     }
 
+    /// Holds the records of this node's clients that no peer has been offered.
+    pub fn status(&self, host: &dyn Host) -> Status {
+        let table = host.warnings().table.read();
+        let held = table.changes_after(self.spread).filter(|(seq, _, entry)| {
+            *seq == entry.seq && entry.record.current.message.id.node == host.node()
+        });
+        let is_caught_up = self.peers.values().all(|peer| peer.asked.is_empty())
+            && self.refused == host.warnings().count_of(Event::NoRoom);
+        Status { held: held.count() as u64, is_caught_up }
+    }
+
     pub fn link_down(&mut self, peer: NodeKey) {
         self.peers.remove(&peer);
     }
@@ -96,6 +118,8 @@ impl Repair {
     pub fn tick(&mut self, host: &dyn Host, now: Now) {
         let (warnings, peers) = (host.warnings(), Vec::from_iter(self.peers.keys().copied()));
         self.due = now.mono + TICK;
+        let ended = self.peers.values().map(|peer| if peer.is_busy() { 0 } else { peer.cursor });
+        self.spread = self.spread.max(ended.min().unwrap_or(0));
         self.heads.push_front(warnings.table.read().head);
         self.heads.truncate(TICKS_BEHIND + 1);
         if self.refused < warnings.count_of(Event::NoRoom)
@@ -120,6 +144,7 @@ impl Repair {
         &mut self,
         from: NodeKey,
         frame: Frame,
+        is_granted: impl Fn(&Record) -> bool,
         host: &dyn Host,
         now: Now,
         batch: &mut Batch,
@@ -135,7 +160,8 @@ impl Repair {
                     }
                     None => *is_concerned,
                 };
-                let wanted = offered.into_iter().filter(differs).map(|(id, ..)| id).collect();
+                let wanted = Vec::from_iter(offered.into_iter().filter(differs).map(|(id, ..)| id));
+                peer.asked = wanted.iter().copied().collect();
                 return self.outputs.push_back(Output::Send(from, Frame::Want(wanted)));
             }
             Frame::Want(ids) => {
@@ -145,7 +171,8 @@ impl Repair {
             }
             Frame::Records(records) => {
                 for record in records {
-                    if !host.accepts_record(from, &record) {
+                    peer.asked.remove(&record.key.id());
+                    if !is_granted(&record) {
                         continue;
                     }
                     let theirs = record.digest();

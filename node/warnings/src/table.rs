@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use verge_model::{Circle, Point, UnixMillis};
+use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, Op};
 
@@ -20,7 +21,7 @@ use super::quota::Usage;
 use super::record::{Id, Namespace, Record, Subject, Version, encode, hash};
 
 /// The start of the keys of rows in `meta`. The number of the change follows.
-pub(super) const ROW_PREFIX: &[u8] = b"warning/";
+pub(super) const ROW_PREFIX: &[u8] = meta::WARNINGS.prefix;
 
 /// The first byte of a row.
 pub(super) const ROW_VERSION: u8 = 1;

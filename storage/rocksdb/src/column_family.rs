@@ -5,6 +5,7 @@ use rocksdb::{
     DBCompressionType, LruCacheOptions, Options,
 };
 use verge_storage::Family;
+use verge_storage::internal::meta;
 
 use crate::open::Config;
 use crate::{courtesy, references};
@@ -140,7 +141,7 @@ fn options(table: &BlockBasedOptions, config: &Config, memtable_part: usize) -> 
 /// Whether a read from this key stays out of the cache. A fleet's shadows are each read seldom, and
 /// together would fill it and displace the blocks of queues.
 pub(crate) fn is_uncached(family: Family, key: &[u8]) -> bool {
-    family == Family::Meta && key.starts_with(b"thing/r")
+    family == Family::Meta && key.starts_with(meta::THING_DOCUMENTS.prefix)
 }
 
 /// Whether most rows are deleted soon after they were written.

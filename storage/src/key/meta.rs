@@ -5,8 +5,7 @@
 //! "lives/" log │ "trimmed/" log: family u8, then the log's prefix in that family
 //! ```
 //!
-//! Rows under `"setting/"` are the mesh's replicated settings; `verge-mesh-proto` defines them.
-//! `verge-broker-core` defines `"sessions-have-realms"`.
+//! `internal::meta` registers all other rows of the family.
 
 use super::{Key, KeyBuf, KeyError};
 use crate::family::Family;

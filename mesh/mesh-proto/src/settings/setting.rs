@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use verge_model::NodeId;
+use verge_storage::internal::meta;
 use verge_storage::key::{KeyBuf, KeyRange};
 use verge_storage::{Batch, Family, Op, Store, StoreError};
 
@@ -18,7 +19,7 @@ pub const VALUE_BYTES_MAX: usize = 256 * 1024;
 /// Largest certificate chain and signature together.
 const PROOF_BYTES_MAX: usize = 16 * 1024;
 
-const ROW_PREFIX: &[u8] = b"setting/";
+const ROW_PREFIX: &[u8] = meta::SETTINGS.prefix;
 const ROW_VERSION: u8 = 1;
 
 /// Rows that are read at once.

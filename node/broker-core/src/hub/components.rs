@@ -1,109 +1,111 @@
-//! Routes channel events and settings to the components that the hub drives.
+//! Hosts the [replicated components](crate::components).
+
+use std::sync::Arc;
 
 use verge_mesh_proto::settings::Setting;
-use verge_mesh_proto::{Channel, ChannelEvent, MeshCore};
-use verge_model::{Millis, Now};
-use verge_mqtt_proto::TopicFilter;
+use verge_mesh_proto::{Channel, ChannelEvent, LinkKind};
+use verge_model::Now;
+use verge_mqtt_proto::message::Message;
+use verge_storage::Promise;
 
-use super::{Hub, things};
-use crate::mail::{HubAction, ToShard};
-use crate::router::presence::Presence;
+use super::Hub;
+use crate::components::queues::QueueRows;
+use crate::components::{Carrier, Components, Context, Effect, FileHost, Inbound, Report};
+use crate::mail::HubAction;
+use crate::planner::Plan;
+use crate::router::ForwardTargets;
 use crate::shard::api::ShardIndex;
-
-const MEMBERS_PERIOD: std::time::Duration = std::time::Duration::from_millis(250);
-
-/// Takes the events of links, and the frames of [`Channel::Files`].
-pub type ChannelSink = Box<dyn FnMut(&ChannelEvent, &MeshCore) + Send>;
+use crate::work_queues::groups_of;
 
 impl Hub {
-    /// The same hub, which passes the frames of files on.
+    /// The same hub, with files for updates.
+    #[doc(hidden)]
     #[must_use]
-    pub fn with_files(self, sink: ChannelSink) -> Self {
-        Self { files: Some(sink), ..self }
+    pub fn with_file_host(mut self, host: Arc<dyn FileHost>) -> Self {
+        self.components.files.host = Some(host);
+        self
+    }
+
+    /// What each component holds for others, and whether it has caught up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn component_reports(&self) -> Vec<Report> {
+        self.components.reports(&self.shared)
     }
 
     /// The next replicated setting that has changed.
     pub fn poll_setting(&mut self) -> Option<Setting> {
-        self.core.poll_setting().inspect(|it| {
-            self.shared.apply_queue_setting(it);
-            self.work.due = Millis(0);
-            self.shared.things.apply_setting(it);
-        })
+        self.core
+            .poll_setting()
+            .inspect(|setting| self.components.handle_setting(setting, &self.shared))
     }
 
-    /// When [`Self::step_components`] has work.
-    #[inline]
-    pub(super) fn components_due(&self) -> Millis {
-        self.work.due.min(self.members_due)
-    }
-
-    #[inline(never)]
-    pub(super) fn step_components(&mut self, now: Now) {
-        if self.work.due <= now.mono {
-            self.step_queues(now);
-        }
-        self.drain(now);
-        if self.members_due <= now.mono {
-            self.members_due = now.mono + MEMBERS_PERIOD;
-            things::pass_members(&self.shared.things, &self.core);
-        }
+    /// Makes a call, and carries out its effects.
+    pub(super) fn with_components(
+        &mut self,
+        now: Now,
+        call: impl FnOnce(&mut Components, &mut Context<'_>),
+    ) {
+        let Self { components, shared, core, batch, .. } = self;
+        let mut cx = Context { shared, core, batch, now, effects: Vec::new() };
+        call(components, &mut cx);
+        cx.effects.into_iter().for_each(|effect| self.carry_out(effect, now));
     }
 
     #[inline(never)]
     pub(super) fn take_channel_event(&mut self, event: ChannelEvent, now: Now) {
         if !matches!(event, ChannelEvent::Frame(_, channel, _) if channel != Channel::Files) {
-            self.files.iter_mut().for_each(|sink| sink(&event, &self.core));
+            self.file_sink.iter_mut().for_each(|sink| sink(&event, &self.core));
         }
-        things::pass_event(&self.shared.things, &mut self.core, &event);
-        if self.shared.things.is_on() && !matches!(event, ChannelEvent::Frame(..)) {
-            self.members_due = now.mono;
-        }
-        match event {
-            ChannelEvent::Up(peer) => {
-                self.with_queues(now, |queues, _, io| queues.handle_link_up(peer, io));
+        self.with_components(now, |all, cx| match event {
+            ChannelEvent::Up(peer) => all.handle_link_up(peer, LinkKind::Bulk, cx),
+            ChannelEvent::Down(peer) => all.handle_link_down(peer, LinkKind::Bulk, cx),
+            ChannelEvent::Frame(peer, channel, body) => {
+                all.handle_frame(Carrier::Channel(channel), &Inbound::new(peer, body), cx)
             }
-            ChannelEvent::Down(peer) => {
-                self.with_queues(now, |queues, _, _| queues.handle_link_down(peer));
-            }
-            ChannelEvent::Frame(peer, Channel::Queues, bytes) => {
-                self.take_queue_frame(peer, &bytes, now)
-            }
-            ChannelEvent::Frame(..) | _ => {}
+            _ => {}
+        });
+    }
+
+    /// Collects what a node that does not know a queue has sent to its shared subscription, and takes
+    /// that out of the message's targets.
+    #[inline(never)]
+    pub(super) fn collect_forwarded(
+        &mut self,
+        message: &Message,
+        to: &mut ForwardTargets,
+        now: Now,
+    ) {
+        let mut queues = self.shared.work.of_topic(message.topic.as_str());
+        queues.retain(|queue| {
+            let joins =
+                |group: &mut Arc<str>| groups_of(queue).iter().any(|it| it.as_str() == &**group);
+            to.groups.extract_if(.., joins).count() > 0
+        });
+        let (collector, mut plan) = (&mut self.planner.collector, Plan::default());
+        collector.collect((message, &queues), (&self.shared, now), &mut self.batch, &mut plan);
+        if plan.stored {
+            let rows = QueueRows::Collected(std::mem::take(&mut collector.collected));
+            self.carry_out(Effect::Store(rows), now);
         }
     }
 
-    pub(super) fn post(&mut self, to: ShardIndex, mail: ToShard) {
-        self.outputs.push_back(HubAction::Mail(to, mail));
-    }
-
-    /// Tells peers whether this node wants a route now.
-    ///
-    /// A work queue is announced as its `$share` group, so that a node that does not know it sends
-    /// each message once.
-    pub(super) fn announce_route(&mut self, filter: &TopicFilter, now: Now) {
-        let queue = filter.share().and_then(|_| self.shared.work.of_group(filter.as_str()));
-        if queue
-            .map_or_else(|| self.shared.router.advertises(filter), |it| it.share_group == *filter)
-        {
-            self.core.add_route(filter.shared_text(), now);
-        } else {
-            self.core.remove_route(filter.as_str());
-        }
-        if filter.share().is_some() {
-            self.announce_presence(filter.as_str(), now);
-        }
-    }
-
-    /// Brings a group's [marker](crate::router::presence) up to date.
-    pub(super) fn announce_presence(&mut self, group: &str, now: Now) {
-        let is_plain = self.shared.work.of_group(group).is_none();
-        let presence = self.shared.router.presence(group).filter(|_| is_plain);
-        if let Some(marker) = presence.and_then(|presence| presence.marker(group)) {
-            self.core.add_route(marker, now);
-        }
-        let outdated = Presence::ALL.into_iter().filter(|other| Some(*other) != presence);
-        for marker in outdated.filter_map(|other| other.marker(group)) {
-            self.core.remove_route(&marker);
+    fn carry_out(&mut self, effect: Effect, now: Now) {
+        match effect {
+            Effect::Mail(to, mail) => self.outputs.push_back(HubAction::Mail(to, mail)),
+            Effect::MailAll(mail) => self
+                .outputs
+                .extend((0..self.config.shards).map(|to| HubAction::Mail(ShardIndex(to), mail()))),
+            Effect::Route(filter) => self.announce_route(&filter, now),
+            Effect::Announce(change) => {
+                let mut plan = Plan::default();
+                self.planner.announce(&change, now, &mut self.batch, &mut plan);
+                self.deliver_from_afar(plan.deliveries, false);
+            }
+            Effect::Store(rows) => {
+                self.promise = Promise::Synced;
+                self.durable.queues.push(rows);
+            }
         }
     }
 }

@@ -57,7 +57,9 @@ impl Hub {
                     // Its links may take seconds longer to end.
                     self.set_reachable(node.key(), false);
                     self.begin_taking_back(node.key(), now);
-                    self.with_queues(now, |queues, _, _| queues.recall(node.key()));
+                    self.with_components(now, |all, cx| {
+                        all.queues.handle_member_down(node.key(), cx)
+                    });
                     self.outputs.push_back(HubOutput::MemberDown(node));
                 }
                 CoreOutput::LateRoutes(late) => {

@@ -18,13 +18,12 @@ mod learn;
 mod live;
 mod lookup;
 mod members;
-mod queues;
 mod repair;
 pub(crate) mod restate;
+mod routes;
 mod take_back;
 #[cfg(test)]
 mod tests;
-mod things;
 mod trail;
 mod warnings;
 
@@ -41,7 +40,6 @@ use verge_mqtt_proto::topic::share::SHARE_PREFIX;
 use verge_storage::{Batch, LogKey, Promise, StoreError};
 
 pub use self::api::HubOutput;
-pub use self::components::ChannelSink;
 use self::copies::Buddy;
 pub use self::copies::BuddyView;
 use self::deferred::Deferred;
@@ -52,10 +50,13 @@ use self::restate::Overtaken;
 use self::take_back::TakenBack;
 use self::trail::Trails;
 pub(crate) use self::trail::WILL_HOPS;
+use crate::components::queues::QueueRows;
+use crate::components::{Carrier, Components, Inbound};
 use crate::copies::Elsewhere;
 use crate::ledger::Qos0Drop;
 use crate::mail::{Actions, HubAction, ToHub};
 use crate::planner::{Deliveries, Planner};
+pub use crate::released::ChannelSink;
 use crate::shard::api::{Delivery, HubMail, Mail, ShardIndex, Ticket, WillSaid};
 use crate::shared::NodeShared;
 
@@ -84,17 +85,15 @@ pub struct Hub {
     /// Who asked the core, by the number the core was given.
     asked: BTreeMap<u64, Asker>,
     repair: Repair,
-    warnings: verge_warnings::repair::Repair,
     deferred: Deferred,
     overtaken: Overtaken,
     taken_back: TakenBack,
     buddy: Buddy,
     live: Live,
     trails: Trails,
-    work: queues::QueueDriver,
-    files: Option<ChannelSink>,
-    /// When shadows and jobs are told of the members again.
-    members_due: Millis,
+    components: Components,
+    /// Set only by a driver of the released interface.
+    pub(crate) file_sink: Option<ChannelSink>,
     /// Shards that have not passed the core's barrier, and this hub if it has not.
     barrier: u16,
     /// The batch whose end lets this hub pass.
@@ -124,7 +123,7 @@ struct WhenDurable {
     carried: Vec<(NodeKey, Class, u64)>,
     /// Wills that were taken note of.
     wills: Vec<MessageId>,
-    queues: Vec<queues::QueueRows>,
+    queues: Vec<QueueRows>,
 }
 
 impl WhenDurable {
@@ -149,8 +148,7 @@ impl Hub {
             planner: Planner::new(Arc::clone(&shared)),
             deliveries: (0..config.shards).map(|_| Vec::new()).collect(),
             promise: config.promise,
-            work: queues::QueueDriver::new(&shared),
-            members_due: Millis(if shared.things.is_on() { 0 } else { u64::MAX }),
+            components: Components::new(&shared),
             config,
             core,
             shared,
@@ -161,14 +159,13 @@ impl Hub {
             next_number: 1,
             asked: BTreeMap::new(),
             repair: Repair::default(),
-            warnings: <_>::default(),
             deferred: Deferred::default(),
             overtaken: Overtaken::default(),
             taken_back: TakenBack::default(),
             buddy: Buddy::default(),
             live: Live::default(),
             trails: Trails::default(),
-            files: None,
+            file_sink: None,
             barrier: 0,
             own_barrier: None,
             outputs: Actions::new(),
@@ -213,13 +210,13 @@ impl Hub {
         self.mail_all(|| Mail::PeerUp(peer));
         self.refresh_peers();
         self.begin_repair(peer, now);
-        self.warnings_linked(peer, now);
+        self.with_components(now, |all, cx| all.handle_link_up(peer, LinkKind::Fast, cx));
     }
 
     /// No frame reaches the peer.
     fn unlinked(&mut self, peer: NodeKey, now: Now) {
         self.shared.silences.begin(peer, now.mono);
-        self.warnings.link_down(peer);
+        self.with_components(now, |all, cx| all.handle_link_down(peer, LinkKind::Fast, cx));
         self.set_reachable(peer, false);
         self.refresh_peers();
         self.mail_all(|| Mail::PeerDown(peer));
@@ -280,7 +277,8 @@ impl Hub {
         self.core.handle_frame(peer, lane, frame, now);
         self.drain(now);
         if let Some((peer, frame)) = self.core.poll_warnings() {
-            self.handle_warnings(peer, &frame, now);
+            let frame = Inbound::new(peer, frame);
+            self.with_components(now, |all, cx| all.handle_frame(Carrier::Warnings, &frame, cx));
             self.drain(now);
         }
     }
@@ -297,7 +295,9 @@ impl Hub {
         self.core.watch_wall_clock(now);
         match mail {
             ToHub::Released(mail) => self.receive_released(mail, now),
-            ToHub::Queues(mail) => self.take_queue_mail(mail, now),
+            ToHub::Queues(mail) => {
+                self.with_components(now, |all, cx| all.queues.handle_mail(mail, cx))
+            }
             ToHub::Send(to, channel, frame) => self.core.send_on(to, channel, &frame),
         }
         self.drain(now);
@@ -364,7 +364,7 @@ impl Hub {
         self.outputs.extend(self.taken_back.committed(ticket));
         self.live_goes(&mut durable);
         for rows in durable.queues {
-            self.queue_rows_ended(rows, result.is_ok(), now);
+            self.with_components(now, |all, cx| all.queues.handle_commit(rows, result.is_ok(), cx));
         }
         match result {
             Ok(()) => {
@@ -482,7 +482,6 @@ impl Hub {
     pub fn handle_timeout(&mut self, now: Now) {
         self.core.handle_timeout(now);
         self.repair_timeout(now);
-        self.warnings_timeout(now);
         self.take_deferred(now);
         self.take_back_timeout(now);
         self.watch_buddy(now);
@@ -493,20 +492,22 @@ impl Hub {
     #[must_use]
     pub fn poll_timeout(&self) -> Millis {
         let own = self.repair.poll_timeout().min(self.taken_back.poll_timeout());
-        let own = own.min(self.buddy.poll_timeout()).min(self.components_due());
+        let own = own.min(self.buddy.poll_timeout()).min(self.components.poll_timeout());
         let own = self
             .places_due()
             .into_iter()
             .chain(self.deferred.poll_timeout())
-            .chain(self.shared.extensions.v2x.is_on().then_some(self.warnings.due))
             .fold(own, Millis::min);
         self.core.poll_timeout().min(own)
     }
 
     /// Ends the turn: its rows are handed out as one batch, unless they may wait for more, then its mail.
     pub fn end_turn(&mut self, now: Now) {
-        if self.components_due() <= now.mono {
-            self.step_components(now);
+        if self.components.poll_timeout() <= now.mono {
+            // They read the members, so they must have heard of every link.
+            self.drain(now);
+            self.with_components(now, Components::handle_timeout);
+            self.drain(now);
         }
         self.restate(now);
         let is_open = !self.batch.is_empty() || !self.durable.is_empty();

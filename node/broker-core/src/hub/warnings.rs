@@ -1,49 +1,16 @@
-//! Merges the [records](crate::warnings) of other nodes, and drives their repair and expiry.
+//! Merges the [records](crate::warnings) that come with forwarded messages.
 
-use verge_model::{Class, Extent, NodeKey, Now};
+use verge_model::{Extent, NodeKey, Now};
 use verge_mqtt_proto::message::Message;
-use verge_warnings::record::{Record, Subject, encode};
-use verge_warnings::repair::Output;
+use verge_warnings::record::{Record, Subject};
 use verge_warnings::{Change, legacy};
 
 use super::Hub;
 use crate::origin_check::accepts_record;
 use crate::planner::Plan;
 use crate::record::{ForwardRecord, message_to_record};
-use crate::router::ForwardTargets;
 
 impl Hub {
-    pub(super) fn warnings_linked(&mut self, peer: NodeKey, now: Now) {
-        if self.shared.extensions.v2x.is_on()
-            && self.core.info(peer).is_some_and(|it| it.serves_clients())
-        {
-            self.warnings.link_up(peer, !self.core.repairs_warnings(peer), &*self.shared, now);
-            self.drain_warnings(now);
-        }
-    }
-
-    pub(super) fn warnings_timeout(&mut self, now: Now) {
-        if self.shared.extensions.v2x.is_on() && self.warnings.due <= now.mono {
-            self.shared.own_clock.observe(now);
-            self.shared.warnings().expire(&*self.shared, now, &mut self.batch);
-            self.warnings.tick(&*self.shared, now);
-            self.drain_warnings(now);
-        }
-    }
-
-    pub(super) fn handle_warnings(&mut self, peer: NodeKey, bytes: &[u8], now: Now) {
-        match postcard::from_bytes(bytes) {
-            Ok(frame) => {
-                self.warnings.handle_frame(peer, frame, &*self.shared, now, &mut self.batch)
-            }
-            Err(error) => {
-                self.shared.counters.bad_frame(1);
-                tracing::warn!(%peer, %error, "a frame of warnings was skipped");
-            }
-        }
-        self.drain_warnings(now);
-    }
-
     /// Merges the version that a forwarded message carries, or compares a DENM that has none.
     #[inline(never)]
     pub(super) fn merge_forwarded(
@@ -95,31 +62,5 @@ impl Hub {
             self.planner.announce(&change, now, &mut self.batch, &mut plan);
         }
         plan
-    }
-
-    fn drain_warnings(&mut self, now: Now) {
-        while let Some(output) = self.warnings.outputs.pop_front() {
-            match output {
-                Output::Send(peer, frame) => self.core.send_warnings(peer, &encode(&frame)),
-                Output::Learnt(change) => {
-                    let mut plan = Plan::default();
-                    self.planner.announce(&change, now, &mut self.batch, &mut plan);
-                    self.deliver_from_afar(plan.deliveries, false);
-                }
-                Output::Legacy(peer, record, is_recent) => {
-                    let Some((copy, extent)) = legacy::export(&record, now.wall) else { continue };
-                    // Without `plain` the peer sends the DENM to its subscribers.
-                    let targets = ForwardTargets { plain: is_recent, ..ForwardTargets::default() };
-                    let copy = ForwardRecord {
-                        targets,
-                        message: message_to_record(&copy),
-                        extent,
-                        crosses: false,
-                        routes: None,
-                    };
-                    self.batch.append_forward(peer, Class::Safety, copy.encode());
-                }
-            }
-        }
     }
 }

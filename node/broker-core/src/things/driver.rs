@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use verge_mesh_proto::Channel;
-use verge_mesh_proto::grants::Violation;
 use verge_mesh_proto::settings::Setting;
-use verge_model::{Millis, NodeKey, Now};
+use verge_model::{Millis, Now};
 use verge_storage::StoreError;
-use verge_things::{Output, Things, grant_topic};
+use verge_things::{Output, Things};
 
 use super::{Input, Running, ThingSettings};
+use crate::components::things::{self as component, Change};
 use crate::mail::{ToHub, ToShard};
 use crate::shard::api::{ConnId, ShardIndex};
 use crate::shared::NodeShared;
@@ -96,35 +96,17 @@ impl ThingDriver {
                 *has_members = true;
                 core.set_members(members);
             }
-            Input::Link(peer, Some(kind)) => core.handle_link_up(peer, kind, now),
-            Input::Link(peer, None) => core.handle_link_down(peer),
-            Input::Frame(peer, bytes) => {
-                if let Err(error) = core.handle_frame(peer, &bytes, |thing, is_own| {
-                    is_granted(shared, peer, thing, is_own)
-                }) {
-                    shared.counters.bad_frame(1);
-                    tracing::warn!(%peer, %error, "a frame of shadows and jobs was skipped");
-                }
+            Input::LinkUp(peer) => {
+                core.handle_link_up(peer.node, (peer.is_regional, peer.is_in_region), now)
             }
+            Input::LinkDown(peer) => core.handle_link_down(peer),
+            Input::Frame(frame) => frame.read::<component::Things>(shared, |body, is_granted| {
+                core.handle_frame(frame.from, body, |thing, is_own| {
+                    is_granted(Change { thing, is_own })
+                })
+            }),
             Input::Committed(is_stored) => core.handle_commit(is_stored, now),
             Input::Overview(answer) => answer(core.overview()),
         }
-    }
-}
-
-/// A unit also offers copies from its cache. That is no violation, but they are not taken either.
-fn is_granted(shared: &NodeShared, peer: NodeKey, thing: &str, is_own: bool) -> bool {
-    let grants = &shared.grants;
-    match !grants.is_active()
-        || grants.is_regional(peer)
-        || grants.has_topic(peer, &grant_topic(thing))
-    {
-        true => true,
-        false if is_own => !grants.refuses(
-            peer,
-            Violation::Message,
-            format_args!("it changed the thing {thing:?}"),
-        ),
-        false => !grants.is_enforced(),
     }
 }

@@ -29,6 +29,7 @@ pub use self::access::without_sdk_metrics;
 pub(crate) use self::driver::Requester;
 pub use self::driver::ThingDriver;
 pub(crate) use self::unattended::Unattended;
+use crate::components::{Inbound, Peer};
 pub use crate::released::ThingMail;
 use crate::shared::NodeShared;
 
@@ -79,9 +80,9 @@ pub(crate) enum Input {
     Client(String, u64, Option<Vec<String>>),
     Setting(String, Option<Bytes>),
     Members(Members),
-    /// With whether the peer is regional and in this region, unless the link has ended.
-    Link(NodeKey, Option<(bool, bool)>),
-    Frame(NodeKey, Bytes),
+    LinkUp(Peer),
+    LinkDown(NodeKey),
+    Frame(Inbound),
     Committed(bool),
     Overview(Box<dyn FnOnce(Overview) + Send>),
 }

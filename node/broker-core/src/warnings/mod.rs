@@ -4,7 +4,6 @@
 mod tests;
 
 use verge_model::{Circle, NodeKey, Now, Point, Reach, UnixMillis};
-use verge_warnings::record::Record;
 use verge_warnings::{Host, Retained};
 pub use verge_warnings::{Settings, WarningView, Warnings};
 
@@ -64,10 +63,6 @@ impl Host for NodeShared {
 
     fn may_warn(&self, area: Circle) -> bool {
         !self.grants.is_enforced() || self.grants.may_warn(self.node, area.centre().degrees())
-    }
-
-    fn accepts_record(&self, from: NodeKey, record: &Record) -> bool {
-        crate::origin_check::accepts_record(self, from, record)
     }
 
     fn adjust(&self, time: UnixMillis) -> UnixMillis {

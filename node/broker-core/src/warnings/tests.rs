@@ -9,6 +9,7 @@ use verge_mqtt_proto::{QoS, TopicFilter, TopicName};
 use verge_storage::record::RetainedRecord;
 use verge_storage::{Batch, Family, KeyRange, MemoryStore, Store as _};
 use verge_warnings::accept::{Privilege, Publisher, Refusal};
+use verge_warnings::record::Record;
 
 use super::*;
 use crate::extension::{Extensions, V2x};

@@ -53,7 +53,7 @@ impl Fleet {
         (authority, grants): (Arc<Issuers>, Arc<Grants>),
         stored: &[Setting],
     ) -> Result<Arc<Self>, FleetError> {
-        Self::open_with(managed, &config.clone().into(), (issuers, grants), stored)
+        Self::open_with(managed, &config.clone().into(), (authority, grants), stored)
     }
 
     /// Follows a reload.

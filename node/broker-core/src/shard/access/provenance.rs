@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use verge_access::{Certificate, Client, Login, Policy};
 use verge_model::{MessageId, Now};
+use verge_storage::internal::meta;
 use verge_storage::key::KeyBuf;
 use verge_storage::{Batch, Family, Op, Store};
 
@@ -90,7 +91,7 @@ impl Provenance {
 }
 
 fn key_of(message: MessageId) -> KeyBuf {
-    KeyBuf::from_slice(&[&b"origin/delayed/"[..], &message.to_bytes()].concat())
+    KeyBuf::from_slice(&[meta::DELAYED_PROVENANCE.prefix, &message.to_bytes()].concat())
 }
 
 #[cfg(test)]

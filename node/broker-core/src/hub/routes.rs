@@ -1,0 +1,40 @@
+//! Tells peers of this node's routes.
+
+use verge_model::Now;
+use verge_mqtt_proto::TopicFilter;
+
+use super::Hub;
+use crate::router::presence::Presence;
+
+impl Hub {
+    /// Tells peers whether this node wants a route now.
+    ///
+    /// A work queue is announced as its `$share` group, so that a node that does not know it sends
+    /// each message once.
+    pub(super) fn announce_route(&mut self, filter: &TopicFilter, now: Now) {
+        let queue = filter.share().and_then(|_| self.shared.work.of_group(filter.as_str()));
+        if queue
+            .map_or_else(|| self.shared.router.advertises(filter), |it| it.share_group == *filter)
+        {
+            self.core.add_route(filter.shared_text(), now);
+        } else {
+            self.core.remove_route(filter.as_str());
+        }
+        if filter.share().is_some() {
+            self.announce_presence(filter.as_str(), now);
+        }
+    }
+
+    /// Brings a group's [marker](crate::router::presence) up to date.
+    pub(super) fn announce_presence(&mut self, group: &str, now: Now) {
+        let is_plain = self.shared.work.of_group(group).is_none();
+        let presence = self.shared.router.presence(group).filter(|_| is_plain);
+        if let Some(marker) = presence.and_then(|presence| presence.marker(group)) {
+            self.core.add_route(marker, now);
+        }
+        let outdated = Presence::ALL.into_iter().filter(|other| Some(*other) != presence);
+        for marker in outdated.filter_map(|other| other.marker(group)) {
+            self.core.remove_route(&marker);
+        }
+    }
+}

@@ -1,0 +1,3 @@
+//! What only Verge's own crates use. It can change in any release.
+
+pub mod meta;

@@ -1,0 +1,95 @@
+//! The register of the rows in the family `meta`, beside the directory's own [`MetaKey`]s.
+//!
+//! A new kind of row takes its prefix from here. The simulation fails on a row that is not registered.
+
+use crate::key::{Key as _, MetaKey};
+use crate::{Family, KeyRange, Store, StoreError};
+
+/// The rows whose keys begin alike.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rows {
+    pub prefix: &'static [u8],
+    /// Whether they hold something of a client or the operator, rather than bookkeeping.
+    is_data: bool,
+}
+
+/// Replicated settings.
+pub const SETTINGS: Rows = Rows { prefix: b"setting/", is_data: true };
+/// V2X warnings and sites.
+pub const WARNINGS: Rows = Rows { prefix: b"warning/", is_data: true };
+/// The messages and dead letters of work queues.
+pub const WORK_QUEUES: Rows = Rows { prefix: b"work/", is_data: true };
+/// Shadows and job executions.
+pub const THING_DOCUMENTS: Rows = Rows { prefix: b"thing/r", is_data: true };
+/// Acknowledged requests for them.
+pub const THING_REQUESTS: Rows = Rows { prefix: b"thing/q", is_data: true };
+/// Their indexes, and the progress of their replication.
+pub const THINGS: Rows = Rows { prefix: b"thing/", is_data: false };
+/// The durable state of functions.
+pub const FUNCTION_STATE: Rows = Rows { prefix: b"function-state/", is_data: true };
+/// The open windows of SQL rules.
+pub const WINDOWS: Rows = Rows { prefix: b"windows/", is_data: true };
+/// What webhooks and bridges have given up.
+pub const DEAD_LETTERS: Rows = Rows { prefix: b"dead/", is_data: true };
+/// What each bridge has subscribed to.
+pub const BRIDGE_FILTERS: Rows = Rows { prefix: b"filters/", is_data: false };
+/// The connection of each delayed message, for bans.
+pub const DELAYED_PROVENANCE: Rows = Rows { prefix: b"origin/delayed/", is_data: false };
+/// No session is from before realms.
+pub const ALL_IN_REALMS: Rows = Rows { prefix: b"sessions-have-realms", is_data: false };
+/// The first incarnation that knew realms.
+pub const REALMS_SINCE: Rows = Rows { prefix: b"realms-since", is_data: false };
+/// See [`crate::outbox_runs`].
+pub const OUTBOX_RUNS: Rows = Rows { prefix: b"outbox-", is_data: false };
+
+const ALL: [Rows; 14] = [
+    SETTINGS,
+    WARNINGS,
+    WORK_QUEUES,
+    THING_DOCUMENTS,
+    THING_REQUESTS,
+    THINGS,
+    FUNCTION_STATE,
+    WINDOWS,
+    DEAD_LETTERS,
+    BRIDGE_FILTERS,
+    DELAYED_PROVENANCE,
+    ALL_IN_REALMS,
+    REALMS_SINCE,
+    OUTBOX_RUNS,
+];
+
+#[must_use]
+pub fn is_registered(key: &[u8]) -> bool {
+    ALL.iter().any(|rows| key.starts_with(rows.prefix)) || MetaKey::decode(key).is_ok()
+}
+
+/// Whether the family holds anything of a client or the operator.
+pub fn has_data(store: &dyn Store) -> Result<bool, StoreError> {
+    for rows in ALL.iter().filter(|rows| rows.is_data) {
+        let page = store.scan(Family::Meta, &KeyRange::prefix(rows.prefix), 1)?;
+        if !page.rows.is_empty() || page.damaged.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::KeyBuf;
+    use crate::{Batch, MemoryStore, Op};
+
+    #[test]
+    fn a_shadow_is_data_and_its_bookkeeping_is_not() {
+        let store = MemoryStore::new(&"n".parse().unwrap(), 1);
+        for (key, is_data) in [(&b"thing/h"[..], false), (b"thing/rscar", true)] {
+            let (mut batch, key) = (Batch::new(), KeyBuf::from_slice(key));
+            batch.push(Op::Put { family: Family::Meta, key, value: "x".into() });
+            store.commit(&[batch], false).unwrap();
+            assert_eq!(has_data(&store), Ok(is_data));
+        }
+        assert!(is_registered(b"boots") && !is_registered(b"other/"));
+    }
+}
